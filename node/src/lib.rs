@@ -44,7 +44,6 @@ pub mod net;
 mod problems;
 pub mod proxy;
 pub mod quic;
-pub mod random;
 pub mod report;
 pub mod store;
 mod targets;
@@ -55,4 +54,5 @@ pub mod user;
 mod web;
 
 pub use agent::Agent;
+pub use mesh_quic::random;
 pub use proxy::Proxy;

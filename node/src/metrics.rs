@@ -7,28 +7,22 @@
 //! **A scrape does not slow down traffic.** The tasks that carry traffic update the counters; a scrape only reads
 //! these, and visits no agent, connection or stream. No series describes a single agent.
 
-mod blocked;
 mod packets;
 pub(crate) mod shards;
-mod stream;
 
 use std::collections::BTreeMap;
-use std::pin::pin;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::ops::Deref;
 
 use certs::Credentials;
-use mesh_proto::close::ResetCode;
+use mesh_quic::meter::StreamMetrics;
+pub use mesh_quic::meter::{OnEnd, StreamMeter, StreamTotals};
 pub use prometheus::Registry;
 use prometheus::core::Collector;
 use prometheus::{
     Histogram, HistogramOpts, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts, TextEncoder,
 };
-use tokio::sync::Notify;
 
-use self::blocked::{BlockedCollector, BlockedTime};
 pub(crate) use self::packets::Packets;
-pub use self::stream::{OnEnd, StreamMeter, StreamTotals};
 use crate::report::{Expiry, Traffic};
 
 /// A duplicate series, or a name that is invalid in Prometheus: a bug in this program, or two nodes in one registry.
@@ -121,15 +115,7 @@ pub(crate) fn gauge_value(number: impl TryInto<i64>) -> i64 {
 /// Metrics of every node: streams, connections, certificates, config and drain.
 #[derive(Debug, Clone)]
 pub struct NodeMetrics {
-    streams_open: IntGauge,
-    /// The code with which a dropped stream is reset.
-    drop_code: Arc<AtomicU32>,
-    no_streams: Arc<Notify>,
-    bytes_sent: IntCounter,
-    bytes_received: IntCounter,
-    blocked: Arc<BlockedTime>,
-    /// Streams that waited because the peer's stream limit was reached.
-    pub(crate) streams_waited: IntCounter,
+    streams: StreamMetrics,
     /// Streams reset because all stalled streams together held more than `quic.buffer_bytes_max`.
     pub cut_as_stalled: IntCounter,
     /// Streams that were still open at the drain deadline.
@@ -153,13 +139,6 @@ impl NodeMetrics {
     /// # Errors
     /// Returns an error if these metrics are already in the registry.
     pub fn new(registry: &Registry) -> Result<Self, MetricsError> {
-        let bytes = counter_vec(
-            registry,
-            "mesh_stream_bytes_total",
-            "Payload carried by tunnel streams, by direction as this node sees it.",
-            "direction",
-            ["sent", "received"],
-        )?;
         let cut = counter_vec(
             registry,
             "mesh_streams_cut_total",
@@ -170,30 +149,17 @@ impl NodeMetrics {
         let build = registered(
             registry,
             IntGaugeVec::new(
-                Opts::new("mesh_build_info", "Always 1; the labels tell the build."),
+                Opts::new(
+                    "mesh_build_info",
+                    "Always 1; the label identifies the build.",
+                ),
                 &["version"],
             )?,
         )?;
         build.with_label_values(&[env!("CARGO_PKG_VERSION")]).set(1);
-        let blocked = BlockedTime::new();
-        registry.register(Box::new(BlockedCollector::new(blocked.clone())?))?;
         registry.register(Box::new(crate::log::dropped_lines()?))?;
         Ok(Self {
-            streams_open: gauge(
-                registry,
-                "mesh_streams_open",
-                "Tunnel streams that are open at this moment.",
-            )?,
-            drop_code: Arc::new(AtomicU32::new(ResetCode::Cancelled.code())),
-            no_streams: Arc::new(Notify::new()),
-            bytes_sent: bytes.with_label_values(&["sent"]),
-            bytes_received: bytes.with_label_values(&["received"]),
-            blocked,
-            streams_waited: counter(
-                registry,
-                "mesh_streams_waited_total",
-                "Streams that could not open at once, since the other side allowed no more of them on the connection.",
-            )?,
+            streams: StreamMetrics::new(registry)?,
             cut_as_stalled: cut.with_label_values(&["stalled"]),
             cut_at_drain_deadline: cut.with_label_values(&["drain_deadline"]),
             cert_expiry: registered(
@@ -201,7 +167,7 @@ impl NodeMetrics {
                 IntGaugeVec::new(
                     Opts::new(
                         "mesh_cert_expiry_timestamp_seconds",
-                        "Unix time at which a certificate of this node, or the authority of a cluster that it trusts, ends.",
+                        "Unix time at which a certificate of this node, or the authority of a cluster that it trusts, expires.",
                     ),
                     &["certificate"],
                 )?,
@@ -240,7 +206,7 @@ impl NodeMetrics {
             drain_deadline: gauge(
                 registry,
                 "mesh_drain_deadline_timestamp_seconds",
-                "Unix time by which the drain that is under way is to be over; 0 while there is none.",
+                "Unix time of the deadline of the current drain; 0 if the node is not draining.",
             )?,
             udp_rcvbuf_bytes: gauge(
                 registry,
@@ -263,10 +229,7 @@ impl NodeMetrics {
         let info = registered(
             registry,
             IntGaugeVec::new(
-                Opts::new(
-                    "mesh_node_info",
-                    "Always 1; the labels tell who the node is.",
-                ),
+                Opts::new("mesh_node_info", "Always 1; the labels identify the node."),
                 &["role", "cluster", "name"],
             )?,
         )?;
@@ -341,34 +304,30 @@ impl NodeMetrics {
     /// Returns the number of open streams.
     #[must_use]
     pub fn streams_open(&self) -> i64 {
-        self.streams_open.get()
+        self.streams.open()
     }
 
     /// Returns the stream traffic for the admin API.
     pub(crate) fn traffic(&self) -> Traffic {
         Traffic {
             streams: self.streams_open(),
-            sent_bytes: self.bytes_sent.get(),
-            received_bytes: self.bytes_received.get(),
+            sent_bytes: self.streams.sent_bytes(),
+            received_bytes: self.streams.received_bytes(),
             ..Traffic::default()
         }
     }
 
-    /// Makes streams that are dropped from now on report the drain deadline as the reason.
-    pub(crate) fn set_drain_deadline_passed(&self) {
-        self.drop_code
-            .store(ResetCode::DrainDeadline.code(), Ordering::Relaxed);
-    }
-
     /// Completes when no stream is open.
     pub async fn no_streams(&self) {
-        loop {
-            let mut closed = pin!(self.no_streams.notified());
-            closed.as_mut().enable();
-            if self.streams_open.get() == 0 {
-                return;
-            }
-            closed.await;
-        }
+        self.streams.all_closed().await;
+    }
+}
+
+/// Lets [`StreamMeter::open`] and the QUIC layer accept the metrics of a node.
+impl Deref for NodeMetrics {
+    type Target = StreamMetrics;
+
+    fn deref(&self) -> &StreamMetrics {
+        &self.streams
     }
 }

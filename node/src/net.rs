@@ -5,9 +5,7 @@
 
 pub(crate) mod race;
 mod socket;
-mod steering;
 mod system;
-mod udp;
 
 use std::fmt;
 use std::future::Future;
@@ -17,10 +15,11 @@ use std::path::Path;
 use std::pin::Pin;
 use std::sync::Arc;
 
+pub(crate) use mesh_quic::udp::UDP_BUFFER_BYTES;
+pub use mesh_quic::udp::UdpBinding;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 pub use self::system::SystemNetwork;
-pub(crate) use self::system::UDP_BUFFER_BYTES;
 
 /// A boxed future, as returned by the methods of object-safe traits.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
@@ -68,15 +67,6 @@ pub trait Listener: Send + Sync + fmt::Debug {
     fn local_addr(&self) -> io::Result<SocketAddr>;
 }
 
-/// A bound UDP socket.
-#[derive(Debug)]
-pub struct UdpBinding {
-    /// The socket, in the form that quinn requires.
-    pub socket: Arc<dyn quinn::AsyncUdpSocket>,
-    /// The size of the receive buffer that the kernel granted, in bytes.
-    pub receive_buffer_bytes: usize,
-}
-
 /// The sockets and the resolver of a node.
 pub trait Network: Send + Sync + fmt::Debug + 'static {
     /// Binds a UDP socket on the caller's runtime. `shards` is the number of sockets that share the address, including
@@ -94,8 +84,8 @@ pub trait Network: Send + Sync + fmt::Debug + 'static {
         None
     }
 
-    /// Returns the runtime for quinn's timers and tasks.
-    fn quic_runtime(&self) -> Arc<dyn quinn::Runtime>;
+    /// Returns the runtime for the timers and tasks of QUIC.
+    fn quic_runtime(&self) -> Arc<dyn mesh_quic::Runtime>;
 
     /// Listens on a TCP address.
     ///

@@ -2,14 +2,14 @@ use std::pin::Pin;
 use std::task::Context;
 
 use prometheus::Registry;
-use quinn::ReadError;
 use tokio::io::ReadBuf;
 
 use super::*;
 use crate::config::QuicConfig;
 use crate::metrics::{NodeMetrics, StreamMeter};
-use crate::quic::driver::tests::pair;
+use crate::quic::ReadError;
 use crate::quic::stall::StallBudget;
+use crate::quic::testing::pair;
 
 /// More bytes than a connection sends in its first flight.
 const ANSWER_BYTES: usize = 200_000;

@@ -1,46 +1,21 @@
-//! QUIC endpoints, and their TLS and transport configuration.
+//! Creates QUIC endpoints on a node's network, with the TLS configuration of each kind of connection.
 
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
 use certs::{Credentials, ForeignAuthority, TrustedClusters};
 use mesh_proto::name::NodeName;
 use mesh_proto::wire::{ALPN_AGENT, ALPN_PEER, ALPN_USER};
-use quinn::{ConnectionId, EndpointConfig};
+pub use mesh_quic::endpoint::Shard;
+use mesh_quic::{ClientConfig, endpoint};
 
-pub use super::connection_id::Shard;
-use super::connection_id::SignedConnectionIds;
 use super::driver::Acceptance;
 use super::keys::EndpointKeys;
-use super::transport::transport;
 use crate::clock::WallClock;
 use crate::config::QuicConfig;
 use crate::net::Network;
 use crate::random::Random;
-
-/// UDP payload that each QUIC path supports, in bytes (RFC 9000, section 14).
-const MTU_MIN: u16 = 1200;
-
-/// Maximum UDP payload of Ethernet's jumbo frames over IPv6, in bytes. If the first hop supports more, as in
-/// user-mode networks of some containers, the path behind it does not. Probes so large that the initial window holds
-/// no other packet would also delay the first requests of a connection.
-const MTU_OTHER_HOSTS_MAX: u16 = 8_952;
-
-/// Maximum number of half-open connections. Further ones are refused immediately.
-const HALF_OPEN_MAX: usize = 4096;
-
-/// Maximum bytes buffered for a connection that was not accepted yet.
-const HALF_OPEN_BYTES_MAX: u64 = 64 << 10;
-
-/// Maximum bytes buffered for all connections that were not accepted yet.
-const HALF_OPEN_TOTAL_BYTES_MAX: u64 = 32 << 20;
-
-/// Minimum interval between two stateless resets. With quinn's default of 20 ms, a restarted proxy would answer 50
-/// agents per second, and the others would wait for their idle timeout. A reset is smaller than the packet that
-/// triggers it, and only ids with this proxy's tag trigger one.
-const RESET_INTERVAL_MIN: Duration = Duration::from_micros(100);
 
 /// An endpoint could not be created.
 #[derive(Debug, thiserror::Error)]
@@ -129,44 +104,16 @@ pub fn server_config(
         ..
     } = *parts;
     let tls = certs::proxy_server_config_trusting(credentials, trusted, alpn, clock.provider())?;
-    let crypto = quinn::crypto::rustls::QuicServerConfig::try_from(tls)
-        .map_err(|_| EndpointError::NoInitialCipherSuite)?;
-    let token_key =
-        aws_lc_rs::hkdf::Salt::new(aws_lc_rs::hkdf::HKDF_SHA256, &[]).extract(&keys.token);
-    let mut server = quinn::ServerConfig::new(Arc::new(crypto), Arc::new(token_key));
-    server
-        .transport_config(Arc::new(transport(&for_other_hosts(config))))
-        .max_incoming(HALF_OPEN_MAX)
-        .incoming_buffer_size(HALF_OPEN_BYTES_MAX)
-        .incoming_buffer_size_total(HALF_OPEN_TOTAL_BYTES_MAX)
-        .migration(true);
-    let mut loopback = server.clone();
-    loopback.transport_config(Arc::new(transport(config)));
-    Ok(Acceptance {
-        elsewhere: server,
-        loopback,
-    })
+    endpoint::server_config(tls, &config.into(), keys)
+        .map_err(|_| EndpointError::NoInitialCipherSuite)
 }
 
 /// Returns `config` for a connection to `remote`. MTU discovery starts with the largest packet that can leave this
 /// host. On most paths, it would find the same size a few round trips later.
 #[must_use]
 pub fn towards(config: &QuicConfig, network: &dyn Network, remote: SocketAddr) -> QuicConfig {
-    let mut config = if remote.ip().to_canonical().is_loopback() {
-        config.clone()
-    } else {
-        for_other_hosts(config)
-    };
-    if let Some(bytes) = network.datagram_bytes_max(remote) {
-        config.mtu_max = config.mtu_max.min(bytes).max(MTU_MIN);
-    }
-    config
-}
-
-/// Returns `config` for connections with other hosts.
-fn for_other_hosts(config: &QuicConfig) -> QuicConfig {
     QuicConfig {
-        mtu_max: config.mtu_max.min(MTU_OTHER_HOSTS_MAX),
+        mtu_max: endpoint::mtu_max(config.mtu_max, remote, network.datagram_bytes_max(remote)),
         ..config.clone()
     }
 }
@@ -195,7 +142,7 @@ pub fn dialling(
 pub fn agent_client_config(
     parts: &EndpointParts<'_>,
     proxy: Option<&NodeName>,
-) -> Result<quinn::ClientConfig, EndpointError> {
+) -> Result<ClientConfig, EndpointError> {
     let time = parts.clock.provider();
     let tls = certs::client_config(parts.credentials, ALPN_AGENT, proxy, time)?;
     client_config(tls, parts.config, parts.random)
@@ -210,7 +157,7 @@ pub fn tunnel_client_config(
     parts: &EndpointParts<'_>,
     authority: &ForeignAuthority,
     proxy: Option<&NodeName>,
-) -> Result<quinn::ClientConfig, EndpointError> {
+) -> Result<ClientConfig, EndpointError> {
     let time = parts.clock.provider();
     let tls = certs::foreign_client_config(parts.credentials, authority, ALPN_AGENT, proxy, time)?;
     client_config(tls, parts.config, parts.random)
@@ -227,7 +174,7 @@ pub fn peer_client_config(
     name: Option<&NodeName>,
     random: &Random,
     clock: &WallClock,
-) -> Result<quinn::ClientConfig, EndpointError> {
+) -> Result<ClientConfig, EndpointError> {
     let tls = certs::client_config(credentials, ALPN_PEER, name, clock.provider())?;
     client_config(tls, config, random)
 }
@@ -236,7 +183,7 @@ pub fn peer_client_config(
 ///
 /// # Errors
 /// [`EndpointError`].
-pub fn user_client_config(parts: &EndpointParts<'_>) -> Result<quinn::ClientConfig, EndpointError> {
+pub fn user_client_config(parts: &EndpointParts<'_>) -> Result<ClientConfig, EndpointError> {
     let time = parts.clock.provider();
     let tls = certs::client_config(parts.credentials, ALPN_USER, None, time)?;
     client_config(tls, parts.config, parts.random)
@@ -246,15 +193,9 @@ fn client_config(
     tls: rustls::ClientConfig,
     config: &QuicConfig,
     random: &Random,
-) -> Result<quinn::ClientConfig, EndpointError> {
-    let crypto = quinn::crypto::rustls::QuicClientConfig::try_from(tls)
-        .map_err(|_| EndpointError::NoInitialCipherSuite)?;
-    let mut client = quinn::ClientConfig::new(Arc::new(crypto));
-    client.transport_config(Arc::new(transport(config)));
-    let random = random.clone();
-    // Longer than the 8 bytes that RFC 9000, section 7.2 requires.
-    client.initial_dst_cid_provider(Arc::new(move || ConnectionId::new(&random.bytes::<16>())));
-    Ok(client)
+) -> Result<ClientConfig, EndpointError> {
+    endpoint::client_config(tls, &config.into(), random)
+        .map_err(|_| EndpointError::NoInitialCipherSuite)
 }
 
 fn bind(
@@ -270,21 +211,6 @@ fn bind(
         keys,
         ..
     } = *parts;
-    let reset_key = aws_lc_rs::hmac::Key::new(aws_lc_rs::hmac::HMAC_SHA256, &keys.reset);
-    let mut endpoint = EndpointConfig::new(Arc::new(reset_key));
-    let (connection_id_key, ids_random) = (keys.connection_id, random.clone());
-    endpoint.cid_generator(move || {
-        Box::new(SignedConnectionIds::new(
-            connection_id_key,
-            shard,
-            ids_random.generator(),
-        ))
-    });
-    endpoint.rng_seed(Some(random.bytes()));
-    endpoint.min_reset_interval(RESET_INTERVAL_MIN);
-    // MTU discovery does not exceed the limit that the receiver announces here. The value is in range because of the
-    // bounds in the config (1,200 to 65,000).
-    let _ = endpoint.max_udp_payload_size(config.mtu_max);
     let listens = server.is_some();
     let bind_error = |error| {
         if listens {
@@ -296,9 +222,16 @@ fn bind(
     let binding = network
         .bind_udp(address, shard.of.into())
         .map_err(bind_error)?;
-    let endpoint =
-        super::driver::Endpoint::new(endpoint, server, binding.socket, network.quic_runtime())
-            .map_err(bind_error)?;
+    let endpoint = endpoint::create(
+        binding.socket,
+        network.quic_runtime(),
+        server,
+        &config.into(),
+        keys,
+        shard,
+        random,
+    )
+    .map_err(bind_error)?;
     Ok(BoundEndpoint {
         endpoint,
         receive_buffer_bytes: binding.receive_buffer_bytes,
@@ -323,6 +256,6 @@ mod tests {
         assert_eq!(mtu_max("127.0.0.1:7443"), 32_000);
         assert_eq!(mtu_max("[::ffff:127.0.0.1]:7443"), 32_000);
         // An address for documentation. The route to it may reduce the value, but never increase it.
-        assert!(mtu_max("192.0.2.1:7443") <= MTU_OTHER_HOSTS_MAX);
+        assert!(mtu_max("192.0.2.1:7443") <= 8_952);
     }
 }

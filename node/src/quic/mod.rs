@@ -1,23 +1,15 @@
-//! QUIC: endpoints and their limits, keys that survive a restart, frames on streams, and streams that report each end
-//! to the peer.
+//! The QUIC layer ([`mesh_quic`]), set up with a node's config, credentials and state directory.
 
-mod close;
-mod congestion;
-mod connection_id;
-pub mod driver;
 pub mod endpoint;
-pub mod frames;
-pub mod identity;
 pub mod keys;
-pub(crate) mod open;
-pub mod stall;
 pub(crate) mod state_dir;
-pub mod stream;
+#[cfg(test)]
+pub(crate) mod testing;
 pub mod transport;
 
-pub use close::CloseReason;
-pub use driver::{Connection, Endpoint, Incoming, RecvStream, SendStream};
-pub use quinn::{
-    ClientConfig, ConnectError, ConnectionError, ReadError, SendDatagramError, WriteError,
+pub(crate) use mesh_quic::open;
+pub use mesh_quic::{
+    ClientConfig, CloseReason, ConnectError, Connection, ConnectionError, Endpoint, Incoming,
+    ReadError, RecvStream, SendDatagramError, SendStream, StreamError, TunnelRecv, TunnelSend,
+    TunnelStream, WriteError, driver, frames, identity, stall, stream,
 };
-pub use stream::{StreamError, TunnelRecv, TunnelSend, TunnelStream};

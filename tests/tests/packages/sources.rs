@@ -153,7 +153,7 @@ fn packages_contain_included_files() -> Result {
             .arg(dir.path()),
     )?;
     let mut included = 0;
-    for name in ["certs", "mesh-proto", "node"] {
+    for name in ["certs", "mesh-proto", "mesh-quic", "node"] {
         let package = dir
             .path()
             .join(format!("package/{name}-{}", env!("CARGO_PKG_VERSION")));

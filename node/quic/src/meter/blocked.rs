@@ -8,8 +8,6 @@ use prometheus::proto::MetricFamily;
 use prometheus::{Counter, IntGauge};
 use tokio::time::Instant;
 
-use super::MetricsError;
-
 /// Sum of the waits of all streams.
 #[derive(Debug)]
 pub(super) struct BlockedTime {
@@ -83,7 +81,7 @@ pub(super) struct BlockedCollector {
 }
 
 impl BlockedCollector {
-    pub(super) fn new(time: Arc<BlockedTime>) -> Result<Self, MetricsError> {
+    pub(super) fn new(time: Arc<BlockedTime>) -> Result<Self, prometheus::Error> {
         Ok(Self {
             time,
             streams: IntGauge::new(
@@ -95,7 +93,7 @@ impl BlockedCollector {
     }
 }
 
-fn seconds() -> Result<Counter, MetricsError> {
+fn seconds() -> Result<Counter, prometheus::Error> {
     Counter::new(
         "mesh_stream_flow_blocked_seconds_total",
         "Time for which senders waited for the other side's flow control or the network, all streams together.",

@@ -195,6 +195,7 @@ impl StallBudget {
         }
         self.cut.inc_by(excess as u64);
         tracing::warn!(
+            target: "node::quic::stall",
             cut = excess,
             stalled = stalled.len(),
             buffer_bytes_max = self.buffer_bytes_max,

@@ -8,7 +8,7 @@ use std::task::Poll;
 use tokio::time::timeout;
 
 use super::{PATIENCE, pair};
-use crate::config::QuicConfig;
+use crate::transport::Limits;
 
 /// Bulk data fills its share of the buffer, and leaves space for small writes.
 #[tokio::test]
@@ -34,7 +34,7 @@ async fn small_writes_do_not_wait_behind_bulk() {
         Poll::Ready(written)
     })
     .await;
-    let window = QuicConfig::default().stream_window_bytes as usize;
+    let window = Limits::FOR_TESTS.stream_window_bytes as usize;
     let all: usize = written.iter().sum();
     assert!(all < BULK * window, "{written:?} is not all that they have");
     // Blocked writers continue when there is space again.

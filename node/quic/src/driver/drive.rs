@@ -19,7 +19,9 @@ use quinn_proto::{DatagramEvent, EcnCodepoint, EndpointEvent, Transmit, Transpor
 
 use super::connection::{ConnectionInner, State};
 use super::endpoint::{EndpointGuard, EndpointInner};
-use crate::quic::congestion;
+use crate::congestion;
+
+const LOG_TARGET: &str = "node::quic::driver::drive";
 
 /// Maximum bytes in one send call: the size of a UDP datagram, less some space for IP options.
 const DATAGRAM_BYTES_MAX: usize = 65_000;
@@ -159,6 +161,7 @@ impl Driver {
             .is_some_and(|known| Arc::ptr_eq(known, connection));
         if is_known {
             tracing::error!(
+                target: LOG_TARGET,
                 "a QUIC connection was closed after a panic: this is a bug in this program; other connections are not affected"
             );
             let _ = endpoint
@@ -432,6 +435,7 @@ impl Future for Driver {
         let turned = BUFFERS.with_borrow_mut(|buffers| driver.turn(cx, buffers));
         if let Err(error) = turned {
             tracing::error!(
+                target: LOG_TARGET,
                 %error,
                 "the UDP socket of an endpoint failed; closing its connections"
             );
@@ -515,7 +519,7 @@ fn try_send(socket: &dyn AsyncUdpSocket, transmit: &Transmit, packets: &[u8]) ->
         Ok(()) => true,
         Err(error) if error.kind() == io::ErrorKind::WouldBlock => false,
         Err(error) => {
-            tracing::debug!(%error, remote = %transmit.destination, "cannot send packets");
+            tracing::debug!(target: LOG_TARGET, %error, remote = %transmit.destination, "cannot send packets");
             true
         }
     }

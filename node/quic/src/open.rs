@@ -7,14 +7,14 @@ use quinn::ConnectionError;
 use tokio::time::Instant;
 
 use super::{Connection, RecvStream, SendStream};
-use crate::metrics::NodeMetrics;
+use crate::meter::StreamMetrics;
 
 /// How long a dial waits if the peer's stream limit is reached.
 const CREDIT_WAIT: Duration = Duration::from_secs(1);
 
 /// A stream could not be opened.
 #[derive(Debug)]
-pub(crate) enum OpenError {
+pub enum OpenError {
     /// The connection has ended.
     Lost(ConnectionError),
     /// The peer's stream limit is reached.
@@ -22,10 +22,13 @@ pub(crate) enum OpenError {
 }
 
 /// Opens a stream, at the latest at `until`.
-pub(crate) async fn open_stream(
+///
+/// # Errors
+/// [`OpenError`].
+pub async fn open_stream(
     connection: &Connection,
     until: Instant,
-    metrics: &NodeMetrics,
+    metrics: &StreamMetrics,
 ) -> Result<(SendStream, RecvStream), OpenError> {
     let mut opening = pin!(connection.open_bi());
     let opened = tokio::select! {
@@ -33,7 +36,7 @@ pub(crate) async fn open_stream(
         opened = &mut opening => opened,
         // The peer's stream limit is reached.
         () = std::future::ready(()) => {
-            metrics.streams_waited.inc();
+            metrics.count_wait();
             let until = until.min(Instant::now() + CREDIT_WAIT);
             match tokio::time::timeout_at(until, opening).await {
                 Ok(opened) => opened,

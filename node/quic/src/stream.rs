@@ -17,7 +17,7 @@ use tokio::time::timeout;
 
 use super::driver::{RecvStream, SendStream};
 use super::stall::{RecvSlot, StallBudget};
-use crate::metrics::StreamMeter;
+use crate::meter::StreamMeter;
 
 /// Why a stream failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -52,7 +52,7 @@ impl StreamError {
     }
 
     /// Returns whether a sender that gets this error may still receive data from the peer.
-    pub(crate) fn may_still_receive(&self) -> bool {
+    pub fn may_still_receive(&self) -> bool {
         match self {
             Self::Reset(code) => *code == ResetCode::SocketFailed.code().into(),
             Self::ConnectionLost(_) => true,
@@ -61,7 +61,7 @@ impl StreamError {
     }
 
     /// Finds the stream error among the sources of `error`.
-    pub(crate) fn behind<'a>(error: &'a (dyn std::error::Error + 'static)) -> Option<&'a Self> {
+    pub fn behind<'a>(error: &'a (dyn std::error::Error + 'static)) -> Option<&'a Self> {
         let mut next = Some(error);
         while let Some(error) = next {
             if let Some(found) = error.downcast_ref() {
@@ -130,9 +130,9 @@ pub struct TunnelStream {
     /// Data from the peer.
     pub recv: TunnelRecv,
     /// The runtime of the shard that owns the connection, where forwarding is cheapest.
-    pub(crate) home: Option<Handle>,
+    pub home: Option<Handle>,
     /// Whether the stream must not be reused for further requests.
-    pub(crate) single_use: bool,
+    pub single_use: bool,
 }
 
 impl TunnelStream {
@@ -169,7 +169,7 @@ impl TunnelStream {
 
     /// Ends both directions as failed after the written data, which the peer reads first. Waits at most `grace` until
     /// the peer has received all of it.
-    pub(crate) async fn break_off(&mut self, code: ResetCode, grace: Duration) {
+    pub async fn break_off(&mut self, code: ResetCode, grace: Duration) {
         if self.send.finished {
             // Earlier versions drop unread data as soon as the direction on which they send is stopped.
             let _ = timeout(grace, self.send.stopped()).await;
@@ -227,7 +227,7 @@ impl TunnelSend {
     }
 
     /// Writes as much of `chunk` as fits, and leaves the rest in it.
-    pub(crate) fn poll_write_chunk(
+    pub fn poll_write_chunk(
         &mut self,
         cx: &mut Context<'_>,
         chunk: &mut Bytes,
@@ -255,12 +255,14 @@ impl TunnelSend {
         polled
     }
 
-    pub(crate) fn meter(&self) -> &Arc<StreamMeter> {
+    /// Returns the meter of the stream.
+    #[must_use]
+    pub fn meter(&self) -> &Arc<StreamMeter> {
         &self.meter
     }
 
     /// Returns whether this side has ended this direction.
-    pub(crate) fn is_finished(&self) -> bool {
+    pub fn is_finished(&self) -> bool {
         self.finished
     }
 
@@ -280,12 +282,12 @@ impl TunnelSend {
     }
 
     /// Completes when the peer stops this direction or has received all of it, or when the connection ends.
-    pub(crate) fn stopped(&self) -> impl Future<Output = ()> + Send + 'static {
+    pub fn stopped(&self) -> impl Future<Output = ()> + Send + 'static {
         self.refused().map(drop)
     }
 
     /// Like [`Self::stopped`], but returns the reason: [`StreamError::Closed`] if the peer has received all data.
-    pub(crate) fn refused(&self) -> impl Future<Output = StreamError> + Send + 'static {
+    pub fn refused(&self) -> impl Future<Output = StreamError> + Send + 'static {
         self.stream.stopped().map(|stopped| match stopped {
             Ok(Some(code)) => StreamError::Reset(code),
             Ok(None) => StreamError::Closed,
@@ -322,7 +324,7 @@ impl TunnelRecv {
 
     /// Reads the next chunks without copying them, at most `bytes_max` bytes in total. Returns the number of filled
     /// `chunks`, or `None` at the end of the stream.
-    pub(crate) fn poll_read_chunks(
+    pub fn poll_read_chunks(
         &mut self,
         cx: &mut Context<'_>,
         chunks: &mut [Bytes],
@@ -366,7 +368,7 @@ impl TunnelRecv {
 
     /// Completes when the node's budget has reset this half. A reader that waits for anything other than this stream
     /// must watch it.
-    pub(crate) fn cut(&self) -> impl Future<Output = ()> + Send + 'static {
+    pub fn cut(&self) -> impl Future<Output = ()> + Send + 'static {
         let slot = self.slot.clone();
         async move { slot.cut().await }
     }

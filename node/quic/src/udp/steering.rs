@@ -3,7 +3,7 @@
 //! By default, the kernel selects a socket by addresses and ports. If a connection's address changed, for example
 //! behind a NAT, its packets would reach another shard. So would responses to connections that a proxy dials from the
 //! port that it listens on. The connection id does not change (RFC 8999, section 5), and its first byte identifies
-//! the shard; see [`crate::quic::connection_id`]. Clients choose random ids for their first packets, which spreads
+//! the shard; see [`crate::connection_id`]. Clients choose random ids for their first packets, which spreads
 //! new connections over all shards. A stateless reset does not identify a shard and may reach the wrong one; its
 //! connection then ends by its idle timeout.
 

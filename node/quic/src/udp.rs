@@ -4,6 +4,8 @@
 //!   datagram that the peer receives wakes the sender needlessly.
 //! - A read that fills fewer buffers than it was given has emptied the queue, so no second read is needed.
 
+mod steering;
+
 use std::fmt;
 use std::io::{self, IoSliceMut};
 use std::net::{SocketAddr, UdpSocket};
@@ -21,9 +23,86 @@ use tokio::io::unix::AsyncFd;
 /// The pause before the next attempt to send when no file descriptor is available to wait with.
 const RETRY: Duration = Duration::from_millis(1);
 
+/// The requested size of UDP socket buffers, in bytes. The kernel grants at most `net.core.rmem_max` and `wmem_max`;
+/// the granted size is reported.
+pub const UDP_BUFFER_BYTES: usize = 4 << 20;
+
+const UDP_HEADER_BYTES: i32 = 8;
+const IPV4_HEADER_BYTES: i32 = 20;
+const IPV6_HEADER_BYTES: i32 = 40;
+
+/// A bound UDP socket.
+#[derive(Debug)]
+pub struct UdpBinding {
+    /// The socket.
+    pub socket: Arc<dyn AsyncUdpSocket>,
+    /// The size of the receive buffer that the kernel granted, in bytes.
+    pub receive_buffer_bytes: usize,
+}
+
+/// Binds a socket on the caller's runtime. `shards` sockets share the address, and are bound in the order of their
+/// shards.
+///
+/// # Errors
+/// Returns an error if the address is in use or does not belong to this host.
+pub fn bind(address: SocketAddr, shards: u16) -> io::Result<UdpBinding> {
+    let socket = socket2::Socket::new(
+        socket2::Domain::for_address(address),
+        socket2::Type::DGRAM,
+        Some(socket2::Protocol::UDP),
+    )?;
+    if address.is_ipv6() {
+        // `[::]` also accepts IPv4, independent of the system's default.
+        socket.set_only_v6(false)?;
+    }
+    if shards > 1 {
+        socket.set_reuse_port(true)?;
+    }
+    // Best effort: the kernel reduces the size without an error. The granted size is read below.
+    let _ = socket.set_recv_buffer_size(UDP_BUFFER_BYTES);
+    let _ = socket.set_send_buffer_size(UDP_BUFFER_BYTES);
+    socket.bind(&address.into())?;
+    if shards > 1
+        && let Err(error) = steering::steer(&socket, shards)
+    {
+        tracing::warn!(
+            target: "node::net::system",
+            %error,
+            "the kernel cannot deliver packets to the shard of their connection: agents whose address changes lose their connections, and proxies may not reach each other; set quic.shards = 1"
+        );
+    }
+    let receive_buffer_bytes = socket.recv_buffer_size()?;
+    let socket = Arc::new(QuicSocket::new(socket.into())?);
+    Ok(UdpBinding {
+        socket,
+        receive_buffer_bytes,
+    })
+}
+
+/// Returns the largest UDP payload that this host can send to `remote` without fragmentation, in bytes.
+#[must_use]
+pub fn datagram_bytes_max(remote: SocketAddr) -> Option<u16> {
+    let local = if remote.is_ipv4() {
+        "0.0.0.0:0"
+    } else {
+        "[::]:0"
+    };
+    let socket = std::net::UdpSocket::bind(local).ok()?;
+    // `connect` sends no packet, but makes the kernel look up the route.
+    socket.connect(remote).ok()?;
+    let mtu = nix::sys::socket::getsockopt(&socket, nix::sys::socket::sockopt::IpMtu).ok()?;
+    let headers = UDP_HEADER_BYTES
+        + if remote.is_ipv4() {
+            IPV4_HEADER_BYTES
+        } else {
+            IPV6_HEADER_BYTES
+        };
+    u16::try_from(mtu.clamp(0, 0xffff) - headers).ok()
+}
+
 /// The socket of an endpoint.
 #[derive(Debug)]
-pub(super) struct QuicSocket {
+struct QuicSocket {
     socket: AsyncFd<UdpSocket>,
     state: UdpSocketState,
     /// The kernel's send buffer was full at the last attempt.
@@ -36,7 +115,7 @@ pub(super) struct QuicSocket {
 
 impl QuicSocket {
     /// Registers a bound socket with the caller's runtime.
-    pub(super) fn new(socket: UdpSocket) -> io::Result<Self> {
+    fn new(socket: UdpSocket) -> io::Result<Self> {
         // This also makes the socket non-blocking.
         let state = UdpSocketState::new((&socket).into())?;
         Ok(Self {

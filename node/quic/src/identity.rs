@@ -1,12 +1,13 @@
 //! The identity of a peer, and whether its kind may use the negotiated protocol.
 
 use certs::{Identity, Inspection, Kind};
-use mesh_proto::close::CloseCode;
 use mesh_proto::name::Cluster;
 use mesh_proto::wire::{ALPN_AGENT, ALPN_PEER, ALPN_USER};
 use quinn::ConnectionError;
 use quinn::crypto::rustls::HandshakeData;
 use rustls_pki_types::CertificateDer;
+
+use crate::driver::Connection;
 
 /// The purpose of a connection, from its ALPN protocol.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -51,28 +52,15 @@ pub enum IdentityError {
 
 /// Returns whether a connection ended because one side does not trust the other's certificate: by a TLS alert of
 /// either side (RFC 9001, section 4.8), or by a close after the handshake.
-pub(crate) fn is_untrusted(error: &ConnectionError) -> bool {
-    const CRYPTO: std::ops::Range<u64> = 0x100..0x200;
-    match error {
-        ConnectionError::TransportError(error) => CRYPTO.contains(&error.code.into()),
-        ConnectionError::ConnectionClosed(close) => CRYPTO.contains(&close.error_code.into()),
-        ConnectionError::ApplicationClosed(close) => {
-            close.error_code == CloseCode::WrongKind.code().into()
-                || close.error_code == CloseCode::Untrusted.code().into()
-        }
-        ConnectionError::VersionMismatch
-        | ConnectionError::Reset
-        | ConnectionError::TimedOut
-        | ConnectionError::LocallyClosed
-        | ConnectionError::CidsExhausted => false,
-    }
+pub fn is_untrusted(error: &ConnectionError) -> bool {
+    crate::CloseReason::of(error).is_untrusted()
 }
 
 /// Returns the purpose of an established connection.
 ///
 /// # Errors
 /// Returns [`IdentityError::NoPurpose`] for an unknown protocol.
-pub fn purpose(connection: &super::driver::Connection) -> Result<Purpose, IdentityError> {
+pub fn purpose(connection: &Connection) -> Result<Purpose, IdentityError> {
     let protocol = connection
         .handshake_data()
         .and_then(|data| data.downcast::<HandshakeData>().ok())
@@ -90,18 +78,18 @@ pub fn purpose(connection: &super::driver::Connection) -> Result<Purpose, Identi
 ///
 /// # Errors
 /// [`IdentityError`].
-pub fn identity(connection: &super::driver::Connection) -> Result<Identity, IdentityError> {
+pub fn identity(connection: &Connection) -> Result<Identity, IdentityError> {
     let leaf = certificate(connection).ok_or(IdentityError::NoCertificate)?;
     Ok(Identity::from_certificate(&leaf)?)
 }
 
 /// Returns when the peer's certificate expires, in Unix seconds, or `None` if it cannot be read.
-pub(crate) fn not_after(connection: &super::driver::Connection) -> Option<i64> {
+pub fn not_after(connection: &Connection) -> Option<i64> {
     let inspection = Inspection::of(&certificate(connection)?).ok()?;
     Some(inspection.not_after)
 }
 
-fn certificate(connection: &super::driver::Connection) -> Option<CertificateDer<'static>> {
+fn certificate(connection: &Connection) -> Option<CertificateDer<'static>> {
     let identity = connection.peer_identity()?;
     let chain = identity.downcast::<Vec<CertificateDer<'static>>>().ok()?;
     chain.into_iter().next()
@@ -113,7 +101,7 @@ fn certificate(connection: &super::driver::Connection) -> Option<CertificateDer<
 /// # Errors
 /// [`IdentityError`].
 pub fn client(
-    connection: &super::driver::Connection,
+    connection: &Connection,
     purpose: Purpose,
     own: &Cluster,
 ) -> Result<Identity, IdentityError> {
@@ -152,7 +140,7 @@ mod tests {
 
     /// Every kind, protocol and cluster.
     #[test]
-    fn who_may_speak_what() {
+    fn each_kind_may_use_only_its_protocol() {
         let own = "example.com".parse().unwrap();
         for cluster in ["example.com", "b.example.com"] {
             for kind in [Kind::Proxy, Kind::Agent, Kind::User] {

@@ -19,7 +19,6 @@ use quinn_proto::RttEstimator;
 
 use self::loss::LossClassifier;
 use self::rate::DeliveryRate;
-use crate::config::Congestion;
 
 /// Minimum window in packets, for packets larger than those of Ethernet. RFC 9002, section 7.2 recommends two, but
 /// assumes that ten packets fit into the initial window. quinn sends a packet only if another one would fit after it,
@@ -47,16 +46,27 @@ const BYTES_PER_MICRO: u64 = 1_500;
 /// A window that never blocks. Above 4 GiB, quinn does not pace either.
 const UNLIMITED_WINDOW: u64 = 1 << 40;
 
+/// A congestion control algorithm.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Algorithm {
+    /// CUBIC that does not slow down after random packet loss.
+    Tolerant,
+    /// CUBIC, RFC 9438.
+    Cubic,
+    /// BBR, which the authors of quinn call experimental.
+    Bbr,
+}
+
 /// Returns the factory for the controllers of connections.
-pub(super) fn factory(congestion: Congestion) -> Arc<dyn ControllerFactory + Send + Sync> {
+pub(super) fn factory(congestion: Algorithm) -> Arc<dyn ControllerFactory + Send + Sync> {
     let inner: Arc<dyn ControllerFactory + Send + Sync> = match congestion {
-        Congestion::Tolerant | Congestion::Cubic => Arc::new(CubicConfig::default()),
-        Congestion::Bbr => Arc::new(BbrConfig::default()),
+        Algorithm::Tolerant | Algorithm::Cubic => Arc::new(CubicConfig::default()),
+        Algorithm::Bbr => Arc::new(BbrConfig::default()),
     };
     Arc::new(GovernorConfig {
         inner,
-        is_tolerant: congestion == Congestion::Tolerant,
-        is_cubic: congestion != Congestion::Bbr,
+        is_tolerant: congestion == Algorithm::Tolerant,
+        is_cubic: congestion != Algorithm::Bbr,
     })
 }
 

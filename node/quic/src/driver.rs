@@ -33,4 +33,4 @@ pub use recv::RecvStream;
 pub use send::SendStream;
 
 #[cfg(test)]
-pub(crate) mod tests;
+mod tests;

@@ -23,21 +23,18 @@ use tokio::io::ReadBuf;
 use tokio::time::timeout;
 
 use super::{Connection, Endpoint, RecvStream, SendStream};
-use crate::clock::WallClock;
-use crate::config::QuicConfig;
-use crate::net::{BoxFuture, Listener, Network, Socket, SystemNetwork, UdpBinding};
-use crate::quic::endpoint::{EndpointParts, Shard, agent_client_config, dialling, listen};
-use crate::quic::keys::EndpointKeys;
-use crate::quic::transport::admit;
+use crate::endpoint::{self, Shard};
+use crate::keys::EndpointKeys;
 use crate::random::Random;
+use crate::transport::{Limits, admit};
 
 const PATIENCE: Duration = Duration::from_secs(30);
 
 /// A connected agent and proxy.
-pub(crate) struct Pair {
-    pub(crate) agent: Connection,
+struct Pair {
+    agent: Connection,
     agent_endpoint: Endpoint,
-    pub(crate) proxy: Connection,
+    proxy: Connection,
     proxy_endpoint: Endpoint,
 }
 
@@ -53,35 +50,39 @@ fn credentials(authority: &Authority, kind: Kind, name: &str) -> Credentials {
     .expect("credentials")
 }
 
-async fn pair_on(network: &dyn Network) -> Pair {
+async fn pair_on(faults: Option<&FaultyNetwork>) -> Pair {
     let cluster = "test.example.com".parse().expect("a cluster");
     let authority = Authority::create(cluster, &Validity::days(1).expect("a day")).expect("made");
-    let (random, clock) = (Random::system(), WallClock::system());
+    let random = Random::system();
     let keys = EndpointKeys::random(&mut random.generator());
-    let config = QuicConfig::default();
+    let limits = Limits::FOR_TESTS;
     let near = credentials(&authority, Kind::Proxy, "proxy-1");
     let far = credentials(&authority, Kind::Agent, "a1");
-    let parts = |credentials| EndpointParts {
-        network,
-        random: &random,
-        clock: &clock,
-        credentials,
-        config: &config,
-        keys: &keys,
+    let create = |server| {
+        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
+        let mut socket = crate::udp::bind(address, 1).expect("a socket").socket;
+        if let Some(faults) = faults {
+            socket = Arc::new(FaultySocket(socket, faults.clone()));
+        }
+        let runtime = Arc::new(quinn::TokioRuntime);
+        endpoint::create(
+            socket,
+            runtime,
+            server,
+            &limits,
+            &keys,
+            Shard::ALONE,
+            &random,
+        )
+        .expect("an endpoint")
     };
-    let address = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
-    let proxy_endpoint = listen(
-        &parts(&near),
-        address,
-        &[ALPN_AGENT],
-        Arc::new(()),
-        Shard::ALONE,
-    )
-    .expect("listens")
-    .endpoint;
+    let time = certs::system_time;
+    let tls = certs::proxy_server_config_trusting(&near, Arc::new(()), &[ALPN_AGENT], time());
+    let server = endpoint::server_config(tls.expect("TLS"), &limits, &keys).expect("a server");
+    let tls = certs::client_config(&far, ALPN_AGENT, None, time());
+    let client = endpoint::client_config(tls.expect("TLS"), &limits, &random).expect("a client");
+    let (proxy_endpoint, agent_endpoint) = (create(Some(server)), create(None));
     let address = proxy_endpoint.local_addr().expect("bound");
-    let agent_endpoint = dialling(&parts(&far), address).expect("a socket").endpoint;
-    let client = agent_client_config(&parts(&far), None).expect("a client");
     let dialled = agent_endpoint
         .connect_with(client, address, "proxy.test.example.com")
         .expect("an address");
@@ -100,7 +101,7 @@ async fn pair_on(network: &dyn Network) -> Pair {
     .expect("in time");
     let (agent, proxy) = (agent.expect("connected"), proxy.expect("accepted"));
     for connection in [&agent, &proxy] {
-        admit(connection, &config, config.streams_max);
+        admit(connection, &limits, limits.streams_max);
     }
     Pair {
         agent,
@@ -110,8 +111,8 @@ async fn pair_on(network: &dyn Network) -> Pair {
     }
 }
 
-pub(crate) async fn pair() -> Pair {
-    pair_on(&SystemNetwork).await
+async fn pair() -> Pair {
+    pair_on(None).await
 }
 
 fn body(bytes: usize) -> Vec<u8> {
@@ -454,43 +455,6 @@ impl fmt::Debug for FaultyNetwork {
 #[derive(Debug)]
 struct FaultySocket(Arc<dyn AsyncUdpSocket>, FaultyNetwork);
 
-impl Network for FaultyNetwork {
-    fn bind_udp(&self, address: SocketAddr, shards: u16) -> io::Result<UdpBinding> {
-        let binding = SystemNetwork.bind_udp(address, shards)?;
-        Ok(UdpBinding {
-            socket: Arc::new(FaultySocket(binding.socket, self.clone())),
-            ..binding
-        })
-    }
-
-    fn quic_runtime(&self) -> Arc<dyn quinn::Runtime> {
-        SystemNetwork.quic_runtime()
-    }
-
-    fn listen(&self, address: SocketAddr) -> io::Result<Box<dyn Listener>> {
-        SystemNetwork.listen(address)
-    }
-
-    fn connect(&self, address: SocketAddr) -> BoxFuture<'_, io::Result<Box<dyn Socket>>> {
-        SystemNetwork.connect(address)
-    }
-
-    fn connect_unix<'a>(
-        &'a self,
-        path: &'a std::path::Path,
-    ) -> BoxFuture<'a, io::Result<Box<dyn Socket>>> {
-        SystemNetwork.connect_unix(path)
-    }
-
-    fn resolve<'a>(
-        &'a self,
-        host: &'a str,
-        port: u16,
-    ) -> BoxFuture<'a, io::Result<Vec<SocketAddr>>> {
-        SystemNetwork.resolve(host, port)
-    }
-}
-
 impl AsyncUdpSocket for FaultySocket {
     fn create_io_poller(self: Arc<Self>) -> Pin<Box<dyn UdpPoller>> {
         #[derive(Debug)]
@@ -551,7 +515,7 @@ async fn blocked_packets_are_sent_later() {
             _ => Fate::Sent,
         }
     }));
-    let pair = pair_on(&crowded).await;
+    let pair = pair_on(Some(&crowded)).await;
     echo(&pair, 3, 2 << 20).await;
     assert!(calls.load(Ordering::Relaxed) > 30);
     let lost = pair.proxy.stats().path.lost_packets + pair.agent.stats().path.lost_packets;
@@ -571,7 +535,7 @@ async fn close_does_not_wait_for_unsent_data() {
             Fate::Sent
         }
     }));
-    let pair = pair_on(&network).await;
+    let pair = pair_on(Some(&network)).await;
     let proxy = pair.proxy_endpoint.local_addr().expect("bound");
     blackhole.set(proxy).expect("once");
     let (mut send, _recv) = pair.proxy.open_bi().await.expect("allowed");

@@ -1,0 +1,215 @@
+//! Counts streams, their payload and the time for which they were blocked.
+
+mod blocked;
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+
+use mesh_proto::close::ResetCode;
+use prometheus::{IntCounter, IntCounterVec, IntGauge, Opts, Registry};
+use tokio::sync::Notify;
+
+use self::blocked::{BlockedCollector, BlockedTime};
+
+/// The metrics of all streams of a node. Clones share the counters.
+#[derive(Debug, Clone)]
+pub struct StreamMetrics(Arc<Counters>);
+
+#[derive(Debug)]
+struct Counters {
+    streams_open: IntGauge,
+    streams_waited: IntCounter,
+    bytes_sent: IntCounter,
+    bytes_received: IntCounter,
+    blocked: Arc<BlockedTime>,
+    no_streams: Notify,
+    is_past_drain_deadline: AtomicBool,
+}
+
+impl StreamMetrics {
+    /// Creates the metrics and registers them.
+    ///
+    /// # Errors
+    /// Returns an error if these metrics are already in the registry.
+    pub fn new(registry: &Registry) -> Result<Self, prometheus::Error> {
+        let streams_open = IntGauge::new("mesh_streams_open", "Open tunnel streams.")?;
+        let streams_waited = IntCounter::new(
+            "mesh_streams_waited_total",
+            "Streams that waited to open because the peer's stream limit was reached.",
+        )?;
+        let bytes = Opts::new(
+            "mesh_stream_bytes_total",
+            "Payload carried by tunnel streams, by direction as this node sees it.",
+        );
+        let bytes = IntCounterVec::new(bytes, &["direction"])?;
+        let blocked = BlockedTime::new();
+        registry.register(Box::new(streams_open.clone()))?;
+        registry.register(Box::new(streams_waited.clone()))?;
+        registry.register(Box::new(bytes.clone()))?;
+        registry.register(Box::new(BlockedCollector::new(blocked.clone())?))?;
+        Ok(Self(Arc::new(Counters {
+            streams_open,
+            streams_waited,
+            bytes_sent: bytes.with_label_values(&["sent"]),
+            bytes_received: bytes.with_label_values(&["received"]),
+            blocked,
+            no_streams: Notify::new(),
+            is_past_drain_deadline: AtomicBool::new(false),
+        })))
+    }
+
+    /// Returns the number of open streams.
+    #[must_use]
+    pub fn open(&self) -> i64 {
+        self.0.streams_open.get()
+    }
+
+    /// Returns the payload bytes that all streams have sent.
+    #[must_use]
+    pub fn sent_bytes(&self) -> u64 {
+        self.0.bytes_sent.get()
+    }
+
+    /// Returns the payload bytes that all streams have received.
+    #[must_use]
+    pub fn received_bytes(&self) -> u64 {
+        self.0.bytes_received.get()
+    }
+
+    /// Makes streams that are dropped from now on report the drain deadline as the reason.
+    pub fn set_drain_deadline_passed(&self) {
+        self.0.is_past_drain_deadline.store(true, Ordering::Relaxed);
+    }
+
+    /// Completes when no stream is open.
+    pub async fn all_closed(&self) {
+        loop {
+            let closed = self.0.no_streams.notified();
+            if self.open() == 0 {
+                return;
+            }
+            closed.await;
+        }
+    }
+
+    pub(crate) fn count_wait(&self) {
+        self.0.streams_waited.inc();
+    }
+}
+
+/// Called when a metered stream ends.
+pub type OnEnd = Box<dyn FnOnce(&StreamTotals) + Send + Sync>;
+
+/// Totals of a stream.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct StreamTotals {
+    /// Payload bytes that this node sent.
+    pub sent_bytes: u64,
+    /// Payload bytes that this node received.
+    pub received_bytes: u64,
+    /// Why the peer's data ended before the end of the stream; `None` if it did not.
+    pub cut: Option<&'static str>,
+}
+
+/// Counts a stream as open until the meter is dropped.
+pub struct StreamMeter {
+    metrics: Arc<Counters>,
+    sent_bytes: AtomicU64,
+    received_bytes: AtomicU64,
+    blocked: AtomicBool,
+    cut: OnceLock<&'static str>,
+    on_end: OnceLock<OnEnd>,
+}
+
+impl std::fmt::Debug for StreamMeter {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("StreamMeter")
+            .field("totals", &self.totals())
+            .finish_non_exhaustive()
+    }
+}
+
+impl StreamMeter {
+    /// Counts a new open stream.
+    #[must_use]
+    pub fn open(metrics: &StreamMetrics) -> Arc<Self> {
+        metrics.0.streams_open.inc();
+        Arc::new(Self {
+            metrics: metrics.0.clone(),
+            sent_bytes: AtomicU64::new(0),
+            received_bytes: AtomicU64::new(0),
+            blocked: AtomicBool::new(false),
+            cut: OnceLock::new(),
+            on_end: OnceLock::new(),
+        })
+    }
+
+    /// Sets the callback for the end of the stream. Only the first call has an effect.
+    pub fn on_end(&self, on_end: OnEnd) {
+        let _ = self.on_end.set(on_end);
+    }
+
+    /// Returns the totals so far.
+    #[must_use]
+    pub fn totals(&self) -> StreamTotals {
+        StreamTotals {
+            sent_bytes: self.sent_bytes.load(Ordering::Relaxed),
+            received_bytes: self.received_bytes.load(Ordering::Relaxed),
+            cut: self.cut.get().copied(),
+        }
+    }
+
+    /// Records that the peer's data ended before the end of the stream. Only the first cause is kept.
+    pub fn note_cut(&self, cause: &'static str) {
+        let _ = self.cut.set(cause);
+    }
+
+    /// Returns the code with which the stream is reset if it is dropped before its end.
+    pub(crate) fn drop_code(&self) -> ResetCode {
+        if self.metrics.is_past_drain_deadline.load(Ordering::Relaxed) {
+            ResetCode::DrainDeadline
+        } else {
+            ResetCode::Cancelled
+        }
+    }
+
+    /// Counts payload that was sent.
+    pub fn add_sent(&self, bytes: usize) {
+        self.sent_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
+        self.metrics.bytes_sent.inc_by(bytes as u64);
+    }
+
+    /// Counts payload that was received.
+    pub fn add_received(&self, bytes: usize) {
+        self.received_bytes
+            .fetch_add(bytes as u64, Ordering::Relaxed);
+        self.metrics.bytes_received.inc_by(bytes as u64);
+    }
+
+    /// Records whether flow control or the network blocks the sender. Only the sending half may call this, because
+    /// the update is not atomic.
+    pub(crate) fn set_blocked(&self, blocked: bool) {
+        if self.blocked.load(Ordering::Relaxed) == blocked {
+            return;
+        }
+        self.blocked.store(blocked, Ordering::Relaxed);
+        if blocked {
+            self.metrics.blocked.begin();
+        } else {
+            self.metrics.blocked.end();
+        }
+    }
+}
+
+impl Drop for StreamMeter {
+    fn drop(&mut self) {
+        self.metrics.streams_open.dec();
+        if self.metrics.streams_open.get() == 0 {
+            self.metrics.no_streams.notify_waiters();
+        }
+        let totals = self.totals();
+        if let Some(on_end) = self.on_end.take() {
+            on_end(&totals);
+        }
+    }
+}
