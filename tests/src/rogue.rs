@@ -180,7 +180,7 @@ pub async fn welcome(
 
 /// Exchanges hellos with an agent, sends these bytes, and keeps the connection until the agent closes it.
 #[must_use]
-pub fn tells(cluster: &str, name: &str, bytes: Vec<u8>) -> Serve {
+pub fn sends(cluster: &str, name: &str, bytes: Vec<u8>) -> Serve {
     let (cluster, name) = (cluster.to_owned(), name.to_owned());
     let bytes = Arc::new(bytes);
     serve(move |connection| {
@@ -223,7 +223,7 @@ impl Friend {
     }
 
     /// Sends this view to all current and future agents.
-    pub fn tell(&self, view: Vec<Member>) {
+    pub fn announce(&self, view: Vec<Member>) {
         self.view.send_replace(view);
     }
 }

@@ -174,7 +174,7 @@ fn tables() -> Vec<(String, Vec<Column>)> {
             beside("latency beside 8"),
         ),
         (
-            "Small requests beside 64 downloads that nobody reads, µs".into(),
+            "Small requests beside 64 stalled downloads, µs".into(),
             latency("latency 64 stalled"),
         ),
         (

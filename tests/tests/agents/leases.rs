@@ -10,7 +10,7 @@ use mesh_tests::Result;
 use mesh_tests::pki::Pki;
 use mesh_tests::probe::Metrics;
 use mesh_tests::quic;
-use mesh_tests::rogue::{Friend, Rogue, greeted, hello, member, serve, tells, welcome};
+use mesh_tests::rogue::{Friend, Rogue, greeted, hello, member, sends, serve, welcome};
 use mesh_tests::sim::{Answer as Resolved, FIRST_EPOCH, Link, NodeId, World, run};
 
 use super::support::{MS, SECOND, attempts, connects, gauge, to_count};
@@ -84,7 +84,7 @@ impl Fleet {
             friend,
             agent: agents[0],
         };
-        fleet.friend.tell(fleet.good(world)?);
+        fleet.friend.announce(fleet.good(world)?);
         fleet.wait_until_connected(world).await?;
         Ok(fleet)
     }
@@ -207,7 +207,7 @@ fn rogue(world: &World, name: &str, stage: Stage) -> Result<Rogue> {
         | Stage::DnsSilence
         | Stage::UdpUnreachable
         | Stage::HandshakeTimeout
-        | Stage::BadCertificate => tells(cluster, name, Vec::new()),
+        | Stage::BadCertificate => sends(cluster, name, Vec::new()),
     };
     if stage == Stage::BadCertificate {
         // Issued by an authority that the cluster does not trust.
@@ -248,7 +248,7 @@ async fn stage(world: &mut World, stage: Stage, result: &str) -> Result {
     let before = connects(world, fleet.agent, result)?;
     let mut view = fleet.good(world)?;
     view.extend(bad.clone());
-    fleet.friend.tell(view);
+    fleet.friend.announce(view);
     let most = fail_for(world, &fleet, 60 * SECOND).await?;
     let failed = connects(world, fleet.agent, result)? - before;
     ensure!(failed >= 2 * MEMBERS, "{failed} have ended so");
@@ -260,7 +260,7 @@ async fn stage(world: &mut World, stage: Stage, result: &str) -> Result {
         state: MemberState::Left,
         ..member
     }));
-    fleet.friend.tell(view);
+    fleet.friend.announce(view);
     fleet.wait_until_connected(world).await?;
     drop(rogues);
     // Enough leases are free to recover from a lost connection.
@@ -271,7 +271,7 @@ async fn stage(world: &mut World, stage: Stage, result: &str) -> Result {
     world.restart(fleet.proxies[0]).await?;
     let mut view = fleet.good(world)?;
     view[1].epoch = FIRST_EPOCH + 1;
-    fleet.friend.tell(view);
+    fleet.friend.announce(view);
     fleet.wait_until_connected(world).await
 }
 
@@ -281,7 +281,7 @@ async fn shutdown(world: &mut World, stage: Stage) -> Result {
     let (bad, _rogues) = fleet.bad(world, stage)?;
     let mut view = fleet.good(world)?;
     view.extend(bad);
-    fleet.friend.tell(view);
+    fleet.friend.announce(view);
     let registry = world.bound(fleet.agent)?.registry().clone();
     let inflight = || -> Result<usize> {
         let metrics = Metrics::gather(&registry);

@@ -7,7 +7,7 @@ use certs::Kind;
 use mesh_proto::wire::{Answer, Opened};
 use mesh_tests::Result;
 use mesh_tests::quic;
-use mesh_tests::rogue::{Rogue, Serve, greeted, hello, serve, tells, welcome};
+use mesh_tests::rogue::{Rogue, Serve, greeted, hello, sends, serve, welcome};
 
 use crate::bad_mesh::support::{MINUTE, Mesh, SECOND, scenario};
 
@@ -18,17 +18,17 @@ fn false_proxy_names_are_refused() -> Result {
         let cluster = world.cluster();
         // One that uses a good proxy's name, one of another cluster, and one with another proxy's certificate.
         let rogues = vec![
-            Rogue::start(world, "liar", &tells(cluster, "proxy-1", Vec::new()))?,
+            Rogue::start(world, "liar", &sends(cluster, "proxy-1", Vec::new()))?,
             Rogue::start(
                 world,
                 "stray",
-                &tells("other.example.com", "stray", Vec::new()),
+                &sends("other.example.com", "stray", Vec::new()),
             )?,
             Rogue::start_as(
                 world,
                 "masked",
                 &*world.pki().issue(Kind::Proxy, "somebody")?,
-                &tells(cluster, "masked", Vec::new()),
+                &sends(cluster, "masked", Vec::new()),
             )?,
         ];
         let mesh = Mesh::start(world, rogues).await?;

@@ -4,7 +4,7 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use anyhow::ensure;
 use mesh_tests::Result;
-use mesh_tests::rogue::{encoded, member, tells, view};
+use mesh_tests::rogue::{encoded, member, sends, view};
 use mesh_tests::sim::{Answer, NodeId, World};
 
 use crate::bad_mesh::support::{MINUTE, Mesh, SECOND, gauge, scenario, unroutable_datagrams};
@@ -191,7 +191,7 @@ fn garbage_addresses_are_not_dialled() -> Result {
             "/:7443",
         ];
         let announced = encoded(&view(vec![member("garbage", &garbage)?]))?;
-        let rogues = vec![("teller", tells(cluster, "teller", announced))];
+        let rogues = vec![("teller", sends(cluster, "teller", announced))];
         let mesh = Mesh::with(world, rogues).await?;
         mesh.live(world, 2 * MINUTE).await?;
         assert_eq!(mesh.ignored(world, "address")?, garbage.len());
@@ -226,7 +226,7 @@ fn unreachable_addresses_do_not_block_other_dials() -> Result {
         for index in 0..8 {
             announced.push(member(&format!("maze-{index}"), &addresses)?);
         }
-        mesh.friend.tell(announced.clone());
+        mesh.friend.announce(announced.clone());
         mesh.live(world, 5 * MINUTE).await?;
         let timeouts = mesh.connects(world, "timeout")?;
         ensure!(timeouts >= 8, "{timeouts} dials have ended in 5 minutes");
@@ -234,7 +234,7 @@ fn unreachable_addresses_do_not_block_other_dials() -> Result {
         let late = world.start_proxies(1).await?[0];
         let address = world.quic_addr(late).to_string();
         announced.push(member(world.name(late), &[&address])?);
-        mesh.friend.tell(announced);
+        mesh.friend.announce(announced);
         world
             .within(2 * MINUTE, "it is reached", |w| w.sessions(late) == 1)
             .await?;

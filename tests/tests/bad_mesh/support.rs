@@ -84,7 +84,7 @@ impl Mesh {
             friend,
             rogues,
         };
-        mesh.friend.tell(mesh.good_view(world)?);
+        mesh.friend.announce(mesh.good_view(world)?);
         let agents = world
             .start_agents_with(1, |_, plan| {
                 plan.config.proxies = vec![address.clone()];
@@ -118,7 +118,7 @@ impl Mesh {
         for rogue in &self.rogues {
             view.push(rogue.member()?);
         }
-        self.friend.tell(view);
+        self.friend.announce(view);
         Ok(())
     }
 

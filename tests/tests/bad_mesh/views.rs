@@ -6,7 +6,7 @@ use anyhow::{Context as _, ensure};
 use mesh_proto::name::Generation;
 use mesh_proto::wire::{MEMBERS_MAX, Member};
 use mesh_tests::Result;
-use mesh_tests::rogue::{Rogue, Serve, encoded, member, serve, tells, view, welcome};
+use mesh_tests::rogue::{Rogue, Serve, encoded, member, sends, serve, view, welcome};
 use mesh_tests::sim::FIRST_EPOCH;
 
 use crate::bad_mesh::support::{MINUTE, MS, Mesh, SECOND, scenario, unroutable_datagrams};
@@ -92,7 +92,7 @@ fn names_that_are_none_end_the_connection() -> Result {
         let mut rogues: Vec<(&str, Serve)> = Vec::new();
         for (what, text) in names {
             let bytes = with_placeholder_replaced(named(other.clone())?, text)?;
-            rogues.push((what, tells(cluster, what, bytes)));
+            rogues.push((what, sends(cluster, what, bytes)));
         }
         for (what, text) in [("group-empty", &b""[..]), ("group-odd", b"a group")] {
             let odd = Member {
@@ -101,7 +101,7 @@ fn names_that_are_none_end_the_connection() -> Result {
             };
             rogues.push((
                 what,
-                tells(cluster, what, with_placeholder_replaced(odd, text)?),
+                sends(cluster, what, with_placeholder_replaced(odd, text)?),
             ));
         }
         // A frame with ten thousand members, and one that claims them but ends after the count.
@@ -119,8 +119,8 @@ fn names_that_are_none_end_the_connection() -> Result {
         ensure!(crowd.len() < 256 << 10, "{} bytes", crowd.len());
         let mut claim = crowd[..HEADER_BYTES + COUNT_BYTES].to_vec();
         claim = sized(std::mem::take(&mut claim))?;
-        rogues.push(("crowd", tells(cluster, "crowd", crowd)));
-        rogues.push(("claim", tells(cluster, "claim", claim)));
+        rogues.push(("crowd", sends(cluster, "crowd", crowd)));
+        rogues.push(("claim", sends(cluster, "claim", claim)));
         let whats: Vec<String> = rogues.iter().map(|(what, _)| (*what).to_owned()).collect();
 
         let mesh = Mesh::with(world, rogues).await?;
@@ -161,8 +161,8 @@ fn duplicate_and_missing_members_are_harmless() -> Result {
         let duplicates = encoded(&view(vec![twice.clone(), twice.clone(), twice]))?;
         let absent = encoded(&view(vec![]))?;
         let rogues = vec![
-            ("repeats", tells(cluster, "repeats", duplicates)),
-            ("forgets", tells(cluster, "forgets", absent)),
+            ("repeats", sends(cluster, "repeats", duplicates)),
+            ("forgets", sends(cluster, "forgets", absent)),
         ];
         let mesh = Mesh::with(world, rogues).await?;
         mesh.live(world, 10 * MINUTE).await?;
@@ -183,7 +183,7 @@ fn duplicate_and_missing_members_are_harmless() -> Result {
 fn unannounced_proxy_stays_connected() -> Result {
     scenario("unannounced_proxy_stays_connected", async |world, log| {
         let absent = encoded(&view(vec![]))?;
-        let forgets = tells(world.cluster(), "forgets", absent);
+        let forgets = sends(world.cluster(), "forgets", absent);
         let rogue = Rogue::start(world, "forgets", &forgets)?;
         let address = rogue.address.to_string();
         let agents = world
@@ -224,7 +224,7 @@ fn ten_thousand_members_are_bounded() -> Result {
                 .collect::<Result<Vec<_>>>()?;
             announced.extend(encoded(&view(members))?);
         }
-        let rogues = vec![("crowd", tells(cluster, "crowd", announced))];
+        let rogues = vec![("crowd", sends(cluster, "crowd", announced))];
         let mesh = Mesh::with(world, rogues).await?;
         world
             .until("the view has arrived", |w| {
@@ -346,7 +346,7 @@ fn times_to_live_have_bounds() -> Result {
         )?;
         assert_eq!(mesh.gauge(world, "mesh_agent_desired_proxies")?, 6);
         // No proxy announces them any more.
-        mesh.friend.tell(mesh.good_view(world)?);
+        mesh.friend.announce(mesh.good_view(world)?);
         world.net().set_isolated(mesh.rogues[0].host, true);
         mesh.live(world, 3 * MINUTE + 30 * SECOND).await?;
         assert_eq!(mesh.gauge(world, "mesh_agent_desired_proxies")?, 4);

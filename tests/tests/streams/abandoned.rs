@@ -167,7 +167,7 @@ async fn silent_streams_are_closed() -> Result {
 }
 
 /// A user stops one of its QUIC streams and keeps its connection. The service is silent, so that no failed write
-/// tells the agent.
+/// notifies the agent.
 #[tokio::test]
 async fn a_stream_that_a_user_stops_is_closed() -> Result {
     let (silent, endless) = (deaf().await?, endless().await?);
