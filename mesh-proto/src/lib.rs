@@ -17,6 +17,7 @@
 //! | [`name`] | validated names: clusters, nodes, groups, services, tokens; how users name agents |
 //! | [`target`] | the targets that an agent can be asked to dial |
 //! | [`allow`] | allow lists: the addresses, names and sockets that a node may dial |
+//! | [`backoff`] | the delays between attempts |
 //! | [`grant`] | the permissions of principals at a proxy |
 //! | [`membership`] | the proxies' view of each other |
 //! | [`pool`] | the agent's connection pool: which proxies to dial, when, and which connections to release |
@@ -31,6 +32,7 @@
 //! | [`wire`] | frames, their limits and their encoding |
 
 pub mod allow;
+pub mod backoff;
 pub mod close;
 pub mod epoch;
 #[doc(hidden)]

@@ -1,4 +1,4 @@
-//! A set of tasks with one owner.
+//! A set of tasks with one owner, and optional waits.
 
 use std::future::Future;
 use std::time::Duration;
@@ -6,8 +6,22 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use tokio::runtime::Handle;
 use tokio::task::{JoinError, JoinSet};
+use tokio::time::Instant;
 use tokio_util::future::FutureExt as _;
 use tokio_util::sync::CancellationToken;
+
+/// Awaits `future`, or never completes if there is none. For optional branches of `select!`.
+pub(crate) fn or_pending<F: Future>(future: Option<F>) -> impl Future<Output = F::Output> {
+    match future {
+        Some(future) => future.left_future(),
+        None => std::future::pending().right_future(),
+    }
+}
+
+/// Sleeps until `deadline`, or forever if there is none.
+pub(crate) fn sleep_until(deadline: Option<Instant>) -> impl Future<Output = ()> {
+    or_pending(deadline.map(tokio::time::sleep_until))
+}
 
 /// The tasks of one owner. Dropping the set aborts them.
 #[derive(Debug)]

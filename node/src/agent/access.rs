@@ -2,67 +2,38 @@
 
 use std::sync::Arc;
 
-use mesh_proto::refusal::Reason;
+use mesh_proto::name::NodeName;
 use mesh_proto::wire::{Dial, Refused};
 use tokio::time::Instant;
 
-use super::Shared;
-use super::links::Link;
 use crate::metrics::StreamMeter;
-use crate::net::Socket;
 
 /// One dial. It is logged when this is dropped, exactly once on every path.
 #[derive(Debug)]
-pub(super) struct Access {
-    shared: Arc<Shared>,
-    /// The connection on which the dial arrived.
-    link: Arc<Link>,
-    pub(super) dial: Dial,
-    meter: Arc<StreamMeter>,
-    started: Instant,
+pub(super) struct Access<'a> {
+    pub(super) agent: &'a NodeName,
+    /// The proxy from which the dial arrived.
+    pub(super) proxy: &'a NodeName,
+    pub(super) dial: &'a Dial,
+    pub(super) meter: Arc<StreamMeter>,
+    pub(super) started: Instant,
     /// The answer, or `None` if the dial was cancelled before.
-    result: Option<Result<(), (Reason, String)>>,
+    pub(super) result: Option<Result<(), Refused>>,
 }
 
-impl Access {
-    pub(super) fn begin(
-        shared: Arc<Shared>,
-        link: Arc<Link>,
-        dial: Dial,
-        meter: Arc<StreamMeter>,
-    ) -> Self {
-        Self {
-            shared,
-            link,
-            dial,
-            meter,
-            started: Instant::now(),
-            result: None,
-        }
-    }
-
-    /// Records the result of the dial.
-    pub(super) fn answered(&mut self, connected: &Result<Box<dyn Socket>, Refused>) {
-        self.result = Some(match connected {
-            Ok(_) => Ok(()),
-            Err(refused) => Err((refused.reason, refused.message.clone())),
-        });
-    }
-}
-
-impl Drop for Access {
+impl Drop for Access<'_> {
     fn drop(&mut self) {
         let totals = self.meter.totals();
         let (result, why) = match &self.result {
             Some(Ok(())) => ("ok", None),
-            Some(Err((reason, why))) => (reason.as_str(), Some(why)),
+            Some(Err(refused)) => (refused.reason.as_str(), Some(&refused.message)),
             None => ("cancelled", None),
         };
         tracing::info!(
             target: "access",
             kind = "served",
-            agent = %self.shared.name,
-            proxy = %self.link.proxy,
+            agent = %self.agent,
+            proxy = %self.proxy,
             target = %self.dial.target,
             principal = %self.dial.principal,
             result,

@@ -1,39 +1,26 @@
 //! One attempt to connect: resolves addresses, dials them, and exchanges hellos with the proxy.
-//!
-//! Each address is dialled from a separate UDP port, so that a load balancer that hashes addresses and ports can
-//! select another proxy.
 
-use std::io;
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::stream::FuturesUnordered;
 use mesh_proto::close::CloseCode;
-use mesh_proto::name::{Cluster, NodeName};
+use mesh_proto::name::NodeName;
 use mesh_proto::pool::can_be_dialled;
 use mesh_proto::wire::{
-    AgentFrame, AgentHello, Answer, Open, OpenControl, ProxyFrame, ProxyHello, Refused, Service,
-    WireError,
+    AgentFrame, AgentHello, Answer, Open, OpenControl, ProxyFrame, ProxyHello, Service, WireError,
 };
-use quinn::ConnectionError;
 use rand::seq::SliceRandom as _;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 
 use super::Shared;
 use super::failures::FailureKind;
-use super::metrics::ConnectResult;
-use super::realm::Realm;
 use crate::config::ServiceConfig;
+use crate::connect::{self, ClientRole, ConnectError, ConnectErrorKind, Connector, FrameStream};
 use crate::denied;
 use crate::metrics::gauge_value;
-use crate::net::race::{Alternating, Race};
-use crate::net::resolve_address;
-use crate::quic::endpoint::{self, BoundEndpoint, EndpointError, EndpointParts};
-use crate::quic::frames::FrameReader;
-use crate::quic::identity;
-use crate::quic::transport::StreamLimit;
-use crate::quic::{Connection, Endpoint, RecvStream, SendStream};
+use crate::quic::endpoint::EndpointParts;
+use crate::quic::{CloseReason, Connection, ConnectionError, Endpoint, identity};
 
 /// The most addresses of one name that one attempt tries.
 const ADDRESSES_MAX: usize = 16;
@@ -43,182 +30,105 @@ const ADDRESSES_MAX: usize = 16;
 const ATTEMPT_TIMEOUTS: u32 = 4;
 
 /// A connection whose hello has arrived from the proxy.
-pub(super) struct ProxyConnection {
+pub(super) struct NewSession {
     pub(super) endpoint: Endpoint,
     pub(super) connection: Connection,
-    pub(super) stream_limit: StreamLimit,
-    pub(super) control_send: SendStream,
-    pub(super) control_recv: RecvStream,
-    pub(super) reader: FrameReader,
+    pub(super) control: FrameStream,
     pub(super) hello: ProxyHello,
     /// The services that were announced to the proxy.
     pub(super) services: Vec<Service>,
 }
 
-impl ProxyConnection {
-    /// Closes a connection to a proxy that is already connected.
-    pub(super) async fn close_duplicate(self) {
-        self.connection
-            .close(CloseCode::Superseded.code().into(), b"connected already");
-        let _ = tokio::time::timeout(super::CLOSE_GRACE, self.endpoint.wait_idle()).await;
-    }
+/// A failed attempt, as it is counted and logged.
+#[derive(Debug)]
+pub(super) struct FailedAttempt {
+    pub(super) kind: ConnectErrorKind,
+    pub(super) message: String,
+    /// Equal for all attempts with the same cause. The message may contain the time, if a certificate has expired.
+    pub(super) cause: String,
 }
 
-/// An error of an attempt to connect.
-#[derive(Debug, thiserror::Error)]
-pub(super) enum ConnectError {
-    #[error(
-        "`{address}` cannot be resolved ({error}); check agent.proxies, or the tunnel's addresses, and the resolver of this host"
-    )]
-    Resolve { address: String, error: io::Error },
-    #[error(
-        "nothing answered at {remote} within quic.handshake_timeout ({timeout:?}); check that the proxy runs and that UDP reaches it"
-    )]
-    Timeout {
-        remote: SocketAddr,
-        timeout: Duration,
-    },
-    #[error(
-        "the proxy at {remote} accepted the connection and said no hello within quic.handshake_timeout ({timeout:?}); is it overloaded, or waiting for its peers?"
-    )]
-    Silent {
-        remote: SocketAddr,
-        timeout: Duration,
-    },
-    #[error(
-        "`{address}` resolves to no address that can be dialled, but to {found}; check agent.proxies, and what the proxies advertise"
-    )]
-    Undialable { address: String, found: SocketAddr },
-    #[error(
-        "{remote} and this agent do not trust each other ({error}); check both certificates with `node certs show`: the same cluster, the same authority, not expired; that no `tls.deny` names either of them; and of a tunnel, that each cluster has the other one in a [[trust]]"
-    )]
-    Untrusted {
-        remote: SocketAddr,
-        error: ConnectionError,
-    },
-    #[error(
-        "the proxy at {remote} takes no connection now ({error}); this agent tries it again later, and other proxies meanwhile"
-    )]
-    Refused { remote: SocketAddr, error: String },
-    #[error("the connection to {remote} failed: {error}")]
-    Connection {
-        remote: SocketAddr,
-        error: ConnectionError,
-    },
-    #[error("the proxy at {remote} broke the protocol: {error}")]
-    Protocol { remote: SocketAddr, error: String },
-    #[error("the proxy at {remote} is not wanted: {why}")]
-    Denied { remote: SocketAddr, why: String },
-    #[error("the cluster {cluster} is not trusted here any more (its [[trust]] was removed)")]
-    NotTrusted { cluster: Cluster },
-    #[error("it advertises no address")]
-    NoAddress,
-    #[error(transparent)]
-    Endpoint(#[from] EndpointError),
-}
-
-impl ConnectError {
-    pub(super) fn result(&self) -> ConnectResult {
-        match self {
-            Self::Resolve { .. } | Self::Undialable { .. } => ConnectResult::ResolveFailed,
-            Self::Timeout { .. } | Self::Silent { .. } => ConnectResult::Timeout,
-            Self::Untrusted { .. } | Self::Denied { .. } | Self::NotTrusted { .. } => {
-                ConnectResult::Untrusted
-            }
-            Self::Refused { .. } => ConnectResult::Refused,
-            Self::Connection { .. }
-            | Self::Protocol { .. }
-            | Self::NoAddress
-            | Self::Endpoint(_) => ConnectResult::Failed,
+impl FailedAttempt {
+    fn new(kind: ConnectErrorKind, message: String) -> Self {
+        let cause = message.clone();
+        Self {
+            kind,
+            message,
+            cause,
         }
     }
 
-    /// Returns a text that is equal for all attempts with the same cause. The error's own text may contain the time,
-    /// for example that of an expired certificate.
-    pub(super) fn cause_key(&self) -> String {
-        if let Self::Untrusted { remote, error } = self {
-            match error {
-                ConnectionError::TransportError(error) => {
-                    return format!("{remote}: {}", error.code);
-                }
-                ConnectionError::ConnectionClosed(close) => {
-                    return format!("{remote}: by peer: {}", close.error_code);
-                }
-                ConnectionError::ApplicationClosed(_)
-                | ConnectionError::VersionMismatch
-                | ConnectionError::Reset
-                | ConnectionError::TimedOut
-                | ConnectionError::LocallyClosed
-                | ConnectionError::CidsExhausted => {}
-            }
-        }
-        self.to_string()
+    /// Adds the address, and the config keys that an agent's operator can check.
+    fn at(remote: SocketAddr, error: &ConnectError) -> Self {
+        let message = if let ConnectError::Timeout { timeout } = error {
+            format!(
+                "nothing answered at {remote} within quic.handshake_timeout ({timeout:?}); check that the proxy runs and that UDP reaches it"
+            )
+        } else if error.kind() == ConnectErrorKind::Untrusted {
+            format!(
+                "{remote}: {error}; also check that no `tls.deny` names either of them and, for a tunnel, that each cluster has the other one in a [[trust]]"
+            )
+        } else {
+            format!("{remote}: {error}")
+        };
+        Self::new(error.kind(), message)
     }
 
-    fn of(remote: SocketAddr, timeout: Duration, error: ConnectionError) -> Self {
-        match &error {
-            ConnectionError::TimedOut => Self::Timeout { remote, timeout },
-            ended if identity::is_untrusted(ended) => Self::Untrusted { remote, error },
-            ConnectionError::ConnectionClosed(close)
-                if close.error_code == quinn::TransportErrorCode::CONNECTION_REFUSED =>
-            {
-                Self::Refused {
-                    remote,
-                    error: error.to_string(),
-                }
-            }
-            ConnectionError::ApplicationClosed(close)
-                if close.error_code == CloseCode::Draining.code().into()
-                    || close.error_code == CloseCode::Overloaded.code().into()
-                    || close.error_code == CloseCode::Superseded.code().into() =>
-            {
-                Self::Refused {
-                    remote,
-                    error: error.to_string(),
-                }
-            }
-            ConnectionError::VersionMismatch
-            | ConnectionError::TransportError(_)
-            | ConnectionError::ConnectionClosed(_)
-            | ConnectionError::ApplicationClosed(_)
-            | ConnectionError::Reset
-            | ConnectionError::LocallyClosed
-            | ConnectionError::CidsExhausted => Self::Connection { remote, error },
+    fn closed(connector: &Connector<'_>, error: ConnectionError) -> Self {
+        let (remote, reason) = (connector.remote, CloseReason::of(&error));
+        let mut failed = Self::at(remote, &connector.classify(error));
+        if let CloseReason::Aborted(Some(alert)) = reason {
+            failed.cause = format!("{remote}: sent the TLS alert {alert:?}");
+        } else if let CloseReason::AbortedByPeer(Some(alert)) = reason {
+            failed.cause = format!("{remote}: received the TLS alert {alert:?}");
         }
+        failed
     }
 }
 
 /// Connects to the first address that responds and accepts this agent. If `proxy` is set, accepts only that proxy.
 pub(super) async fn connect(
-    shared: &Arc<Shared>,
+    shared: &Shared,
     addresses: &[String],
     proxy: Option<&NodeName>,
-) -> Result<ProxyConnection, ConnectError> {
-    let timeout = shared.config().common.quic.handshake_timeout;
+) -> Result<NewSession, FailedAttempt> {
+    let config = shared.config();
+    let parts = EndpointParts {
+        network: &*shared.network,
+        random: &shared.random,
+        clock: &shared.clock,
+        credentials: &config.common.credentials,
+        config: &config.common.quic,
+        keys: &shared.keys,
+    };
+    let authority = shared.foreign.as_ref().map(|foreign| foreign.authority());
+    let role = match &authority {
+        None => ClientRole::Agent,
+        Some(Some(authority)) => ClientRole::Tunnel(authority),
+        Some(None) => {
+            let message = format!(
+                "the cluster {} is not trusted here any more (its [[trust]] was removed)",
+                shared.cluster
+            );
+            return Err(FailedAttempt::new(ConnectErrorKind::Untrusted, message));
+        }
+    };
+    let timeout = parts.config.handshake_timeout;
     let end = Instant::now() + timeout * ATTEMPT_TIMEOUTS;
-    let mut names: FuturesUnordered<_> = addresses
+    let names: FuturesUnordered<_> = addresses
         .iter()
         .map(|address| resolve(shared, address, timeout))
         .collect();
-    let mut remotes = Alternating::default();
-    let mut refused = None;
-    loop {
-        // Only handshakes run in parallel, because two addresses may belong to one proxy, which must not see two
-        // sessions of this agent.
-        let handshake = |remote| Box::pin(PendingConnection::establish(shared, remote, proxy, end));
-        match Race::QUIC.run(&mut remotes, &mut names, handshake).await {
-            Ok(pending) => match pending.exchange_hellos(shared).await {
-                Ok(connected) => return Ok(connected),
-                Err(error) => refused = Some(error),
-            },
-            Err(mut failures) => {
-                return Err(failures
-                    .pop()
-                    .or(refused)
-                    .unwrap_or(ConnectError::NoAddress));
-            }
-        }
-    }
+    let handshake = |remote| {
+        let connector = Connector::new(parts, role, remote);
+        let until = end.min(Instant::now() + timeout);
+        Box::pin(PendingSession::establish(shared, connector, proxy, until))
+    };
+    let no_address =
+        || FailedAttempt::new(ConnectErrorKind::Failed, "it advertises no address".into());
+    connect::race_then_greet(names, handshake, |pending| pending.greet(shared))
+        .await
+        .map_err(|failed| failed.unwrap_or_else(no_address))
 }
 
 /// Resolves a name, and selects the addresses to try.
@@ -226,21 +136,20 @@ async fn resolve(
     shared: &Shared,
     address: &str,
     timeout: Duration,
-) -> Result<Vec<SocketAddr>, ConnectError> {
-    let resolving = resolve_address(&*shared.network, address);
-    let resolved = tokio::time::timeout(timeout, resolving)
+) -> Result<Vec<SocketAddr>, FailedAttempt> {
+    let failed = |message| FailedAttempt::new(ConnectErrorKind::ResolveFailed, message);
+    let resolved = connect::resolve(&*shared.network, address, timeout)
         .await
-        .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
-        .map_err(|error| ConnectError::Resolve {
-            address: address.to_owned(),
-            error,
+        .map_err(|error| {
+            failed(format!(
+                "{error}; see agent.proxies, or the tunnel's addresses"
+            ))
         })?;
     let remotes = choose(shared, address, &resolved);
     match resolved.first() {
-        Some(found) if remotes.is_empty() => Err(ConnectError::Undialable {
-            address: address.to_owned(),
-            found: *found,
-        }),
+        Some(found) if remotes.is_empty() => Err(failed(format!(
+            "`{address}` resolves to no address that can be dialled, but to {found}; check agent.proxies, and what the proxies advertise"
+        ))),
         _ => Ok(remotes),
     }
 }
@@ -268,188 +177,114 @@ fn choose(shared: &Shared, address: &str, resolved: &[SocketAddr]) -> Vec<Socket
 }
 
 /// A connection to a proxy that has not sent its hello yet.
-struct PendingConnection {
+struct PendingSession<'a> {
+    connector: Connector<'a>,
     endpoint: Endpoint,
     connection: Connection,
-    remote: SocketAddr,
     /// The deadline for the hello.
     until: Instant,
 }
 
-impl PendingConnection {
+impl<'a> PendingSession<'a> {
     async fn establish(
-        shared: &Arc<Shared>,
-        remote: SocketAddr,
+        shared: &Shared,
+        connector: Connector<'a>,
         proxy: Option<&NodeName>,
-        end: Instant,
-    ) -> Result<Self, ConnectError> {
-        let config = shared.config();
-        let common = &config.common;
-        let timeout = common.quic.handshake_timeout;
-        let now = Instant::now();
-        if now >= end {
-            return Err(ConnectError::Timeout { remote, timeout });
+        until: Instant,
+    ) -> Result<Self, FailedAttempt> {
+        let remote = connector.remote;
+        let failed = |error| FailedAttempt::at(remote, &error);
+        if Instant::now() >= until {
+            return Err(failed(connector.timed_out()));
         }
-        let until = end.min(now + timeout);
-        let quic = endpoint::towards(&common.quic, &*shared.network, remote);
-        let parts = EndpointParts {
-            network: &*shared.network,
-            random: &shared.random,
-            clock: &shared.clock,
-            credentials: &common.credentials,
-            config: &quic,
-            keys: &shared.keys,
-        };
-        let BoundEndpoint {
-            endpoint,
-            receive_buffer_bytes,
-        } = endpoint::dialling(&parts, remote)?;
-        shared
-            .node_metrics
-            .udp_rcvbuf_bytes
-            .set(gauge_value(receive_buffer_bytes));
-        let client = match &shared.realm {
-            Realm::Own => endpoint::agent_client_config(&parts, proxy)?,
-            Realm::Other(other) => {
-                let authority = other.authority().ok_or_else(|| ConnectError::NotTrusted {
-                    cluster: other.cluster.clone(),
-                })?;
-                endpoint::tunnel_client_config(&parts, &authority, proxy)?
+        let bound = connector.bind().map_err(failed)?;
+        let buffer_bytes = gauge_value(bound.receive_buffer_bytes);
+        shared.node_metrics.udp_rcvbuf_bytes.set(buffer_bytes);
+        let endpoint = bound.endpoint;
+        let connecting = connector.start(&endpoint, proxy).map_err(failed)?;
+        let failed = match timeout_at(until, connecting.established()).await {
+            Ok(Ok(connection)) => {
+                let Err(why) = denied::judge_connection(&shared.config().common, &connection)
+                else {
+                    return Ok(Self {
+                        connector,
+                        endpoint,
+                        connection,
+                        until,
+                    });
+                };
+                connection.close(CloseCode::Untrusted.code().into(), why.as_bytes());
+                let message = format!("the proxy at {remote} is not wanted: {why}");
+                FailedAttempt::new(ConnectErrorKind::Untrusted, message)
             }
+            Ok(Err(error)) => FailedAttempt::closed(&connector, error),
+            Err(_) => failed(connector.timed_out()),
         };
-        let server_name = shared.cluster().proxy_dns_name();
-        let connecting = endpoint
-            .connect_with(client, remote, &server_name)
-            .map_err(|error| ConnectError::Protocol {
-                remote,
-                error: error.to_string(),
-            })?;
-        let established = match tokio::time::timeout_at(until, connecting.established()).await {
-            Ok(Ok(connection)) => match denied::judge_connection(common, &connection) {
-                Ok(()) => Ok(connection),
-                Err(why) => {
-                    connection.close(CloseCode::Untrusted.code().into(), why.as_bytes());
-                    Err(ConnectError::Denied { remote, why })
-                }
-            },
-            Ok(Err(error)) => Err(ConnectError::of(remote, timeout, error)),
-            Err(_) => Err(ConnectError::Timeout { remote, timeout }),
-        };
-        match established {
-            Ok(connection) => Ok(Self {
-                endpoint,
-                connection,
-                remote,
-                until,
-            }),
-            Err(error) => {
-                close_endpoint(&endpoint).await;
-                Err(error)
-            }
-        }
+        connect::close(&endpoint, CloseCode::Done, "").await;
+        Err(failed)
     }
 
-    /// Exchanges hellos with the proxy.
-    async fn exchange_hellos(self, shared: &Arc<Shared>) -> Result<ProxyConnection, ConnectError> {
-        let Self {
-            endpoint,
-            connection,
-            remote,
-            until,
-        } = self;
-        let config = shared.config();
-        let quic = &config.common.quic;
-        let timeout = quic.handshake_timeout;
-        let services = announced_services(&config.services);
+    async fn greet(self, shared: &Shared) -> Result<NewSession, FailedAttempt> {
+        let (connection, remote) = (self.connection, self.connector.remote);
+        let services = announced_services(&shared.config().services);
         let exchanged =
-            tokio::time::timeout_at(until, exchange_hellos(shared, &connection, &services)).await;
-        let error = match exchanged {
-            Ok(Ok((control_send, control_recv, reader, hello))) => {
-                let stream_limit = StreamLimit::admit(&connection, quic, quic.streams_max);
-                return Ok(ProxyConnection {
-                    endpoint,
-                    stream_limit,
+            timeout_at(self.until, exchange_hellos(shared, &connection, &services)).await;
+        let failed = match (exchanged, connection.close_reason()) {
+            (Ok(Ok((control, hello))), _) => {
+                return Ok(NewSession {
+                    endpoint: self.endpoint,
                     connection,
-                    control_send,
-                    control_recv,
-                    reader,
+                    control,
                     hello,
                     services,
                 });
             }
-            // A proxy checks the certificate after the handshake is complete for this side. The reason is then in
-            // the connection's close, not in the stream's error.
-            Ok(Err(error)) => match (connection.close_reason(), error) {
-                (Some(reason), _) => ConnectError::of(remote, timeout, reason),
-                (None, HelloError::Refused(error)) => {
+            (Ok(Err(_)), Some(reason)) => FailedAttempt::closed(&self.connector, reason),
+            (Ok(Err(error)), None) => {
+                if let ConnectError::Protocol(why) = &error {
+                    connection.close(CloseCode::ProtocolError.code().into(), why.as_bytes());
+                } else {
                     connection.close(CloseCode::Done.code().into(), b"refused");
-                    ConnectError::Refused { remote, error }
                 }
-                (None, HelloError::Protocol(error)) => {
-                    connection.close(CloseCode::ProtocolError.code().into(), error.as_bytes());
-                    ConnectError::Protocol { remote, error }
-                }
-            },
-            Err(_) => ConnectError::Silent { remote, timeout },
+                FailedAttempt::at(remote, &error)
+            }
+            (Err(_), _) => {
+                let message = format!(
+                    "the proxy at {remote} accepted the connection and said no hello within quic.handshake_timeout ({:?}); is it overloaded, or waiting for its peers?",
+                    self.connector.config.handshake_timeout
+                );
+                FailedAttempt::new(ConnectErrorKind::Timeout, message)
+            }
         };
-        close_endpoint(&endpoint).await;
-        Err(error)
+        connect::close(&self.endpoint, CloseCode::Done, "").await;
+        Err(failed)
     }
-}
-
-/// Closes an endpoint and waits until the proxy is notified. Otherwise, the proxy would keep a half-open connection
-/// until its timeout.
-async fn close_endpoint(endpoint: &Endpoint) {
-    endpoint.close(CloseCode::Done.code().into(), b"");
-    let _ = tokio::time::timeout(super::CLOSE_GRACE, endpoint.wait_idle()).await;
-}
-
-type ControlStream = (SendStream, RecvStream, FrameReader, ProxyHello);
-
-/// An error instead of the proxy's hello.
-enum HelloError {
-    /// The proxy refused this agent, for this reason.
-    Refused(String),
-    /// The proxy violated the protocol, or the connection failed.
-    Protocol(String),
 }
 
 async fn exchange_hellos(
     shared: &Shared,
     connection: &Connection,
     services: &[Service],
-) -> Result<ControlStream, HelloError> {
-    let protocol = |error: &dyn std::fmt::Display| HelloError::Protocol(error.to_string());
-    let (mut send, mut recv) = connection
-        .open_bi()
-        .await
-        .map_err(|error| protocol(&error))?;
-    let hello = hello_bytes(shared, services.to_vec()).map_err(|error| protocol(&error))?;
-    send.write_all(&hello)
-        .await
-        .map_err(|error| protocol(&error))?;
-    let mut reader = FrameReader::default();
-    let answer = reader.next::<Answer>(&mut recv).await;
-    match answer.map_err(|error| protocol(&error))? {
-        Answer::Opened(_) => {}
-        Answer::Refused(Refused {
-            reason, message, ..
-        }) => return Err(HelloError::Refused(format!("{reason}: {message}"))),
+) -> Result<(FrameStream, ProxyHello), ConnectError> {
+    let hello = hello_bytes(shared, services.to_vec()).map_err(ConnectError::protocol)?;
+    let answered = FrameStream::request(connection, &hello).await;
+    let (mut control, answer) = answered.map_err(ConnectError::protocol)?;
+    if let Answer::Refused(refused) = answer {
+        let why = format!("{}: {}", refused.reason, refused.message);
+        return Err(ConnectError::Refused(why));
     }
-    let frame = reader.next::<ProxyFrame>(&mut recv).await;
-    let ProxyFrame::Hello(hello) = frame.map_err(|error| protocol(&error))? else {
-        return Err(protocol(&"its first message is not a hello"));
+    let ProxyFrame::Hello(hello) = control.next().await.map_err(ConnectError::protocol)? else {
+        return Err(ConnectError::protocol("its first message is not a hello"));
     };
-    // The name in the hello must be that of the certificate.
-    let identity = crate::quic::identity::identity(connection).map_err(|error| protocol(&error))?;
+    let identity = identity::identity(connection).map_err(ConnectError::protocol)?;
     if identity.name != hello.name || identity.cluster != hello.cluster {
-        return Err(HelloError::Protocol(format!(
+        return Err(ConnectError::Protocol(format!(
             "it calls itself {} of {}, but its certificate says {identity}",
             hello.name, hello.cluster
         )));
     }
-    reader.converse();
-    Ok((send, recv, reader, hello))
+    control.reader.converse();
+    Ok((control, hello))
 }
 
 fn hello_bytes(shared: &Shared, services: Vec<Service>) -> Result<Vec<u8>, WireError> {

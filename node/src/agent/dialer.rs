@@ -3,21 +3,17 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use mesh_proto::close::ResetCode;
 use mesh_proto::name::AgentRef;
 use mesh_proto::principal::Principal;
 use mesh_proto::refusal::Reason;
 use mesh_proto::target::{InvalidTarget, Target};
-use mesh_proto::wire::{Answer, Dial, Open};
+use mesh_proto::wire::Dial;
 use tokio::time::Instant;
 
 use super::Shared;
-use super::links::Link;
-use crate::metrics::StreamMeter;
-use crate::quic::RecvStream;
-use crate::quic::frames::{self, FrameError, FrameReader};
-use crate::quic::open::{OpenError, open_stream};
-use crate::quic::{TunnelRecv, TunnelSend, TunnelStream};
+use super::connections::ProxyConnection;
+use crate::dial::{DialFailure, EarlyBytes, PendingDial};
+use crate::quic::TunnelStream;
 
 /// The default of [`Dialer::deadline`]. The proxy's `dial_deadline` also applies.
 const DEADLINE: Duration = Duration::from_secs(10);
@@ -59,21 +55,6 @@ pub struct DialRefused {
     pub reason: Reason,
     /// The reason and the remedy, for people.
     pub message: String,
-}
-
-/// Why a dial through one proxy failed.
-struct Refusal {
-    reason: Reason,
-    message: String,
-}
-
-impl Refusal {
-    fn new(reason: Reason, message: impl Into<String>) -> Self {
-        Self {
-            reason,
-            message: message.into(),
-        }
-    }
 }
 
 impl Dialer {
@@ -126,21 +107,31 @@ impl Dialer {
             return Err(DialerError::Leaving);
         }
         let mut last = None;
-        for link in self.shared.links.in_order() {
-            let refusal = match self.dial_through(&link, &target, until).await {
-                Ok(stream) => return Ok(stream),
-                Err(refusal) => refusal,
+        for connection in self.shared.connections.by_preference() {
+            let proxy = &connection.proxy;
+            let Some(in_use) = connection.acquire() else {
+                let message = format!("this agent is leaving the proxy {proxy}");
+                last = Some((Reason::Draining, message));
+                continue;
             };
-            // A lost dial can be repeated, because nothing is sent after `Open` and so no target has received bytes.
-            let elsewhere = refusal.reason.may_try_elsewhere() || refusal.reason == Reason::Lost;
-            last = Some(refusal);
-            if !elsewhere || Instant::now() >= until {
+            let tokens = (in_use, self.shared.earlier_streams.token());
+            let failure = match self.attempt(&connection, &target, until).await {
+                Ok(stream) => {
+                    stream.meter().on_end(Box::new(move |_| drop(tokens)));
+                    return Ok(stream);
+                }
+                Err(failure) => failure,
+            };
+            let reason = failure.reason();
+            let message = failure.message(format_args!("the proxy {proxy}"), self.deadline);
+            last = Some((reason, message));
+            // A lost dial can be repeated, because it has no early bytes.
+            let may_retry = reason.may_try_elsewhere() || reason == Reason::Lost;
+            if !may_retry || Instant::now() >= until {
                 break;
             }
         }
-        let Some(Refusal { reason, message }) = last else {
-            return Err(DialerError::NotConnected);
-        };
+        let (reason, message) = last.ok_or(DialerError::NotConnected)?;
         Err(DialerError::Refused(DialRefused {
             agent: self.agent.clone(),
             target,
@@ -150,108 +141,29 @@ impl Dialer {
     }
 
     /// Dials through one proxy.
-    async fn dial_through(
+    async fn attempt(
         &self,
-        link: &Arc<Link>,
+        connection: &ProxyConnection,
         target: &Target,
         until: Instant,
-    ) -> Result<TunnelStream, Refusal> {
-        let shared = &self.shared;
-        let Some(in_use) = link.acquire() else {
-            let message = format!("this agent is leaving the proxy {}", link.proxy);
-            return Err(Refusal::new(Reason::Draining, message));
-        };
-        let (send, mut recv) =
-            match open_stream(&link.connection, until, &shared.node_metrics).await {
-                Ok(halves) => halves,
-                Err(OpenError::Lost(error)) => return Err(lost(link, &error.to_string())),
-                Err(OpenError::Full) => {
-                    let message = format!(
-                        "this agent already has as many open streams as the proxy {} allows",
-                        link.proxy
-                    );
-                    return Err(Refusal::new(Reason::Overloaded, message));
-                }
-            };
-        let meter = StreamMeter::open(&shared.node_metrics);
-        // The connection counts as in use until the stream ends.
-        let held = (in_use, shared.earlier_streams.token());
-        meter.on_end(Box::new(move |_| drop(held)));
-        let mut send = TunnelSend::new(send, meter.clone());
-        let opening = self.request(link, &mut send, &mut recv, target, until);
-        match tokio::time::timeout_at(until, opening).await {
-            Ok(answered) => {
-                link.set_silent(false);
-                answered?;
-            }
-            Err(_) => {
-                link.set_silent(true);
-                send.reset(ResetCode::DeadlinePassed);
-                let message = format!(
-                    "no answer from the proxy {} within {:?}",
-                    link.proxy, self.deadline
-                );
-                return Err(Refusal::new(Reason::Timeout, message));
-            }
-        }
-        shared
-            .node_metrics
-            .rtt
-            .observe(link.connection.rtt().as_secs_f64());
-        let recv = TunnelRecv::new(recv, meter, &shared.budget);
-        Ok(TunnelStream {
-            home: Some(link.runtime.clone()),
-            ..TunnelStream::of(send, recv)
-        })
-    }
-
-    async fn request(
-        &self,
-        link: &Link,
-        send: &mut TunnelSend,
-        recv: &mut RecvStream,
-        target: &Target,
-        until: Instant,
-    ) -> Result<(), Refusal> {
+    ) -> Result<TunnelStream, DialFailure> {
+        let (shared, quic) = (&self.shared, &connection.quic);
+        let mut early = EarlyBytes::default();
+        let pending = PendingDial::open(quic, until, &shared.node_metrics, &mut early).await?;
         // Reduced by one round trip, so that the proxy's refusal at its deadline still arrives in time.
-        let remaining = until
-            .saturating_duration_since(Instant::now())
-            .saturating_sub(link.connection.rtt());
-        let open = Open::Dial(Dial {
+        let remaining = until.saturating_duration_since(Instant::now() + quic.rtt());
+        let dial = Dial {
             target: target.clone(),
             agent: self.agent.clone(),
-            principal: Principal::Agent(self.shared.name.clone()),
+            principal: Principal::Agent(shared.name.clone()),
             hops_left: 0,
             deadline_ms: u64::try_from(remaining.as_millis()).unwrap_or(u64::MAX),
             trace: None,
             ext: Vec::new(),
-        });
-        let open = frames::encode(&open)
-            .map_err(|error| Refusal::new(Reason::BadTarget, error.to_string()))?;
-        if let Err(error) = send.write_frame(&open).await {
-            return Err(lost(link, &error.to_string()));
-        }
-        match FrameReader::default().next::<Answer>(recv).await {
-            Ok(Answer::Opened(_)) => Ok(()),
-            Ok(Answer::Refused(refused)) => Err(Refusal::new(refused.reason, refused.message)),
-            Err(FrameError::Wire(error)) => {
-                let message = format!(
-                    "the answer of the proxy {} is malformed: {error}",
-                    link.proxy
-                );
-                Err(Refusal::new(Reason::Internal, message))
-            }
-            Err(error @ (FrameError::Read(_) | FrameError::Ended | FrameError::Truncated)) => {
-                Err(lost(link, &error.to_string()))
-            }
-        }
+        };
+        let never = std::future::pending();
+        let result = pending.request(dial, until, never, &shared.budget).await;
+        connection.set_timed_out(matches!(result, Err(DialFailure::Timeout)));
+        result
     }
-}
-
-fn lost(link: &Link, why: &str) -> Refusal {
-    let message = format!(
-        "the proxy {} was lost before it had answered: {why}",
-        link.proxy
-    );
-    Refusal::new(Reason::Lost, message)
 }

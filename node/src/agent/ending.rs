@@ -1,7 +1,8 @@
 //! The reasons for which connections to proxies end.
 
 use mesh_proto::close::CloseCode;
-use quinn::ConnectionError;
+
+use crate::quic::{CloseReason, ConnectionError};
 
 /// Why a connection to a proxy ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -49,22 +50,16 @@ impl Ending {
     }
 
     pub(super) fn of(error: &ConnectionError) -> Self {
-        match error {
-            ConnectionError::ApplicationClosed(close)
-                if close.error_code == CloseCode::Draining.code().into() =>
-            {
-                Self::ProxyLeft
-            }
-            ConnectionError::ApplicationClosed(_) | ConnectionError::ConnectionClosed(_) => {
+        match CloseReason::of(error) {
+            CloseReason::Peer(Some(CloseCode::Draining)) => Self::ProxyLeft,
+            CloseReason::Peer(_) | CloseReason::Refused | CloseReason::AbortedByPeer(_) => {
                 Self::ClosedByProxy
             }
-            ConnectionError::TimedOut => Self::IdleTimeout,
-            ConnectionError::Reset => Self::Reset,
+            CloseReason::TimedOut => Self::IdleTimeout,
+            CloseReason::Reset => Self::Reset,
             // If this side closes for another reason, the caller sets the ending itself.
-            ConnectionError::LocallyClosed => Self::Left,
-            ConnectionError::VersionMismatch
-            | ConnectionError::TransportError(_)
-            | ConnectionError::CidsExhausted => Self::TransportError,
+            CloseReason::Local => Self::Left,
+            CloseReason::Aborted(_) => Self::TransportError,
         }
     }
 }

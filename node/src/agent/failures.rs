@@ -5,17 +5,18 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use mesh_proto::pool::Ignored;
-use mesh_proto::time::Time;
+use tokio::time::Instant;
+
+use crate::throttle::Throttle;
 
 /// The number of failures after which the warning is repeated.
-const REPEAT_WARNING: u32 = 20;
+const REPEAT_WARNING: u64 = 20;
 
 /// The least time between repeated warnings.
 const REPEAT_AFTER: Duration = Duration::from_secs(300);
 
-/// The most warnings about a changed cause until a connection has worked again. A peer could send a different text
-/// each time.
-const CHANGES_MAX: u32 = 4;
+/// The most warnings about a changed cause until a connection has worked again.
+const CHANGES_MAX: u64 = 4;
 
 /// The most failures that are tracked at one time.
 const FAILING_MAX: usize = 64;
@@ -49,12 +50,8 @@ pub(super) enum LogDecision {
 
 #[derive(Debug)]
 struct Failing {
-    cause: String,
-    /// The number of failures since the last warning.
-    since_warning: u32,
-    warnings: u32,
-    warned_at: Time,
-    failed_at: Time,
+    throttle: Throttle<String>,
+    failed_at: Instant,
 }
 
 /// The current failures.
@@ -68,51 +65,33 @@ impl Failures {
     /// Records a failure. `cause` must be equal for all failures with the same cause.
     pub(super) fn failed(
         &mut self,
-        now: Time,
+        now: Instant,
         place: &str,
         kind: FailureKind,
         cause: String,
     ) -> LogDecision {
         let key = (place.to_owned(), kind);
-        if let Some(failing) = self.failing.get_mut(&key)
-            && now < failing.failed_at + FORGET_AFTER
-        {
-            let is_change = failing.cause != cause && failing.warnings < CHANGES_MAX;
-            let is_due =
-                failing.since_warning >= REPEAT_WARNING && failing.warned_at + REPEAT_AFTER <= now;
-            failing.cause = cause;
-            failing.failed_at = now;
-            if !is_change && !is_due {
-                failing.since_warning = failing.since_warning.saturating_add(1);
-                return LogDecision::Repeated;
+        self.failing
+            .retain(|_, failing| now < failing.failed_at + FORGET_AFTER);
+        if !self.failing.contains_key(&key) {
+            let was_full = std::mem::replace(&mut self.is_full, self.failing.len() >= FAILING_MAX);
+            match (self.is_full, was_full) {
+                (true, true) => return LogDecision::Repeated,
+                (true, false) => return LogDecision::TooMany,
+                (false, _) => {}
             }
-            failing.since_warning = 1;
-            failing.warnings = failing.warnings.saturating_add(1);
-            failing.warned_at = now;
-            return LogDecision::Warn;
         }
-        if self.failing.len() >= FAILING_MAX {
-            self.failing
-                .retain(|_, failing| failing.failed_at + FORGET_AFTER > now);
-        }
-        if self.failing.len() >= FAILING_MAX && !self.failing.contains_key(&key) {
-            let was_full = std::mem::replace(&mut self.is_full, true);
-            return if was_full {
-                LogDecision::Repeated
-            } else {
-                LogDecision::TooMany
-            };
-        }
-        self.is_full = false;
-        let failing = Failing {
-            cause,
-            since_warning: 1,
-            warnings: 1,
-            warned_at: now,
+        let failing = self.failing.entry(key).or_insert_with(|| Failing {
+            throttle: Throttle::every(REPEAT_AFTER)
+                .occurrences_min(REPEAT_WARNING)
+                .changes_max(CHANGES_MAX),
             failed_at: now,
-        };
-        self.failing.insert(key, failing);
-        LogDecision::Warn
+        });
+        failing.failed_at = now;
+        match failing.throttle.record(cause, now) {
+            Some(_) => LogDecision::Warn,
+            None => LogDecision::Repeated,
+        }
     }
 
     /// Removes the failures of `place` after a connection has worked for a while.
@@ -127,16 +106,19 @@ impl Failures {
         let is_connecting = |kind| matches!(kind, FailureKind::Connect | FailureKind::Disconnect);
         let mut failing = self.failing.iter().rev();
         let ((place, _), failing) = failing.find(|((_, kind), _)| is_connecting(*kind))?;
-        Some(format!("{place}: {}", failing.cause))
+        Some(format!("{place}: {}", failing.throttle.cause()?))
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::sync::LazyLock;
+
     use super::*;
 
-    fn at(seconds: u64) -> Time {
-        Time::since_start(Duration::from_secs(seconds))
+    fn at(seconds: u64) -> Instant {
+        static START: LazyLock<Instant> = LazyLock::new(Instant::now);
+        *START + Duration::from_secs(seconds)
     }
 
     /// Returns the number of warnings for `count` failures, one every `pause` seconds.

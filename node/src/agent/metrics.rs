@@ -4,9 +4,11 @@ use std::time::Duration;
 
 use mesh_proto::pool::{Counts, Ignored, IgnoredCounts};
 use mesh_proto::refusal::Reason;
+use mesh_proto::wire::Refused;
 use prometheus::{Gauge, Histogram, IntCounterVec, IntGauge, Registry};
 
 use super::ending::Ending;
+use crate::connect::ConnectErrorKind;
 use crate::metrics::{self, MetricsError, NETWORK_SECONDS, gauge_value};
 
 /// The result of an attempt to connect.
@@ -50,6 +52,18 @@ impl ConnectResult {
             Self::Refused => "refused",
             Self::Duplicate => "duplicate",
             Self::Failed => "failed",
+        }
+    }
+}
+
+impl From<ConnectErrorKind> for ConnectResult {
+    fn from(kind: ConnectErrorKind) -> Self {
+        match kind {
+            ConnectErrorKind::ResolveFailed => Self::ResolveFailed,
+            ConnectErrorKind::Timeout => Self::Timeout,
+            ConnectErrorKind::Untrusted => Self::Untrusted,
+            ConnectErrorKind::Refused => Self::Refused,
+            ConnectErrorKind::Failed => Self::Failed,
         }
     }
 }
@@ -194,11 +208,8 @@ impl AgentMetrics {
         }
     }
 
-    pub(super) fn dialled(&self, result: Result<(), Reason>) {
-        let result = match result {
-            Ok(()) => "ok",
-            Err(reason) => reason.as_str(),
-        };
+    pub(super) fn dialled(&self, refused: Option<&Refused>) {
+        let result = refused.map_or("ok", |refused| refused.reason.as_str());
         self.dials.with_label_values(&[result]).inc();
     }
 }

@@ -3,9 +3,10 @@
 //! | file | contents |
 //! |---|---|
 //! | `pool.rs`, `connect.rs` | maintains the connections that `mesh_proto::pool` requests; one attempt to connect |
-//! | `session.rs` | one connection: its control stream, and the dials that arrive on it |
-//! | `target.rs`, `access.rs` | from a dial to a connected socket; the access log |
-//! | `dialer.rs`, `links.rs` | dials that this agent makes, and the connections for them |
+//! | `context.rs`, `lease.rs` | the state of the agent, and that of its pool |
+//! | `session.rs` | one connection, and its control stream |
+//! | `serve.rs`, `access.rs` | from a dial to a connected socket; the access log |
+//! | `dialer.rs`, `connections.rs` | dials that this agent makes, and the connections for them |
 //! | `leave.rs`, `ending.rs`, `failures.rs` | when a leaving agent stops accepting dials; how connections end; limits the log of repeated failures |
 //! | `realm.rs`, `tunnel.rs` | the same pool in a proxy, for connections to another cluster |
 //! | `report.rs`, `metrics.rs` | the status for the admin API; metrics |
@@ -23,133 +24,48 @@
 
 mod access;
 mod connect;
+mod connections;
+mod context;
 pub mod dialer;
 mod ending;
 mod failures;
-pub(crate) mod leave;
-mod links;
+mod lease;
+mod leave;
 pub mod metrics;
 mod pool;
 pub(crate) mod realm;
 mod report;
+mod serve;
 mod session;
-mod target;
 pub(crate) mod tunnel;
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use certs::Identity;
-use mesh_proto::name::{Cluster, InvalidName, NodeName};
+use mesh_proto::name::InvalidName;
 use prometheus::Registry;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
-use tokio_util::task::TaskTracker;
 
+pub(crate) use self::context::Shared;
+use self::context::TunnelParts;
 pub use self::dialer::{DialRefused, Dialer, DialerError};
 use self::leave::{Leave, accepts_dials_for};
 use self::metrics::AgentMetrics;
-use self::realm::Realm;
 pub(crate) use self::report::Observer;
 use crate::clock::WallClock;
 use crate::config::{AgentConfig, Reloaded};
+use crate::connect::CLOSE_GRACE;
 use crate::hooks::Hooks;
-use crate::live::Live;
 use crate::metrics::{MetricsError, NodeMetrics, shards};
 use crate::net::{Network, SystemNetwork};
-use crate::problems::{LastReload, Rejection};
 use crate::quic::keys::EndpointKeys;
 use crate::quic::stall::StallBudget;
 use crate::random::Random;
 use crate::tasks::Tasks;
-
-/// How long closing connections may notify their peers before the sockets close.
-const CLOSE_GRACE: Duration = Duration::from_secs(1);
-
-/// The state that all parts of an agent share.
-#[derive(Debug)]
-pub(crate) struct Shared {
-    /// It can be replaced while the agent runs, so do not keep a copy.
-    config: Live<AgentConfig>,
-    pub(crate) name: NodeName,
-    /// The agent's cluster, which may differ from that of the proxies.
-    own_cluster: Cluster,
-    /// The cluster of the proxies.
-    pub(crate) realm: Realm,
-    pub(crate) network: Arc<dyn Network>,
-    pub(crate) random: Random,
-    pub(crate) clock: WallClock,
-    pub(crate) pool: Arc<pool::PoolState>,
-    pub(crate) links: Arc<links::Links>,
-    pub(crate) hooks: Hooks,
-    /// Distinguishes this process from others with the same identity.
-    pub(crate) instance: [u8; 16],
-    pub(crate) keys: EndpointKeys,
-    pub(crate) node_metrics: NodeMetrics,
-    pub(crate) metrics: AgentMetrics,
-    pub(crate) budget: Arc<StallBudget>,
-    started: Instant,
-    last_reload: LastReload,
-    /// The number of connections whose hello has arrived.
-    pub(crate) connected: watch::Sender<usize>,
-    /// When the last connection ended, or the agent started.
-    down_since: std::sync::Mutex<Instant>,
-    /// Set when the agent starts to leave.
-    pub(crate) leaving: watch::Sender<Option<Leave>>,
-    /// The streams that were opened before the agent started to leave.
-    pub(crate) earlier_streams: TaskTracker,
-    /// Cancelled at the deadline, to cut the remaining connections and streams.
-    pub(crate) cut: CancellationToken,
-}
-
-impl Shared {
-    /// Returns the current config.
-    pub(crate) fn config(&self) -> Arc<AgentConfig> {
-        self.config.now()
-    }
-
-    /// Applies only the denied identities of a new config. Returns the changed keys.
-    pub(crate) fn revoke(&self, denied: BTreeSet<Identity>) -> Vec<String> {
-        let now = self.config();
-        let mut wanted = AgentConfig::clone(&now);
-        wanted.common.denied = denied;
-        let (config, reloaded) = now.apply_reload(wanted);
-        self.config.replace(config);
-        reloaded.changed
-    }
-
-    /// Stores the result of a reload of the config.
-    pub(crate) fn reloaded(&self, result: Result<(), Rejection>) {
-        let now = self.clock.unix_seconds();
-        self.node_metrics.reloaded(result.is_ok(), now);
-        self.last_reload.set(result, now);
-    }
-
-    /// Returns the cluster of the proxies.
-    pub(crate) fn cluster(&self) -> &Cluster {
-        match &self.realm {
-            Realm::Own => &self.own_cluster,
-            Realm::Other(other) => &other.cluster,
-        }
-    }
-
-    fn down_since(&self) -> Instant {
-        *self
-            .down_since
-            .lock()
-            .unwrap_or_else(std::sync::PoisonError::into_inner)
-    }
-
-    fn set_down(&self) {
-        *self
-            .down_since
-            .lock()
-            .unwrap_or_else(std::sync::PoisonError::into_inner) = Instant::now();
-    }
-}
 
 /// An error when an agent starts. Nothing continues to run.
 #[derive(Debug, thiserror::Error)]
@@ -235,17 +151,11 @@ impl Agent {
         node_metrics.reloaded(true, parts.clock.unix_seconds());
         let metrics = AgentMetrics::new(&parts.registry)?;
         let quic = &config.common.quic;
-        let shared = Arc::new(Shared {
-            realm: Realm::Own,
+        let pool_parts = TunnelParts {
             network: parts.network,
             hooks: parts.hooks,
             instance: parts.random.bytes(),
             keys: EndpointKeys::random(&mut parts.random.generator()),
-            pool: Arc::new(pool::PoolState::new(
-                pool::of_config(&config, &config.common.cluster),
-                parts.random.generator(),
-            )),
-            links: Arc::default(),
             random: parts.random,
             clock: parts.clock,
             budget: StallBudget::new(
@@ -255,17 +165,9 @@ impl Agent {
             ),
             node_metrics,
             metrics,
-            started: Instant::now(),
-            last_reload: LastReload::new(),
-            connected: watch::Sender::new(0),
-            down_since: std::sync::Mutex::new(Instant::now()),
-            leaving: watch::Sender::new(None),
-            earlier_streams: TaskTracker::new(),
-            cut: CancellationToken::new(),
-            name: config.common.name.clone(),
-            own_cluster: config.common.cluster.clone(),
-            config: Live::new(config),
-        });
+            shards: parts.shards.clone(),
+        };
+        let shared = Shared::new(pool_parts, config, None, CancellationToken::new());
         let first = parts
             .shards
             .first()
@@ -276,7 +178,7 @@ impl Agent {
         let mut pool = Tasks::new("connection pool");
         pool.spawn_on(pool::run(shared.clone(), parts.shards), &first);
         tracing::info!(
-            agent = %shared.name, cluster = %shared.own_cluster,
+            agent = %shared.name, cluster = %shared.cluster,
             proxies = shared.config().proxies.join(","), "agent started"
         );
         Ok(Self {
@@ -290,7 +192,7 @@ impl Agent {
     /// Returns the number of open connections to proxies, as a watch. `/readyz` uses it.
     #[must_use]
     pub fn connected(&self) -> watch::Receiver<usize> {
-        self.shared.connected.subscribe()
+        self.shared.connections.count()
     }
 
     /// Applies the parts of a new config of the same identity that a running agent can change. Open connections

@@ -1,4 +1,4 @@
-//! The cluster that a pool connects to, and the handler of the dials that arrive from there.
+//! The cluster that a tunnel's pool connects to, and the handler of the dials that arrive from there.
 
 use std::fmt;
 use std::sync::Arc;
@@ -10,16 +10,7 @@ use crate::net::BoxFuture;
 use crate::quic::{Connection, RecvStream, SendStream};
 use crate::trust::{Side, Trust};
 
-/// The cluster that a pool of connections belongs to.
-#[derive(Debug)]
-pub(crate) enum Realm {
-    /// The agent's own cluster. Its proxies dial the agent's targets.
-    Own,
-    /// Another cluster. Its proxies dial into this one.
-    Other(Other),
-}
-
-/// Another cluster.
+/// Another cluster, whose proxies dial into this one.
 #[derive(Debug)]
 pub(crate) struct Other {
     pub(crate) cluster: Cluster,

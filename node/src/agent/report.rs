@@ -27,7 +27,8 @@ impl Observer {
         let shared = &self.shared;
         let config = shared.config();
         let common = &config.common;
-        let (counts, _) = shared.pool.report();
+        let counts = shared.pool.counts();
+        let connections = shared.connections.all();
         Status {
             role: "agent".into(),
             name: common.name.to_string(),
@@ -35,7 +36,7 @@ impl Observer {
             version: env!("CARGO_PKG_VERSION").into(),
             state: if self.is_leaving() {
                 "leaving"
-            } else if *shared.connected.borrow() > 0 {
+            } else if !connections.is_empty() {
                 "connected"
             } else {
                 "connecting"
@@ -51,7 +52,7 @@ impl Observer {
                 held: counts.held,
                 dialling: counts.dialling,
                 streams: shared.node_metrics.streams_open(),
-                proxies: shared.links.report(),
+                proxies: connections.iter().map(|proxy| proxy.report()).collect(),
                 services: config
                     .services
                     .iter()
@@ -70,7 +71,7 @@ impl Observer {
         let shared = &self.shared;
         let mut problems = Vec::new();
         problems.extend(shared.last_reload.problem());
-        let (counts, failing) = shared.pool.report();
+        let (counts, failing) = (shared.pool.counts(), shared.pool.current_failure());
         if !self.is_leaving() && counts.connected < counts.desired {
             let why = failing.map_or_else(String::new, |why| format!(": {why}"));
             problems.push(Problem {

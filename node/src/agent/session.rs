@@ -1,42 +1,262 @@
-//! An open connection to a proxy: its control stream, and the dials that arrive on it.
+//! An open connection to a proxy: its control stream, and the streams that the proxy opens.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use mesh_proto::close::{CloseCode, ResetCode};
-use mesh_proto::name::{Cluster, NodeName};
-use mesh_proto::pool::LetGo;
-use mesh_proto::refusal::Reason;
-use mesh_proto::wire::{
-    AgentFrame, Answer, Connections, Open, Opened, ProxyFrame, Refused, Service, Services,
-    WireError,
-};
-use quinn::ConnectionError;
-use tokio::sync::watch;
+use mesh_proto::close::CloseCode;
+use mesh_proto::wire::{AgentFrame, Connections, ProxyFrame, Service, Services};
 use tokio::time::Instant;
 
-use super::access::Access;
-use super::connect::{self, ProxyConnection};
+use super::connect::{NewSession, announced_services};
+use super::connections::ProxyConnection;
 use super::ending::Ending;
+use super::failures::FailureKind;
+use super::lease::Lease;
 use super::leave::Leave;
-use super::links::Link;
-use super::pool::Lease;
-use super::realm::{Other, Realm};
-use super::{CLOSE_GRACE, Shared, target};
+use super::{Shared, serve};
 use crate::changes::Watcher;
+use crate::connect::{CLOSE_GRACE, FrameStream};
 use crate::denied;
-use crate::forward;
-use crate::metrics::{Packets, StreamMeter};
-use crate::quic::frames::{self, FrameError, FrameReader};
-use crate::quic::{Connection, RecvStream, SendStream};
-use crate::quic::{TunnelRecv, TunnelSend, TunnelStream};
-use crate::tasks::Tasks;
+use crate::quic::frames::FrameError;
+use crate::quic::transport::StreamLimit;
+use crate::tasks::{Tasks, or_pending, sleep_until};
 
 /// The age at which a connection resets the earlier failures of its proxy.
 const SETTLED_AFTER: Duration = Duration::from_secs(60);
 
 /// How long changes of the agent's connections are collected before they are reported to a proxy.
 const REPORT_DELAY: Duration = Duration::from_secs(1);
+
+/// Serves the connection until it ends, or until the agent has left it, because the agent shuts down or the pool
+/// released the connection. `address` is the configured address or the name that was dialled.
+pub(super) async fn run(shared: &Arc<Shared>, new: NewSession, lease: &mut Lease, address: &str) {
+    let mut streams = Tasks::new("stream of a dial");
+    let mut session = Session {
+        shared,
+        lease,
+        connection: shared.connections.insert(new.hello.name, new.connection),
+        control: new.control,
+        services: new.services,
+        sent_leave: None,
+        // Applies if the task is aborted or panics.
+        ending: Ending::TransportError,
+    };
+    let result = session.serve(&mut streams, address).await;
+    session.close(result).await;
+    // The streams have failed with the connection, and their tasks reset the sockets.
+    streams.shutdown(CLOSE_GRACE).await;
+    let _ = tokio::time::timeout(CLOSE_GRACE, new.endpoint.wait_idle()).await;
+}
+
+/// A registered connection. Dropping it removes the connection, and counts its end.
+struct Session<'a> {
+    shared: &'a Arc<Shared>,
+    lease: &'a mut Lease,
+    connection: Arc<ProxyConnection>,
+    control: FrameStream,
+    /// The services that were announced last.
+    services: Vec<Service>,
+    sent_leave: Option<Leave>,
+    ending: Ending,
+}
+
+/// A failure of the control stream. It is a protocol violation unless the connection has ended.
+#[derive(Debug, thiserror::Error)]
+enum ControlError {
+    #[error("it said hello twice")]
+    SecondHello,
+    #[error("on its control stream, {0}")]
+    Read(#[from] FrameError),
+    #[error("its control stream is broken")]
+    Broken,
+}
+
+impl Session<'_> {
+    /// Returns `Ok` when the agent has left.
+    async fn serve(&mut self, streams: &mut Tasks, address: &str) -> Result<(), ControlError> {
+        let (shared, connection) = (self.shared, self.connection.clone());
+        let (proxy, quic) = (&connection.proxy, &connection.quic);
+        let mut stream_limit = {
+            let config = &shared.config().common.quic;
+            StreamLimit::admit(quic, config, config.streams_max)
+        };
+        let foreign = shared.foreign.as_ref();
+        let mut reporter = foreign.is_none().then(|| ConnectionReporter::new(shared));
+        let mut trust_changes = foreign.map(|foreign| foreign.trust.changes());
+        let mut config_changes = shared.config.changes();
+        let mut leaving = shared.leaving.subscribe();
+        let mut settled_at = Some(Instant::now() + SETTLED_AFTER);
+        let mut released = false;
+        // Trust and config may have changed between the handshake and the start of the watches.
+        self.enforce_trust();
+        self.apply_config(false).await?;
+        loop {
+            let agent_leaves = *leaving.borrow_and_update();
+            self.announce_leave(agent_leaves).await?;
+            tokio::select! {
+                biased;
+                () = quic.streams.wait(), if released && streams.len() == 0 => return Ok(()),
+                () = shared.cut.cancelled() => return Ok(()),
+                frame = self.control.next() => match frame? {
+                    ProxyFrame::Released(_) => {
+                        released = true;
+                        quic.streams.close();
+                    }
+                    ProxyFrame::Members(members) => {
+                        quic.count_packets(&shared.node_metrics);
+                        self.lease.members(&shared.metrics, proxy, members, quic.rtt());
+                    }
+                    ProxyFrame::Draining(draining) => {
+                        connection.set_draining();
+                        self.lease.draining(Duration::from_millis(draining.deadline_ms));
+                        tracing::info!(%proxy, deadline_ms = draining.deadline_ms, "the proxy is about to leave");
+                    }
+                    ProxyFrame::Hello(_) => return Err(ControlError::SecondHello),
+                },
+                stream = quic.accept_bi() => {
+                    let (send, recv) = stream.map_err(|_| ControlError::Broken)?;
+                    quic.count_packets(&shared.node_metrics);
+                    if let Some(foreign) = foreign {
+                        let task = foreign.answers.answer(proxy, self.sent_leave.is_some(), send, recv);
+                        streams.spawn_until(&shared.cut, task);
+                    } else {
+                        let task = serve::stream(shared.clone(), connection.clone(), send, recv);
+                        streams.spawn_until(&shared.cut, task);
+                    }
+                    stream_limit.in_use(quic, streams.len());
+                }
+                () = streams.reap() => {}
+                report = or_pending(reporter.as_mut().map(|reporter| reporter.next(shared))) => {
+                    self.send(&report).await?;
+                }
+                () = sleep_until(settled_at) => {
+                    settled_at = None;
+                    shared.pool.mark_settled(address, proxy);
+                }
+                () = config_changes.changed() => self.apply_config(true).await?,
+                () = or_pending(trust_changes.as_mut().map(Watcher::changed)) => self.enforce_trust(),
+                _ = leaving.changed(), if self.sent_leave.is_none_or(|leave| leave.accepts_dials) => {}
+                Ok(()) = self.lease.release.changed(), if self.sent_leave.is_none() => {}
+                () = sleep_until(self.sent_leave.map(|leave| leave.until)) => return Ok(()),
+            }
+        }
+    }
+
+    /// Sends `Leaving` if the agent shuts down or the pool has released the connection, once for each step.
+    async fn announce_leave(&mut self, agent_leaves: Option<Leave>) -> Result<(), ControlError> {
+        let release = *self.lease.release.borrow_and_update();
+        let leave = match (agent_leaves, release) {
+            (Some(leave), _) => Leave {
+                // A draining proxy waits until its agents have left.
+                accepts_dials: leave.accepts_dials && !self.connection.is_draining(),
+                ..leave
+            },
+            (None, Some(why)) if self.sent_leave.is_none() => {
+                let (cluster, proxy) = (&self.shared.cluster, &self.connection.proxy);
+                tracing::info!(%cluster, %proxy, why = why.as_str(), "releasing the connection to a proxy");
+                Leave::at_once(Instant::now() + self.shared.config().common.drain_deadline)
+            }
+            (None, _) => return Ok(()),
+        };
+        if !leave.changes(self.sent_leave) {
+            return Ok(());
+        }
+        self.sent_leave = Some(leave);
+        self.connection.quic.streams.close();
+        self.send(&AgentFrame::Leaving(leave.frame(Instant::now())))
+            .await
+    }
+
+    /// Closes the connection if its proxy is denied, and sends the services if they have changed or the config was
+    /// reloaded. The proxy then closes idle connections through this agent, because their targets may have moved or
+    /// may not be allowed any more.
+    async fn apply_config(&mut self, reloaded: bool) -> Result<(), ControlError> {
+        let (config, quic) = (self.shared.config(), &self.connection.quic);
+        if let Err(why) = denied::judge_connection(&config.common, quic) {
+            tracing::warn!(remote = %quic.remote_address(), why, "ending a connection to a proxy");
+            quic.close(CloseCode::Untrusted.code().into(), why.as_bytes());
+        }
+        let services = announced_services(&config.services);
+        if services == self.services && !reloaded {
+            return Ok(());
+        }
+        self.services.clone_from(&services);
+        let services = Services::new(services, config.common.credentials.not_after());
+        self.send(&AgentFrame::Services(services)).await
+    }
+
+    /// Closes the connection of a tunnel if its proxy is not trusted any more, even while the agent is leaving it.
+    fn enforce_trust(&self) {
+        let quic = &self.connection.quic;
+        if let Some(foreign) = &self.shared.foreign
+            && let Err(why) = foreign.judge(quic)
+        {
+            tracing::warn!(cluster = %foreign.cluster, remote = %quic.remote_address(), why, "ending a connection of a tunnel");
+            quic.close(CloseCode::Untrusted.code().into(), why.as_bytes());
+        }
+    }
+
+    async fn send(&mut self, frame: &AgentFrame) -> Result<(), ControlError> {
+        let bytes = self.shared.hooks.encode(frame);
+        let bytes = bytes.map_err(|_| ControlError::Broken)?;
+        let written = self.control.send.write_all(&bytes).await;
+        written.map_err(|_| ControlError::Broken)
+    }
+
+    /// Closes the connection unless it has ended, and logs the reason.
+    async fn close(mut self, result: Result<(), ControlError>) {
+        let (shared, quic) = (self.shared, &self.connection.quic);
+        let (code, text) = match &result {
+            Ok(()) => (CloseCode::Left, "the agent has left"),
+            Err(ControlError::SecondHello) => (CloseCode::ProtocolError, "a second hello"),
+            Err(ControlError::Read(_)) => (
+                CloseCode::ProtocolError,
+                "protocol error on the control stream",
+            ),
+            Err(ControlError::Broken) => (CloseCode::ProtocolError, "the control stream is broken"),
+        };
+        let mut violation = None;
+        if quic.is_open() {
+            quic.close(code.code().into(), text.as_bytes());
+            violation = result.err();
+        }
+        quic.count_packets(&shared.node_metrics);
+        let reason = quic.closed().await;
+        self.ending = if self.sent_leave.is_some() {
+            Ending::Left
+        } else if violation.is_some() {
+            Ending::ProtocolError
+        } else if self.connection.is_draining() {
+            Ending::ProxyLeft
+        } else {
+            Ending::of(&reason)
+        };
+        let (cluster, proxy) = (&shared.cluster, &self.connection.proxy);
+        if self.ending == Ending::Left {
+            tracing::info!(%cluster, %proxy, %reason, "left the proxy");
+        } else if self.ending == Ending::ProxyLeft {
+            tracing::info!(%cluster, %proxy, %reason, "the proxy has left");
+        } else {
+            let reason = match violation {
+                Some(violation) => format!("the proxy broke the protocol: {violation}"),
+                None => reason.to_string(),
+            };
+            let (pool, cause) = (&shared.pool, self.ending.as_str().to_owned());
+            if pool.record_failure(proxy.as_str(), FailureKind::Disconnect, cause, &reason) {
+                tracing::warn!(%cluster, %proxy, reason, "lost the connection to a proxy, and will connect again");
+            } else {
+                tracing::debug!(%cluster, %proxy, reason, "lost the connection to a proxy again");
+            }
+        }
+    }
+}
+
+impl Drop for Session<'_> {
+    fn drop(&mut self) {
+        self.shared.connections.remove(&self.connection);
+        self.shared.metrics.disconnect(self.ending);
+    }
+}
 
 /// Reports the number of the agent's connections to a proxy of its own cluster.
 struct ConnectionReporter {
@@ -46,14 +266,11 @@ struct ConnectionReporter {
 }
 
 impl ConnectionReporter {
-    fn new(shared: &Shared) -> Option<Self> {
-        match shared.realm {
-            Realm::Own => Some(Self {
-                steps: shared.pool.steps(),
-                last_sent: None,
-                due_at: Some(Instant::now() + REPORT_DELAY),
-            }),
-            Realm::Other(_) => None,
+    fn new(shared: &Shared) -> Self {
+        Self {
+            steps: shared.pool.steps(),
+            last_sent: None,
+            due_at: Some(Instant::now() + REPORT_DELAY),
         }
     }
 
@@ -68,7 +285,7 @@ impl ConnectionReporter {
             tokio::time::sleep_until(at).await;
             self.due_at = None;
             self.steps.mark_unchanged();
-            let (counts, _) = shared.pool.report();
+            let counts = shared.pool.counts();
             let number = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
             let counts = (number(counts.desired), number(counts.connected));
             if self.last_sent.replace(counts) != Some(counts) {
@@ -79,429 +296,6 @@ impl ConnectionReporter {
                     ext: Vec::new(),
                 });
             }
-        }
-    }
-}
-
-async fn next_report(reporter: Option<&mut ConnectionReporter>, shared: &Shared) -> AgentFrame {
-    match reporter {
-        Some(reporter) => reporter.next(shared).await,
-        None => std::future::pending().await,
-    }
-}
-
-/// Counts an open connection. When it is dropped, it counts the end of the connection.
-struct ConnectedGuard<'a> {
-    shared: &'a Shared,
-    ending: Ending,
-}
-
-impl<'a> ConnectedGuard<'a> {
-    fn new(shared: &'a Shared) -> Self {
-        shared.connected.send_modify(|connected| *connected += 1);
-        Self {
-            shared,
-            // Applies if the task is aborted or panics.
-            ending: Ending::TransportError,
-        }
-    }
-}
-
-impl Drop for ConnectedGuard<'_> {
-    fn drop(&mut self) {
-        let Self { shared, ending } = self;
-        shared.connected.send_modify(|connected| {
-            *connected -= 1;
-            if *connected == 0 {
-                shared.set_down();
-            }
-        });
-        shared.metrics.disconnect(*ending);
-    }
-}
-
-/// Serves the connection until it ends, or until the agent has left it, because the agent shuts down or the pool
-/// released the connection.
-pub(super) async fn run(
-    shared: &Arc<Shared>,
-    connected: ProxyConnection,
-    lease: &mut Lease,
-    place: &str,
-    mut let_go: watch::Receiver<Option<LetGo>>,
-) {
-    let ProxyConnection {
-        endpoint,
-        connection,
-        mut stream_limit,
-        mut control_send,
-        mut control_recv,
-        mut reader,
-        hello,
-        mut services,
-    } = connected;
-    let registered = shared
-        .links
-        .register(hello.name.clone(), connection.clone());
-    let other = match &shared.realm {
-        Realm::Own => None,
-        Realm::Other(other) => Some(other),
-    };
-    let mut trust = other.map(|other| other.trust.changes());
-    if let Some(other) = other {
-        // Trust may have changed between the handshake and the start of the watch.
-        enforce_trust(other, &connection);
-    }
-    // The config may also have changed; the first iteration applies it.
-    let mut config_changes = shared.config.changes();
-    let mut configured = false;
-    let mut reloaded = false;
-    let link = &registered.link;
-    let mut own_dials = link.watch();
-    let mut guard = ConnectedGuard::new(shared);
-    let mut reporter = ConnectionReporter::new(shared);
-    let mut settled_at = Some(Instant::now() + SETTLED_AFTER);
-    let mut broken = None;
-    let mut streams = Tasks::new("stream of a dial");
-    let packets = Packets::default();
-    let mut leaving = shared.leaving.subscribe();
-    let mut sent_leave: Option<Leave> = None;
-    let mut released = false;
-    let mut proxy_leaves = false;
-    loop {
-        let let_go_now = *let_go.borrow_and_update();
-        let agent_leaves = *leaving.borrow_and_update();
-        let wanted = match (agent_leaves, let_go_now) {
-            (Some(leave), _) => Some(Leave {
-                // A draining proxy waits until its agents have left.
-                accepts_dials: leave.accepts_dials && !proxy_leaves,
-                ..leave
-            }),
-            (None, Some(_)) => {
-                let until = Instant::now() + shared.config().common.drain_deadline;
-                Some(Leave::at_once(until))
-            }
-            (None, None) => None,
-        };
-        if let Some(wanted) = wanted
-            && wanted.changes(sent_leave)
-        {
-            if let (None, Some(why)) = (agent_leaves, let_go_now) {
-                tracing::info!(cluster = %hello.cluster, proxy = %hello.name, why = why.as_str(), "releasing the connection to a proxy");
-            }
-            sent_leave = Some(wanted);
-            link.set_leaving();
-            let frame = AgentFrame::Leaving(wanted.frame(Instant::now()));
-            let Ok(bytes) = shared.hooks.encode(&frame) else {
-                break;
-            };
-            if control_send.write_all(&bytes).await.is_err() {
-                break;
-            }
-        }
-        if !configured {
-            configured = true;
-            enforce_denial(shared, &connection);
-            if !announce(shared, &mut services, reloaded, &mut control_send).await {
-                break;
-            }
-        }
-        let dialling = own_dials.borrow_and_update().streams > 0;
-        if released && streams.len() == 0 && !dialling {
-            connection.close(CloseCode::Left.code().into(), b"the agent has left");
-            break;
-        }
-        tokio::select! {
-            biased;
-            () = shared.cut.cancelled() => {
-                connection.close(CloseCode::Left.code().into(), b"the agent has left");
-                break;
-            }
-            frame = reader.next::<ProxyFrame>(&mut control_recv) => match frame {
-                Ok(ProxyFrame::Released(_)) => released = true,
-                Ok(ProxyFrame::Members(members)) => {
-                    packets.count(&shared.node_metrics, &connection);
-                    lease.members(shared, &hello.name, members, connection.rtt());
-                }
-                Ok(ProxyFrame::Draining(draining)) => {
-                    proxy_leaves = true;
-                    link.set_draining();
-                    lease.draining(Duration::from_millis(draining.deadline_ms));
-                    tracing::info!(proxy = %hello.name, deadline_ms = draining.deadline_ms, "the proxy is about to leave");
-                }
-                Ok(ProxyFrame::Hello(_)) => {
-                    connection.close(CloseCode::ProtocolError.code().into(), b"a second hello");
-                    broken = Some("it said hello twice".to_owned());
-                    break;
-                }
-                Err(error) => {
-                    if connection.close_reason().is_none() {
-                        connection.close(CloseCode::ProtocolError.code().into(), b"protocol error on the control stream");
-                        broken = Some(format!("on its control stream, {error}"));
-                    }
-                    break;
-                }
-            },
-            stream = connection.accept_bi() => match stream {
-                Ok((send, recv)) => {
-                    packets.count(&shared.node_metrics, &connection);
-                    if let Realm::Other(other) = &shared.realm {
-                        let answered = other.answers.answer(&hello.name, sent_leave.is_some(), send, recv);
-                        streams.spawn_until(&shared.cut, answered);
-                    } else {
-                        let served = serve_stream(shared.clone(), link.clone(), connection.rtt(), send, recv);
-                        streams.spawn_until(&shared.cut, served);
-                    }
-                    stream_limit.in_use(&connection, streams.len());
-                }
-                Err(_) => break,
-            },
-            () = streams.reap() => {}
-            // The sender is dropped with the connection's registration, after this loop.
-            Ok(()) = own_dials.changed(), if released => {}
-            frame = next_report(reporter.as_mut(), shared) => {
-                let Ok(bytes) = shared.hooks.encode(&frame) else {
-                    break;
-                };
-                if control_send.write_all(&bytes).await.is_err() {
-                    break;
-                }
-            }
-            () = until(settled_at), if settled_at.is_some() => {
-                settled_at = None;
-                lease.mark_settled(place, &hello.name);
-            }
-            () = config_changes.changed() => (configured, reloaded) = (false, true),
-            () = changed(trust.as_mut()) => {
-                if let Some(other) = other {
-                    enforce_trust(other, &connection);
-                }
-            }
-            _ = leaving.changed(), if sent_leave.is_none_or(|leave| leave.accepts_dials) => {}
-            Ok(()) = let_go.changed(), if sent_leave.is_none() => {}
-            () = until(sent_leave.map(|leave| leave.until)) => {
-                connection.close(CloseCode::Left.code().into(), b"the agent has left");
-                break;
-            }
-        }
-    }
-    drop(registered);
-    packets.count(&shared.node_metrics, &connection);
-    let reason = match connection.close_reason() {
-        Some(reason) => reason,
-        None => {
-            // A connection cannot work without its control stream.
-            let why = b"the control stream is broken";
-            connection.close(CloseCode::ProtocolError.code().into(), why);
-            broken.get_or_insert_with(|| "its control stream is broken".to_owned());
-            connection.closed().await
-        }
-    };
-    guard.ending = if sent_leave.is_some() {
-        Ending::Left
-    } else if broken.is_some() {
-        Ending::ProtocolError
-    } else if proxy_leaves {
-        Ending::ProxyLeft
-    } else {
-        Ending::of(&reason)
-    };
-    log_end(
-        lease,
-        shared.cluster(),
-        &hello.name,
-        guard.ending,
-        &reason,
-        broken,
-    );
-    drop(guard);
-    // The streams have failed with the connection, and their tasks reset the sockets.
-    streams.shutdown(CLOSE_GRACE).await;
-    let _ = tokio::time::timeout(CLOSE_GRACE, endpoint.wait_idle()).await;
-}
-
-fn log_end(
-    lease: &Lease,
-    cluster: &Cluster,
-    proxy: &NodeName,
-    ending: Ending,
-    reason: &ConnectionError,
-    broken: Option<String>,
-) {
-    match ending {
-        Ending::Left => tracing::info!(%cluster, %proxy, %reason, "left the proxy"),
-        Ending::ProxyLeft => tracing::info!(%cluster, %proxy, %reason, "the proxy has left"),
-        Ending::IdleTimeout
-        | Ending::ClosedByProxy
-        | Ending::Reset
-        | Ending::ProtocolError
-        | Ending::TransportError => {
-            let why = broken.map_or_else(
-                || reason.to_string(),
-                |broken| format!("the proxy broke the protocol: {broken}"),
-            );
-            if lease.record_loss(proxy, ending, &why) {
-                tracing::warn!(%cluster, %proxy, reason = why, "lost the connection to a proxy, and will connect again");
-            } else {
-                tracing::debug!(%cluster, %proxy, reason = why, "lost the connection to a proxy again");
-            }
-        }
-    }
-}
-
-/// Closes the connection if its proxy is not trusted any more, even while the agent is leaving it.
-fn enforce_trust(other: &Other, connection: &Connection) {
-    if let Err(why) = other.judge(connection) {
-        tracing::warn!(cluster = %other.cluster, remote = %connection.remote_address(), why, "ending a connection of a tunnel");
-        connection.close(CloseCode::Untrusted.code().into(), why.as_bytes());
-    }
-}
-
-/// Sends the agent's services to the proxy if they have changed or the config was reloaded. The proxy then closes idle
-/// connections through this agent, because their targets may have moved or may not be allowed any more. Returns
-/// `false` if the stream has failed.
-async fn announce(
-    shared: &Shared,
-    sent: &mut Vec<Service>,
-    reloaded: bool,
-    send: &mut SendStream,
-) -> bool {
-    let config = shared.config();
-    let services = connect::announced_services(&config.services);
-    if services == *sent && !reloaded {
-        return true;
-    }
-    sent.clone_from(&services);
-    let certificate_end = config.common.credentials.not_after();
-    let frame = AgentFrame::Services(Services::new(services, certificate_end));
-    match shared.hooks.encode(&frame) {
-        Ok(bytes) => send.write_all(&bytes).await.is_ok(),
-        Err(_) => false,
-    }
-}
-
-/// Closes the connection if its proxy is denied.
-fn enforce_denial(shared: &Shared, connection: &Connection) {
-    if let Err(why) = denied::judge_connection(&shared.config().common, connection) {
-        tracing::warn!(remote = %connection.remote_address(), why, "ending a connection to a proxy");
-        connection.close(CloseCode::Untrusted.code().into(), why.as_bytes());
-    }
-}
-
-async fn changed(watcher: Option<&mut Watcher>) {
-    match watcher {
-        Some(watcher) => watcher.changed().await,
-        None => std::future::pending().await,
-    }
-}
-
-async fn until(deadline: Option<Instant>) {
-    match deadline {
-        Some(deadline) => tokio::time::sleep_until(deadline).await,
-        None => std::future::pending().await,
-    }
-}
-
-/// Serves one stream, from the dial request to the end of the forwarding.
-async fn serve_stream(
-    shared: Arc<Shared>,
-    link: Arc<Link>,
-    rtt: Duration,
-    send: SendStream,
-    mut recv: RecvStream,
-) {
-    let is_earlier = shared.leaving.borrow().is_none();
-    let _earlier = is_earlier.then(|| shared.earlier_streams.token());
-    let meter = StreamMeter::open(&shared.node_metrics);
-    shared.node_metrics.rtt.observe(rtt.as_secs_f64());
-    let mut send = TunnelSend::new(send, meter.clone());
-    let mut reader = FrameReader::default();
-    let timeout = shared.config().common.quic.handshake_timeout;
-    let request = match tokio::time::timeout(timeout, reader.next::<Open>(&mut recv)).await {
-        Ok(Ok(Open::Dial(dial))) => Ok(dial),
-        Ok(Ok(Open::Control(_))) => Err(Refused::new(
-            Reason::Unsupported,
-            "the agent already has a control stream with its proxy",
-        )),
-        Ok(Ok(Open::Routes(_) | Open::Find(_) | Open::ClusterRoutes(_) | Open::Admin(_))) => {
-            Err(Refused::new(
-                Reason::Unsupported,
-                "an agent has no routes; only proxies exchange them",
-            ))
-        }
-        Ok(Err(FrameError::Wire(error @ WireError::UnknownFrame { .. }))) => Err(Refused::new(
-            Reason::Unsupported,
-            &format!(
-                "this agent does not know that request ({error}); it may be older than the proxy"
-            ),
-        )),
-        Ok(Err(FrameError::Wire(error))) => {
-            tracing::warn!(%error, "a proxy sent a malformed request");
-            Err(Refused::new(
-                Reason::Internal,
-                &format!("the request is malformed: {error}"),
-            ))
-        }
-        Ok(Err(FrameError::Ended | FrameError::Truncated | FrameError::Read(_))) => return,
-        Err(_) => Err(Refused::new(
-            Reason::Timeout,
-            "no request arrived on the stream",
-        )),
-    };
-    // Declared here, so that the dial is logged when the stream has ended.
-    let mut access = None;
-    let connected = match request {
-        Ok(dial) => {
-            let started = Instant::now();
-            let access = access.insert(Access::begin(shared.clone(), link, dial, meter.clone()));
-            let dial = &access.dial;
-            // Cancels the dial if its user disconnects.
-            let connected = tokio::select! {
-                biased;
-                connected = target::connect(&shared, dial) => connected,
-                () = send.stopped() => return,
-            };
-            if !dial.is_probe() {
-                shared
-                    .metrics
-                    .dial_duration
-                    .observe(started.elapsed().as_secs_f64());
-                shared.metrics.dialled(
-                    connected
-                        .as_ref()
-                        .map(drop)
-                        .map_err(|refused| refused.reason),
-                );
-            }
-            access.answered(&connected);
-            connected
-        }
-        Err(refused) => {
-            shared.metrics.dialled(Err(refused.reason));
-            Err(refused)
-        }
-    };
-    match connected {
-        Ok(socket) => {
-            // The target is reset unless forwarding ends in order.
-            socket.set_reset_on_close(true);
-            let Ok(answer) = frames::encode(&Answer::Opened(Opened::default())) else {
-                return;
-            };
-            if send.write_frame(&answer).await.is_err() {
-                return;
-            }
-            let recv = TunnelRecv::new(recv, meter, &shared.budget);
-            if let Err(error) = forward::socket(socket, TunnelStream::of(send, recv)).await {
-                tracing::debug!(%error, "a stream failed");
-            }
-        }
-        Err(refused) => {
-            if let Ok(answer) = frames::encode(&Answer::Refused(refused))
-                && send.write_frame(&answer).await.is_ok()
-            {
-                send.finish();
-            }
-            let _ = recv.stop(ResetCode::Refused.code().into());
         }
     }
 }

@@ -4,31 +4,19 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use certs::Credentials;
 use mesh_proto::close::CloseCode;
 use mesh_proto::name::NodeName;
 use mesh_proto::wire::{Answer, Open, OpenControl};
-use quinn::ConnectionError;
 use tokio::net::UdpSocket;
 
 use super::NETWORK;
 use crate::clock::WallClock;
 use crate::config::{CommonConfig, QuicConfig};
-use crate::quic::endpoint::{self, EndpointParts};
-use crate::quic::frames::{self, FrameReader};
-use crate::quic::identity;
+use crate::connect::{ClientRole, ConnectError, Connector, FrameStream};
+use crate::quic::endpoint::EndpointParts;
 use crate::quic::keys::EndpointKeys;
-use crate::quic::{Connection, Endpoint};
+use crate::quic::{CloseReason, Connection, ConnectionError, Endpoint, frames, identity};
 use crate::random::Random;
-
-/// The role in which the node of the config connects.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum DialRole {
-    /// An agent that connects to a proxy.
-    Agent,
-    /// A proxy that connects to another proxy of its cluster.
-    Peer,
-}
 
 /// Upper limit for the configured handshake timeout, because a user waits for the result.
 const HANDSHAKE_MAX: Duration = Duration::from_secs(5);
@@ -43,7 +31,7 @@ const KEEPALIVE: Duration = Duration::from_millis(50);
 #[derive(Debug)]
 pub(super) struct Dialer {
     pub(super) common: CommonConfig,
-    pub(super) role: DialRole,
+    pub(super) role: ClientRole<'static>,
     quic: QuicConfig,
     random: Random,
     clock: WallClock,
@@ -81,7 +69,7 @@ impl DialFailure {
 }
 
 impl Dialer {
-    pub(super) fn new(common: &CommonConfig, role: DialRole) -> Self {
+    pub(super) fn new(common: &CommonConfig, role: ClientRole<'static>) -> Self {
         let random = Random::system();
         Self {
             common: common.clone(),
@@ -94,10 +82,6 @@ impl Dialer {
             keys: EndpointKeys::random(&mut random.generator()),
             random,
         }
-    }
-
-    fn credentials(&self) -> &Credentials {
-        &self.common.credentials
     }
 
     /// Connects from a new port.
@@ -122,7 +106,7 @@ impl Dialer {
     }
 
     async fn connect(&self, remote: SocketAddr) -> Result<AcceptedConnection, DialFailure> {
-        let local_failure = |error: String| {
+        let local_failure = |error: ConnectError| {
             let remedy = "check the limits of this host and the restrictions of this process";
             DialFailure::new(format!("cannot dial {remote}: {error}"), remedy)
         };
@@ -130,33 +114,19 @@ impl Dialer {
             network: &NETWORK,
             random: &self.random,
             clock: &self.clock,
-            credentials: self.credentials(),
+            credentials: &self.common.credentials,
             config: &self.quic,
             keys: &self.keys,
         };
-        let endpoint = endpoint::dialling(&parts, remote)
-            .map_err(|error| local_failure(error.to_string()))?
-            .endpoint;
-        let client = match self.role {
-            DialRole::Agent => endpoint::agent_client_config(&parts, None),
-            DialRole::Peer => endpoint::peer_client_config(
-                self.credentials(),
-                &self.quic,
-                None,
-                &self.random,
-                &self.clock,
-            ),
-        };
-        let client = client.map_err(|error| local_failure(error.to_string()))?;
-        let name = self.common.cluster.proxy_dns_name();
-        let connection = endpoint
-            .connect_with(client, remote, &name)
-            .map_err(|error| local_failure(error.to_string()))?
-            .established()
-            .await
-            .map_err(|error| connection_failure(remote, &error))?;
+        let mut connector = Connector::new(parts, self.role, remote);
+        // The check measures the path, so it does not rely on the MTU of the local route.
+        connector.config.mtu_max = self.quic.mtu_max;
+        let endpoint = connector.bind().map_err(local_failure)?.endpoint;
+        let connecting = connector.start(&endpoint, None).map_err(local_failure)?;
+        let established = connecting.established().await;
+        let connection = established.map_err(|error| connection_failure(remote, &error))?;
         let proxy = identity::identity(&connection)
-            .map_err(|error| local_failure(error.to_string()))?
+            .map_err(|error| local_failure(ConnectError::protocol(error)))?
             .name;
         // The handshake completes here before the proxy has verified this node's certificate.
         let clock = match tokio::time::timeout(ANSWER_MAX, request_answer(&connection)).await {
@@ -200,12 +170,10 @@ impl AcceptedConnection {
 /// Asks the proxy whether it accepts the connection. Returns `None` if it does not. The inner value is the proxy's time
 /// in Unix milliseconds, if it sent one.
 async fn request_answer(connection: &Connection) -> Option<Option<u64>> {
-    let (mut send, mut recv) = connection.open_bi().await.ok()?;
     let open = frames::encode(&Open::Control(OpenControl::check_only())).ok()?;
-    send.write_all(&open).await.ok()?;
-    match FrameReader::default().next::<Answer>(&mut recv).await {
-        Ok(Answer::Opened(opened)) => Some(opened.clock()),
-        Ok(Answer::Refused(_)) | Err(_) => None,
+    match FrameStream::request(connection, &open).await.ok()? {
+        (_, Answer::Opened(opened)) => Some(opened.clock()),
+        (_, Answer::Refused(_)) => None,
     }
 }
 
@@ -254,54 +222,35 @@ fn network_failure(remote: SocketAddr, error: &io::Error) -> DialFailure {
 /// Explains why a connection ended before the proxy accepted it.
 fn connection_failure(remote: SocketAddr, error: &ConnectionError) -> DialFailure {
     const COMPARE: &str = "compare `node certs show` of ca.pem and of the certificates on both hosts: they need the same cluster and authority (sha256), and must not be expired; compare the clocks too";
-    if identity::is_untrusted(error) {
-        let who = match error {
-            ConnectionError::TransportError(_) => "this node does not trust the proxy at",
-            ConnectionError::VersionMismatch
-            | ConnectionError::ConnectionClosed(_)
-            | ConnectionError::ApplicationClosed(_)
-            | ConnectionError::Reset
-            | ConnectionError::TimedOut
-            | ConnectionError::LocallyClosed
-            | ConnectionError::CidsExhausted => "this node is not trusted by the proxy at",
-        };
-        return DialFailure::new(format!("{who} {remote}: {error}"), COMPARE);
-    }
-    match error {
-        ConnectionError::Reset => DialFailure::new(
-            format!("{remote} does not recognize a connection that it just accepted"),
-            "a load balancer sends packets of one connection to several proxies: it must keep a client's address and port with one",
-        ),
-        ConnectionError::ConnectionClosed(close)
-            if close.error_code == quinn::TransportErrorCode::CONNECTION_REFUSED =>
-        {
-            temporary_rejection(remote, error)
-        }
-        ConnectionError::ApplicationClosed(close)
-            if close.error_code == CloseCode::Overloaded.code().into()
-                || close.error_code == CloseCode::Draining.code().into() =>
-        {
-            temporary_rejection(remote, error)
-        }
-        ConnectionError::VersionMismatch
-        | ConnectionError::TransportError(_)
-        | ConnectionError::ConnectionClosed(_)
-        | ConnectionError::ApplicationClosed(_)
-        | ConnectionError::TimedOut
-        | ConnectionError::LocallyClosed
-        | ConnectionError::CidsExhausted => DialFailure::new(
-            format!("the connection to {remote} failed: {error}"),
-            "read the log of the proxy, and check that the address belongs to a proxy",
-        ),
-    }
-}
-
-fn temporary_rejection(remote: SocketAddr, error: &ConnectionError) -> DialFailure {
-    DialFailure {
-        is_temporary: true,
-        ..DialFailure::new(
+    let reason = CloseReason::of(error);
+    let (found, remedy) = if matches!(reason, CloseReason::Aborted(Some(_))) {
+        (
+            format!("this node does not trust the proxy at {remote}: {error}"),
+            COMPARE,
+        )
+    } else if reason.is_untrusted() {
+        (
+            format!("this node is not trusted by the proxy at {remote}: {error}"),
+            COMPARE,
+        )
+    } else if reason.is_unavailable() {
+        (
             format!("the proxy at {remote} accepts no connection from this node now: {error}"),
             "it is draining, or has reached a limit of its [quic] section: see `node status` and its log",
         )
+    } else if reason == CloseReason::Reset {
+        (
+            format!("{remote} does not recognize a connection that it just accepted"),
+            "a load balancer sends packets of one connection to several proxies: it must keep a client's address and port with one",
+        )
+    } else {
+        (
+            format!("the connection to {remote} failed: {error}"),
+            "read the log of the proxy, and check that the address belongs to a proxy",
+        )
+    };
+    DialFailure {
+        is_temporary: reason.is_unavailable(),
+        ..DialFailure::new(found, remedy)
     }
 }

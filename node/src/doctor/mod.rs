@@ -21,10 +21,11 @@ use futures_util::StreamExt as _;
 use futures_util::stream;
 use serde::{Deserialize, Serialize};
 
-use self::dial::{DialRole, Dialer};
+use self::dial::Dialer;
 pub use self::host::OpenFiles;
 use crate::clock::WallClock;
 use crate::config::{ConfigErrors, Loaded, NodeConfig};
+use crate::connect::ClientRole;
 use crate::net::SystemNetwork;
 
 /// Maximum number of concurrent checks of addresses.
@@ -169,8 +170,8 @@ pub async fn examine(
 /// Checks the node's own listeners and the paths to all proxies in the config.
 async fn check_paths(node: &NodeConfig) -> Vec<Finding> {
     let (role, addresses) = match node {
-        NodeConfig::Agent(agent) => (DialRole::Agent, &agent.proxies),
-        NodeConfig::Proxy(proxy) => (DialRole::Peer, &proxy.peers),
+        NodeConfig::Agent(agent) => (ClientRole::Agent, &agent.proxies),
+        NodeConfig::Proxy(proxy) => (ClientRole::Peer, &proxy.peers),
     };
     let dialer = &Dialer::new(node.common(), role);
     let mut findings = Vec::new();

@@ -8,9 +8,10 @@ use futures_util::future::join_all;
 use mesh_proto::name::NodeName;
 use tokio::time::Instant;
 
-use super::dial::{AcceptedConnection, DialFailure, DialRole, Dialer};
+use super::dial::{AcceptedConnection, DialFailure, Dialer};
 use super::{Finding, NETWORK};
 use crate::config::ProxyConfig;
+use crate::connect::{self, ClientRole};
 use crate::net::{Network as _, resolve_address};
 
 /// Maximum number of addresses dialed for one name.
@@ -37,12 +38,9 @@ const CLOCKS_APART_MS: u64 = 5_000;
 
 /// Checks all proxies at one address of the config. Names that cannot be resolved are reported by `names.rs`.
 pub(super) async fn check_address(dialer: &Dialer, address: &str) -> Vec<Finding> {
-    let resolved = tokio::time::timeout(Duration::from_secs(5), resolve_address(&NETWORK, address));
-    let remotes = match resolved.await {
-        Ok(Ok(remotes)) => remotes,
-        Ok(Err(_)) | Err(_) => return Vec::new(),
-    };
+    let remotes = connect::resolve(&NETWORK, address, Duration::from_secs(5)).await;
     let examined = remotes
+        .unwrap_or_default()
         .into_iter()
         .filter(|remote| !is_own_address(dialer, *remote))
         .take(ADDRESSES_MAX)
@@ -54,7 +52,7 @@ pub(super) async fn check_address(dialer: &Dialer, address: &str) -> Vec<Finding
 fn is_own_address(dialer: &Dialer, remote: SocketAddr) -> bool {
     let listen = dialer.common.quic.listen;
     let is_of_host = || NETWORK.bind_udp((remote.ip(), 0).into(), 1).is_ok();
-    dialer.role == DialRole::Peer
+    matches!(dialer.role, ClientRole::Peer)
         && remote.port() == listen.port()
         && (remote.ip() == listen.ip() || (listen.ip().is_unspecified() && is_of_host()))
 }

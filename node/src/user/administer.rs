@@ -2,19 +2,20 @@
 
 use std::io;
 use std::pin::Pin;
+use std::sync::Weak;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use mesh_proto::name::NodeName;
-use mesh_proto::refusal::Reason;
 use mesh_proto::wire::{Answer, Open, OpenAdmin};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::Shared;
 use super::dial::{self, DialError};
-use super::held::ConnectionUse;
-use crate::quic::frames::{self, FrameReader};
-use crate::quic::{RecvStream, SendStream};
+use crate::connect::FrameStream;
+use crate::dial::DialFailure;
+use crate::quic::{RecvStream, SendStream, frames};
 
 /// How long a proxy may take to open the stream.
 const ANSWER_DEADLINE: Duration = Duration::from_secs(10);
@@ -24,56 +25,36 @@ const ANSWER_DEADLINE: Duration = Duration::from_secs(10);
 pub struct AdminStream {
     send: SendStream,
     recv: RecvStream,
-    _held: ConnectionUse,
+    _in_use: TaskTrackerToken,
 }
 
 pub(super) async fn administer(shared: &Shared) -> Result<(NodeName, AdminStream), DialError> {
     let wait_max = shared.config.wait_max;
-    let held = tokio::time::timeout(wait_max, dial::connection(shared, None))
+    let (connection, _in_use) = tokio::time::timeout(wait_max, dial::acquire(shared, &Weak::new()))
         .await
         .map_err(|_| DialError::NoProxy { waited: wait_max })??;
-    let proxy = held.proxy.clone();
-    let lost = |error: &dyn std::fmt::Display| DialError::Lost {
-        proxy: proxy.clone(),
-        error: error.to_string(),
-    };
-    let refused = |reason, message: String| DialError::Refused {
-        proxy: proxy.clone(),
-        reason,
-        message,
-    };
-    let opening = async {
-        let (mut send, mut recv) = held
-            .connection
-            .open_bi()
-            .await
-            .map_err(|error| lost(&error))?;
-        let open = frames::encode(&Open::Admin(OpenAdmin::default()))
-            .map_err(|error| refused(Reason::Internal, error.to_string()))?;
-        // A write error is ignored, because a refusal may arrive before all bytes were sent.
-        let _ = send.write_all(&open).await;
-        let answer = FrameReader::default()
-            .next::<Answer>(&mut recv)
-            .await
-            .map_err(|error| lost(&error))?;
-        match answer {
-            Answer::Opened(_) => Ok((send, recv)),
-            Answer::Refused(answer) => Err(refused(answer.reason, answer.message)),
+    let proxy = connection.proxy.clone();
+    let request = async {
+        let open =
+            frames::encode(&Open::Admin(OpenAdmin::default())).map_err(DialFailure::Encode)?;
+        match FrameStream::request(&connection.quic, &open).await? {
+            (stream, Answer::Opened(_)) => Ok(stream),
+            (_, Answer::Refused(refused)) => Err(DialFailure::Refused(refused)),
         }
     };
-    let (send, recv) = tokio::time::timeout(ANSWER_DEADLINE, opening)
+    let FrameStream { send, recv, .. } = tokio::time::timeout(ANSWER_DEADLINE, request)
         .await
-        .unwrap_or_else(|_| {
-            let message = format!("no answer within {ANSWER_DEADLINE:?}");
-            Err(refused(Reason::Timeout, message))
-        })?;
-    held.mark_answered();
-    let stream = AdminStream {
-        send,
-        recv,
-        _held: held,
-    };
-    Ok((proxy, stream))
+        .unwrap_or(Err(DialFailure::Timeout))
+        .map_err(|failure| DialError::of(failure, proxy.clone(), ANSWER_DEADLINE))?;
+    connection.mark_answered();
+    Ok((
+        proxy,
+        AdminStream {
+            send,
+            recv,
+            _in_use,
+        },
+    ))
 }
 
 impl AsyncRead for AdminStream {

@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
+use crate::net::race::Addresses;
+
 /// The most addresses that one round tries.
 pub(super) const CANDIDATES_MAX: usize = 32;
 
@@ -29,8 +31,16 @@ impl Candidates {
         self.waiting.clear();
     }
 
+    /// Records that a connection to this address was in use until now, so that the address is tried last.
+    pub(super) fn left(&mut self, address: SocketAddr) {
+        self.tries += 1;
+        self.tried.insert(address, self.tries);
+    }
+}
+
+impl Addresses for Candidates {
     /// Adds addresses to this round. Their order is the order of preference among addresses that were never tried.
-    pub(super) fn add(&mut self, addresses: impl IntoIterator<Item = SocketAddr>) {
+    fn add(&mut self, addresses: Vec<SocketAddr>) {
         for address in addresses {
             if self.round.len() < CANDIDATES_MAX && !self.round.contains_key(&address) {
                 self.round.insert(address, self.round.len());
@@ -39,14 +49,13 @@ impl Candidates {
         }
     }
 
-    /// Returns whether this round has addresses left.
-    pub(super) fn has_next(&self) -> bool {
+    fn has_next(&self) -> bool {
         !self.waiting.is_empty()
     }
 
     /// Returns the next address to try, and counts it as tried. Addresses that were never tried come first, in the
     /// order in which they were added; the others follow in the order of their last try.
-    pub(super) fn next(&mut self) -> Option<SocketAddr> {
+    fn next(&mut self) -> Option<SocketAddr> {
         let (index, address) = self
             .waiting
             .iter()
@@ -66,12 +75,6 @@ impl Candidates {
             self.tried.remove(&oldest);
         }
         Some(address)
-    }
-
-    /// Records that a connection to this address was in use until now, so that the address is tried last.
-    pub(super) fn left(&mut self, address: SocketAddr) {
-        self.tries += 1;
-        self.tried.insert(address, self.tries);
     }
 }
 
@@ -98,18 +101,18 @@ mod tests {
     #[test]
     fn untried_addresses_come_first() {
         let mut candidates = Candidates::default();
-        candidates.add([3, 1, 2].map(address));
+        candidates.add([3, 1, 2].map(address).into());
         assert_eq!(candidates.next(), Some(address(3)));
         candidates.begin();
-        candidates.add([3, 1, 2].map(address));
+        candidates.add([3, 1, 2].map(address).into());
         assert_eq!(all(&mut candidates), [1, 2, 3]);
         candidates.begin();
-        candidates.add([1, 2, 3, 9].map(address));
+        candidates.add([1, 2, 3, 9].map(address).into());
         assert_eq!(all(&mut candidates), [9, 1, 2, 3]);
         // An address that was in use until now comes last, regardless of when it was tried.
         candidates.left(address(1));
         candidates.begin();
-        candidates.add([1, 2, 3, 9].map(address));
+        candidates.add([1, 2, 3, 9].map(address).into());
         assert_eq!(all(&mut candidates), [9, 2, 3, 1]);
     }
 
@@ -126,8 +129,8 @@ mod tests {
             let mut counts = vec![0usize; 60];
             for take in taken {
                 candidates.begin();
-                candidates.add(names.iter().copied().map(address));
-                candidates.add(names.iter().copied().map(address));
+                candidates.add(names.iter().copied().map(address).collect());
+                candidates.add(names.iter().copied().map(address).collect());
                 let mut seen = BTreeSet::new();
                 for _ in 0..take {
                     let Some(next) = candidates.next() else { break };

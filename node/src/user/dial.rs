@@ -1,27 +1,23 @@
 //! Opens a stream to a target over the current connection.
 
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use mesh_proto::close::ResetCode;
 use mesh_proto::name::{AgentRef, NodeName};
 use mesh_proto::principal::Principal;
 use mesh_proto::refusal::Reason;
 use mesh_proto::target::Target;
-use mesh_proto::wire::{Answer, Dial, Open};
+use mesh_proto::wire::Dial;
 use tokio::time::Instant;
+use tokio_util::task::task_tracker::TaskTrackerToken;
 
-use super::early::{EarlyBytes, EarlyEnd};
+use super::connection::UserConnection;
 use super::event::Why;
-use super::held::ConnectionUse;
 use super::{GaveUp, Shared, State};
-use crate::metrics::StreamMeter;
+use crate::dial::{DialFailure, EarlyBytes, PendingDial};
 use crate::net::Socket;
-use crate::quic::RecvStream;
-use crate::quic::frames::{self, FrameError, FrameReader};
-use crate::quic::open::{OpenError, open_stream};
-use crate::quic::{StreamError, TunnelRecv, TunnelSend, TunnelStream};
+use crate::quic::TunnelStream;
 
 /// The most connections on which one dial is tried.
 const ATTEMPTS_MAX: usize = 4;
@@ -56,7 +52,7 @@ pub enum DialError {
         message: String,
     },
     /// The connection to the proxy ended before the answer, and the dial may not be repeated automatically.
-    #[error("the connection to {proxy} was lost before it had answered: {error}; try again")]
+    #[error("the request to {proxy} was lost: {error}; try again")]
     Lost {
         /// The proxy.
         proxy: NodeName,
@@ -89,230 +85,133 @@ impl DialError {
             Self::Local(_) => "local",
         }
     }
-}
 
-/// Why a dial on one connection failed, and whether another connection may be tried.
-struct AttemptError {
-    error: DialError,
-    elsewhere: bool,
-}
-
-impl AttemptError {
-    fn permanent(error: DialError) -> Self {
-        Self {
-            error,
-            elsewhere: false,
+    pub(super) fn of(failure: DialFailure, proxy: NodeName, deadline: Duration) -> Self {
+        let (reason, message) = (failure.reason(), failure.message("the proxy", deadline));
+        match failure {
+            DialFailure::Local(error) => Self::Local(error),
+            DialFailure::Ended | DialFailure::Lost(_) | DialFailure::Silent => Self::Lost {
+                proxy,
+                error: message,
+            },
+            DialFailure::Refused(_)
+            | DialFailure::StreamLimit
+            | DialFailure::Timeout
+            | DialFailure::Encode(_)
+            | DialFailure::Malformed(_) => Self::Refused {
+                proxy,
+                reason,
+                message,
+            },
         }
     }
 }
 
 pub(super) async fn dial(
-    shared: &Arc<Shared>,
+    shared: &Shared,
     request: &Request,
     socket: Option<&mut dyn Socket>,
 ) -> Result<TunnelStream, DialError> {
     let config = &shared.config;
-    let mut early = EarlyBytes::of(socket);
-    let mut last_id = None;
-    let mut last = None;
+    let mut early = socket
+        .map(EarlyBytes::of)
+        .unwrap_or_default()
+        .cancel_on_error();
+    let mut tried = Weak::new();
+    let mut error = DialError::NoProxy {
+        waited: config.wait_max,
+    };
     // Limits all waits for a connection together.
     let wait_until = Instant::now() + config.wait_max;
     for _ in 0..ATTEMPTS_MAX {
-        let waited = tokio::select! {
+        let (connection, in_use) = tokio::select! {
             biased;
-            waited = tokio::time::timeout_at(wait_until, connection(shared, last_id)) => waited,
+            acquired = acquire(shared, &tried) => acquired?,
+            () = tokio::time::sleep_until(wait_until) => break,
             error = early.fill() => return Err(DialError::Local(error)),
         };
-        let held = match waited {
-            Ok(held) => held?,
-            // An earlier refusal is more useful than the error that there is no other proxy.
-            Err(_) => {
-                return Err(last.unwrap_or(DialError::NoProxy {
-                    waited: config.wait_max,
-                }));
+        tried = Arc::downgrade(&connection);
+        let failure = match attempt(shared, &connection, request, &mut early).await {
+            Ok(stream) => {
+                connection.mark_answered();
+                stream.meter().on_end(Box::new(move |_| drop(in_use)));
+                return Ok(stream);
             }
+            Err(failure) => failure,
         };
-        last_id = Some(held.id);
-        match open(shared, held, request, &mut early).await {
-            Ok(stream) => return Ok(stream),
-            Err(AttemptError { error, elsewhere }) if !elsewhere => return Err(error),
-            Err(AttemptError { error, .. }) => last = Some(error),
+        let may_retry = if let DialFailure::Refused(refused) = &failure {
+            connection.mark_answered();
+            // If the agent is about to leave, another proxy cannot help.
+            let proxy_leaves = refused.reason == Reason::Draining
+                && (refused.is_by_leaving_proxy() || !connection.announces_leaving);
+            if proxy_leaves {
+                connection.leave(Why::Draining);
+            }
+            proxy_leaves
+        } else {
+            failure.reason() == Reason::Lost && !early.were_sent()
+        };
+        error = DialError::of(failure, connection.proxy.clone(), config.dial_deadline);
+        if !may_retry {
+            break;
         }
     }
-    Err(last.unwrap_or(DialError::NoProxy {
-        waited: config.wait_max,
-    }))
+    Err(error)
 }
 
-/// Waits for an open connection other than the one with the id `except`.
-pub(super) async fn connection(
+/// Waits for an open connection other than `except`. The token keeps it open if it is replaced.
+pub(super) async fn acquire(
     shared: &Shared,
-    except: Option<u64>,
-) -> Result<ConnectionUse, DialError> {
+    except: &Weak<UserConnection>,
+) -> Result<(Arc<UserConnection>, TaskTrackerToken), DialError> {
     let mut state = shared.state.subscribe();
     let wanted = |state: &State| match state {
         State::Connecting => false,
-        State::Connected(held) => held.is_open() && Some(held.id) != except,
+        State::Connected(connection) => {
+            connection.quic.is_open() && Arc::as_ptr(connection) != except.as_ptr()
+        }
         State::Failed(_) => true,
     };
     tokio::select! {
         biased;
         () = shared.cut.cancelled() => Err(DialError::Ended(None)),
         state = state.wait_for(wanted) => match state.as_deref() {
-            Ok(State::Connected(held)) => Ok(ConnectionUse::of(held)),
+            Ok(State::Connected(connection)) => Ok((connection.clone(), connection.quic.streams.token())),
             Ok(State::Failed(gave_up)) => Err(DialError::Ended(Some(gave_up.clone()))),
             Ok(State::Connecting) | Err(_) => Err(DialError::Ended(None)),
         },
     }
 }
 
-/// Opens a stream to the target on one connection.
-async fn open(
-    shared: &Arc<Shared>,
-    held: ConnectionUse,
-    request: &Request,
-    early: &mut EarlyBytes<'_>,
-) -> Result<TunnelStream, AttemptError> {
-    let deadline = shared.config.dial_deadline;
-    let until = Instant::now() + deadline;
-    let (send, mut recv) = match open_stream(&held.connection, until, &shared.metrics).await {
-        Ok(halves) => halves,
-        Err(OpenError::Lost(error)) => return Err(lost(&held, &error, true)),
-        Err(OpenError::Full) => {
-            return Err(AttemptError::permanent(DialError::Refused {
-                proxy: held.proxy.clone(),
-                reason: Reason::Overloaded,
-                message: "the proxy accepts no more concurrent streams of this user".into(),
-            }));
-        }
-    };
-    let mut send = TunnelSend::new(send, StreamMeter::open(&shared.metrics));
-    early.begin();
-    let opening = request_stream(shared, &held, request, early, &mut send, &mut recv);
-    match tokio::time::timeout(deadline + DEADLINE_GRACE, opening).await {
-        Ok(opened) => opened?,
-        Err(_) => {
-            send.reset(ResetCode::DeadlinePassed);
-            return Err(AttemptError::permanent(DialError::Refused {
-                proxy: held.proxy.clone(),
-                reason: Reason::Timeout,
-                message: format!("no answer within {deadline:?}"),
-            }));
-        }
-    }
-    let recv = TunnelRecv::new(recv, send.meter().clone(), &shared.budget);
-    // The stream keeps the connection open.
-    send.meter().on_end(Box::new(move |_| drop(held)));
-    Ok(TunnelStream::of(send, recv))
-}
-
-async fn request_stream(
+/// Dials on one connection.
+async fn attempt(
     shared: &Shared,
-    held: &ConnectionUse,
+    connection: &UserConnection,
     request: &Request,
     early: &mut EarlyBytes<'_>,
-    send: &mut TunnelSend,
-    recv: &mut RecvStream,
-) -> Result<(), AttemptError> {
-    let open = Open::Dial(Dial {
+) -> Result<TunnelStream, DialFailure> {
+    let deadline = shared.config.dial_deadline;
+    early.defer(!connection.is_fresh());
+    let until = Instant::now() + deadline;
+    let pending = PendingDial::open(&connection.quic, until, &shared.metrics, early).await?;
+    let dial = Dial {
         target: request.target.clone(),
         agent: request.agent.clone(),
         principal: Principal::User(shared.config.credentials.identity().name.clone()),
         hops_left: 1,
-        deadline_ms: u64::try_from(shared.config.dial_deadline.as_millis()).unwrap_or(u64::MAX),
+        deadline_ms: u64::try_from(deadline.as_millis()).unwrap_or(u64::MAX),
         trace: None,
         ext: Vec::new(),
-    });
-    let open = frames::encode(&open).map_err(|error| {
-        AttemptError::permanent(DialError::Refused {
-            proxy: held.proxy.clone(),
-            reason: Reason::BadTarget,
-            message: error.to_string(),
-        })
-    })?;
-    // If the connection may be dead, no bytes are sent after `Open`, so that the dial can be repeated elsewhere.
-    let is_fresh = held.is_fresh();
-    let packets = held.packets_received();
-    if let Err(error) = send.write_frame(&open).await {
-        return Err(lost(held, &error, true));
-    }
-    let mut reader = FrameReader::default();
-    let mut silence = std::pin::pin!(tokio::time::sleep(SILENCE));
-    let mut is_watching = true;
-    let mut accepts_bytes = true;
-    let answer = loop {
-        let ahead = async {
-            match (is_fresh, accepts_bytes) {
-                (true, true) => early.pump(send).await,
-                (true, false) => std::future::pending().await,
-                (false, _) => EarlyEnd::Local(early.fill().await),
-            }
-        };
-        tokio::select! {
-            biased;
-            answer = reader.next::<Answer>(recv) => break answer,
-            end = ahead => match end {
-                EarlyEnd::Local(error) => return Err(AttemptError::permanent(DialError::Local(error))),
-                // The peer accepts no bytes. Its answer, which contains the reason, will follow.
-                EarlyEnd::Stream(StreamError::Reset(_)) => accepts_bytes = false,
-                EarlyEnd::Stream(error) => return Err(lost(held, &error, !early.are_sent())),
-            },
-            () = &mut silence, if is_watching => {
-                is_watching = false;
-                if held.packets_received() == packets {
-                    held.leave(Why::Silent);
-                    if !early.are_sent() {
-                        return Err(lost(held, &"it has fallen silent", true));
-                    }
-                }
-            }
+    };
+    let (silent, meter) = (connection.quic.silent_for(SILENCE), pending.meter().clone());
+    let silence = async {
+        silent.await;
+        connection.leave(Why::Silent);
+        // A dial that cannot be repeated keeps waiting, because the connection may recover.
+        if meter.totals().sent_bytes > 0 {
+            std::future::pending::<()>().await;
         }
     };
-    match answer {
-        Ok(Answer::Opened(_)) => {
-            held.mark_answered();
-            match early.send_kept(send).await {
-                // The target accepts no more bytes, but may have responded before.
-                Ok(()) | Err(StreamError::Reset(_)) => Ok(()),
-                Err(error) => Err(lost(held, &error, false)),
-            }
-        }
-        Ok(Answer::Refused(refused)) => {
-            held.mark_answered();
-            // If the agent is about to leave, another proxy cannot help.
-            let elsewhere = refused.reason == Reason::Draining
-                && (refused.is_by_leaving_proxy() || !held.announces_leaving);
-            if elsewhere {
-                held.leave(Why::Draining);
-            }
-            Err(AttemptError {
-                error: DialError::Refused {
-                    proxy: held.proxy.clone(),
-                    reason: refused.reason,
-                    message: refused.message,
-                },
-                elsewhere,
-            })
-        }
-        Err(FrameError::Wire(error)) => Err(AttemptError::permanent(DialError::Refused {
-            proxy: held.proxy.clone(),
-            reason: Reason::Internal,
-            message: format!("the proxy's answer is malformed: {error}"),
-        })),
-        Err(error @ (FrameError::Read(_) | FrameError::Ended | FrameError::Truncated)) => {
-            Err(lost(held, &error, !early.are_sent()))
-        }
-    }
-}
-
-/// Creates the error for a stream that ended before the answer. `elsewhere` must be `false` if bytes were sent after
-/// `Open`, because a target may have received them.
-fn lost(held: &ConnectionUse, error: &dyn std::fmt::Display, elsewhere: bool) -> AttemptError {
-    AttemptError {
-        error: DialError::Lost {
-            proxy: held.proxy.clone(),
-            error: error.to_string(),
-        },
-        elsewhere,
-    }
+    let until = Instant::now() + deadline + DEADLINE_GRACE;
+    pending.request(dial, until, silence, &shared.budget).await
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use mesh_proto::name::NodeName;
 
-use super::connect::ConnectErrorKind;
+use crate::connect::ConnectErrorKind;
 
 /// Called for each event. It runs on the client's task and must not block.
 pub type OnEvent = Arc<dyn Fn(&Event) + Send + Sync>;

@@ -18,6 +18,7 @@ use super::{UserClient, UserDialer};
 use crate::forward;
 use crate::net::{Listener, Network, Socket};
 use crate::tasks::Tasks;
+use crate::throttle::Throttle;
 
 /// The pause after a failed accept, whose usual cause is a lack of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(200);
@@ -188,7 +189,7 @@ struct Forward {
 impl Forward {
     async fn run(self: Arc<Self>, listener: Box<dyn Listener>) {
         let mut connections = Tasks::new("forwarded connection");
-        let mut failing = false;
+        let mut failures = Throttle::once();
         loop {
             tokio::select! {
                 biased;
@@ -197,13 +198,13 @@ impl Forward {
                 () = connections.reap() => {}
                 accepted = listener.accept() => match accepted {
                     Ok(socket) => {
-                        failing = false;
+                        failures.reset();
                         self.accepted(socket, &mut connections);
                     }
                     // The connection ended while it waited to be accepted.
                     Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
                     Err(error) => {
-                        if !std::mem::replace(&mut failing, true) {
+                        if failures.should_report(()) {
                             self.shared.dialer.report(&Event::AcceptFailed {
                                 local: self.local.clone(),
                                 error: error.to_string(),

@@ -5,18 +5,22 @@ use std::pin::pin;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use mesh_proto::backoff::Backoff;
 use mesh_proto::close::CloseCode;
-use quinn::ConnectionError;
+use mesh_proto::wire::ProxyFrame;
 use rand::Rng as _;
 use rand::rngs::StdRng;
 use tokio::time::Instant;
 
 use super::candidates::Candidates;
-use super::connect::ConnectErrorKind;
+use super::connect::{self, Accepted};
+use super::connection::UserConnection;
 use super::event::{Event, Failure, Why};
-use super::held::{Control, ProxyConnection};
-use super::{CLOSE_GRACE, GaveUp, Shared, State, race};
+use super::{GaveUp, Shared, State};
+use crate::connect::{CLOSE_GRACE, ConnectErrorKind, FrameStream};
+use crate::quic::ConnectionError;
 use crate::tasks::Tasks;
+use crate::throttle::Throttle;
 
 /// The upper bound of the wait after the first failure. It doubles with each further failure.
 const BACKOFF_FIRST: Duration = Duration::from_millis(250);
@@ -37,10 +41,10 @@ const RETIRING_MAX: usize = 8;
 pub(super) async fn run(shared: Arc<Shared>) {
     let mut keeper = Keeper {
         candidates: Candidates::default(),
-        backoff: Backoff::new(shared.random.generator()),
-        next_id: 0,
+        backoff: Backoff::new(BACKOFF_FIRST, BACKOFF_MAX),
+        rng: shared.random.generator(),
         was_connected: false,
-        last_report: None,
+        unreachable: Throttle::every(REPORT_INTERVAL),
         current: None,
         retiring: VecDeque::new(),
         tasks: Tasks::new("connection that is left"),
@@ -59,31 +63,29 @@ struct Keeper {
     shared: Arc<Shared>,
     candidates: Candidates,
     backoff: Backoff,
-    next_id: u64,
+    rng: StdRng,
     was_connected: bool,
-    /// The last reported failures, and the time of the report.
-    last_report: Option<(BTreeSet<(String, ConnectErrorKind)>, Instant)>,
+    unreachable: Throttle<BTreeSet<(String, ConnectErrorKind)>>,
     current: Current,
-    retiring: VecDeque<Weak<ProxyConnection>>,
+    retiring: VecDeque<Weak<UserConnection>>,
     tasks: Tasks,
 }
 
 impl Keeper {
     async fn keep(&mut self) -> GaveUp {
         loop {
-            let held = match self.connect().await {
-                Ok(held) => Arc::new(held),
+            let (held, mut control) = match self.connect().await {
+                Ok((held, control)) => (Arc::new(held), control),
                 Err(gave_up) => return gave_up,
             };
             self.adopt(&held);
             let since = Instant::now();
-            let mut control = held.take_control();
             let left = loop {
                 tokio::select! {
                     biased;
-                    error = held.connection.closed() => break Err(error),
+                    error = held.quic.closed() => break Err(error),
                     why = held.leave_requested() => break Ok(why),
-                    () = draining(control.as_mut()) => held.leave(Why::Draining),
+                    () = draining(&mut control) => held.leave(Why::Draining),
                     () = self.tasks.reap() => {}
                 }
             };
@@ -99,30 +101,29 @@ impl Keeper {
                     lost(&self.shared, &held, &error);
                 }
             }
-            // The first replacement starts immediately; later ones wait.
-            if let Some(wait) = self.backoff.moved() {
+            if let Some(wait) = replacement_delay(&mut self.backoff, &mut self.rng) {
                 self.sleep(wait).await;
             }
         }
     }
 
     /// Tries until a connection is open, or no attempt can succeed.
-    async fn connect(&mut self) -> Result<ProxyConnection, GaveUp> {
+    async fn connect(&mut self) -> Result<Accepted, GaveUp> {
         loop {
             if let Err(error) = self.check_time() {
                 return Err(GaveUp::Expired(error));
             }
-            let round = race::round(&self.shared, &mut self.candidates, &mut self.next_id);
+            let round = connect::round(&self.shared, &mut self.candidates);
             let outcome = watching(&self.shared, &mut self.current, round).await;
             let failures = match outcome {
-                Ok(held) => return Ok(held),
+                Ok(accepted) => return Ok(accepted),
                 Err(failures) => failures,
             };
             let hopeless = |failure: &Failure| failure.kind == ConnectErrorKind::Untrusted;
             if !self.was_connected && !failures.is_empty() && failures.iter().all(hopeless) {
                 return Err(GaveUp::Untrusted(list(&failures)));
             }
-            let retry_in = self.backoff.failed();
+            let retry_in = retry_delay(&mut self.backoff, &mut self.rng);
             self.report_unreachable(failures, retry_in);
             self.sleep(retry_in).await;
         }
@@ -133,11 +134,11 @@ impl Keeper {
     }
 
     /// Uses a connection for all new streams, and retires the previous one.
-    fn adopt(&mut self, held: &Arc<ProxyConnection>) {
+    fn adopt(&mut self, held: &Arc<UserConnection>) {
         let former = self.current.replace((held.clone(), None));
         let (proxy, remote) = (held.proxy.clone(), held.remote);
         let event = match &former {
-            Some((former, why)) if former.is_open() => Event::Moved {
+            Some((former, why)) if former.quic.is_open() => Event::Moved {
                 from: former.proxy.clone(),
                 proxy,
                 remote,
@@ -146,7 +147,7 @@ impl Keeper {
             Some(_) | None => Event::Connected { proxy, remote },
         };
         self.was_connected = true;
-        self.last_report = None;
+        self.unreachable.reset();
         self.shared.report(&event);
         self.shared
             .state
@@ -157,23 +158,24 @@ impl Keeper {
     }
 
     /// Closes a connection when its streams have ended.
-    fn retire(&mut self, held: Arc<ProxyConnection>) {
+    fn retire(&mut self, held: Arc<UserConnection>) {
         self.retiring.retain(|held| held.strong_count() > 0);
         if self.retiring.len() >= RETIRING_MAX
             && let Some(oldest) = self.retiring.pop_front().and_then(|held| held.upgrade())
         {
-            oldest.connection.close(
+            oldest.quic.close(
                 CloseCode::Done.code().into(),
                 b"too many connections are left",
             );
         }
         self.retiring.push_back(Arc::downgrade(&held));
+        held.quic.streams.close();
         let cut = self.shared.cut.clone();
         self.tasks.spawn(async move {
             tokio::select! {
                 biased;
-                _ = held.connection.closed() => {}
-                () = held.unused() => {}
+                _ = held.quic.closed() => {}
+                () = held.quic.streams.wait() => {}
                 () = cut.cancelled() => {}
             }
             held.close().await;
@@ -192,15 +194,10 @@ impl Keeper {
             .iter()
             .map(|failure| (failure.at.clone(), failure.kind))
             .collect();
-        if let Some((last_report, at)) = &self.last_report
-            && *last_report == causes
-            && at.elapsed() < REPORT_INTERVAL
-        {
-            return;
+        if self.unreachable.should_report(causes) {
+            self.shared
+                .report(&Event::Unreachable { failures, retry_in });
         }
-        self.last_report = Some((causes, Instant::now()));
-        self.shared
-            .report(&Event::Unreachable { failures, retry_in });
     }
 
     /// Checks that the client's certificate is still valid. The certificate is read only once, so no attempt can
@@ -219,7 +216,7 @@ impl Keeper {
 }
 
 /// The connection in use, and the reason to replace it, if there is one.
-type Current = Option<(Arc<ProxyConnection>, Option<Why>)>;
+type Current = Option<(Arc<UserConnection>, Option<Why>)>;
 
 /// Waits for `work`, and reports if the connection in use ends meanwhile.
 async fn watching<T>(shared: &Shared, current: &mut Current, work: impl Future<Output = T>) -> T {
@@ -228,7 +225,7 @@ async fn watching<T>(shared: &Shared, current: &mut Current, work: impl Future<O
         tokio::select! {
             biased;
             done = &mut work => return done,
-            error = held.connection.closed() => lost(shared, held, &error),
+            error = held.quic.closed() => lost(shared, held, &error),
         }
         *current = None;
     }
@@ -236,7 +233,7 @@ async fn watching<T>(shared: &Shared, current: &mut Current, work: impl Future<O
 }
 
 /// Reports that the connection in use was lost.
-fn lost(shared: &Shared, held: &ProxyConnection, error: &ConnectionError) {
+fn lost(shared: &Shared, held: &UserConnection, error: &ConnectionError) {
     shared.state.send_replace(State::Connecting);
     shared.report(&Event::Lost {
         proxy: held.proxy.clone(),
@@ -244,10 +241,15 @@ fn lost(shared: &Shared, held: &ProxyConnection, error: &ConnectionError) {
     });
 }
 
-async fn draining(control: Option<&mut Control>) {
-    match control {
-        Some(control) => control.draining().await,
-        None => std::future::pending().await,
+/// Completes when the proxy announces that it is about to leave. Cancel safe. It never completes for older proxies,
+/// which refuse the control stream; they refuse dials when they leave.
+async fn draining(control: &mut FrameStream) {
+    loop {
+        match control.next().await {
+            Ok(ProxyFrame::Draining(_)) => return,
+            Ok(ProxyFrame::Hello(_) | ProxyFrame::Released(_) | ProxyFrame::Members(_)) => {}
+            Err(_) => std::future::pending().await,
+        }
     }
 }
 
@@ -260,41 +262,15 @@ fn list(failures: &[Failure]) -> String {
     lines.join("\n")
 }
 
-/// Exponential backoff with full jitter.
-struct Backoff {
-    failures: u32,
-    random: StdRng,
+/// Returns the wait after a failed round, with full jitter.
+fn retry_delay(backoff: &mut Backoff, rng: &mut StdRng) -> Duration {
+    rng.random_range(Duration::ZERO..=backoff.next_delay())
 }
 
-impl Backoff {
-    fn new(random: StdRng) -> Self {
-        Self {
-            failures: 0,
-            random,
-        }
-    }
-
-    fn reset(&mut self) {
-        self.failures = 0;
-    }
-
-    /// Returns the wait after a failure.
-    fn failed(&mut self) -> Duration {
-        let bound = BACKOFF_FIRST
-            .saturating_mul(2u32.saturating_pow(self.failures))
-            .min(BACKOFF_MAX);
-        self.failures = self.failures.saturating_add(1);
-        self.random.random_range(Duration::ZERO..=bound)
-    }
-
-    /// Returns the wait before a connection is replaced, or `None` the first time.
-    fn moved(&mut self) -> Option<Duration> {
-        if self.failures == 0 {
-            self.failures = 1;
-            return None;
-        }
-        Some(self.failed())
-    }
+/// Returns the wait before a connection is replaced. The first replacement starts immediately.
+fn replacement_delay(backoff: &mut Backoff, rng: &mut StdRng) -> Option<Duration> {
+    let delay = retry_delay(backoff, rng);
+    (backoff.attempts() > 1).then_some(delay)
 }
 
 #[cfg(test)]
@@ -305,14 +281,15 @@ mod tests {
 
     #[test]
     fn the_bound_of_waits_doubles() {
-        let mut backoff = Backoff::new(StdRng::seed_from_u64(1));
-        assert_eq!(backoff.moved(), None);
+        let mut backoff = Backoff::new(BACKOFF_FIRST, BACKOFF_MAX);
+        let mut rng = StdRng::seed_from_u64(1);
+        assert_eq!(replacement_delay(&mut backoff, &mut rng), None);
         backoff.reset();
         let mut longest = [Duration::ZERO; 12];
         for _ in 0..500 {
             backoff.reset();
             for longest in &mut longest {
-                *longest = backoff.failed().max(*longest);
+                *longest = retry_delay(&mut backoff, &mut rng).max(*longest);
             }
         }
         for (failures, longest) in longest.iter().enumerate() {
@@ -323,6 +300,9 @@ mod tests {
                 "{failures}: {longest:?}"
             );
         }
-        assert!(backoff.moved().is_some(), "a move after failures waits");
+        assert!(
+            replacement_delay(&mut backoff, &mut rng).is_some(),
+            "a move after failures waits"
+        );
     }
 }

@@ -3,11 +3,10 @@
 //! | file | contents |
 //! |---|---|
 //! | `candidates.rs` | which address to try next |
-//! | `connect.rs` | one attempt at one address |
-//! | `race.rs` | one round of attempts at all addresses |
+//! | `connect.rs` | one round of attempts at all addresses |
 //! | `keep.rs` | maintains the connection: replaces it if it is lost, draining or silent |
-//! | `held.rs` | a connection, with the number of its streams |
-//! | `dial.rs`, `early.rs` | a stream to a target; the bytes that are sent before the answer |
+//! | `connection.rs` | an accepted connection |
+//! | `dial.rs` | a stream to a target, with retries on other connections |
 //! | `administer.rs` | a stream to the proxy's admin API |
 //! | `event.rs` | the events that the application receives |
 //! | `spec.rs` | parses forwards and addresses of proxies |
@@ -18,13 +17,11 @@
 mod administer;
 mod candidates;
 mod connect;
+mod connection;
 mod dial;
-mod early;
 mod event;
 pub mod forward;
-mod held;
 mod keep;
-mod race;
 mod refusals;
 pub mod spec;
 
@@ -38,12 +35,13 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 pub use self::administer::AdminStream;
-pub use self::connect::{ConnectError, ConnectErrorKind};
+use self::connection::UserConnection;
 pub use self::dial::{DialError, Request};
 pub use self::event::{Event, Failure, OnEvent, Why};
-use self::held::ProxyConnection;
 use crate::clock::WallClock;
 use crate::config::QuicConfig;
+use crate::connect::CLOSE_GRACE;
+pub use crate::connect::{ConnectError, ConnectErrorKind};
 use crate::metrics::{MetricsError, NodeMetrics};
 use crate::net::{Network, SystemNetwork};
 use crate::quic::endpoint::{self, EndpointError, EndpointParts};
@@ -51,9 +49,6 @@ use crate::quic::keys::EndpointKeys;
 use crate::quic::stall::StallBudget;
 use crate::random::Random;
 use crate::tasks::Tasks;
-
-/// How long closing connections may notify their peers before the sockets close.
-const CLOSE_GRACE: Duration = Duration::from_secs(1);
 
 /// The configuration of a user's client.
 #[derive(Debug, Clone)]
@@ -155,7 +150,7 @@ pub enum GaveUp {
 #[derive(Debug, Clone)]
 enum State {
     Connecting,
-    Connected(Arc<ProxyConnection>),
+    Connected(Arc<UserConnection>),
     Failed(GaveUp),
 }
 
@@ -176,12 +171,12 @@ struct Shared {
 
 impl Shared {
     /// Returns the dependencies of endpoints.
-    fn endpoint_parts<'a>(&'a self, quic: &'a QuicConfig) -> EndpointParts<'a> {
+    fn endpoint_parts(&self) -> EndpointParts<'_> {
         EndpointParts {
             network: &*self.network,
             random: &self.random,
             credentials: &self.config.credentials,
-            config: quic,
+            config: &self.config.quic,
             keys: &self.keys,
             clock: &self.clock,
         }
@@ -239,13 +234,10 @@ impl UserClient {
             config,
         });
         // All attempts do this, so an invalid configuration is reported now.
-        endpoint::user_client_config(&shared.endpoint_parts(&shared.config.quic))?;
+        endpoint::user_client_config(&shared.endpoint_parts())?;
         let mut tasks = Tasks::new("connection of a user");
         tasks.spawn(keep::run(shared.clone()));
-        let (cut, budget) = (shared.cut.clone(), shared.budget.clone());
-        tasks.spawn(async move {
-            cut.run_until_cancelled(budget.keep()).await;
-        });
+        tasks.spawn_until(&shared.cut, shared.budget.clone().keep());
         Ok(Self { shared, tasks })
     }
 

@@ -5,42 +5,23 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use crate::throttle::Throttle;
+
 /// The least time between two reports with the same reason.
 pub(super) const REPORT_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The last report of each reason. The size is bounded, because the reasons are a closed set.
 #[derive(Debug, Default)]
-pub(super) struct Refusals(BTreeMap<&'static str, LastReport>);
-
-#[derive(Debug)]
-struct LastReport {
-    at: Instant,
-    suppressed: u64,
-}
+pub(super) struct Refusals(BTreeMap<&'static str, Throttle>);
 
 impl Refusals {
     /// Counts a refused connection. If it should be reported, returns the number of refusals since the last report.
     pub(super) fn count(&mut self, reason: &'static str, now: Instant) -> Option<u64> {
-        match self.0.get_mut(reason) {
-            None => {
-                self.0.insert(
-                    reason,
-                    LastReport {
-                        at: now,
-                        suppressed: 0,
-                    },
-                );
-                Some(0)
-            }
-            Some(last) if now.duration_since(last.at) >= REPORT_INTERVAL => {
-                last.at = now;
-                Some(std::mem::take(&mut last.suppressed))
-            }
-            Some(last) => {
-                last.suppressed += 1;
-                None
-            }
-        }
+        let throttle = self
+            .0
+            .entry(reason)
+            .or_insert(Throttle::every(REPORT_INTERVAL));
+        throttle.record((), now)
     }
 }
 

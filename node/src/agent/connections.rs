@@ -1,0 +1,144 @@
+//! The agent's open connections to proxies, for its own dials and the admin API.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use mesh_proto::name::NodeName;
+use tokio::sync::watch;
+use tokio::time::Instant;
+use tokio_util::task::task_tracker::TaskTrackerToken;
+
+use crate::connections::{ConnectionMap, TrackedConnection};
+use crate::quic::Connection;
+use crate::report::HeldProxy;
+
+/// All connections whose hello has arrived.
+#[derive(Debug)]
+pub(super) struct ProxyConnections {
+    inner: Mutex<Inner>,
+    count: watch::Sender<usize>,
+}
+
+#[derive(Debug)]
+struct Inner {
+    by_proxy: ConnectionMap<NodeName, ProxyConnection>,
+    down_since: Instant,
+}
+
+impl ProxyConnections {
+    pub(super) fn new() -> Self {
+        Self {
+            inner: Mutex::new(Inner {
+                by_proxy: ConnectionMap::default(),
+                down_since: Instant::now(),
+            }),
+            count: watch::Sender::new(0),
+        }
+    }
+
+    pub(super) fn insert(&self, proxy: NodeName, connection: Connection) -> Arc<ProxyConnection> {
+        let connection = Arc::new(ProxyConnection {
+            proxy: proxy.clone(),
+            quic: TrackedConnection::new(connection),
+            since: Instant::now(),
+            draining: AtomicBool::new(false),
+            timed_out: AtomicBool::new(false),
+        });
+        self.lock().by_proxy.insert(proxy, connection.clone());
+        self.count.send_modify(|count| *count += 1);
+        connection
+    }
+
+    pub(super) fn remove(&self, connection: &Arc<ProxyConnection>) {
+        let mut inner = self.lock();
+        inner.by_proxy.remove(&connection.proxy, connection);
+        if inner.by_proxy.names().len() == 0 {
+            inner.down_since = Instant::now();
+        }
+        drop(inner);
+        self.count.send_modify(|count| *count -= 1);
+    }
+
+    /// Watches the number of connections.
+    pub(super) fn count(&self) -> watch::Receiver<usize> {
+        self.count.subscribe()
+    }
+
+    /// Returns when the last connection ended, or the agent started.
+    pub(super) fn down_since(&self) -> Instant {
+        self.lock().down_since
+    }
+
+    /// Returns all connections, sorted by the proxy's name.
+    pub(super) fn all(&self) -> Vec<Arc<ProxyConnection>> {
+        self.lock().by_proxy.all()
+    }
+
+    /// Returns the open connections in the order in which a dial should try them: by round-trip time, but draining and
+    /// unresponsive proxies last.
+    pub(super) fn by_preference(&self) -> Vec<Arc<ProxyConnection>> {
+        let mut connections = self.all();
+        connections.retain(|connection| connection.quic.is_open());
+        // The keys are cached, because other threads may change them during the sort.
+        connections.sort_by_cached_key(|connection| {
+            let timed_out = connection.timed_out.load(Ordering::Relaxed);
+            (connection.is_draining(), timed_out, connection.quic.rtt())
+        });
+        connections
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Inner> {
+        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// One connection to a proxy.
+#[derive(Debug)]
+pub(super) struct ProxyConnection {
+    pub(super) proxy: NodeName,
+    /// Its `streams` are the agent's own dials. The session closes that tracker when the agent leaves the proxy.
+    pub(super) quic: TrackedConnection,
+    since: Instant,
+    draining: AtomicBool,
+    timed_out: AtomicBool,
+}
+
+impl ProxyConnection {
+    /// Returns a token that delays an orderly close, or `None` if the agent is leaving the proxy.
+    pub(super) fn acquire(&self) -> Option<TaskTrackerToken> {
+        // Taken before the check, so that a session that starts to leave meanwhile sees it.
+        let token = self.quic.streams.token();
+        (!self.quic.streams.is_closed()).then_some(token)
+    }
+
+    /// Sets whether the proxy failed to answer the last dial in time.
+    pub(super) fn set_timed_out(&self, timed_out: bool) {
+        self.timed_out.store(timed_out, Ordering::Relaxed);
+    }
+
+    /// Marks the proxy as about to leave.
+    pub(super) fn set_draining(&self) {
+        self.draining.store(true, Ordering::Relaxed);
+    }
+
+    pub(super) fn is_draining(&self) -> bool {
+        self.draining.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn report(&self) -> HeldProxy {
+        let state = if self.quic.streams.is_closed() {
+            "leaving"
+        } else if self.is_draining() {
+            "draining"
+        } else {
+            "connected"
+        };
+        HeldProxy {
+            name: self.proxy.to_string(),
+            state: state.into(),
+            remote: self.quic.remote_address().to_string(),
+            age_seconds: self.since.elapsed().as_secs_f64(),
+            rtt_seconds: self.quic.rtt().as_secs_f64(),
+        }
+    }
+}

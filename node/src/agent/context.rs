@@ -1,0 +1,135 @@
+//! The state that the tasks of an agent, or of a tunnel's pool, share.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use certs::Identity;
+use mesh_proto::name::{Cluster, NodeName};
+use tokio::runtime::Handle;
+use tokio::sync::watch;
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+use super::connections::ProxyConnections;
+use super::lease::PoolState;
+use super::leave::Leave;
+use super::metrics::AgentMetrics;
+use super::realm::Other;
+use crate::clock::WallClock;
+use crate::config::AgentConfig;
+use crate::hooks::Hooks;
+use crate::live::Live;
+use crate::metrics::NodeMetrics;
+use crate::net::Network;
+use crate::problems::{LastReload, Rejection};
+use crate::quic::keys::EndpointKeys;
+use crate::quic::stall::StallBudget;
+use crate::random::Random;
+
+/// The dependencies of a pool. All tunnels of a proxy have the same.
+#[derive(Debug, Clone)]
+pub(crate) struct TunnelParts {
+    pub(crate) network: Arc<dyn Network>,
+    pub(crate) random: Random,
+    pub(crate) clock: WallClock,
+    pub(crate) hooks: Hooks,
+    /// Identifies this process to the proxies, so that they can group its connections.
+    pub(crate) instance: [u8; 16],
+    pub(crate) keys: EndpointKeys,
+    pub(crate) node_metrics: NodeMetrics,
+    /// Those of tunnels are not registered, because several pools write them.
+    pub(crate) metrics: AgentMetrics,
+    pub(crate) budget: Arc<StallBudget>,
+    pub(crate) shards: Vec<Handle>,
+}
+
+/// The state that all parts of an agent share.
+#[derive(Debug)]
+pub(crate) struct Shared {
+    /// It can be replaced while the agent runs, so do not keep a copy.
+    pub(super) config: Live<AgentConfig>,
+    pub(super) name: NodeName,
+    /// The cluster of the proxies.
+    pub(super) cluster: Cluster,
+    /// Set if this is the pool of a tunnel.
+    pub(super) foreign: Option<Other>,
+    pub(super) network: Arc<dyn Network>,
+    pub(super) random: Random,
+    pub(super) clock: WallClock,
+    pub(super) pool: Arc<PoolState>,
+    pub(super) connections: ProxyConnections,
+    pub(super) hooks: Hooks,
+    /// Distinguishes this process from others with the same identity.
+    pub(super) instance: [u8; 16],
+    pub(super) keys: EndpointKeys,
+    pub(super) node_metrics: NodeMetrics,
+    pub(super) metrics: AgentMetrics,
+    pub(super) budget: Arc<StallBudget>,
+    pub(super) started: Instant,
+    pub(super) last_reload: LastReload,
+    /// Set when the agent starts to leave.
+    pub(super) leaving: watch::Sender<Option<Leave>>,
+    /// The streams that were opened before the agent started to leave.
+    pub(super) earlier_streams: TaskTracker,
+    /// Cancelled at the deadline, to cut the remaining connections and streams.
+    pub(super) cut: CancellationToken,
+}
+
+impl Shared {
+    pub(super) fn new(
+        parts: TunnelParts,
+        config: AgentConfig,
+        foreign: Option<Other>,
+        cut: CancellationToken,
+    ) -> Arc<Self> {
+        let cluster = match &foreign {
+            Some(foreign) => foreign.cluster.clone(),
+            None => config.common.cluster.clone(),
+        };
+        Arc::new(Self {
+            pool: Arc::new(PoolState::new(&config, &cluster, parts.random.generator())),
+            connections: ProxyConnections::new(),
+            name: config.common.name.clone(),
+            config: Live::new(config),
+            cluster,
+            foreign,
+            network: parts.network,
+            random: parts.random,
+            clock: parts.clock,
+            hooks: parts.hooks,
+            instance: parts.instance,
+            keys: parts.keys,
+            node_metrics: parts.node_metrics,
+            metrics: parts.metrics,
+            budget: parts.budget,
+            started: Instant::now(),
+            last_reload: LastReload::new(),
+            leaving: watch::Sender::new(None),
+            earlier_streams: TaskTracker::new(),
+            cut,
+        })
+    }
+
+    /// Returns the current config.
+    pub(crate) fn config(&self) -> Arc<AgentConfig> {
+        self.config.now()
+    }
+
+    /// Applies only the denied identities of a new config. Returns the changed keys.
+    pub(crate) fn revoke(&self, denied: BTreeSet<Identity>) -> Vec<String> {
+        let now = self.config();
+        let mut wanted = AgentConfig::clone(&now);
+        wanted.common.denied = denied;
+        let (config, reloaded) = now.apply_reload(wanted);
+        self.config.replace(config);
+        reloaded.changed
+    }
+
+    /// Stores the result of a reload of the config.
+    pub(crate) fn reloaded(&self, result: Result<(), Rejection>) {
+        let now = self.clock.unix_seconds();
+        self.node_metrics.reloaded(result.is_ok(), now);
+        self.last_reload.set(result, now);
+    }
+}

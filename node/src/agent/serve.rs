@@ -1,0 +1,179 @@
+//! Serves a dial: reads the request, checks it, connects to the target, and forwards.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use mesh_proto::close::ResetCode;
+use mesh_proto::refusal::Reason;
+use mesh_proto::wire::{Answer, Dial, Open, Opened, Refused, WireError};
+use tokio::time::Instant;
+
+use super::Shared;
+use super::access::Access;
+use super::connections::ProxyConnection;
+use crate::forward;
+use crate::hooks::DialInfo;
+use crate::metrics::StreamMeter;
+use crate::net::Socket;
+use crate::quic::frames::{self, FrameError, FrameReader};
+use crate::quic::{RecvStream, SendStream, TunnelRecv, TunnelSend, TunnelStream};
+use crate::targets::Targets;
+
+const LOG_TARGET: &str = "node::agent::session";
+
+/// The longest duration of a dial, even if its request has a later deadline.
+const DEADLINE_MAX: Duration = Duration::from_secs(300);
+
+/// Serves one stream that a proxy has opened, until it ends.
+pub(super) async fn stream(
+    shared: Arc<Shared>,
+    connection: Arc<ProxyConnection>,
+    send: SendStream,
+    mut recv: RecvStream,
+) {
+    let is_earlier = shared.leaving.borrow().is_none();
+    let _earlier = is_earlier.then(|| shared.earlier_streams.token());
+    let meter = StreamMeter::open(&shared.node_metrics);
+    let rtt = connection.quic.rtt();
+    shared.node_metrics.rtt.observe(rtt.as_secs_f64());
+    let mut send = TunnelSend::new(send, meter.clone());
+    let dial = match read_request(&shared, &mut recv).await {
+        Some(Ok(dial)) => dial,
+        Some(Err(refused)) => {
+            shared.metrics.dialled(Some(&refused));
+            return refuse(&mut send, &mut recv, refused).await;
+        }
+        None => return,
+    };
+    let mut access = Access {
+        agent: &shared.name,
+        proxy: &connection.proxy,
+        dial: &dial,
+        meter: meter.clone(),
+        started: Instant::now(),
+        result: None,
+    };
+    let connected = tokio::select! {
+        biased;
+        connected = connect(&shared, &dial) => connected,
+        // The user has disconnected.
+        () = send.stopped() => return,
+    };
+    if !dial.is_probe() {
+        let seconds = access.started.elapsed().as_secs_f64();
+        shared.metrics.dial_duration.observe(seconds);
+        shared.metrics.dialled(connected.as_ref().err());
+    }
+    access.result = Some(connected.as_ref().map(drop).map_err(Refused::clone));
+    let socket = match connected {
+        Ok(socket) => socket,
+        Err(refused) => return refuse(&mut send, &mut recv, refused).await,
+    };
+    // The target is reset unless forwarding ends in order.
+    socket.set_reset_on_close(true);
+    if !answer(&mut send, &Answer::Opened(Opened::default())).await {
+        return;
+    }
+    let recv = TunnelRecv::new(recv, meter, &shared.budget);
+    if let Err(error) = forward::socket(socket, TunnelStream::of(send, recv)).await {
+        tracing::debug!(target: LOG_TARGET, %error, "a stream failed");
+    }
+}
+
+/// Returns `None` if the stream ends before its request.
+async fn read_request(shared: &Shared, recv: &mut RecvStream) -> Option<Result<Dial, Refused>> {
+    let mut reader = FrameReader::default();
+    let timeout = shared.config().common.quic.handshake_timeout;
+    let request = match tokio::time::timeout(timeout, reader.next::<Open>(recv)).await {
+        Ok(Ok(Open::Dial(dial))) => Ok(dial),
+        Ok(Ok(Open::Control(_))) => Err(Refused::new(
+            Reason::Unsupported,
+            "the agent already has a control stream with its proxy",
+        )),
+        Ok(Ok(Open::Routes(_) | Open::Find(_) | Open::ClusterRoutes(_) | Open::Admin(_))) => {
+            Err(Refused::new(
+                Reason::Unsupported,
+                "an agent has no routes; only proxies exchange them",
+            ))
+        }
+        Ok(Err(FrameError::Wire(error @ WireError::UnknownFrame { .. }))) => Err(Refused::new(
+            Reason::Unsupported,
+            &format!(
+                "this agent does not know that request ({error}); it may be older than the proxy"
+            ),
+        )),
+        Ok(Err(FrameError::Wire(error))) => {
+            tracing::warn!(target: LOG_TARGET, %error, "a proxy sent a malformed request");
+            Err(Refused::new(
+                Reason::Internal,
+                &format!("the request is malformed: {error}"),
+            ))
+        }
+        Ok(Err(FrameError::Ended | FrameError::Truncated | FrameError::Read(_))) => return None,
+        Err(_) => Err(Refused::new(
+            Reason::Timeout,
+            "no request arrived on the stream",
+        )),
+    };
+    Some(request)
+}
+
+/// Returns `false` if the stream has failed.
+async fn answer(send: &mut TunnelSend, answer: &Answer) -> bool {
+    match frames::encode(answer) {
+        Ok(frame) => send.write_frame(&frame).await.is_ok(),
+        Err(_) => false,
+    }
+}
+
+async fn refuse(send: &mut TunnelSend, recv: &mut RecvStream, refused: Refused) {
+    if answer(send, &Answer::Refused(refused)).await {
+        send.finish();
+    }
+    let _ = recv.stop(ResetCode::Refused.code().into());
+}
+
+/// Connects to the target of `dial`, within its deadline.
+async fn connect(shared: &Shared, dial: &Dial) -> Result<Box<dyn Socket>, Refused> {
+    let deadline = Duration::from_millis(dial.deadline_ms).min(DEADLINE_MAX);
+    let until = Instant::now() + deadline;
+    let config = shared.config();
+    let common = &config.common;
+    if dial.agent.local_name(&common.cluster).as_ref() != Some(&common.name) {
+        let message = format!("this is the agent {}, not {}", common.name, dial.agent);
+        return Err(Refused::new(Reason::NoAgent, &message));
+    }
+    let leave = *shared.leaving.borrow();
+    if leave.is_some_and(|leave| !leave.accepts_dials) {
+        return Err(Refused::new(
+            Reason::Draining,
+            "the agent is about to leave",
+        ));
+    }
+    let info = || DialInfo {
+        agent: dial.agent.clone(),
+        target: dial.target.clone(),
+        principal: dial.principal.clone(),
+    };
+    if let Err(why) = shared.hooks.authorize(info).await {
+        return Err(Refused::new(Reason::NotAllowed, &why));
+    }
+    let called = format!("the agent {}", common.name);
+    let targets = Targets {
+        network: &*shared.network,
+        allow: &config.allow,
+        services: &config.services,
+        called: &called,
+        list: "agent.allow in its config",
+        tells: true,
+    };
+    tokio::time::timeout_at(until, targets.connect(&dial.target, until))
+        .await
+        .unwrap_or_else(|_| {
+            let message = format!(
+                "{} did not answer the agent within {deadline:?}",
+                dial.target
+            );
+            Err(Refused::new(Reason::Timeout, &message))
+        })
+}

@@ -1,0 +1,244 @@
+//! Outgoing connections to proxies: those of agents, tunnels, users, peers and `node doctor`.
+//!
+//! | step | interface |
+//! |---|---|
+//! | find addresses, and try them | [`resolve`], [`race_then_greet`] |
+//! | create the socket that carries the packets | [`Connector::bind`] |
+//! | shake hands | [`Connector::start`] |
+//! | open the control stream | [`FrameStream::request`] |
+//! | handle a failure | [`Connector::classify`], [`close`] |
+
+mod error;
+
+use std::io;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use certs::ForeignAuthority;
+use futures_util::Stream;
+use mesh_proto::close::CloseCode;
+use mesh_proto::name::NodeName;
+use mesh_proto::wire::{Answer, Frame};
+use rustls::AlertDescription;
+
+pub use self::error::{ConnectError, ConnectErrorKind};
+use crate::config::QuicConfig;
+use crate::net::race::{Alternating, Race};
+use crate::net::{Network, resolve_address};
+use crate::quic::driver::Connecting;
+use crate::quic::endpoint::{self, BoundEndpoint, EndpointParts};
+use crate::quic::frames::{FrameError, FrameReader};
+use crate::quic::{
+    CloseReason, Connection, ConnectionError, Endpoint, ReadError, RecvStream, SendStream,
+};
+
+/// How long closing connections may notify their peers before the sockets close.
+pub(crate) const CLOSE_GRACE: Duration = Duration::from_secs(1);
+
+/// The role in which a client connects. It selects the ALPN protocol and the trusted authority.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum ClientRole<'a> {
+    Agent,
+    /// A proxy that connects like an agent to the cluster of this authority.
+    Tunnel(&'a ForeignAuthority),
+    Peer,
+    User,
+}
+
+/// Connects to one address of a proxy.
+#[derive(Debug)]
+pub(crate) struct Connector<'a> {
+    parts: EndpointParts<'a>,
+    role: ClientRole<'a>,
+    pub(crate) remote: SocketAddr,
+    /// The node's config, with the packet size limited to that of the route to `remote`.
+    pub(crate) config: QuicConfig,
+}
+
+impl<'a> Connector<'a> {
+    pub(crate) fn new(parts: EndpointParts<'a>, role: ClientRole<'a>, remote: SocketAddr) -> Self {
+        Self {
+            config: endpoint::towards(parts.config, parts.network, remote),
+            parts,
+            role,
+            remote,
+        }
+    }
+
+    /// Creates an endpoint on a new port, so that a load balancer that hashes ports can select another proxy.
+    pub(crate) fn bind(&self) -> Result<BoundEndpoint, ConnectError> {
+        Ok(endpoint::dialling(&self.parts(), self.remote)?)
+    }
+
+    /// Starts the handshake. If `proxy` is set, accepts only the proxy of that name.
+    ///
+    /// The handshake completes here before the proxy has verified this side's certificate. If the first stream fails,
+    /// the cause is therefore in [`Connection::close_reason`].
+    pub(crate) fn start(
+        &self,
+        endpoint: &Endpoint,
+        proxy: Option<&NodeName>,
+    ) -> Result<Connecting, ConnectError> {
+        let parts = self.parts();
+        let mut cluster = &parts.credentials.identity().cluster;
+        let client = match self.role {
+            ClientRole::Agent => endpoint::agent_client_config(&parts, proxy),
+            ClientRole::Tunnel(authority) => {
+                cluster = authority.cluster();
+                endpoint::tunnel_client_config(&parts, authority, proxy)
+            }
+            ClientRole::Peer => endpoint::peer_client_config(
+                parts.credentials,
+                parts.config,
+                proxy,
+                parts.random,
+                parts.clock,
+            ),
+            ClientRole::User => endpoint::user_client_config(&parts),
+        }?;
+        endpoint
+            .connect_with(client, self.remote, &cluster.proxy_dns_name())
+            .map_err(ConnectError::protocol)
+    }
+
+    /// Explains why the connection ended before the proxy had accepted it.
+    pub(crate) fn classify(&self, error: ConnectionError) -> ConnectError {
+        let reason = CloseReason::of(&error);
+        let no_protocol = CloseReason::AbortedByPeer(Some(AlertDescription::NoApplicationProtocol));
+        if reason == no_protocol && matches!(self.role, ClientRole::User) {
+            return ConnectError::ServesNoUsers;
+        }
+        match ConnectErrorKind::of(reason) {
+            ConnectErrorKind::Timeout => self.timed_out(),
+            ConnectErrorKind::Untrusted => ConnectError::Untrusted {
+                identity: self.parts.credentials.identity().clone(),
+                error: error.to_string(),
+            },
+            ConnectErrorKind::Refused => ConnectError::Refused(error.to_string()),
+            ConnectErrorKind::ResolveFailed | ConnectErrorKind::Failed => {
+                ConnectError::Connection(error)
+            }
+        }
+    }
+
+    /// Returns the error for a handshake that took too long.
+    pub(crate) fn timed_out(&self) -> ConnectError {
+        let timeout = self.config.handshake_timeout;
+        ConnectError::Timeout { timeout }
+    }
+
+    fn parts(&self) -> EndpointParts<'_> {
+        EndpointParts {
+            config: &self.config,
+            ..self.parts
+        }
+    }
+}
+
+/// A stream that this side has opened with a request other than a dial.
+#[derive(Debug)]
+pub(crate) struct FrameStream {
+    pub(crate) send: SendStream,
+    pub(crate) recv: RecvStream,
+    pub(crate) reader: FrameReader,
+}
+
+impl FrameStream {
+    /// Opens a stream, sends the encoded `Open` frame with any frames that follow it, and reads the answer.
+    pub(crate) async fn request(
+        connection: &Connection,
+        frames: &[u8],
+    ) -> Result<(Self, Answer), FrameError> {
+        let opened = connection.open_bi().await;
+        let (mut send, mut recv) = opened.map_err(ReadError::ConnectionLost)?;
+        // A refusal may arrive before all bytes were sent. The read reports other failures.
+        let _ = send.write_all(frames).await;
+        let mut reader = FrameReader::default();
+        let answer = reader.next(&mut recv).await?;
+        Ok((Self { send, recv, reader }, answer))
+    }
+
+    /// Reads the next frame. Cancel safe.
+    pub(crate) async fn next<F: Frame>(&mut self) -> Result<F, FrameError> {
+        self.reader.next(&mut self.recv).await
+    }
+}
+
+/// Resolves `host:port` within `timeout`.
+pub(crate) async fn resolve(
+    network: &dyn Network,
+    address: &str,
+    timeout: Duration,
+) -> Result<Vec<SocketAddr>, ConnectError> {
+    tokio::time::timeout(timeout, resolve_address(network, address))
+        .await
+        .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
+        .map_err(|error| ConnectError::Resolve {
+            address: address.to_owned(),
+            error,
+        })
+}
+
+/// Returns the first connection for which `handshake` and `greet` succeed, or else the last error; `None` if `names`
+/// yields no address.
+///
+/// Only handshakes run in parallel, because two addresses may belong to one proxy, which must not receive two hellos.
+pub(crate) async fn race_then_greet<C, T, E, H, G>(
+    mut names: impl Stream<Item = Result<Vec<SocketAddr>, E>> + Unpin,
+    handshake: impl Fn(SocketAddr) -> H,
+    greet: impl Fn(C) -> G,
+) -> Result<T, Option<E>>
+where
+    H: Future<Output = Result<C, E>>,
+    G: Future<Output = Result<T, E>>,
+{
+    let mut remotes = Alternating::default();
+    let mut last_error = None;
+    loop {
+        match Race::QUIC.run(&mut remotes, &mut names, &handshake).await {
+            Ok(connection) => match greet(connection).await {
+                Ok(greeted) => return Ok(greeted),
+                Err(error) => last_error = Some(error),
+            },
+            Err(mut errors) => return Err(errors.pop().or(last_error)),
+        }
+    }
+}
+
+/// Closes the connection of an endpoint from [`Connector::bind`], unless it has ended, and waits until the proxy is
+/// notified. Otherwise, the proxy would keep the connection until its timeout.
+pub(crate) async fn close(endpoint: &Endpoint, code: CloseCode, reason: &str) {
+    endpoint.close(code.code().into(), reason.as_bytes());
+    let _ = tokio::time::timeout(CLOSE_GRACE, endpoint.wait_idle()).await;
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::stream;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn the_next_address_follows_a_failed_handshake_or_hello() {
+        // The handshake fails at port 1, and the hello at port 2.
+        let fails_at =
+            |bad, port| std::future::ready(if port == bad { Err(port) } else { Ok(port) });
+        for (ports, expected) in [
+            (vec![], Err(None)),
+            (vec![1], Err(Some(1))),
+            (vec![1, 2], Err(Some(2))),
+            (vec![2, 1], Err(Some(1))),
+            (vec![1, 2, 3, 4], Ok(3)),
+        ] {
+            let addresses = ports
+                .iter()
+                .map(|port| SocketAddr::from(([127, 0, 0, 1], *port)));
+            let result = race_then_greet(
+                stream::iter([Ok(addresses.collect())]),
+                |remote| fails_at(1, remote.port()),
+                |port| fails_at(2, port),
+            );
+            assert_eq!(result.await, expected, "{ports:?}");
+        }
+    }
+}
