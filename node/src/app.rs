@@ -260,7 +260,7 @@ pub async fn build_with(config: NodeConfig, parts: Parts) -> Result<Bound, Build
     let mut routes = Router::new();
     if listeners.has_admin() || matches!(role, Role::Proxy(_)) {
         let page = admin::page(node.clone(), stop_servers.clone());
-        let api = admin::api(admin::Subject {
+        let api = admin::api(admin::ApiState {
             node,
             drain: drain.clone(),
             log: log.clone(),

@@ -14,15 +14,11 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-pub use self::agents::{
-    Agent, AgentEnd, AgentState, Agents, AgentsAsk, KickRequest, Kicked, Offer, ServiceReport,
-    Services, ServicesAsk,
-};
-pub use self::fleet::{FleetAgent, RefusedDials, Traffic};
-pub use self::problem::{Problem, ProblemKind};
-pub use self::streams::{StreamOrder, StreamReport, Streams, StreamsAsk};
-
-pub use self::explain::{ExplainRequest, Explanation, Step, StepState};
+pub use self::agents::*;
+pub use self::explain::*;
+pub use self::fleet::*;
+pub use self::problem::*;
+pub use self::streams::*;
 
 /// `GET /api/v1/status`
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]

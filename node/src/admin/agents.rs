@@ -1,20 +1,29 @@
-//! The handlers of `/api/v1/agents`.
+//! The handlers of `/api/v1/agents` and `/api/v1/services`.
 
-use std::sync::Arc;
-
-use axum::extract::rejection::JsonRejection;
-use axum::extract::{Path, State};
+use axum::extract::rejection::{JsonRejection, QueryRejection};
+use axum::extract::{Path, Query};
 use axum::http::StatusCode;
-use axum::response::{IntoResponse as _, Response};
 use axum::{Extension, Json};
+use mesh_proto::grant::May;
 use mesh_proto::name::NodeName;
+use utoipa_axum::routes;
 
-use super::api::{Api, QueryResult, error_response, not_a_proxy, respond};
-use crate::proxy::{Caller, Observer};
-use crate::report::{Agents, AgentsAsk, KickRequest, Kicked};
+use super::error::{ApiResult, bad_request, not_found};
+use super::state::{Api, Endpoints};
+use crate::proxy::Caller;
+use crate::report::{Agents, AgentsAsk, KickRequest, Kicked, Services, ServicesAsk};
 
 /// The maximum length of the reason for a kick, in bytes. The reason is sent in the packet that closes the connection.
 const REASON_BYTES_MAX: usize = 200;
+
+pub(super) fn endpoints() -> Endpoints {
+    vec![
+        (May::Read, routes!(list)),
+        (May::Read, routes!(services)),
+        (May::Admin, routes!(kick)),
+        (May::Admin, routes!(forget)),
+    ]
+}
 
 /// Lists the agents of the cluster: connected, gone, missing.
 #[utoipa::path(
@@ -22,25 +31,24 @@ const REASON_BYTES_MAX: usize = 200;
     params(AgentsAsk),
     responses((status = 200, description = "The agents, sorted by name", body = Agents))
 )]
-pub(super) async fn list(State(api): State<Arc<Api>>, query: QueryResult<AgentsAsk>) -> Response {
-    respond(&api, query, Observer::agents)
+async fn list(
+    api: Api,
+    query: Result<Query<AgentsAsk>, QueryRejection>,
+) -> ApiResult<Json<Agents>> {
+    Ok(Json(api.proxy()?.agents(&query?.0).map_err(bad_request)?))
 }
 
-impl Api {
-    /// Returns the proxy, and the parsed name of an agent in a path.
-    fn agent(&self, name: &str) -> Result<(&Observer, NodeName), Box<Response>> {
-        let proxy = self.proxy().ok_or_else(|| Box::new(not_a_proxy()))?;
-        match name.parse() {
-            Ok(name) => Ok((proxy, name)),
-            Err(error) => {
-                let error: mesh_proto::name::InvalidName = error;
-                Err(Box::new(error_response(
-                    StatusCode::BAD_REQUEST,
-                    error.to_string(),
-                )))
-            }
-        }
-    }
+/// Lists the services of the agents that are connected to this proxy.
+#[utoipa::path(
+    get, path = "/api/v1/services", tag = "agents", operation_id = "services",
+    params(ServicesAsk),
+    responses((status = 200, description = "The services, sorted by name", body = Services))
+)]
+async fn services(
+    api: Api,
+    query: Result<Query<ServicesAsk>, QueryRejection>,
+) -> ApiResult<Json<Services>> {
+    Ok(Json(api.proxy()?.services(&query?.0).map_err(bad_request)?))
 }
 
 /// Closes the connections of an agent to this proxy. The agent may connect again.
@@ -50,44 +58,38 @@ impl Api {
     request_body = KickRequest,
     responses((status = 200, description = "The number of closed sessions", body = Kicked))
 )]
-pub(super) async fn kick(
-    State(api): State<Arc<Api>>,
+async fn kick(
+    api: Api,
     Extension(caller): Extension<Caller>,
     Path(agent): Path<String>,
     request: Result<Json<KickRequest>, JsonRejection>,
-) -> Response {
-    let (proxy, agent) = match api.agent(&agent) {
-        Ok(found) => found,
-        Err(response) => return *response,
-    };
-    let reason = match request {
-        Ok(Json(request)) => request.reason.unwrap_or_default(),
-        Err(error) => return error_response(StatusCode::BAD_REQUEST, error.body_text()),
-    };
+) -> ApiResult<Json<Kicked>> {
+    let proxy = api.proxy()?;
+    let agent: NodeName = agent.parse().map_err(bad_request)?;
+    let reason = request?.0.reason.unwrap_or_default();
     if reason.len() > REASON_BYTES_MAX || reason.chars().any(char::is_control) {
-        let why = format!("reason must be one line of at most {REASON_BYTES_MAX} bytes");
-        return error_response(StatusCode::BAD_REQUEST, why);
+        let message = format!("reason must be one line of at most {REASON_BYTES_MAX} bytes");
+        return Err(bad_request(message));
     }
-    let why = if reason.is_empty() {
+    let message = if reason.is_empty() {
         "an operator has closed it"
     } else {
         &reason
     };
-    let sessions = proxy.kick(&agent, why);
+    let sessions = proxy.kick(&agent, message);
     tracing::info!(target: "audit", who = %caller, action = "kick", %agent, reason, sessions, "sessions of an agent were closed");
     if sessions == 0 {
-        let why = format!(
+        let message = format!(
             "{agent} has no session at {}: `node routes {agent}` shows where it is connected",
             proxy.name()
         );
-        return error_response(StatusCode::NOT_FOUND, why);
+        return Err(not_found(message));
     }
-    Json(Kicked {
+    Ok(Json(Kicked {
         agent: agent.to_string(),
         proxy: proxy.name().to_string(),
         sessions,
-    })
-    .into_response()
+    }))
 }
 
 /// Removes an agent that is gone from the list.
@@ -96,19 +98,17 @@ pub(super) async fn kick(
     params(("agent" = String, Path, description = "The name of the agent")),
     responses((status = 204, description = "The agent was removed"))
 )]
-pub(super) async fn forget(
-    State(api): State<Arc<Api>>,
+async fn forget(
+    api: Api,
     Extension(caller): Extension<Caller>,
     Path(agent): Path<String>,
-) -> Response {
-    let (proxy, agent) = match api.agent(&agent) {
-        Ok(found) => found,
-        Err(response) => return *response,
-    };
+) -> ApiResult<StatusCode> {
+    let proxy = api.proxy()?;
+    let agent: NodeName = agent.parse().map_err(bad_request)?;
     if !proxy.forget(&agent) {
-        let why = format!("{} remembers no agent {agent} that is gone", proxy.name());
-        return error_response(StatusCode::NOT_FOUND, why);
+        let message = format!("{} remembers no agent {agent} that is gone", proxy.name());
+        return Err(not_found(message));
     }
     tracing::info!(target: "audit", who = %caller, action = "forget", %agent, "an agent that is gone was forgotten");
-    StatusCode::NO_CONTENT.into_response()
+    Ok(StatusCode::NO_CONTENT)
 }

@@ -2,18 +2,19 @@
 //! the config has only the names of the files with keys and tokens, and secrets are never logged.
 
 use std::fmt::Write as _;
-use std::io;
-use std::sync::Arc;
+use std::io::{self, Read as _};
 
 use axum::Extension;
-use axum::extract::State;
 use axum::http::{StatusCode, header};
-use axum::response::{IntoResponse as _, Response};
+use axum::response::IntoResponse;
 use flate2::Compression;
 use flate2::write::GzEncoder;
+use mesh_proto::grant::May;
 use serde::Serialize;
+use utoipa_axum::routes;
 
-use super::api::{Api, error_response};
+use super::error::{ApiResult, ErrorResponse};
+use super::state::{Api, Endpoints};
 use crate::clock::WallClock;
 use crate::proxy::Caller;
 use crate::report::{AgentsAsk, ServicesAsk, StreamsAsk};
@@ -43,41 +44,8 @@ const HOST_FILES: [&str; 18] = [
 /// The maximum number of bytes that are read from each of these files.
 const HOST_FILE_BYTES_MAX: u64 = 64 << 10;
 
-/// A tar archive with all files in one folder.
-struct Archive {
-    tar: tar::Builder<GzEncoder<Vec<u8>>>,
-    folder: String,
-    /// The modification time of the files, in Unix seconds.
-    now: u64,
-}
-
-impl Archive {
-    fn new(folder: String) -> Self {
-        let gzip = GzEncoder::new(Vec::new(), Compression::default());
-        Self {
-            tar: tar::Builder::new(gzip),
-            folder,
-            now: WallClock::system().unix_seconds(),
-        }
-    }
-
-    fn text(&mut self, name: &str, text: &str) -> io::Result<()> {
-        let mut header = tar::Header::new_gnu();
-        header.set_size(text.len() as u64);
-        header.set_mode(0o600);
-        header.set_mtime(self.now);
-        let path = format!("{}/{name}", self.folder);
-        self.tar.append_data(&mut header, path, text.as_bytes())
-    }
-
-    fn json(&mut self, name: &str, value: &impl Serialize) -> io::Result<()> {
-        let text = serde_json::to_string_pretty(value)?;
-        self.text(name, &text)
-    }
-
-    fn finish(self) -> io::Result<Vec<u8>> {
-        self.tar.into_inner()?.finish()
-    }
+pub(super) fn endpoints() -> Endpoints {
+    vec![(May::Admin, routes!(bundle))]
 }
 
 /// Returns an archive for the diagnosis of the node: config, metrics, state, log, host.
@@ -85,20 +53,13 @@ impl Archive {
     get, path = "/api/v1/debug/bundle", tag = "node", operation_id = "debug_bundle",
     responses((status = 200, description = "A tar archive, compressed by gzip", content_type = "application/gzip", body = Vec<u8>))
 )]
-pub(super) async fn bundle(
-    State(api): State<Arc<Api>>,
-    Extension(caller): Extension<Caller>,
-) -> Response {
-    match archive(&api) {
-        Ok(archive) => {
-            tracing::info!(target: "audit", who = %caller, action = "debug-bundle", bytes = archive.len(), "a debug bundle was sent");
-            ([(header::CONTENT_TYPE, "application/gzip")], archive).into_response()
-        }
-        Err(error) => error_response(
-            StatusCode::INTERNAL_SERVER_ERROR,
-            format!("cannot create the archive: {error}"),
-        ),
-    }
+async fn bundle(api: Api, Extension(caller): Extension<Caller>) -> ApiResult<impl IntoResponse> {
+    let archive = archive(&api).map_err(|error| {
+        let message = format!("cannot create the archive: {error}");
+        ErrorResponse(StatusCode::INTERNAL_SERVER_ERROR, message)
+    })?;
+    tracing::info!(target: "audit", who = %caller, action = "debug-bundle", bytes = archive.len(), "a debug bundle was sent");
+    Ok(([(header::CONTENT_TYPE, "application/gzip")], archive))
 }
 
 fn archive(api: &Api) -> io::Result<Vec<u8>> {
@@ -111,7 +72,7 @@ fn archive(api: &Api) -> io::Result<Vec<u8>> {
         "metrics.txt",
         &metrics.unwrap_or_else(|error| error.to_string()),
     )?;
-    if let Some(proxy) = api.proxy() {
+    if let Ok(proxy) = api.proxy() {
         archive.json("peers.json", &proxy.peers())?;
         // The default queries are valid, so that these calls return no error.
         if let Ok(agents) = proxy.agents(&AgentsAsk::default()) {
@@ -150,15 +111,51 @@ fn host() -> String {
         Err(error) => writeln!(text, "processors: {error}"),
     };
     for path in HOST_FILES {
-        let content = std::fs::File::open(path).and_then(|file| {
-            let mut content = Vec::new();
-            io::Read::read_to_end(&mut io::Read::take(file, HOST_FILE_BYTES_MAX), &mut content)?;
-            Ok(String::from_utf8_lossy(&content).into_owned())
-        });
-        let _ = match content {
-            Ok(content) => writeln!(text, "\n--- {path}\n{}", content.trim_end()),
-            Err(error) => writeln!(text, "\n--- {path}\n{error}"),
+        let mut content = Vec::new();
+        let read = std::fs::File::open(path)
+            .and_then(|file| file.take(HOST_FILE_BYTES_MAX).read_to_end(&mut content));
+        let content = match read {
+            Ok(_) => String::from_utf8_lossy(&content),
+            Err(error) => error.to_string().into(),
         };
+        let _ = writeln!(text, "\n--- {path}\n{}", content.trim_end());
     }
     text
+}
+
+/// A tar archive with all files in one folder.
+struct Archive {
+    tar: tar::Builder<GzEncoder<Vec<u8>>>,
+    folder: String,
+    /// The modification time of the files, in Unix seconds.
+    now: u64,
+}
+
+impl Archive {
+    fn new(folder: String) -> Self {
+        let gzip = GzEncoder::new(Vec::new(), Compression::default());
+        Self {
+            tar: tar::Builder::new(gzip),
+            folder,
+            now: WallClock::system().unix_seconds(),
+        }
+    }
+
+    fn text(&mut self, name: &str, text: &str) -> io::Result<()> {
+        let mut header = tar::Header::new_gnu();
+        header.set_size(text.len() as u64);
+        header.set_mode(0o600);
+        header.set_mtime(self.now);
+        let path = format!("{}/{name}", self.folder);
+        self.tar.append_data(&mut header, path, text.as_bytes())
+    }
+
+    fn json(&mut self, name: &str, value: &impl Serialize) -> io::Result<()> {
+        let text = serde_json::to_string_pretty(value)?;
+        self.text(name, &text)
+    }
+
+    fn finish(self) -> io::Result<Vec<u8>> {
+        self.tar.into_inner()?.finish()
+    }
 }

@@ -1,14 +1,14 @@
 //! Drains that are requested over the admin API. They can be cancelled during their notice.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::watch;
 
 /// The state of a drain.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 enum Stage {
     /// No drain was requested.
+    #[default]
     None,
     /// A drain was requested, with this deadline, and can be cancelled.
     Requested(Option<Duration>),
@@ -17,9 +17,9 @@ enum Stage {
 }
 
 /// Requests a drain of the node, or cancels it. Clones share their state.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub struct DrainAsk {
-    stage: Arc<watch::Sender<Stage>>,
+    stage: watch::Sender<Stage>,
 }
 
 /// The drain cannot be requested or cancelled in its current state.
@@ -30,9 +30,7 @@ impl DrainAsk {
     /// Creates the state of a node without a drain.
     #[must_use]
     pub fn new() -> Self {
-        Self {
-            stage: Arc::new(watch::Sender::new(Stage::None)),
-        }
+        Self::default()
     }
 
     /// Requests a drain. `deadline` replaces the one in the config.
@@ -68,18 +66,15 @@ impl DrainAsk {
             if let Stage::Requested(deadline) = *stage.borrow_and_update() {
                 return deadline;
             }
-            if stage.changed().await.is_err() {
-                return std::future::pending().await;
-            }
+            // Cannot fail: `self` has the sender.
+            let _ = stage.changed().await;
         }
     }
 
     /// Completes when the requested drain is cancelled.
     pub(crate) async fn cancelled(&self) {
         let mut stage = self.stage.subscribe();
-        if stage.wait_for(|stage| *stage == Stage::None).await.is_err() {
-            std::future::pending::<()>().await;
-        }
+        let _ = stage.wait_for(|stage| *stage == Stage::None).await;
     }
 
     fn change(&self, next: impl FnOnce(Stage) -> Option<Stage>) -> Result<(), NotNow> {
@@ -91,12 +86,6 @@ impl DrainAsk {
             None => false,
         });
         if changed { Ok(()) } else { Err(NotNow) }
-    }
-}
-
-impl Default for DrainAsk {
-    fn default() -> Self {
-        Self::new()
     }
 }
 

@@ -19,7 +19,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use super::api::{Node, error_response};
+use super::error::ErrorResponse;
+use super::state::Node;
 use crate::report::{FleetAgent, Peer, RefusedDials, Status, Traffic, Tunnels};
 
 /// The time between two events for a viewer.
@@ -83,7 +84,7 @@ struct Event<'a> {
     /// In the event `whole`, all agents; in `change`, those that are new or have changed.
     agents: Vec<&'a FleetAgent>,
     /// In `change`, the agents that are no longer in the snapshot.
-    forgotten: Vec<&'a str>,
+    forgotten: Vec<&'a String>,
 }
 
 impl Snapshot {
@@ -92,19 +93,9 @@ impl Snapshot {
         let change = previous.map(|previous| {
             let is_changed = |agent: &&FleetAgent| previous.agents.get(&agent.name) != Some(*agent);
             let is_removed = |name: &&String| !agents.contains_key(*name);
-            event(
-                "change",
-                &Event {
-                    summary: &summary,
-                    agents: agents.values().filter(is_changed).collect(),
-                    forgotten: previous
-                        .agents
-                        .keys()
-                        .filter(is_removed)
-                        .map(String::as_str)
-                        .collect(),
-                },
-            )
+            let changed = agents.values().filter(is_changed).collect();
+            let removed = previous.agents.keys().filter(is_removed).collect();
+            encode("change", &summary, changed, removed)
         });
         Self {
             number,
@@ -118,24 +109,14 @@ impl Snapshot {
 
     /// Returns the event for a viewer whose latest snapshot is `seen`.
     fn event(&self, seen: Option<&Self>) -> Bytes {
-        match &self.change {
-            Some(change) if seen.is_some_and(|seen| seen.number + 1 == self.number) => {
-                change.clone()
-            }
-            Some(_) | None => self
-                .whole
-                .get_or_init(|| {
-                    event(
-                        "whole",
-                        &Event {
-                            summary: &self.summary,
-                            agents: self.agents.values().collect(),
-                            forgotten: Vec::new(),
-                        },
-                    )
-                })
-                .clone(),
+        if let Some(change) = &self.change
+            && seen.is_some_and(|seen| seen.number + 1 == self.number)
+        {
+            return change.clone();
         }
+        let agents = self.agents.values();
+        let whole = || encode("whole", &self.summary, agents.collect(), Vec::new());
+        self.whole.get_or_init(whole).clone()
     }
 }
 
@@ -167,9 +148,19 @@ impl Summary {
 }
 
 /// Encodes an event. The JSON has no line break, so that it needs only one line of data.
-fn event(name: &str, event: &Event<'_>) -> Bytes {
+fn encode(
+    name: &str,
+    summary: &Summary,
+    agents: Vec<&FleetAgent>,
+    forgotten: Vec<&String>,
+) -> Bytes {
+    let event = Event {
+        summary,
+        agents,
+        forgotten,
+    };
     let mut text = format!("event: {name}\ndata: ").into_bytes();
-    if let Err(error) = serde_json::to_writer(&mut text, event) {
+    if let Err(error) = serde_json::to_writer(&mut text, &event) {
         tracing::error!(%error, "cannot encode an event of the admin page: this is a defect of the program");
     }
     text.extend_from_slice(b"\n\n");
@@ -231,12 +222,10 @@ impl Viewer {
 
 pub(super) async fn events(State(source): State<Arc<EventSource>>) -> Response {
     let Ok(permit) = source.viewers.clone().try_acquire_owned() else {
-        return error_response(
-            StatusCode::SERVICE_UNAVAILABLE,
-            format!(
-                "this node already has {VIEWERS_MAX} viewers, which is the maximum: close some of the pages"
-            ),
+        let message = format!(
+            "this node already has {VIEWERS_MAX} viewers, which is the maximum: close some of the pages"
         );
+        return ErrorResponse(StatusCode::SERVICE_UNAVAILABLE, message).into_response();
     };
     let viewer = Viewer {
         source,

@@ -12,7 +12,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use axum::Router;
-use axum::extract::Request;
+use axum::extract::{Request, State};
 use axum::http::{HeaderMap, Method, StatusCode, header};
 use axum::middleware::{self, Next};
 use axum::response::{AppendHeaders, IntoResponse as _, Response};
@@ -51,20 +51,15 @@ impl Guard {
 
     /// Adds the checks to `routes`.
     pub(super) fn protect(self, routes: Router) -> Router {
-        routes.layer(middleware::from_fn(
-            move |mut request: Request, next: Next| {
-                let result = self.authenticate(request.method(), request.headers());
-                async move {
-                    match result {
-                        Ok(caller) => {
-                            request.extensions_mut().insert(caller);
-                            next.run(request).await
-                        }
-                        Err(response) => *response,
-                    }
-                }
-            },
-        ))
+        routes.layer(middleware::from_fn_with_state(self, Self::check))
+    }
+
+    async fn check(State(guard): State<Self>, mut request: Request, next: Next) -> Response {
+        match guard.authenticate(request.method(), request.headers()) {
+            Ok(caller) => request.extensions_mut().insert(caller),
+            Err(response) => return *response,
+        };
+        next.run(request).await
     }
 
     /// Returns the caller, or the response that rejects the request.

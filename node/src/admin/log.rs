@@ -1,29 +1,27 @@
 //! The handlers of `/api/v1/log-level`.
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use axum::extract::State;
 use axum::extract::rejection::JsonRejection;
 use axum::http::StatusCode;
-use axum::response::{IntoResponse as _, Response};
 use axum::{Extension, Json};
+use mesh_proto::grant::May;
+use utoipa_axum::routes;
 
-use super::api::{Api, error_response};
+use super::error::{ApiResult, ErrorResponse, bad_request, not_found};
+use super::state::{Api, Endpoints};
 use crate::log::{Log, LogError};
 use crate::proxy::Caller;
 use crate::report::{LogLevel, LogLevelRequest};
 
 /// The maximum time for which another filter than the configured one can apply.
-const FOR_MAX: Duration = Duration::from_secs(7 * 24 * 3600);
+const DURATION_MAX: Duration = Duration::from_secs(7 * 24 * 3600);
 
-impl Api {
-    fn log(&self) -> Result<&Log, Box<Response>> {
-        self.log.as_ref().ok_or_else(|| {
-            let why = "this node is part of an application, which controls the log itself";
-            Box::new(error_response(StatusCode::NOT_FOUND, why))
-        })
-    }
+pub(super) fn endpoints() -> Endpoints {
+    vec![
+        (May::Read, routes!(show)),
+        (May::Admin, routes!(set, reset)),
+    ]
 }
 
 /// Returns the current log filter.
@@ -31,11 +29,8 @@ impl Api {
     get, path = "/api/v1/log-level", tag = "node", operation_id = "log_level",
     responses((status = 200, description = "The current filter", body = LogLevel))
 )]
-pub(super) async fn show(State(api): State<Arc<Api>>) -> Response {
-    match api.log() {
-        Ok(log) => Json(log.level()).into_response(),
-        Err(response) => *response,
-    }
+async fn show(api: Api) -> ApiResult<Json<LogLevel>> {
+    Ok(Json(log(&api)?.level()))
 }
 
 /// Changes the log filter, for some time or until the node exits.
@@ -44,34 +39,26 @@ pub(super) async fn show(State(api): State<Arc<Api>>) -> Response {
     request_body = LogLevelRequest,
     responses((status = 200, description = "The new filter", body = LogLevel))
 )]
-pub(super) async fn set(
-    State(api): State<Arc<Api>>,
+async fn set(
+    api: Api,
     Extension(caller): Extension<Caller>,
     request: Result<Json<LogLevelRequest>, JsonRejection>,
-) -> Response {
-    let log = match api.log() {
-        Ok(log) => log,
-        Err(response) => return *response,
-    };
-    let request = match request {
-        Ok(Json(request)) => request,
-        Err(error) => return error_response(StatusCode::BAD_REQUEST, error.body_text()),
-    };
+) -> ApiResult<Json<LogLevel>> {
+    let log = log(&api)?;
+    let Json(request) = request?;
     let lasting = match request.for_seconds.map(Duration::try_from_secs_f64) {
         None => None,
-        Some(Ok(lasting)) if !lasting.is_zero() && lasting <= FOR_MAX => Some(lasting),
+        Some(Ok(lasting)) if !lasting.is_zero() && lasting <= DURATION_MAX => Some(lasting),
         Some(_) => {
-            let why = "for_seconds must be above 0 and at most 604800, which is a week";
-            return error_response(StatusCode::BAD_REQUEST, why);
+            let message = "for_seconds must be above 0 and at most 604800, which is a week";
+            return Err(bad_request(message));
         }
     };
     let before = log.level().level;
-    if let Err(error) = log.set(&request.level, lasting) {
-        return log_error(&error);
-    }
+    log.set(&request.level, lasting)?;
     let level = log.level();
     tracing::info!(target: "audit", who = %caller, action = "log-level", before, after = level.level, ?lasting, "the log level was changed");
-    Json(level).into_response()
+    Ok(Json(level))
 }
 
 /// Restores the log filter of the config.
@@ -79,27 +66,26 @@ pub(super) async fn set(
     delete, path = "/api/v1/log-level", tag = "node", operation_id = "reset_log_level",
     responses((status = 200, description = "The configured filter", body = LogLevel))
 )]
-pub(super) async fn reset(
-    State(api): State<Arc<Api>>,
-    Extension(caller): Extension<Caller>,
-) -> Response {
-    let log = match api.log() {
-        Ok(log) => log,
-        Err(response) => return *response,
-    };
+async fn reset(api: Api, Extension(caller): Extension<Caller>) -> ApiResult<Json<LogLevel>> {
+    let log = log(&api)?;
     let before = log.level().level;
-    if let Err(error) = log.reset() {
-        return log_error(&error);
-    }
+    log.reset()?;
     let level = log.level();
     tracing::info!(target: "audit", who = %caller, action = "log-level", before, after = level.level, "the log level was reset");
-    Json(level).into_response()
+    Ok(Json(level))
 }
 
-fn log_error(error: &LogError) -> Response {
-    let status = match error {
-        LogError::Filter(_) => StatusCode::BAD_REQUEST,
-        LogError::Started(_) | LogError::Reload(_) => StatusCode::INTERNAL_SERVER_ERROR,
-    };
-    error_response(status, error.to_string())
+fn log(api: &Api) -> ApiResult<&Log> {
+    let message = "this node is part of an application, which controls the log itself";
+    api.log.as_ref().ok_or_else(|| not_found(message))
+}
+
+impl From<LogError> for ErrorResponse {
+    fn from(error: LogError) -> Self {
+        let status = match error {
+            LogError::Filter(_) => StatusCode::BAD_REQUEST,
+            LogError::Started(_) | LogError::Reload(_) => StatusCode::INTERNAL_SERVER_ERROR,
+        };
+        Self(status, error.to_string())
+    }
 }

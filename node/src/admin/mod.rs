@@ -5,21 +5,22 @@ mod agents;
 mod api;
 mod bundle;
 mod drain;
+mod error;
 mod events;
-mod explain;
 mod guard;
 mod log;
-mod openapi;
+mod mesh;
+mod node;
 mod page;
 mod rights;
 mod serve;
+mod state;
 mod tunnels;
 
 use std::io;
 use std::net::SocketAddr;
 use std::os::unix::fs::FileTypeExt as _;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
@@ -31,17 +32,16 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-pub(crate) use self::api::{Node, Subject, routes as api};
+pub(crate) use self::api::routes as api;
 pub use self::drain::{DrainAsk, NotNow};
 use self::guard::Guard;
 pub(crate) use self::guard::Tokens;
 pub(crate) use self::page::routes as page;
+pub(crate) use self::serve::CLOSE_GRACE;
+pub(crate) use self::state::{ApiState, Node};
 use crate::config::{AdminListen, CommonConfig};
 use crate::proxy::{Caller, Phase, Start};
 use crate::tasks::Tasks;
-
-/// The time for open requests to complete after the node has stopped.
-pub(crate) const CLOSE_GRACE: Duration = Duration::from_secs(1);
 
 /// An error that prevents a listener from starting.
 #[derive(Debug, thiserror::Error)]
@@ -86,13 +86,8 @@ impl Readiness {
                 Phase::Joining => Err("joining: the agents of all peers are not known yet\n"),
                 Phase::Notice | Phase::Draining => Err("draining\n"),
             },
-            Self::Agent(connected) => {
-                if *connected.borrow() > 0 {
-                    Ok("ready\n")
-                } else {
-                    Err("not connected to any proxy; see the log for the reason\n")
-                }
-            }
+            Self::Agent(connected) if *connected.borrow() > 0 => Ok("ready\n"),
+            Self::Agent(_) => Err("not connected to any proxy; see the log for the reason\n"),
         }
     }
 

@@ -7,9 +7,9 @@ use axum::{Router, middleware};
 use mesh_proto::grant::May;
 use tokio_util::sync::CancellationToken;
 
-use super::api::Node;
 use super::events::{self, EventSource};
 use super::rights;
+use super::state::Node;
 
 /// Allows only scripts and styles that the listener serves as files. A script in a name or in an error text
 /// therefore never runs. Other sites cannot embed the page in a frame.
@@ -17,48 +17,23 @@ const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; st
 
 /// The path, content type and content of each file.
 const FILES: [(&str, &str, &str); 11] = [
-    (
-        "/",
-        "text/html; charset=utf-8",
-        include_str!("page/index.html"),
-    ),
-    (
-        "/page/style.css",
-        "text/css; charset=utf-8",
-        include_str!("page/style.css"),
-    ),
-    (
-        "/page/icon.svg",
-        "image/svg+xml",
-        include_str!("page/icon.svg"),
-    ),
-    ("/page/main.js", JAVASCRIPT, include_str!("page/main.js")),
-    ("/page/live.js", JAVASCRIPT, include_str!("page/live.js")),
-    (
-        "/page/glance.js",
-        JAVASCRIPT,
-        include_str!("page/glance.js"),
-    ),
-    (
-        "/page/agents.js",
-        JAVASCRIPT,
-        include_str!("page/agents.js"),
-    ),
-    (
-        "/page/others.js",
-        JAVASCRIPT,
-        include_str!("page/others.js"),
-    ),
-    ("/page/own.js", JAVASCRIPT, include_str!("page/own.js")),
-    ("/page/dom.js", JAVASCRIPT, include_str!("page/dom.js")),
-    (
-        "/page/format.js",
-        JAVASCRIPT,
-        include_str!("page/format.js"),
-    ),
+    ("/", HTML, include_str!("page/index.html")),
+    ("/page/style.css", CSS, include_str!("page/style.css")),
+    ("/page/icon.svg", SVG, include_str!("page/icon.svg")),
+    ("/page/main.js", JS, include_str!("page/main.js")),
+    ("/page/live.js", JS, include_str!("page/live.js")),
+    ("/page/glance.js", JS, include_str!("page/glance.js")),
+    ("/page/agents.js", JS, include_str!("page/agents.js")),
+    ("/page/others.js", JS, include_str!("page/others.js")),
+    ("/page/own.js", JS, include_str!("page/own.js")),
+    ("/page/dom.js", JS, include_str!("page/dom.js")),
+    ("/page/format.js", JS, include_str!("page/format.js")),
 ];
 
-const JAVASCRIPT: &str = "text/javascript; charset=utf-8";
+const HTML: &str = "text/html; charset=utf-8";
+const CSS: &str = "text/css; charset=utf-8";
+const SVG: &str = "image/svg+xml";
+const JS: &str = "text/javascript; charset=utf-8";
 
 /// Returns the routes of the page and of its events, which end when `stop` is cancelled. Only the admin listener
 /// serves them, because browsers cannot use the API over QUIC.

@@ -6,40 +6,35 @@ use axum::middleware::Next;
 use axum::response::Response;
 use mesh_proto::grant::May;
 
-use super::api::{Node, error_response};
+use super::error::{ApiResult, ErrorResponse};
+use super::state::Node;
 use crate::proxy::Caller;
 
-/// Rejects a request whose caller does not have the right `may`.
+/// Rejects a request whose caller does not have `permission`.
 pub(super) async fn check(
-    State((node, may)): State<(Node, May)>,
+    State((node, permission)): State<(Node, May)>,
     request: Request,
     next: Next,
-) -> Response {
-    match request.extensions().get::<Caller>() {
-        Some(Caller::Operator(_)) => next.run(request).await,
-        Some(Caller::Remote(principal)) => {
-            let is_allowed = match &node {
-                Node::Proxy(proxy) => proxy.may(principal, may),
-                Node::Agent(_) => false,
-            };
-            if is_allowed {
-                return next.run(request).await;
-            }
-            let what = match may {
+) -> ApiResult<Response> {
+    let forbidden = |message| Err(ErrorResponse(StatusCode::FORBIDDEN, message));
+    match (request.extensions().get::<Caller>(), &node) {
+        (Some(Caller::Operator(_)), _) => {}
+        (Some(Caller::Remote(principal)), Node::Proxy(proxy))
+            if proxy.may(principal, permission) => {}
+        (Some(Caller::Remote(principal)), _) => {
+            let action = match permission {
                 May::Read => "read the state of this proxy",
                 May::Tunnel => "change tunnels",
                 May::Admin => "operate this proxy",
                 May::Dial => "dial",
             };
-            tracing::info!(target: "audit", who = %principal, right = %may, path = request.uri().path(), "refused");
-            error_response(
-                StatusCode::FORBIDDEN,
-                format!(
-                    "{principal} may not {what}: that takes the right `{may}`; to allow it, add to the config of every proxy: [[grant]] who = [\"{principal}\"], may = [\"{may}\"]"
-                ),
-            )
+            tracing::info!(target: "audit", who = %principal, right = %permission, path = request.uri().path(), "refused");
+            return forbidden(format!(
+                "{principal} may not {action}: that takes the right `{permission}`; to allow it, add to the config of every proxy: [[grant]] who = [\"{principal}\"], may = [\"{permission}\"]"
+            ));
         }
         // Each listener adds the caller to its requests.
-        None => error_response(StatusCode::FORBIDDEN, "the caller is unknown"),
+        (None, _) => return forbidden("the caller is unknown".into()),
     }
+    Ok(next.run(request).await)
 }

@@ -10,7 +10,6 @@ use hyper_util::service::TowerToHyperService;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
-use super::CLOSE_GRACE;
 use crate::tasks::Tasks;
 
 /// The maximum number of concurrent connections. Further clients wait until a connection is closed.
@@ -18,6 +17,9 @@ const CONNECTIONS_MAX: usize = 256;
 
 /// The time for the head of a request, from the start of the connection or from the previous response.
 const HEAD_DEADLINE: Duration = Duration::from_secs(30);
+
+/// The time for open requests to complete after the node has stopped.
+pub(crate) const CLOSE_GRACE: Duration = Duration::from_secs(1);
 
 /// Serves until `stop` is cancelled. Open requests then have [`CLOSE_GRACE`] to complete.
 pub(super) async fn serve<L: Listener>(mut listener: L, routes: Router, stop: CancellationToken) {

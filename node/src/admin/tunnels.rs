@@ -4,13 +4,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::rejection::JsonRejection;
-use axum::extract::{Path, RawQuery, State};
+use axum::extract::{Path, RawQuery};
 use axum::http::StatusCode;
-use axum::response::{IntoResponse as _, Response};
 use axum::{Extension, Json};
+use mesh_proto::grant::May;
 use mesh_proto::tunnel::Tunnel;
+use utoipa_axum::routes;
 
-use super::api::{Api, error_response, not_a_proxy};
+use super::error::{ApiResult, ErrorResponse, bad_request, not_found};
+use super::state::{Api, Endpoints};
 use crate::proxy::Caller;
 use crate::proxy::tunnels::{ChangeError, Changed, Resources, TunnelSpec};
 use crate::report::{TunnelChange, TunnelForm, TunnelRequest, Tunnels};
@@ -18,14 +20,11 @@ use crate::store::StoreError;
 
 const NO_STORE: &str = "this proxy has no tunnels, because its config has no store: add [store] url = \"redb:store.redb\" (for one proxy) or url = \"etcd://host:2379/mesh\" (for several proxies), and restart it";
 
-impl Api {
-    /// Returns the tunnels of the proxy, or the error response if it has no store.
-    fn tunnels(&self) -> Result<&Arc<Resources>, Box<Response>> {
-        let proxy = self.proxy().ok_or_else(|| Box::new(not_a_proxy()))?;
-        proxy
-            .tunnels()
-            .ok_or_else(|| Box::new(error_response(StatusCode::NOT_FOUND, NO_STORE)))
-    }
+pub(super) fn endpoints() -> Endpoints {
+    vec![
+        (May::Read, routes!(list)),
+        (May::Tunnel, routes!(upsert, delete)),
+    ]
 }
 
 /// Lists the tunnels to other clusters.
@@ -33,14 +32,10 @@ impl Api {
     get, path = "/api/v1/tunnels", tag = "tunnels", operation_id = "tunnels",
     responses((status = 200, description = "The tunnels, sorted by the name of the cluster", body = Tunnels))
 )]
-pub(super) async fn list(State(api): State<Arc<Api>>) -> Response {
-    match api.tunnels() {
-        Ok(tunnels) => {
-            tunnels.asked().await;
-            Json(tunnels.report()).into_response()
-        }
-        Err(response) => *response,
-    }
+async fn list(api: Api) -> ApiResult<Json<Tunnels>> {
+    let tunnels = tunnels(&api)?;
+    tunnels.asked().await;
+    Ok(Json(tunnels.report()))
 }
 
 /// Creates a tunnel, or replaces the existing one.
@@ -50,28 +45,19 @@ pub(super) async fn list(State(api): State<Arc<Api>>) -> Response {
     request_body = TunnelRequest,
     responses((status = 200, description = "The previous and the new tunnel", body = TunnelChange))
 )]
-pub(super) async fn upsert(
-    State(api): State<Arc<Api>>,
+async fn upsert(
+    api: Api,
     Extension(caller): Extension<Caller>,
     Path(cluster): Path<String>,
     request: Result<Json<TunnelRequest>, JsonRejection>,
-) -> Response {
-    let tunnels = match api.tunnels() {
-        Ok(tunnels) => tunnels,
-        Err(response) => return *response,
-    };
-    let request = match request {
-        Ok(Json(request)) => request,
-        Err(error) => return error_response(StatusCode::BAD_REQUEST, error.body_text()),
-    };
-    let ttl = match request.ttl_seconds.map(Duration::try_from_secs_f64) {
-        None => None,
-        Some(Ok(ttl)) => Some(ttl),
-        Some(Err(error)) => {
-            return error_response(StatusCode::BAD_REQUEST, format!("ttl_seconds: {error}"));
-        }
-    };
-    let wish = TunnelSpec {
+) -> ApiResult<Json<TunnelChange>> {
+    let tunnels = tunnels(&api)?;
+    let Json(request) = request?;
+    let ttl = request.ttl_seconds.map(Duration::try_from_secs_f64);
+    let ttl = ttl
+        .transpose()
+        .map_err(|error| bad_request(format!("ttl_seconds: {error}")))?;
+    let spec = TunnelSpec {
         cluster: cluster.clone(),
         addresses: request.addresses,
         connections: request.connections,
@@ -79,7 +65,8 @@ pub(super) async fn upsert(
         ttl,
         expected: request.revision,
     };
-    change_response(cluster, tunnels.upsert(&wish, &caller.to_string()).await)
+    let changed = tunnels.upsert(&spec, &caller.to_string()).await?;
+    Ok(change_response(cluster, &changed))
 }
 
 /// Deletes a tunnel.
@@ -89,38 +76,30 @@ pub(super) async fn upsert(
         ("revision" = Option<u64>, Query, description = "Delete the tunnel only if this is its revision")),
     responses((status = 200, description = "The deleted tunnel", body = TunnelChange))
 )]
-pub(super) async fn delete(
-    State(api): State<Arc<Api>>,
+async fn delete(
+    api: Api,
     Extension(caller): Extension<Caller>,
     Path(cluster): Path<String>,
     RawQuery(query): RawQuery,
-) -> Response {
-    let tunnels = match api.tunnels() {
-        Ok(tunnels) => tunnels,
-        Err(response) => return *response,
-    };
+) -> ApiResult<Json<TunnelChange>> {
+    let tunnels = tunnels(&api)?;
     let revision = match query.as_deref().filter(|query| !query.is_empty()) {
         None => None,
         Some(query) => match query.strip_prefix("revision=").map(str::parse) {
             Some(Ok(revision)) => Some(revision),
-            Some(Err(_)) | None => {
-                return error_response(
-                    StatusCode::BAD_REQUEST,
-                    "the query must be empty or ?revision=NUMBER",
-                );
-            }
+            _ => return Err(bad_request("the query must be empty or ?revision=NUMBER")),
         },
     };
-    let who = caller.to_string();
-    let deleted = tunnels.delete(&cluster, revision, &who).await;
-    change_response(cluster, deleted)
+    let caller = caller.to_string();
+    let changed = tunnels.delete(&cluster, revision, &caller).await?;
+    Ok(change_response(cluster, &changed))
 }
 
-fn change_response(cluster: String, result: Result<Changed, ChangeError>) -> Response {
-    let changed = match result {
-        Ok(changed) => changed,
-        Err(error) => return error_response(status(&error), error.to_string()),
-    };
+fn tunnels(api: &Api) -> ApiResult<&Arc<Resources>> {
+    api.proxy()?.tunnels().ok_or_else(|| not_found(NO_STORE))
+}
+
+fn change_response(cluster: String, changed: &Changed) -> Json<TunnelChange> {
     let what = match (&changed.before, &changed.after) {
         (_, None) => "deleted",
         (None, Some(_)) => "created",
@@ -130,13 +109,12 @@ fn change_response(cluster: String, result: Result<Changed, ChangeError>) -> Res
     Json(TunnelChange {
         cluster,
         what: what.to_owned(),
-        before: changed.before.as_ref().map(form),
-        after: changed.after.as_ref().map(form),
+        before: changed.before.as_ref().map(stored),
+        after: changed.after.as_ref().map(stored),
     })
-    .into_response()
 }
 
-fn form(tunnel: &Tunnel) -> TunnelForm {
+fn stored(tunnel: &Tunnel) -> TunnelForm {
     TunnelForm {
         addresses: tunnel.addresses().iter().map(ToString::to_string).collect(),
         connections: tunnel.connections(),
@@ -147,24 +125,27 @@ fn form(tunnel: &Tunnel) -> TunnelForm {
     }
 }
 
-fn status(error: &ChangeError) -> StatusCode {
-    match error {
-        ChangeError::Invalid(_) | ChangeError::Own(_) => StatusCode::BAD_REQUEST,
-        ChangeError::Absent(_) => StatusCode::NOT_FOUND,
-        ChangeError::Conflict { .. } => StatusCode::CONFLICT,
-        ChangeError::Store(StoreError::TooLarge { .. } | StoreError::BadKey { .. }) => {
-            StatusCode::BAD_REQUEST
-        }
-        ChangeError::Store(
-            StoreError::Unreachable { .. }
-            | StoreError::Conflict { .. }
-            | StoreError::Compacted
-            | StoreError::Corrupt { .. }
-            | StoreError::Foreign { .. }
-            | StoreError::InUse { .. }
-            | StoreError::Denied { .. }
-            | StoreError::Credentials { .. }
-            | StoreError::Unsupported,
-        ) => StatusCode::SERVICE_UNAVAILABLE,
+impl From<ChangeError> for ErrorResponse {
+    fn from(error: ChangeError) -> Self {
+        let status = match &error {
+            ChangeError::Invalid(_) | ChangeError::Own(_) => StatusCode::BAD_REQUEST,
+            ChangeError::Absent(_) => StatusCode::NOT_FOUND,
+            ChangeError::Conflict { .. } => StatusCode::CONFLICT,
+            ChangeError::Store(StoreError::TooLarge { .. } | StoreError::BadKey { .. }) => {
+                StatusCode::BAD_REQUEST
+            }
+            ChangeError::Store(
+                StoreError::Unreachable { .. }
+                | StoreError::Conflict { .. }
+                | StoreError::Compacted
+                | StoreError::Corrupt { .. }
+                | StoreError::Foreign { .. }
+                | StoreError::InUse { .. }
+                | StoreError::Denied { .. }
+                | StoreError::Credentials { .. }
+                | StoreError::Unsupported,
+            ) => StatusCode::SERVICE_UNAVAILABLE,
+        };
+        Self(status, error.to_string())
     }
 }

@@ -1,0 +1,84 @@
+//! The handlers for the path of dials: `/api/v1/peers`, `routes`, `streams` and `explain`.
+
+use axum::extract::rejection::{JsonRejection, QueryRejection};
+use axum::extract::{Path, Query};
+use axum::http::StatusCode;
+use axum::{Extension, Json};
+use mesh_proto::grant::May;
+use utoipa_axum::routes;
+
+use super::error::{ApiResult, ErrorResponse, bad_request};
+use super::state::{Api, Endpoints};
+use crate::proxy::{Caller, ExplainAsk};
+use crate::report::{ExplainRequest, Explanation, Peer, Route, Streams, StreamsAsk};
+
+pub(super) fn endpoints() -> Endpoints {
+    vec![
+        (May::Read, routes!(peers)),
+        (May::Read, routes!(route)),
+        (May::Read, routes!(streams)),
+        (May::Read, routes!(explain)),
+    ]
+}
+
+/// Lists the other proxies of the cluster.
+#[utoipa::path(
+    get, path = "/api/v1/peers", tag = "mesh", operation_id = "peers",
+    responses((status = 200, description = "The proxies, sorted by name", body = Vec<Peer>))
+)]
+async fn peers(api: Api) -> ApiResult<Json<Vec<Peer>>> {
+    Ok(Json(api.proxy()?.peers()))
+}
+
+/// Lists the proxies that an agent is connected to.
+#[utoipa::path(
+    get, path = "/api/v1/routes/{agent}", tag = "mesh", operation_id = "route",
+    params(("agent" = String, Path, description = "The agent, or a connected cluster")),
+    responses((status = 200, description = "The proxies; none if the agent is not connected", body = Route))
+)]
+async fn route(api: Api, Path(agent): Path<String>) -> ApiResult<Json<Route>> {
+    let proxy = api.proxy()?;
+    Ok(Json(proxy.route(&agent.parse().map_err(bad_request)?)))
+}
+
+/// Lists the open streams of this proxy, with their traffic.
+#[utoipa::path(
+    get, path = "/api/v1/streams", tag = "streams", operation_id = "streams",
+    params(StreamsAsk),
+    responses((status = 200, description = "The streams, in the requested order", body = Streams))
+)]
+async fn streams(
+    api: Api,
+    query: Result<Query<StreamsAsk>, QueryRejection>,
+) -> ApiResult<Json<Streams>> {
+    Ok(Json(api.proxy()?.streams(&query?.0).map_err(bad_request)?))
+}
+
+/// Dials a target, and reports the result of each step.
+#[utoipa::path(
+    post, path = "/api/v1/explain", tag = "mesh", operation_id = "explain",
+    request_body = ExplainRequest,
+    responses((status = 200, description = "The result of each step", body = Explanation))
+)]
+async fn explain(
+    api: Api,
+    Extension(caller): Extension<Caller>,
+    request: Result<Json<ExplainRequest>, JsonRejection>,
+) -> ApiResult<Json<Explanation>> {
+    let proxy = api.proxy()?;
+    let Json(request) = request?;
+    let mut dial = ExplainAsk::try_from(&request).map_err(bad_request)?;
+    // The target is really dialled, so only callers with the right `admin` may choose another principal.
+    if let Caller::Remote(user) = &caller {
+        let principal = dial.principal.get_or_insert_with(|| user.clone());
+        if principal != user && !proxy.may(user, May::Admin) {
+            let message =
+                format!("{user} may not dial as {principal}: that takes the right `admin`");
+            return Err(ErrorResponse(StatusCode::FORBIDDEN, message));
+        }
+    }
+    if let Some(principal) = &request.principal {
+        tracing::info!(target: "audit", who = %caller, principal, agent = request.agent, dialled = request.target, "a dial was checked on behalf of a principal");
+    }
+    Ok(Json(proxy.explain(dial).await))
+}
