@@ -1,16 +1,14 @@
 //! `node agents`: the agents of the cluster, connected or not.
 
-use std::fmt::Write as _;
-
 use clap::{Args, Subcommand};
 use http::Method;
 use mesh_proto::name::NodeName;
 
 use super::CliError;
-use super::client::{self, AdminArgs, AdminClient, ClientError};
+use super::client::{self, AdminArgs, AdminClient, ClientError, json, with_query};
 use super::inspect::{OutputArgs, show_by};
 use super::print::print;
-use super::table::{Tone, millis, span, toned_table};
+use super::table::{Tone, millis, or_dash, span, toned_table};
 use crate::report::{Agent, AgentState, Agents, AgentsAsk, KickRequest, Kicked};
 
 /// Arguments of `node agents`.
@@ -82,13 +80,9 @@ fn kick(args: &KickArgs) -> Result<(), CliError> {
     let request = KickRequest {
         reason: args.reason.clone(),
     };
-    let body = serde_json::to_vec(&request).map_err(|error| CliError::Failed(error.to_string()))?;
     each(&args.admin, &args.names, async |client, name| {
         let path = format!("/api/v1/agents/{name}/kick");
-        let answer = client
-            .request(Method::POST, &path, Some(body.clone()))
-            .await?;
-        let kicked: Kicked = client.read(&answer)?;
+        let kicked: Kicked = client.call(Method::POST, &path, json(&request)).await?;
         Ok(match kicked.sessions {
             1 => format!("closed the connection of {name} to {}\n", kicked.proxy),
             count => format!("closed {count} connections of {name} to {}\n", kicked.proxy),
@@ -108,46 +102,30 @@ fn forget(args: &ForgetArgs) -> Result<(), CliError> {
 fn each(
     admin: &AdminArgs,
     names: &[NodeName],
-    mut work: impl AsyncFnMut(&AdminClient, &NodeName) -> Result<String, ClientError>,
+    work: impl AsyncFn(&AdminClient, &NodeName) -> Result<String, ClientError>,
 ) -> Result<(), CliError> {
-    client::ask(admin, async |client| {
+    client::with_client(admin, async |client| {
         client.require_single_node()?;
-        let mut failed = Vec::new();
-        for name in names {
-            match work(client, name).await {
-                Ok(done) => print(&done)?,
-                Err(ClientError::Refused { why, .. }) => failed.push(why),
-                Err(error) => return Err(error.into()),
-            }
-        }
-        if failed.is_empty() {
-            Ok(())
-        } else {
-            Err(CliError::Failed(failed.join("\nerror: ")))
-        }
+        let request = async move |name: &NodeName| work(client, name).await;
+        client::for_each(names, request, |text| print(&text)).await
     })
 }
 
 fn list(args: &ListArgs) -> Result<(), CliError> {
-    let ask = AgentsAsk {
+    let fetch = async |client: &AdminClient| all_pages(client, args).await;
+    show_by(&args.admin, &args.output, fetch, text)
+}
+
+/// Requests all pages of the agents that match.
+async fn all_pages(client: &AdminClient, args: &ListArgs) -> Result<Agents, ClientError> {
+    let mut ask = AgentsAsk {
         name: args.name.clone(),
         state: args.state,
         ..AgentsAsk::default()
     };
-    show_by(
-        &args.admin,
-        &args.output,
-        async |client| all(client, &ask).await,
-        |agents: &Agents| text(&agents.agents),
-    )
-}
-
-/// Requests all pages of the agents that match.
-async fn all(client: &AdminClient, ask: &AgentsAsk) -> Result<Agents, ClientError> {
-    let mut ask = ask.clone();
     let mut all = Agents::default();
     loop {
-        let some: Agents = client.get_by("/api/v1/agents", &ask).await?;
+        let some: Agents = client.get(&with_query("/api/v1/agents", &ask)).await?;
         all.agents.extend(some.agents);
         match some.next {
             // Require progress, so that a wrong answer cannot cause an endless loop.
@@ -159,22 +137,19 @@ async fn all(client: &AdminClient, ask: &AgentsAsk) -> Result<Agents, ClientErro
     }
 }
 
-fn text(agents: &[Agent]) -> String {
+fn text(Agents { agents, .. }: &Agents) -> String {
     if agents.is_empty() {
         return "no matching agent is known\n".to_owned();
     }
     let (here, absent): (Vec<&Agent>, Vec<&Agent>) = agents
         .iter()
         .partition(|agent| matches!(agent.state, AgentState::Connected | AgentState::Leaving));
-    let mut text = String::new();
+    let mut sections = Vec::new();
     if !here.is_empty() {
-        text += &connected_text(&here);
+        sections.push(connected_text(&here));
     }
     if !absent.is_empty() {
-        if !here.is_empty() {
-            text.push('\n');
-        }
-        text += &absent_text(&absent);
+        sections.push(absent_text(&absent));
     }
     let count = |state| agents.iter().filter(|agent| agent.state == state).count();
     let counts: Vec<String> = [
@@ -187,23 +162,15 @@ fn text(agents: &[Agent]) -> String {
     .filter(|(state, _)| count(*state) > 0)
     .map(|(state, word)| format!("{} {word}", count(state)))
     .collect();
-    let _ = writeln!(text, "\n{}", counts.join(", "));
-    text
+    sections.push(counts.join(", ") + "\n");
+    sections.join("\n")
 }
 
 fn connected_text(agents: &[&Agent]) -> String {
     let rows = agents.iter().map(|agent| {
-        let newest = agent
-            .holders
-            .iter()
-            .find_map(|holder| holder.sessions.first());
-        let streams: usize = agent
-            .holders
-            .iter()
-            .flat_map(|holder| &holder.sessions)
-            .map(|session| session.streams)
-            .sum();
-        let or_none = |text: Option<String>| text.unwrap_or_else(|| "-".into());
+        let sessions = || agent.holders.iter().flat_map(|holder| &holder.sessions);
+        let newest = sessions().next();
+        let streams: usize = sessions().map(|session| session.streams).sum();
         let proxies: Vec<&str> = agent
             .holders
             .iter()
@@ -218,32 +185,26 @@ fn connected_text(agents: &[&Agent]) -> String {
             (Some(connected), Some(desired)) => format!("{connected} of {desired}"),
             _ => agent.holders.len().to_string(),
         };
-        let lacks = agent.connected < agent.desired;
         let certificate = newest.and_then(|session| session.certificate.as_ref());
         let expired = certificate.is_some_and(|certificate| certificate.left_seconds < 0.0);
-        let (tone, state) = match agent.state {
-            AgentState::Leaving => (Tone::Notable, "leaving"),
-            AgentState::Connected | AgentState::Gone | AgentState::Missing => {
-                let tone = match (expired, lacks) {
-                    (true, _) => Tone::Bad,
-                    (false, true) => Tone::Notable,
-                    (false, false) => Tone::Plain,
-                };
-                (tone, "connected")
-            }
+        let (tone, state) = match (agent.state, expired) {
+            (AgentState::Leaving, _) => (Tone::Notable, "leaving"),
+            (_, true) => (Tone::Bad, "connected"),
+            _ if agent.connected < agent.desired => (Tone::Notable, "connected"),
+            _ => (Tone::Plain, "connected"),
         };
         let row = [
             agent.name.clone(),
             state.to_owned(),
             connections,
             proxies.join(","),
-            or_none(newest.map(|session| span(session.age_seconds))),
-            or_none(newest.map(|session| session.remote.clone())),
-            or_none(newest.map(|session| millis(session.rtt_seconds))),
-            or_none(newest.map(|_| streams.to_string())),
-            or_none(newest.map(|session| session.version.clone())),
-            or_none((!services.is_empty()).then(|| services.join(","))),
-            or_none(
+            or_dash(newest.map(|session| span(session.age_seconds))),
+            or_dash(newest.map(|session| session.remote.clone())),
+            or_dash(newest.map(|session| millis(session.rtt_seconds))),
+            or_dash(newest.map(|_| streams.to_string())),
+            or_dash(newest.map(|session| session.version.clone())),
+            or_dash((!services.is_empty()).then(|| services.join(","))),
+            or_dash(
                 certificate.map(|certificate| match certificate.left_seconds {
                     ..0.0 => "expired".to_owned(),
                     left => span(left),
@@ -264,7 +225,6 @@ fn connected_text(agents: &[&Agent]) -> String {
 fn absent_text(agents: &[&Agent]) -> String {
     let rows = agents.iter().map(|agent| {
         let end = agent.end.as_ref();
-        let or_none = |text: Option<String>| text.unwrap_or_else(|| "-".into());
         let (state, tone) = match (agent.state, agent.expected) {
             (AgentState::Missing, _) => ("missing", Tone::Bad),
             (_, true) => ("gone", Tone::Bad),
@@ -274,9 +234,9 @@ fn absent_text(agents: &[&Agent]) -> String {
             agent.name.clone(),
             state.to_owned(),
             if agent.expected { "yes" } else { "no" }.to_owned(),
-            or_none(end.map(|end| span(end.ago_seconds))),
-            or_none(end.map(|end| end.proxy.clone())),
-            or_none(end.and_then(|end| end.remote.clone())),
+            or_dash(end.map(|end| span(end.ago_seconds))),
+            or_dash(end.map(|end| end.proxy.clone())),
+            or_dash(end.and_then(|end| end.remote.clone())),
             end.map_or_else(
                 || "it was not seen since this proxy has started".to_owned(),
                 |end| end.why.clone(),

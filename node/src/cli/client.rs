@@ -1,9 +1,10 @@
 //! Requests to a node's admin API, and plain HTTP requests of the demo.
 
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::{anyhow, bail};
 use bytes::Bytes;
 use clap::Args;
 use http::{Method, StatusCode, Uri, header};
@@ -18,6 +19,7 @@ use tokio::sync::OnceCell;
 use super::{CliError, identity};
 use crate::config::input::{Unreadable, read_text_or_pipe};
 use crate::config::secret::{TOKENS_FILE_BYTES_MAX, TokenFault, presented};
+use crate::live::Live;
 use crate::report::ApiError;
 use crate::user::{AdminStream, DialError, Event, UserClient, UserConfig, UserParts};
 
@@ -61,24 +63,16 @@ fn env(name: &str) -> Option<String> {
 impl AdminArgs {
     /// The configuration for a connection over QUIC; `None` if the arguments name an admin listener.
     fn user_config(&self) -> Result<Option<UserConfig>, CliError> {
-        let proxies = if !self.proxy.is_empty() {
-            self.proxy.clone()
-        } else if self.admin.is_some() || self.token_file.is_some() {
-            return Ok(None);
-        } else if self.identity.is_some() {
-            env("MESH_PROXY").into_iter().collect()
-        } else if env("MESH_ADMIN").is_some() {
-            return Ok(None);
-        } else {
-            match env("MESH_PROXY") {
-                Some(proxies) => vec![proxies],
-                None => return Ok(None),
-            }
+        let has_listener_flag = self.admin.is_some() || self.token_file.is_some();
+        // Flags take precedence over variables, and MESH_ADMIN over MESH_PROXY.
+        let proxies = match env("MESH_PROXY") {
+            _ if !self.proxy.is_empty() => self.proxy.join(","),
+            _ if has_listener_flag => return Ok(None),
+            proxies if self.identity.is_some() => proxies.unwrap_or_default(),
+            Some(proxies) if env("MESH_ADMIN").is_none() => proxies,
+            _ => return Ok(None),
         };
-        let texts: Vec<String> = proxies
-            .iter()
-            .flat_map(|text| text.split(',').map(str::to_owned))
-            .collect();
+        let texts: Vec<String> = proxies.split(',').map(str::to_owned).collect();
         let path = self
             .identity
             .clone()
@@ -105,62 +99,52 @@ pub(super) struct AdminClient {
 enum Endpoint {
     Tcp(String),
     Unix(PathBuf),
-    Proxy(Box<Remote>),
+    Proxy(Box<RemoteProxy>),
 }
 
 /// A proxy that is connected over QUIC.
 #[derive(Debug)]
-struct Remote {
+struct RemoteProxy {
     config: UserConfig,
     /// Connects with the first request.
     client: OnceCell<UserClient>,
     /// The reasons of the last failed attempt to connect to a proxy.
-    failures: Arc<Mutex<String>>,
+    failures: Arc<Live<Vec<String>>>,
 }
 
-impl Remote {
-    async fn stream(&self) -> Result<AdminStream, String> {
-        let client = self
-            .client
-            .get_or_try_init(async || {
-                let failures = self.failures.clone();
-                let parts = UserParts {
-                    on_event: Arc::new(move |event| {
-                        if let Event::Unreachable {
-                            failures: reported, ..
-                        } = event
-                        {
-                            let texts: Vec<String> = reported
-                                .iter()
-                                .map(|failure| format!("{}: {}", failure.at, failure.message))
-                                .collect();
-                            *failures.lock().unwrap_or_else(PoisonError::into_inner) =
-                                texts.join("; ");
-                        }
-                    }),
-                    ..UserParts::default()
-                };
-                UserClient::start(self.config.clone(), parts)
-            })
-            .await
-            .map_err(|error| error.to_string())?;
-        match client.dialer().administer().await {
+impl RemoteProxy {
+    async fn stream(&self) -> anyhow::Result<AdminStream> {
+        let start = async || UserClient::start(self.config.clone(), self.parts());
+        let client = self.client.get_or_try_init(start).await;
+        // The messages of these errors already include their causes.
+        let client = client.map_err(|error| anyhow!("{error}"))?;
+        let opened = client.dialer().administer().await;
+        let failures = self.failures.now();
+        match opened {
             Ok((_, stream)) => Ok(stream),
-            Err(error @ DialError::NoProxy { .. }) => {
-                let failures = self.failures.lock().unwrap_or_else(PoisonError::into_inner);
-                Err(if failures.is_empty() {
-                    error.to_string()
-                } else {
-                    failures.clone()
-                })
-            }
-            Err(error) => Err(error.to_string()),
+            Err(DialError::NoProxy { .. }) if !failures.is_empty() => bail!(failures.join("; ")),
+            Err(error) => bail!("{error}"),
+        }
+    }
+
+    fn parts(&self) -> UserParts {
+        let latest = self.failures.clone();
+        UserParts {
+            on_event: Arc::new(move |event| {
+                if let Event::Unreachable { failures, .. } = event {
+                    let texts = failures
+                        .iter()
+                        .map(|failure| format!("{}: {}", failure.at, failure.message));
+                    latest.replace(texts.collect());
+                }
+            }),
+            ..UserParts::default()
         }
     }
 }
 
 /// Runs `work` with a client for the node of the arguments, and closes the client.
-pub(super) fn ask<T>(
+pub(super) fn with_client<T>(
     args: &AdminArgs,
     work: impl AsyncFnOnce(&AdminClient) -> Result<T, CliError>,
 ) -> Result<T, CliError> {
@@ -170,6 +154,48 @@ pub(super) fn ask<T>(
         client.close().await;
         done
     })
+}
+
+/// Sends a request for each item, and passes its response to `report`. Continues after a refusal, stops after any
+/// other error, and returns all errors together.
+pub(super) async fn for_each<I, T>(
+    items: &[I],
+    request: impl AsyncFn(&I) -> Result<T, ClientError>,
+    mut report: impl FnMut(T) -> Result<(), CliError>,
+) -> Result<(), CliError> {
+    let mut errors = Vec::new();
+    for item in items {
+        match request(item).await {
+            Ok(response) => report(response)?,
+            Err(ClientError::Refused { why, .. }) => errors.push(why),
+            Err(error) => {
+                errors.push(error.to_string());
+                break;
+            }
+        }
+    }
+    join_errors(&errors).map_err(CliError::Failed)
+}
+
+/// Joins errors, so that each is printed on its own line.
+pub(super) fn join_errors(errors: &[String]) -> Result<(), String> {
+    match errors {
+        [] => Ok(()),
+        _ => Err(errors.join("\nerror: ")),
+    }
+}
+
+/// Returns `path` with a query.
+pub(super) fn with_query(path: &str, query: &impl Serialize) -> String {
+    // Cannot fail for the types in `crate::report`.
+    let query = serde_urlencoded::to_string(query).unwrap_or_default();
+    format!("{path}?{query}")
+}
+
+/// Returns the body of a request.
+pub(super) fn json(body: &impl Serialize) -> Option<Bytes> {
+    // Cannot fail for the types in `crate::report`.
+    serde_json::to_vec(body).ok().map(Bytes::from)
 }
 
 /// A failed request.
@@ -207,10 +233,10 @@ impl AdminClient {
         if let Some(config) = args.user_config()? {
             return Ok(Self {
                 url: config.proxies.join(","),
-                endpoint: Endpoint::Proxy(Box::new(Remote {
+                endpoint: Endpoint::Proxy(Box::new(RemoteProxy {
                     config,
                     client: OnceCell::new(),
-                    failures: Arc::default(),
+                    failures: Arc::new(Live::new(Vec::new())),
                 })),
                 tokens: Vec::new(),
             });
@@ -274,24 +300,18 @@ impl AdminClient {
 
     /// Requests `path` and parses the answer.
     pub(super) async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, ClientError> {
-        let body = self.request(Method::GET, path, None).await?;
-        self.read(&body)
+        self.call(Method::GET, path, None).await
     }
 
-    /// As [`Self::get`], with `ask` as the query.
-    pub(super) async fn get_by<T: DeserializeOwned>(
+    /// Sends a request and parses the response.
+    pub(super) async fn call<T: DeserializeOwned>(
         &self,
+        method: Method,
         path: &str,
-        ask: &impl Serialize,
+        body: Option<Bytes>,
     ) -> Result<T, ClientError> {
-        // Cannot fail for the types that are used as queries.
-        let query = serde_urlencoded::to_string(ask).unwrap_or_default();
-        self.get(&format!("{path}?{query}")).await
-    }
-
-    /// Parses an answer.
-    pub(super) fn read<T: DeserializeOwned>(&self, body: &[u8]) -> Result<T, ClientError> {
-        serde_json::from_slice(body).map_err(|error| ClientError::Misunderstood {
+        let response = self.request(method, path, body).await?;
+        serde_json::from_slice(&response).map_err(|error| ClientError::Misunderstood {
             url: self.url.clone(),
             why: error.to_string(),
         })
@@ -302,9 +322,8 @@ impl AdminClient {
         &self,
         method: Method,
         path: &str,
-        body: Option<Vec<u8>>,
+        body: Option<Bytes>,
     ) -> Result<Bytes, ClientError> {
-        let body = body.map(Bytes::from);
         let mut tokens = self.tokens.iter();
         loop {
             let token = tokens.next();
@@ -364,10 +383,7 @@ impl AdminClient {
                     exchange(TcpStream::connect(address.as_str()).await?, request).await
                 }
                 Endpoint::Unix(path) => exchange(UnixStream::connect(path).await?, request).await,
-                Endpoint::Proxy(remote) => {
-                    let stream = remote.stream().await.map_err(anyhow::Error::msg)?;
-                    exchange(stream, request).await
-                }
+                Endpoint::Proxy(remote) => exchange(remote.stream().await?, request).await,
             }
         };
         tokio::time::timeout(ANSWER_DEADLINE, exchange)
@@ -420,6 +436,42 @@ pub(super) async fn exchange(
     };
     tokio::select! {
         exchanged = exchange => exchanged,
-        () = connection => anyhow::bail!("the connection ended"),
+        () = connection => bail!("the connection ended"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn for_each_continues_only_after_refusals() {
+        let request = async |item: &&str| {
+            let (url, why) = ("u".to_owned(), (*item).to_owned());
+            let remedy = "r";
+            match *item {
+                "ok" => Ok(()),
+                "down" => Err(ClientError::Unreachable { url, why, remedy }),
+                _ => Err(ClientError::Refused { url, why }),
+            }
+        };
+        for (items, successes, error) in [
+            (["ok", "ok", "ok"], 3, None),
+            (["a", "ok", "b"], 1, Some("a\nerror: b")),
+            (
+                ["a", "down", "ok"],
+                0,
+                Some("a\nerror: no node answers at u: down; r"),
+            ),
+        ] {
+            let mut reported = 0;
+            let report = |()| {
+                reported += 1;
+                Ok(())
+            };
+            let result = for_each(&items, &request, report).await;
+            let message = result.err().map(|error| error.to_string());
+            assert_eq!((reported, message.as_deref()), (successes, error));
+        }
     }
 }

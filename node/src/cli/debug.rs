@@ -44,7 +44,7 @@ struct BundleArgs {
 /// If the node does not answer or refuses, or the file cannot be written.
 pub fn run(args: &DebugArgs) -> Result<(), CliError> {
     let DebugVerb::Bundle(args) = &args.verb;
-    client::ask(&args.admin, async |client| {
+    client::with_client(&args.admin, async |client| {
         client.require_single_node()?;
         let path = match &args.output {
             Some(path) => path.clone(),
@@ -62,22 +62,15 @@ pub fn run(args: &DebugArgs) -> Result<(), CliError> {
             .mode(0o600)
             .open(&path)
             .and_then(|mut file| file.write_all(&archive));
+        let (path, size) = (path.display(), bytes(archive.len() as u64));
         match written {
             Ok(()) => print(&format!(
-                "wrote {}, {}: names and addresses are in it, and no secrets\n",
-                path.display(),
-                bytes(archive.len() as u64)
+                "wrote {path}, {size}: names and addresses are in it, and no secrets\n"
             )),
-            Err(error) if error.kind() == ErrorKind::AlreadyExists => {
-                Err(CliError::Failed(format!(
-                    "{} exists already: name another file with --output",
-                    path.display()
-                )))
-            }
-            Err(error) => Err(CliError::Failed(format!(
-                "cannot write {}: {error}",
-                path.display()
-            ))),
+            Err(error) if error.kind() == ErrorKind::AlreadyExists => Err(CliError::Failed(
+                format!("{path} exists already: name another file with --output"),
+            )),
+            Err(error) => Err(CliError::Failed(format!("cannot write {path}: {error}"))),
         }
     })
 }

@@ -6,9 +6,11 @@ use clap::Args;
 use http::Method;
 
 use super::CliError;
-use super::client::{self, AdminArgs, ClientError};
+use super::client::{self, AdminArgs, ClientError, json};
 use super::progress::Progress;
 use crate::report::{DrainRequest, Status};
+
+const PATH: &str = "/api/v1/drain";
 
 /// The interval at which `--wait` checks whether the node still runs.
 const WAIT_INTERVAL: Duration = Duration::from_millis(500);
@@ -35,22 +37,16 @@ pub struct DrainArgs {
 /// # Errors
 /// If the node does not answer, or refuses.
 pub fn run(args: &DrainArgs) -> Result<(), CliError> {
-    client::ask(&args.admin, async |client| {
+    client::with_client(&args.admin, async |client| {
         client.require_single_node()?;
         if args.cancel {
-            client
-                .request(Method::DELETE, "/api/v1/drain", None)
-                .await?;
+            client.request(Method::DELETE, PATH, None).await?;
             return Ok(());
         }
         let request = DrainRequest {
             deadline_seconds: args.deadline.map(|deadline| deadline.as_secs_f64()),
         };
-        let body =
-            serde_json::to_vec(&request).map_err(|error| CliError::Failed(error.to_string()))?;
-        client
-            .request(Method::POST, "/api/v1/drain", Some(body))
-            .await?;
+        client.request(Method::POST, PATH, json(&request)).await?;
         if !args.wait {
             return Ok(());
         }

@@ -7,7 +7,7 @@ use http::Method;
 
 use super::CliError;
 use super::client::{self, AdminArgs};
-use super::print::print;
+use super::print::{print, render};
 use super::table::millis;
 use crate::report::{ExplainRequest, Explanation, StepState};
 
@@ -43,20 +43,11 @@ pub fn run(args: &ExplainArgs) -> Result<(), CliError> {
         target: args.target.clone(),
         principal: args.principal.clone(),
     };
-    let body = serde_json::to_vec(&request).map_err(|error| CliError::Failed(error.to_string()))?;
-    let explanation: Explanation = client::ask(&args.admin, async |client| {
-        let answer = client
-            .request(Method::POST, "/api/v1/explain", Some(body))
-            .await?;
-        Ok(client.read(&answer)?)
+    let explanation: Explanation = client::with_client(&args.admin, async |client| {
+        let body = client::json(&request);
+        Ok(client.call(Method::POST, "/api/v1/explain", body).await?)
     })?;
-    let text = if args.json {
-        serde_json::to_string(&explanation).map_err(|error| CliError::Failed(error.to_string()))?
-            + "\n"
-    } else {
-        text(&explanation)
-    };
-    print(&text)?;
+    print(&render(&explanation, args.json, text)?)?;
     if explanation.reachable {
         return Ok(());
     }

@@ -4,19 +4,39 @@ use std::fmt::Write as _;
 use std::io::{self, IsTerminal as _, Write as _};
 use std::time::Duration;
 
-use clap::Args;
+use clap::{Args, Subcommand};
 use mesh_proto::name::AgentName;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::CliError;
 use super::client::{self, AdminArgs, AdminClient, ClientError};
-use super::print::print_while_read;
-use super::table::{Tone, millis, span, table, toned_table};
+use super::print::{print_while_read, render};
+use super::table::{Tone, millis, or_dash, span, table, toned_table};
 use crate::report::{Peer, Route, Status};
 
 /// The refresh interval of `--watch`.
 const WATCH_INTERVAL: Duration = Duration::from_secs(2);
+
+#[derive(Debug, Subcommand)]
+pub(super) enum InspectVerb {
+    /// Show the state of a running node: the first line reports any problems.
+    Status(StatusArgs),
+    /// List the other proxies, as known to a running proxy.
+    Peers(PeersArgs),
+    /// Show which proxies an agent is connected to, as known to a running proxy.
+    Routes(RoutesArgs),
+}
+
+impl InspectVerb {
+    pub(super) fn run(&self) -> Result<(), CliError> {
+        match self {
+            Self::Status(args) => status(args),
+            Self::Peers(args) => peers(args),
+            Self::Routes(args) => routes(args),
+        }
+    }
+}
 
 /// The output options.
 #[derive(Debug, Clone, Args)]
@@ -89,12 +109,8 @@ pub fn status(args: &StatusArgs) -> Result<(), CliError> {
 /// # Errors
 /// If the node does not answer, or is an agent.
 pub fn peers(args: &PeersArgs) -> Result<(), CliError> {
-    show(
-        &args.admin,
-        &args.output,
-        "/api/v1/peers",
-        |peers: &Vec<Peer>| peers_text(peers),
-    )
+    let text = |peers: &Vec<Peer>| peers_text(peers);
+    show(&args.admin, &args.output, "/api/v1/peers", text)
 }
 
 /// `node routes AGENT`
@@ -138,20 +154,14 @@ pub(super) fn show_by<T: Serialize>(
     mut fetch: impl AsyncFnMut(&AdminClient) -> Result<T, ClientError>,
     mut text: impl FnMut(&T) -> String,
 ) -> Result<(), CliError> {
-    client::ask(admin, async |client| {
+    client::with_client(admin, async |client| {
         loop {
-            let answer = fetch(client).await;
-            let printed = match &answer {
-                Ok(report) if output.json => serde_json::to_string(report)
-                    .map(|json| json + "\n")
-                    .map_err(|error| CliError::Failed(error.to_string()))?,
-                Ok(report) => text(report),
-                Err(error) if output.watch && !output.json => format!("{error}\n"),
-                Err(_) => String::new(),
+            let printed = match fetch(client).await {
+                Ok(report) => render(&report, output.json, &mut text)?,
+                Err(error) if !output.watch => return Err(error.into()),
+                Err(_) if output.json => String::new(),
+                Err(error) => format!("{error}\n"),
             };
-            if !output.watch {
-                answer?;
-            }
             if output.watch && !output.json && io::stdout().is_terminal() {
                 // Clears a terminal; in a file, the reports follow each other.
                 let _ = io::stdout().write_all(b"\x1b[H\x1b[2J");
@@ -261,23 +271,20 @@ fn peers_text(peers: &[Peer]) -> String {
     }
     let rows = peers.iter().map(|peer| {
         let connection = peer.connection.as_ref();
-        let or_none = |text: Option<String>| text.unwrap_or_else(|| "-".into());
-        let row =
-            [
-                peer.name.clone(),
-                peer.state.clone(),
-                span(peer.state_seconds),
-                peer.group.clone(),
-                peer.generation.to_string(),
-                peer.epoch.to_string(),
-                or_none(connection.map(|connection| connection.remote.clone())),
-                or_none(connection.map(|connection| span(connection.age_seconds))),
-                or_none(connection.map(|connection| millis(connection.rtt_seconds))),
-                or_none(peer.routes.map(|routes| routes.to_string())),
-                or_none(peer.last_error.as_ref().map(|failure| {
-                    format!("{} ({} ago)", failure.what, span(failure.ago_seconds))
-                })),
-            ];
+        let error = peer.last_error.as_ref();
+        let row = [
+            peer.name.clone(),
+            peer.state.clone(),
+            span(peer.state_seconds),
+            peer.group.clone(),
+            peer.generation.to_string(),
+            peer.epoch.to_string(),
+            or_dash(connection.map(|connection| &connection.remote)),
+            or_dash(connection.map(|connection| span(connection.age_seconds))),
+            or_dash(connection.map(|connection| millis(connection.rtt_seconds))),
+            or_dash(peer.routes),
+            or_dash(error.map(|error| format!("{} ({} ago)", error.what, span(error.ago_seconds)))),
+        ];
         (Tone::of(&peer.state), row)
     });
     toned_table(
@@ -308,17 +315,10 @@ fn route_text(route: &Route) -> String {
                 (false, false) => "not connected",
             }
             .to_owned(),
-            holder.sessions.first().map_or_else(
-                || "-".to_owned(),
-                |session| {
-                    format!(
-                        "{} for {}, rtt {}",
-                        session.remote,
-                        span(session.age_seconds),
-                        millis(session.rtt_seconds)
-                    )
-                },
-            ),
+            or_dash(holder.sessions.first().map(|session| {
+                let (age, rtt) = (span(session.age_seconds), millis(session.rtt_seconds));
+                format!("{} for {age}, rtt {rtt}", session.remote)
+            })),
             holder.instances.join(" "),
         ]
     });

@@ -6,8 +6,8 @@ use clap::Args;
 use http::Method;
 
 use super::CliError;
-use super::client::{self, AdminArgs};
-use super::print::print;
+use super::client::{self, AdminArgs, json};
+use super::print::{print, render};
 use super::table::span;
 use crate::config::log_filter;
 use crate::report::{LogLevel, LogLevelRequest};
@@ -42,29 +42,21 @@ pub fn run(args: &LogLevelArgs) -> Result<(), CliError> {
     if let Some(level) = &args.level {
         log_filter(level).map_err(|error| CliError::Usage(error.to_string()))?;
     }
-    client::ask(&args.admin, async |client| {
-        let answer = if let Some(level) = &args.level {
+    client::with_client(&args.admin, async |client| {
+        let level = if let Some(level) = &args.level {
             client.require_single_node()?;
             let request = LogLevelRequest {
                 level: level.clone(),
                 for_seconds: args.lasting.map(|lasting| lasting.as_secs_f64()),
             };
-            let body = serde_json::to_vec(&request)
-                .map_err(|error| CliError::Failed(error.to_string()))?;
-            client.request(Method::PUT, PATH, Some(body)).await?
+            client.call(Method::PUT, PATH, json(&request)).await?
         } else if args.reset {
             client.require_single_node()?;
-            client.request(Method::DELETE, PATH, None).await?
+            client.call(Method::DELETE, PATH, None).await?
         } else {
-            client.request(Method::GET, PATH, None).await?
+            client.get(PATH).await?
         };
-        let level: LogLevel = client.read(&answer)?;
-        if args.json {
-            let json = serde_json::to_string(&level)
-                .map_err(|error| CliError::Failed(error.to_string()))?;
-            return print(&(json + "\n"));
-        }
-        print(&text(&level))
+        print(&render(&level, args.json, text)?)
     })
 }
 

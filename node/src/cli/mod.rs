@@ -1,4 +1,4 @@
-//! The command line: one file per verb.
+//! The command line: one file for each verb or group of verbs.
 
 pub mod agents;
 pub mod certs;
@@ -80,14 +80,10 @@ enum Verb {
     Certs(certs::CertsArgs),
     /// Check a config file, or show the effective configuration.
     Config(config::ConfigArgs),
-    /// Show the state of a running node: the first line reports any problems.
-    Status(inspect::StatusArgs),
+    #[command(flatten)]
+    Inspect(inspect::InspectVerb),
     /// List the agents of the cluster, as known to a running proxy: connected, gone, missing.
     Agents(agents::AgentsArgs),
-    /// List the other proxies, as known to a running proxy.
-    Peers(inspect::PeersArgs),
-    /// Show which proxies an agent is connected to, as known to a running proxy.
-    Routes(inspect::RoutesArgs),
     /// Explain, step by step, why a target of an agent can or cannot be reached.
     Explain(explain::ExplainArgs),
     /// Find problems of this host: connections to proxies, certificates, clock, names, limits.
@@ -129,10 +125,8 @@ pub fn run(cli: Cli) -> Result<(), CliError> {
         Some(Verb::Demo(args)) => demo::run(&args),
         Some(Verb::Certs(args)) => certs::run(args),
         Some(Verb::Config(args)) => config::run(args),
-        Some(Verb::Status(args)) => inspect::status(&args),
+        Some(Verb::Inspect(verb)) => verb.run(),
         Some(Verb::Agents(args)) => agents::run(&args),
-        Some(Verb::Peers(args)) => inspect::peers(&args),
-        Some(Verb::Routes(args)) => inspect::routes(&args),
         Some(Verb::Explain(args)) => explain::run(&args),
         Some(Verb::Doctor(args)) => doctor::run(&args),
         Some(Verb::Services(args)) => services::run(&args),

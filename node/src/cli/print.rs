@@ -4,6 +4,8 @@
 
 use std::io::{self, Write};
 
+use serde::Serialize;
+
 use super::{CliError, as_typed};
 
 /// Prints a text, with colours if they are enabled.
@@ -26,6 +28,20 @@ pub(super) fn print_while_read(text: &str) -> Result<bool, CliError> {
             "cannot write to standard output: {error}"
         ))),
     }
+}
+
+/// Formats a report as one line of JSON if `json` is set, and otherwise with `text`.
+pub(super) fn render<T: Serialize>(
+    report: &T,
+    json: bool,
+    text: impl FnOnce(&T) -> String,
+) -> Result<String, CliError> {
+    if !json {
+        return Ok(text(report));
+    }
+    serde_json::to_string(report)
+        .map(|json| json + "\n")
+        .map_err(|error| CliError::Failed(error.to_string()))
 }
 
 /// Prints a remark on standard error; ignores errors.

@@ -3,8 +3,8 @@
 use clap::Args;
 
 use super::CliError;
-use super::client::AdminArgs;
-use super::inspect::{OutputArgs, show_by};
+use super::client::{AdminArgs, with_query};
+use super::inspect::{OutputArgs, show};
 use super::table::table;
 use crate::report::{Services, ServicesAsk};
 
@@ -35,12 +35,8 @@ pub fn run(args: &ServicesArgs) -> Result<(), CliError> {
         name: args.name.clone(),
         agent: args.agent.clone(),
     };
-    show_by(
-        &args.admin,
-        &args.output,
-        async |client| client.get_by("/api/v1/services", &ask).await,
-        text,
-    )
+    let path = with_query("/api/v1/services", &ask);
+    show(&args.admin, &args.output, &path, text)
 }
 
 fn text(services: &Services) -> String {
@@ -48,12 +44,7 @@ fn text(services: &Services) -> String {
         return "no agent at this proxy offers such a service\n".to_owned();
     }
     let rows = services.services.iter().map(|offer| {
-        let named: Vec<&str> = offer
-            .agents
-            .iter()
-            .take(NAMED_MAX)
-            .map(String::as_str)
-            .collect();
+        let named = &offer.agents[..offer.agents.len().min(NAMED_MAX)];
         let more = match offer.count.saturating_sub(named.len()) {
             0 => String::new(),
             more => format!(" and {more} more"),

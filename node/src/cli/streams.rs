@@ -1,12 +1,10 @@
 //! `node streams`: lists the open dials.
 
-use std::fmt::Write as _;
-
 use clap::Args;
 
 use super::CliError;
-use super::client::AdminArgs;
-use super::inspect::{OutputArgs, show_by};
+use super::client::{AdminArgs, with_query};
+use super::inspect::{OutputArgs, show};
 use super::table::{bytes, span, table};
 use crate::report::{StreamOrder, Streams, StreamsAsk};
 
@@ -46,12 +44,8 @@ pub fn run(args: &StreamsArgs) -> Result<(), CliError> {
         sort: Some(args.sort),
         limit: Some(args.limit),
     };
-    show_by(
-        &args.admin,
-        &args.output,
-        async |client| client.get_by("/api/v1/streams", &ask).await,
-        text,
-    )
+    let path = with_query("/api/v1/streams", &ask);
+    show(&args.admin, &args.output, &path, text)
 }
 
 fn text(streams: &Streams) -> String {
@@ -84,12 +78,9 @@ fn text(streams: &Streams) -> String {
         );
         text.push('\n');
     }
-    let shown = streams.streams.len();
-    let _ = match (streams.open, streams.fitting) {
-        (open, fitting) if fitting > shown => {
-            writeln!(text, "{shown} of {fitting} shown, {open} open")
-        }
-        (open, _) => writeln!(text, "{shown} shown, {open} open"),
-    };
-    text
+    let (shown, open) = (streams.streams.len(), streams.open);
+    match streams.fitting {
+        matching if matching > shown => format!("{text}{shown} of {matching} shown, {open} open\n"),
+        _ => format!("{text}{shown} shown, {open} open\n"),
+    }
 }

@@ -76,6 +76,11 @@ pub(super) fn toned_table<const N: usize>(
         .collect()
 }
 
+/// Formats a cell that may have no value.
+pub(super) fn or_dash(value: Option<impl ToString>) -> String {
+    value.map_or_else(|| "-".to_owned(), |value| value.to_string())
+}
+
 /// Formats a time in at most two units, as in `3h 20m`.
 pub(super) fn span(seconds: f64) -> String {
     let total = seconds.max(0.0) as u64;

@@ -9,9 +9,9 @@ use mesh_proto::name::Cluster;
 use mesh_proto::tunnel::{Draft, split_addresses};
 
 use super::CliError;
-use super::client::{self, AdminArgs, ClientError};
+use super::client::{self, AdminArgs, join_errors, json};
 use super::inspect::{OutputArgs, show};
-use super::print::print;
+use super::print::{print, render};
 use super::table::{span, table};
 use crate::report::{TunnelChange, TunnelReport, TunnelRequest, Tunnels};
 
@@ -101,26 +101,20 @@ pub fn run(args: &TunnelArgs) -> Result<(), CliError> {
 
 fn upsert(args: &UpsertArgs) -> Result<(), CliError> {
     let request = request(args)?;
-    let body = serde_json::to_vec(&request).map_err(|error| CliError::Failed(error.to_string()))?;
     let path = path(&args.cluster);
-    client::ask(&args.admin, async |client| {
-        let answer = client.request(Method::PUT, &path, Some(body)).await?;
-        report(&client.read(&answer)?, args.json)
+    client::with_client(&args.admin, async |client| {
+        let change = client.call(Method::PUT, &path, json(&request)).await?;
+        print(&render(&change, args.json, change_text)?)
     })
 }
 
 /// Builds the request, or returns all errors at once, before the node is contacted.
 fn request(args: &UpsertArgs) -> Result<TunnelRequest, CliError> {
     let mut faults = Vec::new();
+    // A list with spaces after its commas arrives as several arguments.
+    let addresses = args.addresses.join(" ").replace(", ", ",");
     let mut request = TunnelRequest {
-        // A list with spaces after its commas arrives as several arguments.
-        addresses: split_addresses(
-            args.addresses
-                .join(" ")
-                .replace(", ", ",")
-                .replace(' ', ",")
-                .as_str(),
-        ),
+        addresses: split_addresses(&addresses.replace(' ', ",")),
         connections: args.count,
         ttl_seconds: args.ttl.map(|ttl| ttl.as_secs_f64()),
         revision: args.revision,
@@ -129,11 +123,7 @@ fn request(args: &UpsertArgs) -> Result<TunnelRequest, CliError> {
     for label in &args.label {
         match label.split_once('=') {
             Some((key, value)) => {
-                if request
-                    .labels
-                    .insert(key.to_owned(), value.to_owned())
-                    .is_some()
-                {
+                if request.labels.insert(key.into(), value.into()).is_some() {
                     faults.push(format!("label {key:?} is there twice"));
                 }
             }
@@ -153,11 +143,8 @@ fn request(args: &UpsertArgs) -> Result<TunnelRequest, CliError> {
     if let Err(error) = draft.check() {
         faults.extend(error.to_string().lines().map(str::to_owned));
     }
-    if faults.is_empty() {
-        Ok(request)
-    } else {
-        Err(CliError::Usage(faults.join("\nerror: ")))
-    }
+    join_errors(&faults).map_err(CliError::Usage)?;
+    Ok(request)
 }
 
 fn delete(args: &DeleteArgs) -> Result<(), CliError> {
@@ -169,42 +156,17 @@ fn delete(args: &DeleteArgs) -> Result<(), CliError> {
             Some(format!("\"{}\" is no cluster: {}", error.value, error.rule))
         })
         .collect();
-    if !wrong.is_empty() {
-        return Err(CliError::Usage(wrong.join("\nerror: ")));
-    }
-    client::ask(&args.admin, async |client| {
-        // Continue after a refusal, so that each tunnel is tried.
-        let mut failed = Vec::new();
-        for cluster in &args.clusters {
-            match client.request(Method::DELETE, &path(cluster), None).await {
-                Ok(answer) => report(&client.read(&answer)?, args.json)?,
-                Err(ClientError::Refused { why, .. }) => failed.push(why),
-                Err(error) => {
-                    failed.push(error.to_string());
-                    break;
-                }
-            }
-        }
-        if failed.is_empty() {
-            Ok(())
-        } else {
-            Err(CliError::Failed(failed.join("\nerror: ")))
-        }
+    join_errors(&wrong).map_err(CliError::Usage)?;
+    client::with_client(&args.admin, async |client| {
+        let request = async |name: &String| client.call(Method::DELETE, &path(name), None).await;
+        let report = |change| print(&render(&change, args.json, change_text)?);
+        client::for_each(&args.clusters, request, report).await
     })
 }
 
 fn path(cluster: &str) -> String {
     // A valid cluster name needs no escaping in a path.
     format!("/api/v1/tunnels/{cluster}")
-}
-
-fn report(change: &TunnelChange, json: bool) -> Result<(), CliError> {
-    let text = if json {
-        serde_json::to_string(change).map_err(|error| CliError::Failed(error.to_string()))? + "\n"
-    } else {
-        change_text(change)
-    };
-    print(&text)
 }
 
 /// Describes the change, including the previous values, so that no user overwrites unseen values without
@@ -243,21 +205,14 @@ fn change_text(change: &TunnelChange) -> String {
 
 fn list_text(list: &Tunnels) -> String {
     let mut text = String::new();
-    if !list.store.up_to_date {
-        let why = list.store.error.as_ref().map_or_else(
-            || "it has not answered yet".to_owned(),
-            |error| {
-                format!(
-                    "it has not been read for {}: {error}",
-                    span(list.store.stale_seconds.unwrap_or_default())
-                )
-            },
-        );
-        let _ = writeln!(
-            text,
-            "the store {} is not up to date, {why}",
-            list.store.url
-        );
+    let store = &list.store;
+    if !store.up_to_date {
+        let stale = span(store.stale_seconds.unwrap_or_default());
+        let reason = match &store.error {
+            Some(error) => format!("it has not been read for {stale}: {error}"),
+            None => "it has not answered yet".to_owned(),
+        };
+        let _ = writeln!(text, "the store {} is not up to date, {reason}", store.url);
     }
     if list.tunnels.is_empty() {
         text.push_str("there are no tunnels; `node tunnel upsert CLUSTER ADDR` stores one\n");
