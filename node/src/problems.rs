@@ -3,7 +3,7 @@
 //! Each role lists its current problems in one place, its `Observer`. `node status`, the page, `mesh_problems`
 //! and the alerts all follow from that list.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use certs::format_utc;
@@ -209,22 +209,15 @@ fn due<'p>(
     logged: &mut BTreeMap<ProblemKind, Instant>,
     now: Instant,
 ) -> Vec<&'p Problem> {
-    let is_due = |kind: &ProblemKind| {
-        LOGGED.contains(kind)
+    let is_due = |problem: &&Problem| {
+        LOGGED.contains(&problem.kind)
             && logged
-                .get(kind)
+                .get(&problem.kind)
                 .is_none_or(|at| now.duration_since(*at) >= LOG_INTERVAL)
     };
-    let kinds: BTreeSet<ProblemKind> = problems
-        .iter()
-        .map(|problem| problem.kind)
-        .filter(is_due)
-        .collect();
-    logged.extend(kinds.iter().map(|kind| (*kind, now)));
-    problems
-        .iter()
-        .filter(|problem| kinds.contains(&problem.kind))
-        .collect()
+    let due: Vec<&Problem> = problems.iter().filter(is_due).collect();
+    logged.extend(due.iter().map(|problem| (problem.kind, now)));
+    due
 }
 
 #[cfg(test)]

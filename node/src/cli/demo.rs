@@ -5,13 +5,13 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::{Context as _, Result, anyhow, bail};
 use axum::Router;
 use bytes::Bytes;
 use certs::{Authority, Credentials, Kind, Request, Validity};
 use clap::Args;
 use http_body_util::Full;
 use mesh_proto::allow::AllowList;
-use mesh_proto::name::{Cluster, Group, NodeName};
 use mesh_proto::target::Target;
 use mesh_proto::wire::Protocol;
 use rand::RngCore as _;
@@ -35,6 +35,9 @@ const REQUEST_DEADLINE: Duration = Duration::from_secs(30);
 /// The size of the larger file, in bytes.
 const LARGE_FILE_BYTES: usize = 8 << 20;
 
+const PORTS_HINT: &str =
+    "the demo needs the ports 8123, 8124 and 8125 (with --check it takes free ones)";
+
 /// Arguments of `node demo`.
 #[derive(Debug, Args)]
 pub struct DemoArgs {
@@ -54,22 +57,21 @@ pub fn run(args: &DemoArgs) -> Result<(), CliError> {
         filter: filter.into(),
         ..LogConfig::default()
     })?;
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .map_err(|error| CliError::Failed(format!("cannot start: {error}")))?;
-    runtime.block_on(async {
-        let demo = Demo::start(args.check).await?;
+    let failed = |error| CliError::Failed(format!("demo: {error:#}"));
+    super::run::block_on(async {
+        let demo = Demo::start(args.check).await.map_err(failed)?;
         let outcome = if args.check {
-            demo.check().await
+            demo.check().await.inspect_err(|error| {
+                let _ = print(&format!("FAIL  {error:#}\n"));
+            })
         } else {
             print(&demo.explain())?;
             tokio::signal::ctrl_c()
                 .await
-                .map_err(|error| CliError::Failed(format!("cannot listen for Ctrl-C: {error}")))
+                .context("cannot listen for Ctrl-C")
         };
         demo.stop().await;
-        outcome
+        outcome.map_err(failed)
     })
 }
 
@@ -81,24 +83,27 @@ struct Demo {
     agent: Agent,
 }
 
-fn failed(what: &str) -> impl FnOnce(&dyn std::fmt::Display) -> CliError + '_ {
-    move |error| CliError::Failed(format!("demo: {what}: {error}"))
-}
-
 impl Demo {
-    async fn start(free_ports: bool) -> Result<Self, CliError> {
+    async fn start(free_ports: bool) -> Result<Self> {
         let port =
             |port: u16| SocketAddr::from((Ipv4Addr::LOCALHOST, if free_ports { 0 } else { port }));
-        let files = make_files().map_err(|error| failed("cannot make the files")(&error))?;
+        let files = make_files().context("cannot create the files")?;
         let (file_addr, file_server) = serve_files(port(8125), files.path()).await?;
-        let identities = Identities::new()?;
+        let validity = Validity::days(1)?;
+        let authority = Authority::create("demo.example.com".parse()?, &validity)?;
+        let issue = |kind, name| credentials(&authority, validity, kind, name);
 
-        let first = start_proxy(&identities, "proxy-1", port(8123), Vec::new()).await?;
+        let first = start_proxy(issue(Kind::Proxy, "proxy-1")?, port(8123), Vec::new()).await?;
         // The second proxy joins the first. The agent connects only to the first, and is reachable
         // through both.
         let addresses = vec![first.quic_addr().to_string()];
-        let second = start_proxy(&identities, "proxy-2", port(8124), addresses.clone()).await?;
-        let agent = start_agent(&identities, addresses, file_addr).await?;
+        let second = start_proxy(
+            issue(Kind::Proxy, "proxy-2")?,
+            port(8124),
+            addresses.clone(),
+        )
+        .await?;
+        let agent = start_agent(issue(Kind::Agent, "foo")?, addresses, file_addr).await?;
         let demo = Self {
             files,
             file_server,
@@ -109,14 +114,12 @@ impl Demo {
 
         let mut connected = demo.agent.connected();
         let one = connected.wait_for(|connected| *connected == 1);
-        tokio::time::timeout(CONNECT_DEADLINE, one)
-            .await
-            .map_err(|_| {
-                CliError::Failed(format!(
-                    "demo: the agent did not connect to its proxy within {CONNECT_DEADLINE:?}; is UDP on the loopback interface blocked?"
-                ))
-            })?
-            .map_err(|error| failed("the agent has ended")(&error))?;
+        let Ok(result) = tokio::time::timeout(CONNECT_DEADLINE, one).await else {
+            bail!(
+                "the agent did not connect to its proxy within {CONNECT_DEADLINE:?}; is UDP on the loopback interface blocked?"
+            );
+        };
+        result.context("the agent has stopped")?;
         for proxy in &demo.proxies {
             let mut phase = proxy.readiness();
             let ready = phase.wait_for(|phase| *phase == Phase::Serving);
@@ -127,11 +130,7 @@ impl Demo {
     }
 
     fn url(&self, proxy: &Proxy, path: &str) -> String {
-        let ingress = proxy
-            .ingress_addrs()
-            .first()
-            .map(ToString::to_string)
-            .unwrap_or_default();
+        let ingress = ingress(proxy);
         format!("http://{ingress}/client/foo/http/{}/{path}", self.file_addr)
     }
 
@@ -142,9 +141,7 @@ impl Demo {
             .proxies
             .iter()
             .map(|proxy| {
-                let users = proxy.ingress_addrs();
-                let users = users.first().map(ToString::to_string).unwrap_or_default();
-                let (name, quic) = (proxy.name(), proxy.quic_addr());
+                let (name, users, quic) = (proxy.name(), ingress(proxy), proxy.quic_addr());
                 format!("  {name}      users on http://{users}, agents on udp {quic}\n")
             })
             .collect();
@@ -177,52 +174,32 @@ impl Demo {
     }
 
     /// Sends the requests that [`Demo::explain`] shows, and some more.
-    async fn check(&self) -> Result<(), CliError> {
-        print("ok    two proxies, agent foo and a file server are up\n")?;
+    async fn check(&self) -> Result<()> {
+        let passed = |step: &str| print(&format!("ok    {step}\n"));
+        passed("two proxies, agent foo and a file server are up")?;
         for proxy in &self.proxies {
             for file in ["hello.txt", "large.bin"] {
                 let url = self.url(proxy, file);
-                let expected = std::fs::read(self.files.path().join(file))
-                    .map_err(|error| failed("cannot read a file")(&error))?;
+                let expected = std::fs::read(self.files.path().join(file)).context(file)?;
                 let (status, body) = get(&url).await?;
-                step(
-                    status == 200 && body == expected,
-                    &format!("GET {url}: {} bytes, as in the file", expected.len()),
-                    &format!(
-                        "GET {url}: status {status}, {} bytes, not those of the file",
-                        body.len()
-                    ),
-                )?;
+                let bytes = body.len();
+                if status != 200 || body != expected {
+                    bail!("GET {url}: status {status}, {bytes} bytes, not those of the file");
+                }
+                passed(&format!("GET {url}: {bytes} bytes, as in the file"))?;
             }
             let url = self.url(proxy, "").replace("/client/foo/", "/client/bar/");
             let (status, body) = get(&url).await?;
-            step(
-                status == 502 && body.starts_with(b"no_agent"),
-                &format!("GET {url}: refused as no_agent, as expected"),
-                &format!(
-                    "GET {url}: status {status} instead of 502 no_agent: {}",
-                    String::from_utf8_lossy(&body)
-                ),
-            )?;
-            let dialled = match proxy.dialer("foo") {
-                Ok(dialer) => dialer
-                    .dial("service:files")
-                    .await
-                    .map_err(|error| error.to_string()),
-                Err(error) => Err(error.to_string()),
-            };
-            step(
-                dialled.is_ok(),
-                &format!(
-                    "dial of service:files at foo through {}: connected",
-                    proxy.name()
-                ),
-                &format!(
-                    "dial of service:files through {}: {}",
-                    proxy.name(),
-                    dialled.err().unwrap_or_default()
-                ),
-            )?;
+            let body = String::from_utf8_lossy(&body);
+            if status != 502 || !body.starts_with("no_agent") {
+                bail!("GET {url}: status {status} instead of 502 no_agent: {body}");
+            }
+            passed(&format!("GET {url}: refused as no_agent, as expected"))?;
+            let dial = format!("dial of service:files at foo through {}", proxy.name());
+            match proxy.dialer("foo")?.dial("service:files").await {
+                Ok(_) => passed(&format!("{dial}: connected"))?,
+                Err(error) => bail!("{dial}: {error}"),
+            }
         }
         Ok(())
     }
@@ -237,59 +214,32 @@ impl Demo {
     }
 }
 
-fn step(passed: bool, right: &str, wrong: &str) -> Result<(), CliError> {
-    if passed {
-        print(&format!("ok    {right}\n"))
-    } else {
-        print(&format!("FAIL  {wrong}\n"))?;
-        Err(CliError::Failed(format!("demo: {wrong}")))
-    }
+fn ingress(proxy: &Proxy) -> String {
+    let address = proxy.ingress_addrs().first().map(ToString::to_string);
+    address.unwrap_or_default()
 }
 
-/// Temporary identities of one cluster, which are not written to disk.
-struct Identities {
-    authority: Authority,
+/// Issues temporary credentials, which are not written to disk.
+fn credentials(
+    authority: &Authority,
     validity: Validity,
-}
-
-impl Identities {
-    fn new() -> Result<Self, CliError> {
-        let cluster: Cluster = "demo.example.com"
-            .parse()
-            .map_err(|error| failed("cluster")(&error))?;
-        let validity = Validity::days(1).map_err(|error| failed("validity")(&error))?;
-        let authority = Authority::create(cluster, &validity)
-            .map_err(|error| failed("cannot create an authority")(&error))?;
-        Ok(Self {
-            authority,
-            validity,
-        })
-    }
-
-    fn issue(&self, kind: Kind, name: &str) -> Result<Arc<Credentials>, CliError> {
-        let name: NodeName = name.parse().map_err(|error| failed("name")(&error))?;
-        let issued = self
-            .authority
-            .issue(&Request::new(kind, name, self.validity))
-            .map_err(|error| failed("cannot issue a certificate")(&error))?;
-        let credentials = Credentials::from_pem(
-            self.authority.ca_pem().as_bytes(),
-            issued.cert_pem.as_bytes(),
-            issued.key_pem.as_bytes(),
-        )
-        .map_err(|error| failed("cannot use a certificate")(&error))?;
-        Ok(Arc::new(credentials))
-    }
+    kind: Kind,
+    name: &str,
+) -> Result<Arc<Credentials>> {
+    let issued = authority.issue(&Request::new(kind, name.parse()?, validity))?;
+    Ok(Arc::new(Credentials::from_pem(
+        authority.ca_pem().as_bytes(),
+        issued.cert_pem.as_bytes(),
+        issued.key_pem.as_bytes(),
+    )?))
 }
 
 async fn start_proxy(
-    identities: &Identities,
-    name: &str,
+    credentials: Arc<Credentials>,
     http: SocketAddr,
     peers: Vec<String>,
-) -> Result<Proxy, CliError> {
-    let group: Group = "demo".parse().map_err(|error| failed("group")(&error))?;
-    let mut config = ProxyConfig::new(identities.issue(Kind::Proxy, name)?, group);
+) -> Result<Proxy> {
+    let mut config = ProxyConfig::new(credentials, "demo".parse()?);
     config.common.quic.listen = (Ipv4Addr::LOCALHOST, 0).into();
     config.common.drain_deadline = Duration::from_secs(2);
     config.drain_notice = Duration::ZERO;
@@ -298,34 +248,26 @@ async fn start_proxy(
         http,
         IngressKind::Http { upstream_ca: None },
     ));
-    Proxy::start(config).await.map_err(|error| {
-        CliError::Failed(format!(
-            "demo: {error}; the demo needs the ports 8123, 8124 and 8125 (with --check it takes free ones)"
-        ))
-    })
+    Proxy::start(config)
+        .await
+        .map_err(|error| anyhow!("{error}; {PORTS_HINT}"))
 }
 
 async fn start_agent(
-    identities: &Identities,
+    credentials: Arc<Credentials>,
     proxies: Vec<String>,
     files: SocketAddr,
-) -> Result<Agent, CliError> {
-    let mut config = AgentConfig::new(identities.issue(Kind::Agent, "foo")?, proxies);
+) -> Result<Agent> {
+    let mut config = AgentConfig::new(credentials, proxies);
     config.connection_count = Some(1);
     config.common.drain_deadline = Duration::from_secs(2);
-    let rule = files
-        .to_string()
-        .parse()
-        .map_err(|error| failed("allow")(&error))?;
-    config.allow = AllowList(vec![rule]);
+    config.allow = AllowList(vec![files.to_string().parse()?]);
     config.services.push(ServiceConfig {
-        name: "files".parse().map_err(|error| failed("service")(&error))?,
+        name: "files".parse()?,
         address: Target::Address(files),
         protocol: Protocol::Http,
     });
-    Agent::start(config)
-        .await
-        .map_err(|error| failed("agent")(&error))
+    Agent::start(config).await.context("cannot start the agent")
 }
 
 fn make_files() -> std::io::Result<tempfile::TempDir> {
@@ -349,14 +291,11 @@ const INDEX: &str = "<!doctype html>\n<title>mesh demo</title>\n\
 async fn serve_files(
     address: SocketAddr,
     dir: &Path,
-) -> Result<(SocketAddr, tokio::task::JoinHandle<()>), CliError> {
-    let bind_failed = |error: std::io::Error| {
-        CliError::Failed(format!(
-            "demo: the file server cannot listen on {address}: {error}; the demo needs the ports 8123, 8124 and 8125 (with --check it takes free ones)"
-        ))
-    };
-    let listener = TcpListener::bind(address).await.map_err(bind_failed)?;
-    let address = listener.local_addr().map_err(bind_failed)?;
+) -> Result<(SocketAddr, tokio::task::JoinHandle<()>)> {
+    let listener = TcpListener::bind(address).await.map_err(|error| {
+        anyhow!("the file server cannot listen on {address}: {error}; {PORTS_HINT}")
+    })?;
+    let address = listener.local_addr()?;
     let router = Router::new().fallback_service(ServeDir::new(dir));
     let server = tokio::spawn(async move {
         if let Err(error) = axum::serve(listener, router).await {
@@ -367,7 +306,7 @@ async fn serve_files(
 }
 
 /// Sends a plain HTTP request, as curl does.
-async fn get(url: &str) -> Result<(u16, Bytes), CliError> {
+async fn get(url: &str) -> Result<(u16, Bytes)> {
     let request = async {
         let uri: http::Uri = url.parse()?;
         let authority = uri.authority().map(ToString::to_string).unwrap_or_default();
@@ -380,10 +319,7 @@ async fn get(url: &str) -> Result<(u16, Bytes), CliError> {
         anyhow::Ok((status.as_u16(), body))
     };
     match tokio::time::timeout(REQUEST_DEADLINE, request).await {
-        Ok(Ok(answer)) => Ok(answer),
-        Ok(Err(error)) => Err(failed(url)(&error)),
-        Err(_) => Err(CliError::Failed(format!(
-            "demo: no answer to {url} within {REQUEST_DEADLINE:?}"
-        ))),
+        Ok(response) => response.with_context(|| format!("GET {url}")),
+        Err(_) => bail!("no response to {url} within {REQUEST_DEADLINE:?}"),
     }
 }

@@ -13,7 +13,7 @@ use std::thread;
 use std::time::Duration;
 
 use clap::Args;
-use tokio::runtime::{Builder, Handle, Runtime};
+use tokio::runtime::{Builder, Runtime};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
@@ -22,7 +22,7 @@ use super::config::SourceArgs;
 use super::output;
 use super::reload::{self, Reloader};
 use super::supervisor::Supervisor;
-use crate::app::{self, Parts, Runtimes};
+use crate::app::{self, Bound, Parts, Runtimes};
 use crate::config::LogConfig;
 use crate::log::{Log, LogError};
 
@@ -58,10 +58,11 @@ pub fn run(args: &RunArgs) -> Result<(), CliError> {
         tracing::warn!("{warning}");
     }
     let shards = loaded.config.common().quic.shards;
-    let threads = Threads::start(shards)?;
+    let threads = Threads::start(shards)
+        .map_err(|error| CliError::Failed(format!("cannot start a thread: {error}")))?;
     let outcome = threads.main.block_on(async {
         let mut signals = Signals::new()?;
-        let runtimes = threads.runtimes();
+        let runtimes = threads.runtimes.clone();
         let mut reloader = Reloader::new(sources, &read, runtimes.admin.clone())?;
         let parts = Parts {
             runtimes: runtimes.clone(),
@@ -73,46 +74,13 @@ pub fn run(args: &RunArgs) -> Result<(), CliError> {
             .await
             .map_err(|error| CliError::Failed(error.to_string()))?;
         let supervisor = Supervisor::start(bound.readiness(), &runtimes);
-        loop {
-            tokio::select! {
-                biased;
-                name = signals.next() => {
-                    tracing::info!(signal = name, "ending; a second signal ends at once");
-                    break;
-                }
-                reason = reloader.due() => {
-                    let _reloading = supervisor.reloading();
-                    // A read can hang, for example on a network file system.
-                    let read = tokio::select! {
-                        biased;
-                        name = signals.next() => {
-                            tracing::info!(signal = name, "ending; a second signal ends at once");
-                            break;
-                        }
-                        read = reloader.read(reason) => Some(read),
-                        () = bound.drain_asked() => None,
-                    };
-                    if let Some(read) = read {
-                        if let Some(loaded) = read {
-                            reloader.reload(&mut bound, loaded, reason);
-                        }
-                        continue;
-                    }
-                }
-                () = bound.drain_asked() => {}
+        tokio::select! {
+            biased;
+            name = signals.next() => {
+                tracing::info!(signal = name, "ending; a second signal ends at once");
             }
-            let revoker = bound.revoker();
-            tokio::select! {
-                biased;
-                name = signals.next() => {
-                    tracing::info!(signal = name, "ending; a second signal ends at once");
-                    break;
-                }
-                goes_on = bound.notice() => if goes_on {
-                    tracing::info!("ending, as asked over the admin API; a signal ends at once");
-                    break;
-                },
-                never = reloader.revoke(&revoker) => match never {},
+            () = reload_until_drain(&mut bound, &mut reloader, &supervisor) => {
+                tracing::info!("ending, as asked over the admin API; a signal ends at once");
             }
         }
         supervisor.stopping();
@@ -130,6 +98,38 @@ pub fn run(args: &RunArgs) -> Result<(), CliError> {
     });
     threads.stop();
     outcome
+}
+
+/// Applies changes of the config. Returns when a drain that was requested over the admin API has passed its notice.
+async fn reload_until_drain(bound: &mut Bound, reloader: &mut Reloader, supervisor: &Supervisor) {
+    loop {
+        tokio::select! {
+            biased;
+            reason = reloader.due() => {
+                let _reloading = supervisor.reloading();
+                // A read can hang, for example on a network file system.
+                tokio::select! {
+                    biased;
+                    read = reloader.read(reason) => {
+                        if let Some(loaded) = read {
+                            reloader.reload(bound, loaded, reason);
+                        }
+                        continue;
+                    }
+                    () = bound.drain_asked() => {}
+                }
+            }
+            () = bound.drain_asked() => {}
+        }
+        let revoker = bound.revoker();
+        tokio::select! {
+            biased;
+            has_started = bound.notice() => if has_started {
+                return;
+            },
+            never = reloader.revoke(&revoker) => match never {},
+        }
+    }
 }
 
 /// Logs the number of lines that were dropped because standard error was not read.
@@ -185,50 +185,38 @@ impl Signals {
 /// and the admin and metrics listeners share one.
 struct Threads {
     main: Runtime,
-    others: Vec<Handle>,
+    runtimes: Runtimes,
     stop: CancellationToken,
     joins: Vec<thread::JoinHandle<()>>,
 }
 
 impl Threads {
-    fn start(shards: u16) -> Result<Self, CliError> {
-        let failed =
-            |error: std::io::Error| CliError::Failed(format!("cannot start a thread: {error}"));
+    fn start(shard_count: u16) -> std::io::Result<Self> {
         let stop = CancellationToken::new();
-        let (mut others, mut joins) = (Vec::new(), Vec::new());
-        let names = std::iter::once("admin".to_owned())
-            .chain((1..shards).map(|shard| format!("shard-{shard}")));
-        for name in names {
-            let runtime = single_threaded().map_err(failed)?;
-            others.push(runtime.handle().clone());
+        let mut joins = Vec::new();
+        let mut spawn = |name: String| {
+            let runtime = single_threaded()?;
+            let handle = runtime.handle().clone();
             let stopped = stop.clone().cancelled_owned();
-            #[expect(
-                clippy::disallowed_methods,
-                reason = "this is main, which makes the threads"
-            )]
+            #[expect(clippy::disallowed_methods, reason = "main creates the threads")]
             let join = thread::Builder::new()
                 .name(name)
-                .spawn(move || runtime.block_on(stopped))
-                .map_err(failed)?;
+                .spawn(move || runtime.block_on(stopped))?;
             joins.push(join);
+            std::io::Result::Ok(handle)
+        };
+        let main = single_threaded()?;
+        let admin = spawn("admin".into())?;
+        let mut shards = vec![main.handle().clone()];
+        for shard in 1..shard_count {
+            shards.push(spawn(format!("shard-{shard}"))?);
         }
         Ok(Self {
-            main: single_threaded().map_err(failed)?,
-            others,
+            main,
+            runtimes: Runtimes { shards, admin },
             stop,
             joins,
         })
-    }
-
-    fn runtimes(&self) -> Runtimes {
-        let (admin, shards) = match self.others.split_first() {
-            Some((admin, shards)) => (admin.clone(), shards),
-            None => (self.main.handle().clone(), &[][..]),
-        };
-        let shards = std::iter::once(self.main.handle().clone())
-            .chain(shards.iter().cloned())
-            .collect();
-        Runtimes { shards, admin }
     }
 
     fn stop(self) {

@@ -3,7 +3,6 @@
 //! without `NOTIFY_SOCKET`, this module does nothing.
 
 use std::ffi::OsStr;
-use std::future::pending;
 use std::io;
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::ffi::OsStrExt as _;
@@ -156,7 +155,7 @@ impl Notifier {
                     None => return,
                 },
                 () = self.readiness.changed() => self.notify_state().await,
-                () = next_tick(&mut ticks, self.watchdog.is_some() || !self.up || self.stopping) => {
+                _ = ticks.tick(), if self.watchdog.is_some() || !self.up || self.stopping => {
                     // A stuck shard never completes this, so the watchdog pings stop.
                     run_on_each(&self.shards).await;
                     if self.watchdog.is_some() {
@@ -199,14 +198,6 @@ impl Notifier {
             Ok(now) => self.notify(&[NotifyState::Reloading, now]).await,
             Err(error) => tracing::warn!(%error, "cannot report the reload to systemd: no clock"),
         }
-    }
-}
-
-async fn next_tick(ticks: &mut tokio::time::Interval, needed: bool) {
-    if needed {
-        ticks.tick().await;
-    } else {
-        pending::<()>().await;
     }
 }
 

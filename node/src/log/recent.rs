@@ -112,8 +112,7 @@ impl LogWriter {
 /// Writes one line and keeps it.
 #[derive(Debug)]
 pub(super) struct Line<'a> {
-    write: WriteLine,
-    form: LineFormat,
+    writer: &'a LogWriter,
     level: Level,
     ring: &'a Ring,
 }
@@ -127,13 +126,14 @@ impl Write for Line<'_> {
     // The subscriber passes whole lines to this method.
     fn write_all(&mut self, line: &[u8]) -> io::Result<()> {
         self.ring.push(line);
-        match self.form {
-            LineFormat::Plain => (self.write)(line),
+        let write = self.writer.write;
+        match self.writer.form {
+            LineFormat::Plain => write(line),
             LineFormat::JournalText => {
                 let line = journal::without_time(line);
-                (self.write)(&journal::with_level(self.level, line))
+                write(&journal::with_level(self.level, line))
             }
-            LineFormat::JournalJson => (self.write)(&journal::with_level(self.level, line)),
+            LineFormat::JournalJson => write(&journal::with_level(self.level, line)),
         }
     }
 
@@ -147,8 +147,7 @@ impl<'a> MakeWriter<'a> for LogWriter {
 
     fn make_writer(&'a self) -> Line<'a> {
         Line {
-            write: self.write,
-            form: self.form,
+            writer: self,
             level: Level::INFO,
             ring: &self.other,
         }
@@ -157,8 +156,7 @@ impl<'a> MakeWriter<'a> for LogWriter {
     fn make_writer_for(&'a self, line: &Metadata<'_>) -> Line<'a> {
         let is_access = line.target() == "access";
         Line {
-            write: self.write,
-            form: self.form,
+            writer: self,
             level: *line.level(),
             ring: if is_access { &self.access } else { &self.other },
         }
