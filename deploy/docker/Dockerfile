@@ -3,7 +3,7 @@
 FROM rust:1.95-slim-bookworm AS build
 RUN apt-get update \
     && apt-get install --yes --no-install-recommends ca-certificates musl-tools protobuf-compiler libprotobuf-dev
-# This image's own toolchain, where rust-toolchain.toml would have rustup download another one.
+# Use this image's toolchain; rust-toolchain.toml would make rustup download another one.
 ENV RUSTUP_TOOLCHAIN=1.95
 WORKDIR /src
 COPY . .

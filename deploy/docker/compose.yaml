@@ -1,5 +1,5 @@
-# Two proxies, an agent, a web server that only the agent can reach, and Prometheus, to see them work.
-# First, in this directory, the certificates; they stay in a volume:
+# An example: two proxies, an agent, a web server that only the agent can reach, and Prometheus.
+# First create the certificates, from this directory; they are stored in a volume:
 #
 #   docker compose run --rm certs init --cluster example.com --dir .
 #   docker compose run --rm certs issue proxy proxy-1 --dir .
@@ -11,10 +11,10 @@
 #   curl http://127.0.0.1:8123/client/a1/http/web/
 #   curl http://127.0.0.1:8124/client/a1/http/web/
 #
-# and `docker compose exec proxy-1 /usr/bin/mesh peers` asks one how it is.
+# and `docker compose exec proxy-1 /usr/bin/mesh peers` lists the peers of one.
 
-# The nodes take over what is written into proxy.toml and agent.toml. Many editors put another file in the
-# place of the former one, though, which a container does not get to see: then `docker compose restart`.
+# The nodes reload proxy.toml and agent.toml when they change. Many editors replace the file, which a
+# container does not notice: run `docker compose restart` in that case.
 
 name: mesh
 
@@ -34,7 +34,7 @@ services:
     restart: "no"
     profiles: [certs]
     entrypoint: [/usr/bin/mesh, certs]
-    # The image has this directory, and so the volume, for the user that nodes run as.
+    # The nodes' user owns this directory in the image, and therefore the volume.
     volumes: ["certs:/var/lib/mesh"]
 
   proxy-1:

@@ -16,12 +16,12 @@ data:
     key = "/etc/mesh/certs/cluster.key"
 
     [agent]
-    # Proxies elsewhere: their balancer's address.
+    # For proxies outside this cluster, use the address of their load balancer.
     proxies = ["proxies:7443"]
     allow = ["*.svc.cluster.local:80"]
 
     [quic]
-    buffer_bytes_max = "256MiB"         # under the pod's limit of memory
+    buffer_bytes_max = "256MiB"         # below the pod's memory limit
 
     [metrics]
     listen = "0.0.0.0:7481"
@@ -41,7 +41,7 @@ spec:
   replicas: 1
   selector:
     matchLabels: { app.kubernetes.io/name: mesh, app.kubernetes.io/component: agent }
-  # The new one is connected before the old one leaves.
+  # The new pod connects before the old one stops.
   strategy:
     rollingUpdate: { maxSurge: 1, maxUnavailable: 0 }
   template:

@@ -16,7 +16,7 @@ kind: ServiceMonitor
 metadata:
   name: mesh
 spec:
-  # The job is called `mesh`, as alerts and dashboard expect, and not as each Service.
+  # Names the job `mesh`, as alerts and dashboard expect; the default is the name of each Service.
   jobLabel: app.kubernetes.io/name
   selector:
     matchLabels: { app.kubernetes.io/name: mesh }

@@ -1,4 +1,4 @@
-# How proxies find each other, and agents of this cluster them.
+# Discovery of proxies, for their peers and for agents in this cluster.
 apiVersion: v1
 kind: Service
 metadata:
@@ -6,21 +6,21 @@ metadata:
   labels: { app.kubernetes.io/name: mesh, app.kubernetes.io/component: proxy }
 spec:
   clusterIP: None
-  # A proxy is ready when it knows the others, and so must find them before.
+  # A proxy must find its peers before it can become ready.
   publishNotReadyAddresses: true
   selector: { app.kubernetes.io/name: mesh, app.kubernetes.io/component: proxy }
   ports:
     - { name: quic, port: 7443, targetPort: quic, protocol: UDP }
     - { name: metrics, port: 7481, targetPort: metrics }
 ---
-# Agents from elsewhere.
+# For agents outside this cluster.
 apiVersion: v1
 kind: Service
 metadata:
   name: agents
 spec:
   type: LoadBalancer
-  # Proxies see the agents' own addresses, and packets take no second hop. docs/INSTALL.md has what `Cluster` changes.
+  # Proxies see the agents' own addresses, and packets take no second hop. docs/INSTALL.md compares `Cluster`.
   externalTrafficPolicy: Local
   selector: { app.kubernetes.io/name: mesh, app.kubernetes.io/component: proxy }
   ports:
@@ -45,10 +45,10 @@ spec:
     matchLabels: { app.kubernetes.io/name: mesh, app.kubernetes.io/component: proxy }
   policyTypes: [Ingress]
   ingress:
-    # Agents and other proxies, who show certificates.
+    # Agents and other proxies, which authenticate with certificates.
     - ports:
         - { port: quic, protocol: UDP }
-    # Users: pods of this cluster, who show a token.
+    # Users: pods of this cluster, which authenticate with a token.
     - from:
         - namespaceSelector: {}
       ports:

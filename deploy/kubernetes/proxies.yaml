@@ -1,4 +1,4 @@
-# Three proxies. Each is named as its pod, and has the certificate of that name from the Secret
+# Three proxies. Each is named after its pod, and has the certificate of that name from the Secret
 # `proxy-certs`: proxy-0.pem, proxy-0.key, and so on, beside ca.pem.
 
 apiVersion: v1
@@ -13,7 +13,7 @@ data:
     ca = "/etc/mesh/certs/ca.pem"       # cert and key: MESH__TLS__… of the pod
 
     [quic]
-    buffer_bytes_max = "512MiB"         # under the pod's limit of memory
+    buffer_bytes_max = "512MiB"         # below the pod's memory limit
 
     [proxy]
     peers = ["proxies:7443"]            # the headless Service: every proxy
@@ -43,9 +43,9 @@ spec:
   replicas: 3
   selector:
     matchLabels: { app.kubernetes.io/name: mesh, app.kubernetes.io/component: proxy }
-  # At first all at once, since each is ready when it knows the others; updates are one by one.
+  # Pods start together, because each needs its peers to become ready. Updates replace one at a time.
   podManagementPolicy: Parallel
-  # Time for agents to come back before the next one goes.
+  # Time for agents to reconnect before the next pod stops.
   minReadySeconds: 15
   template:
     metadata:
@@ -123,7 +123,7 @@ spec:
         resources:
           requests: { storage: 100Mi }
 ---
-# One at a time, also when nodes are emptied.
+# Evict one proxy at a time when Kubernetes nodes are drained.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:

@@ -1,7 +1,7 @@
 # When each alert fires, and when it does not: `promtool test rules alerts.test.yml`.
 #
-# Each case has a node `bad` that is wrong in one way, beside a node `good` that is not. What fires is
-# compared whole, so that nothing else may fire either.
+# Each case has a node `bad` with one fault, and a healthy node `good`. The complete list of firing
+# alerts is compared, so that no other alert may fire.
 
 rule_files:
   - alerts.yml
@@ -9,7 +9,7 @@ rule_files:
 evaluation_interval: 1m
 
 tests:
-  - name: a fleet in order
+  - name: a healthy fleet
     interval: 1m
     input_series:
       - { series: 'up{job="mesh-proxy", instance="good"}', values: 1x120 }
@@ -47,7 +47,7 @@ tests:
           - { labels: '{alertname="MeshAgentBelowDesired", instance="cut-off"}', value: 1 }
           - { labels: '{alertname="MeshAgentBelowDesired", instance="lacking"}', value: 1 }
 
-  - name: expected agents are missing, and two proxies say so
+  - name: two proxies report missing agents
     interval: 1m
     input_series:
       - { series: 'mesh_proxy_agents_missing{job="mesh-proxy", instance="p1"}', values: 2x30 }
@@ -73,7 +73,7 @@ tests:
           - labels: 'ALERTS{alertname="MeshAgentsCloned", alertstate="firing", instance="bad", severity="warning"}'
             value: 1
 
-  - name: a node is down, and so is something else
+  - name: a node and an unrelated target are down
     interval: 1m
     input_series:
       - { series: 'up{job="mesh-agent", instance="bad"}', values: 0x20 }
@@ -134,7 +134,7 @@ tests:
           - labels: 'ALERTS{alertname="MeshStoreUnreachable", alertstate="firing", instance="bad", severity="warning"}'
             value: 1
 
-  - name: a config was refused
+  - name: a config was rejected
     interval: 1m
     input_series:
       - { series: 'mesh_config_last_reload_successful{instance="bad"}', values: 1x4 0x20 }
@@ -148,7 +148,7 @@ tests:
             value: 1
 
   # 600 dials a minute each: a tenth fails at `bad`, a hundredth at `good`; at `user` it is the users'
-  # fault, and `quiet` has too few to tell.
+  # fault, and `quiet` has too few dials for an alert.
   - name: dials fail
     interval: 1m
     input_series:
@@ -168,8 +168,8 @@ tests:
             value: 1
 
   # At `bad` 40 of 50 streams wait all the time, and carry 1 kB a second each. `fast` waits as long,
-  # since it sends as much as the line takes; `good` has 40 such streams of 1,000.
-  - name: streams hardly move
+  # because it saturates the link; `good` has 40 such streams of 1,000.
+  - name: streams are blocked
     interval: 1m
     input_series:
       - { series: 'mesh_stream_flow_blocked_seconds_total{instance="bad"}', values: 0+2400x40 }
@@ -219,7 +219,7 @@ tests:
           - labels: 'ALERTS{alertname="MeshShardBusy", alertstate="firing", instance="bad", shard="0", severity="warning"}'
             value: 1
 
-  - name: connections come to their limits
+  - name: connections approach their limits
     interval: 1m
     input_series:
       - { series: 'mesh_quic_connections{instance="bad"}', values: 19000x20 }
@@ -240,7 +240,7 @@ tests:
           - labels: 'ALERTS{alertname="MeshConnectionsNearLimit", alertstate="firing", instance="good", listen="10.0.0.1:8443", severity="warning"}'
             value: 1
 
-  - name: file descriptors run out, and something else has as few
+  - name: a node and an unrelated target run out of file descriptors
     interval: 1m
     input_series:
       - { series: 'process_open_fds{job="mesh-proxy", instance="bad"}', values: 1000x20 }
@@ -280,8 +280,8 @@ tests:
           - labels: 'ALERTS{alertname="MeshProblem", alertstate="firing", instance="bad", kind="agent_certificates", severity="warning"}'
             value: 1
 
-  # Time begins at 0: certificates that end after 15 days, after 3 days, and after 90.
-  - name: certificates end
+  # Time begins at 0: certificates that expire after 15 days, after 3 days, and after 90.
+  - name: certificates expire
     interval: 1h
     input_series:
       - { series: 'mesh_cert_expiry_timestamp_seconds{instance="bad", certificate="node"}', values: 1296000x60 }
@@ -303,7 +303,7 @@ tests:
           - labels: 'ALERTS{alertname="MeshCertificateExpires", alertstate="firing", instance="bad", certificate="ingress:10.0.0.1:8443", severity="critical"}'
             value: 1
 
-  - name: somebody's certificate is refused again and again, and port scans are nobody's business
+  - name: a certificate is refused repeatedly, and port scans are ignored
     interval: 1m
     input_series:
       - { series: 'mesh_proxy_handshakes_refused_total{instance="bad", reason="expired"}', values: 0+2x40 }

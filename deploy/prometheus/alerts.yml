@@ -1,5 +1,5 @@
-# Alerts of a mesh. `critical`: users are harmed, or soon will be. `warning`: somebody should look
-# on the next working day. What each means and what to do is in docs/OPERATIONS.md, under its name.
+# Alerts of a mesh. `critical`: users are affected, or soon will be. `warning`: investigate
+# on the next working day. docs/OPERATIONS.md has the meaning and remedy of each alert.
 # alerts.test.yml beside this file shows when each fires: `promtool test rules alerts.test.yml`.
 
 groups:
@@ -12,8 +12,8 @@ groups:
           severity: critical
         annotations:
           summary: The agent {{ $labels.instance }} is connected to no proxy.
-          description: Nobody reaches the services behind it. It goes on trying by itself.
-          remedy: Read why in its log or with `node status`; docs/OPERATIONS.md#meshagentdisconnected
+          description: Its services are unreachable. It keeps trying to connect.
+          remedy: Find the reason in its log or with `node status`; docs/OPERATIONS.md#meshagentdisconnected
 
       - alert: MeshAgentBelowDesired
         expr: mesh_agent_connected_proxies < mesh_agent_desired_proxies
@@ -23,20 +23,20 @@ groups:
         annotations:
           summary: The agent {{ $labels.instance }} lacks connections to proxies.
           description: >-
-            It is connected to {{ $value }} of the proxies that it wants. It is reached, but the loss of
+            It is connected to {{ $value }} of the proxies that it needs. It is reachable, but the loss of
             one more proxy may cut it off.
           remedy: Read in its log which proxy it cannot reach; docs/OPERATIONS.md#meshagentbelowdesired
 
       - alert: MeshAgentsMissing
-        # Every proxy tells the same.
+        # Every proxy reports the same number.
         expr: max by (job, namespace) (mesh_proxy_agents_missing) > 0
         for: 10m
         labels:
           severity: critical
         annotations:
           summary: '{{ $value }} expected agents are connected to no proxy.'
-          description: They are in proxy.expected_agents_file, and no proxy of the cluster holds them.
-          remedy: See their names with `node status` at a proxy; docs/OPERATIONS.md#meshagentsmissing
+          description: They are in proxy.expected_agents_file, and their services are unreachable.
+          remedy: List them with `node status` at a proxy; docs/OPERATIONS.md#meshagentsmissing
 
       - alert: MeshAgentsCloned
         expr: mesh_proxy_agents_cloned > 0
@@ -48,7 +48,7 @@ groups:
           description: >-
             Two machines share one identity. Dials go to whichever has connected last, which may be the
             wrong one.
-          remedy: See their names with `node status` at the proxy; docs/OPERATIONS.md#meshagentscloned
+          remedy: List them with `node status` at the proxy; docs/OPERATIONS.md#meshagentscloned
 
   - name: mesh-proxies
     rules:
@@ -59,8 +59,8 @@ groups:
           severity: critical
         annotations:
           summary: The node {{ $labels.instance }} does not answer Prometheus.
-          description: The process or its host is down, or its metrics listener is not reached.
-          remedy: See whether it runs; docs/OPERATIONS.md#meshnodedown
+          description: The process or its host is down, or its metrics listener is unreachable.
+          remedy: Check whether it runs; docs/OPERATIONS.md#meshnodedown
 
       - alert: MeshProxyWithoutPeers
         expr: mesh_proxy_connected_peers == 0 and mesh_proxy_desired_peers > 0
@@ -70,7 +70,7 @@ groups:
         annotations:
           summary: The proxy {{ $labels.instance }} is connected to no other proxy.
           description: Its users reach only the agents that are connected to it.
-          remedy: See why with `node status` and `node peers`; docs/OPERATIONS.md#meshproxywithoutpeers
+          remedy: Find the reason with `node status` and `node peers`; docs/OPERATIONS.md#meshproxywithoutpeers
 
       - alert: MeshProxyLacksPeers
         expr: 0 < mesh_proxy_connected_peers < mesh_proxy_desired_peers
@@ -80,9 +80,9 @@ groups:
         annotations:
           summary: The proxy {{ $labels.instance }} is not connected to all other proxies.
           description: >-
-            It is connected to {{ $value }} of those that serve. Agents that only the others hold are not
-            reached through it.
-          remedy: See which with `node peers`; docs/OPERATIONS.md#meshproxylackspeers
+            It is connected to {{ $value }} of the serving proxies. Agents that are connected only to the others are not
+            reachable through it.
+          remedy: List them with `node peers`; docs/OPERATIONS.md#meshproxylackspeers
 
       - alert: MeshDrainStuck
         expr: mesh_draining == 1 and time() - mesh_drain_deadline_timestamp_seconds > 60
@@ -90,7 +90,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: '{{ $labels.instance }} should have left, and has not.'
+          summary: '{{ $labels.instance }} still runs after its drain deadline.'
           description: Its drain is over its deadline, and the process still runs.
           remedy: Send it a second SIGTERM, which ends it at once; docs/OPERATIONS.md#meshdrainstuck
 
@@ -101,8 +101,8 @@ groups:
           severity: warning
         annotations:
           summary: The proxy {{ $labels.instance }} cannot read its store of tunnels.
-          description: Tunnels that it knows go on. Changes have no effect, and a restart would lose them all.
-          remedy: See why with `node tunnel ls`; docs/OPERATIONS.md#meshstoreunreachable
+          description: Known tunnels continue. Changes have no effect, and a restart would lose them all.
+          remedy: Find the reason with `node tunnel ls`; docs/OPERATIONS.md#meshstoreunreachable
 
       - alert: MeshConfigReloadFailed
         expr: mesh_config_last_reload_successful == 0
@@ -110,8 +110,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: '{{ $labels.instance }} has refused its new config.'
-          description: It runs on with the former one, and would not start again.
+          summary: '{{ $labels.instance }} has rejected its new config.'
+          description: It keeps the previous config, and would not start again.
           remedy: Run `node config check` on that host; docs/OPERATIONS.md#meshconfigreloadfailed
 
       - alert: MeshDenyListRejected
@@ -122,7 +122,7 @@ groups:
         annotations:
           summary: '{{ $labels.instance }} cannot read its list of denied identities.'
           description: The previous list stays in force. Identities that were added since are not denied.
-          remedy: Read why with `node status`, and correct the file; docs/OPERATIONS.md#meshdenylistrejected
+          remedy: Find the reason with `node status`, and correct the file; docs/OPERATIONS.md#meshdenylistrejected
 
       - alert: MeshProblem
         # The other kinds have alerts of their own.
@@ -133,12 +133,12 @@ groups:
         annotations:
           summary: '{{ $labels.instance }} reports a problem: {{ $labels.kind }}.'
           description: It has lasted for half an hour.
-          remedy: Read what it is and what to do with `node status`; docs/OPERATIONS.md#meshproblem
+          remedy: Show the problem and its remedy with `node status`; docs/OPERATIONS.md#meshproblem
 
   - name: mesh-traffic
     rules:
       - alert: MeshDialErrors
-        # Reasons that are the mesh's own, and not the target's or the user's; ten of them at least.
+        # At least ten failures that the mesh causes, and not the target or the user.
         expr: >-
           sum by (job, instance) (rate(mesh_dials_total{result=~"lost|internal|overloaded|timeout"}[5m]))
           / sum by (job, instance) (rate(mesh_dials_total[5m])) > 0.05
@@ -152,8 +152,8 @@ groups:
           remedy: Look at the reasons in mesh_dials_total and the access log; docs/OPERATIONS.md#meshdialerrors
 
       - alert: MeshStreamsBlocked
-        # Waiting is normal where much is sent. Here more than half of the streams wait, ten at least,
-        # and those that do move less than 10 kB a second each.
+        # Waiting is normal in bulk transfers. This fires if at least ten streams and more than half of all wait,
+        # and they transfer less than 10 kB per second each.
         expr: >-
           rate(mesh_stream_flow_blocked_seconds_total[10m]) > 10
           and rate(mesh_stream_flow_blocked_seconds_total[10m]) > 0.5 * avg_over_time(mesh_streams_open[10m])
@@ -163,8 +163,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: '{{ $value | humanize }} streams of {{ $labels.instance }} hardly move.'
-          description: What is sent is not taken. Readers stand still, or the network between loses too much.
+          summary: '{{ $value | humanize }} streams of {{ $labels.instance }} make little progress.'
+          description: The receivers do not read, or the network loses too many packets.
           remedy: Find the readers in the access log, and look at lost packets; docs/OPERATIONS.md#meshstreamsblocked
 
       - alert: MeshPacketLoss
@@ -199,7 +199,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: '{{ $labels.instance }} serves {{ $value | humanizePercentage }} of the connections that it takes.'
+          summary: '{{ $labels.instance }} serves {{ $value | humanizePercentage }} of its connection limit.'
           description: >-
             {{ if $labels.listen }}Users of the ingress {{ $labels.listen }} will have to wait.{{ else }}Agents,
             peers and users with a certificate will be refused.{{ end }}
@@ -222,18 +222,18 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: A certificate of {{ $labels.instance }} ends in {{ $value | humanizeDuration }}.
-          description: It is the one called {{ $labels.certificate }}. When it has ended, nobody connects with it any more.
-          remedy: Issue it anew and replace the files; docs/OPERATIONS.md#meshcertificateexpiressoon
+          summary: A certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}.
+          description: After the certificate {{ $labels.certificate }} has expired, new connections with it fail.
+          remedy: Renew it and replace the files; docs/OPERATIONS.md#meshcertificateexpiressoon
 
       - alert: MeshCertificateExpires
         expr: mesh_cert_expiry_timestamp_seconds - time() < 2 * 86400
         labels:
           severity: critical
         annotations:
-          summary: A certificate of {{ $labels.instance }} ends within two days, or has ended.
-          description: It is the one called {{ $labels.certificate }}. When it has ended, nobody connects with it any more.
-          remedy: Issue it anew and replace the files today; docs/OPERATIONS.md#meshcertificateexpires
+          summary: A certificate of {{ $labels.instance }} expires within two days, or has expired.
+          description: After the certificate {{ $labels.certificate }} has expired, new connections with it fail.
+          remedy: Renew it and replace the files today; docs/OPERATIONS.md#meshcertificateexpires
 
       - alert: MeshCertificatesRefused
         expr: >-
@@ -244,5 +244,5 @@ groups:
           severity: warning
         annotations:
           summary: '{{ $labels.instance }} refuses certificates: {{ $labels.reason }}.'
-          description: Somebody tries again and again with a certificate that he believes to be good.
+          description: A client repeatedly connects with an invalid certificate.
           remedy: The proxy's log names the address; docs/OPERATIONS.md#meshcertificatesrefused

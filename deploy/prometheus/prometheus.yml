@@ -17,8 +17,8 @@ scrape_configs:
           - proxy-1.example.com:7481
           - proxy-2.example.com:7481
 
-  # Agents whose network Prometheus does not reach are left out: what is wrong with them shows at
-  # the proxies, which tell how many agents they hold.
+  # Omit agents that Prometheus cannot reach: their outages show in the metrics of
+  # the proxies, which count their connected agents.
   - job_name: mesh-agent
     static_configs:
       - targets:

@@ -114,7 +114,7 @@ pub enum ReloadError {
     Role,
     /// The config's certificate is that of another node.
     #[error(
-        "a running node cannot become another one, and the certificate is {is}, not {was}; restart it"
+        "the identity of a running node cannot change, but the certificate is {is}, not {was}; restart it"
     )]
     Identity {
         /// The identity of the running node.
@@ -131,9 +131,9 @@ impl ReloadError {
     /// Returns the rejection that the admin API reports.
     pub(crate) fn rejection(&self) -> Rejection {
         match self {
-            Self::Config(errors) => Rejection::of_errors(errors),
+            Self::Config(errors) => Rejection::from_errors(errors),
             Self::Role | Self::Identity { .. } | Self::Proxy(_) => {
-                Rejection::of_node(self.to_string())
+                Rejection::from_message(self.to_string())
             }
         }
     }
@@ -275,10 +275,10 @@ pub async fn build_with(config: NodeConfig, parts: Parts) -> Result<Bound, Build
     let mut servers = Tasks::new("admin listener");
     if let Some(log) = log.clone() {
         let stop = stop_servers.clone();
-        let kept = async move {
-            stop.run_until_cancelled(log.keep()).await;
+        let expiry = async move {
+            stop.run_until_cancelled(log.expire_filters()).await;
         };
-        servers.spawn_on(kept, &runtimes.admin);
+        servers.spawn_on(expiry, &runtimes.admin);
     }
     let stop = stop_servers.clone();
     let watched = problems::watch(move || observed.problems(), problems, listeners.has_any());
@@ -354,7 +354,7 @@ impl Bound {
     /// Completes when a drain is requested over the admin API. The request can be cancelled until
     /// [`Bound::notice`] returns.
     pub async fn drain_asked(&self) {
-        self.drain.asked().await;
+        self.drain.requested().await;
     }
 
     /// Applies the parts of a new config that a running node can change. The other parts take effect at the next
@@ -433,7 +433,7 @@ impl Bound {
     /// Runs the first part of a requested drain: the node serves everything, but `/readyz` fails. Returns `false`
     /// if the drain was cancelled; nothing has changed then. Otherwise, call [`Bound::shutdown`] next.
     pub async fn notice(&mut self) -> bool {
-        let deadline = self.drain.asked().await;
+        let deadline = self.drain.requested().await;
         match &mut self.role {
             Role::Proxy(proxy) => {
                 proxy.set_drain_deadline(deadline);
@@ -448,7 +448,7 @@ impl Bound {
             }
             Role::Agent(agent) => agent.set_drain_deadline(deadline),
         }
-        let begun = self.drain.begin_asked().is_ok();
+        let begun = self.drain.begin_requested().is_ok();
         if let (false, Role::Proxy(proxy)) = (begun, &mut self.role) {
             proxy.cancel_notice();
         }

@@ -41,36 +41,36 @@ const ERRORS_MAX: usize = 3;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Rejection {
     kind: ProblemKind,
-    why: String,
+    reason: String,
 }
 
 impl Rejection {
     /// For a config that has errors.
-    pub(crate) fn of_errors(errors: &ConfigErrors) -> Self {
-        let of_deny_list: Vec<String> = errors
+    pub(crate) fn from_errors(errors: &ConfigErrors) -> Self {
+        let deny_list_errors: Vec<String> = errors
             .iter()
             .filter(|error| error.key == "tls.deny")
             .map(ToString::to_string)
             .collect();
-        if of_deny_list.is_empty() {
+        if deny_list_errors.is_empty() {
             let all: Vec<String> = errors.iter().map(ToString::to_string).collect();
             Self::new(ProblemKind::Config, &all)
         } else {
-            Self::new(ProblemKind::DenyList, &of_deny_list)
+            Self::new(ProblemKind::DenyList, &deny_list_errors)
         }
     }
 
     /// For a valid config that the running node cannot use.
-    pub(crate) fn of_node(why: String) -> Self {
-        Self::new(ProblemKind::Config, &[why])
+    pub(crate) fn from_message(reason: String) -> Self {
+        Self::new(ProblemKind::Config, &[reason])
     }
 
     fn new(kind: ProblemKind, errors: &[String]) -> Self {
-        let mut why = errors[..errors.len().min(ERRORS_MAX)].join("; ");
+        let mut reason = errors[..errors.len().min(ERRORS_MAX)].join("; ");
         if let more @ 1.. = errors.len().saturating_sub(ERRORS_MAX) {
-            why += &format!("; and {more} more");
+            reason += &format!("; and {more} more");
         }
-        Self { kind, why }
+        Self { kind, reason }
     }
 
     /// Whether `tls.deny` could not be read.
@@ -80,18 +80,18 @@ impl Rejection {
 
     fn problem(&self, since: u64) -> Problem {
         let since = format_utc(i64::try_from(since).unwrap_or(i64::MAX));
-        let why = &self.why;
+        let reason = &self.reason;
         let (what, remedy) = if self.is_of_deny_list() {
             (
                 format!(
-                    "the list of denied identities was rejected at {since}, and the previous one stays in force: {why}"
+                    "the list of denied identities was rejected at {since}, and the previous one stays in force: {reason}"
                 ),
                 "correct the file that tls.deny names: until then, identities that were added to it are not denied",
             )
         } else {
             (
                 format!(
-                    "the config was rejected at {since}, and the previous one stays in force: {why}"
+                    "the config was rejected at {since}, and the previous one stays in force: {reason}"
                 ),
                 "correct it (`node config check` lists all errors): until then, no change of the config or of a file that it names takes effect, and the node would not start again",
             )
@@ -119,7 +119,7 @@ impl LastReload {
     pub(crate) fn set(&self, result: Result<(), Rejection>, now: u64) {
         let before = self.0.now();
         let since = before.as_ref().as_ref().map_or(now, |(since, _)| *since);
-        self.0.replace(result.err().map(|why| (since, why)));
+        self.0.replace(result.err().map(|reason| (since, reason)));
     }
 
     /// The problem, if the config was rejected.
@@ -130,37 +130,37 @@ impl LastReload {
     }
 }
 
-/// Returns a problem for each certificate that has expired or expires soon. `ends` has the expiry times in Unix
+/// Returns a problem for each certificate that has expired or expires soon. `expiries` has the expiry times in Unix
 /// seconds, by the names in `mesh_cert_expiry_timestamp_seconds`.
-pub(crate) fn of_certificates(ends: &BTreeMap<String, i64>, now: i64) -> Vec<Problem> {
+pub(crate) fn of_certificates(expiries: &BTreeMap<String, i64>, now: i64) -> Vec<Problem> {
     let problem = |(name, not_after): (&String, &i64)| {
         let expires = expiry::warning(*not_after, now)?;
-        let (kind, of) = name.split_once(':').unwrap_or((name, ""));
-        let (whose, remedy) = match kind {
+        let (kind, owner) = name.split_once(':').unwrap_or((name, ""));
+        let (subject, remedy) = match kind {
             "node" => (
                 "the certificate of this node".to_owned(),
                 "issue it again and replace its files: the running node uses the new one at once",
             ),
             "authority" => (
                 "the authority of this cluster".to_owned(),
-                "make a new authority and issue all certificates again: no node can connect afterwards",
+                "create a new authority and issue all certificates again: no node can connect afterwards",
             ),
             "trust" => (
-                format!("the authority of the trusted cluster {of}"),
+                format!("the authority of the trusted cluster {owner}"),
                 "get the new ca.pem of that cluster, and replace the file in its [[trust]]",
             ),
             _ => (
-                format!("the certificate of the {kind} {of}"),
+                format!("the certificate of the {kind} {owner}"),
                 "get a new one and replace its files: the running node uses it at once",
             ),
         };
         Some(Problem {
             kind: ProblemKind::Certificates,
-            what: format!("{whose} {expires}"),
+            what: format!("{subject} {expires}"),
             remedy: remedy.into(),
         })
     };
-    ends.iter().filter_map(problem).collect()
+    expiries.iter().filter_map(problem).collect()
 }
 
 /// Registers `mesh_problems`, with a series for each kind.
@@ -229,26 +229,26 @@ mod tests {
     #[test]
     fn certificates_are_problems_when_they_expire_soon() {
         let now = 1_800_000_000;
-        let ends = |ends: &[(&str, i64)]| -> BTreeMap<String, i64> {
+        let expiries = |expiries: &[(&str, i64)]| -> BTreeMap<String, i64> {
             let absolute = |(name, days): &(&str, i64)| ((*name).to_owned(), now + days * DAY);
-            ends.iter().map(absolute).collect()
+            expiries.iter().map(absolute).collect()
         };
         let far = [
             ("authority", 400),
             ("node", 14),
             ("trust:b.example.com", 90),
         ];
-        assert_eq!(of_certificates(&ends(&far), now), []);
+        assert_eq!(of_certificates(&expiries(&far), now), []);
         let near = [
             ("authority", 13),
             ("ingress:0.0.0.0:443", 0),
             ("node", -1),
             ("trust:b.example.com", 3),
         ];
-        let found = of_certificates(&ends(&near), now);
-        let whats: Vec<&str> = found.iter().map(|problem| problem.what.as_str()).collect();
+        let found = of_certificates(&expiries(&near), now);
+        let descriptions: Vec<&str> = found.iter().map(|problem| problem.what.as_str()).collect();
         assert_eq!(
-            whats,
+            descriptions,
             [
                 "the authority of this cluster expires in 13 days, at 2027-01-28T08:00:00Z",
                 "the certificate of the ingress 0.0.0.0:443 expires in 0 days, at 2027-01-15T08:00:00Z",
@@ -262,7 +262,7 @@ mod tests {
     fn a_rejection_lasts_from_its_first_failure_until_a_success() {
         let reload = LastReload::new();
         assert_eq!(reload.problem(), None);
-        let rejected = |why: &str| Err(Rejection::of_node(why.to_owned()));
+        let rejected = |reason: &str| Err(Rejection::from_message(reason.to_owned()));
         reload.set(rejected("first"), 1_800_000_000);
         reload.set(rejected("second"), 1_800_000_060);
         let what = reload.problem().map(|problem| problem.what);
@@ -282,9 +282,9 @@ mod tests {
     #[test]
     fn long_lists_of_errors_are_truncated() {
         let errors = ["a", "b", "c", "d", "e"].map(str::to_owned);
-        let why = |count: usize| Rejection::new(ProblemKind::Config, &errors[..count]).why;
+        let reason = |count: usize| Rejection::new(ProblemKind::Config, &errors[..count]).reason;
         assert_eq!(
-            [why(1), why(3), why(5)],
+            [reason(1), reason(3), reason(5)],
             ["a", "a; b; c", "a; b; c; and 2 more"]
         );
     }

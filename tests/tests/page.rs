@@ -139,7 +139,7 @@ async fn a_fleet_of_a_thousand_agents_is_seen_searched_and_followed() -> Result 
     let mut browser = Browser::open(&format!("http://{admin}/"), 1280, 800).await?;
     browser.wait_for("#shown", "of 1,001 agents").await?;
     browser.wait_for("#live[data-state=good]", "live").await?;
-    browser.wait_for("#wrong", "till-9001").await?;
+    browser.wait_for("#health", "till-9001").await?;
     browser
         .wait_for("#about", "proxy of test.example.com")
         .await?;
@@ -249,7 +249,7 @@ async fn page_shows_its_age_while_the_node_is_down() -> Result {
     let proxy = Node::proxy(config()?).await?;
     let admin = proxy.0.admin_addr().context("no admin listener")?;
     let mut browser = Browser::open(&format!("http://{admin}/"), 800, 600).await?;
-    let wrong = browser.wait_for("#wrong", "1 thing is wrong").await?;
+    let wrong = browser.wait_for("#health", "1 problem").await?;
     ensure!(
         wrong.contains("peer is connected") && wrong.contains("UDP"),
         "{wrong}"
@@ -370,7 +370,7 @@ async fn narrow_page_cuts_no_text() -> Result {
 
     let admin = agents[0].0.admin_addr().context("no admin listener")?;
     let mut browser = Browser::open(&format!("http://{admin}/"), 390, 2000).await?;
-    browser.wait_for("#held", "johannesburg").await?;
+    browser.wait_for("#connections", "johannesburg").await?;
     assert_layout_fits(&mut browser, "agent").await?;
     drop((agents, proxies));
     Ok(())
@@ -396,10 +396,10 @@ async fn agent_serves_a_page() -> Result {
         .await?;
     let figures = browser.wait_for("#figures", "1 of 1").await?;
     ensure!(figures.contains("Certificate\n89d"), "{figures}");
-    let held = browser.wait_for("#held", "connected").await?;
+    let connections = browser.wait_for("#connections", "connected").await?;
     ensure!(
-        held.contains(&pair.proxy.quic_addr()?.to_string()),
-        "{held}"
+        connections.contains(&pair.proxy.quic_addr()?.to_string()),
+        "{connections}"
     );
     let services = browser.text("#services").await?;
     ensure!(

@@ -72,7 +72,7 @@ async fn kick(
         return Err(bad_request(message));
     }
     let message = if reason.is_empty() {
-        "an operator has closed it"
+        "closed by an operator"
     } else {
         &reason
     };
@@ -106,9 +106,9 @@ async fn forget(
     let proxy = api.proxy()?;
     let agent: NodeName = agent.parse().map_err(bad_request)?;
     if !proxy.forget(&agent) {
-        let message = format!("{} remembers no agent {agent} that is gone", proxy.name());
+        let message = format!("{} has no agent {agent} in the state `gone`", proxy.name());
         return Err(not_found(message));
     }
-    tracing::info!(target: "audit", who = %caller, action = "forget", %agent, "an agent that is gone was forgotten");
+    tracing::info!(target: "audit", who = %caller, action = "forget", %agent, "a disconnected agent was removed from the list");
     Ok(StatusCode::NO_CONTENT)
 }

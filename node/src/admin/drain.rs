@@ -50,7 +50,7 @@ impl DrainAsk {
     }
 
     /// Starts the requested drain, which can then no longer be cancelled. Fails if it was cancelled before.
-    pub(crate) fn begin_asked(&self) -> Result<(), NotNow> {
+    pub(crate) fn begin_requested(&self) -> Result<(), NotNow> {
         self.change(|stage| matches!(stage, Stage::Requested(_)).then_some(Stage::Started))
     }
 
@@ -60,7 +60,7 @@ impl DrainAsk {
     }
 
     /// Completes when a drain is requested, and returns its deadline.
-    pub(crate) async fn asked(&self) -> Option<Duration> {
+    pub(crate) async fn requested(&self) -> Option<Duration> {
         let mut stage = self.stage.subscribe();
         loop {
             if let Stage::Requested(deadline) = *stage.borrow_and_update() {
@@ -98,13 +98,13 @@ mod tests {
         let drain = DrainAsk::new();
         assert_eq!(drain.cancel(), Err(NotNow));
         assert_eq!(drain.ask(Some(Duration::from_secs(3))), Ok(()));
-        assert_eq!(drain.asked().await, Some(Duration::from_secs(3)));
+        assert_eq!(drain.requested().await, Some(Duration::from_secs(3)));
         assert_eq!(drain.ask(None), Err(NotNow));
         assert_eq!(drain.cancel(), Ok(()));
         drain.cancelled().await;
-        assert_eq!(drain.begin_asked(), Err(NotNow));
+        assert_eq!(drain.begin_requested(), Err(NotNow));
         assert_eq!(drain.ask(None), Ok(()));
-        assert_eq!(drain.begin_asked(), Ok(()));
+        assert_eq!(drain.begin_requested(), Ok(()));
         assert_eq!(drain.cancel(), Err(NotNow));
         assert_eq!(drain.ask(None), Err(NotNow));
     }

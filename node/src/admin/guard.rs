@@ -65,8 +65,8 @@ impl Guard {
     /// Returns the caller, or the response that rejects the request.
     fn authenticate(&self, method: &Method, headers: &HeaderMap) -> Result<Caller, Box<Response>> {
         if self.loopback_names_only && !web::is_same_site(headers, web::is_loopback_name) {
-            let why = "the Host and Origin of a request to this listener must be loopback names, such as localhost\n";
-            return Err(Box::new((StatusCode::FORBIDDEN, why).into_response()));
+            let message = "the Host and Origin of a request to this listener must be loopback names, such as localhost\n";
+            return Err(Box::new((StatusCode::FORBIDDEN, message).into_response()));
         }
         let Some(tokens) = self.tokens.as_ref().map(|tokens| tokens.now()) else {
             return Ok(Caller::Operator("admin listener".to_owned()));
@@ -80,7 +80,7 @@ impl Guard {
         if let Some(name) = name {
             return Ok(Caller::Operator(format!("token:{name}")));
         }
-        let why = "this listener needs a token of admin.auth.tokens_file: send it as `Authorization: Bearer`\n";
+        let message = "this listener needs a token of admin.auth.tokens_file: send it as `Authorization: Bearer`\n";
         // The second challenge makes a browser show its dialog.
         let challenges = AppendHeaders([
             (
@@ -93,7 +93,7 @@ impl Guard {
             ),
         ]);
         Err(Box::new(
-            (StatusCode::UNAUTHORIZED, challenges, why).into_response(),
+            (StatusCode::UNAUTHORIZED, challenges, message).into_response(),
         ))
     }
 }

@@ -73,7 +73,7 @@ async fn explain(
         let principal = dial.principal.get_or_insert_with(|| user.clone());
         if principal != user && !proxy.may(user, May::Admin) {
             let message =
-                format!("{user} may not dial as {principal}: that takes the right `admin`");
+                format!("{user} may not dial as {principal}: that requires the right `admin`");
             return Err(ErrorResponse(StatusCode::FORBIDDEN, message));
         }
     }

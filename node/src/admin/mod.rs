@@ -92,7 +92,7 @@ impl Readiness {
     }
 
     /// Whether the node may stay unready until another node changes its state.
-    pub(crate) fn depends_on_others(&self) -> bool {
+    pub(crate) fn depends_on_other_nodes(&self) -> bool {
         match self {
             Self::Proxy(_, start) => start.borrow().is_superseded(),
             Self::Agent(_) => true,
@@ -271,7 +271,7 @@ fn routes(registry: &Registry, readiness: &Readiness) -> Router {
             "/readyz",
             get(async move || match readiness.check() {
                 Ok(ready) => ready.into_response(),
-                Err(why) => (StatusCode::SERVICE_UNAVAILABLE, why).into_response(),
+                Err(reason) => (StatusCode::SERVICE_UNAVAILABLE, reason).into_response(),
             }),
         )
         .route("/metrics", get(async move || metrics(&registry)))

@@ -49,7 +49,7 @@ async fn begin_drain(
         Some(_) => return Err(bad_request("deadline_seconds must be between 0 and 86400")),
     };
     if api.drain.ask(deadline).is_err() {
-        let message = "the node drains already";
+        let message = "the node is already draining";
         return Err(ErrorResponse(StatusCode::CONFLICT, message.into()));
     }
     tracing::info!(target: "audit", who = %caller, ?deadline, "a drain was requested");

@@ -22,10 +22,18 @@ const FILES: [(&str, &str, &str); 11] = [
     ("/page/icon.svg", SVG, include_str!("page/icon.svg")),
     ("/page/main.js", JS, include_str!("page/main.js")),
     ("/page/live.js", JS, include_str!("page/live.js")),
-    ("/page/glance.js", JS, include_str!("page/glance.js")),
+    ("/page/summary.js", JS, include_str!("page/summary.js")),
     ("/page/agents.js", JS, include_str!("page/agents.js")),
-    ("/page/others.js", JS, include_str!("page/others.js")),
-    ("/page/own.js", JS, include_str!("page/own.js")),
+    (
+        "/page/proxy-role.js",
+        JS,
+        include_str!("page/proxy-role.js"),
+    ),
+    (
+        "/page/agent-role.js",
+        JS,
+        include_str!("page/agent-role.js"),
+    ),
     ("/page/dom.js", JS, include_str!("page/dom.js")),
     ("/page/format.js", JS, include_str!("page/format.js")),
 ];

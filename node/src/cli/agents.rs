@@ -6,7 +6,7 @@ use mesh_proto::name::NodeName;
 
 use super::CliError;
 use super::client::{self, AdminArgs, AdminClient, ClientError, json, with_query};
-use super::inspect::{OutputArgs, show_by};
+use super::inspect::{OutputArgs, show_with};
 use super::print::print;
 use super::table::{Tone, millis, or_dash, span, toned_table};
 use crate::report::{Agent, AgentState, Agents, AgentsAsk, KickRequest, Kicked};
@@ -25,7 +25,7 @@ pub struct AgentsArgs {
 enum AgentsVerb {
     /// Close the connections of agents to this proxy; the agents may reconnect.
     Kick(KickArgs),
-    /// Forget agents that are gone.
+    /// Remove agents in the state `gone` from the list.
     Forget(ForgetArgs),
 }
 
@@ -80,7 +80,7 @@ fn kick(args: &KickArgs) -> Result<(), CliError> {
     let request = KickRequest {
         reason: args.reason.clone(),
     };
-    each(&args.admin, &args.names, async |client, name| {
+    for_each_agent(&args.admin, &args.names, async |client, name| {
         let path = format!("/api/v1/agents/{name}/kick");
         let kicked: Kicked = client.call(Method::POST, &path, json(&request)).await?;
         Ok(match kicked.sessions {
@@ -91,7 +91,7 @@ fn kick(args: &KickArgs) -> Result<(), CliError> {
 }
 
 fn forget(args: &ForgetArgs) -> Result<(), CliError> {
-    each(&args.admin, &args.names, async |client, name| {
+    for_each_agent(&args.admin, &args.names, async |client, name| {
         let path = format!("/api/v1/agents/{name}");
         client.request(Method::DELETE, &path, None).await?;
         Ok(format!("forgot {name}\n"))
@@ -99,7 +99,7 @@ fn forget(args: &ForgetArgs) -> Result<(), CliError> {
 }
 
 /// Sends a request for each agent, and continues after a refusal.
-fn each(
+fn for_each_agent(
     admin: &AdminArgs,
     names: &[NodeName],
     work: impl AsyncFn(&AdminClient, &NodeName) -> Result<String, ClientError>,
@@ -113,24 +113,24 @@ fn each(
 
 fn list(args: &ListArgs) -> Result<(), CliError> {
     let fetch = async |client: &AdminClient| all_pages(client, args).await;
-    show_by(&args.admin, &args.output, fetch, text)
+    show_with(&args.admin, &args.output, fetch, text)
 }
 
 /// Requests all pages of the agents that match.
 async fn all_pages(client: &AdminClient, args: &ListArgs) -> Result<Agents, ClientError> {
-    let mut ask = AgentsAsk {
+    let mut query = AgentsAsk {
         name: args.name.clone(),
         state: args.state,
         ..AgentsAsk::default()
     };
     let mut all = Agents::default();
     loop {
-        let some: Agents = client.get(&with_query("/api/v1/agents", &ask)).await?;
-        all.agents.extend(some.agents);
-        match some.next {
+        let page: Agents = client.get(&with_query("/api/v1/agents", &query)).await?;
+        all.agents.extend(page.agents);
+        match page.next {
             // Require progress, so that a wrong answer cannot cause an endless loop.
-            Some(next) if ask.after.as_ref().is_none_or(|after| next > *after) => {
-                ask.after = Some(next);
+            Some(next) if query.after.as_ref().is_none_or(|after| next > *after) => {
+                query.after = Some(next);
             }
             Some(_) | None => return Ok(all),
         }
@@ -141,12 +141,12 @@ fn text(Agents { agents, .. }: &Agents) -> String {
     if agents.is_empty() {
         return "no matching agent is known\n".to_owned();
     }
-    let (here, absent): (Vec<&Agent>, Vec<&Agent>) = agents
+    let (connected, absent): (Vec<&Agent>, Vec<&Agent>) = agents
         .iter()
         .partition(|agent| matches!(agent.state, AgentState::Connected | AgentState::Leaving));
     let mut sections = Vec::new();
-    if !here.is_empty() {
-        sections.push(connected_text(&here));
+    if !connected.is_empty() {
+        sections.push(connected_text(&connected));
     }
     if !absent.is_empty() {
         sections.push(absent_text(&absent));
@@ -188,9 +188,9 @@ fn connected_text(agents: &[&Agent]) -> String {
         let certificate = newest.and_then(|session| session.certificate.as_ref());
         let expired = certificate.is_some_and(|certificate| certificate.left_seconds < 0.0);
         let (tone, state) = match (agent.state, expired) {
-            (AgentState::Leaving, _) => (Tone::Notable, "leaving"),
+            (AgentState::Leaving, _) => (Tone::Warning, "leaving"),
             (_, true) => (Tone::Bad, "connected"),
-            _ if agent.connected < agent.desired => (Tone::Notable, "connected"),
+            _ if agent.connected < agent.desired => (Tone::Warning, "connected"),
             _ => (Tone::Plain, "connected"),
         };
         let row = [
@@ -228,7 +228,7 @@ fn absent_text(agents: &[&Agent]) -> String {
         let (state, tone) = match (agent.state, agent.expected) {
             (AgentState::Missing, _) => ("missing", Tone::Bad),
             (_, true) => ("gone", Tone::Bad),
-            (_, false) => ("gone", Tone::Notable),
+            (_, false) => ("gone", Tone::Warning),
         };
         let row = [
             agent.name.clone(),
@@ -238,7 +238,7 @@ fn absent_text(agents: &[&Agent]) -> String {
             or_dash(end.map(|end| end.proxy.clone())),
             or_dash(end.and_then(|end| end.remote.clone())),
             end.map_or_else(
-                || "it was not seen since this proxy has started".to_owned(),
+                || "not seen since this proxy started".to_owned(),
                 |end| end.why.clone(),
             ),
         ];
@@ -246,7 +246,7 @@ fn absent_text(agents: &[&Agent]) -> String {
     });
     toned_table(
         [
-            "NAME", "STATE", "EXPECTED", "SINCE", "LAST AT", "REMOTE", "WHY",
+            "NAME", "STATE", "EXPECTED", "SINCE", "LAST AT", "REMOTE", "REASON",
         ],
         rows,
     )

@@ -23,8 +23,8 @@ use crate::live::Live;
 use crate::report::ApiError;
 use crate::user::{AdminStream, DialError, Event, UserClient, UserConfig, UserParts};
 
-/// The time limit for an answer of a node.
-const ANSWER_DEADLINE: Duration = Duration::from_secs(30);
+/// The time limit for a response of a node.
+const RESPONSE_DEADLINE: Duration = Duration::from_secs(30);
 
 /// The address of the node's admin API.
 #[derive(Debug, Clone, Args)]
@@ -47,7 +47,7 @@ pub struct AdminArgs {
 }
 
 /// The default admin listener of a node on this host.
-const ADMIN: &str = "http://127.0.0.1:7480";
+const DEFAULT_ADMIN_URL: &str = "http://127.0.0.1:7480";
 
 /// The time limit for closing the connection to a proxy.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(200);
@@ -150,9 +150,9 @@ pub(super) fn with_client<T>(
 ) -> Result<T, CliError> {
     let client = AdminClient::new(args)?;
     super::run::block_on(async {
-        let done = work(&client).await;
+        let result = work(&client).await;
         client.close().await;
-        done
+        result
     })
 }
 
@@ -167,7 +167,7 @@ pub(super) async fn for_each<I, T>(
     for item in items {
         match request(item).await {
             Ok(response) => report(response)?,
-            Err(ClientError::Refused { why, .. }) => errors.push(why),
+            Err(ClientError::Refused { reason, .. }) => errors.push(reason),
             Err(error) => {
                 errors.push(error.to_string());
                 break;
@@ -201,21 +201,21 @@ pub(super) fn json(body: &impl Serialize) -> Option<Bytes> {
 /// A failed request.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ClientError {
-    /// No connection or no answer.
-    #[error("no node answers at {url}: {why}; {remedy}")]
+    /// No connection or no response.
+    #[error("no node answers at {url}: {reason}; {remedy}")]
     Unreachable {
         url: String,
-        why: String,
+        reason: String,
         remedy: &'static str,
     },
     /// The node returned an error.
-    #[error("the node at {url} refused: {why}")]
-    Refused { url: String, why: String },
-    /// The answer could not be parsed.
+    #[error("the node at {url} refused: {reason}")]
+    Refused { url: String, reason: String },
+    /// The response could not be parsed.
     #[error(
-        "cannot parse the answer of {url} ({why}): is it the admin listener of a node with a similar version?"
+        "cannot parse the response of {url} ({reason}): is it the admin listener of a node with a similar version?"
     )]
-    Misunderstood { url: String, why: String },
+    InvalidResponse { url: String, reason: String },
 }
 
 impl From<ClientError> for CliError {
@@ -245,20 +245,20 @@ impl AdminClient {
             .admin
             .clone()
             .or_else(|| env("MESH_ADMIN"))
-            .unwrap_or_else(|| ADMIN.to_owned());
-        let wrong = |why: &str| {
+            .unwrap_or_else(|| DEFAULT_ADMIN_URL.to_owned());
+        let invalid = |reason: &str| {
             CliError::Usage(format!(
-                "--admin {admin}: {why}; write http://HOST:PORT or unix:PATH"
+                "--admin {admin}: {reason}; write http://HOST:PORT or unix:PATH"
             ))
         };
         let endpoint = match admin.strip_prefix("unix:") {
             Some(path) => Endpoint::Unix(path.into()),
             None => {
-                let uri: Uri = admin.parse().map_err(|_| wrong("is not a URL"))?;
+                let uri: Uri = admin.parse().map_err(|_| invalid("is not a URL"))?;
                 if uri.scheme_str() != Some("http") {
-                    return Err(wrong("does not begin with http://"));
+                    return Err(invalid("does not begin with http://"));
                 }
-                let host = uri.host().ok_or_else(|| wrong("has no host"))?;
+                let host = uri.host().ok_or_else(|| invalid("has no host"))?;
                 Endpoint::Tcp(format!("{host}:{}", uri.port_u16().unwrap_or(7480)))
             }
         };
@@ -298,7 +298,7 @@ impl AdminClient {
         }
     }
 
-    /// Requests `path` and parses the answer.
+    /// Requests `path` and parses the response.
     pub(super) async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, ClientError> {
         self.call(Method::GET, path, None).await
     }
@@ -311,13 +311,13 @@ impl AdminClient {
         body: Option<Bytes>,
     ) -> Result<T, ClientError> {
         let response = self.request(method, path, body).await?;
-        serde_json::from_slice(&response).map_err(|error| ClientError::Misunderstood {
+        serde_json::from_slice(&response).map_err(|error| ClientError::InvalidResponse {
             url: self.url.clone(),
-            why: error.to_string(),
+            reason: error.to_string(),
         })
     }
 
-    /// Sends a request and returns the body of the answer.
+    /// Sends a request and returns the body of the response.
     pub(super) async fn request(
         &self,
         method: Method,
@@ -327,20 +327,20 @@ impl AdminClient {
         let mut tokens = self.tokens.iter();
         loop {
             let token = tokens.next();
-            let (status, answer) = self.exchange(&method, path, body.clone(), token).await?;
+            let (status, response) = self.exchange(&method, path, body.clone(), token).await?;
             if status.is_success() {
-                return Ok(answer);
+                return Ok(response);
             }
             if status == StatusCode::UNAUTHORIZED && tokens.len() > 0 {
                 continue;
             }
-            let why = match serde_json::from_slice::<ApiError>(&answer) {
+            let reason = match serde_json::from_slice::<ApiError>(&response) {
                 Ok(ApiError { error }) => error,
-                Err(_) => format!("{status}: {}", String::from_utf8_lossy(&answer).trim()),
+                Err(_) => format!("{status}: {}", String::from_utf8_lossy(&response).trim()),
             };
             return Err(ClientError::Refused {
                 url: self.url.clone(),
-                why,
+                reason,
             });
         }
     }
@@ -352,9 +352,9 @@ impl AdminClient {
         body: Option<Bytes>,
         token: Option<&String>,
     ) -> Result<(StatusCode, Bytes), ClientError> {
-        let unreachable = |why: String| ClientError::Unreachable {
+        let unreachable = |reason: String| ClientError::Unreachable {
             url: self.url.clone(),
-            why,
+            reason,
             remedy: match &self.endpoint {
                 Endpoint::Proxy(_) => {
                     "check that it runs, that UDP reaches it, and that it accepts this identity"
@@ -386,21 +386,21 @@ impl AdminClient {
                 Endpoint::Proxy(remote) => exchange(remote.stream().await?, request).await,
             }
         };
-        tokio::time::timeout(ANSWER_DEADLINE, exchange)
+        tokio::time::timeout(RESPONSE_DEADLINE, exchange)
             .await
-            .map_err(|_| unreachable(format!("no answer within {ANSWER_DEADLINE:?}")))?
+            .map_err(|_| unreachable(format!("no response within {RESPONSE_DEADLINE:?}")))?
             .map_err(|error| unreachable(format!("{error:#}")))
     }
 }
 
 /// Returns the possible tokens of a file; `source` is the flag or variable that names it.
 fn read_tokens(source: &str, path: &Path) -> Result<Vec<String>, CliError> {
-    let wrong = |what: &str, remedy: &str| {
+    let invalid = |what: &str, remedy: &str| {
         CliError::Usage(format!("{source} {}: {what}; {remedy}", path.display()))
     };
     let bytes_max = u64::try_from(TOKENS_FILE_BYTES_MAX).unwrap_or(u64::MAX);
     let text = read_text_or_pipe(path, bytes_max).map_err(|Unreadable { what, remedy }| {
-        wrong(
+        invalid(
             &what,
             remedy.unwrap_or("check the path and its permissions"),
         )
@@ -408,7 +408,7 @@ fn read_tokens(source: &str, path: &Path) -> Result<Vec<String>, CliError> {
     match presented(&text) {
         Ok(tokens) => Ok(tokens.into_iter().map(str::to_owned).collect()),
         Err(TokenFault { line, what, remedy }) => {
-            Err(wrong(&format!("line {line}: {what}"), &remedy))
+            Err(invalid(&format!("line {line}: {what}"), &remedy))
         }
     }
 }
@@ -447,12 +447,16 @@ mod tests {
     #[tokio::test]
     async fn for_each_continues_only_after_refusals() {
         let request = async |item: &&str| {
-            let (url, why) = ("u".to_owned(), (*item).to_owned());
+            let (url, reason) = ("u".to_owned(), (*item).to_owned());
             let remedy = "r";
             match *item {
                 "ok" => Ok(()),
-                "down" => Err(ClientError::Unreachable { url, why, remedy }),
-                _ => Err(ClientError::Refused { url, why }),
+                "down" => Err(ClientError::Unreachable {
+                    url,
+                    reason,
+                    remedy,
+                }),
+                _ => Err(ClientError::Refused { url, reason }),
             }
         };
         for (items, successes, error) in [

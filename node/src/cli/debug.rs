@@ -65,10 +65,10 @@ pub fn run(args: &DebugArgs) -> Result<(), CliError> {
         let (path, size) = (path.display(), bytes(archive.len() as u64));
         match written {
             Ok(()) => print(&format!(
-                "wrote {path}, {size}: names and addresses are in it, and no secrets\n"
+                "wrote {path}, {size}: contains names and addresses, but no secrets\n"
             )),
             Err(error) if error.kind() == ErrorKind::AlreadyExists => Err(CliError::Failed(
-                format!("{path} exists already: name another file with --output"),
+                format!("{path} already exists: choose another file with --output"),
             )),
             Err(error) => Err(CliError::Failed(format!("cannot write {path}: {error}"))),
         }

@@ -36,7 +36,7 @@ const REQUEST_DEADLINE: Duration = Duration::from_secs(30);
 const LARGE_FILE_BYTES: usize = 8 << 20;
 
 const PORTS_HINT: &str =
-    "the demo needs the ports 8123, 8124 and 8125 (with --check it takes free ones)";
+    "the demo needs the ports 8123, 8124 and 8125 (with --check it uses free ones)";
 
 /// Arguments of `node demo`.
 #[derive(Debug, Args)]
@@ -65,7 +65,7 @@ pub fn run(args: &DemoArgs) -> Result<(), CliError> {
                 let _ = print(&format!("FAIL  {error:#}\n"));
             })
         } else {
-            print(&demo.explain())?;
+            print(&demo.instructions())?;
             tokio::signal::ctrl_c()
                 .await
                 .context("cannot listen for Ctrl-C")
@@ -135,7 +135,7 @@ impl Demo {
     }
 
     /// Describes the parts and the commands to try.
-    fn explain(&self) -> String {
+    fn instructions(&self) -> String {
         let [first, second] = &self.proxies;
         let proxies: String = self
             .proxies
@@ -152,7 +152,7 @@ impl Demo {
              \x20 agent foo    connected to {first_name} alone, may reach {files}\n\
              \x20 files        {dir} on http://{files}\n\
              \n\
-             Reach the file server through the agent, by either proxy: the second passes it on to the first.\n\
+             Reach the file server through the agent, by either proxy: the second forwards the dial to the first.\n\
              \n\
              \x20 curl {list}\n\
              \x20 curl {small}\n\
@@ -173,7 +173,7 @@ impl Demo {
         )
     }
 
-    /// Sends the requests that [`Demo::explain`] shows, and some more.
+    /// Sends the requests that [`Demo::instructions`] shows, and some more.
     async fn check(&self) -> Result<()> {
         let passed = |step: &str| print(&format!("ok    {step}\n"));
         passed("two proxies, agent foo and a file server are up")?;

@@ -1,4 +1,4 @@
-//! `node drain`: drains and ends a running node.
+//! `node drain`: drains and stops a running node.
 
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ const WAIT_INTERVAL: Duration = Duration::from_millis(500);
 pub struct DrainArgs {
     #[command(flatten)]
     admin: AdminArgs,
-    /// Return when the node has ended; until then, show the number of open connections on standard
+    /// Return when the node has exited; until then, show the number of open connections on standard
     /// error.
     #[arg(long, conflicts_with = "cancel")]
     wait: bool,
@@ -57,7 +57,7 @@ pub fn run(args: &DrainArgs) -> Result<(), CliError> {
                 Ok(status) if matches!(status.state.as_str(), "serving" | "joining") => {
                     return Err(CliError::Failed("the drain was cancelled".into()));
                 }
-                Ok(status) => progress.show(left(&status)),
+                Ok(status) => progress.show(remaining(&status)),
                 Err(ClientError::Unreachable { .. }) => {
                     progress.finish("ended".into());
                     return Ok(());
@@ -69,7 +69,7 @@ pub fn run(args: &DrainArgs) -> Result<(), CliError> {
 }
 
 /// Describes the connections for which the node still waits.
-fn left(status: &Status) -> String {
+fn remaining(status: &Status) -> String {
     let state = &status.state;
     match (&status.proxy, &status.agent) {
         (Some(proxy), _) => format!(

@@ -90,10 +90,10 @@ fn text(explanation: &Explanation) -> String {
         destination(explanation)
     );
     for step in steps {
-        let took = step.seconds.map_or_else(String::new, millis);
+        let duration = step.seconds.map_or_else(String::new, millis);
         let _ = writeln!(
             text,
-            "{:<8} {:<8} {took:>9}  {}",
+            "{:<8} {:<8} {duration:>9}  {}",
             step.state.as_str(),
             step.step,
             step.found
@@ -103,7 +103,7 @@ fn text(explanation: &Explanation) -> String {
         }
     }
     if !trace.is_empty() {
-        let _ = writeln!(text, "trace {trace}, in the logs of the nodes on the way");
+        let _ = writeln!(text, "trace {trace}, in the logs of the nodes on the path");
     }
     text
 }

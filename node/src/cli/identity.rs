@@ -8,7 +8,7 @@ use certs::{Credentials, Kind};
 use super::CliError;
 use crate::user::spec;
 
-/// The most proxies of one command.
+/// The maximum number of proxies of one command.
 const PROXIES_MAX: usize = 16;
 
 /// Parses the proxies of `--proxy`.
@@ -28,7 +28,7 @@ pub(super) fn proxies(texts: &[String]) -> Result<Vec<String>, CliError> {
     }
     if texts.len() > PROXIES_MAX {
         return Err(CliError::Usage(format!(
-            "--proxy names more than {PROXIES_MAX} proxies: a DNS name may stand for several"
+            "--proxy names more than {PROXIES_MAX} proxies: a DNS name may resolve to several"
         )));
     }
     texts
@@ -46,7 +46,7 @@ pub(super) fn proxies(texts: &[String]) -> Result<Vec<String>, CliError> {
 pub(super) fn identity(cert: Option<&Path>, verb: &str) -> Result<Arc<Credentials>, CliError> {
     let cert = cert.filter(|path| !path.as_os_str().is_empty()).ok_or_else(|| {
         CliError::Usage(
-            "no identity is named: write --identity alice.pem, or set MESH_IDENTITY; `node certs issue user alice` makes one".into(),
+            "no identity is named: write --identity alice.pem, or set MESH_IDENTITY; `node certs issue user alice` creates one".into(),
         )
     })?;
     if cert.extension().is_some_and(|extension| extension == "key") {
@@ -60,10 +60,10 @@ pub(super) fn identity(cert: Option<&Path>, verb: &str) -> Result<Arc<Credential
     let ca = cert.with_file_name("ca.pem");
     let credentials = Credentials::load(&ca, cert, &key)
         .map_err(|error| CliError::Usage(format!("--identity: {error}")))?;
-    let who = credentials.identity();
-    if who.kind != Kind::User {
+    let identity = credentials.identity();
+    if identity.kind != Kind::User {
         return Err(CliError::Usage(format!(
-            "--identity {}: this certificate is {who}, and `{verb}` takes a user's: issue one with `node certs issue user NAME`",
+            "--identity {}: this certificate is {identity}, and `{verb}` requires a user's: issue one with `node certs issue user NAME`",
             cert.display()
         )));
     }

@@ -88,13 +88,13 @@ pub struct RoutesArgs {
 /// If the node does not answer, or with `--check`, if it reports problems.
 pub fn status(args: &StatusArgs) -> Result<(), CliError> {
     let mut problems = 0;
-    let client_gets = async |client: &AdminClient| {
+    let fetch = async |client: &AdminClient| {
         let status: Status = client.get("/api/v1/status").await?;
         problems = status.problems.len();
         Ok(status)
     };
-    let text = if args.check { verdict } else { status_text };
-    show_by(&args.admin, &args.output, client_gets, text)?;
+    let text = if args.check { summary } else { status_text };
+    show_with(&args.admin, &args.output, fetch, text)?;
     match problems {
         1 if args.check => Err(CliError::Failed("the node reports 1 problem".into())),
         2.. if args.check => Err(CliError::Failed(format!(
@@ -127,10 +127,10 @@ pub fn routes(args: &RoutesArgs) -> Result<(), CliError> {
     if is_missing {
         let agent = &args.agent;
         return Err(CliError::Failed(if agent.is_cluster() {
-            format!("no proxy holds a connection of {agent}: see `node tunnel ls` at a proxy of it")
+            format!("{agent} is not connected to any proxy: see `node tunnel ls` in that cluster")
         } else {
             format!(
-                "no proxy holds the agent {agent}: check that it runs, and the spelling of its name"
+                "the agent {agent} is not connected to any proxy: check that it runs, and the spelling of its name"
             )
         }));
     }
@@ -144,11 +144,11 @@ pub(super) fn show<T: DeserializeOwned + Serialize>(
     path: &str,
     text: impl FnMut(&T) -> String,
 ) -> Result<(), CliError> {
-    show_by(admin, output, async |client| client.get(path).await, text)
+    show_with(admin, output, async |client| client.get(path).await, text)
 }
 
 /// As [`show`], for texts that need more than one request.
-pub(super) fn show_by<T: Serialize>(
+pub(super) fn show_with<T: Serialize>(
     admin: &AdminArgs,
     output: &OutputArgs,
     mut fetch: impl AsyncFnMut(&AdminClient) -> Result<T, ClientError>,
@@ -178,16 +178,16 @@ pub(super) fn show_by<T: Serialize>(
 }
 
 /// Returns a line with the state of the node, and its problems.
-fn verdict(status: &Status) -> String {
+fn summary(status: &Status) -> String {
     let mut text = String::new();
-    let verdict = match status.problems.len() {
+    let summary = match status.problems.len() {
         0 => Tone::Good.paint("ok"),
         1 => Tone::Bad.paint("1 problem"),
         count => Tone::Bad.paint(&format!("{count} problems")),
     };
     let _ = writeln!(
         text,
-        "{verdict}: {} {} of {} is {}, for {}, version {}",
+        "{summary}: {} {} of {} is {}, for {}, version {}",
         status.role,
         status.name,
         status.cluster,
@@ -202,7 +202,7 @@ fn verdict(status: &Status) -> String {
 }
 
 fn status_text(status: &Status) -> String {
-    let mut text = verdict(status);
+    let mut text = summary(status);
     if let Some(certificate) = status.certificates.get("node") {
         let _ = writeln!(text, "certificate until {}", certificate.expires);
     }
@@ -220,10 +220,10 @@ fn status_text(status: &Status) -> String {
             proxy.streams
         );
         if proxy.agents_expected > 0 {
-            let there = proxy.agents_expected.saturating_sub(proxy.agents_missing);
+            let connected = proxy.agents_expected.saturating_sub(proxy.agents_missing);
             let _ = writeln!(
                 text,
-                "{there} of {} expected agents are connected to the mesh",
+                "{connected} of {} expected agents are connected to the mesh",
                 proxy.agents_expected
             );
         }
@@ -231,23 +231,23 @@ fn status_text(status: &Status) -> String {
             let _ = writeln!(text, "users on {ingress}");
         }
         if let Some(store) = &proxy.store {
-            let counted: Vec<String> = proxy
+            let counts: Vec<String> = proxy
                 .tunnels
                 .iter()
                 .filter(|(_, count)| **count > 0)
                 .map(|(state, count)| format!("{count} {state}"))
                 .collect();
-            let counted = match counted.is_empty() {
+            let counts = match counts.is_empty() {
                 true => "none".to_owned(),
-                false => counted.join(", "),
+                false => counts.join(", "),
             };
-            let _ = writeln!(text, "tunnels: {counted}, kept in {}", store.url);
+            let _ = writeln!(text, "tunnels: {counts}, stored in {}", store.url);
         }
     }
     if let Some(agent) = &status.agent {
         let _ = writeln!(
             text,
-            "connected to {} of {} proxies, {} connections, {} dials under way, streams {}",
+            "connected to {} of {} proxies, {} connections, {} dials in progress, streams {}",
             agent.connected, agent.desired, agent.held, agent.dialling, agent.streams
         );
         for proxy in &agent.proxies {
@@ -285,7 +285,7 @@ fn peers_text(peers: &[Peer]) -> String {
             or_dash(peer.routes),
             or_dash(error.map(|error| format!("{} ({} ago)", error.what, span(error.ago_seconds)))),
         ];
-        (Tone::of(&peer.state), row)
+        (Tone::from_state(&peer.state), row)
     });
     toned_table(
         [
@@ -322,5 +322,5 @@ fn route_text(route: &Route) -> String {
             holder.instances.join(" "),
         ]
     });
-    table(["PROXY", "WAY", "NEWEST SESSION", "PROCESSES"], rows)
+    table(["PROXY", "PATH", "NEWEST SESSION", "PROCESSES"], rows)
 }

@@ -23,9 +23,9 @@ pub struct LogLevelArgs {
     level: Option<String>,
     /// Only for this time, as in 10m; then the filter of the config applies again.
     #[arg(long = "for", value_name = "DURATION", value_parser = humantime::parse_duration, requires = "level")]
-    lasting: Option<Duration>,
+    duration: Option<Duration>,
     /// Restore the filter of the config.
-    #[arg(long, conflicts_with_all = ["level", "lasting"])]
+    #[arg(long, conflicts_with_all = ["level", "duration"])]
     reset: bool,
     #[command(flatten)]
     admin: AdminArgs,
@@ -47,7 +47,7 @@ pub fn run(args: &LogLevelArgs) -> Result<(), CliError> {
             client.require_single_node()?;
             let request = LogLevelRequest {
                 level: level.clone(),
-                for_seconds: args.lasting.map(|lasting| lasting.as_secs_f64()),
+                for_seconds: args.duration.map(|duration| duration.as_secs_f64()),
             };
             client.call(Method::PUT, PATH, json(&request)).await?
         } else if args.reset {
@@ -69,6 +69,6 @@ fn text(level: &LogLevel) -> String {
     match left_seconds {
         Some(left) => format!("{level} for {}, then {configured}\n", span(*left)),
         None if level == configured => format!("{level}\n"),
-        None => format!("{level} until the node ends, instead of {configured}\n"),
+        None => format!("{level} until the node exits, instead of {configured}\n"),
     }
 }

@@ -57,7 +57,7 @@ impl CliError {
     }
 }
 
-/// A mesh of reverse tunnels over QUIC: reach services that nobody can reach.
+/// A mesh of reverse tunnels over QUIC: reach services behind NAT and firewalls.
 #[derive(Debug, Parser)]
 #[command(
     name = "node",
@@ -74,7 +74,7 @@ pub struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Verb {
-    /// Two proxies, an agent and a file server in this process, to try the mesh.
+    /// Run two proxies, an agent and a file server in this process, to try the mesh.
     Demo(demo::DemoArgs),
     /// Create an authority, issue and inspect identities.
     Certs(certs::CertsArgs),
@@ -92,11 +92,11 @@ enum Verb {
     Services(services::ServicesArgs),
     /// List the open dials of a running proxy, and the bytes that they have carried.
     Streams(streams::StreamsArgs),
-    /// Drain and end a running node, as SIGTERM does.
+    /// Drain and stop a running node, as SIGTERM does.
     Drain(drain::DrainArgs),
-    /// Show the log filter of a running node, or change it for a while.
+    /// Show the log filter of a running node, or change it temporarily.
     LogLevel(log::LogLevelArgs),
-    /// Collect data for the analysis of problems of a running node.
+    /// Collect diagnostic data from a running node.
     Debug(debug::DebugArgs),
     /// List, store and remove tunnels to other clusters.
     Tunnel(tunnel::TunnelArgs),

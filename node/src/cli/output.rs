@@ -29,10 +29,7 @@ pub(super) fn start(report: fn(u64)) -> Result<FlushOnDrop, CliError> {
         File::from(descriptor.map_err(|error| {
             CliError::Failed(format!("cannot write to standard error: {error}"))
         })?);
-    #[expect(
-        clippy::disallowed_methods,
-        reason = "this is main, which makes the threads"
-    )]
+    #[expect(clippy::disallowed_methods, reason = "main creates the threads")]
     thread::Builder::new()
         .name("stderr".into())
         .spawn(move || QUEUE.write_to(output, report))

@@ -31,23 +31,23 @@ pub(super) fn name() -> &'static str {
 /// Replaces the default name in the commands that `text` quotes.
 #[must_use]
 pub fn as_typed(text: &str) -> Cow<'_, str> {
-    typed(text, name())
+    renamed(text, name())
 }
 
-fn typed<'t>(text: &'t str, name: &str) -> Cow<'t, str> {
+fn renamed<'t>(text: &'t str, name: &str) -> Cow<'t, str> {
     if name == DEFAULT_NAME {
         return Cow::Borrowed(text);
     }
-    let mut typed = Cow::Borrowed(text);
+    let mut renamed = Cow::Borrowed(text);
     for quoted in QUOTED {
-        if typed.contains(quoted) {
-            typed = Cow::Owned(typed.replace(quoted, &quoted.replace(DEFAULT_NAME, name)));
+        if renamed.contains(quoted) {
+            renamed = Cow::Owned(renamed.replace(quoted, &quoted.replace(DEFAULT_NAME, name)));
         }
     }
-    typed
+    renamed
 }
 
-/// The command line with the name that it was started by, in its version and all of its texts; clap itself sees to the
+/// Puts the name with which the program was started into the version and all help texts. clap does so for the
 /// usage lines.
 pub(super) fn named(command: Command) -> Command {
     named_as(command, name()).display_name(name())
@@ -55,22 +55,22 @@ pub(super) fn named(command: Command) -> Command {
 
 /// Replaces the name in all texts of the command line.
 pub(super) fn named_as(command: Command, name: &str) -> Command {
-    let renamed = |text: Option<&StyledStr>| {
+    let rename = |text: Option<&StyledStr>| {
         let example = EXAMPLE.replace(DEFAULT_NAME, name);
         let text = text.map(ToString::to_string);
-        let text = text.map(|text| typed(&text, name).replace(EXAMPLE, &example));
+        let text = text.map(|text| renamed(&text, name).replace(EXAMPLE, &example));
         Resettable::from(text.map(StyledStr::from))
     };
     let command = command
         .mut_subcommands(|verb| named_as(verb, name))
         .mut_args(|argument| {
-            let help = renamed(argument.get_help());
-            let long_help = renamed(argument.get_long_help());
+            let help = rename(argument.get_help());
+            let long_help = rename(argument.get_long_help());
             argument.help(help).long_help(long_help)
         });
-    let about = renamed(command.get_about());
-    let long_about = renamed(command.get_long_about());
-    let examples = renamed(command.get_after_help());
+    let about = rename(command.get_about());
+    let long_about = rename(command.get_long_about());
+    let examples = rename(command.get_after_help());
     command
         .about(about)
         .long_about(long_about)
@@ -84,31 +84,31 @@ mod tests {
     use super::*;
 
     #[test]
-    fn commands_are_named_as_they_are_typed() {
+    fn quoted_commands_use_the_program_name() {
         let text = "the node a1 is gone; see `node routes a1` and `node peers`, or start `node`";
-        assert_eq!(typed(text, "node"), text);
+        assert_eq!(renamed(text, "node"), text);
         assert_eq!(
-            typed(text, "mesh"),
+            renamed(text, "mesh"),
             "the node a1 is gone; see `mesh routes a1` and `mesh peers`, or start `mesh`"
         );
     }
 
     /// Every text of every verb and argument is covered.
     #[test]
-    fn help_names_the_program_as_it_is_typed() {
-        fn see(command: &mut Command, examples: &mut usize) {
+    fn help_uses_the_program_name() {
+        fn check(command: &mut Command, examples: &mut usize) {
             let help = command.render_long_help().to_string() + &command.render_help().to_string();
-            for former in ["`node", "\n  node "] {
-                assert!(!help.contains(former), "{former} in {help}");
+            for default in ["`node", "\n  node "] {
+                assert!(!help.contains(default), "{default} in {help}");
             }
             *examples += help.matches("\n  mesh ").count();
             for verb in command.get_subcommands_mut() {
-                see(verb, examples);
+                check(verb, examples);
             }
         }
         let mut examples = 0;
         let command = named_as(crate::cli::Cli::command(), "mesh");
-        see(&mut command.bin_name("mesh"), &mut examples);
+        check(&mut command.bin_name("mesh"), &mut examples);
         assert!(examples >= 10, "{examples}");
     }
 }

@@ -28,7 +28,7 @@ use crate::log::{Log, LogError};
 
 /// The number of task polls after which a runtime checks its sockets, even if more tasks are ready. A
 /// poll of bulk traffic takes 0.1 ms or more, so that with tokio's default of 61 a small request next
-/// to it waited for hundreds of them.
+/// to it would wait for hundreds of them.
 const EVENT_INTERVAL: u32 = 8;
 
 /// The time limit at the end for file reads that still run.
@@ -77,10 +77,10 @@ pub fn run(args: &RunArgs) -> Result<(), CliError> {
         tokio::select! {
             biased;
             name = signals.next() => {
-                tracing::info!(signal = name, "ending; a second signal ends at once");
+                tracing::info!(signal = name, "shutting down; a second signal exits immediately");
             }
             () = reload_until_drain(&mut bound, &mut reloader, &supervisor) => {
-                tracing::info!("ending, as asked over the admin API; a signal ends at once");
+                tracing::info!("shutting down on a request over the admin API; a signal exits immediately");
             }
         }
         supervisor.stopping();

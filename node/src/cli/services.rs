@@ -8,7 +8,7 @@ use super::inspect::{OutputArgs, show};
 use super::table::table;
 use crate::report::{Services, ServicesAsk};
 
-/// The most agents that a line names.
+/// The maximum number of agent names in a row.
 const NAMED_MAX: usize = 8;
 
 /// Arguments of `node services`.
@@ -31,11 +31,11 @@ pub struct ServicesArgs {
 /// # Errors
 /// If the node does not answer, or is an agent.
 pub fn run(args: &ServicesArgs) -> Result<(), CliError> {
-    let ask = ServicesAsk {
+    let query = ServicesAsk {
         name: args.name.clone(),
         agent: args.agent.clone(),
     };
-    let path = with_query("/api/v1/services", &ask);
+    let path = with_query("/api/v1/services", &query);
     show(&args.admin, &args.output, &path, text)
 }
 

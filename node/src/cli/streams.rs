@@ -15,7 +15,7 @@ pub struct StreamsArgs {
     #[arg(value_name = "AGENT")]
     agent: Option<String>,
     /// Only dials on behalf of principals that match: user:alice, 'user:*', 'ingress:*'.
-    #[arg(long, value_name = "WHO")]
+    #[arg(long, value_name = "PATTERN")]
     principal: Option<String>,
     /// Only dials to targets that contain this text: 10.0.0.7, :5432.
     #[arg(long, value_name = "TEXT")]
@@ -23,7 +23,7 @@ pub struct StreamsArgs {
     /// The sort order.
     #[arg(long, value_enum, default_value_t)]
     sort: StreamOrder,
-    /// The most dials that are shown, up to 10,000.
+    /// The maximum number of dials to show, up to 10,000.
     #[arg(long, value_name = "N", default_value_t = 100)]
     limit: usize,
     #[command(flatten)]
@@ -37,14 +37,14 @@ pub struct StreamsArgs {
 /// # Errors
 /// If the node does not answer, or is an agent.
 pub fn run(args: &StreamsArgs) -> Result<(), CliError> {
-    let ask = StreamsAsk {
+    let query = StreamsAsk {
         agent: args.agent.clone(),
         principal: args.principal.clone(),
         target: args.target.clone(),
         sort: Some(args.sort),
         limit: Some(args.limit),
     };
-    let path = with_query("/api/v1/streams", &ask);
+    let path = with_query("/api/v1/streams", &query);
     show(&args.admin, &args.output, &path, text)
 }
 

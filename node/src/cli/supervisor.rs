@@ -26,7 +26,7 @@ const PERIOD: Duration = Duration::from_secs(5);
 /// The length of an extension, in microseconds.
 const EXTENSION_USEC: u32 = 30_000_000;
 
-/// After this time, a node that only waits for others counts as started, because a restart would not
+/// After this time, a node that only waits for other nodes counts as started, because a restart would not
 /// help: an agent without a proxy, or a superseded proxy. Other nodes have `proxy.join_deadline`.
 const STARTUP_WAIT_MAX: Duration = Duration::from_secs(5);
 
@@ -68,7 +68,7 @@ impl Supervisor {
                     shards: runtimes.shards.clone(),
                     watchdog: sd_notify::watchdog_enabled(),
                     started: Instant::now(),
-                    up: false,
+                    is_ready: false,
                     stopping: false,
                 };
                 tasks.spawn_on(notifier.run(), &runtimes.admin);
@@ -126,7 +126,7 @@ struct Notifier {
     /// The watchdog timeout, after which the supervisor kills the process.
     watchdog: Option<Duration>,
     started: Instant,
-    up: bool,
+    is_ready: bool,
     stopping: bool,
 }
 
@@ -134,7 +134,7 @@ impl Notifier {
     async fn run(mut self) {
         let period = self
             .watchdog
-            .map_or(PERIOD, |patience| PERIOD.min(patience / 3));
+            .map_or(PERIOD, |timeout| PERIOD.min(timeout / 3));
         // An interval of zero would panic, and timeouts of microseconds are not realistic.
         let mut ticks = interval_at(Instant::now(), period.max(Duration::from_millis(1)));
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -143,8 +143,8 @@ impl Notifier {
             tokio::select! {
                 biased;
                 change = self.changes.recv() => match change {
-                    Some(StateChange::Reloading) if self.up => self.reloading().await,
-                    Some(StateChange::Reloaded) if self.up => self.notify(&[NotifyState::Ready]).await,
+                    Some(StateChange::Reloading) if self.is_ready => self.reloading().await,
+                    Some(StateChange::Reloaded) if self.is_ready => self.notify(&[NotifyState::Ready]).await,
                     // A node that is not ready yet has no reload to report: it becomes ready with its
                     // current config.
                     Some(StateChange::Reloading | StateChange::Reloaded) => {}
@@ -155,16 +155,16 @@ impl Notifier {
                     None => return,
                 },
                 () = self.readiness.changed() => self.notify_state().await,
-                _ = ticks.tick(), if self.watchdog.is_some() || !self.up || self.stopping => {
+                _ = ticks.tick(), if self.watchdog.is_some() || !self.is_ready || self.stopping => {
                     // A stuck shard never completes this, so the watchdog pings stop.
                     run_on_each(&self.shards).await;
                     if self.watchdog.is_some() {
                         self.notify(&[NotifyState::Watchdog]).await;
                     }
-                    if !self.up || self.stopping {
+                    if !self.is_ready || self.stopping {
                         self.notify(&[NotifyState::ExtendTimeoutUsec(EXTENSION_USEC)]).await;
                     }
-                    if !self.up {
+                    if !self.is_ready {
                         self.notify_state().await;
                     }
                 }
@@ -178,8 +178,10 @@ impl Notifier {
         let (Ok(status) | Err(status)) = state;
         let status = NotifyState::Status(status.trim_end());
         let has_waited = self.started.elapsed() >= STARTUP_WAIT_MAX;
-        if !self.up && (state.is_ok() || has_waited && self.readiness.depends_on_others()) {
-            self.up = true;
+        if !self.is_ready
+            && (state.is_ok() || has_waited && self.readiness.depends_on_other_nodes())
+        {
+            self.is_ready = true;
             self.notify(&[NotifyState::Ready, status]).await;
         } else {
             self.notify(&[status]).await;

@@ -13,17 +13,17 @@ pub(super) enum Tone {
     /// Good.
     Good,
     /// In progress, or a warning.
-    Notable,
+    Warning,
     /// An error.
     Bad,
 }
 
 impl Tone {
     /// The tone of a state that the admin API returns.
-    pub(super) fn of(state: &str) -> Self {
+    pub(super) fn from_state(state: &str) -> Self {
         match state {
             "suspect" | "draining" | "leaving" | "connecting" | "gone" | "joining" | "notice" => {
-                Self::Notable
+                Self::Warning
             }
             "down" | "missing" | "failing" | "invalid" => Self::Bad,
             _ => Self::Plain,
@@ -35,7 +35,7 @@ impl Tone {
         let colour = match self {
             Self::Plain => return text.to_owned(),
             Self::Good => AnsiColor::Green,
-            Self::Notable => AnsiColor::Yellow,
+            Self::Warning => AnsiColor::Yellow,
             Self::Bad => AnsiColor::Red,
         };
         let style = Style::new().fg_color(Some(colour.into()));

@@ -45,7 +45,7 @@ struct ListArgs {
 #[command(after_help = "\
 Examples:
   node tunnel upsert b.example.com 10.0.0.4:7443,10.0.0.5:7443
-  node tunnel upsert b.example.com lb.b.example.com --ttl 10m     (again before that, and it goes on)")]
+  node tunnel upsert b.example.com lb.b.example.com --ttl 10m     (repeat the command to renew it)")]
 struct UpsertArgs {
     /// The other cluster.
     #[arg(value_name = "CLUSTER")]
@@ -110,7 +110,7 @@ fn upsert(args: &UpsertArgs) -> Result<(), CliError> {
 
 /// Builds the request, or returns all errors at once, before the node is contacted.
 fn request(args: &UpsertArgs) -> Result<TunnelRequest, CliError> {
-    let mut faults = Vec::new();
+    let mut errors = Vec::new();
     // A list with spaces after its commas arrives as several arguments.
     let addresses = args.addresses.join(" ").replace(", ", ",");
     let mut request = TunnelRequest {
@@ -124,10 +124,10 @@ fn request(args: &UpsertArgs) -> Result<TunnelRequest, CliError> {
         match label.split_once('=') {
             Some((key, value)) => {
                 if request.labels.insert(key.into(), value.into()).is_some() {
-                    faults.push(format!("label {key:?} is there twice"));
+                    errors.push(format!("label {key:?} is given twice"));
                 }
             }
-            None => faults.push(format!("label {label:?} has no '='; write KEY=VALUE")),
+            None => errors.push(format!("label {label:?} has no '='; write KEY=VALUE")),
         }
     }
     let draft = Draft {
@@ -141,22 +141,25 @@ fn request(args: &UpsertArgs) -> Result<TunnelRequest, CliError> {
             .map(|ttl| u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX)),
     };
     if let Err(error) = draft.check() {
-        faults.extend(error.to_string().lines().map(str::to_owned));
+        errors.extend(error.to_string().lines().map(str::to_owned));
     }
-    join_errors(&faults).map_err(CliError::Usage)?;
+    join_errors(&errors).map_err(CliError::Usage)?;
     Ok(request)
 }
 
 fn delete(args: &DeleteArgs) -> Result<(), CliError> {
-    let wrong: Vec<String> = args
+    let errors: Vec<String> = args
         .clusters
         .iter()
         .filter_map(|name| {
             let error = name.parse::<Cluster>().err()?;
-            Some(format!("\"{}\" is no cluster: {}", error.value, error.rule))
+            Some(format!(
+                "\"{}\" is not a cluster name: {}",
+                error.value, error.rule
+            ))
         })
         .collect();
-    join_errors(&wrong).map_err(CliError::Usage)?;
+    join_errors(&errors).map_err(CliError::Usage)?;
     client::with_client(&args.admin, async |client| {
         let request = async |name: &String| client.call(Method::DELETE, &path(name), None).await;
         let report = |change| print(&render(&change, args.json, change_text)?);
@@ -197,7 +200,7 @@ fn change_text(change: &TunnelChange) -> String {
         text.push_str(if after.expires_ms.is_some() {
             "; it has a time to live"
         } else {
-            "; it stays"
+            "; it is permanent"
         });
     }
     text + "\n"
@@ -223,7 +226,9 @@ fn list_text(list: &Tunnels) -> String {
             tunnel.cluster.clone(),
             state_text(tunnel),
             span(tunnel.age_seconds),
-            tunnel.left_seconds.map_or_else(|| "stays".to_owned(), span),
+            tunnel
+                .left_seconds
+                .map_or_else(|| "permanent".to_owned(), span),
             match tunnel.connections {
                 0 => "all".to_owned(),
                 count => count.to_string(),

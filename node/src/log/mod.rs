@@ -37,7 +37,7 @@ pub struct Log {
 struct State {
     configured: String,
     /// A filter that replaces the configured one, and when it expires.
-    other: Option<(String, Option<Instant>)>,
+    temporary: Option<(String, Option<Instant>)>,
 }
 
 /// Returns the counter of lines dropped because standard error was not read. It is global because the log is.
@@ -79,12 +79,12 @@ impl Log {
     /// Returns an error if the filter is malformed, or if logging was already started.
     pub fn start(config: &LogConfig, write: fn(&[u8]) -> io::Result<()>) -> Result<Self, LogError> {
         let (filter, handle) = reload::Layer::new(log_filter(&config.filter)?);
-        let form = match (journal::has_stderr(), config.format) {
+        let format = match (journal::has_stderr(), config.format) {
             (false, _) => LineFormat::Plain,
             (true, LogFormat::Text) => LineFormat::JournalText,
             (true, LogFormat::Json) => LineFormat::JournalJson,
         };
-        let recent = LogWriter::new(write, form);
+        let recent = LogWriter::new(write, format);
         let has_colours = std::io::stderr().is_terminal();
         let lines = fmt::layer()
             .with_writer(recent.clone())
@@ -107,7 +107,7 @@ impl Log {
             recent,
             state: Arc::new(watch::Sender::new(State {
                 configured: config.filter.clone(),
-                other: None,
+                temporary: None,
             })),
         })
     }
@@ -116,11 +116,13 @@ impl Log {
     #[must_use]
     pub fn level(&self) -> LogLevel {
         let state = self.state.borrow();
-        let other = state.other.as_ref();
+        let temporary = state.temporary.as_ref();
         LogLevel {
-            level: other.map_or(&state.configured, |(other, _)| other).clone(),
+            level: temporary
+                .map_or(&state.configured, |(temporary, _)| temporary)
+                .clone(),
             configured: state.configured.clone(),
-            left_seconds: other.and_then(|(_, until)| *until).map(|until| {
+            left_seconds: temporary.and_then(|(_, until)| *until).map(|until| {
                 until
                     .saturating_duration_since(Instant::now())
                     .as_secs_f64()
@@ -133,13 +135,13 @@ impl Log {
     ///
     /// # Errors
     /// Returns an error if `filter` is neither a level nor a filter.
-    pub fn set(&self, filter: &str, lasting: Option<Duration>) -> Result<(), LogError> {
+    pub fn set(&self, filter: &str, duration: Option<Duration>) -> Result<(), LogError> {
         log_filter(filter)?;
         self.filter
             .reload(log_filter(&format!("{},audit=info", filter.trim()))?)?;
-        let until = lasting.map(|lasting| Instant::now() + lasting);
+        let until = duration.map(|duration| Instant::now() + duration);
         self.state
-            .send_modify(|state| state.other = Some((filter.trim().to_owned(), until)));
+            .send_modify(|state| state.temporary = Some((filter.trim().to_owned(), until)));
         Ok(())
     }
 
@@ -150,7 +152,7 @@ impl Log {
     pub fn reset(&self) -> Result<(), LogError> {
         let configured = self.state.borrow().configured.clone();
         self.filter.reload(log_filter(&configured)?)?;
-        self.state.send_modify(|state| state.other = None);
+        self.state.send_modify(|state| state.temporary = None);
         Ok(())
     }
 
@@ -164,7 +166,7 @@ impl Log {
         if self.state.borrow().configured == filter.trim() {
             return Ok(());
         }
-        if self.state.borrow().other.is_none() {
+        if self.state.borrow().temporary.is_none() {
             self.filter.reload(parsed)?;
         }
         self.state
@@ -173,15 +175,15 @@ impl Log {
     }
 
     /// Restores the configured filter when a temporary one expires. Never completes.
-    pub(crate) async fn keep(self) {
+    pub(crate) async fn expire_filters(self) {
         let mut state = self.state.subscribe();
         loop {
             let until = state
                 .borrow_and_update()
-                .other
+                .temporary
                 .as_ref()
                 .and_then(|(_, until)| *until);
-            let over = async {
+            let expired = async {
                 match until {
                     Some(until) => tokio::time::sleep_until(until).await,
                     None => std::future::pending().await,
@@ -191,8 +193,8 @@ impl Log {
                 biased;
                 // `self` keeps the sender alive.
                 _ = state.changed() => {}
-                () = over => match self.reset() {
-                    Ok(()) => tracing::info!(level = self.level().level, "logging as before again"),
+                () = expired => match self.reset() {
+                    Ok(()) => tracing::info!(level = self.level().level, "restored the configured log filter"),
                     Err(error) => tracing::error!(%error, "cannot restore the configured log filter; keeping the temporary one"),
                 },
             }

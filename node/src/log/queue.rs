@@ -146,13 +146,13 @@ impl LineQueue {
     fn write(&self, output: &mut impl Write, mut lines: &[u8]) -> bool {
         let mut is_written = false;
         while !lines.is_empty() {
-            let (piece, rest) = lines.split_at(piece_bytes(lines));
-            is_written = write_all(output, piece).is_ok();
+            let (chunk, rest) = lines.split_at(chunk_bytes(lines));
+            is_written = write_all(output, chunk).is_ok();
             lines = rest;
             let mut state = self.lock();
             state.taken_bytes = lines.len();
             if !is_written {
-                self.drop_lines(&mut state, piece);
+                self.drop_lines(&mut state, chunk);
             }
         }
         is_written
@@ -207,7 +207,7 @@ fn write_all(output: &mut impl Write, mut bytes: &[u8]) -> io::Result<()> {
 }
 
 /// Returns the length of the whole lines that fit into one write, or of the first line if it is longer.
-fn piece_bytes(lines: &[u8]) -> usize {
+fn chunk_bytes(lines: &[u8]) -> usize {
     let is_end = |byte: &u8| *byte == b'\n';
     let within = &lines[..lines.len().min(WRITE_BYTES_MAX)];
     let end = within.iter().rposition(is_end);

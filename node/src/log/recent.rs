@@ -77,7 +77,7 @@ pub(super) enum LineFormat {
 #[derive(Debug, Clone)]
 pub(super) struct LogWriter {
     write: WriteLine,
-    form: LineFormat,
+    format: LineFormat,
     access: Arc<Ring>,
     other: Arc<Ring>,
 }
@@ -92,10 +92,10 @@ pub(crate) struct LastLines {
 }
 
 impl LogWriter {
-    pub(super) fn new(write: WriteLine, form: LineFormat) -> Self {
+    pub(super) fn new(write: WriteLine, format: LineFormat) -> Self {
         Self {
             write,
-            form,
+            format,
             access: Arc::new(Ring::new(ACCESS_BYTES)),
             other: Arc::new(Ring::new(OTHER_BYTES)),
         }
@@ -127,7 +127,7 @@ impl Write for Line<'_> {
     fn write_all(&mut self, line: &[u8]) -> io::Result<()> {
         self.ring.push(line);
         let write = self.writer.write;
-        match self.writer.form {
+        match self.writer.format {
             LineFormat::Plain => write(line),
             LineFormat::JournalText => {
                 let line = journal::without_time(line);

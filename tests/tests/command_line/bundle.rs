@@ -44,7 +44,7 @@ async fn the_bundle_has_everything_but_secrets() -> Result {
     let archive = site.path().join("mesh-debug-proxy-1.tar.gz");
     ensure!(mode(&archive)? == 0o600);
     let (_, error) = exits(site.path(), &bundle, 1)?;
-    ensure!(error.contains("exists already"), "{error}");
+    ensure!(error.contains("already exists"), "{error}");
 
     let unpacked = Command::new("tar")
         .arg("-xzf")

@@ -167,14 +167,14 @@ fn log_level_changes_temporarily() -> Result {
     ensure!(!proxy.log().contains("DEBUG"), "{}", proxy.log());
     let (printed, _) = level(&["debug"], 0)?;
     ensure!(
-        printed == "debug until the node ends, instead of info\n",
+        printed == "debug until the node exits, instead of info\n",
         "{printed}"
     );
     let _agent = site.start("agent", &site.agent_config(""))?;
     proxy.wait_for_log("DEBUG")?;
 
     level(&["warn", "--for", "1s"], 0)?;
-    proxy.wait_for_log("logging as before again")?;
+    proxy.wait_for_log("restored the configured log filter")?;
     ensure!(level(&[], 0)?.0 == "info\n");
     for wrong in [
         &["chatty"][..],

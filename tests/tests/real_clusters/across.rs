@@ -145,7 +145,7 @@ fn tunnel_gets_new_addresses(site: &Site) -> Result {
     let mut sessions = [site.ssh(Place::Inside, 0)?, site.ssh(Place::Hidden, 1)?];
     let changed = site.tunnel(&["upsert", A, "10.0.0.5:2033"])?;
     let expected = format!(
-        "tunnel to a.example.com changed; addresses {ADDRESSES} -> 10.0.0.5:2033; it stays\n"
+        "tunnel to a.example.com changed; addresses {ADDRESSES} -> 10.0.0.5:2033; it is permanent\n"
     );
     ensure!(changed == expected, "{changed}");
     // Each proxy of B has opened new connections, and closed those without a session.

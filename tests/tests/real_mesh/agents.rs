@@ -209,7 +209,7 @@ async fn agents_are_listed_with_their_state() -> Result {
     ensure!(agents(&site, 1, &["a2"])?.is_empty());
     let (_, error) = site.node(&["agents", "forget", "a2", "--admin", &second], 1)?;
     ensure!(
-        error.contains("remembers no agent a2 that is gone"),
+        error.contains("has no agent a2 in the state `gone`"),
         "{error}"
     );
 

@@ -181,7 +181,7 @@ async fn explain_reports_each_step_and_the_remedy() -> Result {
         &as_user("alice.pem"),
     ];
     let (_, error) = site.node(&as_another_user.concat(), 1)?;
-    ensure!(error.contains("takes the right `admin`"), "{error}");
+    ensure!(error.contains("requires the right `admin`"), "{error}");
 
     // For a disconnected agent, the time and reason are known.
     site.agents[0].process.signal("TERM")?;

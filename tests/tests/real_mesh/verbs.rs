@@ -56,7 +56,10 @@ async fn second_server_reaches_the_agent_of_the_first() -> Result {
         ensure!(holder.sessions.len() == usize::from(here), "{holder:?}");
     }
     let (_, error) = site.node(&["routes", "nobody", "--admin", &urls[0]], 1)?;
-    ensure!(error.contains("no proxy holds the agent nobody"), "{error}");
+    ensure!(
+        error.contains("the agent nobody is not connected to any proxy"),
+        "{error}"
+    );
     Ok(())
 }
 
@@ -132,7 +135,7 @@ async fn drain_can_be_cancelled_during_its_notice() -> Result {
     site.until_status(0, |status| status.contains(" is notice"))?;
     ensure!(ready().await? == 503);
     let (_, error) = site.node(&["drain", "--admin", &url], 1)?;
-    ensure!(error.contains("drains already"), "{error}");
+    ensure!(error.contains("is already draining"), "{error}");
     site.node(&["drain", "--cancel", "--admin", &url], 0)?;
     site.until_status(0, |status| status.contains(" is serving"))?;
     // There is no peer to wait for, so the proxy is ready again at once.
@@ -151,7 +154,7 @@ async fn drain_can_be_cancelled_during_its_notice() -> Result {
         .context("the process is not running")?;
     ensure!(process.wait()?.code() == Some(0), "{}", process.log());
     ensure!(
-        process.log().contains("as asked over the admin API"),
+        process.log().contains("on a request over the admin API"),
         "{}",
         process.log()
     );

@@ -32,7 +32,10 @@ fn grants_say_who_may_do_what() -> Result {
         );
         site.node_as(user, &["peers"], 0)?;
         let (_, error) = site.node_as(user, &["routes", "nobody"], 1)?;
-        ensure!(error.contains("no proxy holds the agent nobody"), "{error}");
+        ensure!(
+            error.contains("the agent nobody is not connected to any proxy"),
+            "{error}"
+        );
         site.node_as(user, &["tunnel", "ls"], 0)?;
     }
 
@@ -219,7 +222,7 @@ fn the_last_given_address_selects_the_proxy() -> Result {
         &["status", "--proxy", &quic, "--identity", "proxy-1.pem"],
         2,
     )?;
-    ensure!(error.contains("takes a user's"), "{error}");
+    ensure!(error.contains("requires a user's"), "{error}");
     site.process = Some(process);
     site.stop()
 }

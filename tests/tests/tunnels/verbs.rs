@@ -31,7 +31,7 @@ fn tunnels_are_created_changed_and_deleted() -> Result {
     ];
     let (text, _) = site.node(&upsert, 0)?;
     ensure!(
-        text == "tunnel to b.example.com created; it stays\n",
+        text == "tunnel to b.example.com created; it is permanent\n",
         "{text}"
     );
     // The list contains the tunnel as soon as the command has returned.
@@ -44,7 +44,7 @@ fn tunnels_are_created_changed_and_deleted() -> Result {
     let row = lines.next().context("a row")?;
     for cell in [
         "b.example.com",
-        "stays",
+        "permanent",
         "all",
         "10.0.0.4:2023,lb.b.example.com:7443",
     ] {
@@ -106,7 +106,7 @@ fn tunnels_are_created_changed_and_deleted() -> Result {
     site.node(&["tunnel", "upsert", "c.example.com", "10.0.0.6"], 0)?;
     ensure!(list(&site)?.tunnels.len() == 2);
     let (status, _) = site.node(&["status"], 0)?;
-    ensure!(status.contains("kept in redb:"), "{status}");
+    ensure!(status.contains("stored in redb:"), "{status}");
 
     // One command deletes several tunnels, and names those that do not exist.
     let (text, error) = site.node(
@@ -274,7 +274,10 @@ fn invalid_arguments_are_reported_before_connecting() -> Result {
             "KEY=VALUE",
         ),
         (&["del"], "CLUSTER"),
-        (&["del", "b.example.com", "b"], "\"b\" is no cluster"),
+        (
+            &["del", "b.example.com", "b"],
+            "\"b\" is not a cluster name",
+        ),
         (
             &[
                 "ls",

@@ -1,7 +1,7 @@
 // The table of agents: with a search, those with problems first, one page at a time.
 
 import { api, byId, element, list, row, setState, setText, updateAttribute } from "./dom.js";
-import { count, rtt, several, time } from "./format.js";
+import { count, plural, rtt, time } from "./format.js";
 
 const PAGE = 50;
 
@@ -27,7 +27,7 @@ export function countAgents(fleet) {
 }
 
 /** Whether an agent matches the filter and all words of the search. */
-function fits(agent, kind, words) {
+function matches(agent, kind, words) {
   if (view.which === "trouble" && kind === "connected") return false;
   return words.every((word) => agent.name.includes(word) || kind.startsWith(word) || agent.proxies.some((proxy) => proxy.includes(word)) || (agent.reason ?? "").includes(word));
 }
@@ -37,7 +37,7 @@ function found() {
   const agents = [];
   for (const agent of view.fleet.agents.values()) {
     const kind = kindOf(agent);
-    if (fits(agent, kind, words)) agents.push({ agent, kind, rank: KINDS.indexOf(kind) });
+    if (matches(agent, kind, words)) agents.push({ agent, kind, rank: KINDS.indexOf(kind) });
   }
   const byName = (a, b) => (a.agent.name < b.agent.name ? -1 : 1);
   return agents.sort((a, b) => a.rank - b.rank || byName(a, b));
@@ -77,29 +77,29 @@ async function details(name, into) {
   } catch (error) {
     lines = [`Cannot load the details: ${error.message}`];
   }
-  list(into, lines.length ? lines : ["Nothing more is known"], (line) => line, () => element("li"), setText);
+  list(into, lines.length ? lines : ["No details"], (line) => line, () => element("li"), setText);
 }
 
-function makeRow(name) {
-  const made = row(byId("agent-rows"));
+function createRow(name) {
+  const tr = row(byId("agent-rows"));
   const button = element("button", { type: "button", class: "name" }, name);
   button.addEventListener("click", () => {
     view.open = view.open === name ? null : name;
     showAgents(view.fleet);
   });
-  made.firstChild.append(button);
-  made.children[1].append(element("span"));
-  return made;
+  tr.firstChild.append(button);
+  tr.children[1].append(element("span"));
+  return tr;
 }
 
-function updateRow(made, { agent, kind }) {
-  updateAttribute(made.querySelector("button"), "aria-expanded", String(view.open === agent.name));
-  setState(made.children[1].firstChild, ...connections(agent, kind));
+function updateRow(tr, { agent, kind }) {
+  updateAttribute(tr.querySelector("button"), "aria-expanded", String(view.open === agent.name));
+  setState(tr.children[1].firstChild, ...connections(agent, kind));
   const why = kind === "missing" ? "expected, and not seen since this proxy started" : agent.why;
-  setText(made.children[2], why ?? agent.proxies.join(", "));
-  updateAttribute(made.children[2], "class", why ? "quiet" : null);
+  setText(tr.children[2], why ?? agent.proxies.join(", "));
+  updateAttribute(tr.children[2], "class", why ? "quiet" : null);
   const { uptime_seconds: uptime } = view.fleet.status;
-  setText(made.children[3], agent.since == null ? "" : time(uptime - agent.since));
+  setText(tr.children[3], agent.since == null ? "" : time(uptime - agent.since));
 }
 
 /** Shows the current page of the agents that match the search. */
@@ -114,16 +114,16 @@ export function showAgents(fleet) {
     items,
     (item) => item.open ?? item.agent.name,
     (item) => {
-      if (!item.open) return makeRow(item.agent.name);
+      if (!item.open) return createRow(item.agent.name);
       const lines = element("ul");
       details(view.open, lines);
       return element("tr", { class: "details" }, element("td", { colspan: "4" }, lines));
     },
-    (made, item) => {
-      if (!item.open) updateRow(made, item);
+    (tr, item) => {
+      if (!item.open) updateRow(tr, item);
     },
   );
-  const of = `${several(fleet.agents.size, "agent", "agents")}${fleet.agents_cut ? "; there are more, see node agents" : ""}`;
+  const of = `${plural(fleet.agents.size, "agent", "agents")}${fleet.agents_cut ? "; there are more, see node agents" : ""}`;
   const last = view.from + page.length;
   const range = all.length > PAGE ? `${count(view.from + 1)} to ${count(last)} of ` : "";
   if (!all.length) setText(byId("shown"), fleet.agents.size ? `None of ${of}` : "No agent is known");
@@ -135,14 +135,14 @@ export function showAgents(fleet) {
 /** Handles the input of the search, the filter and the page buttons. */
 export function listenForSearch() {
   const search = byId("search");
-  const again = (change) => {
+  const updateView = (change) => {
     Object.assign(view, change);
     if (view.fleet) showAgents(view.fleet);
   };
-  search.addEventListener("input", () => again({ text: search.value, from: 0 }));
-  byId("which").addEventListener("change", (event) => again({ which: event.target.value, from: 0 }));
-  byId("previous").addEventListener("click", () => again({ from: view.from - PAGE }));
-  byId("next").addEventListener("click", () => again({ from: view.from + PAGE }));
+  search.addEventListener("input", () => updateView({ text: search.value, from: 0 }));
+  byId("which").addEventListener("change", (event) => updateView({ which: event.target.value, from: 0 }));
+  byId("previous").addEventListener("click", () => updateView({ from: view.from - PAGE }));
+  byId("next").addEventListener("click", () => updateView({ from: view.from + PAGE }));
   document.addEventListener("keydown", (event) => {
     if (event.key === "/" && document.activeElement !== search && !event.ctrlKey && !event.metaKey && !event.altKey) {
       event.preventDefault();

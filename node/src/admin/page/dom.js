@@ -9,10 +9,10 @@ export const byId = (id) => document.getElementById(id);
 
 /** Creates an element with attributes and children. */
 export function element(name, attributes = {}, ...children) {
-  const made = document.createElement(name);
-  for (const [key, value] of Object.entries(attributes)) made.setAttribute(key, value);
-  made.append(...children);
-  return made;
+  const node = document.createElement(name);
+  for (const [key, value] of Object.entries(attributes)) node.setAttribute(key, value);
+  node.append(...children);
+  return node;
 }
 
 /** Returns the nodes of a text. Lines do not break at the hyphens in names. */
@@ -39,27 +39,27 @@ export function updateAttribute(node, name, value) {
 }
 
 /**
- * Gives `parent` one child for each of `items`, in the same order. `key` returns the unique key of an item, `make`
+ * Gives `parent` one child for each of `items`, in the same order. `key` returns the unique key of an item, `create`
  * creates its child, and `update` updates the child.
  */
-export function list(parent, items, key, make, update) {
-  const former = new Map();
-  for (const child of parent.children) former.set(child.dataset.key, child);
-  let place = parent.firstElementChild;
+export function list(parent, items, key, create, update) {
+  const existing = new Map();
+  for (const child of parent.children) existing.set(child.dataset.key, child);
+  let cursor = parent.firstElementChild;
   for (const item of items) {
-    const itsKey = String(key(item));
-    let child = former.get(itsKey);
+    const itemKey = String(key(item));
+    let child = existing.get(itemKey);
     if (child) {
-      former.delete(itsKey);
+      existing.delete(itemKey);
     } else {
-      child = make(item);
-      child.dataset.key = itsKey;
+      child = create(item);
+      child.dataset.key = itemKey;
     }
     update(child, item);
-    if (child === place) place = place.nextElementSibling;
-    else parent.insertBefore(child, place);
+    if (child === cursor) cursor = cursor.nextElementSibling;
+    else parent.insertBefore(child, cursor);
   }
-  for (const child of former.values()) child.remove();
+  for (const child of existing.values()) child.remove();
 }
 
 /** Creates a row for the table of `rows`, with a cell for each heading. Narrow pages show the heading in the cell. */

@@ -1,12 +1,12 @@
 // Formats numbers for the page.
 
-const whole = new Intl.NumberFormat("en");
+const integer = new Intl.NumberFormat("en");
 
 /** Formats 12345 as 12,345. */
-export const count = (number) => whole.format(number);
+export const count = (number) => integer.format(number);
 
 /** Formats a number with a noun: `one` is its singular, `more` its plural. */
-export const several = (number, one, more) => `${count(number)} ${number === 1 ? one : more}`;
+export const plural = (number, one, more) => `${count(number)} ${number === 1 ? one : more}`;
 
 /** Formats a number with at most three digits and a unit. Each unit is 1000 times the previous one. */
 function scaled(number, units) {
@@ -23,7 +23,7 @@ function scaled(number, units) {
 export const rate = (bytes) => scaled(bytes, ["B/s", "kB/s", "MB/s", "GB/s"]);
 
 /** Formats events per second. */
-export const often = (times) => (times === 0 || times >= 9.95 ? count(Math.round(times)) : times.toFixed(1));
+export const frequency = (times) => (times === 0 || times >= 9.95 ? count(Math.round(times)) : times.toFixed(1));
 
 /** Formats a duration with its two largest units. */
 export function time(seconds) {

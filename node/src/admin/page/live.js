@@ -76,12 +76,12 @@ async function listen(fleet, onFleet) {
     const response = await fetch(api("events"), { signal: request.signal, cache: "no-store" });
     if (!response.ok) throw new Error(await errorOf(response));
     for await (const { name, data } of eventsOf(response.body)) {
-      const { agents, forgotten, ...glance } = data;
+      const { agents, forgotten, ...summary } = data;
       if (name === "whole") fleet.agents.clear();
       for (const agent of agents) fleet.agents.set(agent.name, agent);
       for (const agent of forgotten) fleet.agents.delete(agent);
-      Object.assign(fleet, glance, { receivedMs: performance.now() });
-      intervalMs = glance.interval_seconds * 1000;
+      Object.assign(fleet, summary, { receivedMs: performance.now() });
+      intervalMs = summary.interval_seconds * 1000;
       expect(intervalMs * INTERVALS_MAX);
       onFleet(fleet);
     }

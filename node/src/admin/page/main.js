@@ -4,9 +4,9 @@ import { countAgents, listenForSearch, showAgents } from "./agents.js";
 import { byId, setState, setText } from "./dom.js";
 import { time } from "./format.js";
 import { watch } from "./live.js";
-import { listenForMore, showOthers } from "./others.js";
-import { showGlance } from "./glance.js";
-import { showOwn } from "./own.js";
+import { listenForMore, showProxyRole } from "./proxy-role.js";
+import { showSummary } from "./summary.js";
+import { showAgentRole } from "./agent-role.js";
 
 let latest;
 let ageTimer;
@@ -19,20 +19,20 @@ function show(fleet) {
   setState(byId("live"), "good", "live");
   const isProxy = Boolean(fleet.status.proxy);
   for (const id of ["agents", "proxies", "refusals"]) byId(id).hidden = !isProxy;
-  for (const id of ["held", "services"]) byId(id).hidden = isProxy;
-  showGlance(fleet, countAgents(fleet));
+  for (const id of ["connections", "services"]) byId(id).hidden = isProxy;
+  showSummary(fleet, countAgents(fleet));
   if (isProxy) {
     showAgents(fleet);
-    showOthers(fleet);
+    showProxyRole(fleet);
   } else {
-    showOwn(fleet);
+    showAgentRole(fleet);
   }
   document.querySelector("main").hidden = false;
 }
 
-function showLost(why, receivedMs) {
+function showLost(reason, receivedMs) {
   clearInterval(ageTimer);
-  setState(byId("live"), "bad", `not live: ${why}; trying again`);
+  setState(byId("live"), "bad", `not live: ${reason}; trying again`);
   if (receivedMs === undefined) return;
   document.body.classList.add("old");
   // This element is not a live region, because its text changes every second.
@@ -42,5 +42,5 @@ function showLost(why, receivedMs) {
 }
 
 listenForSearch();
-listenForMore(() => showOthers(latest));
+listenForMore(() => showProxyRole(latest));
 watch(show, showLost);

@@ -1,10 +1,10 @@
 // The part of the page that only proxies have, except the agents: proxies, refused dials, tunnels.
 
 import { byId, element, list, row, setRichText, setState, setText, updateAttribute } from "./dom.js";
-import { count, rtt, several, time } from "./format.js";
+import { count, plural, rtt, time } from "./format.js";
 
 /** The number of refusals that are shown by default. */
-const FEW = 6;
+const REFUSALS_SHOWN = 6;
 
 let all = false;
 
@@ -32,12 +32,12 @@ function showProxies(fleet) {
     shown,
     (proxy) => proxy.name,
     () => {
-      const made = row(byId("proxy-rows"));
-      made.children[1].append(element("span"));
-      return made;
+      const tr = row(byId("proxy-rows"));
+      tr.children[1].append(element("span"));
+      return tr;
     },
-    (made, proxy) => {
-      const cells = made.children;
+    (tr, proxy) => {
+      const cells = tr.children;
       setText(cells[0], proxy.name);
       setState(cells[1].firstChild, ...proxyState(proxy));
       updateAttribute(cells[1], "title", proxy.connection ? null : proxy.last_error?.what);
@@ -52,19 +52,19 @@ function showProxies(fleet) {
 
 function showRefusals({ refusals }) {
   const more = byId("all-refusals");
-  more.hidden = refusals.length <= FEW;
+  more.hidden = refusals.length <= REFUSALS_SHOWN;
   setText(more, all ? "Show only the latest" : `Show all ${refusals.length}`);
   byId("no-refusals").hidden = refusals.length > 0;
   list(
     byId("refusal-rows"),
-    all ? refusals : refusals.slice(0, FEW),
+    all ? refusals : refusals.slice(0, REFUSALS_SHOWN),
     (refused) => [refused.reason, refused.agent, refused.target, refused.principal].join(" "),
     () => element("li", {}, element("p", {}, element("code"), " ", element("strong"), element("span", { class: "when" })), element("p", { class: "quiet" })),
     (item, refused) => {
       const [reason, what, when] = item.firstChild.children;
       setText(reason, refused.reason);
       setText(what, `${refused.agent} / ${refused.target}`);
-      setText(when, `${refused.count > 1 ? `${several(refused.count, "time", "times")}, last ` : ""}${time(refused.ago_seconds)} ago`);
+      setText(when, `${refused.count > 1 ? `${plural(refused.count, "time", "times")}, last ` : ""}${time(refused.ago_seconds)} ago`);
       setRichText(item.lastChild, `${refused.message} (for ${refused.principal})`);
     },
   );
@@ -82,38 +82,38 @@ function showTunnels({ tunnels }) {
   const none = byId("no-tunnels");
   const { store } = tunnels;
   none.hidden = store.up_to_date && tunnels.tunnels.length > 0;
-  setRichText(none, store.up_to_date ? "None. `node tunnel upsert` makes one." : `The store cannot be read: ${store.error ?? "no answer yet"}`);
+  setRichText(none, store.up_to_date ? "None. `node tunnel upsert` creates one." : `The store cannot be read: ${store.error ?? "no answer yet"}`);
   byId("tunnel-rows").closest("table").hidden = tunnels.tunnels.length === 0;
   list(
     byId("tunnel-rows"),
     tunnels.tunnels,
     (tunnel) => tunnel.cluster,
     () => {
-      const made = row(byId("tunnel-rows"));
-      made.children[1].append(element("span"));
-      return made;
+      const tr = row(byId("tunnel-rows"));
+      tr.children[1].append(element("span"));
+      return tr;
     },
-    (made, tunnel) => {
-      const cells = made.children;
+    (tr, tunnel) => {
+      const cells = tr.children;
       setText(cells[0], tunnel.cluster);
       setState(cells[1].firstChild, ...tunnelState(tunnel));
       setText(cells[2], tunnel.why ?? tunnel.addresses.join(", "));
-      setText(cells[3], tunnel.left_seconds == null ? "stays" : time(tunnel.left_seconds));
+      setText(cells[3], tunnel.left_seconds == null ? "permanent" : time(tunnel.left_seconds));
     },
   );
 }
 
 /** Shows the proxies, refused dials and tunnels. */
-export function showOthers(fleet) {
+export function showProxyRole(fleet) {
   showProxies(fleet);
   showRefusals(fleet);
   showTunnels(fleet);
 }
 
 /** Handles the button that shows all refusals. */
-export function listenForMore(again) {
+export function listenForMore(redraw) {
   byId("all-refusals").addEventListener("click", () => {
     all = !all;
-    again();
+    redraw();
   });
 }

@@ -3,9 +3,9 @@
 import { byId, element, list, row, setState, setText } from "./dom.js";
 import { rtt, time } from "./format.js";
 
-function showHeld({ proxies }) {
-  const rows = byId("held-rows");
-  byId("none-held").hidden = proxies.length > 0;
+function showConnections({ proxies }) {
+  const rows = byId("connections-rows");
+  byId("no-connections").hidden = proxies.length > 0;
   rows.parentElement.hidden = proxies.length === 0;
   list(
     rows,
@@ -13,12 +13,12 @@ function showHeld({ proxies }) {
     // While a connection is replaced, there are two to the same proxy.
     (proxy) => `${proxy.name} ${proxy.remote} ${proxy.state}`,
     () => {
-      const made = row(rows);
-      made.children[1].append(element("span"));
-      return made;
+      const tr = row(rows);
+      tr.children[1].append(element("span"));
+      return tr;
     },
-    (made, proxy) => {
-      const cells = made.children;
+    (tr, proxy) => {
+      const cells = tr.children;
       setText(cells[0], proxy.name);
       setState(cells[1].firstChild, proxy.state === "connected" ? "good" : "some", proxy.state);
       setText(cells[2], proxy.remote);
@@ -37,8 +37,8 @@ function showServices({ services }) {
     services,
     (service) => service.name,
     () => row(rows),
-    (made, service) => {
-      const cells = made.children;
+    (tr, service) => {
+      const cells = tr.children;
       setText(cells[0], service.name);
       setText(cells[1], service.protocol);
       setText(cells[2], service.address);
@@ -47,7 +47,7 @@ function showServices({ services }) {
 }
 
 /** Shows the connections and services of an agent. */
-export function showOwn({ status }) {
-  showHeld(status.agent);
+export function showAgentRole({ status }) {
+  showConnections(status.agent);
   showServices(status.agent);
 }

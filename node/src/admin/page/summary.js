@@ -1,7 +1,7 @@
 // The problems and the main figures of the node.
 
 import { byId, element, list, setRichText, setState, setText } from "./dom.js";
-import { count, often, rate, several, time } from "./format.js";
+import { count, frequency, plural, rate, time } from "./format.js";
 
 /** The number of events that the lines of traffic cover. */
 const HISTORY_MAX = 60;
@@ -33,12 +33,12 @@ const SVG = "http://www.w3.org/2000/svg";
 
 /** Draws a line of the last values. It is hidden from screen readers, which read the figure beside it. */
 function line(svg, values) {
-  const most = Math.max(...values, 1);
-  const place = (value, index) => `${((HISTORY_MAX - 1 - values.length + index) * 2).toFixed(0)},${(23 - (22 * value) / most).toFixed(1)}`;
+  const max = Math.max(...values, 1);
+  const place = (value, index) => `${((HISTORY_MAX - 1 - values.length + index) * 2).toFixed(0)},${(23 - (22 * value) / max).toFixed(1)}`;
   svg.firstChild.setAttribute("points", values.map(place).join(" "));
 }
 
-function drawing() {
+function createChart() {
   const svg = document.createElementNS(SVG, "svg");
   svg.setAttribute("viewBox", `0 0 ${(HISTORY_MAX - 2) * 2} 24`);
   svg.setAttribute("preserveAspectRatio", "none");
@@ -61,22 +61,22 @@ function figures(fleet, agents) {
       [agents.gone, "gone"],
       [agents.missing, "missing"],
     ].filter(([number]) => number > 0);
-    shown.push(["Agents connected", count(agents.connected), troubled.map(([number, what]) => `${count(number)} ${what}`).join(", ") || "all as they should be"]);
+    shown.push(["Agents connected", count(agents.connected), troubled.map(([number, what]) => `${count(number)} ${what}`).join(", ") || "all healthy"]);
     const { peers_known: known, peers_connected: connected } = status.proxy;
     shown.push(["Proxies", `${connected + 1} of ${known + 1}`, connected < known ? "not all are connected to this one" : "this one and its peers"]);
   } else {
     const { connected, desired, held, dialling } = status.agent;
-    shown.push(["Connected proxies", `${connected} of ${desired}`, `${several(held, "connection", "connections")}, ${dialling} being made`]);
+    shown.push(["Connected proxies", `${connected} of ${desired}`, `${plural(held, "connection", "connections")}, ${dialling} connecting`]);
   }
   shown.push(["Open streams", count(traffic.streams), "through this node"]);
-  shown.push(["Sent", now ? rate(now.sent) : "…", "into streams", rates.map((of) => of.sent)]);
-  shown.push(["Received", now ? rate(now.received) : "…", "out of streams", rates.map((of) => of.received)]);
+  shown.push(["Sent", now ? rate(now.sent) : "…", "into streams", rates.map((sample) => sample.sent)]);
+  shown.push(["Received", now ? rate(now.received) : "…", "out of streams", rates.map((sample) => sample.received)]);
   const certificate = status.certificates.node;
   shown.push(["Certificate", certificate.left_seconds < 0 ? "expired" : time(certificate.left_seconds), `until ${certificate.expires.slice(0, 10)}`]);
   if (status.proxy) {
     const ok = now?.dials.get("ok") ?? 0;
-    const why = refused.map(([result, times]) => `${result} ${often(times)}`).join(", ");
-    shown.push(["Dials a second", now ? often(ok) : "…", why ? `refused: ${why}` : "none refused", rates.map((of) => of.dials.get("ok") ?? 0)]);
+    const why = refused.map(([result, times]) => `${result} ${frequency(times)}`).join(", ");
+    shown.push(["Dials per second", now ? frequency(ok) : "…", why ? `refused: ${why}` : "none refused", rates.map((sample) => sample.dials.get("ok") ?? 0)]);
   }
   return shown;
 }
@@ -87,22 +87,22 @@ function showFigures(fleet, agents) {
     figures(fleet, agents),
     ([name]) => name,
     ([name, , , values]) => {
-      const made = element("div", {}, element("dt", {}, name), element("dd"), element("dd", { class: "quiet" }));
-      if (values) made.append(drawing());
-      return made;
+      const figure = element("div", {}, element("dt", {}, name), element("dd"), element("dd", { class: "quiet" }));
+      if (values) figure.append(createChart());
+      return figure;
     },
-    (made, [, value, more, values]) => {
-      setText(made.children[1], value);
-      setText(made.children[2], more);
-      if (values) line(made.lastChild, values);
+    (figure, [, value, more, values]) => {
+      setText(figure.children[1], value);
+      setText(figure.children[2], more);
+      if (values) line(figure.lastChild, values);
     },
   );
 }
 
 function showProblems(problems) {
-  const title = byId("wrong-title");
-  if (problems.length) setState(title, "bad", several(problems.length, "thing is wrong", "things are wrong"));
-  else setState(title, "good", "Nothing is wrong");
+  const title = byId("health-title");
+  if (problems.length) setState(title, "bad", plural(problems.length, "problem", "problems"));
+  else setState(title, "good", "No problems");
   list(
     byId("problems"),
     problems,
@@ -116,7 +116,7 @@ function showProblems(problems) {
 }
 
 /** Shows the identity, the problems and the figures of the node. */
-export function showGlance(fleet, agents) {
+export function showSummary(fleet, agents) {
   const { status } = fleet;
   const { problems } = status;
   document.title = `${problems.length ? `(${problems.length}) ` : ""}${status.name} · mesh`;
