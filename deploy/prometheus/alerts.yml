@@ -1,5 +1,5 @@
 # Alerts of a mesh. `critical`: users are affected, or soon will be. `warning`: investigate
-# on the next working day. docs/OPERATIONS.md has the meaning and remedy of each alert.
+# on the next working day. docs/ALERTS.md has the meaning and remedy of each alert.
 # alerts.test.yml beside this file shows when each fires: `promtool test rules alerts.test.yml`.
 
 groups:
@@ -13,7 +13,7 @@ groups:
         annotations:
           summary: The agent {{ $labels.instance }} is connected to no proxy.
           description: Its services are unreachable. It keeps trying to connect.
-          remedy: Find the reason in its log or with `node status`; docs/OPERATIONS.md#meshagentdisconnected
+          remedy: Find the reason in its log or with `node status`; docs/ALERTS.md#meshagentdisconnected
 
       - alert: MeshAgentBelowDesired
         expr: mesh_agent_connected_proxies < mesh_agent_desired_proxies
@@ -25,7 +25,7 @@ groups:
           description: >-
             It is connected to {{ $value }} of the proxies that it needs. It is reachable, but the loss of
             one more proxy may cut it off.
-          remedy: Read in its log which proxy it cannot reach; docs/OPERATIONS.md#meshagentbelowdesired
+          remedy: Read in its log which proxy it cannot reach; docs/ALERTS.md#meshagentbelowdesired
 
       - alert: MeshAgentsMissing
         # Every proxy reports the same number.
@@ -36,7 +36,7 @@ groups:
         annotations:
           summary: '{{ $value }} expected agents are connected to no proxy.'
           description: They are in proxy.expected_agents_file, and their services are unreachable.
-          remedy: List them with `node status` at a proxy; docs/OPERATIONS.md#meshagentsmissing
+          remedy: List them with `node status` at a proxy; docs/ALERTS.md#meshagentsmissing
 
       - alert: MeshAgentsCloned
         expr: mesh_proxy_agents_cloned > 0
@@ -48,7 +48,7 @@ groups:
           description: >-
             Two machines share one identity. Dials go to whichever has connected last, which may be the
             wrong one.
-          remedy: List them with `node status` at the proxy; docs/OPERATIONS.md#meshagentscloned
+          remedy: List them with `node status` at the proxy; docs/ALERTS.md#meshagentscloned
 
   - name: mesh-proxies
     rules:
@@ -60,7 +60,7 @@ groups:
         annotations:
           summary: The node {{ $labels.instance }} does not answer Prometheus.
           description: The process or its host is down, or its metrics listener is unreachable.
-          remedy: Check whether it runs; docs/OPERATIONS.md#meshnodedown
+          remedy: Check whether it runs; docs/ALERTS.md#meshnodedown
 
       - alert: MeshProxyWithoutPeers
         expr: mesh_proxy_connected_peers == 0 and mesh_proxy_desired_peers > 0
@@ -70,7 +70,7 @@ groups:
         annotations:
           summary: The proxy {{ $labels.instance }} is connected to no other proxy.
           description: Its users reach only the agents that are connected to it.
-          remedy: Find the reason with `node status` and `node peers`; docs/OPERATIONS.md#meshproxywithoutpeers
+          remedy: Find the reason with `node status` and `node peers`; docs/ALERTS.md#meshproxywithoutpeers
 
       - alert: MeshProxyLacksPeers
         expr: 0 < mesh_proxy_connected_peers < mesh_proxy_desired_peers
@@ -82,7 +82,7 @@ groups:
           description: >-
             It is connected to {{ $value }} of the serving proxies. Agents that are connected only to the others are not
             reachable through it.
-          remedy: List them with `node peers`; docs/OPERATIONS.md#meshproxylackspeers
+          remedy: List them with `node peers`; docs/ALERTS.md#meshproxylackspeers
 
       - alert: MeshDrainStuck
         expr: mesh_draining == 1 and time() - mesh_drain_deadline_timestamp_seconds > 60
@@ -92,7 +92,7 @@ groups:
         annotations:
           summary: '{{ $labels.instance }} still runs after its drain deadline.'
           description: Its drain is over its deadline, and the process still runs.
-          remedy: Send it a second SIGTERM, which ends it at once; docs/OPERATIONS.md#meshdrainstuck
+          remedy: Send it a second SIGTERM, which ends it at once; docs/ALERTS.md#meshdrainstuck
 
       - alert: MeshStoreUnreachable
         expr: mesh_store_connected == 0
@@ -102,7 +102,7 @@ groups:
         annotations:
           summary: The proxy {{ $labels.instance }} cannot read its store of tunnels.
           description: Known tunnels continue. Changes have no effect, and a restart would lose them all.
-          remedy: Find the reason with `node tunnel ls`; docs/OPERATIONS.md#meshstoreunreachable
+          remedy: Find the reason with `node tunnel ls`; docs/ALERTS.md#meshstoreunreachable
 
       - alert: MeshConfigReloadFailed
         expr: mesh_config_last_reload_successful == 0
@@ -112,7 +112,7 @@ groups:
         annotations:
           summary: '{{ $labels.instance }} has rejected its new config.'
           description: It keeps the previous config, and would not start again.
-          remedy: Run `node config check` on that host; docs/OPERATIONS.md#meshconfigreloadfailed
+          remedy: Run `node config check` on that host; docs/ALERTS.md#meshconfigreloadfailed
 
       - alert: MeshDenyListRejected
         expr: mesh_problems{kind="deny_list"} > 0
@@ -122,7 +122,7 @@ groups:
         annotations:
           summary: '{{ $labels.instance }} cannot read its list of denied identities.'
           description: The previous list stays in force. Identities that were added since are not denied.
-          remedy: Find the reason with `node status`, and correct the file; docs/OPERATIONS.md#meshdenylistrejected
+          remedy: Find the reason with `node status`, and correct the file; docs/ALERTS.md#meshdenylistrejected
 
       - alert: MeshProblem
         # The other kinds have alerts of their own.
@@ -133,7 +133,7 @@ groups:
         annotations:
           summary: '{{ $labels.instance }} reports a problem: {{ $labels.kind }}.'
           description: It has lasted for half an hour.
-          remedy: Show the problem and its remedy with `node status`; docs/OPERATIONS.md#meshproblem
+          remedy: Show the problem and its remedy with `node status`; docs/ALERTS.md#meshproblem
 
   - name: mesh-traffic
     rules:
@@ -149,7 +149,7 @@ groups:
         annotations:
           summary: '{{ $value | humanizePercentage }} of the dials through {{ $labels.instance }} fail.'
           description: Users get an error, or a reset, where the mesh should have connected them.
-          remedy: Look at the reasons in mesh_dials_total and the access log; docs/OPERATIONS.md#meshdialerrors
+          remedy: Look at the reasons in mesh_dials_total and the access log; docs/ALERTS.md#meshdialerrors
 
       - alert: MeshStreamsBlocked
         # Waiting is normal in bulk transfers. This fires if at least ten streams and more than half of all wait,
@@ -165,7 +165,7 @@ groups:
         annotations:
           summary: '{{ $value | humanize }} streams of {{ $labels.instance }} make little progress.'
           description: The receivers do not read, or the network loses too many packets.
-          remedy: Find the readers in the access log, and look at lost packets; docs/OPERATIONS.md#meshstreamsblocked
+          remedy: Find the readers in the access log, and look at lost packets; docs/ALERTS.md#meshstreamsblocked
 
       - alert: MeshPacketLoss
         expr: >-
@@ -177,7 +177,7 @@ groups:
         annotations:
           summary: '{{ $value | humanizePercentage }} of the packets that {{ $labels.instance }} sends are lost.'
           description: Streams are slow, and connections may break.
-          remedy: Look at UDP buffers first, then at the path; docs/OPERATIONS.md#meshpacketloss
+          remedy: Look at UDP buffers first, then at the path; docs/ALERTS.md#meshpacketloss
 
   - name: mesh-capacity
     rules:
@@ -189,7 +189,7 @@ groups:
         annotations:
           summary: Shard {{ $labels.shard }} of {{ $labels.instance }} is at its limit.
           description: Its thread is busy {{ $value | humanizePercentage }} of the time. Latency grows for all that it serves.
-          remedy: Add a proxy, or a shard (quic.shards); docs/OPERATIONS.md#meshshardbusy
+          remedy: Add a proxy, or a shard (quic.shards); docs/ALERTS.md#meshshardbusy
 
       - alert: MeshConnectionsNearLimit
         expr: >-
@@ -203,7 +203,7 @@ groups:
           description: >-
             {{ if $labels.listen }}Users of the ingress {{ $labels.listen }} will have to wait.{{ else }}Agents,
             peers and users with a certificate will be refused.{{ end }}
-          remedy: Raise the limit, or add a proxy; docs/OPERATIONS.md#meshconnectionsnearlimit
+          remedy: Raise the limit, or add a proxy; docs/ALERTS.md#meshconnectionsnearlimit
 
       - alert: MeshFilesNearLimit
         expr: process_open_fds{job=~"mesh.*"} / process_max_fds{job=~"mesh.*"} > 0.9
@@ -213,7 +213,7 @@ groups:
         annotations:
           summary: '{{ $labels.instance }} has {{ $value | humanizePercentage }} of its file descriptors open.'
           description: When none is left, it accepts no user and reaches no target.
-          remedy: Raise LimitNOFILE of its service; docs/OPERATIONS.md#meshfilesnearlimit
+          remedy: Raise LimitNOFILE of its service; docs/ALERTS.md#meshfilesnearlimit
 
   - name: mesh-certificates
     rules:
@@ -224,7 +224,7 @@ groups:
         annotations:
           summary: A certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}.
           description: After the certificate {{ $labels.certificate }} has expired, new connections with it fail.
-          remedy: Renew it and replace the files; docs/OPERATIONS.md#meshcertificateexpiressoon
+          remedy: Renew it and replace the files; docs/ALERTS.md#meshcertificateexpiressoon
 
       - alert: MeshCertificateExpires
         expr: mesh_cert_expiry_timestamp_seconds - time() < 2 * 86400
@@ -233,7 +233,7 @@ groups:
         annotations:
           summary: A certificate of {{ $labels.instance }} expires within two days, or has expired.
           description: After the certificate {{ $labels.certificate }} has expired, new connections with it fail.
-          remedy: Renew it and replace the files today; docs/OPERATIONS.md#meshcertificateexpires
+          remedy: Renew it and replace the files today; docs/ALERTS.md#meshcertificateexpires
 
       - alert: MeshCertificatesRefused
         expr: >-
@@ -245,4 +245,4 @@ groups:
         annotations:
           summary: '{{ $labels.instance }} refuses certificates: {{ $labels.reason }}.'
           description: A client repeatedly connects with an invalid certificate.
-          remedy: The proxy's log names the address; docs/OPERATIONS.md#meshcertificatesrefused
+          remedy: The proxy's log names the address; docs/ALERTS.md#meshcertificatesrefused

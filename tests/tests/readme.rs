@@ -408,11 +408,11 @@ async fn demo_check_succeeds() -> Result {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn certificate_commands_of_operations() -> Result {
     let _one = DEMO_LOCK.lock().await;
-    let operations = document("docs/OPERATIONS.md")?;
+    let page = document("docs/CERTIFICATES.md")?;
     let machines = Machines::new()?;
     machines.must("own", "node certs init --cluster example.com --dir certs")?;
     machines.must("own", "node certs issue proxy proxy-1 --dir certs")?;
-    let blocks = blocks(section(&operations, "## Certificates")?);
+    let blocks = blocks(&page);
     let commands: Vec<_> = blocks.iter().flat_map(Block::commands).collect();
     assert_eq!(commands.len(), 3, "{commands:?}");
     for line in commands {

@@ -163,7 +163,7 @@ fn balancer(
     accepted: &AcceptedConnection,
     others: &[Result<NodeName, DialFailure>],
 ) -> Finding {
-    const KEEP: &str = "a load balancer must keep a client's address and port with one proxy for as long as packets arrive: see \"Behind a load balancer\" in docs/OPERATIONS.md";
+    const KEEP: &str = "a load balancer must keep a client's address and port with one proxy for as long as packets arrive: see \"Behind a load balancer\" in docs/PROXIES.md";
     if let Some(error) = accepted.connection.close_reason() {
         let found = format!(
             "the connection to {} at {remote} was lost: {error}",

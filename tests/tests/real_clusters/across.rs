@@ -44,10 +44,10 @@ fn across(kind: StoreKind) -> Result {
     tunnel_gets_new_addresses(&site)
 }
 
-/// Runs the commands of docs/OPERATIONS.md.
+/// Runs the commands of docs/CLUSTERS.md.
 #[test]
 fn tunnel_commands_of_operations() -> Result {
-    let manual = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/OPERATIONS.md");
+    let manual = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/CLUSTERS.md");
     let manual = fs::read_to_string(manual)?;
     let section = manual.split("## Connecting two clusters\n").nth(1);
     let section = section

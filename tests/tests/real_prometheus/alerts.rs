@@ -40,17 +40,17 @@ fn alerts_fire_when_they_should() -> Result {
     Ok(())
 }
 
-/// docs/OPERATIONS.md has a remedy for each alert, under the alert's name.
+/// docs/ALERTS.md has a remedy for each alert, under the alert's name.
 #[test]
 fn remedies_are_documented() -> Result {
     let alerts = text("deploy/prometheus/alerts.yml")?;
-    let operations = text("docs/OPERATIONS.md")?;
-    let mut headings: BTreeSet<&str> = operations
+    let page = text("docs/ALERTS.md")?;
+    let mut headings: BTreeSet<&str> = page
         .lines()
-        .filter_map(|line| line.strip_prefix("### Mesh"))
+        .filter_map(|line| line.strip_prefix("## Mesh"))
         .collect();
     for (alert, remedy) in remedies(&alerts) {
-        let anchor = format!("docs/OPERATIONS.md#{}", alert.to_lowercase());
+        let anchor = format!("docs/ALERTS.md#{}", alert.to_lowercase());
         ensure!(remedy.ends_with(&anchor), "{alert}: {remedy}");
         let heading = alert.strip_prefix("Mesh").unwrap_or(alert);
         ensure!(headings.remove(heading), "{alert} is not explained");
@@ -59,11 +59,12 @@ fn remedies_are_documented() -> Result {
         headings.is_empty(),
         "headings without an alert: {headings:?}"
     );
+    let monitoring = text("docs/MONITORING.md")?;
     // An alert with a misspelt metric would never fire.
     for name in metric_names(&alerts) {
         let row = format!("| `{name}` |");
         ensure!(
-            operations.contains(&row),
+            monitoring.contains(&row),
             "{name} is not a documented metric"
         );
     }

@@ -40,7 +40,7 @@ fn families(exposition: &str) -> Result<BTreeMap<String, Family>> {
     Ok(families)
 }
 
-/// A row of the metrics table in docs/OPERATIONS.md.
+/// A row of the metrics table in docs/MONITORING.md.
 struct Row<'t> {
     name: &'t str,
     kind: &'t str,
@@ -48,9 +48,8 @@ struct Row<'t> {
     role: &'t str,
 }
 
-fn rows(operations: &str) -> Vec<Row<'_>> {
-    operations
-        .lines()
+fn rows(page: &str) -> Vec<Row<'_>> {
+    page.lines()
         .filter(|line| line.starts_with("| `mesh_"))
         .filter_map(|line| {
             let cells: Vec<&str> = line.split('|').map(str::trim).collect();
@@ -67,14 +66,14 @@ fn rows(operations: &str) -> Vec<Row<'_>> {
         .collect()
 }
 
-/// promtool reports no problem, and docs/OPERATIONS.md documents exactly the existing metrics.
+/// promtool reports no problem, and docs/MONITORING.md documents exactly the existing metrics.
 #[tokio::test]
 async fn metrics_are_valid_and_documented() -> Result {
     let mut site = Site::new(1, 1)?;
     site.start_proxy(0, 1, "[store]\nurl = \"redb:store.redb\"\n")?;
     site.start_agent(1, &[0], 0)?;
-    let operations = text("docs/OPERATIONS.md")?;
-    let rows = rows(&operations);
+    let page = text("docs/MONITORING.md")?;
+    let rows = rows(&page);
     for (role, listener) in [
         ("proxy", site.proxies[0].admin),
         ("agent", site.agents[0].admin),
@@ -111,7 +110,7 @@ async fn metrics_are_valid_and_documented() -> Result {
         }
         ensure!(
             found.is_empty(),
-            "docs/OPERATIONS.md lacks these metrics of the {role}: {found:?}"
+            "docs/MONITORING.md lacks these metrics of the {role}: {found:?}"
         );
     }
     Ok(())

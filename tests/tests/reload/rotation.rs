@@ -15,7 +15,7 @@ use tokio::task::JoinSet;
 
 use crate::reload::support::{EchoConnection, Installed, agent, port, proxy};
 
-/// Follows the procedure of docs/OPERATIONS.md while users send requests through both proxies: first both authorities
+/// Follows the procedure of docs/CERTIFICATES.md while users send requests through both proxies: first both authorities
 /// on all nodes, then new certificates, then only the new authority.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_authority_is_replaced_without_a_failed_request() -> Result {
