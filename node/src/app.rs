@@ -158,7 +158,7 @@ pub struct Bound {
 /// Applies revocations from a config while the node drains, because a drain may take hours.
 #[derive(Debug)]
 pub(crate) enum Revoker {
-    Proxy(Arc<proxy::Shared>),
+    Proxy(Arc<proxy::ProxySettings>),
     Agent(Arc<agent::Shared>),
 }
 
@@ -376,7 +376,7 @@ impl Bound {
     /// Returns a handle that applies revocations while [`Bound::notice`] or [`Bound::shutdown`] runs.
     pub(crate) fn revoker(&self) -> Revoker {
         match &self.role {
-            Role::Proxy(proxy) => Revoker::Proxy(proxy.shared()),
+            Role::Proxy(proxy) => Revoker::Proxy(proxy.settings()),
             Role::Agent(agent) => Revoker::Agent(agent.shared()),
         }
     }

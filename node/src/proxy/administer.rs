@@ -1,7 +1,7 @@
 //! Serves the admin API to users, on streams of their connections.
 
 use std::fmt;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use axum::{Extension, Router};
@@ -13,8 +13,7 @@ use mesh_proto::refusal::Reason;
 use mesh_proto::wire::Refused;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use super::Shared;
-use super::inbound::Inbound;
+use super::router::Inbound;
 
 /// The client of an admin request. An extension of each request.
 #[derive(Debug, Clone)]
@@ -49,44 +48,19 @@ const EXCHANGES_MAX: usize = 32;
 /// The most concurrent requests of one connection.
 const EXCHANGES_OF_ONE_MAX: usize = 4;
 
-/// The routes of the admin API, if the node has one. They refer to the proxy that serves them, so that the proxy
-/// must drop them when it ends.
+/// The routes of the admin API, if the node has one, and the limit of all requests.
 #[derive(Debug)]
 pub(super) struct Administration {
-    routes: Mutex<Option<Router>>,
+    pub(super) routes: OnceLock<Router>,
     exchanges: Arc<Semaphore>,
 }
 
 impl Default for Administration {
     fn default() -> Self {
         Self {
-            routes: Mutex::default(),
+            routes: OnceLock::new(),
             exchanges: Arc::new(Semaphore::new(EXCHANGES_MAX)),
         }
-    }
-}
-
-impl Administration {
-    /// Replaces the routes.
-    pub(super) fn serve(&self, routes: Router) {
-        *self.routes.lock().unwrap_or_else(PoisonError::into_inner) = Some(routes);
-    }
-
-    /// Removes the routes.
-    pub(super) fn withdraw(&self) {
-        // Bound, so that the routes are dropped after the lock is released.
-        let _routes = self
-            .routes
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .take();
-    }
-
-    fn routes(&self) -> Option<Router> {
-        self.routes
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()
     }
 }
 
@@ -120,23 +94,21 @@ impl Exchanges {
 
 /// Serves one request. The routes check the user's permission.
 pub(super) async fn serve(
-    shared: &Shared,
+    administration: &Administration,
     user: &NodeName,
     exchanges: &Exchanges,
-    inbound: Inbound,
+    inbound: Inbound<'_>,
 ) {
-    let Some(routes) = shared.administration.routes() else {
+    let Some(routes) = administration.routes.get().cloned() else {
         let what = "this proxy is part of an application without an admin API";
-        inbound
-            .refuse(Refused::new(Reason::Unsupported, what))
-            .await;
+        inbound.refuse(Reason::Unsupported, what).await;
         return;
     };
-    let _exchange = match exchanges.begin(&shared.administration) {
+    let _exchange = match exchanges.begin(administration) {
         Ok(exchange) => exchange,
         Err(refused) => {
             tracing::debug!(%user, why = %refused.message, "a request to the admin API was refused");
-            inbound.refuse(refused).await;
+            inbound.refuse(refused.reason, &refused.message).await;
             return;
         }
     };

@@ -8,14 +8,10 @@ use mesh_proto::name::{AgentName, NodeName};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::Shared;
 use super::session::{Ending, Session};
 
 /// The most agents whose last disconnect is remembered. An entry takes about 200 bytes.
 const GONE_MAX: usize = 10_000;
-
-/// The interval between counts of the missing agents.
-const LOOK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Peers report the end of a session here a little later and with less detail. Their reports within this time are
 /// ignored.
@@ -64,7 +60,7 @@ pub(super) struct EndedSession {
 
 /// The last disconnects and the expected agents.
 #[derive(Debug)]
-pub(super) struct Agents {
+pub(super) struct AbsentAgents {
     ends: Mutex<Ends>,
     expected: watch::Sender<Arc<BTreeSet<NodeName>>>,
 }
@@ -99,7 +95,7 @@ impl Ends {
     }
 }
 
-impl Agents {
+impl AbsentAgents {
     pub(super) fn new(expected: BTreeSet<NodeName>) -> Self {
         Self {
             ends: Mutex::default(),
@@ -119,6 +115,11 @@ impl Agents {
     /// The expected agents.
     pub(super) fn expected(&self) -> Arc<BTreeSet<NodeName>> {
         self.expected.borrow().clone()
+    }
+
+    /// Subscribes to changes of the expected agents.
+    pub(super) fn watch_expected(&self) -> watch::Receiver<Arc<BTreeSet<NodeName>>> {
+        self.expected.subscribe()
     }
 
     /// Forgets the last disconnect of an agent that has connected here.
@@ -147,7 +148,7 @@ impl Agents {
     }
 
     /// Records that an agent which is connected to no proxy now has disconnected from a peer.
-    fn lost(&self, agent: NodeName, proxy: &NodeName, cause: Cause) {
+    pub(super) fn lost(&self, agent: NodeName, proxy: &NodeName, cause: Cause) {
         let mut ends = self.ends();
         let now = Instant::now();
         let is_known = ends
@@ -179,74 +180,6 @@ impl Agents {
     pub(super) fn disconnected(&self) -> Vec<NodeName> {
         self.ends().by_agent.keys().cloned().collect()
     }
-}
-
-impl Shared {
-    /// Whether an agent is connected, here or at a peer.
-    pub(super) fn is_connected(&self, agent: &AgentName) -> bool {
-        self.sessions.has(agent) || !self.routes_of(agent).holders(agent).is_empty()
-    }
-
-    /// Handles the report of a peer that it no longer holds an agent.
-    pub(super) fn left_peer(&self, agent: &AgentName, peer: &NodeName) {
-        if let Some(name) = agent.node()
-            && !self.is_connected(agent)
-        {
-            self.agents.lost(name, peer, Cause::AtPeer);
-        }
-    }
-
-    /// Handles the end of a peer to which only these agents were connected.
-    pub(super) fn gone_with_peer(&self, agents: Vec<AgentName>, peer: &NodeName) {
-        for agent in agents {
-            if let Some(name) = agent.node()
-                && !self.is_connected(&agent)
-            {
-                self.agents.lost(name, peer, Cause::WithPeer);
-            }
-        }
-    }
-
-    /// The expected agents that no proxy of the cluster holds, as far as this one knows.
-    pub(super) fn missing_agents(&self) -> Vec<NodeName> {
-        let expected = self.agents.expected();
-        expected
-            .iter()
-            .filter(|name| !self.is_connected(&AgentName::from(*name)))
-            .cloned()
-            .collect()
-    }
-}
-
-/// Counts the missing agents until the proxy ends. Does not count while the proxy joins, because it does not know
-/// the agents of its peers yet.
-pub(super) async fn count_missing(shared: Arc<Shared>) {
-    let counted = async {
-        let mut expected = shared.agents.expected.subscribe();
-        let mut phase = shared.phase.subscribe();
-        loop {
-            // Cannot fail: `shared` owns the senders.
-            let _ = phase
-                .wait_for(|phase| *phase != super::Phase::Joining)
-                .await;
-            let none = expected.borrow_and_update().is_empty();
-            let missing = shared.missing_agents().len();
-            let gauge = &shared.metrics.agents_missing;
-            gauge.set(i64::try_from(missing).unwrap_or(i64::MAX));
-            let pause = async {
-                if none {
-                    std::future::pending::<()>().await;
-                }
-                tokio::time::sleep(LOOK_INTERVAL).await;
-            };
-            tokio::select! {
-                biased;
-                _ = expected.changed() => {}
-                () = pause => {}
-            }
-        }
-    };
-    let _: Option<std::convert::Infallible> = shared.cut.run_until_cancelled(counted).await;
 }
 
 #[cfg(test)]
@@ -289,7 +222,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn late_reports_of_peers_are_ignored() {
-        let agents = Agents::new(BTreeSet::new());
+        let agents = AbsentAgents::new(BTreeSet::new());
         let of_a_session = Disconnect {
             session: Some(EndedSession {
                 remote: "192.0.2.1:4000".into(),

@@ -6,16 +6,16 @@ use std::time::Duration;
 use mesh_proto::close::CloseCode;
 use mesh_proto::wire::{Answer, Opened, WireError};
 
-use super::Shared;
+use super::environment::Environment;
 use crate::quic::Connection;
 
 /// The longest duration of such a connection: path MTU discovery takes some seconds.
 const DURATION_MAX: Duration = Duration::from_secs(15);
 
 /// Encodes the answer that this proxy accepts the node, with the time of its clock.
-pub(super) fn answer(shared: &Shared) -> Result<Vec<u8>, WireError> {
-    let opened = Opened::with_clock(shared.clock.unix_millis());
-    shared.hooks.encode(&Answer::Opened(opened))
+pub(super) fn answer(env: &Environment) -> Result<Vec<u8>, WireError> {
+    let opened = Opened::with_clock(env.clock.unix_millis());
+    env.hooks.encode(&Answer::Opened(opened))
 }
 
 /// Keeps the connection open until the other side closes it, but at most [`DURATION_MAX`].

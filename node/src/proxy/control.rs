@@ -8,26 +8,33 @@ use mesh_proto::close::CloseCode;
 use mesh_proto::name::{AgentName, NodeName};
 use mesh_proto::refusal::Reason;
 use mesh_proto::wire::{
-    AgentFrame, AgentHello, Answer, Draining, Member, Members, Open, Opened, ProxyFrame,
-    ProxyHello, Refused, Released, WireError,
+    AgentFrame, AgentHello, Answer, Member, Members, Open, Opened, ProxyFrame, ProxyHello, Refused,
+    Released, WireError,
 };
-use quinn::{ConnectionError, ReadError};
 use rand::Rng as _;
 use tokio::runtime::Handle;
 use tokio::time::Instant;
 
-use super::mesh::REFRESH_INTERVAL;
+use super::directory::AgentDirectory;
+use super::environment::Environment;
+use super::lifecycle::Lifecycle;
+use super::mesh::{Mesh, REFRESH_INTERVAL};
 use super::metrics::HandshakeRefusal;
+use super::router::Router;
 use super::routing::Row;
-use super::session::{Ending, NewSession, Registration};
-use super::{Phase, Shared, check, grants};
+use super::session::{Ending, NewSession, Registration, Session};
+use super::settings::ProxySettings;
+use super::spread::spread_ms;
+use super::{Phase, check, grants};
 use crate::config::DuplicateNames;
 use crate::denied;
 use crate::hooks::Connected;
 use crate::metrics::GaugeGuard;
 use crate::quic::frames::{FrameError, FrameReader};
-use crate::quic::transport;
-use crate::quic::{Connection, RecvStream, SendStream};
+use crate::quic::{
+    CloseReason, Connection, ConnectionError, ReadError, RecvStream, SendStream, WriteError,
+    transport,
+};
 use crate::tasks::Tasks;
 use crate::trust::Side;
 
@@ -53,7 +60,7 @@ enum HelloError {
     #[error(transparent)]
     Frame(#[from] FrameError),
     #[error(transparent)]
-    Write(#[from] quinn::WriteError),
+    Write(#[from] WriteError),
     #[error(transparent)]
     Encode(#[from] WireError),
 }
@@ -69,7 +76,7 @@ impl HelloError {
             // Not counted: the caller handles it first.
             Self::CheckOnly => (CloseCode::Done, HandshakeRefusal::Abandoned),
             // This proxy closes all connections at the end of its drain.
-            Self::Connection(ConnectionError::LocallyClosed) => {
+            Self::Connection(error) if CloseReason::of(error) == CloseReason::Local => {
                 (CloseCode::Draining, HandshakeRefusal::Overloaded)
             }
             Self::Connection(_) | Self::Write(_) | Self::Frame(FrameError::Read(_)) => {
@@ -95,348 +102,325 @@ struct Control {
     row: Option<Row>,
 }
 
-/// The client of a connection that uses the agent protocol.
-#[derive(Debug, Clone)]
-pub(super) struct AgentClient {
-    /// The name under which it can be dialled. It comes from the certificate alone.
-    pub(super) agent: AgentName,
-    /// The name of the proxy, if another cluster's proxy has connected.
-    pub(super) proxy: Option<NodeName>,
-    /// The identity in that certificate.
-    pub(super) identity: Identity,
+/// Serves the connections of agents, and those of the proxies of other clusters.
+#[derive(Debug)]
+pub(super) struct AgentServer {
+    pub(super) env: Arc<Environment>,
+    pub(super) settings: Arc<ProxySettings>,
+    pub(super) lifecycle: Arc<Lifecycle>,
+    pub(super) directory: Arc<AgentDirectory>,
+    pub(super) mesh: Arc<Mesh>,
+    pub(super) router: Arc<Router>,
 }
 
-/// Serves an agent's connection, or that of another cluster's proxy, until it ends.
-pub(super) async fn serve(shared: Arc<Shared>, connection: Connection, client: AgentClient) {
-    let AgentClient { agent, proxy, .. } = client.clone();
-    let timeout = shared.config().common.quic.handshake_timeout;
-    let greeted = tokio::time::timeout(timeout, greet(&shared, &connection, client))
-        .await
-        .unwrap_or(Err(HelloError::Timeout(timeout)));
-    let (control, mut registration) = match greeted {
-        Ok(greeted) => greeted,
-        Err(HelloError::CheckOnly) => return check::keep_open(&connection).await,
-        Err(error) => {
-            let (code, refusal) = error.verdict();
-            shared.metrics.refused(refusal);
-            tracing::warn!(
-                %agent, cluster_proxy = proxy.as_ref().map(NodeName::as_str), remote = %connection.remote_address(), %error,
-                "an agent connected but did not become a session"
-            );
-            connection.close(code.code().into(), error.to_string().as_bytes());
-            return;
-        }
-    };
-    let session = registration.session.clone();
-    match (&proxy, agent.node()) {
-        (Some(proxy), _) => {
-            tracing::info!(cluster = %agent, cluster_proxy = %proxy, session = session.id, remote = %session.remote, version = session.version, "a proxy of another cluster connected");
-        }
-        (None, node) => {
-            tracing::info!(%agent, session = session.id, remote = %session.remote, version = session.version, "agent connected");
-            if let Some(agent) = node {
-                shared.hooks.connected(&Connected {
-                    agent,
-                    proxy: shared.name.clone(),
-                    remote: session.remote,
-                });
+impl AgentServer {
+    /// Serves an agent's connection, or that of another cluster's proxy, until it ends.
+    pub(super) async fn serve(&self, connection: Connection, identity: Identity) {
+        // The certificate alone decides the name. The proxies of another cluster share the name of that cluster.
+        let (agent, proxy) = if identity.cluster == self.settings.cluster {
+            (AgentName::from(&identity.name), None)
+        } else {
+            (
+                AgentName::from(&identity.cluster),
+                Some(identity.name.clone()),
+            )
+        };
+        let timeout = self.settings.handshake_timeout();
+        let greeted = tokio::time::timeout(timeout, self.greet(&connection, &agent, identity))
+            .await
+            .unwrap_or(Err(HelloError::Timeout(timeout)));
+        let (control, mut registration) = match greeted {
+            Ok(greeted) => greeted,
+            Err(HelloError::CheckOnly) => return check::keep_open(&connection).await,
+            Err(error) => {
+                let (code, refusal) = error.verdict();
+                self.env.metrics.refused(refusal);
+                tracing::warn!(
+                    %agent, cluster_proxy = proxy.as_ref().map(NodeName::as_str), remote = %connection.remote_address(), %error,
+                    "an agent connected but did not become a session"
+                );
+                connection.close(code.code().into(), error.to_string().as_bytes());
+                return;
+            }
+        };
+        let session = registration.session.clone();
+        match (&proxy, agent.node()) {
+            (Some(proxy), _) => {
+                tracing::info!(cluster = %agent, cluster_proxy = %proxy, session = session.id, remote = %session.remote, version = session.version, "a proxy of another cluster connected");
+            }
+            (None, node) => {
+                tracing::info!(%agent, session = session.id, remote = %session.remote, version = session.version, "agent connected");
+                if let Some(agent) = node {
+                    self.env.hooks.connected(&Connected {
+                        agent,
+                        proxy: self.settings.name.clone(),
+                        remote: session.remote,
+                    });
+                }
             }
         }
-    }
 
-    let mut dials = Tasks::new("dial of an agent");
-    registration.ending = converse(&shared, &connection, control, &registration, &mut dials).await;
-    if let Some((ending, _)) = session.ended() {
-        registration.ending = ending;
-    }
-    let ending = registration.ending;
-    if ending == Ending::ProtocolError {
-        connection.close(
-            CloseCode::ProtocolError.code().into(),
-            b"protocol error on the control stream",
-        );
-    }
-    shared
-        .agents
-        .ended(&shared.config().common.name, &session, ending);
-    drop(registration);
-    shared.agent_changes.notify(&agent);
-    match ending {
-        Ending::Left | Ending::Drained => {
-            tracing::info!(%agent, session = session.id, reason = ending.as_str(), "agent disconnected");
+        let mut dials = Tasks::new("dial of an agent");
+        registration.ending = self
+            .converse(&connection, control, &registration, &mut dials)
+            .await;
+        if let Some((ending, _)) = session.ended() {
+            registration.ending = ending;
         }
-        Ending::Untrusted if proxy.is_none() => {
-            tracing::warn!(%agent, session = session.id, why = session.ended().map(|(_, why)| why), "ended a session of an agent");
-        }
-        Ending::Untrusted => {
-            tracing::warn!(
-                cluster = %agent, cluster_proxy = proxy.as_ref().map(NodeName::as_str), session = session.id, why = session.ended().map(|(_, why)| why),
-                "ended a session of another cluster, which is no longer trusted"
+        let ending = registration.ending;
+        if ending == Ending::ProtocolError {
+            connection.close(
+                CloseCode::ProtocolError.code().into(),
+                b"protocol error on the control stream",
             );
         }
-        Ending::Kicked => {
-            tracing::info!(%agent, session = session.id, why = session.ended().map(|(_, why)| why), "closed a session of an agent for an operator");
-        }
-        Ending::IdleTimeout
-        | Ending::ClosedByAgent
-        | Ending::Reset
-        | Ending::ProtocolError
-        | Ending::TransportError => {
-            let why = connection.close_reason().map(|reason| reason.to_string());
-            tracing::warn!(
-                %agent, session = session.id, reason = ending.as_str(), why,
-                "agent lost; it will come back by itself unless its host or network is down"
-            );
-        }
+        self.directory
+            .absent
+            .ended(&self.settings.name, &session, ending);
+        drop(registration);
+        self.directory.changes.notify(&agent);
+        log_disconnect(&session, ending);
+        // Their streams have ended with the connection.
+        dials.join_all().await;
     }
-    // Their streams have ended with the connection.
-    dials.join_all().await;
-}
 
-/// Exchanges hellos. The agent is registered before it receives the answer, so that dials work as soon as it knows
-/// that it is connected.
-async fn greet(
-    shared: &Arc<Shared>,
-    connection: &Connection,
-    client: AgentClient,
-) -> Result<(Control, Registration), HelloError> {
-    let AgentClient {
-        agent,
-        proxy,
-        identity,
-    } = client;
-    let (send, recv) = connection.accept_bi().await?;
-    let (mut send, mut recv, mut reader) = (send, recv, FrameReader::default());
-    match reader.next::<Open>(&mut recv).await? {
-        Open::Control(control) if control.is_check_only() => {
-            send.write_all(&check::answer(shared)?).await?;
+    /// Exchanges hellos. The agent is registered before it receives the answer, so that dials work as soon as it knows
+    /// that it is connected.
+    async fn greet(
+        &self,
+        connection: &Connection,
+        agent: &AgentName,
+        identity: Identity,
+    ) -> Result<(Control, Registration), HelloError> {
+        let (mut send, mut recv) = connection.accept_bi().await?;
+        let mut reader = FrameReader::default();
+        let Open::Control(open) = reader.next(&mut recv).await? else {
+            return Err(HelloError::NotControl);
+        };
+        if open.is_check_only() {
+            send.write_all(&check::answer(&self.env)?).await?;
             return Err(HelloError::CheckOnly);
         }
-        Open::Control(_) => {}
-        Open::Dial(_)
-        | Open::Routes(_)
-        | Open::Find(_)
-        | Open::ClusterRoutes(_)
-        | Open::Admin(_) => {
-            return Err(HelloError::NotControl);
+        let AgentFrame::Hello(AgentHello {
+            instance,
+            version,
+            services,
+            ..
+        }) = reader.next::<AgentFrame>(&mut recv).await?
+        else {
+            return Err(HelloError::NotHello);
+        };
+        // The proxies of another cluster share one name here.
+        if self.settings.config().duplicate_names == DuplicateNames::Refuse && !agent.is_cluster() {
+            let others = self.directory.instances(agent);
+            if others.iter().any(|other| *other != instance) {
+                let why = "another process is connected under this name, and proxy.duplicate_names is \"refuse\"; stop it, or issue this one its own certificate";
+                let refused = Refused::new(Reason::NotAllowed, why);
+                send.write_all(&self.env.hooks.encode(&Answer::Refused(refused))?)
+                    .await?;
+                return Err(HelloError::Duplicate);
+            }
         }
-    }
-    let AgentFrame::Hello(AgentHello {
-        instance,
-        version,
-        services,
-        ..
-    }) = reader.next::<AgentFrame>(&mut recv).await?
-    else {
-        return Err(HelloError::NotHello);
-    };
-    // The proxies of another cluster share one name here.
-    if shared.config().duplicate_names == DuplicateNames::Refuse && !agent.is_cluster() {
-        let others = shared.instances(&agent);
-        if others.iter().any(|other| *other != instance) {
-            let why = "another process is connected under this name, and proxy.duplicate_names is \"refuse\"; stop it, or issue this one its own certificate";
-            let refused = Refused::new(Reason::NotAllowed, why);
-            send.write_all(&shared.hooks.encode(&Answer::Refused(refused))?)
-                .await?;
-            return Err(HelloError::Duplicate);
+        let registration = self.directory.sessions.register(NewSession {
+            agent: agent.clone(),
+            proxy: agent.is_cluster().then(|| identity.name.clone()),
+            identity,
+            instance,
+            version,
+            services,
+            connection: connection.clone(),
+            runtime: Handle::current(),
+        });
+        // Trust may have changed since the handshake. Later changes find this session among the registered ones.
+        if let Some(cluster) = agent.cluster()
+            && let Err(why) = self
+                .settings
+                .trust
+                .judge(&cluster, connection, Side::Client)
+        {
+            return Err(HelloError::Untrusted(why));
         }
-    }
-    let registration = shared.sessions.register(NewSession {
-        agent: agent.clone(),
-        proxy,
-        identity,
-        instance,
-        version,
-        services,
-        connection: connection.clone(),
-        runtime: Handle::current(),
-    });
-    // Trust may have changed since the handshake. Later changes find this session among the registered ones.
-    if let Some(cluster) = agent.cluster()
-        && let Err(why) = shared.trust.judge(&cluster, connection, Side::Client)
-    {
-        return Err(HelloError::Untrusted(why));
-    }
-    denied::judge(&shared.config().common, &registration.session.identity)
+        denied::judge(
+            &self.settings.config().common,
+            &registration.session.identity,
+        )
         .map_err(HelloError::Denied)?;
-    shared.agents.connected(&agent);
-    // Dials go to the newest session first.
-    shared.agent_changes.notify(&agent);
-    let row = shared
-        .routes_of(&agent)
-        .hold(registration.session.agent.clone(), instance);
-    row.shared().await;
-    let config = shared.config();
-    let sent_members = shared.mesh.view();
-    let mut answer = shared.hooks.encode(&Answer::Opened(Opened::default()))?;
-    answer.extend(shared.hooks.encode(&ProxyFrame::Hello(ProxyHello {
-        name: config.common.name.clone(),
-        cluster: config.common.cluster.clone(),
-        epoch: shared.mesh.start().epoch,
-        group: config.group.clone(),
-        generation: config.generation,
-        agent_connection_count: config.agent_connection_count,
-        version: env!("CARGO_PKG_VERSION").into(),
-        ext: Vec::new(),
-    }))?);
-    answer.extend(
-        shared
-            .hooks
-            .encode(&members(shared, sent_members.clone()))?,
-    );
-    send.write_all(&answer).await?;
-    reader.converse();
-    let streams = grants::agent_streams(&shared.policy(), &config.common.quic, &agent);
-    transport::admit(connection, &config.common.quic, streams);
-    let control = Control {
-        send,
-        recv,
-        reader,
-        sent_members,
-        row: Some(row),
-    };
-    Ok((control, registration))
-}
+        self.directory.absent.connected(agent);
+        // Dials go to the newest session first.
+        self.directory.changes.notify(agent);
+        let row = self
+            .directory
+            .routes_of(agent)
+            .hold(registration.session.agent.clone(), instance);
+        row.shared().await;
+        let config = self.settings.config();
+        let sent_members = self.mesh.view();
+        let mut answer = self.env.hooks.encode(&Answer::Opened(Opened::default()))?;
+        answer.extend(self.env.hooks.encode(&ProxyFrame::Hello(ProxyHello {
+            name: config.common.name.clone(),
+            cluster: config.common.cluster.clone(),
+            epoch: self.mesh.start().epoch,
+            group: config.group.clone(),
+            generation: config.generation,
+            agent_connection_count: config.agent_connection_count,
+            version: env!("CARGO_PKG_VERSION").into(),
+            ext: Vec::new(),
+        }))?);
+        answer.extend(self.env.hooks.encode(&self.members(sent_members.clone()))?);
+        send.write_all(&answer).await?;
+        reader.converse();
+        let streams = grants::agent_streams(&self.settings.policy(), &config.common.quic, agent);
+        transport::admit(connection, &config.common.quic, streams);
+        let control = Control {
+            send,
+            recv,
+            reader,
+            sent_members,
+            row: Some(row),
+        };
+        Ok((control, registration))
+    }
 
-async fn converse(
-    shared: &Arc<Shared>,
-    connection: &Connection,
-    mut control: Control,
-    registration: &Registration,
-    dials: &mut Tasks,
-) -> Ending {
-    let session = &registration.session;
-    let mut phase = shared.phase.subscribe();
-    let mut is_drain_sent = false;
-    let mut changes = shared.mesh.changes();
-    // A random share, so that agents that connected together are not all notified together.
-    let share = shared.random.generator().random_range(0.5..1.0);
-    let mut refresh = Instant::now() + REFRESH_INTERVAL.mul_f64(share);
-    let mut notify_at: Option<Instant> = None;
-    // After this time, the session of an earlier process of the same name has ended.
-    let clone_check = {
-        let config = shared.config();
-        let quic = &config.common.quic;
-        tokio::time::sleep(quic.idle_timeout + quic.keepalive)
-    };
-    tokio::pin!(clone_check);
-    let mut clones_checked = false;
-    let mut cloned = None;
-    loop {
-        if !is_drain_sent && matches!(*phase.borrow_and_update(), Phase::Draining) {
-            is_drain_sent = true;
-            let until = *shared.drain_until.borrow();
-            let left = until.map_or(Duration::ZERO, |until| {
-                until.saturating_duration_since(Instant::now())
-            });
-            let deadline_ms = u64::try_from(left.as_millis()).unwrap_or(u64::MAX);
-            let notice = ProxyFrame::Draining(Draining {
-                deadline_ms,
-                ext: Vec::new(),
-            });
-            if send(shared, &mut control.send, &notice).await.is_err() {
-                return broken(connection);
-            }
-        }
-        tokio::select! {
-            biased;
-            frame = control.reader.next::<AgentFrame>(&mut control.recv) => match frame {
-                Ok(AgentFrame::Services(services)) => {
-                    if let Some(end) = services.certificate_end() {
-                        session.set_certificate_end(end);
-                    }
-                    session.set_services(services.services);
-                    // An agent sends its services after each change of its config.
-                    shared.agent_changes.notify_reconfigured(&session.agent);
-                }
-                Ok(AgentFrame::Connections(connections)) => {
-                    session.set_connections(connections.desired, connections.connected);
-                }
-                Ok(AgentFrame::Leaving(leaving)) => {
-                    if !session.is_leaving() {
-                        tracing::info!(agent = %session.agent, session = session.id, deadline_ms = leaving.deadline_ms, "agent leaves");
-                    }
-                    let accepts_dials = leaving.accepts_dials();
-                    session.set_leaving(accepts_dials);
-                    control.row = None;
-                    shared.agent_changes.notify(&session.agent);
-                    if !accepts_dials && send(shared, &mut control.send, &ProxyFrame::Released(Released::default())).await.is_err() {
-                        return broken(connection);
-                    }
-                }
-                Ok(AgentFrame::Hello(_)) => {
-                    tracing::warn!(agent = %session.agent, session = session.id, "the agent said hello twice");
-                    return Ending::ProtocolError;
-                }
-                Err(FrameError::Read(ReadError::ConnectionLost(error))) => return Ending::of(&error),
-                Err(error) => {
-                    // A closing connection ends its streams first.
-                    if let Some(reason) = connection.close_reason() {
-                        return Ending::of(&reason);
-                    }
-                    tracing::warn!(agent = %session.agent, session = session.id, %error, "the agent violated the protocol on its control stream");
-                    return Ending::ProtocolError;
-                }
-            },
-            stream = connection.accept_bi() => match stream {
-                Ok((send, recv)) => dials.spawn_until(&shared.cut, grants::serve(shared.clone(), session.agent.clone(), send, recv)),
-                Err(error) => return Ending::of(&error),
-            },
-            () = dials.reap() => {}
-            () = changes.changed(), if notify_at.is_none() => {
-                // A rollout of proxies causes many changes, which are sent together.
-                notify_at = Some(Instant::now() + COALESCE);
-            }
-            () = tokio::time::sleep_until(notify_at.unwrap_or(refresh)) => {
-                let all = shared.mesh.view();
-                let updates: Vec<Member> = match notify_at.take() {
-                    Some(_) => changed_members(&control.sent_members, &all),
-                    None => {
-                        refresh = Instant::now() + REFRESH_INTERVAL;
-                        all.clone()
-                    }
-                };
-                control.sent_members = all;
-                session.count_packets(&shared.node_metrics);
-                if cloned.is_some() && shared.instances(&session.agent).len() < 2 {
-                    session.set_cloned(false);
-                    cloned = None;
-                }
-                if send(shared, &mut control.send, &members(shared, updates)).await.is_err() {
+    async fn converse(
+        &self,
+        connection: &Connection,
+        mut control: Control,
+        registration: &Registration,
+        dials: &mut Tasks,
+    ) -> Ending {
+        let session = &registration.session;
+        let mut phase = self.lifecycle.phases();
+        let mut is_drain_sent = false;
+        let mut changes = self.mesh.changes();
+        // A random share, so that agents that connected together are not all notified together.
+        let share = self.env.random.generator().random_range(0.5..1.0);
+        let mut refresh = Instant::now() + REFRESH_INTERVAL.mul_f64(share);
+        let mut notify_at: Option<Instant> = None;
+        // After this time, the session of an earlier process of the same name has ended.
+        let clone_check = {
+            let config = self.settings.config();
+            let quic = &config.common.quic;
+            tokio::time::sleep(quic.idle_timeout + quic.keepalive)
+        };
+        tokio::pin!(clone_check);
+        let mut clones_checked = false;
+        let mut cloned = None;
+        loop {
+            if !is_drain_sent && matches!(*phase.borrow_and_update(), Phase::Draining) {
+                is_drain_sent = true;
+                let notice = self.lifecycle.draining_frame(Duration::ZERO);
+                if self.send(&mut control.send, &notice).await.is_err() {
                     return broken(connection);
                 }
             }
-            () = &mut clone_check, if !clones_checked && session.proxy.is_none() => {
-                clones_checked = true;
-                let instances = shared.instances(&session.agent).len();
-                if instances > 1 {
-                    session.set_cloned(true);
-                    shared.metrics.clones.inc();
-                    cloned = Some(GaugeGuard::new(&shared.metrics.cloned));
-                    tracing::warn!(
-                        agent = %session.agent, session = session.id, remote = %session.remote, instances,
-                        "several live processes have one agent's identity: issue each its own certificate, or stop the wrong one; the newest session is dialled"
-                    );
+            tokio::select! {
+                biased;
+                frame = control.reader.next::<AgentFrame>(&mut control.recv) => match frame {
+                    Ok(AgentFrame::Services(services)) => {
+                        if let Some(end) = services.certificate_end() {
+                            session.set_certificate_end(end);
+                        }
+                        session.set_services(services.services);
+                        // An agent sends its services after each change of its config.
+                        self.directory.changes.notify_reconfigured(&session.agent);
+                    }
+                    Ok(AgentFrame::Connections(connections)) => {
+                        session.set_connections(connections.desired, connections.connected);
+                    }
+                    Ok(AgentFrame::Leaving(leaving)) => {
+                        if !session.is_leaving() {
+                            tracing::info!(agent = %session.agent, session = session.id, deadline_ms = leaving.deadline_ms, "agent leaves");
+                        }
+                        let accepts_dials = leaving.accepts_dials();
+                        session.set_leaving(accepts_dials);
+                        control.row = None;
+                        self.directory.changes.notify(&session.agent);
+                        if !accepts_dials && self.send(&mut control.send, &ProxyFrame::Released(Released::default())).await.is_err() {
+                            return broken(connection);
+                        }
+                    }
+                    Ok(AgentFrame::Hello(_)) => {
+                        tracing::warn!(agent = %session.agent, session = session.id, "the agent said hello twice");
+                        return Ending::ProtocolError;
+                    }
+                    Err(FrameError::Read(ReadError::ConnectionLost(error))) => return Ending::of(&error),
+                    Err(error) => {
+                        // A closing connection ends its streams first.
+                        if let Some(reason) = connection.close_reason() {
+                            return Ending::of(&reason);
+                        }
+                        tracing::warn!(agent = %session.agent, session = session.id, %error, "the agent violated the protocol on its control stream");
+                        return Ending::ProtocolError;
+                    }
+                },
+                stream = connection.accept_bi() => match stream {
+                    Ok((send, recv)) => dials.spawn_until(&self.lifecycle.cut, grants::serve(self.router.clone(), session.agent.clone(), send, recv)),
+                    Err(error) => return Ending::of(&error),
+                },
+                () = dials.reap() => {}
+                () = changes.changed(), if notify_at.is_none() => {
+                    // A rollout of proxies causes many changes, which are sent together.
+                    notify_at = Some(Instant::now() + COALESCE);
                 }
-            }
-            changed = phase.changed(), if !is_drain_sent => {
-                // The sender lives as long as the proxy, which then closes the connection.
-                if changed.is_err() {
-                    return Ending::of(&connection.closed().await);
+                () = tokio::time::sleep_until(notify_at.unwrap_or(refresh)) => {
+                    let all = self.mesh.view();
+                    let updates: Vec<Member> = match notify_at.take() {
+                        Some(_) => changed_members(&control.sent_members, &all),
+                        None => {
+                            refresh = Instant::now() + REFRESH_INTERVAL;
+                            all.clone()
+                        }
+                    };
+                    control.sent_members = all;
+                    session.count_packets(&self.env.node_metrics);
+                    if cloned.is_some() && self.directory.instances(&session.agent).len() < 2 {
+                        session.set_cloned(false);
+                        cloned = None;
+                    }
+                    if self.send(&mut control.send, &self.members(updates)).await.is_err() {
+                        return broken(connection);
+                    }
+                }
+                () = &mut clone_check, if !clones_checked && session.proxy.is_none() => {
+                    clones_checked = true;
+                    let instances = self.directory.instances(&session.agent).len();
+                    if instances > 1 {
+                        session.set_cloned(true);
+                        self.env.metrics.clones.inc();
+                        cloned = Some(GaugeGuard::new(&self.env.metrics.cloned));
+                        tracing::warn!(
+                            agent = %session.agent, session = session.id, remote = %session.remote, instances,
+                            "several live processes have one agent's identity: issue each its own certificate, or stop the wrong one; the newest session is dialled"
+                        );
+                    }
+                }
+                changed = phase.changed(), if !is_drain_sent => {
+                    // The sender lives as long as the proxy, which then closes the connection.
+                    if changed.is_err() {
+                        return Ending::of(&connection.closed().await);
+                    }
                 }
             }
         }
     }
-}
 
-/// Encodes `members` for agents, with the settings that agents receive beside them.
-fn members(shared: &Shared, members: Vec<Member>) -> ProxyFrame {
-    ProxyFrame::Members(Members {
-        members,
-        agent_connection_count: shared.config().agent_connection_count,
-        reconnect_spread_ms: shared.reconnect_spread_ms(),
-        ext: Vec::new(),
-    })
+    /// Encodes `members` for agents, with the settings that agents receive beside them.
+    fn members(&self, members: Vec<Member>) -> ProxyFrame {
+        let config = self.settings.config();
+        let agents = u64::try_from(self.env.metrics.agents.get()).unwrap_or(0);
+        ProxyFrame::Members(Members {
+            members,
+            agent_connection_count: config.agent_connection_count,
+            // Even if all agents of this proxy move to one other proxy, it receives at most this rate.
+            reconnect_spread_ms: spread_ms(agents, config.reconnects_per_second),
+            ext: Vec::new(),
+        })
+    }
+
+    async fn send(&self, stream: &mut SendStream, frame: &ProxyFrame) -> Result<(), HelloError> {
+        stream.write_all(&self.env.hooks.encode(frame)?).await?;
+        Ok(())
+    }
 }
 
 /// The members of `all` that are missing in `sent_members` or differ from it. Both are ordered by name. Not
@@ -458,11 +442,37 @@ fn broken(connection: &Connection) -> Ending {
         .map_or(Ending::ProtocolError, |reason| Ending::of(&reason))
 }
 
-async fn send(
-    shared: &Shared,
-    stream: &mut SendStream,
-    frame: &ProxyFrame,
-) -> Result<(), HelloError> {
-    stream.write_all(&shared.hooks.encode(frame)?).await?;
-    Ok(())
+fn log_disconnect(session: &Session, ending: Ending) {
+    let (agent, proxy) = (&session.agent, &session.proxy);
+    match ending {
+        Ending::Left | Ending::Drained => {
+            tracing::info!(%agent, session = session.id, reason = ending.as_str(), "agent disconnected");
+        }
+        Ending::Untrusted if proxy.is_none() => {
+            tracing::warn!(%agent, session = session.id, why = session.ended().map(|(_, why)| why), "ended a session of an agent");
+        }
+        Ending::Untrusted => {
+            tracing::warn!(
+                cluster = %agent, cluster_proxy = proxy.as_ref().map(NodeName::as_str), session = session.id, why = session.ended().map(|(_, why)| why),
+                "ended a session of another cluster, which is no longer trusted"
+            );
+        }
+        Ending::Kicked => {
+            tracing::info!(%agent, session = session.id, why = session.ended().map(|(_, why)| why), "closed a session of an agent for an operator");
+        }
+        Ending::IdleTimeout
+        | Ending::ClosedByAgent
+        | Ending::Reset
+        | Ending::ProtocolError
+        | Ending::TransportError => {
+            let why = session
+                .connection
+                .close_reason()
+                .map(|reason| reason.to_string());
+            tracing::warn!(
+                %agent, session = session.id, reason = ending.as_str(), why,
+                "agent lost; it will come back by itself unless its host or network is down"
+            );
+        }
+    }
 }

@@ -7,13 +7,13 @@ use mesh_proto::name::AgentRef;
 use mesh_proto::principal::Principal;
 use mesh_proto::target::Target;
 
-use super::router::{self, DialError, DialRequest, Reach};
-use super::{Shared, Stream};
+use super::Stream;
+use super::router::{DialError, DialRequest, Reach, Router};
 
 /// Dials the targets of one agent through a proxy in this process.
 #[derive(Debug, Clone)]
 pub struct Dialer {
-    shared: Arc<Shared>,
+    router: Arc<Router>,
     agent: AgentRef,
     principal: Principal,
     deadline: Duration,
@@ -32,12 +32,12 @@ pub enum DialerError {
 
 impl Dialer {
     /// Dials on behalf of the embedding application.
-    pub(super) fn new(shared: Arc<Shared>, agent: AgentRef) -> Self {
+    pub(super) fn new(router: Arc<Router>, agent: AgentRef, deadline: Duration) -> Self {
         Self {
+            router,
             agent,
             principal: Principal::Ingress("embedded".into()),
-            deadline: shared.config().dial_deadline,
-            shared,
+            deadline,
         }
     }
 
@@ -74,8 +74,8 @@ impl Dialer {
             target,
             self.principal.clone(),
             self.deadline,
-            self.shared.traces.begin(),
+            self.router.traces.begin(),
         );
-        router::dial(&self.shared, &request, Reach::Mesh, None).await
+        self.router.dial(&request, Reach::Mesh, None).await
     }
 }

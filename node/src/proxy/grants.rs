@@ -3,20 +3,18 @@
 use std::sync::Arc;
 
 use mesh_proto::grant::{May, Policy};
-use mesh_proto::name::{AgentName, NodeName};
+use mesh_proto::name::AgentName;
 use mesh_proto::principal::Principal;
 use mesh_proto::refusal::Reason;
-use mesh_proto::wire::{Open, Refused};
+use mesh_proto::wire::Open;
 
-use super::Shared;
-use super::inbound::Inbound;
-use super::router::Reach;
+use super::router::{Reach, Router};
 use crate::config::QuicConfig;
 use crate::quic::transport::STREAMS_BEFORE_HELLO;
 use crate::quic::{RecvStream, SendStream};
 
 /// The streams that an agent with a grant to dial can have open to this proxy, including the control stream,
-/// unless `quic.streams_max` is lower. quinn reserves 116 bytes for each, used or not: 30 KiB per connection.
+/// unless `quic.streams_max` is lower. QUIC reserves 116 bytes for each, used or not: 30 KiB per connection.
 const DIALLING_STREAMS_MAX: u32 = 256;
 
 /// The number of streams that this agent may open. An agent without a grant to dial can open the few that each
@@ -33,57 +31,36 @@ pub(super) fn agent_streams(policy: &Policy, quic: &QuicConfig, agent: &AgentNam
 
 /// Serves a stream that an agent or a proxy of another cluster has opened besides its control stream.
 pub(super) async fn serve(
-    shared: Arc<Shared>,
+    router: Arc<Router>,
     agent: AgentName,
     send: SendStream,
     recv: RecvStream,
 ) {
-    match agent.node() {
-        Some(agent) => serve_agent(shared, agent, send, recv).await,
-        None => refuse_cluster(shared, &agent, send, recv).await,
-    }
-}
-
-/// Refuses a stream of another cluster, because its connection only carries dials into that cluster.
-async fn refuse_cluster(
-    shared: Arc<Shared>,
-    cluster: &AgentName,
-    send: SendStream,
-    recv: RecvStream,
-) {
-    let inbound = Inbound::new(&shared, format!("cluster:{cluster}"), send, recv);
-    let Some((inbound, _)) = inbound.open(&shared).await else {
+    let kind = if agent.is_cluster() {
+        "cluster"
+    } else {
+        "agent"
+    };
+    let Some((inbound, open)) = router.accept(format!("{kind}:{agent}"), send, recv).await else {
         return;
     };
-    let what = format!(
-        "this connection only carries dials from {} into {cluster}; the other direction needs its own tunnel",
-        shared.cluster
-    );
-    inbound
-        .refuse(Refused::new(Reason::NotAllowed, &what))
-        .await;
-}
-
-async fn serve_agent(shared: Arc<Shared>, agent: NodeName, send: SendStream, recv: RecvStream) {
-    // The certificate decides the principal; the one in the frame is ignored.
-    let principal = Principal::Agent(agent);
-    let inbound = Inbound::new(&shared, principal.to_string(), send, recv);
-    let Some((inbound, open)) = inbound.open(&shared).await else {
-        return;
-    };
-    match open {
-        Open::Dial(dial) => {
-            inbound.dial(&shared, dial, principal, Reach::Mesh).await;
-        }
-        Open::Control(_)
-        | Open::Routes(_)
-        | Open::Find(_)
-        | Open::ClusterRoutes(_)
-        | Open::Admin(_) => {
-            let what = "besides its control stream, an agent can only open streams for dials";
+    match (agent.node(), open) {
+        // The certificate decides the principal; the one in the frame is ignored.
+        (Some(agent), Open::Dial(dial)) => {
             inbound
-                .refuse(Refused::new(Reason::Unsupported, what))
+                .dial(dial, Principal::Agent(agent), Reach::Mesh)
                 .await;
+        }
+        (Some(_), _) => {
+            let message = "besides its control stream, an agent can only open streams for dials";
+            inbound.refuse(Reason::Unsupported, message).await;
+        }
+        (None, _) => {
+            let message = format!(
+                "this connection only carries dials from {} into {agent}; the other direction needs its own tunnel",
+                router.cluster()
+            );
+            inbound.refuse(Reason::NotAllowed, &message).await;
         }
     }
 }

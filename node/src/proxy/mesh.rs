@@ -11,8 +11,12 @@ use mesh_proto::time::Time;
 use mesh_proto::wire::{Member, MemberState, Profile, ProfileError, RoutesHead};
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 
-use super::Shared;
+use super::directory::AgentDirectory;
+use super::links::Links;
+use super::metrics::ProxyMetrics;
+use super::settings::ProxySettings;
 use crate::changes::{Changes, Watcher};
 
 /// How long agents keep an entry about a proxy without an update.
@@ -287,14 +291,25 @@ fn member(profile: &Profile, state: MemberState) -> Member {
     }
 }
 
+/// Sends the packets of the membership, and applies its events to routes and metrics.
+#[derive(Debug)]
+pub(super) struct GossipDriver {
+    pub(super) mesh: Arc<Mesh>,
+    pub(super) links: Arc<Links>,
+    pub(super) directory: Arc<AgentDirectory>,
+    pub(super) settings: Arc<ProxySettings>,
+    pub(super) metrics: Arc<ProxyMetrics>,
+    pub(super) cut: CancellationToken,
+}
+
 /// Drives the membership until the proxy ends.
-pub(super) async fn run(shared: Arc<Shared>) {
-    let mesh = &shared.mesh;
+pub(super) async fn run(driver: GossipDriver) {
+    let mesh = &driver.mesh;
     // Members that left or are down, and when their routes are removed.
     let mut orphaned: Vec<(NodeName, Instant)> = Vec::new();
-    measure(&shared);
+    measure(&driver);
     loop {
-        let wake = step(&shared, &mut orphaned);
+        let wake = step(&driver, &mut orphaned);
         let forget_at = orphaned.iter().map(|(_, at)| *at).min();
         let wake = wake.map(|time| mesh.created + time.elapsed());
         let asleep = async {
@@ -305,7 +320,7 @@ pub(super) async fn run(shared: Arc<Shared>) {
         };
         tokio::select! {
             biased;
-            () = shared.cut.cancelled() => break,
+            () = driver.cut.cancelled() => break,
             () = mesh.driver.notified() => {}
             () = asleep => {}
         }
@@ -313,24 +328,24 @@ pub(super) async fn run(shared: Arc<Shared>) {
 }
 
 /// Updates the metrics of the mesh.
-fn measure(shared: &Shared) {
-    let seeds = !shared.config().peers.is_empty();
-    let mesh = &shared.mesh;
-    shared.metrics.mesh.set(&mesh.own(), &mesh.members(), seeds);
+fn measure(driver: &GossipDriver) {
+    let seeds = !driver.settings.config().peers.is_empty();
+    let mesh = &driver.mesh;
+    driver.metrics.mesh.set(&mesh.own(), &mesh.members(), seeds);
 }
 
 /// Handles all pending output. Returns when to call this again.
-fn step(shared: &Shared, orphaned: &mut Vec<(NodeName, Instant)>) -> Option<Time> {
-    let mesh = &shared.mesh;
+fn step(driver: &GossipDriver, orphaned: &mut Vec<(NodeName, Instant)>) -> Option<Time> {
+    let mesh = &driver.mesh;
     let mut changed = false;
     loop {
         // Without the lock, because handling an output may call the membership again.
         let output = mesh.quiet_step(Membership::poll);
         match output {
             None => break,
-            Some(Output::Send { to, datagram }) => shared.links.send_datagram(&to, datagram),
+            Some(Output::Send { to, datagram }) => driver.links.send_datagram(&to, datagram),
             Some(Output::Event(event)) => {
-                changed |= handle(shared, event, orphaned);
+                changed |= handle(driver, event, orphaned);
             }
         }
     }
@@ -338,13 +353,13 @@ fn step(shared: &Shared, orphaned: &mut Vec<(NodeName, Instant)>) -> Option<Time
     orphaned.retain(|(name, at)| {
         let is_back = mesh.state(name).is_some_and(is_active);
         if !is_back && *at <= now {
-            shared.forget_routes(name);
+            driver.directory.forget_routes(name);
         }
         !is_back && *at > now
     });
     if changed {
         mesh.changed();
-        measure(shared);
+        measure(driver);
     }
     mesh.lock().next_wake()
 }
@@ -360,8 +375,8 @@ pub(super) fn is_active(state: MemberState) -> bool {
     }
 }
 
-fn handle(shared: &Shared, event: Event, orphaned: &mut Vec<(NodeName, Instant)>) -> bool {
-    let mesh = &shared.mesh;
+fn handle(driver: &GossipDriver, event: Event, orphaned: &mut Vec<(NodeName, Instant)>) -> bool {
+    let mesh = &driver.mesh;
     match event {
         Event::Changed(name) => {
             let state = mesh.state(&name);
@@ -373,11 +388,11 @@ fn handle(shared: &Shared, event: Event, orphaned: &mut Vec<(NodeName, Instant)>
         }
         Event::Removed(name) => {
             tracing::debug!(peer = %name, "removed a proxy that had left or was down");
-            shared.forget_routes(&name);
+            driver.directory.forget_routes(&name);
             true
         }
         Event::Head { name, .. } => {
-            shared.routing.announced(&name);
+            driver.directory.agent_routes.announced(&name);
             false
         }
         Event::Superseded { epoch } => {
@@ -385,7 +400,7 @@ fn handle(shared: &Shared, event: Event, orphaned: &mut Vec<(NodeName, Instant)>
                 own_epoch = mesh.start().epoch,
                 epoch,
                 "peers report a later start of {}: this proxy takes no part in the mesh while that one runs; if it is another proxy, give each its own name, certificate and proxy.state_dir",
-                shared.name
+                driver.settings.name
             );
             true
         }

@@ -13,7 +13,7 @@ use prometheus::{
 };
 
 use self::mesh::MeshMetrics;
-use super::session::Ending;
+use super::disconnect::Ending;
 use crate::config::QuicConfig;
 use crate::metrics::{self, MetricsError, NETWORK_SECONDS};
 
@@ -341,14 +341,10 @@ impl ProxyMetrics {
         self.requests.with_label_values(&["http", &code]).inc();
     }
 
-    /// Counts a connection of the `tcp` ingress.
-    pub(super) fn tcp_connection(&self, result: Result<(), Reason>) {
-        match result {
-            Ok(()) => self.requests.with_label_values(&["tcp", "ok"]).inc(),
-            Err(reason) => self
-                .requests
-                .with_label_values(&["tcp", &reason.http_status().to_string()])
-                .inc(),
-        }
+    /// Counts a connection of an ingress that dials once for each connection.
+    pub(super) fn ingress_dial(&self, kind: &str, refused: Option<Reason>) {
+        let status = refused.map(|reason| reason.http_status().to_string());
+        let code = status.as_deref().unwrap_or("ok");
+        self.requests.with_label_values(&[kind, code]).inc();
     }
 }

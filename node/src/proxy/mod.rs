@@ -2,7 +2,7 @@
 //!
 //! | file | contents |
 //! |---|---|
-//! | `start.rs`, `shared.rs` | starts a proxy from a config; the state that all parts share |
+//! | `start.rs`, `self.rs` | starts a proxy from a config; the state that all parts share |
 //! | `accept.rs` | accepts, limits and authenticates QUIC connections |
 //! | `control.rs`, `session.rs` | the control stream of one agent; the sessions of all agents, by name |
 //! | `ingress/` | listeners for users |
@@ -33,16 +33,21 @@
 
 mod accept;
 mod administer;
+mod admission;
 mod agent_changes;
 mod agents;
 mod check;
 mod control;
 mod dialer;
+mod directory;
+mod disconnect;
+mod environment;
 mod epoch;
 mod grants;
-mod inbound;
 pub mod ingress;
 mod join;
+mod lifecycle;
+mod links;
 mod mesh;
 pub mod metrics;
 mod peers;
@@ -51,7 +56,7 @@ mod report;
 pub mod router;
 mod routing;
 pub mod session;
-mod shared;
+mod settings;
 mod silence;
 mod spread;
 mod start;
@@ -64,7 +69,6 @@ mod users;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use certs::Identity;
@@ -76,17 +80,23 @@ use tokio::time::Instant;
 
 pub(crate) use self::administer::Caller;
 pub use self::dialer::{Dialer, DialerError};
+use self::directory::AgentDirectory;
+use self::environment::Environment;
 use self::ingress::Ingresses;
+use self::lifecycle::Lifecycle;
+pub use self::lifecycle::Phase;
+use self::mesh::Mesh;
 pub(crate) use self::mesh::Start;
 pub use self::report::BadAsk;
 pub(crate) use self::report::{ExplainAsk, Observer};
+use self::router::Router;
 use self::session::Session;
-pub use self::shared::Phase;
-pub(crate) use self::shared::Shared;
+pub(crate) use self::settings::ProxySettings;
+use self::start::advertised;
 pub use self::start::{ProxyParts, StartError};
-use self::start::{advertised, policy};
 pub use self::stream::{DirectStream, Stream};
 use self::tunnels::Tunnels;
+use self::users::UserServer;
 use crate::config::{ProxyConfig, Reloaded, TrustConfig};
 use crate::quic::endpoint;
 use crate::quic::keys::EndpointKeys;
@@ -106,7 +116,14 @@ const LEAVE_GRACE: Duration = Duration::from_millis(20);
 /// A running proxy. Dropping it cuts all streams at once; [`Proxy::shutdown`] drains it first.
 #[derive(Debug)]
 pub struct Proxy {
-    shared: Arc<Shared>,
+    env: Arc<Environment>,
+    settings: Arc<ProxySettings>,
+    lifecycle: Arc<Lifecycle>,
+    directory: Arc<AgentDirectory>,
+    mesh: Arc<Mesh>,
+    router: Arc<Router>,
+    users: Arc<UserServer>,
+    observer: Observer,
     quic_addr: SocketAddr,
     keys: EndpointKeys,
     ingresses: Ingresses,
@@ -132,13 +149,13 @@ impl Proxy {
     /// The proxy's name.
     #[must_use]
     pub fn name(&self) -> &NodeName {
-        &self.shared.name
+        &self.settings.name
     }
 
     /// The proxy's cluster.
     #[must_use]
     pub fn cluster(&self) -> &Cluster {
-        &self.shared.cluster
+        &self.settings.cluster
     }
 
     /// The bound UDP address.
@@ -150,24 +167,24 @@ impl Proxy {
     /// The bound addresses of the ingresses, in the order of the config.
     #[must_use]
     pub fn ingress_addrs(&self) -> Vec<SocketAddr> {
-        self.shared.ingress_addrs.now().to_vec()
+        self.ingresses.addresses.now().to_vec()
     }
 
     /// The sessions of agents, by name and then oldest first.
     #[must_use]
     pub fn sessions(&self) -> Vec<Arc<Session>> {
-        self.shared.sessions.all()
+        self.directory.sessions.all()
     }
 
     /// The phase of the proxy, which decides the answer of `/readyz`.
     #[must_use]
     pub fn readiness(&self) -> watch::Receiver<Phase> {
-        self.shared.phase.subscribe()
+        self.lifecycle.phases()
     }
 
     /// This start of the proxy: its epoch, and whether a later start has superseded it.
     pub(crate) fn starts(&self) -> watch::Receiver<Start> {
-        self.shared.mesh.starts()
+        self.mesh.starts()
     }
 
     /// Returns a dialer for the targets of `agent`, in the syntax that users write.
@@ -175,7 +192,8 @@ impl Proxy {
     /// # Errors
     /// When `agent` is not a valid agent name.
     pub fn dialer(&self, agent: &str) -> Result<Dialer, InvalidName> {
-        Ok(Dialer::new(self.shared.clone(), agent.parse()?))
+        let deadline = self.settings.config().dial_deadline;
+        Ok(Dialer::new(self.router.clone(), agent.parse()?, deadline))
     }
 
     /// The tunnels to other clusters that this proxy maintains.
@@ -192,14 +210,13 @@ impl Proxy {
     /// When the certificates cannot be used, a new ingress cannot listen, or the profile of the proxy is too large
     /// for gossip.
     pub(crate) fn reload(&mut self, new: ProxyConfig) -> Result<Reloaded, StartError> {
-        let shared = &self.shared;
-        let before = shared.config();
+        let before = self.settings.config();
         let (config, reloaded) = before.apply_reload(new);
         // Every step that can fail comes first, so that an error changes nothing.
         let server = endpoint::server_config(
-            &shared.endpoint_parts(&config.common, &self.keys),
+            &self.env.endpoint_parts(&config.common, &self.keys),
             &ALPNS,
-            shared.trust.clone(),
+            self.settings.trust.clone(),
         )?;
         let ingresses = self.ingresses.prepare(&config)?;
         let quic = &config.common.quic;
@@ -207,7 +224,7 @@ impl Proxy {
         if (&quic.advertise, &quic.peer_advertise)
             != (&old_quic.advertise, &old_quic.peer_advertise)
         {
-            shared.mesh.update_own(|own| {
+            self.mesh.update_own(|own| {
                 own.addresses = advertised(&quic.advertise, self.quic_addr);
                 own.peer_addresses = quic.peer_advertise.iter().cloned().collect();
             })?;
@@ -216,17 +233,12 @@ impl Proxy {
             endpoint.set_server_config(Some(server.clone()));
         }
         self.ingresses.replace(ingresses);
-        shared
-            .node_metrics
-            .set_credentials(&config.common.credentials);
-        shared.policy.replace(policy(&config));
-        self.set_trust(config.trust.clone());
         self.set_expected_agents(config.expected_agents.clone());
         let notifies_agents = before.agent_connection_count != config.agent_connection_count
             || before.reconnects_per_second != config.reconnects_per_second;
-        shared.config.replace(config);
+        self.settings.replace(config);
         if notifies_agents {
-            shared.mesh.notify_agents();
+            self.mesh.notify_agents();
         }
         Ok(reloaded)
     }
@@ -234,40 +246,40 @@ impl Proxy {
     /// Replaces the set of trusted clusters. Closes the connections to clusters that are no longer trusted, or
     /// whose certificates are not from the configured authority, and sends them the reason.
     pub fn set_trust(&self, trust: Vec<TrustConfig>) -> TrustChange {
-        self.shared.set_trust(trust)
+        self.settings.set_trust(trust)
     }
 
     /// Replaces the set of expected agents. Those that are connected to no proxy are reported as missing.
     pub fn set_expected_agents(&self, expected: BTreeSet<NodeName>) {
-        self.shared.agents.expect(expected);
+        self.directory.absent.expect(expected);
     }
 
-    /// The state that all parts of the proxy share.
-    pub(crate) fn shared(&self) -> Arc<Shared> {
-        self.shared.clone()
+    /// The settings, which can still be changed during a drain.
+    pub(crate) fn settings(&self) -> Arc<ProxySettings> {
+        self.settings.clone()
     }
 
     /// The identity of the node.
     pub(crate) fn identity(&self) -> Identity {
-        self.shared.config().common.credentials.identity().clone()
+        self.settings.config().common.credentials.identity().clone()
     }
 
     /// The state of the proxy and its problems, as `node status` shows them.
     #[must_use]
     pub fn status(&self) -> Status {
-        self.observer().status()
+        self.observer.status()
     }
 
     /// The other proxies, as `node peers` shows them.
     #[must_use]
     pub fn peers(&self) -> Vec<Peer> {
-        self.observer().peers()
+        self.observer.peers()
     }
 
     /// The proxies to which an agent is connected, as `node routes` shows them.
     #[must_use]
     pub fn route(&self, agent: &AgentName) -> Route {
-        self.observer().route(agent)
+        self.observer.route(agent)
     }
 
     /// The agents of the cluster that this proxy knows, as `node agents` shows them.
@@ -275,24 +287,24 @@ impl Proxy {
     /// # Errors
     /// When a pattern or a name in `ask` is invalid.
     pub fn agents(&self, ask: &AgentsAsk) -> Result<reports::Agents, BadAsk> {
-        self.observer().agents(ask)
+        self.observer.agents(ask)
     }
 
     /// The tunnel resources in the store, as `node tunnel ls` shows them; `None` without a store.
     #[must_use]
     pub fn tunnel_resources(&self) -> Option<crate::report::Tunnels> {
-        let resources = self.shared.tunnels.as_ref()?;
+        let resources = self.observer.tunnels.as_ref()?;
         Some(resources.report())
     }
 
     /// The reports of the admin API.
     pub(crate) fn observer(&self) -> Observer {
-        Observer::new(self.shared.clone())
+        self.observer.clone()
     }
 
     /// Serves these routes to users on admin streams. Each request has its [`Caller`] as an extension.
     pub(crate) fn administer_by(&self, routes: axum::Router) {
-        self.shared.administration.serve(routes);
+        self.users.administration.routes.get_or_init(|| routes);
     }
 
     /// Overrides the drain deadline of the config for the next drain.
@@ -303,16 +315,16 @@ impl Proxy {
     /// The first phase of a drain: the proxy serves everything for `drain_notice`, while `/readyz` fails. If the
     /// caller drops this future, it must call [`Proxy::cancel_notice`] or [`Proxy::shutdown`] next.
     pub async fn notice(&mut self) {
-        let config = self.shared.config();
+        let config = self.settings.config();
         let deadline = self.drain_deadline.unwrap_or(config.common.drain_deadline);
         let notice = config.drain_notice.min(deadline);
         let since = match self.drain_since {
             Some(since) => since,
             None => {
                 tracing::info!(?notice, ?deadline, "draining");
-                let until = self.shared.clock.unix_seconds() + deadline.as_secs();
-                self.shared.node_metrics.set_draining(until);
-                self.shared.phase.send_replace(Phase::Notice);
+                let until = self.env.clock.unix_seconds() + deadline.as_secs();
+                self.env.node_metrics.set_draining(until);
+                self.lifecycle.begin_notice();
                 *self.drain_since.insert(Instant::now())
             }
         };
@@ -323,14 +335,8 @@ impl Proxy {
     pub fn cancel_notice(&mut self) {
         self.drain_since = None;
         self.drain_deadline = None;
-        self.shared.node_metrics.set_not_draining();
-        self.shared.phase.send_modify(|phase| {
-            *phase = if self.shared.joined.load(Ordering::Relaxed) {
-                Phase::Serving
-            } else {
-                Phase::Joining
-            };
-        });
+        self.env.node_metrics.set_not_draining();
+        self.lifecycle.cancel_notice();
         tracing::info!("cancelled the drain");
     }
 
@@ -341,25 +347,24 @@ impl Proxy {
         self.notice().await;
         let deadline = self
             .drain_deadline
-            .unwrap_or(self.shared.config().common.drain_deadline);
+            .unwrap_or(self.settings.config().common.drain_deadline);
         let until = self.drain_since.unwrap_or_else(Instant::now) + deadline;
-        self.shared.drain_until.send_replace(Some(until));
-        self.shared.phase.send_replace(Phase::Draining);
-        self.shared.mesh.drain();
+        self.lifecycle.begin_drain(until);
+        self.mesh.drain();
         let listeners_done = tokio::time::timeout_at(until, async {
             self.ingresses.tasks.join_all().await;
             // Tunnels leave the other clusters as agents do, each within its own deadline.
             self.tunnel_tasks.join_all().await;
-            self.shared.agents_have_left().await;
-            self.shared.node_metrics.no_streams().await;
+            self.agents_have_left().await;
+            self.env.node_metrics.no_streams().await;
         });
         let streams_cut = match listeners_done.await {
             Ok(()) => 0,
-            Err(_) => u64::try_from(self.shared.node_metrics.streams_open()).unwrap_or(0),
+            Err(_) => u64::try_from(self.env.node_metrics.streams_open()).unwrap_or(0),
         };
         if streams_cut > 0 {
-            self.shared.node_metrics.set_drain_deadline_passed();
-            self.shared
+            self.env.node_metrics.set_drain_deadline_passed();
+            self.env
                 .node_metrics
                 .cut_at_drain_deadline
                 .inc_by(streams_cut);
@@ -368,10 +373,10 @@ impl Proxy {
                 "the drain deadline has passed: streams that were still open are cut; raise proxy.drain_deadline if they should have longer"
             );
         }
-        self.shared.mesh.leave();
+        self.mesh.leave();
         // Gossip sends its last packets meanwhile.
         tokio::time::sleep(LEAVE_GRACE).await;
-        self.shared.cut.cancel();
+        self.lifecycle.cut.cancel();
         self.ingresses.tasks.shutdown(CLOSE_GRACE).await;
         self.tunnel_tasks.shutdown(CLOSE_GRACE * 2).await;
         for endpoint in &self.endpoints {
@@ -382,19 +387,32 @@ impl Proxy {
             let _ = tokio::time::timeout(CLOSE_GRACE, endpoint.wait_idle()).await;
         }
         self.background.shutdown(Duration::ZERO).await;
-        self.shared.administration.withdraw();
-        if let Some(resources) = &self.shared.tunnels {
+        if let Some(resources) = &self.observer.tunnels {
             resources.close().await;
         }
         tracing::info!(streams_cut, "drained");
         DrainReport { streams_cut }
     }
+
+    /// Completes when all agents have left this draining proxy, or when no other proxy serves to which they could
+    /// move.
+    async fn agents_have_left(&self) {
+        let mut changes = self.mesh.changes();
+        let left = self.directory.sessions.none();
+        tokio::pin!(left);
+        while self.mesh.others_serve() {
+            tokio::select! {
+                biased;
+                () = &mut left => return,
+                () = changes.changed() => {}
+            }
+        }
+    }
 }
 
 impl Drop for Proxy {
     fn drop(&mut self) {
-        self.shared.administration.withdraw();
-        self.shared.cut.cancel();
+        self.lifecycle.cut.cancel();
         for endpoint in &self.endpoints {
             endpoint.close(CloseCode::Done.code().into(), b"the proxy was dropped");
         }

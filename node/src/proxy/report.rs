@@ -8,6 +8,7 @@ mod services;
 mod streams;
 
 use std::collections::BTreeSet;
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use mesh_proto::grant::{InvalidPattern, May};
@@ -15,15 +16,20 @@ use mesh_proto::name::{AgentName, InvalidName, NodeName};
 use mesh_proto::principal::Principal;
 
 pub(crate) use self::explain::Ask as ExplainAsk;
-use super::mesh::{is_active, state_name};
-use super::peers::links::Link;
-use super::router;
+use super::Phase;
+use super::directory::AgentDirectory;
+use super::environment::Environment;
+use super::lifecycle::Lifecycle;
+use super::links::{Link, Links};
+use super::mesh::{Mesh, is_active, state_name};
+use super::router::Router;
 use super::session::Session;
+use super::settings::ProxySettings;
 use super::tunnels::Resources;
-use super::{Phase, Shared};
+use crate::live::Live;
 use crate::report::{
-    Expiry, Holder, Peer, PeerConnection, ProxyStatus, RefusedDials, Route, SessionReport, Status,
-    Traffic,
+    Expiry, Holder, Peer, PeerConnection, Problem, ProxyStatus, RefusedDials, Route, SessionReport,
+    Status, Traffic,
 };
 
 /// A parameter of the request is invalid.
@@ -43,28 +49,34 @@ pub enum BadAsk {
 /// Creates reports about a running proxy.
 #[derive(Debug, Clone)]
 pub(crate) struct Observer {
-    shared: Arc<Shared>,
+    pub(super) env: Arc<Environment>,
+    pub(super) settings: Arc<ProxySettings>,
+    pub(super) lifecycle: Arc<Lifecycle>,
+    pub(super) directory: Arc<AgentDirectory>,
+    pub(super) mesh: Arc<Mesh>,
+    pub(super) links: Arc<Links>,
+    pub(super) router: Arc<Router>,
+    /// The tunnel resources, if the node has a store.
+    pub(super) tunnels: Option<Arc<Resources>>,
+    pub(super) ingress_addrs: Arc<Live<Vec<SocketAddr>>>,
+    /// The problem of the state directory, if the last write failed.
+    pub(super) state_problem: Arc<Live<Option<Problem>>>,
 }
 
 impl Observer {
-    pub(super) fn new(shared: Arc<Shared>) -> Self {
-        Self { shared }
-    }
-
     /// The proxy's name.
     pub(crate) fn name(&self) -> NodeName {
-        self.shared.config().common.name.clone()
+        self.settings.config().common.name.clone()
     }
 
     /// The summary of `node status`.
     pub(crate) fn status(&self) -> Status {
-        let shared = &self.shared;
-        let config = shared.config();
+        let config = self.settings.config();
         let common = &config.common;
-        let sessions = shared.sessions.all();
+        let sessions = self.directory.sessions.all();
         let agents: BTreeSet<_> = sessions.iter().map(|session| &session.agent).collect();
-        let members = shared.mesh.members();
-        let phase = *shared.phase.borrow();
+        let members = self.mesh.members();
+        let phase = self.lifecycle.phase();
         let missing = self.missing_agents();
         Status {
             role: "proxy".into(),
@@ -78,34 +90,31 @@ impl Observer {
                 Phase::Draining => "draining",
             }
             .into(),
-            uptime_seconds: shared.started.elapsed().as_secs_f64(),
+            uptime_seconds: self.lifecycle.started.elapsed().as_secs_f64(),
             problems: self.problems_among(&members, &missing),
-            certificates: shared.node_metrics.expiries(shared.clock.unix_time()),
+            certificates: self.env.node_metrics.expiries(self.env.clock.unix_time()),
             proxy: Some(ProxyStatus {
-                group: shared.config().group.to_string(),
-                generation: shared.config().generation.0,
-                epoch: shared.mesh.start().epoch,
+                group: self.settings.config().group.to_string(),
+                generation: self.settings.config().generation.0,
+                epoch: self.mesh.start().epoch,
                 agents: agents.len(),
                 sessions: sessions.len(),
-                agents_expected: shared.agents.expected().len(),
+                agents_expected: self.directory.absent.expected().len(),
                 agents_missing: missing.len(),
-                peers_connected: shared.links.all().len(),
+                peers_connected: self.links.all().len(),
                 peers_known: members
                     .iter()
                     .filter(|known| is_active(known.state))
                     .count(),
-                streams: shared.node_metrics.streams_open(),
-                ingresses: shared
+                streams: self.env.node_metrics.streams_open(),
+                ingresses: self
                     .ingress_addrs
                     .now()
                     .iter()
                     .map(ToString::to_string)
                     .collect(),
-                store: shared
-                    .tunnels
-                    .as_ref()
-                    .map(|tunnels| tunnels.store_report()),
-                tunnels: shared
+                store: self.tunnels.as_ref().map(|tunnels| tunnels.store_report()),
+                tunnels: self
                     .tunnels
                     .as_ref()
                     .map(|tunnels| tunnels.by_state())
@@ -117,36 +126,35 @@ impl Observer {
 
     /// The tunnel resources, if the node has a store.
     pub(crate) fn tunnels(&self) -> Option<&Arc<Resources>> {
-        self.shared.tunnels.as_ref()
+        self.tunnels.as_ref()
     }
 
     /// Whether the policy permits this to a principal.
     pub(crate) fn may(&self, principal: &Principal, may: May) -> bool {
-        self.shared.policy().may(principal, may)
+        self.settings.policy().may(principal, may)
     }
 
     /// All other proxies, ordered by name.
     pub(crate) fn peers(&self) -> Vec<Peer> {
-        let shared = &self.shared;
-        shared
-            .mesh
+        self.mesh
             .members()
             .into_iter()
             .map(|known| {
                 let profile = known.profile;
                 Peer {
-                    connection: shared
-                        .links
-                        .best(&profile.name)
-                        .map(|link| connection(&link)),
-                    routes: shared.routing.have(&profile.name).map(|head| head.count),
-                    last_error: shared.links.failure(profile.name.as_str()),
+                    connection: self.links.best(&profile.name).map(|link| connection(&link)),
+                    routes: self
+                        .directory
+                        .agent_routes
+                        .have(&profile.name)
+                        .map(|head| head.count),
+                    last_error: self.links.failure(profile.name.as_str()),
                     name: profile.name.to_string(),
                     group: profile.group.to_string(),
                     generation: profile.generation.0,
                     epoch: profile.epoch,
                     state: state_name(known.state).into(),
-                    state_seconds: shared.mesh.age(known.since).as_secs_f64(),
+                    state_seconds: self.mesh.age(known.since).as_secs_f64(),
                     addresses: if profile.peer_addresses.is_empty() {
                         profile.addresses.clone()
                     } else {
@@ -160,47 +168,46 @@ impl Observer {
     /// The transferred bytes, and the results of dials.
     pub(crate) fn traffic(&self) -> Traffic {
         Traffic {
-            dials: self.shared.metrics.dials(),
-            ..self.shared.node_metrics.traffic()
+            dials: self.env.metrics.dials(),
+            ..self.env.node_metrics.traffic()
         }
     }
 
     /// The recently refused dials, the latest first.
     pub(crate) fn refusals(&self) -> Vec<RefusedDials> {
-        self.shared.refusals.report()
+        self.router.refusals.report()
     }
 
     /// The proxies to which an agent is connected.
     pub(crate) fn route(&self, agent: &AgentName) -> Route {
         Route {
             agent: agent.to_string(),
-            holders: self.holders(agent, &self.shared.sessions.reachable(agent)),
+            holders: self.holders(agent, &self.directory.sessions.reachable(agent)),
         }
     }
 
     /// The proxies to which an agent is connected: first this one with `sessions`, then the others in the order in
     /// which dials try them.
     fn holders(&self, agent: &AgentName, sessions: &[Arc<Session>]) -> Vec<Holder> {
-        let shared = &self.shared;
         let mut holders = Vec::new();
         if !sessions.is_empty() {
             let instances: BTreeSet<_> = sessions.iter().map(|session| session.instance).collect();
             holders.push(Holder {
-                proxy: shared.name.to_string(),
+                proxy: self.settings.name.to_string(),
                 here: true,
                 reachable: true,
                 instances: instances.iter().map(hex).collect(),
                 sessions: sessions
                     .iter()
-                    .map(|session| report(session, shared.clock.unix_time()))
+                    .map(|session| report(session, self.env.clock.unix_time()))
                     .collect(),
             });
         }
-        let claims = shared.routes_of(agent).instances(agent);
+        let claims = self.directory.routes_of(agent).instances(agent);
         if claims.is_empty() {
             return holders;
         }
-        let reachable = router::claimants(shared, agent);
+        let reachable = self.router.claimants(agent);
         let mut order: Vec<NodeName> = reachable.iter().map(|link| link.name.clone()).collect();
         for (owner, _) in &claims {
             if !order.contains(owner) {

@@ -19,6 +19,7 @@
 mod ask;
 mod find;
 mod here;
+mod inbound;
 mod journal;
 mod search;
 mod way;
@@ -27,23 +28,35 @@ mod whose;
 use std::sync::Arc;
 use std::time::Duration;
 
-use mesh_proto::name::AgentRef;
+use mesh_proto::name::{AgentName, AgentRef, Cluster};
 use mesh_proto::principal::Principal;
 use mesh_proto::refusal::Reason;
 use mesh_proto::target::Target;
 use mesh_proto::wire::TraceContext;
+use tokio::sync::broadcast;
 use tokio::time::Instant;
 
 pub(super) use self::ask::EarlyBytes;
-pub(super) use self::find::{Finds, claimants};
+use self::find::Finds;
+pub(super) use self::inbound::Inbound;
 pub(super) use self::journal::{Journal, Obstacle, Tried};
 use self::search::Search;
 pub(super) use self::way::Way;
-pub(super) use self::whose::{Destination, admitted, place};
+pub(super) use self::whose::Destination;
+use super::Phase;
+use super::directory::AgentDirectory;
+use super::environment::Environment;
+use super::lifecycle::Lifecycle;
+use super::links::Links;
+use super::mesh::Mesh;
 use super::metrics::Path;
+use super::refusals::Refusals;
+use super::settings::ProxySettings;
 use super::stream::Stream;
-use super::{Phase, Shared};
+use super::streams::Streams;
 use crate::metrics::StreamTotals;
+use crate::quic::stall::StallBudget;
+use crate::trace::Traces;
 
 /// Through which connections a dial may go.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -138,110 +151,197 @@ impl Refusal {
     }
 }
 
-/// Connects a stream to the target of `request` and logs the dial. Counts it unless it is a probe.
-pub(super) async fn dial(
-    shared: &Arc<Shared>,
-    request: &DialRequest,
-    reach: Reach,
-    early: Option<EarlyBytes<'_>>,
-) -> Result<Stream, DialError> {
-    let started = Instant::now();
-    // Boxed because this future takes 4 KB, which the caller's future would otherwise hold for the life of the
-    // stream.
-    let (path, result) = Box::pin(route(shared, request, reach, early)).await;
-    if !request.is_probe {
-        shared.metrics.dialled(
-            path,
-            started.elapsed(),
-            result
-                .as_ref()
-                .map(|_| ())
-                .map_err(|refusal| refusal.reason),
-        );
+/// The versions of everything that decides whether a dial is allowed and which way it takes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct DialBasis {
+    settings: u64,
+    agent: u64,
+}
+
+/// Authorizes, connects and records all dials of a proxy.
+#[derive(Debug)]
+pub(super) struct Router {
+    env: Arc<Environment>,
+    settings: Arc<ProxySettings>,
+    lifecycle: Arc<Lifecycle>,
+    directory: Arc<AgentDirectory>,
+    mesh: Arc<Mesh>,
+    links: Arc<Links>,
+    finds: Finds,
+    pub(super) budget: Arc<StallBudget>,
+    pub(super) traces: Traces,
+    pub(super) refusals: Refusals,
+    pub(super) streams: Arc<Streams>,
+}
+
+impl Router {
+    pub(super) fn new(
+        env: Arc<Environment>,
+        settings: Arc<ProxySettings>,
+        lifecycle: Arc<Lifecycle>,
+        directory: Arc<AgentDirectory>,
+        mesh: Arc<Mesh>,
+        links: Arc<Links>,
+    ) -> Self {
+        let quic = &settings.config().common.quic;
+        let stalled = env.node_metrics.cut_as_stalled.clone();
+        Self {
+            finds: Finds::new(),
+            budget: StallBudget::new(quic.stream_window_bytes, quic.buffer_bytes_max, stalled),
+            traces: Traces::new(&env.random),
+            refusals: Refusals::default(),
+            streams: Arc::default(),
+            env,
+            settings,
+            lifecycle,
+            directory,
+            mesh,
+            links,
+        }
     }
-    result.map_err(|refusal| {
-        let Refusal {
-            reason,
-            message,
-            by_other_cluster,
-            by_other_side: _,
-        } = refusal;
+
+    pub(super) fn cluster(&self) -> &Cluster {
+        &self.settings.cluster
+    }
+
+    /// Creates a request with the configured deadline. Without a `trace`, it begins a new one.
+    pub(super) fn request(
+        &self,
+        agent: AgentRef,
+        target: Target,
+        principal: Principal,
+        trace: Option<TraceContext>,
+    ) -> DialRequest {
+        let deadline = self.settings.config().dial_deadline;
+        let trace = self.traces.continue_trace(trace);
+        DialRequest::new(agent, target, principal, deadline, trace)
+    }
+
+    /// The current basis of dials of `agent`. While it does not change, another dial would have the same result
+    /// and take the same way.
+    pub(super) fn dial_basis(&self, agent: &AgentRef) -> DialBasis {
+        let name = self.place(agent).and_then(|place| place.name());
+        DialBasis {
+            settings: self.settings.version(),
+            agent: name.map_or(0, |name| self.directory.changes.revision(&name)),
+        }
+    }
+
+    /// Subscribes to the agents whose [`DialBasis`] changes; `None` means any agent.
+    pub(super) fn agent_changes(&self) -> broadcast::Receiver<Option<AgentName>> {
+        self.directory.changes.subscribe()
+    }
+
+    /// Connects a stream to the target of `request` and logs the dial. Counts it unless it is a probe.
+    pub(super) async fn dial(
+        &self,
+        request: &DialRequest,
+        reach: Reach,
+        early: Option<EarlyBytes<'_>>,
+    ) -> Result<Stream, DialError> {
+        let started = Instant::now();
+        // Boxed because this future takes 4 KB, which the caller's future would otherwise hold for the life of the
+        // stream.
+        let (path, result) = Box::pin(self.route(request, reach, early)).await;
         if !request.is_probe {
-            shared.refusals.note(request, reason, &message);
+            self.env.metrics.dialled(
+                path,
+                started.elapsed(),
+                result
+                    .as_ref()
+                    .map(|_| ())
+                    .map_err(|refusal| refusal.reason),
+            );
         }
-        log_dial(
-            request,
-            path,
-            Some(reason),
-            started,
-            &StreamTotals::default(),
-        );
-        DialError {
-            agent: request.agent.clone(),
-            target: request.target.clone(),
-            reason,
-            message,
-            by_other_cluster,
-            trace: request.trace,
+        result.map_err(|refusal| {
+            let Refusal {
+                reason,
+                message,
+                by_other_cluster,
+                by_other_side: _,
+            } = refusal;
+            if !request.is_probe {
+                self.refusals.note(request, reason, &message);
+            }
+            log_dial(
+                request,
+                path,
+                Some(reason),
+                started,
+                &StreamTotals::default(),
+            );
+            DialError {
+                agent: request.agent.clone(),
+                target: request.target.clone(),
+                reason,
+                message,
+                by_other_cluster,
+                trace: request.trace,
+            }
+        })
+    }
+
+    /// Lets the hooks of the embedding application authorize a dial.
+    pub(super) async fn authorized(&self, request: &DialRequest) -> Result<(), Refusal> {
+        let authorized = self.env.hooks.authorize(|| whose::info(request)).await;
+        authorized.map_err(|why| Refusal::new(Reason::NotAllowed, why))
+    }
+
+    async fn route(
+        &self,
+        request: &DialRequest,
+        reach: Reach,
+        early: Option<EarlyBytes<'_>>,
+    ) -> (Path, Result<Stream, Refusal>) {
+        // Dials that peers forward are still served, for agents that are connected only to this proxy.
+        if reach == Reach::Mesh && self.lifecycle.phase() == Phase::Draining {
+            let message = "this proxy is about to leave: try again, and the load balancer will choose another one";
+            return (Path::None, Err(Refusal::new(Reason::Draining, message)));
         }
-    })
-}
-
-/// Lets the hooks of the embedding application authorize a dial.
-pub(super) async fn authorized(shared: &Shared, request: &DialRequest) -> Result<(), Refusal> {
-    let authorized = shared.hooks.authorize(|| whose::info(request)).await;
-    authorized.map_err(|why| Refusal::new(Reason::NotAllowed, why))
-}
-
-async fn route(
-    shared: &Arc<Shared>,
-    request: &DialRequest,
-    reach: Reach,
-    early: Option<EarlyBytes<'_>>,
-) -> (Path, Result<Stream, Refusal>) {
-    // Dials that peers forward are still served, for agents that are connected only to this proxy.
-    if reach == Reach::Mesh && *shared.phase.borrow() == Phase::Draining {
-        let message = "this proxy is about to leave: try again, and the load balancer will choose another one";
-        return (Path::None, Err(Refusal::new(Reason::Draining, message)));
-    }
-    let place = match admitted(shared, request) {
-        Ok(place) => place,
-        Err(refusal) => return (Path::None, Err(refusal)),
-    };
-    if let Err(refusal) = authorized(shared, request).await {
-        return (Path::None, Err(refusal));
-    }
-    let Some(name) = place.name() else {
-        let connected = here::connect(shared, request).await;
-        return (Path::Local, connected);
-    };
-    let sessions = shared.sessions.live(&name).into_iter().map(Way::Session);
-    let leaving = shared.sessions.last_resorts(&name);
-    let leaving = leaving.into_iter().map(Way::Session);
-    let mut search = Search::new(shared, request, reach, early);
-    match reach {
-        Reach::Here => search.all(sessions.chain(leaving).collect()).await,
-        Reach::Mesh => {
-            let peers = claimants(shared, &name).into_iter().map(Way::Peer);
-            search
-                .all(sessions.chain(peers).chain(leaving).collect())
-                .await;
-            // A peer does not claim an agent that has just connected or is about to leave.
-            while search.is_missing() {
-                let (started, peers) = (Instant::now(), shared.links.all().len());
-                let found = find::ask_all(shared, &name, &search.tried, search.until).await;
-                if let Some(journal) = &request.journal {
-                    let asked = peers.saturating_sub(search.tried.len());
-                    journal.asked_all(asked, started.elapsed(), found.is_some());
+        let place = match self.admitted(request) {
+            Ok(place) => place,
+            Err(refusal) => return (Path::None, Err(refusal)),
+        };
+        if let Err(refusal) = self.authorized(request).await {
+            return (Path::None, Err(refusal));
+        }
+        let Some(name) = place.name() else {
+            let connected = self.connect_directly(request).await;
+            return (Path::Local, connected);
+        };
+        let sessions = self
+            .directory
+            .sessions
+            .live(&name)
+            .into_iter()
+            .map(Way::Session);
+        let leaving = self.directory.sessions.last_resorts(&name);
+        let leaving = leaving.into_iter().map(Way::Session);
+        let mut search = Search::new(self, request, reach, early);
+        match reach {
+            Reach::Here => search.all(sessions.chain(leaving).collect()).await,
+            Reach::Mesh => {
+                let peers = self.claimants(&name).into_iter().map(Way::Peer);
+                search
+                    .all(sessions.chain(peers).chain(leaving).collect())
+                    .await;
+                // A peer does not claim an agent that has just connected or is about to leave.
+                while search.is_missing() {
+                    let (started, peers) = (Instant::now(), self.links.all().len());
+                    let found = self.ask_all(&name, &search.tried, search.until).await;
+                    if let Some(journal) = &request.journal {
+                        let asked = peers.saturating_sub(search.tried.len());
+                        journal.asked_all(asked, started.elapsed(), found.is_some());
+                    }
+                    let Some(found) = found else {
+                        break;
+                    };
+                    search.found(found).await;
                 }
-                let Some(found) = found else {
-                    break;
-                };
-                search.found(found).await;
             }
         }
+        search.end(&name)
     }
-    search.end(&name)
 }
 
 fn log_dial(

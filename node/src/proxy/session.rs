@@ -9,88 +9,15 @@ use certs::Identity;
 use mesh_proto::close::CloseCode;
 use mesh_proto::name::{AgentName, NodeName};
 use mesh_proto::wire::Service;
-use quinn::ConnectionError;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+pub use super::disconnect::Ending;
 use super::metrics::ProxyMetrics;
 use super::silence::Silence;
 use crate::metrics::{NodeMetrics, Packets};
 use crate::quic::identity;
-
-/// Why a session ended.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Ending {
-    /// The agent announced that it leaves.
-    Left,
-    /// This proxy closed it at the end of a drain.
-    Drained,
-    /// No packet arrived from the agent for the idle timeout.
-    IdleTimeout,
-    /// The agent closed the connection without announcing that it leaves.
-    ClosedByAgent,
-    /// The agent's host sent a stateless reset, because it no longer knows the connection.
-    Reset,
-    /// The agent violated the protocol.
-    ProtocolError,
-    /// Another failure of QUIC.
-    TransportError,
-    /// The agent is denied, or its cluster is no longer trusted.
-    Untrusted,
-    /// An operator closed it.
-    Kicked,
-}
-
-impl Ending {
-    /// All endings.
-    pub const ALL: [Self; 9] = [
-        Self::Left,
-        Self::Drained,
-        Self::IdleTimeout,
-        Self::ClosedByAgent,
-        Self::Reset,
-        Self::ProtocolError,
-        Self::TransportError,
-        Self::Untrusted,
-        Self::Kicked,
-    ];
-
-    /// The value of the label `reason`.
-    #[must_use]
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Left => "left",
-            Self::Drained => "drained",
-            Self::IdleTimeout => "idle_timeout",
-            Self::ClosedByAgent => "closed_by_agent",
-            Self::Reset => "reset",
-            Self::ProtocolError => "protocol_error",
-            Self::TransportError => "transport_error",
-            Self::Untrusted => "untrusted",
-            Self::Kicked => "kicked",
-        }
-    }
-
-    pub(super) fn of(error: &ConnectionError) -> Self {
-        match error {
-            ConnectionError::ApplicationClosed(close)
-                if close.error_code == CloseCode::Left.code().into() =>
-            {
-                Self::Left
-            }
-            ConnectionError::ApplicationClosed(_) | ConnectionError::ConnectionClosed(_) => {
-                Self::ClosedByAgent
-            }
-            ConnectionError::TimedOut => Self::IdleTimeout,
-            ConnectionError::Reset => Self::Reset,
-            ConnectionError::LocallyClosed => Self::Drained,
-            ConnectionError::VersionMismatch
-            | ConnectionError::TransportError(_)
-            | ConnectionError::CidsExhausted => Self::TransportError,
-        }
-    }
-}
 
 /// One connection of an agent.
 #[derive(Debug)]
@@ -283,12 +210,12 @@ pub(super) struct Sessions {
     /// Rotates the sessions of another cluster, so that its proxies share the load.
     turn: AtomicUsize,
     count: watch::Sender<usize>,
-    metrics: ProxyMetrics,
+    metrics: Arc<ProxyMetrics>,
     node_metrics: NodeMetrics,
 }
 
 impl Sessions {
-    pub(super) fn new(metrics: ProxyMetrics, node_metrics: NodeMetrics) -> Arc<Self> {
+    pub(super) fn new(metrics: Arc<ProxyMetrics>, node_metrics: NodeMetrics) -> Arc<Self> {
         Arc::new(Self {
             by_agent: RwLock::default(),
             next_id: AtomicU64::new(1),

@@ -2,48 +2,46 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 
-use mesh_proto::grant::Policy;
 use mesh_proto::wire::{Profile, ProfileError};
 use prometheus::Registry;
 use tokio::runtime::Handle;
-use tokio::sync::watch;
-use tokio::time::Instant;
-use tokio_util::sync::CancellationToken;
 
-use super::accept::{self, Admission};
+use super::accept::QuicAcceptor;
 use super::administer::Administration;
-use super::agent_changes::AgentChanges;
-use super::agents::{self, Agents};
-use super::ingress::{self, Ingresses};
-use super::mesh::{self, Mesh};
+use super::admission::Admission;
+use super::control::AgentServer;
+use super::directory::AgentDirectory;
+use super::environment::Environment;
+use super::ingress::{self, IngressContext, Ingresses};
+use super::join::JoinMonitor;
+use super::lifecycle::Lifecycle;
+use super::links::Links;
+use super::mesh::{self, GossipDriver, Mesh};
 use super::metrics::ProxyMetrics;
-use super::peers::{self, links::Links};
-use super::refusals::Refusals;
-use super::router::Finds;
-use super::routing::{self, Of, Routing};
+use super::peers::Peers;
+use super::router::Router;
 use super::session::Sessions;
-use super::tunnels::{self, Resources, Tunnels};
-use super::{ALPNS, Phase, Proxy, Shared, epoch, join, trusted};
+use super::settings::ProxySettings;
+use super::trusted::{enforce_denials, enforce_trust};
+use super::tunnels::{self, Resources, TunnelContext, Tunnels};
+use super::users::UserServer;
+use super::{ALPNS, Observer, Proxy, epoch};
+use crate::agent::metrics::AgentMetrics;
+use crate::agent::tunnel::TunnelParts;
 use crate::clock::WallClock;
 use crate::config::ProxyConfig;
 use crate::hooks::Hooks;
 use crate::live::Live;
 use crate::metrics::{MetricsError, NodeMetrics, gauge_value, shards};
 use crate::net::{Network, SystemNetwork};
-use crate::problems::LastReload;
 use crate::quic::Endpoint;
 use crate::quic::endpoint::{self, EndpointError, Shard};
 use crate::quic::keys::EndpointKeys;
-use crate::quic::stall::StallBudget;
 use crate::quic::state_dir::{StateDir, StateError};
 use crate::random::Random;
-use crate::report::Problem;
 use crate::store::{self, StoreError};
 use crate::tasks::Tasks;
-use crate::trace::Traces;
-use crate::trust::Trust;
 
 /// A proxy could not start. Nothing keeps running.
 #[derive(Debug, thiserror::Error)]
@@ -124,169 +122,266 @@ impl Proxy {
     /// [`StartError`].
     pub async fn start_with(config: ProxyConfig, parts: ProxyParts) -> Result<Self, StartError> {
         let mut rng = parts.random.generator();
-        let mut directory = match &config.state_dir {
+        let mut state_dir = match &config.state_dir {
             Some(path) => Some(StateDir::open(path, &mut rng)?),
             None => None,
         };
-        let stored = directory.as_ref().and_then(StateDir::last_epoch);
+        let stored = state_dir.as_ref().and_then(StateDir::last_epoch);
         let epoch = mesh_proto::epoch::at_start(stored, parts.clock.unix_seconds());
-        let state_problem = Live::new(None);
-        if let Some(directory) = &mut directory {
-            epoch::store(directory, epoch, &state_problem);
+        let state_problem = Arc::new(Live::new(None));
+        if let Some(state_dir) = &mut state_dir {
+            epoch::store(state_dir, epoch, &state_problem);
         }
-        let keys = match &directory {
-            Some(directory) => directory.keys().clone(),
+        let keys = match &state_dir {
+            Some(state_dir) => state_dir.keys().clone(),
             None => EndpointKeys::random(&mut rng),
         };
-        let shared = share(config, &parts, epoch, state_problem).await?;
-        let config = shared.config();
-        let (address, endpoints) = listen(&shared, &keys, &parts.shards)?;
-        shared.mesh.update_own(|own| {
-            own.addresses = advertised(&config.common.quic.advertise, address);
+
+        let env = Arc::new(environment(&config, &parts)?);
+        let resources = resources(&config, &parts).await?;
+        let settings = Arc::new(ProxySettings::new(
+            config,
+            env.clock.clone(),
+            env.node_metrics.clone(),
+        ));
+        let config = settings.config();
+        let lifecycle = Arc::new(Lifecycle::new(config.peers.is_empty()));
+        let sessions = Sessions::new(env.metrics.clone(), env.node_metrics.clone());
+        let expected = config.expected_agents.clone();
+        let directory = Arc::new(AgentDirectory::new(sessions, epoch, expected));
+        let seed = u64::from_be_bytes(env.random.bytes());
+        let mesh = Arc::new(Mesh::new(profile(&config, epoch), seed)?);
+        let connected_peers = env.metrics.mesh.connected_peers.clone();
+        let links = Arc::new(Links::new(settings.name.clone(), connected_peers));
+        let router = Arc::new(Router::new(
+            env.clone(),
+            settings.clone(),
+            lifecycle.clone(),
+            directory.clone(),
+            mesh.clone(),
+            links.clone(),
+        ));
+
+        let (quic_addr, endpoints) = listen(&env, &settings, &keys, &parts.shards)?;
+        mesh.update_own(|own| {
+            own.addresses = advertised(&config.common.quic.advertise, quic_addr);
         })?;
         let first = parts
             .shards
             .first()
             .cloned()
             .unwrap_or_else(Handle::current);
-        let mut ingresses = Ingresses::new(shared.clone(), first.clone());
+        let context = IngressContext {
+            env: env.clone(),
+            settings: settings.clone(),
+            lifecycle: lifecycle.clone(),
+            router: router.clone(),
+            shards: parts.shards.len(),
+        };
+        let mut ingresses = Ingresses::new(context, first.clone());
         // All ingresses are bound before any is served, so that a port in use leaves nothing running.
         ingresses.replace(ingresses.prepare(&config)?);
 
-        trusted::show_expiry(&shared.node_metrics, &config.trust);
-        let mut connections = Tasks::new("quic listener");
-        for (shard, endpoint) in parts.shards.iter().zip(&endpoints) {
-            connections.spawn_on(accept::run(shared.clone(), endpoint.clone()), shard);
-        }
-        let mut background = Tasks::new("background work of a proxy");
-        background.spawn_on(shared.budget.clone().keep(), &first);
-        background.spawn_on(trusted::enforce(shared.clone()), &first);
-        background.spawn_on(agents::count_missing(shared.clone()), &first);
-        background.spawn_on(trusted::enforce_denials(shared.clone()), &first);
-        let tunnels = Tunnels::new(&shared, keys.clone(), parts.shards.clone())?;
-        let mut tunnel_tasks = Tasks::new("tunnels");
-        tunnel_tasks.spawn_on(tunnels.clone().run(shared.clone()), &first);
-        if let Some(resources) = &shared.tunnels {
-            let runner = shared.hooks.tunnels.clone();
-            resources.keep_with(runner.unwrap_or_else(|| tunnels.clone()));
-            let watch = tunnels::run(resources.clone(), parts.random.generator());
-            background.spawn_on(watch, &first);
-        }
-        if let Some(endpoint) = endpoints.first() {
-            background.spawn_on(peers::run(shared.clone(), endpoint.clone()), &first);
-            background.spawn_on(mesh::run(shared.clone()), &first);
-            background.spawn_on(routing::announce(shared.clone()), &first);
-            background.spawn_on(join::run(shared.clone()), &first);
-        }
-        if let Some(directory) = directory {
-            background.spawn_on(epoch::keep_stored(shared.clone(), directory), &first);
-        }
-        tracing::info!(
-            proxy = %shared.name, cluster = %shared.cluster,
-            group = %config.group, generation = %config.generation, epoch,
-            quic = %address, "proxy started"
-        );
-        Ok(Self {
-            shared,
-            quic_addr: address,
+        let mut proxy = Self {
+            users: Arc::new(UserServer {
+                settings: settings.clone(),
+                lifecycle: lifecycle.clone(),
+                router: router.clone(),
+                node_metrics: env.node_metrics.clone(),
+                administration: Administration::default(),
+            }),
+            observer: Observer {
+                env: env.clone(),
+                settings: settings.clone(),
+                lifecycle: lifecycle.clone(),
+                directory: directory.clone(),
+                mesh: mesh.clone(),
+                links: links.clone(),
+                router: router.clone(),
+                state_problem: state_problem.clone(),
+                tunnels: resources,
+                ingress_addrs: ingresses.addresses.clone(),
+            },
+            env,
+            settings,
+            lifecycle,
+            directory,
+            mesh,
+            router,
+            quic_addr,
             keys,
             ingresses,
             drain_deadline: None,
             drain_since: None,
             endpoints,
-            connections,
-            background,
-            tunnels,
-            tunnel_tasks,
-        })
+            connections: Tasks::new("quic listener"),
+            background: Tasks::new("background work of a proxy"),
+            tunnels: Arc::new(Tunnels::new()),
+            tunnel_tasks: Tasks::new("tunnels"),
+        };
+        // All tasks except the acceptors run on the first shard.
+        let _entered = first.enter();
+        let peers = proxy.spawn_acceptors(&links, &parts.shards);
+        proxy.spawn_monitors(links);
+        proxy.spawn_tunnels(&parts.shards)?;
+        proxy.spawn_mesh(peers);
+        if let Some(state_dir) = state_dir {
+            let (starts, cut) = (proxy.starts(), proxy.lifecycle.cut.clone());
+            let store = epoch::keep_stored(state_dir, starts, state_problem, cut);
+            proxy.background.spawn(store);
+        }
+        tracing::info!(
+            proxy = %proxy.name(), cluster = %proxy.cluster(),
+            group = %config.group, generation = %config.generation, epoch,
+            quic = %quic_addr, "proxy started"
+        );
+        Ok(proxy)
+    }
+
+    /// Accepts QUIC connections on each shard. Returns the server for peers.
+    fn spawn_acceptors(&mut self, links: &Arc<Links>, shards: &[Handle]) -> Arc<Peers> {
+        let acceptor = Arc::new(QuicAcceptor {
+            settings: self.settings.clone(),
+            lifecycle: self.lifecycle.clone(),
+            users: self.users.clone(),
+            metrics: self.env.metrics.clone(),
+            admission: Admission::new(&self.settings.config().common.quic),
+            agents: AgentServer {
+                env: self.env.clone(),
+                settings: self.settings.clone(),
+                lifecycle: self.lifecycle.clone(),
+                directory: self.directory.clone(),
+                mesh: self.mesh.clone(),
+                router: self.router.clone(),
+            },
+            peers: Arc::new(Peers {
+                env: self.env.clone(),
+                settings: self.settings.clone(),
+                lifecycle: self.lifecycle.clone(),
+                directory: self.directory.clone(),
+                mesh: self.mesh.clone(),
+                router: self.router.clone(),
+                links: links.clone(),
+            }),
+        });
+        for (shard, endpoint) in shards.iter().zip(&self.endpoints) {
+            self.connections
+                .spawn_on(acceptor.clone().run(endpoint.clone()), shard);
+        }
+        acceptor.peers.clone()
+    }
+
+    /// Watches for stalled streams, revoked trust and missing agents.
+    fn spawn_monitors(&mut self, links: Arc<Links>) {
+        let (tasks, cut) = (&mut self.background, &self.lifecycle.cut);
+        let (settings, sessions) = (self.settings.clone(), self.directory.sessions.clone());
+        tasks.spawn(self.router.budget.clone().keep());
+        tasks.spawn_until(cut, enforce_trust(settings.clone(), sessions.clone()));
+        let (directory, gauge) = (
+            self.directory.clone(),
+            self.env.metrics.agents_missing.clone(),
+        );
+        tasks.spawn_until(cut, directory.count_missing(self.lifecycle.clone(), gauge));
+        tasks.spawn_until(cut, enforce_denials(settings, sessions, links));
+    }
+
+    fn spawn_tunnels(&mut self, shards: &[Handle]) -> Result<(), MetricsError> {
+        let env = &self.env;
+        let context = Arc::new(TunnelContext {
+            settings: self.settings.clone(),
+            lifecycle: self.lifecycle.clone(),
+            router: self.router.clone(),
+            parts: TunnelParts {
+                network: env.network.clone(),
+                random: env.random.clone(),
+                clock: env.clock.clone(),
+                hooks: Hooks {
+                    on_frame: env.hooks.on_frame.clone(),
+                    ..Hooks::default()
+                },
+                instance: env.random.bytes(),
+                keys: self.keys.clone(),
+                node_metrics: env.node_metrics.clone(),
+                metrics: AgentMetrics::new(&Registry::new())?,
+                budget: self.router.budget.clone(),
+                shards: shards.to_vec(),
+            },
+        });
+        self.tunnel_tasks.spawn(self.tunnels.clone().run(context));
+        if let Some(resources) = &self.observer.tunnels {
+            let runner = env.hooks.tunnels.clone();
+            resources.keep_with(runner.unwrap_or_else(|| self.tunnels.clone()));
+            let watch = tunnels::run(resources.clone(), env.random.generator());
+            self.background.spawn(watch);
+        }
+        Ok(())
+    }
+
+    /// Connects to peers, and joins their mesh.
+    fn spawn_mesh(&mut self, peers: Arc<Peers>) {
+        let Some(endpoint) = self.endpoints.first() else {
+            return;
+        };
+        let (tasks, cut) = (&mut self.background, &self.lifecycle.cut);
+        tasks.spawn(peers.clone().run(endpoint.clone()));
+        tasks.spawn(mesh::run(GossipDriver {
+            mesh: self.mesh.clone(),
+            directory: self.directory.clone(),
+            settings: self.settings.clone(),
+            links: peers.links.clone(),
+            metrics: self.env.metrics.clone(),
+            cut: cut.clone(),
+        }));
+        tasks.spawn_until(cut, peers.announce_routes());
+        let join = JoinMonitor {
+            settings: self.settings.clone(),
+            lifecycle: self.lifecycle.clone(),
+            mesh: self.mesh.clone(),
+            routes: self.directory.agent_routes.clone(),
+        };
+        tasks.spawn_until(cut, join.run());
     }
 }
 
-/// Creates the shared state, before any part of the proxy runs.
-async fn share(
-    config: ProxyConfig,
-    parts: &ProxyParts,
-    epoch: u64,
-    state_problem: Live<Option<Problem>>,
-) -> Result<Arc<Shared>, StartError> {
+/// Registers the metrics, and combines them with the other `parts`.
+fn environment(config: &ProxyConfig, parts: &ProxyParts) -> Result<Environment, MetricsError> {
     let node_metrics = NodeMetrics::new(&parts.registry)?;
     node_metrics.identify(&parts.registry, &config.common.credentials)?;
     shards::register(&parts.registry, &parts.shards)?;
-    node_metrics.reloaded(true, parts.clock.unix_seconds());
-    let metrics = ProxyMetrics::new(&parts.registry, &config.common.quic)?;
-    let tunnels = resources(&config, parts).await?;
-    let quic = &config.common.quic;
-    Ok(Arc::new(Shared {
-        mesh: Mesh::new(
-            Profile {
-                name: config.common.name.clone(),
-                epoch,
-                revision: 0,
-                group: config.group.clone(),
-                generation: config.generation,
-                addresses: Vec::new(),
-                peer_addresses: quic.peer_advertise.iter().cloned().collect(),
-                draining: false,
-                ext: Vec::new(),
-            },
-            u64::from_be_bytes(parts.random.bytes()),
-        )?,
-        links: Links::new(
-            config.common.name.clone(),
-            metrics.mesh.connected_peers.clone(),
-        ),
-        routing: Arc::new(Routing::new(epoch, Of::Agents)),
-        cluster_routing: Arc::new(Routing::new(epoch, Of::Clusters)),
-        trust: Arc::new(Trust::new(config.trust.clone(), parts.clock.clone())),
-        finds: Finds::new(),
-        refusals: Refusals::default(),
-        tunnels,
-        administration: Administration::default(),
-        state_problem,
-        last_reload: LastReload::new(),
-        random: parts.random.clone(),
-        traces: Traces::new(&parts.random),
-        clock: parts.clock.clone(),
+    Ok(Environment {
         network: parts.network.clone(),
+        clock: parts.clock.clone(),
+        random: parts.random.clone(),
         hooks: parts.hooks.clone(),
-        policy: Live::new(policy(&config)),
-        budget: StallBudget::new(
-            quic.stream_window_bytes,
-            quic.buffer_bytes_max,
-            node_metrics.cut_as_stalled.clone(),
-        ),
-        sessions: Sessions::new(metrics.clone(), node_metrics.clone()),
-        agents: Agents::new(config.expected_agents.clone()),
-        streams: Arc::default(),
-        ingress_addrs: Live::new(Vec::new()),
-        shards: parts.shards.len(),
+        metrics: Arc::new(ProxyMetrics::new(&parts.registry, &config.common.quic)?),
         node_metrics,
-        metrics,
-        phase: watch::Sender::new(if config.peers.is_empty() {
-            Phase::Serving
-        } else {
-            Phase::Joining
-        }),
-        joined: AtomicBool::new(config.peers.is_empty()),
-        drain_until: watch::Sender::new(None),
-        started: Instant::now(),
-        agent_changes: AgentChanges::new(),
-        admission: Admission::new(quic),
-        cut: CancellationToken::new(),
+    })
+}
+
+/// The first profile of this proxy. Its addresses follow when the endpoints are bound.
+fn profile(config: &ProxyConfig, epoch: u64) -> Profile {
+    Profile {
         name: config.common.name.clone(),
-        cluster: config.common.cluster.clone(),
-        config: Live::new(config),
-    }))
+        epoch,
+        revision: 0,
+        group: config.group.clone(),
+        generation: config.generation,
+        addresses: Vec::new(),
+        peer_addresses: config.common.quic.peer_advertise.iter().cloned().collect(),
+        draining: false,
+        ext: Vec::new(),
+    }
 }
 
 /// Binds an endpoint for each shard, all on one address.
 fn listen(
-    shared: &Shared,
+    env: &Environment,
+    settings: &ProxySettings,
     keys: &EndpointKeys,
     shards: &[Handle],
 ) -> Result<(SocketAddr, Vec<Endpoint>), StartError> {
     let mut endpoints = Vec::new();
-    let config = shared.config();
+    let config = settings.config();
     let mut address = config.common.quic.listen;
     // The config allows at most 64 shards.
     let of = u8::try_from(shards.len()).unwrap_or(u8::MAX);
@@ -295,15 +390,14 @@ fn listen(
         let bound = {
             let _entered = shard.enter();
             endpoint::listen(
-                &shared.endpoint_parts(&config.common, keys),
+                &env.endpoint_parts(&config.common, keys),
                 address,
                 &ALPNS,
-                shared.trust.clone(),
+                settings.trust.clone(),
                 Shard { number, of },
             )?
         };
-        shared
-            .node_metrics
+        env.node_metrics
             .udp_rcvbuf_bytes
             .set(gauge_value(bound.receive_buffer_bytes));
         // With port 0, the first endpoint gets a port and the others use the same one.
@@ -314,10 +408,6 @@ fn listen(
         endpoints.push(bound.endpoint);
     }
     Ok((address, endpoints))
-}
-
-pub(super) fn policy(config: &ProxyConfig) -> Policy {
-    Policy::new(config.common.cluster.clone(), config.grants.clone())
 }
 
 /// Opens the store of tunnel resources, if one is configured.

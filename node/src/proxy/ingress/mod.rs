@@ -1,4 +1,6 @@
 //! Listeners for users.
+//!
+//! A kind of ingress is a module that implements `ServeConnection`, and one line in `prepare`.
 
 mod auth;
 mod http;
@@ -14,12 +16,18 @@ use std::time::Duration;
 use mesh_proto::principal::Principal;
 use prometheus::IntGauge;
 use tokio::sync::Semaphore;
+use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 pub(super) use self::running::Ingresses;
-use super::{Phase, Shared};
-use crate::clock::WallClock;
-use crate::config::{CommonConfig, IngressConfig};
+use self::running::{ConfigEntry, PreparedIngress};
+use super::environment::Environment;
+use super::lifecycle::Lifecycle;
+use super::router::Router;
+use super::settings::ProxySettings;
+use super::{Phase, Stream};
+use crate::config::{IngressConfig, IngressKind};
+use crate::forward::{self, ForwardError};
 use crate::live::Live;
 use crate::metrics::GaugeGuard;
 use crate::net::{Listener, Socket};
@@ -51,102 +59,150 @@ pub enum IngressError {
     },
 }
 
-impl IngressError {
-    fn tls(address: SocketAddr, why: String) -> Self {
-        Self::Tls { address, why }
+/// Prepares an ingress with the server for its kind.
+fn prepare(entry: &ConfigEntry<'_>) -> Result<PreparedIngress, IngressError> {
+    match entry.config.kind {
+        IngressKind::Http { .. } => entry.prepare::<http::Server>(),
+        IngressKind::Tcp { .. } => entry.prepare::<tcp::Server>(),
     }
 }
 
+/// Serves the connections of one ingress.
+trait ServeConnection: Sized + Send + Sync + 'static {
+    /// The protocols that the ingress offers in TLS handshakes, in order of preference.
+    const ALPN: &[&[u8]] = &[];
+
+    /// Creates the server. Must start nothing, because another ingress of the config may still fail.
+    fn new(ingress: Arc<Ingress>) -> Result<Self, IngressError>;
+
+    /// Serves one connection to its end. When the ingress is leaving, the connection ends as soon
+    /// as it is idle.
+    fn serve(self: Arc<Self>, socket: Box<dyn Socket>) -> impl Future<Output = ()> + Send;
+
+    /// Runs in parallel with the connections, and is stopped after the last of them.
+    fn background(self: Arc<Self>) -> impl Future<Output = ()> + Send {
+        async {}
+    }
+
+    /// Waits for the remaining tasks of the connections after all of them have ended.
+    fn finish(self: Arc<Self>) -> impl Future<Output = ()> + Send {
+        async {}
+    }
+}
+
+/// The parts of the proxy that ingresses use.
+#[derive(Debug)]
+pub(super) struct IngressContext {
+    pub(super) env: Arc<Environment>,
+    pub(super) settings: Arc<ProxySettings>,
+    pub(super) lifecycle: Arc<Lifecycle>,
+    pub(super) router: Arc<Router>,
+    /// The number of shards.
+    pub(super) shards: usize,
+}
+
 /// A bound ingress.
-#[derive(Debug, Clone)]
+#[derive(Debug)]
 struct Ingress {
+    context: Arc<IngressContext>,
     /// The current settings, which a reload replaces.
-    settings: Arc<Live<Settings>>,
+    settings: Live<IngressSettings>,
     address: SocketAddr,
     /// The principal of users that are not authenticated.
     anonymous: Principal,
-    /// The number of open connections.
-    connections: IntGauge,
     /// Cancelled when the ingress is removed from the config.
     removed: CancellationToken,
 }
 
 impl Ingress {
     /// Returns the current settings.
-    fn settings(&self) -> Arc<Settings> {
+    fn settings(&self) -> Arc<IngressSettings> {
         self.settings.now()
     }
 
     /// Completes when the proxy drains, or when the ingress is removed from the config.
-    async fn leaving(&self, shared: &Shared) {
-        let mut phase = shared.phase.subscribe();
+    async fn leaving(&self) {
         tokio::select! {
-            // Fails only if the proxy has stopped.
-            _ = phase.wait_for(|phase| *phase == Phase::Draining) => {}
+            () = self.context.lifecycle.wait_for(|phase| phase == Phase::Draining) => {}
             () = self.removed.cancelled() => {}
+        }
+    }
+
+    /// Performs the TLS handshake if the ingress has TLS. Returns the identity in a user's certificate.
+    async fn accept_tls(
+        &self,
+        socket: Box<dyn Socket>,
+    ) -> io::Result<(Box<dyn Socket>, Option<Principal>)> {
+        match &self.settings().tls {
+            // Boxed, so that the task does not keep the handshake's memory.
+            Some(tls) => Box::pin(tls.accept(socket)).await,
+            None => Ok((socket, None)),
+        }
+    }
+
+    /// Returns the user's identity, or the principal of the ingress for an anonymous user.
+    fn principal(&self, identity: Option<&Principal>) -> Principal {
+        identity.unwrap_or(&self.anonymous).clone()
+    }
+
+    /// Forwards on the shard that owns the tunnel's connection. With one shard, that is the current one.
+    async fn forward(&self, socket: Box<dyn Socket>, stream: Stream) -> Result<(), ForwardError> {
+        let tunnel = match stream {
+            Stream::Tunnel(tunnel) => tunnel,
+            Stream::Direct(target) => return forward::sockets(socket, Box::new(target)).await,
+        };
+        let home = match &tunnel.home {
+            Some(home) if self.context.shards > 1 => home.clone(),
+            Some(_) | None => return forward::socket(socket, tunnel).await,
+        };
+        let mut elsewhere = JoinSet::new();
+        elsewhere.spawn_on(
+            async move {
+                let socket = socket.rehome().map_err(ForwardError::Socket)?;
+                forward::socket(socket, tunnel).await
+            },
+            &home,
+        );
+        match elsewhere.join_next().await {
+            Some(Ok(result)) => result,
+            // A panic of that task is propagated to this one.
+            Some(Err(error)) => match error.try_into_panic() {
+                Ok(panic) => std::panic::resume_unwind(panic),
+                Err(_) => Ok(()),
+            },
+            None => Ok(()),
         }
     }
 }
 
 /// The settings of an ingress.
 #[derive(Debug)]
-struct Settings {
+struct IngressSettings {
     config: IngressConfig,
     tls: Option<tls::Acceptor>,
 }
 
-impl Settings {
-    /// Combines the config of the ingress with the proxy's `common` config.
-    ///
-    /// # Errors
-    /// If the TLS settings cannot be used.
-    fn new(
-        config: &IngressConfig,
-        common: &CommonConfig,
-        clock: &WallClock,
-    ) -> Result<Self, IngressError> {
-        let tls = tls::acceptor(config, common, clock)
-            .map_err(|why| IngressError::tls(config.listen, why))?;
-        Ok(Self {
-            config: config.clone(),
-            tls,
-        })
-    }
-}
-
-/// Serves the connections of one ingress.
-trait ServeConnection: Send + Sync + 'static {
-    /// Serves one connection to its end. When the ingress is leaving, the connection ends as soon
-    /// as it is idle.
-    fn serve(self: Arc<Self>, socket: Box<dyn Socket>) -> impl Future<Output = ()> + Send;
-
-    /// Runs in parallel with the connections, and is stopped after the last of them.
-    fn background(self: Arc<Self>) -> impl Future<Output = ()> + Send;
-
-    /// Waits for the remaining tasks of the connections after all of them have ended.
-    fn finish(self: Arc<Self>) -> impl Future<Output = ()> + Send;
-}
-
 /// Accepts connections until the ingress is leaving, then waits until they end or are cut.
 async fn serve<S: ServeConnection>(
-    shared: Arc<Shared>,
     listener: Box<dyn Listener>,
-    ingress: Ingress,
+    ingress: Arc<Ingress>,
     server: Arc<S>,
+    connections: IntGauge,
 ) {
+    let cut = &ingress.context.lifecycle.cut;
     let permits = Arc::new(Semaphore::new(
         ingress.settings().config.connections_max as usize,
     ));
     let mut tasks = Tasks::new("connection of a user");
     let mut background = Tasks::new("ingress background");
     background.spawn(server.clone().background());
-    let leaving = ingress.leaving(&shared);
+    let leaving = ingress.leaving();
     tokio::pin!(leaving);
     loop {
         let accepted = tokio::select! {
             biased;
             () = &mut leaving => break,
-            () = shared.cut.cancelled() => break,
+            () = cut.cancelled() => break,
             () = tasks.reap() => continue,
             // Without a free permit, further connections stay in the kernel's queue, which slows
             // clients down.
@@ -158,8 +214,8 @@ async fn serve<S: ServeConnection>(
         match accepted {
             (Ok(permit), Ok(socket)) => {
                 let server = server.clone();
-                let counted = GaugeGuard::new(&ingress.connections);
-                tasks.spawn_until(&shared.cut, async move {
+                let counted = GaugeGuard::new(&connections);
+                tasks.spawn_until(cut, async move {
                     server.serve(socket).await;
                     drop((permit, counted));
                 });

@@ -4,49 +4,35 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use mesh_proto::principal::Principal;
-use rustls::ClientConfig;
+use prometheus::IntGauge;
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 
-use super::{Ingress, IngressError, Settings, http, serve, tcp};
-use crate::config::{IngressConfig, IngressKind, ProxyConfig};
+use super::{Ingress, IngressContext, IngressError, IngressSettings, ServeConnection, serve, tls};
+use crate::config::{CommonConfig, IngressConfig, ProxyConfig};
 use crate::live::Live;
-use crate::net::Listener;
-use crate::proxy::Shared;
+use crate::net::BoxFuture;
 use crate::tasks::Tasks;
 
 /// The ingresses of a proxy, and their tasks.
 #[derive(Debug)]
 pub(in crate::proxy) struct Ingresses {
-    shared: Arc<Shared>,
+    context: Arc<IngressContext>,
     runtime: Handle,
     /// One task for each ingress. Removed ingresses keep theirs until their connections have ended.
     pub(in crate::proxy) tasks: Tasks,
     /// In the order of the config.
-    running: Vec<Ingress>,
-}
-
-/// The ingresses of a new config. Applying them cannot fail.
-#[derive(Debug)]
-pub(in crate::proxy) struct Prepared(Vec<(Settings, Binding)>);
-
-#[derive(Debug)]
-enum Binding {
-    /// An existing ingress with the same address.
-    Same(Ingress),
-    New {
-        listener: Box<dyn Listener>,
-        address: SocketAddr,
-        /// The TLS config for `https` targets; `None` for a `tcp` ingress.
-        upstream: Option<Arc<ClientConfig>>,
-    },
+    running: Vec<Arc<Ingress>>,
+    /// The bound addresses of `running`.
+    pub(in crate::proxy) addresses: Arc<Live<Vec<SocketAddr>>>,
 }
 
 impl Ingresses {
     /// Creates an empty set. Ingresses will be served on `runtime`.
-    pub(in crate::proxy) fn new(shared: Arc<Shared>, runtime: Handle) -> Self {
+    pub(in crate::proxy) fn new(context: IngressContext, runtime: Handle) -> Self {
         Self {
-            shared,
+            context: Arc::new(context),
+            addresses: Arc::new(Live::new(Vec::new())),
             runtime,
             tasks: Tasks::new("ingress"),
             running: Vec::new(),
@@ -58,118 +44,123 @@ impl Ingresses {
     ///
     /// # Errors
     /// Returns [`IngressError`] if an ingress cannot start. The running ingresses are then unchanged.
-    pub(in crate::proxy) fn prepare(&self, config: &ProxyConfig) -> Result<Prepared, IngressError> {
+    pub(in crate::proxy) fn prepare(
+        &self,
+        config: &ProxyConfig,
+    ) -> Result<Vec<PreparedIngress>, IngressError> {
         let _entered = self.runtime.enter();
         let mut running: Vec<_> = self.running.iter().map(Some).collect();
         let mut prepared = Vec::new();
         for (index, ingress) in config.ingresses.iter().enumerate() {
-            let settings = Settings::new(ingress, &config.common, &self.shared.clock)?;
             let same = running.iter_mut().find_map(|running| {
                 running.take_if(|running| running.settings().config.listen == ingress.listen)
             });
-            let binding = match same {
-                Some(same) => Binding::Same(same.clone()),
-                None => self.bind(index, ingress)?,
-            };
-            prepared.push((settings, binding));
+            prepared.push(super::prepare(&ConfigEntry {
+                context: &self.context,
+                common: &config.common,
+                index,
+                config: ingress,
+                running: same,
+            })?);
         }
-        Ok(Prepared(prepared))
-    }
-
-    fn bind(&self, index: usize, config: &IngressConfig) -> Result<Binding, IngressError> {
-        let error = |error| IngressError::Bind {
-            index,
-            address: config.listen,
-            error,
-        };
-        let upstream = match &config.kind {
-            IngressKind::Http { upstream_ca } => {
-                let tls = http::upstream_tls(upstream_ca.as_deref(), &self.shared.clock)
-                    .map_err(|why| IngressError::tls(config.listen, why))?;
-                Some(Arc::new(tls))
-            }
-            IngressKind::Tcp { .. } => None,
-        };
-        let listener = self.shared.network.listen(config.listen).map_err(error)?;
-        Ok(Binding::New {
-            address: listener.local_addr().map_err(error)?,
-            listener,
-            upstream,
-        })
+        Ok(prepared)
     }
 
     /// Replaces the ingresses. Removed ones accept no further connections, but their open
     /// connections continue.
-    pub(in crate::proxy) fn replace(&mut self, Prepared(prepared): Prepared) {
-        let stays = |ingress: &Ingress| {
-            prepared.iter().any(
-                |(_, binding)| matches!(binding, Binding::Same(same) if same.address == ingress.address),
-            )
-        };
+    pub(in crate::proxy) fn replace(&mut self, prepared: Vec<PreparedIngress>) {
+        let env = &self.context.env;
+        let stays = |old| prepared.iter().any(|new| Arc::ptr_eq(&new.ingress, old));
         self.tasks.reap_ended();
         for ingress in self.running.iter().filter(|ingress| !stays(ingress)) {
             ingress.removed.cancel();
-            self.shared.metrics.ingress_gone(ingress.address);
-            self.shared
-                .node_metrics
+            env.metrics.ingress_gone(ingress.address);
+            env.node_metrics
                 .forget_certificate(&certificate(ingress.address));
         }
         self.running.clear();
-        for (settings, binding) in prepared {
-            let expiry = settings.config.tls.as_ref().map(|tls| tls.not_after);
-            let ingress = match binding {
-                Binding::Same(ingress) => {
-                    ingress.settings.replace(settings);
-                    ingress
+        for PreparedIngress { ingress, action } in prepared {
+            match action {
+                Action::Update(settings) => {
+                    ingress.settings.replace(*settings);
                 }
-                Binding::New {
-                    listener,
-                    address,
-                    upstream,
-                } => self.serve(settings, listener, address, upstream),
-            };
-            let metrics = &self.shared.node_metrics;
-            match expiry {
-                Some(not_after) => {
-                    metrics.set_cert_expiry(&certificate(ingress.address), not_after);
+                Action::Start(serve) => {
+                    let connections_max = ingress.settings().config.connections_max;
+                    let connections = env.metrics.ingress(ingress.address, connections_max);
+                    self.tasks.spawn_on(serve(connections), &self.runtime);
                 }
-                None => metrics.forget_certificate(&certificate(ingress.address)),
+            }
+            let name = certificate(ingress.address);
+            match &ingress.settings().config.tls {
+                Some(tls) => env.node_metrics.set_cert_expiry(&name, tls.not_after),
+                None => env.node_metrics.forget_certificate(&name),
             }
             self.running.push(ingress);
         }
         let addresses = self.running.iter().map(|ingress| ingress.address).collect();
-        self.shared.ingress_addrs.replace(addresses);
+        self.addresses.replace(addresses);
     }
+}
 
-    fn serve(
-        &mut self,
-        settings: Settings,
-        listener: Box<dyn Listener>,
-        address: SocketAddr,
-        upstream: Option<Arc<ClientConfig>>,
-    ) -> Ingress {
-        let shared = self.shared.clone();
-        let connections_max = settings.config.connections_max;
-        let ingress = Ingress {
-            settings: Arc::new(Live::new(settings)),
+/// An ingress of a new config. Applying it cannot fail.
+pub(in crate::proxy) struct PreparedIngress {
+    ingress: Arc<Ingress>,
+    action: Action,
+}
+
+enum Action {
+    /// Replaces the settings of a running ingress.
+    Update(Box<IngressSettings>),
+    /// Creates the task of a new ingress from the gauge of its connections.
+    Start(Box<dyn FnOnce(IntGauge) -> BoxFuture<'static, ()> + Send>),
+}
+
+/// One `[[ingress]]` of a new config.
+pub(super) struct ConfigEntry<'a> {
+    context: &'a Arc<IngressContext>,
+    common: &'a CommonConfig,
+    index: usize,
+    pub(super) config: &'a IngressConfig,
+    /// The running ingress with the same address.
+    running: Option<&'a Arc<Ingress>>,
+}
+
+impl ConfigEntry<'_> {
+    /// Loads the TLS settings. For a new ingress, also binds a TCP listener that `S` will serve.
+    pub(super) fn prepare<S: ServeConnection>(&self) -> Result<PreparedIngress, IngressError> {
+        let (env, address) = (&self.context.env, self.config.listen);
+        let settings = IngressSettings {
+            config: self.config.clone(),
+            tls: tls::acceptor(self.config, S::ALPN, self.common, &env.clock)
+                .map_err(|why| IngressError::Tls { address, why })?,
+        };
+        if let Some(running) = self.running {
+            return Ok(PreparedIngress {
+                ingress: running.clone(),
+                action: Action::Update(Box::new(settings)),
+            });
+        }
+        let bind_error = |error| IngressError::Bind {
+            index: self.index,
+            address,
+            error,
+        };
+        let listener = env.network.listen(address).map_err(bind_error)?;
+        let address = listener.local_addr().map_err(bind_error)?;
+        let ingress = Arc::new(Ingress {
+            context: self.context.clone(),
+            settings: Live::new(settings),
             address,
             anonymous: Principal::Ingress(address.to_string()),
-            connections: shared.metrics.ingress(address, connections_max),
             removed: CancellationToken::new(),
-        };
-        match upstream {
-            Some(upstream) => {
-                let server = http::Server::new(shared.clone(), ingress.clone(), upstream);
-                let task = serve(shared, listener, ingress.clone(), Arc::new(server));
-                self.tasks.spawn_on(task, &self.runtime);
-            }
-            None => {
-                let server = tcp::Server::new(shared.clone(), ingress.clone());
-                let task = serve(shared, listener, ingress.clone(), Arc::new(server));
-                self.tasks.spawn_on(task, &self.runtime);
-            }
-        }
-        ingress
+        });
+        let server = Arc::new(S::new(ingress.clone())?);
+        Ok(PreparedIngress {
+            ingress: ingress.clone(),
+            action: Action::Start(Box::new(|connections| {
+                Box::pin(serve(listener, ingress, server, connections))
+            })),
+        })
     }
 }
 

@@ -1,12 +1,11 @@
 //! TLS between users and an ingress.
 
-use std::fmt;
-use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
+use std::{fmt, io};
 
 use certs::{Identity, Kind};
 use mesh_proto::name::Cluster;
@@ -21,14 +20,11 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
 use crate::clock::WallClock;
-use crate::config::{CommonConfig, IngressAuth, IngressConfig, IngressKind};
+use crate::config::{CommonConfig, IngressAuth, IngressConfig};
 use crate::net::{BoxFuture, Socket};
 
 /// The time from the accepted connection to the end of the handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// The protocols of an `http` ingress over TLS, in order of preference.
-const HTTP_ALPN: [&[u8]; 2] = [b"h2", b"http/1.1"];
 
 /// Accepts TLS connections.
 #[derive(Clone)]
@@ -53,6 +49,7 @@ impl fmt::Debug for Acceptor {
 /// If the certificate, the key or the authorities cannot be used.
 pub(super) fn acceptor(
     config: &IngressConfig,
+    alpn: &[&[u8]],
     common: &CommonConfig,
     clock: &WallClock,
 ) -> Result<Option<Acceptor>, String> {
@@ -82,12 +79,7 @@ pub(super) fn acceptor(
     let mut server = builder
         .with_single_cert(tls.chain.clone(), tls.key.clone_key())
         .map_err(|error| format!("the certificate and the key cannot be used: {error}"))?;
-    match config.kind {
-        IngressKind::Http { .. } => {
-            server.alpn_protocols = HTTP_ALPN.iter().map(|protocol| protocol.to_vec()).collect();
-        }
-        IngressKind::Tcp { .. } => {}
-    }
+    server.alpn_protocols = alpn.iter().map(|protocol| protocol.to_vec()).collect();
     // Early data can be replayed.
     server.max_early_data_size = 0;
     if users.is_some() {

@@ -1,6 +1,5 @@
 //! The start of a connection between two proxies: a control stream, and a hello in each direction.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use mesh_proto::close::CloseCode;
@@ -8,14 +7,16 @@ use mesh_proto::name::NodeName;
 use mesh_proto::wire::{
     Answer, Open, OpenControl, Opened, PeerFrame, PeerHello, Profile, Refused, WireError,
 };
-use quinn::ConnectionError;
 
-use super::super::{Shared, check};
+use super::Peers;
 use crate::denied;
+use crate::proxy::check;
 use crate::quic::endpoint::EndpointError;
 use crate::quic::frames::{FrameError, FrameReader};
-use crate::quic::{Connection, RecvStream, SendStream};
-use crate::quic::{identity, transport};
+use crate::quic::{
+    CloseReason, ConnectError, Connection, ConnectionError, RecvStream, SendStream, WriteError,
+    identity, transport,
+};
 
 /// Why a connection to a peer failed or ended.
 #[derive(Debug, thiserror::Error)]
@@ -65,11 +66,11 @@ pub(in crate::proxy) enum PeerError {
     #[error(transparent)]
     Connection(ConnectionError),
     #[error("cannot be dialled: {0}")]
-    Connect(#[from] quinn::ConnectError),
+    Connect(#[from] ConnectError),
     #[error(transparent)]
     Frame(#[from] FrameError),
     #[error(transparent)]
-    Write(#[from] quinn::WriteError),
+    Write(#[from] WriteError),
     #[error(transparent)]
     Encode(#[from] WireError),
     #[error(transparent)]
@@ -100,29 +101,33 @@ impl PeerError {
                 | Self::Superseded
                 | Self::OldEpoch
                 | Self::Older { .. }
-                | Self::Connection(ConnectionError::LocallyClosed)
-        ) || self.is_superseded()
-            || self.is_closed_as(CloseCode::Draining)
-            || self.is_closed_as(CloseCode::Done)
+        ) || matches!(
+            self.close_reason(),
+            Some(
+                CloseReason::Local
+                    | CloseReason::Peer(Some(
+                        CloseCode::Superseded | CloseCode::Draining | CloseCode::Done
+                    ))
+            )
+        )
     }
 
     /// Whether the other side closed the connection because it does not need it.
     pub(super) fn is_superseded(&self) -> bool {
-        self.is_closed_as(CloseCode::Superseded)
+        self.close_reason() == Some(CloseReason::Peer(Some(CloseCode::Superseded)))
     }
 
-    fn is_closed_as(&self, code: CloseCode) -> bool {
-        matches!(
-            self,
-            Self::Connection(ConnectionError::ApplicationClosed(close))
-                if close.error_code == code.code().into()
-        )
+    fn close_reason(&self) -> Option<CloseReason> {
+        let Self::Connection(error) = self else {
+            return None;
+        };
+        Some(CloseReason::of(error))
     }
 }
 
 impl From<ConnectionError> for PeerError {
     fn from(error: ConnectionError) -> Self {
-        if identity::is_untrusted(&error) {
+        if CloseReason::of(&error).is_untrusted() {
             Self::Untrusted(error)
         } else {
             Self::Connection(error)
@@ -139,77 +144,105 @@ pub(super) struct Control {
     pub(super) sent_profile: Profile,
 }
 
-/// Sends the first hello on a connection that this proxy has dialled.
-pub(super) async fn greet(
-    shared: &Shared,
-    connection: &Connection,
-) -> Result<(Control, Profile), PeerError> {
-    let (mut send, mut recv) = connection.open_bi().await?;
-    let sent_profile = shared.mesh.own();
-    let mut bytes = shared
-        .hooks
-        .encode(&Open::Control(OpenControl::default()))?;
-    bytes.extend(shared.hooks.encode(&hello(sent_profile.clone()))?);
-    send.write_all(&bytes).await?;
-    let mut reader = FrameReader::default();
-    match reader.next::<Answer>(&mut recv).await? {
-        Answer::Opened(_) => {}
-        Answer::Refused(Refused { message, .. }) => return Err(PeerError::Refused(message)),
-    }
-    let peer = read_hello(shared, connection, &mut reader, &mut recv).await?;
-    admit(shared, connection);
-    let control = Control {
-        send,
-        recv,
-        reader,
-        sent_profile,
-    };
-    Ok((control, peer))
-}
-
-/// Answers the hello on a connection that a peer has dialled.
-pub(super) async fn answer(
-    shared: &Arc<Shared>,
-    connection: &Connection,
-) -> Result<(Control, Profile), PeerError> {
-    let (mut send, mut recv) = connection.accept_bi().await?;
-    let mut reader = FrameReader::default();
-    match reader.next::<Open>(&mut recv).await? {
-        Open::Control(control) if control.is_check_only() => {
-            send.write_all(&check::answer(shared)?).await?;
-            return Err(PeerError::CheckOnly);
+impl Peers {
+    /// Sends the first hello on a connection that this proxy has dialled.
+    pub(super) async fn greet(
+        &self,
+        connection: &Connection,
+    ) -> Result<(Control, Profile), PeerError> {
+        let (mut send, mut recv) = connection.open_bi().await?;
+        let sent_profile = self.mesh.own();
+        let mut bytes = self
+            .env
+            .hooks
+            .encode(&Open::Control(OpenControl::default()))?;
+        bytes.extend(self.env.hooks.encode(&hello(sent_profile.clone()))?);
+        send.write_all(&bytes).await?;
+        let mut reader = FrameReader::default();
+        match reader.next::<Answer>(&mut recv).await? {
+            Answer::Opened(_) => {}
+            Answer::Refused(Refused { message, .. }) => return Err(PeerError::Refused(message)),
         }
-        Open::Control(_) => {}
-        Open::Dial(_)
-        | Open::Routes(_)
-        | Open::Find(_)
-        | Open::ClusterRoutes(_)
-        | Open::Admin(_) => {
+        let peer = self.read_hello(connection, &mut reader, &mut recv).await?;
+        self.admit(connection);
+        let control = Control {
+            send,
+            recv,
+            reader,
+            sent_profile,
+        };
+        Ok((control, peer))
+    }
+
+    /// Answers the hello on a connection that a peer has dialled.
+    pub(super) async fn answer(
+        &self,
+        connection: &Connection,
+    ) -> Result<(Control, Profile), PeerError> {
+        let (mut send, mut recv) = connection.accept_bi().await?;
+        let mut reader = FrameReader::default();
+        let Open::Control(open) = reader.next(&mut recv).await? else {
             return Err(PeerError::Protocol(
                 "its first stream is not a control stream",
             ));
+        };
+        if open.is_check_only() {
+            send.write_all(&check::answer(&self.env)?).await?;
+            return Err(PeerError::CheckOnly);
         }
+        let peer = self.read_hello(connection, &mut reader, &mut recv).await?;
+        let sent_profile = self.mesh.own();
+        let mut bytes = self.env.hooks.encode(&Answer::Opened(Opened::default()))?;
+        bytes.extend(self.env.hooks.encode(&hello(sent_profile.clone()))?);
+        send.write_all(&bytes).await?;
+        self.admit(connection);
+        let control = Control {
+            send,
+            recv,
+            reader,
+            sent_profile,
+        };
+        Ok((control, peer))
     }
-    let peer = read_hello(shared, connection, &mut reader, &mut recv).await?;
-    let sent_profile = shared.mesh.own();
-    let mut bytes = shared.hooks.encode(&Answer::Opened(Opened::default()))?;
-    bytes.extend(shared.hooks.encode(&hello(sent_profile.clone()))?);
-    send.write_all(&bytes).await?;
-    admit(shared, connection);
-    let control = Control {
-        send,
-        recv,
-        reader,
-        sent_profile,
-    };
-    Ok((control, peer))
-}
 
-/// Allows `quic.streams_max` streams, because all users of one proxy may dial agents of the other.
-fn admit(shared: &Shared, connection: &Connection) {
-    let config = shared.config();
-    let quic = &config.common.quic;
-    transport::admit(connection, quic, quic.streams_max);
+    /// Allows `quic.streams_max` streams, because all users of one proxy may dial agents of the other.
+    fn admit(&self, connection: &Connection) {
+        let config = self.settings.config();
+        let quic = &config.common.quic;
+        transport::admit(connection, quic, quic.streams_max);
+    }
+
+    async fn read_hello(
+        &self,
+        connection: &Connection,
+        reader: &mut FrameReader,
+        recv: &mut RecvStream,
+    ) -> Result<Profile, PeerError> {
+        let PeerFrame::Hello(PeerHello { profile, .. }) = reader.next::<PeerFrame>(recv).await?
+        else {
+            return Err(PeerError::Protocol("its first message is not a hello"));
+        };
+        reader.converse();
+        denied::judge_connection(&self.settings.config().common, connection)
+            .map_err(PeerError::Denied)?;
+        let proven = identity::identity(connection)?.name;
+        if profile.name != proven {
+            return Err(PeerError::NameMismatch {
+                claimed: profile.name,
+                proven,
+            });
+        }
+        if profile.name == self.settings.name {
+            return Err(if profile.epoch == self.mesh.start().epoch {
+                PeerError::Itself
+            } else {
+                // The later start continues. The earlier one learns of it here.
+                self.mesh.meet_namesake(profile.epoch);
+                PeerError::SameName(profile.name)
+            });
+        }
+        Ok(profile)
+    }
 }
 
 fn hello(profile: Profile) -> PeerFrame {
@@ -217,34 +250,4 @@ fn hello(profile: Profile) -> PeerFrame {
         profile,
         ext: Vec::new(),
     })
-}
-
-async fn read_hello(
-    shared: &Shared,
-    connection: &Connection,
-    reader: &mut FrameReader,
-    recv: &mut RecvStream,
-) -> Result<Profile, PeerError> {
-    let PeerFrame::Hello(PeerHello { profile, .. }) = reader.next::<PeerFrame>(recv).await? else {
-        return Err(PeerError::Protocol("its first message is not a hello"));
-    };
-    reader.converse();
-    denied::judge_connection(&shared.config().common, connection).map_err(PeerError::Denied)?;
-    let proven = identity::identity(connection)?.name;
-    if profile.name != proven {
-        return Err(PeerError::NameMismatch {
-            claimed: profile.name,
-            proven,
-        });
-    }
-    if profile.name == shared.name {
-        return Err(if profile.epoch == shared.mesh.start().epoch {
-            PeerError::Itself
-        } else {
-            // The later start continues. The earlier one learns of it here.
-            shared.mesh.meet_namesake(profile.epoch);
-            PeerError::SameName(profile.name)
-        });
-    }
-    Ok(profile)
 }

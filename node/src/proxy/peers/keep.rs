@@ -12,13 +12,12 @@ use rand::rngs::StdRng;
 use tokio::time::Instant;
 use tracing::Instrument as _;
 
-use super::super::Shared;
-use super::super::mesh::is_active;
-use super::dial::{Source, connect, dial};
-use super::hello::{Control, PeerError};
-use super::{close, converse};
+use super::Peers;
+use super::dial::{Greeted, Source};
+use super::hello::PeerError;
+use crate::proxy::mesh::is_active;
+use crate::quic::Endpoint;
 use crate::quic::keys::EndpointKeys;
-use crate::quic::{Connection, Endpoint};
 use crate::tasks::Tasks;
 
 /// The upper bound of the first wait after a failed connection attempt.
@@ -44,44 +43,288 @@ const ASK_INTERVAL_FIRST: Duration = Duration::from_secs(3);
 /// The most resolved addresses per configured name whose proxies are remembered.
 const KNOWN_MAX: usize = 256;
 
-/// Maintains the connections until the proxy ends.
-pub(in crate::proxy) async fn run(shared: Arc<Shared>, endpoint: Endpoint) {
-    let source = Arc::new(Source {
-        endpoint,
-        keys: EndpointKeys::random(&mut shared.random.generator()),
-    });
-    let mut tasks = Tasks::new("connection to a peer");
-    for address in &shared.config().peers {
-        tasks.spawn(keep_seed(shared.clone(), source.clone(), address.clone()));
-    }
-    tasks.spawn_until(&shared.cut, ask_peers(shared.clone(), source.clone()));
-    let mut changes = shared.mesh.changes();
-    // Each member has a task while the mesh knows it.
-    let mut kept = BTreeMap::new();
-    loop {
-        changes.mark_unchanged();
-        let members = shared.mesh.members();
-        kept.retain(|name, _: &mut ()| members.iter().any(|known| known.profile.name == *name));
-        for known in members {
-            let name = known.profile.name.clone();
-            if !kept.contains_key(&name) {
-                kept.insert(name.clone(), ());
-                tasks.spawn(keep_member(shared.clone(), source.clone(), name));
+impl Peers {
+    /// Maintains the connections until the proxy ends.
+    pub(in crate::proxy) async fn run(self: Arc<Self>, endpoint: Endpoint) {
+        let source = Arc::new(Source {
+            endpoint,
+            keys: EndpointKeys::random(&mut self.env.random.generator()),
+        });
+        let mut tasks = Tasks::new("connection to a peer");
+        for address in &self.settings.config().peers {
+            tasks.spawn(self.clone().keep_seed(source.clone(), address.clone()));
+        }
+        tasks.spawn_until(&self.lifecycle.cut, self.clone().ask_peers(source.clone()));
+        let mut changes = self.mesh.changes();
+        // Each member has a task while the mesh knows it.
+        let mut kept = BTreeMap::new();
+        loop {
+            changes.mark_unchanged();
+            let members = self.mesh.members();
+            kept.retain(|name, _: &mut ()| members.iter().any(|known| known.profile.name == *name));
+            for known in members {
+                let name = known.profile.name.clone();
+                if !kept.contains_key(&name) {
+                    kept.insert(name.clone(), ());
+                    tasks.spawn(self.clone().keep_member(source.clone(), name));
+                }
+            }
+            tokio::select! {
+                biased;
+                () = self.lifecycle.cut.cancelled() => break,
+                () = changes.changed() => {}
+                () = tasks.reap() => {}
             }
         }
-        tokio::select! {
-            biased;
-            () = shared.cut.cancelled() => break,
-            () = changes.changed() => {}
-            () = tasks.reap() => {}
+        tasks.join_all().await;
+    }
+
+    /// Waits while this proxy is superseded. Returns `false` when the proxy ends.
+    async fn wait_until_active(&self) -> bool {
+        let mut starts = self.mesh.starts();
+        let active = async {
+            starts
+                .wait_for(|start| !start.is_superseded())
+                .await
+                .is_ok()
+        };
+        self.lifecycle.cut.run_until_cancelled(active).await == Some(true)
+    }
+
+    /// While this proxy is superseded, connects to one peer after the other. Each reports whether the later start is
+    /// still running.
+    async fn ask_peers(self: Arc<Self>, source: Arc<Source>) {
+        let mut starts = self.mesh.starts();
+        let mut interval = ASK_INTERVAL_FIRST;
+        let mut turn = 0_usize;
+        loop {
+            if self.mesh.start().waits_for().is_none() {
+                interval = ASK_INTERVAL_FIRST;
+                let superseded = starts.wait_for(|start| start.waits_for().is_some());
+                if superseded.await.is_err() {
+                    return;
+                }
+            }
+            tokio::time::sleep(interval).await;
+            interval = (interval * 2).min(SEED_INTERVAL);
+            let mut addresses = self.settings.config().peers.clone();
+            for known in self.mesh.members() {
+                if is_active(known.state) {
+                    addresses.extend_from_slice(dialled_at(&known.profile));
+                }
+            }
+            turn = turn.wrapping_add(1);
+            let Some(at) = turn.checked_rem(addresses.len()) else {
+                continue;
+            };
+            let address = addresses.swap_remove(at);
+            match self.dial(&source, &address, None).await {
+                Ok(greeted) => {
+                    self.converse_with(greeted).await;
+                }
+                Err(error) => tracing::debug!(address, %error, "a peer cannot be reached"),
+            }
         }
     }
-    tasks.join_all().await;
+
+    /// Maintains the connection to a member, at its current addresses, while the mesh knows it.
+    async fn keep_member(self: Arc<Self>, source: Arc<Source>, name: NodeName) {
+        let mut attempts = Attempts::new(&self, name.to_string());
+        let (mut links, mut members) = (self.links.changes(), self.mesh.changes());
+        let defers = self.settings.name > name;
+        // Not reset by other changes, because frequent changes in the mesh would postpone the dial forever.
+        let mut due: Option<Instant> = None;
+        while self.wait_until_active().await {
+            links.mark_unchanged();
+            members.mark_unchanged();
+            let is_connected = self.links.best(&name).is_some();
+            if is_connected {
+                attempts.succeeded();
+            }
+            let known = self
+                .mesh
+                .members()
+                .into_iter()
+                .find(|known| known.profile.name == name);
+            let Some(known) = known else {
+                return;
+            };
+            let addresses = dialled_at(&known.profile).to_vec();
+            // A proxy that has left dials this one when it returns.
+            let asleep = is_connected || known.state == MemberState::Left || addresses.is_empty();
+            if asleep {
+                due = None;
+            } else if due.is_none() {
+                let wait = match attempts.failures {
+                    0 if defers => DEFERENCE,
+                    _ => attempts.wait(),
+                };
+                due = Some(Instant::now() + wait);
+            }
+            let wait = async {
+                match due {
+                    Some(due) => tokio::time::sleep_until(due).await,
+                    None => std::future::pending().await,
+                }
+            };
+            tokio::select! {
+                biased;
+                () = self.lifecycle.cut.cancelled() => return,
+                () = links.changed() => continue,
+                () = members.changed(), if asleep => continue,
+                () = wait => {}
+            }
+            due = None;
+            attempts.failures = attempts.failures.max(1);
+            for address in &addresses {
+                match self.dial(&source, address, Some(&name)).await {
+                    Ok(greeted) => {
+                        attempts.succeeded();
+                        let error = self.converse_with(greeted).await;
+                        attempts.failed(address, &error);
+                        break;
+                    }
+                    Err(error) => attempts.failed(address, &error),
+                }
+            }
+        }
+    }
+
+    /// Serves a connection that this proxy has dialled. Each log line has the peer's address and name.
+    async fn converse_with(self: &Arc<Self>, (connection, control, peer): Greeted) -> PeerError {
+        let span =
+            tracing::info_span!("conn", remote = %connection.remote_address(), proxy = %peer.name);
+        let served = self.converse(&connection, control, peer, true);
+        let error = served.instrument(span).await;
+        self.close(&connection, &error);
+        error
+    }
+
+    /// Dials an address of the config until the proxy there is connected, and again from time to time, because the
+    /// name may resolve to further addresses. Behind the address of a load balancer, each dial from a new port may
+    /// reach another proxy.
+    async fn keep_seed(self: Arc<Self>, source: Arc<Source>, address: String) {
+        let mut attempts = Attempts::new(&self, address.clone());
+        let mut tasks = Tasks::new("connection to a peer");
+        let mut known: BTreeMap<SocketAddr, NodeName> = BTreeMap::new();
+        let mut interval = SEED_INTERVAL_FIRST;
+        let mut again = false;
+        while self.wait_until_active().await {
+            let visit = self.visit(&source, &address, &mut known, &mut tasks, again);
+            again = true;
+            let wait = match visit.await {
+                Ok(found) => {
+                    attempts.succeeded();
+                    if found == Found::New {
+                        interval = SEED_INTERVAL_FIRST;
+                    }
+                    let wait = interval.mul_f64(attempts.rng.random_range(0.8..1.2));
+                    interval = (interval * 2).min(SEED_INTERVAL);
+                    wait
+                }
+                Err(error) => {
+                    attempts.failed(&address, &error);
+                    attempts.wait()
+                }
+            };
+            let asleep = tokio::time::sleep(wait);
+            tokio::pin!(asleep);
+            let mut links = self.links.changes();
+            loop {
+                links.mark_unchanged();
+                // Members are dialled by name. Without any connection, this address is the only way back into the
+                // mesh.
+                if self.links.all().is_empty() && wait > BACKOFF_MAX {
+                    let soon = attempts.wait();
+                    self.lifecycle
+                        .cut
+                        .run_until_cancelled(tokio::time::sleep(soon))
+                        .await;
+                    break;
+                }
+                tokio::select! {
+                    biased;
+                    () = self.lifecycle.cut.cancelled() => break,
+                    () = &mut asleep => break,
+                    () = links.changed() => {}
+                    () = tasks.reap() => {}
+                }
+            }
+        }
+        tasks.join_all().await;
+    }
+
+    /// Whether a proxy advertises this address. It then leads to that proxy only, and not to a load balancer.
+    fn is_advertised(&self, address: &str, remote: SocketAddr) -> bool {
+        let remote = remote.to_string();
+        let members = self.mesh.members();
+        let own = self.mesh.own();
+        let profiles = members.iter().map(|known| &*known.profile);
+        profiles.chain([&own]).any(|profile| {
+            let addresses = profile.addresses.iter().chain(&profile.peer_addresses);
+            addresses
+                .into_iter()
+                .any(|it| *it == remote || it == address)
+        })
+    }
+
+    /// Connects to all proxies behind a configured address that are not connected yet.
+    async fn visit(
+        self: &Arc<Self>,
+        source: &Source,
+        address: &str,
+        known: &mut BTreeMap<SocketAddr, NodeName>,
+        tasks: &mut Tasks,
+        fresh: bool,
+    ) -> Result<Found, PeerError> {
+        let resolved = crate::net::resolve_address(&*self.env.network, address)
+            .await
+            .map_err(|error| PeerError::Resolve(address.to_owned(), error))?;
+        let mut result = Err(PeerError::NoAddress(address.to_owned()));
+        for remote in resolved {
+            let own = &self.settings.name;
+            if let Some(name) = known.get(&remote)
+                && (name == own || self.links.best(name).is_some())
+            {
+                result = result.or(Ok(Found::Known));
+                if self.is_advertised(address, remote) {
+                    continue;
+                }
+            }
+            let timeout = self.settings.handshake_timeout();
+            let dialled = tokio::time::timeout(timeout, self.connect(source, remote, fresh))
+                .await
+                .unwrap_or(Err(PeerError::Timeout(timeout)));
+            if known.len() >= KNOWN_MAX {
+                known.clear();
+            }
+            match dialled {
+                Ok(greeted) => {
+                    let (_, _, peer) = &greeted;
+                    known.insert(remote, peer.name.clone());
+                    result = Ok(Found::New);
+                    let peers = self.clone();
+                    tasks.spawn(async move {
+                        peers.converse_with(greeted).await;
+                    });
+                }
+                Err(PeerError::Itself) => {
+                    tracing::debug!(address, %remote, "this address of proxy.peers is this proxy itself");
+                    known.insert(remote, own.clone());
+                    result = result.or(Ok(Found::Known));
+                }
+                Err(PeerError::Superfluous) => result = result.or(Ok(Found::Known)),
+                Err(error) if result.is_err() => result = Err(error),
+                Err(error) => tracing::debug!(address, %remote, %error, "a peer cannot be reached"),
+            }
+        }
+        result
+    }
 }
 
 /// Computes waits with exponential backoff and full jitter, and logs each new failure once.
 struct Attempts<'a> {
-    shared: &'a Shared,
+    peers: &'a Peers,
     /// The peer's name, or the address of the config.
     peer_or_address: String,
     rng: StdRng,
@@ -90,11 +333,11 @@ struct Attempts<'a> {
 }
 
 impl<'a> Attempts<'a> {
-    fn new(shared: &'a Shared, peer_or_address: String) -> Self {
+    fn new(peers: &'a Peers, peer_or_address: String) -> Self {
         Self {
-            shared,
+            peers,
             peer_or_address,
-            rng: shared.random.generator(),
+            rng: peers.env.random.generator(),
             failures: 0,
             last_logged: String::new(),
         }
@@ -103,13 +346,13 @@ impl<'a> Attempts<'a> {
     fn succeeded(&mut self) {
         self.failures = 0;
         self.last_logged.clear();
-        self.shared.links.succeeded(&self.peer_or_address);
+        self.peers.links.succeeded(&self.peer_or_address);
     }
 
     fn failed(&mut self, address: &str, error: &PeerError) {
-        let (shared, peer_or_address) = (self.shared, &self.peer_or_address);
+        let peer_or_address = &self.peer_or_address;
         let what = error.to_string();
-        if error.is_end() || shared.cut.is_cancelled() {
+        if error.is_end() || self.peers.lifecycle.cut.is_cancelled() {
             tracing::debug!(
                 peer = peer_or_address,
                 address,
@@ -125,7 +368,7 @@ impl<'a> Attempts<'a> {
             );
             self.last_logged.clone_from(&what);
         }
-        shared.links.failed(peer_or_address, what);
+        self.peers.links.failed(peer_or_address, what);
     }
 
     fn wait(&mut self) -> Duration {
@@ -134,55 +377,6 @@ impl<'a> Attempts<'a> {
             .min(BACKOFF_MAX);
         self.failures = self.failures.saturating_add(1);
         self.rng.random_range(Duration::ZERO..=bound)
-    }
-}
-
-/// Waits while this proxy is superseded. Returns `false` when the proxy ends.
-async fn wait_until_active(shared: &Shared) -> bool {
-    let mut starts = shared.mesh.starts();
-    let active = async {
-        starts
-            .wait_for(|start| !start.is_superseded())
-            .await
-            .is_ok()
-    };
-    shared.cut.run_until_cancelled(active).await == Some(true)
-}
-
-/// While this proxy is superseded, connects to one peer after the other. Each reports whether the later start is
-/// still running.
-async fn ask_peers(shared: Arc<Shared>, source: Arc<Source>) {
-    let mut starts = shared.mesh.starts();
-    let mut interval = ASK_INTERVAL_FIRST;
-    let mut turn = 0_usize;
-    loop {
-        if shared.mesh.start().waits_for().is_none() {
-            interval = ASK_INTERVAL_FIRST;
-            let superseded = starts.wait_for(|start| start.waits_for().is_some());
-            if superseded.await.is_err() {
-                return;
-            }
-        }
-        tokio::time::sleep(interval).await;
-        interval = (interval * 2).min(SEED_INTERVAL);
-        let mut addresses = shared.config().peers.clone();
-        for known in shared.mesh.members() {
-            if is_active(known.state) {
-                addresses.extend_from_slice(dialled_at(&known.profile));
-            }
-        }
-        turn = turn.wrapping_add(1);
-        let Some(at) = turn.checked_rem(addresses.len()) else {
-            continue;
-        };
-        let address = addresses.swap_remove(at);
-        match dial(&shared, &source, &address, None).await {
-            Ok((connection, control, peer)) => {
-                let error = converse_with(&shared, &connection, control, peer).await;
-                close(&shared, &connection, &error);
-            }
-            Err(error) => tracing::debug!(address, %error, "a peer cannot be reached"),
-        }
     }
 }
 
@@ -195,138 +389,6 @@ fn dialled_at(profile: &Profile) -> &[String] {
     }
 }
 
-/// Maintains the connection to a member, at its current addresses, while the mesh knows it.
-async fn keep_member(shared: Arc<Shared>, source: Arc<Source>, name: NodeName) {
-    let mut attempts = Attempts::new(&shared, name.to_string());
-    let (mut links, mut members) = (shared.links.changes(), shared.mesh.changes());
-    let defers = shared.name > name;
-    // Not reset by other changes, because frequent changes in the mesh would postpone the dial forever.
-    let mut due: Option<Instant> = None;
-    while wait_until_active(&shared).await {
-        links.mark_unchanged();
-        members.mark_unchanged();
-        let is_connected = shared.links.best(&name).is_some();
-        if is_connected {
-            attempts.succeeded();
-        }
-        let known = shared
-            .mesh
-            .members()
-            .into_iter()
-            .find(|known| known.profile.name == name);
-        let Some(known) = known else {
-            return;
-        };
-        let addresses = dialled_at(&known.profile).to_vec();
-        // A proxy that has left dials this one when it returns.
-        let asleep = is_connected || known.state == MemberState::Left || addresses.is_empty();
-        if asleep {
-            due = None;
-        } else if due.is_none() {
-            let wait = match attempts.failures {
-                0 if defers => DEFERENCE,
-                _ => attempts.wait(),
-            };
-            due = Some(Instant::now() + wait);
-        }
-        let wait = async {
-            match due {
-                Some(due) => tokio::time::sleep_until(due).await,
-                None => std::future::pending().await,
-            }
-        };
-        tokio::select! {
-            biased;
-            () = shared.cut.cancelled() => return,
-            () = links.changed() => continue,
-            () = members.changed(), if asleep => continue,
-            () = wait => {}
-        }
-        due = None;
-        attempts.failures = attempts.failures.max(1);
-        for address in &addresses {
-            match dial(&shared, &source, address, Some(&name)).await {
-                Ok((connection, control, peer)) => {
-                    attempts.succeeded();
-                    let error = converse_with(&shared, &connection, control, peer).await;
-                    close(&shared, &connection, &error);
-                    attempts.failed(address, &error);
-                    break;
-                }
-                Err(error) => attempts.failed(address, &error),
-            }
-        }
-    }
-}
-
-/// Serves a connection that this proxy has dialled. Each log line has the peer's address and name.
-async fn converse_with(
-    shared: &Arc<Shared>,
-    connection: &Connection,
-    control: Control,
-    peer: Profile,
-) -> PeerError {
-    let span =
-        tracing::info_span!("conn", remote = %connection.remote_address(), proxy = %peer.name);
-    converse::converse(shared, connection, control, peer, true)
-        .instrument(span)
-        .await
-}
-
-/// Dials an address of the config until the proxy there is connected, and again from time to time, because the
-/// name may resolve to further addresses. Behind the address of a load balancer, each dial from a new port may
-/// reach another proxy.
-async fn keep_seed(shared: Arc<Shared>, source: Arc<Source>, address: String) {
-    let mut attempts = Attempts::new(&shared, address.clone());
-    let mut tasks = Tasks::new("connection to a peer");
-    let mut known: BTreeMap<SocketAddr, NodeName> = BTreeMap::new();
-    let mut interval = SEED_INTERVAL_FIRST;
-    let mut again = false;
-    while wait_until_active(&shared).await {
-        let visit = visit(&shared, &source, &address, &mut known, &mut tasks, again);
-        again = true;
-        let wait = match visit.await {
-            Ok(found) => {
-                attempts.succeeded();
-                if found == Found::New {
-                    interval = SEED_INTERVAL_FIRST;
-                }
-                let wait = interval.mul_f64(attempts.rng.random_range(0.8..1.2));
-                interval = (interval * 2).min(SEED_INTERVAL);
-                wait
-            }
-            Err(error) => {
-                attempts.failed(&address, &error);
-                attempts.wait()
-            }
-        };
-        let asleep = tokio::time::sleep(wait);
-        tokio::pin!(asleep);
-        let mut links = shared.links.changes();
-        loop {
-            links.mark_unchanged();
-            // Members are dialled by name. Without any connection, this address is the only way back into the
-            // mesh.
-            if shared.links.all().is_empty() && wait > BACKOFF_MAX {
-                let soon = attempts.wait();
-                shared
-                    .cut
-                    .run_until_cancelled(tokio::time::sleep(soon))
-                    .await;
-                break;
-            }
-            tokio::select! {
-                biased;
-                () = shared.cut.cancelled() => break,
-                () = &mut asleep => break,
-                () = links.changed() => {}
-                () = tasks.reap() => {}
-            }
-        }
-    }
-    tasks.join_all().await;
-}
-
 /// The result of dialling a configured address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Found {
@@ -334,71 +396,4 @@ enum Found {
     New,
     /// Only this proxy, or proxies that are already connected.
     Known,
-}
-
-/// Whether a proxy advertises this address. It then leads to that proxy only, and not to a load balancer.
-fn is_advertised(shared: &Shared, address: &str, remote: SocketAddr) -> bool {
-    let remote = remote.to_string();
-    let members = shared.mesh.members();
-    let own = shared.mesh.own();
-    let profiles = members.iter().map(|known| &*known.profile);
-    profiles.chain([&own]).any(|profile| {
-        let addresses = profile.addresses.iter().chain(&profile.peer_addresses);
-        addresses
-            .into_iter()
-            .any(|it| *it == remote || it == address)
-    })
-}
-
-/// Connects to all proxies behind a configured address that are not connected yet.
-async fn visit(
-    shared: &Arc<Shared>,
-    source: &Source,
-    address: &str,
-    known: &mut BTreeMap<SocketAddr, NodeName>,
-    tasks: &mut Tasks,
-    fresh: bool,
-) -> Result<Found, PeerError> {
-    let resolved = crate::net::resolve_address(&*shared.network, address)
-        .await
-        .map_err(|error| PeerError::Resolve(address.to_owned(), error))?;
-    let mut result = Err(PeerError::NoAddress(address.to_owned()));
-    for remote in resolved {
-        let own = &shared.name;
-        if let Some(name) = known.get(&remote)
-            && (name == own || shared.links.best(name).is_some())
-        {
-            result = result.or(Ok(Found::Known));
-            if is_advertised(shared, address, remote) {
-                continue;
-            }
-        }
-        let timeout = shared.config().common.quic.handshake_timeout;
-        let dialled = tokio::time::timeout(timeout, connect(shared, source, remote, fresh))
-            .await
-            .unwrap_or(Err(PeerError::Timeout(timeout)));
-        if known.len() >= KNOWN_MAX {
-            known.clear();
-        }
-        match dialled {
-            Ok((connection, control, peer)) => {
-                known.insert(remote, peer.name.clone());
-                result = Ok(Found::New);
-                let shared = shared.clone();
-                tasks.spawn(async move {
-                    let error = converse_with(&shared, &connection, control, peer).await;
-                    close(&shared, &connection, &error);
-                });
-            }
-            Err(PeerError::Itself) => {
-                tracing::debug!(address, %remote, "this address of proxy.peers is this proxy itself");
-                known.insert(remote, own.clone());
-                result = result.or(Ok(Found::Known));
-            }
-            Err(PeerError::Superfluous) => result = result.or(Ok(Found::Known)),
-            Err(error) if result.is_err() => result = Err(error),
-            Err(error) => tracing::debug!(address, %remote, %error, "a peer cannot be reached"),
-        }
-    }
-    result
 }

@@ -17,57 +17,78 @@
 
 mod converse;
 mod dial;
+mod epoch;
 mod hello;
 mod keep;
-pub(super) mod links;
+mod routes;
 mod streams;
 
 use std::sync::Arc;
 
 use mesh_proto::close::CloseCode;
 
-pub(super) use self::hello::PeerError;
-pub(super) use self::keep::run;
-use super::{Shared, check};
+use self::hello::PeerError;
+use super::check;
+use super::directory::AgentDirectory;
+use super::environment::Environment;
+use super::lifecycle::Lifecycle;
+use super::links::Links;
+use super::mesh::Mesh;
+use super::router::Router;
+use super::settings::ProxySettings;
 use crate::quic::Connection;
 
-/// Serves a connection that a peer has dialled.
-pub(super) async fn serve(shared: Arc<Shared>, connection: Connection) {
-    let timeout = shared.config().common.quic.handshake_timeout;
-    let greeted = tokio::time::timeout(timeout, hello::answer(&shared, &connection))
-        .await
-        .unwrap_or(Err(PeerError::Timeout(timeout)));
-    let error = match greeted {
-        Ok((control, peer)) => converse::converse(&shared, &connection, control, peer, false).await,
-        Err(PeerError::CheckOnly) => return check::keep_open(&connection).await,
-        Err(error) => error.or_end_of(&connection),
-    };
-    let remote = connection.remote_address();
-    if error.is_end() {
-        tracing::debug!(%remote, %error, "a peer disconnected");
-    } else {
-        tracing::warn!(%remote, %error, "a peer's connection ended");
-    }
-    close(&shared, &connection, &error);
+/// Opens and serves the connections to peers.
+#[derive(Debug)]
+pub(super) struct Peers {
+    pub(super) env: Arc<Environment>,
+    pub(super) settings: Arc<ProxySettings>,
+    pub(super) lifecycle: Arc<Lifecycle>,
+    pub(super) directory: Arc<AgentDirectory>,
+    pub(super) mesh: Arc<Mesh>,
+    pub(super) links: Arc<Links>,
+    pub(super) router: Arc<Router>,
 }
 
-/// Closes the connection and sends the peer the reason. Does nothing if it is already closed.
-fn close(shared: &Shared, connection: &Connection, error: &PeerError) {
-    let code = if matches!(
-        error,
-        PeerError::Itself
-            | PeerError::Superfluous
-            | PeerError::Superseded
-            | PeerError::OldEpoch
-            | PeerError::Older { .. }
-    ) {
-        CloseCode::Superseded
-    } else if matches!(error, PeerError::Denied(_)) {
-        CloseCode::Untrusted
-    } else if matches!(error, PeerError::Left) || shared.cut.is_cancelled() {
-        CloseCode::Draining
-    } else {
-        CloseCode::ProtocolError
-    };
-    connection.close(code.code().into(), error.to_string().as_bytes());
+impl Peers {
+    /// Serves a connection that a peer has dialled.
+    pub(super) async fn serve(self: &Arc<Self>, connection: Connection) {
+        let timeout = self.settings.handshake_timeout();
+        let greeted = tokio::time::timeout(timeout, self.answer(&connection))
+            .await
+            .unwrap_or(Err(PeerError::Timeout(timeout)));
+        let error = match greeted {
+            Ok((control, peer)) => self.converse(&connection, control, peer, false).await,
+            Err(PeerError::CheckOnly) => return check::keep_open(&connection).await,
+            Err(error) => error.or_end_of(&connection),
+        };
+        let remote = connection.remote_address();
+        if error.is_end() {
+            tracing::debug!(%remote, %error, "a peer disconnected");
+        } else {
+            tracing::warn!(%remote, %error, "a peer's connection ended");
+        }
+        self.close(&connection, &error);
+    }
+
+    /// Closes the connection and sends the peer the reason. Does nothing if it is already closed.
+    fn close(&self, connection: &Connection, error: &PeerError) {
+        let code = if matches!(
+            error,
+            PeerError::Itself
+                | PeerError::Superfluous
+                | PeerError::Superseded
+                | PeerError::OldEpoch
+                | PeerError::Older { .. }
+        ) {
+            CloseCode::Superseded
+        } else if matches!(error, PeerError::Denied(_)) {
+            CloseCode::Untrusted
+        } else if matches!(error, PeerError::Left) || self.lifecycle.cut.is_cancelled() {
+            CloseCode::Draining
+        } else {
+            CloseCode::ProtocolError
+        };
+        connection.close(code.code().into(), error.to_string().as_bytes());
+    }
 }

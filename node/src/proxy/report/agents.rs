@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use mesh_proto::grant::{AgentPattern, Whose};
 use mesh_proto::name::{AgentName, NodeName};
 
-use super::super::agents::{Cause, Disconnect};
-use super::super::session::Ending;
 use super::{BadAsk, Observer};
+use crate::proxy::agents::{Cause, Disconnect};
+use crate::proxy::session::Ending;
 use crate::report::{Agent, AgentEnd, AgentState, Agents, AgentsAsk, ServiceReport};
 
 /// The most agents in one answer.
@@ -41,7 +41,7 @@ impl Observer {
             after: ask.after.as_deref().map(name).transpose()?,
         };
         let limit = ask.limit.unwrap_or(AGENTS_MAX).clamp(1, AGENTS_MAX);
-        let expected = self.shared.agents.expected();
+        let expected = self.directory.absent.expected();
         let found = self.names(&filter, &expected, limit);
         let mut agents = Vec::new();
         let mut names = found.names.into_iter();
@@ -64,7 +64,7 @@ impl Observer {
 
     /// Closes the sessions of an agent at this proxy and returns their number. The agent may reconnect.
     pub(crate) fn kick(&self, agent: &NodeName, why: &str) -> usize {
-        let sessions = self.shared.sessions.of(&AgentName::from(agent));
+        let sessions = self.directory.sessions.of(&AgentName::from(agent));
         for session in &sessions {
             session.kick(why);
         }
@@ -73,14 +73,12 @@ impl Observer {
 
     /// Forgets a disconnected agent. Returns `false` if it was not remembered.
     pub(crate) fn forget(&self, agent: &NodeName) -> bool {
-        self.shared.agents.forget(agent)
+        self.directory.absent.forget(agent)
     }
 
     /// The first matching names. Returns more than `limit` if that many match.
     fn names(&self, filter: &Filter, expected: &BTreeSet<NodeName>, limit: usize) -> Found {
-        let shared = &self.shared;
-        let config = shared.config();
-        let own = &config.common.cluster;
+        let own = &self.settings.cluster;
         let fits = |name: &NodeName| {
             filter.after.as_ref().is_none_or(|after| name > after)
                 && filter
@@ -92,11 +90,14 @@ impl Observer {
         // The last name that was read from the routes of peers, if not all were read.
         let mut until = None;
         if !matches!(filter.state, Some(AgentState::Gone | AgentState::Missing)) {
-            names.extend(shared.sessions.names().into_iter().filter(&fits));
+            names.extend(self.directory.sessions.names().into_iter().filter(&fits));
             let mut after = filter.after.as_ref().map(AgentName::from);
             let mut found = 0;
             loop {
-                let some = shared.routing.agents(after.as_ref(), NAMES_AT_ONCE);
+                let some = self
+                    .directory
+                    .agent_routes
+                    .agents(after.as_ref(), NAMES_AT_ONCE);
                 let Some(last) = some.last() else {
                     break;
                 };
@@ -114,11 +115,11 @@ impl Observer {
             filter.state,
             Some(AgentState::Connected | AgentState::Leaving)
         ) {
-            let ended = shared.agents.disconnected();
+            let ended = self.directory.absent.disconnected();
             let others = ended.iter().chain(expected).filter(|name| fits(name));
             names.extend(
                 others
-                    .filter(|name| !shared.is_connected(&AgentName::from(*name)))
+                    .filter(|name| !self.directory.is_connected(&AgentName::from(*name)))
                     .cloned(),
             );
         }
@@ -133,12 +134,11 @@ impl Observer {
 
     /// The report about one agent; `None` if it is unknown.
     pub(super) fn agent(&self, name: &NodeName, expected: bool) -> Option<Agent> {
-        let shared = &self.shared;
         let agent = AgentName::from(name);
-        let sessions = shared.sessions.of(&agent);
+        let sessions = self.directory.sessions.of(&agent);
         let holders = self.holders(&agent, &sessions);
         let end = if holders.is_empty() {
-            shared.agents.end(name)
+            self.directory.absent.end(name)
         } else {
             None
         };

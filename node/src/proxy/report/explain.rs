@@ -11,12 +11,12 @@ use mesh_proto::target::{InvalidTarget, Target};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::Instant;
 
-use super::super::mesh::{is_active, state_name};
-use super::super::router::{
-    self, Destination, DialError, DialRequest, Journal, Obstacle, Reach, Tried, Way,
-};
-use super::super::{Phase, Stream};
 use super::Observer;
+use crate::proxy::mesh::{is_active, state_name};
+use crate::proxy::router::{
+    Destination, DialError, DialRequest, Journal, Obstacle, Reach, Tried, Way,
+};
+use crate::proxy::{Phase, Stream};
 use crate::report::{ExplainRequest, Explanation, Step, StepState};
 
 /// The longest deadline of a test dial, even if `proxy.dial_deadline` is higher, because a user waits for the
@@ -130,14 +130,13 @@ impl Steps {
 impl Observer {
     /// Makes a test dial and reports its steps. Closes the stream as soon as it is connected.
     pub(crate) async fn explain(&self, ask: Ask) -> Explanation {
-        let shared = &self.shared;
         let mut steps = Steps::default();
         let principal = ask.principal.unwrap_or_else(|| self.usual_principal());
         let mut explanation = Explanation {
             agent: String::new(),
             target: ask.target.as_ref().map(ToString::to_string),
             principal: principal.to_string(),
-            proxy: shared.name.to_string(),
+            proxy: self.settings.name.to_string(),
             reachable: false,
             trace: String::new(),
             steps: Vec::new(),
@@ -158,12 +157,18 @@ impl Observer {
             let names_target = target.is_some();
             let probe = target.or_else(|| NO_SERVICE.parse().ok());
             if let Some(target) = probe {
-                let deadline = shared.config().dial_deadline.min(DEADLINE_MAX);
+                let deadline = self.settings.config().dial_deadline.min(DEADLINE_MAX);
                 let journal = Arc::new(Journal::default());
                 let request = DialRequest {
                     is_probe: true,
                     journal: Some(journal.clone()),
-                    ..DialRequest::new(agent, target, principal, deadline, shared.traces.begin())
+                    ..DialRequest::new(
+                        agent,
+                        target,
+                        principal,
+                        deadline,
+                        self.router.traces.begin(),
+                    )
                 };
                 if let Some(place) = self.explain_name(&mut steps, &request, names_target) {
                     explanation.trace = request.trace.id().to_string();
@@ -179,14 +184,14 @@ impl Observer {
 
     /// The default principal: that of the first ingress.
     fn usual_principal(&self) -> Principal {
-        let ingresses = self.shared.ingress_addrs.now();
+        let ingresses = self.ingress_addrs.now();
         let ingress = ingresses.first();
         Principal::Ingress(ingress.map_or_else(|| "admin".to_owned(), ToString::to_string))
     }
 
     fn explain_phase(&self, steps: &mut Steps) {
-        let own = &self.shared.name;
-        let (state, found, remedy) = match *self.shared.phase.borrow() {
+        let own = &self.settings.name;
+        let (state, found, remedy) = match self.lifecycle.phase() {
             Phase::Serving => return steps.ok("proxy", format!("{own} serves")),
             Phase::Joining => (
                 StepState::Warning,
@@ -209,7 +214,7 @@ impl Observer {
 
     /// Selects an agent that offers a service, among those that are connected here.
     fn explain_service(&self, steps: &mut Steps, service: &ServiceName) -> Option<AgentRef> {
-        let sessions = self.shared.sessions.all();
+        let sessions = self.directory.sessions.all();
         let offering: BTreeSet<_> = sessions
             .iter()
             .filter(|session| session.services().iter().any(|it| it.name == *service))
@@ -246,10 +251,9 @@ impl Observer {
         request: &DialRequest,
         names_target: bool,
     ) -> Option<Destination> {
-        let shared = &self.shared;
-        let own = &shared.cluster;
+        let own = &self.settings.cluster;
         let agent = &request.agent;
-        let place = shared.place(agent);
+        let place = self.router.place(agent);
         let meant = match &place {
             None => {
                 steps.add(
@@ -274,7 +278,7 @@ impl Observer {
             }
         };
         steps.ok("name", meant);
-        if let Err(refusal) = router::admitted(shared, request) {
+        if let Err(refusal) = self.router.admitted(request) {
             steps.add_message("grant", StepState::Blocked, &refusal.message);
             return None;
         }
@@ -297,7 +301,7 @@ impl Observer {
         place: &Destination,
         names_target: bool,
     ) -> bool {
-        let (shared, agent) = (&self.shared, &request.agent);
+        let agent = &request.agent;
         let name = place.name();
         if let Some(name) = &name {
             self.explain_peers(steps);
@@ -305,7 +309,7 @@ impl Observer {
         }
 
         let started = Instant::now();
-        let dialled = router::dial(shared, request, Reach::Mesh, None).await;
+        let dialled = self.router.dial(request, Reach::Mesh, None).await;
         let took = started.elapsed();
         let progress = explain_ways(steps, &journal.read(), dialled.is_ok());
         let error = match dialled {
@@ -340,21 +344,20 @@ impl Observer {
     }
 
     fn explain_peers(&self, steps: &mut Steps) {
-        let shared = &self.shared;
-        let members = shared.mesh.members();
+        let members = self.mesh.members();
         let apart: Vec<String> = members
             .iter()
-            .filter(|known| shared.links.best(&known.profile.name).is_none())
+            .filter(|known| self.links.best(&known.profile.name).is_none())
             .filter(|known| is_active(known.state) || state_name(known.state) == "down")
             .map(|known| format!("{} ({})", known.profile.name, state_name(known.state)))
             .collect();
-        let connected = shared.links.all().len();
+        let connected = self.links.all().len();
         if !apart.is_empty() {
             let found = format!("{connected} connected; not connected: {}", apart.join(", "));
             let remedy =
                 "agents that are connected only to those cannot be reached: see `node peers`";
             steps.add("peers", StepState::Warning, found, Some(remedy.into()));
-        } else if connected == 0 && !shared.config().peers.is_empty() {
+        } else if connected == 0 && !self.settings.config().peers.is_empty() {
             let found = "none is connected, but proxy.peers is not empty";
             let remedy = "see `node status` and `node peers`";
             steps.add("peers", StepState::Warning, found, Some(remedy.into()));
@@ -401,7 +404,6 @@ impl Observer {
     /// Describes an agent that is connected to no proxy, with the remedy.
     fn absent(&self, agent: &NodeName) -> (String, String) {
         let remedy = "see that it runs, and read its log; `node doctor` on its host shows why it cannot connect".to_owned();
-        let shared = &self.shared;
         if let Some(end) = self.agent(agent, false).and_then(|agent| agent.end) {
             let ago = humantime::format_duration(Duration::from_secs(end.ago_seconds as u64));
             let found = format!(
@@ -410,9 +412,9 @@ impl Observer {
             );
             return (found, remedy);
         }
-        let sessions = shared.sessions.all();
+        let sessions = self.directory.sessions.all();
         let here = sessions.iter().map(|session| &session.agent);
-        let at_peers = shared.routing.agents(None, COMPARED_MAX);
+        let at_peers = self.directory.agent_routes.agents(None, COMPARED_MAX);
         let names: BTreeSet<&str> = here.chain(&at_peers).map(AgentName::as_str).collect();
         let near = near(agent.as_str(), names.into_iter());
         let found = format!("no proxy of the cluster holds an agent {agent}{near}");

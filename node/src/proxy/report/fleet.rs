@@ -50,12 +50,11 @@ impl Observer {
     /// The agents of the cluster that this proxy knows. Requested every other second while the page is open, and
     /// therefore shorter than [`Observer::agents`]: it contains only what shows which agents have a problem.
     pub(crate) fn fleet(&self) -> Fleet {
-        let shared = &self.shared;
-        let config = shared.config();
+        let config = self.settings.config();
         let own = &config.common.name;
         let mut fleet = Fleet::default();
         // Oldest first, by name.
-        for session in shared.sessions.all() {
+        for session in self.directory.sessions.all() {
             let Some(name) = session.agent.node() else {
                 continue;
             };
@@ -79,7 +78,10 @@ impl Observer {
         let common = first.filter(|first| reported.all(|count| count == *first));
         let mut after = None;
         loop {
-            let some = shared.routing.holders_behind(after.as_ref(), NAMES_AT_ONCE);
+            let some = self
+                .directory
+                .agent_routes
+                .holders_behind(after.as_ref(), NAMES_AT_ONCE);
             for (agent, holders) in &some {
                 if let Some(name) = agent.node()
                     && let Some(agent) = fleet.entry(&name)
@@ -108,16 +110,15 @@ impl Observer {
 
     /// Adds the agents that are connected to no proxy.
     fn add_absent(&self, fleet: &mut Fleet) {
-        let shared = &self.shared;
-        let expected = shared.agents.expected();
-        let ended = shared.agents.disconnected();
+        let expected = self.directory.absent.expected();
+        let ended = self.directory.absent.disconnected();
         for name in ended.iter().chain(expected.iter()) {
             if fleet.agents.contains_key(name.as_str())
-                || (fleet.is_cut && shared.is_connected(&AgentName::from(name)))
+                || (fleet.is_cut && self.directory.is_connected(&AgentName::from(name)))
             {
                 continue;
             }
-            let end = shared.agents.end(name);
+            let end = self.directory.absent.end(name);
             let agent = FleetAgent {
                 name: name.to_string(),
                 state: match end {
@@ -137,6 +138,7 @@ impl Observer {
 
     /// Converts an instant to seconds since the start of this proxy.
     fn second_of(&self, at: Instant) -> u64 {
-        at.saturating_duration_since(self.shared.started).as_secs()
+        at.saturating_duration_since(self.lifecycle.started)
+            .as_secs()
     }
 }

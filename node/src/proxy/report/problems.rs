@@ -8,11 +8,11 @@ use mesh_proto::membership::Known;
 use mesh_proto::name::{AgentName, Group, NodeName};
 use mesh_proto::wire::MemberState;
 
-use super::super::Phase;
-use super::super::mesh::{is_active, state_name};
 use super::Observer;
 use crate::expiry;
 use crate::problems::of_certificates;
+use crate::proxy::Phase;
+use crate::proxy::mesh::{is_active, state_name};
 use crate::report::{Problem, ProblemKind};
 
 /// The most agents or proxies that one problem names.
@@ -31,44 +31,43 @@ struct Rollout<'a> {
 impl Observer {
     /// All problems, the worst first.
     pub(crate) fn problems(&self) -> Vec<Problem> {
-        self.problems_among(&self.shared.mesh.members(), &self.missing_agents())
+        self.problems_among(&self.mesh.members(), &self.missing_agents())
     }
 
     /// The expected agents that are connected to no proxy. Empty while this proxy joins, because it does not know
     /// the agents of its peers yet.
     pub(super) fn missing_agents(&self) -> Vec<NodeName> {
-        match *self.shared.phase.borrow() {
+        match self.lifecycle.phase() {
             Phase::Joining => Vec::new(),
-            Phase::Serving | Phase::Notice | Phase::Draining => self.shared.missing_agents(),
+            Phase::Serving | Phase::Notice | Phase::Draining => self.directory.missing_agents(),
         }
     }
 
     /// Like [`Self::problems`], for these members and missing agents.
     pub(super) fn problems_among(&self, members: &[Known], missing: &[NodeName]) -> Vec<Problem> {
-        let shared = &self.shared;
-        let now = shared.clock.unix_time();
+        let now = self.env.clock.unix_time();
         let mut problems = Vec::new();
-        let is_superseded = shared.mesh.start().is_superseded();
+        let is_superseded = self.mesh.start().is_superseded();
         problems.extend(self.superseded());
-        problems.extend(shared.last_reload.problem());
-        problems.extend(Option::clone(&shared.state_problem.now()));
+        problems.extend(self.settings.last_reload.problem());
+        problems.extend(Option::clone(&self.state_problem.now()));
         // Peers do not stay connected to a superseded proxy.
         if !is_superseded {
             problems.extend(self.of_peers(members));
         }
         problems.extend(of_missing_agents(missing));
         problems.extend(of_certificates(
-            &shared.node_metrics.certificate_ends(),
+            &self.env.node_metrics.certificate_ends(),
             now,
         ));
         problems.extend(of_agent_certificates(&self.certificate_ends(), now));
         if !is_superseded {
-            let config = shared.config();
+            let config = self.settings.config();
             let own = Rollout {
-                name: &shared.name,
+                name: &self.settings.name,
                 group: &config.group,
                 generation: config.generation,
-                drains: matches!(*shared.phase.borrow(), Phase::Notice | Phase::Draining),
+                drains: matches!(self.lifecycle.phase(), Phase::Notice | Phase::Draining),
             };
             let others = members.iter().filter(|known| is_active(known.state));
             let others = others.map(|known| Rollout {
@@ -81,7 +80,7 @@ impl Observer {
             proxies.sort_by_key(|proxy| proxy.name);
             problems.extend(of_generations(&proxies));
         }
-        if let Some(tunnels) = &shared.tunnels {
+        if let Some(tunnels) = &self.tunnels {
             problems.extend(tunnels.problems());
         }
         problems.extend(self.clones().into_iter().map(|(agent, instances)| Problem {
@@ -93,13 +92,13 @@ impl Observer {
     }
 
     fn superseded(&self) -> Option<Problem> {
-        let start = self.shared.mesh.start();
+        let start = self.mesh.start();
         let later = start.superseded_by?;
         Some(Problem {
             kind: ProblemKind::Superseded,
             what: format!(
                 "peers report a later start of {}, with epoch {later} (this one: {}): this proxy takes no part in the mesh",
-                self.shared.name, start.epoch
+                self.settings.name, start.epoch
             ),
             remedy: if start.waits_for().is_some() {
                 "if another proxy runs under this name, give each its own name, certificate and proxy.state_dir; if that start has ended, this proxy replaces it within a minute"
@@ -111,7 +110,6 @@ impl Observer {
     }
 
     fn of_peers(&self, members: &[Known]) -> Vec<Problem> {
-        let shared = &self.shared;
         let mut problems = Vec::new();
         let mut problem = |what: String, remedy: &str| {
             problems.push(Problem {
@@ -120,8 +118,8 @@ impl Observer {
                 remedy: remedy.into(),
             });
         };
-        if shared.links.all().is_empty() && !shared.config().peers.is_empty() {
-            let failure = shared.links.failures().into_iter().next();
+        if self.links.all().is_empty() && !self.settings.config().peers.is_empty() {
+            let failure = self.links.failures().into_iter().next();
             let why = failure.map_or_else(String::new, |(at, failure)| {
                 format!(" (last, {at}: {})", failure.what)
             });
@@ -138,9 +136,9 @@ impl Observer {
                     "start it again, or ignore this: the entry is removed after ten minutes",
                 ),
                 MemberState::Suspect | MemberState::Alive | MemberState::Draining
-                    if shared.links.best(peer).is_none() =>
+                    if self.links.best(peer).is_none() =>
                 {
-                    let failure = shared.links.failure(peer.as_str());
+                    let failure = self.links.failure(peer.as_str());
                     let why =
                         failure.map_or_else(String::new, |failure| format!(": {}", failure.what));
                     problem(
@@ -165,7 +163,7 @@ impl Observer {
     /// first expiry counts.
     fn certificate_ends(&self) -> BTreeMap<NodeName, i64> {
         let mut ends = BTreeMap::new();
-        for session in self.shared.sessions.all() {
+        for session in self.directory.sessions.all() {
             // A leaving process may have been replaced because of its certificate.
             if let (Some(agent), Some(end), false) = (
                 session.agent.node(),
@@ -182,13 +180,13 @@ impl Observer {
     /// The agents of this proxy that have had more than one process for a while, here or at peers, with the number
     /// of processes.
     fn clones(&self) -> BTreeMap<AgentName, usize> {
-        let sessions = self.shared.sessions.all();
+        let sessions = self.directory.sessions.all();
         let cloned = sessions.iter().filter(|session| session.is_cloned());
         cloned
             .map(|session| {
                 (
                     session.agent.clone(),
-                    self.shared.instances(&session.agent).len(),
+                    self.directory.instances(&session.agent).len(),
                 )
             })
             .filter(|(_, instances)| *instances > 1)

@@ -14,14 +14,13 @@ const NAMES_MAX: usize = 10_000;
 impl Observer {
     /// The services of the agents that are connected here, ordered by name.
     pub(crate) fn services(&self, ask: &ServicesAsk) -> Result<Services, BadAsk> {
-        let config = self.shared.config();
-        let own = &config.common.cluster;
+        let own = &self.settings.cluster;
         let pattern: Option<AgentPattern> = ask
             .agent
             .as_deref()
             .map(|text| text.parse().map_err(BadAsk::Agent))
             .transpose()?;
-        let mut agents = self.shared.sessions.names();
+        let mut agents = self.directory.sessions.names();
         agents.retain(|name| {
             pattern
                 .as_ref()
@@ -29,7 +28,7 @@ impl Observer {
         });
         let mut offers: BTreeMap<(String, String), BTreeSet<String>> = BTreeMap::new();
         for name in agents {
-            let sessions = self.shared.sessions.of(&AgentName::from(&name));
+            let sessions = self.directory.sessions.of(&AgentName::from(&name));
             // Dials go to the newest session.
             let Some(session) = sessions.first() else {
                 continue;

@@ -4,8 +4,8 @@ use std::cmp::Reverse;
 
 use mesh_proto::grant::{AgentPattern, WhoPattern};
 
-use super::super::streams::{OpenStream, StreamPath};
 use super::{BadAsk, Observer};
+use crate::proxy::streams::{OpenStream, StreamPath};
 use crate::report::{StreamOrder, StreamReport, Streams, StreamsAsk};
 
 /// The default number of streams in one answer.
@@ -20,9 +20,7 @@ const AT_ONCE: usize = 1_000;
 impl Observer {
     /// The open streams that match the request, in the requested order.
     pub(crate) fn streams(&self, ask: &StreamsAsk) -> Result<Streams, BadAsk> {
-        let shared = &self.shared;
-        let config = shared.config();
-        let own = &config.common.cluster;
+        let own = &self.settings.cluster;
         let agent: Option<AgentPattern> = ask
             .agent
             .as_deref()
@@ -51,9 +49,9 @@ impl Observer {
         let mut found = Vec::new();
         let (mut open, mut fitting, mut after) = (0, 0, 0);
         // Streams that open during the report are left out, because it might never end otherwise.
-        let until = shared.streams.last();
+        let until = self.router.streams.last();
         while after < until {
-            let some = shared.streams.some(after, AT_ONCE);
+            let some = self.router.streams.some(after, AT_ONCE);
             let Some((last, _)) = some.last() else {
                 break;
             };

@@ -12,8 +12,8 @@ use mesh_proto::wire::{Answer, MemberState, Open, OpenFind};
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
-use super::super::Shared;
-use super::super::peers::links::Link;
+use super::Router;
+use crate::proxy::links::Link;
 use crate::quic::frames::FrameReader;
 
 /// The limit for the answers of all peers to one search.
@@ -66,87 +66,89 @@ impl Finds {
     }
 }
 
-/// The connected peers that claim an agent, in the order in which to try them: silent peers last, draining ones
-/// before those, then by round-trip time, and round-robin among equals.
-pub(in crate::proxy) fn claimants(shared: &Shared, agent: &AgentName) -> Vec<Arc<Link>> {
-    let holders = shared.routes_of(agent).holders(agent);
-    let turn = shared
-        .finds
-        .turn
-        .fetch_add(1, std::sync::atomic::Ordering::Relaxed);
-    let mut claimants: Vec<_> = holders
-        .iter()
-        .enumerate()
-        .filter_map(|(index, name)| {
-            let link = shared.links.best(name)?;
-            let distance = link.connection.rtt().as_nanos() / DISTANCE_STEP.as_nanos();
-            let leaves = shared.mesh.state(name) == Some(MemberState::Draining);
-            let in_turn = (index + turn) % holders.len().max(1);
-            Some(((link.is_silent(), leaves, distance, in_turn), link))
-        })
-        .collect();
-    claimants.sort_by_key(|(key, _)| *key);
-    claimants.into_iter().map(|(_, link)| link).collect()
-}
-
-/// Asks all peers except `tried` in parallel. Returns the first one that holds the agent, or `None`.
-pub(super) async fn ask_all(
-    shared: &Arc<Shared>,
-    agent: &AgentName,
-    tried: &BTreeSet<NodeName>,
-    until: Instant,
-) -> Option<Arc<Link>> {
-    match shared.finds.recent(agent) {
-        Some(None) => return None,
-        Some(Some(peer)) if !tried.contains(&peer) => {
-            let link = shared.links.best(&peer);
-            if link.is_some() {
-                return link;
-            }
-        }
-        Some(Some(_)) | None => {}
-    }
-    let until = until.min(Instant::now() + FIND_DEADLINE);
-    // A search that got no permit is not cached as a failure: a flood of searches must not hide an agent.
-    let running = tokio::time::timeout_at(until, shared.finds.running.acquire());
-    let Ok(Ok(_running)) = running.await else {
-        return None;
-    };
-    let asked = async {
-        let mut answers: FuturesUnordered<_> = shared
-            .links
-            .all()
-            .into_iter()
-            .filter(|link| !tried.contains(&link.name))
-            .map(|link| async move {
-                let holds = holds(shared, &link, agent).await;
-                holds.then_some(link)
+impl Router {
+    /// The connected peers that claim an agent, in the order in which to try them: silent peers last, draining ones
+    /// before those, then by round-trip time, and round-robin among equals.
+    pub(in crate::proxy) fn claimants(&self, agent: &AgentName) -> Vec<Arc<Link>> {
+        let holders = self.directory.routes_of(agent).holders(agent);
+        let turn = self
+            .finds
+            .turn
+            .fetch_add(1, std::sync::atomic::Ordering::Relaxed);
+        let mut claimants: Vec<_> = holders
+            .iter()
+            .enumerate()
+            .filter_map(|(index, name)| {
+                let link = self.links.best(name)?;
+                let distance = link.connection.rtt().as_nanos() / DISTANCE_STEP.as_nanos();
+                let leaves = self.mesh.state(name) == Some(MemberState::Draining);
+                let in_turn = (index + turn) % holders.len().max(1);
+                Some(((link.is_silent(), leaves, distance, in_turn), link))
             })
             .collect();
-        while let Some(answer) = answers.next().await {
-            if answer.is_some() {
-                return answer;
-            }
-        }
-        None
-    };
-    let found = tokio::time::timeout_at(until, asked).await.ok().flatten();
-    let peer = found.as_ref().map(|link| link.name.clone());
-    shared.finds.note(agent, peer);
-    found
-}
+        claimants.sort_by_key(|(key, _)| *key);
+        claimants.into_iter().map(|(_, link)| link).collect()
+    }
 
-/// Asks a peer whether it holds an agent. Returns `false` if the peer does not answer.
-async fn holds(shared: &Shared, link: &Link, agent: &AgentName) -> bool {
-    let request = async {
-        let (mut send, mut recv) = link.connection.open_bi().await.ok()?;
-        let open = shared.hooks.encode(&Open::Find(OpenFind {
-            agent: agent.clone(),
-            ext: Vec::new(),
-        }));
-        send.write_all(&open.ok()?).await.ok()?;
-        let _ = send.finish();
-        FrameReader::default().next::<Answer>(&mut recv).await.ok()
-    };
-    matches!(request.await, Some(Answer::Opened(_)))
+    /// Asks all peers except `tried` in parallel. Returns the first one that holds the agent, or `None`.
+    pub(super) async fn ask_all(
+        &self,
+        agent: &AgentName,
+        tried: &BTreeSet<NodeName>,
+        until: Instant,
+    ) -> Option<Arc<Link>> {
+        match self.finds.recent(agent) {
+            Some(None) => return None,
+            Some(Some(peer)) if !tried.contains(&peer) => {
+                let link = self.links.best(&peer);
+                if link.is_some() {
+                    return link;
+                }
+            }
+            Some(Some(_)) | None => {}
+        }
+        let until = until.min(Instant::now() + FIND_DEADLINE);
+        // A search that got no permit is not cached as a failure: a flood of searches must not hide an agent.
+        let running = tokio::time::timeout_at(until, self.finds.running.acquire());
+        let Ok(Ok(_running)) = running.await else {
+            return None;
+        };
+        let asked = async {
+            let mut answers: FuturesUnordered<_> = self
+                .links
+                .all()
+                .into_iter()
+                .filter(|link| !tried.contains(&link.name))
+                .map(|link| async move {
+                    let holds = self.holds(&link, agent).await;
+                    holds.then_some(link)
+                })
+                .collect();
+            while let Some(answer) = answers.next().await {
+                if answer.is_some() {
+                    return answer;
+                }
+            }
+            None
+        };
+        let found = tokio::time::timeout_at(until, asked).await.ok().flatten();
+        let peer = found.as_ref().map(|link| link.name.clone());
+        self.finds.note(agent, peer);
+        found
+    }
+
+    /// Asks a peer whether it holds an agent. Returns `false` if the peer does not answer.
+    async fn holds(&self, link: &Link, agent: &AgentName) -> bool {
+        let request = async {
+            let (mut send, mut recv) = link.connection.open_bi().await.ok()?;
+            let open = self.env.hooks.encode(&Open::Find(OpenFind {
+                agent: agent.clone(),
+                ext: Vec::new(),
+            }));
+            send.write_all(&open.ok()?).await.ok()?;
+            let _ = send.finish();
+            FrameReader::default().next::<Answer>(&mut recv).await.ok()
+        };
+        matches!(request.await, Some(Answer::Opened(_)))
+    }
 }

@@ -9,17 +9,16 @@ use mesh_proto::name::{AgentName, NodeName};
 use mesh_proto::refusal::Reason;
 use tokio::time::Instant;
 
-use super::super::Shared;
-use super::super::metrics::Path;
-use super::super::peers::links::Link;
-use super::super::stream::Stream;
 use super::ask::EarlyBytes;
 use super::way::Way;
-use super::{DialRequest, Reach, Refusal};
+use super::{DialRequest, Reach, Refusal, Router};
+use crate::proxy::links::Link;
+use crate::proxy::metrics::Path;
+use crate::proxy::stream::Stream;
 
 /// The search of one dial.
 pub(super) struct Search<'a, 'e> {
-    shared: &'a Arc<Shared>,
+    router: &'a Router,
     request: &'a DialRequest,
     reach: Reach,
     pub(super) until: Instant,
@@ -36,13 +35,13 @@ pub(super) struct Search<'a, 'e> {
 
 impl<'a, 'e> Search<'a, 'e> {
     pub(super) fn new(
-        shared: &'a Arc<Shared>,
+        router: &'a Router,
         request: &'a DialRequest,
         reach: Reach,
         early: Option<EarlyBytes<'e>>,
     ) -> Self {
         Self {
-            shared,
+            router,
             request,
             reach,
             until: Instant::now() + request.deadline,
@@ -94,7 +93,7 @@ impl<'a, 'e> Search<'a, 'e> {
             let patience = self.patience(&way, count - index - 1);
             let result = way
                 .open(
-                    self.shared,
+                    self.router,
                     self.request,
                     self.until,
                     patience,
@@ -179,7 +178,7 @@ impl<'a, 'e> Search<'a, 'e> {
             }
             return (
                 Path::None,
-                Err(self::missing(self.shared, agent, self.reach)),
+                Err(self::missing(self.router, agent, self.reach)),
             );
         };
         let mut message = last.message.clone();
@@ -197,18 +196,18 @@ impl<'a, 'e> Search<'a, 'e> {
     }
 }
 
-fn missing(shared: &Shared, agent: &AgentName, reach: Reach) -> Refusal {
+fn missing(router: &Router, agent: &AgentName, reach: Reach) -> Refusal {
     let what = if agent.is_cluster() {
         "cluster"
     } else {
         "agent"
     };
-    if shared.sessions.is_leaving(agent) {
+    if router.directory.sessions.is_leaving(agent) {
         let message = format!("the {what} {agent} is about to leave");
         return Refusal::new(Reason::Draining, message);
     }
-    let own = &shared.name;
-    let peers = shared.links.all().len();
+    let own = &router.settings.name;
+    let peers = router.links.all().len();
     let place = match (reach, peers) {
         (Reach::Here, _) | (Reach::Mesh, 0) => format!("the proxy {own}"),
         (Reach::Mesh, 1) => format!("the proxy {own} or its one peer"),

@@ -10,18 +10,16 @@ use mesh_proto::wire::Refused;
 use tokio::runtime::Handle;
 use tokio::time::Instant;
 
-use super::super::Shared;
-use super::super::metrics::Path;
-use super::super::peers::links::{self, Link};
-use super::super::session::{self, Session};
-use super::super::stream::Stream;
-use super::super::streams::{self, Registered};
 use super::ask::{EarlyBytes, ask};
-use super::{DialRequest, Refusal, log_dial};
+use super::{DialRequest, Refusal, Router, log_dial};
 use crate::metrics::{OnEnd, Packets, StreamMeter};
-use crate::quic::Connection;
+use crate::proxy::links::{self, Link};
+use crate::proxy::metrics::Path;
+use crate::proxy::session::{self, Session};
+use crate::proxy::stream::Stream;
+use crate::proxy::streams::{self, Registered};
 use crate::quic::open::{OpenError, open_stream};
-use crate::quic::{TunnelRecv, TunnelSend, TunnelStream};
+use crate::quic::{Connection, TunnelRecv, TunnelSend, TunnelStream};
 
 /// The minimum time without any received packet after which a connection counts as frozen. A slow target does not
 /// cause this, because the process that dials it still acknowledges packets.
@@ -140,7 +138,7 @@ impl Way {
     /// Tries this way once. Gives up after `patience` without a received packet, so that another way can be tried.
     pub(super) async fn open(
         &self,
-        shared: &Arc<Shared>,
+        router: &Router,
         request: &DialRequest,
         until: Instant,
         patience: Option<Duration>,
@@ -148,7 +146,8 @@ impl Way {
     ) -> Result<Stream, Refusal> {
         let connection = self.connection();
         let in_use = self.hold();
-        let (send, mut recv) = match open_stream(connection, until, &shared.node_metrics).await {
+        let (send, mut recv) = match open_stream(connection, until, &router.env.node_metrics).await
+        {
             Ok(halves) => halves,
             Err(OpenError::Lost(error)) => {
                 return Err(Refusal::new(
@@ -162,7 +161,7 @@ impl Way {
                 return Err(Refusal::new(Reason::Overloaded, message));
             }
         };
-        let meter = StreamMeter::open(&shared.node_metrics);
+        let meter = StreamMeter::open(&router.env.node_metrics);
         let mut send = TunnelSend::new(send, meter);
 
         let asking = ask(&mut send, &mut recv, request, until, self, early);
@@ -171,8 +170,8 @@ impl Way {
             asked = tokio::time::timeout_at(until, asking) => asked,
             () = silent(connection, patience) => {
                 self.set_silent();
-                if let Some(agent) = shared.place(&request.agent).and_then(|place| place.name()) {
-                    shared.agent_changes.notify(&agent);
+                if let Some(agent) = router.place(&request.agent).and_then(|place| place.name()) {
+                    router.directory.changes.notify(&agent);
                 }
                 send.reset(ResetCode::DeadlinePassed);
                 return Err(Refusal::new(
@@ -190,13 +189,14 @@ impl Way {
                 return Err(Refusal::new(Reason::Timeout, message));
             }
         }
-        shared
+        router
+            .env
             .node_metrics
             .rtt
             .observe(connection.rtt().as_secs_f64());
-        self.packets().count(&shared.node_metrics, connection);
-        let recv = TunnelRecv::new(recv, send.meter().clone(), &shared.budget);
-        let open = shared.streams.add(request, self.place(), send.meter());
+        self.packets().count(&router.env.node_metrics, connection);
+        let recv = TunnelRecv::new(recv, send.meter().clone(), &router.budget);
+        let open = router.streams.add(request, self.place(), send.meter());
         send.meter().on_end(log_at_end(open, self.path(), in_use));
         Ok(Stream::Tunnel(TunnelStream {
             home: Some(self.runtime()),

@@ -5,11 +5,9 @@ use mesh_proto::name::{AgentName, AgentRef, Cluster, NodeName};
 use mesh_proto::principal::Principal;
 use mesh_proto::refusal::Reason;
 
-use super::super::Shared;
-use super::{DialRequest, Refusal};
+use super::{DialRequest, Refusal, Router};
 use crate::denied;
 use crate::hooks::DialInfo;
-use crate::trust::Trust;
 
 /// The destination of a dial.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -41,75 +39,72 @@ impl Destination {
     }
 }
 
-/// Resolves a name. If it matches both an agent of this cluster and a trusted cluster, it is the cluster, because
-/// the agent also has a shorter name.
-pub(in crate::proxy) fn place(
-    own: &Cluster,
-    trust: &Trust,
-    agent: &AgentRef,
-) -> Option<Destination> {
-    if agent.is_cluster(own) {
-        return Some(Destination::Here);
-    }
-    let cluster = agent.cluster_in(|cluster| trust.knows(cluster));
-    match (cluster, agent.local_name(own)) {
-        (Some(cluster), Some(_)) if agent.is_cluster(&cluster) => {
-            Some(Destination::Cluster(cluster))
+impl Router {
+    /// Resolves a name. If it matches both an agent of this cluster and a trusted cluster, it is the cluster, because
+    /// the agent also has a shorter name.
+    pub(in crate::proxy) fn place(&self, agent: &AgentRef) -> Option<Destination> {
+        let own = &self.settings.cluster;
+        if agent.is_cluster(own) {
+            return Some(Destination::Here);
         }
-        (_, Some(name)) => Some(Destination::Agent(name)),
-        (Some(cluster), None) => Some(Destination::Cluster(cluster)),
-        (None, None) => None,
+        let cluster = agent.cluster_in(|cluster| self.settings.trust.knows(cluster));
+        match (cluster, agent.local_name(own)) {
+            (Some(cluster), Some(_)) if agent.is_cluster(&cluster) => {
+                Some(Destination::Cluster(cluster))
+            }
+            (_, Some(name)) => Some(Destination::Agent(name)),
+            (Some(cluster), None) => Some(Destination::Cluster(cluster)),
+            (None, None) => None,
+        }
     }
-}
 
-/// Resolves the destination of a dial, and checks that its principal may dial it.
-pub(in crate::proxy) fn admitted(
-    shared: &Shared,
-    request: &DialRequest,
-) -> Result<Destination, Refusal> {
-    let own = &shared.cluster;
-    let not_allowed = |why: String| Refusal::new(Reason::NotAllowed, why);
-    // A principal that is denied here may have connected to another proxy.
-    denied::judge_principal(&shared.config().common, &request.principal).map_err(not_allowed)?;
-    let place = place(own, &shared.trust, &request.agent);
-    if let Principal::Cluster(cluster) = &request.principal {
-        if !shared.trust.knows(cluster) {
-            let why = format!("the cluster {cluster} is not trusted by this one, {own}");
-            return Err(not_allowed(why));
+    /// Resolves the destination of a dial, and checks that its principal may dial it.
+    pub(in crate::proxy) fn admitted(&self, request: &DialRequest) -> Result<Destination, Refusal> {
+        let own = &self.settings.cluster;
+        let not_allowed = |why: String| Refusal::new(Reason::NotAllowed, why);
+        // A principal that is denied here may have connected to another proxy.
+        denied::judge_principal(&self.settings.config().common, &request.principal)
+            .map_err(not_allowed)?;
+        let place = self.place(&request.agent);
+        if let Principal::Cluster(cluster) = &request.principal {
+            if !self.settings.trust.knows(cluster) {
+                let why = format!("the cluster {cluster} is not trusted by this one, {own}");
+                return Err(not_allowed(why));
+            }
+            // Checked before an unknown name is reported, so that the answer does not reveal which other clusters are
+            // connected.
+            if !matches!(place, Some(Destination::Agent(_) | Destination::Here)) {
+                let why = format!(
+                    "`{}` is not in the cluster {own}, which passes nothing on from {cluster} to a third one",
+                    request.agent
+                );
+                return Err(not_allowed(why));
+            }
         }
-        // Checked before an unknown name is reported, so that the answer does not reveal which other clusters are
-        // connected.
-        if !matches!(place, Some(Destination::Agent(_) | Destination::Here)) {
-            let why = format!(
-                "`{}` is not in the cluster {own}, which passes nothing on from {cluster} to a third one",
+        let Some(place) = place else {
+            let message = format!(
+                "`{}` is neither an agent of the cluster {own} nor of one that is connected to it",
                 request.agent
             );
-            return Err(not_allowed(why));
-        }
-    }
-    let Some(place) = place else {
-        let message = format!(
-            "`{}` is neither an agent of the cluster {own} nor of one that is connected to it",
-            request.agent
+            return Err(Refusal::new(Reason::NoAgent, message));
+        };
+        let whose = match &place {
+            Destination::Agent(name) => Whose::Agent(name),
+            Destination::Cluster(_) | Destination::Here => Whose::Cluster(&request.agent),
+        };
+        // For targets of this proxy itself, only `[[trust]]` decides what another cluster may reach.
+        let by_trust = matches!(
+            (&place, &request.principal),
+            (Destination::Here, Principal::Cluster(_))
         );
-        return Err(Refusal::new(Reason::NoAgent, message));
-    };
-    let whose = match &place {
-        Destination::Agent(name) => Whose::Agent(name),
-        Destination::Cluster(_) | Destination::Here => Whose::Cluster(&request.agent),
-    };
-    // For targets of this proxy itself, only `[[trust]]` decides what another cluster may reach.
-    let by_trust = matches!(
-        (&place, &request.principal),
-        (Destination::Here, Principal::Cluster(_))
-    );
-    if !by_trust {
-        shared
-            .policy()
-            .may_dial_of(&request.principal, whose, &request.agent, &request.target)
-            .map_err(|denied| not_allowed(denied.why))?;
+        if !by_trust {
+            self.settings
+                .policy()
+                .may_dial_of(&request.principal, whose, &request.agent, &request.target)
+                .map_err(|denied| not_allowed(denied.why))?;
+        }
+        Ok(place)
     }
-    Ok(place)
 }
 
 /// The description of a dial for the hooks.

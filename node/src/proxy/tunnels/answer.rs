@@ -5,19 +5,17 @@ use std::sync::Arc;
 use mesh_proto::name::{Cluster, NodeName};
 use mesh_proto::principal::Principal;
 use mesh_proto::refusal::Reason;
-use mesh_proto::wire::{Open, Refused};
+use mesh_proto::wire::Open;
 
-use super::super::Shared;
-use super::super::inbound::Inbound;
-use super::super::router::Reach;
 use crate::agent::realm::StreamHandler;
 use crate::net::BoxFuture;
+use crate::proxy::router::{Reach, Router};
 use crate::quic::{RecvStream, SendStream};
 
 /// Answers the proxies of one cluster.
 #[derive(Debug)]
 pub(super) struct Answerer {
-    pub(super) shared: Arc<Shared>,
+    pub(super) router: Arc<Router>,
     pub(super) cluster: Cluster,
 }
 
@@ -29,40 +27,29 @@ impl StreamHandler for Answerer {
         send: SendStream,
         recv: RecvStream,
     ) -> BoxFuture<'static, ()> {
-        let (shared, cluster) = (self.shared.clone(), self.cluster.clone());
+        let (router, cluster) = (self.router.clone(), self.cluster.clone());
         let peer = format!("proxy:{proxy} of {cluster}");
         Box::pin(async move {
-            let inbound = Inbound::new(&shared, peer, send, recv);
-            let Some((inbound, open)) = inbound.open(&shared).await else {
+            let Some((inbound, open)) = router.accept(peer, send, recv).await else {
                 return;
             };
             if leaving {
                 let why = "the tunnel is closing: this cluster no longer keeps it, or uses other addresses";
-                return inbound.refuse(Refused::new(Reason::Draining, why)).await;
+                return inbound.refuse(Reason::Draining, why).await;
             }
-            match open {
-                Open::Dial(dial) => {
-                    // The principal is the cluster, as in its certificate. The other cluster
-                    // authorizes its own users.
-                    let principal = Principal::Cluster(cluster);
-                    let reach = if dial.hops_left == 0 {
-                        Reach::Here
-                    } else {
-                        Reach::Mesh
-                    };
-                    inbound.dial(&shared, dial, principal, reach).await;
-                }
-                Open::Control(_)
-                | Open::Routes(_)
-                | Open::Find(_)
-                | Open::ClusterRoutes(_)
-                | Open::Admin(_) => {
-                    let what = "through a tunnel, another cluster may dial, and nothing else";
-                    inbound
-                        .refuse(Refused::new(Reason::Unsupported, what))
-                        .await;
-                }
-            }
+            let Open::Dial(dial) = open else {
+                let what = "through a tunnel, another cluster may dial, and nothing else";
+                return inbound.refuse(Reason::Unsupported, what).await;
+            };
+            // The principal is the cluster, as in its certificate. The other cluster
+            // authorizes its own users.
+            let principal = Principal::Cluster(cluster);
+            let reach = if dial.hops_left == 0 {
+                Reach::Here
+            } else {
+                Reach::Mesh
+            };
+            inbound.dial(dial, principal, reach).await;
         })
     }
 }

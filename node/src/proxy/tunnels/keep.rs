@@ -5,16 +5,18 @@ use std::time::Duration;
 
 use certs::TrustedClusters as _;
 use mesh_proto::name::Cluster;
+use mesh_proto::tunnel::Tunnel;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::super::Shared;
 use super::TunnelState;
 use super::answer::Answerer;
-use super::pools::PoolSpec;
 use crate::agent::realm::Other;
 use crate::agent::tunnel::{PoolHandle, TunnelParts, TunnelPool};
 use crate::config::{AgentConfig, CommonConfig};
+use crate::proxy::lifecycle::Lifecycle;
+use crate::proxy::router::Router;
+use crate::proxy::settings::ProxySettings;
 use crate::tasks::Tasks;
 
 /// How long a new pool must have all its connections before the former one is closed. The delay is
@@ -24,6 +26,30 @@ const SETTLE_TIME: Duration = Duration::from_secs(1);
 /// How long a former pool is kept if the new one has some, but not all connections. One of the
 /// proxies may never be reachable.
 const REPLACE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The parts of the proxy that tunnels use.
+pub(in crate::proxy) struct TunnelContext {
+    pub(in crate::proxy) settings: Arc<ProxySettings>,
+    pub(in crate::proxy) lifecycle: Arc<Lifecycle>,
+    pub(in crate::proxy) router: Arc<Router>,
+    pub(in crate::proxy) parts: TunnelParts,
+}
+
+/// The settings of a tunnel resource that affect its pool.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct PoolSpec {
+    pub(super) addresses: Vec<String>,
+    pub(super) connections: u32,
+}
+
+impl PoolSpec {
+    pub(super) fn of(tunnel: &Tunnel) -> Self {
+        Self {
+            addresses: tunnel.addresses().iter().map(ToString::to_string).collect(),
+            connections: tunnel.connections(),
+        }
+    }
+}
 
 /// The status of a tunnel, as reported.
 #[derive(Debug)]
@@ -109,8 +135,7 @@ impl PoolStatus {
 
 /// The pools of one tunnel.
 struct Keeper {
-    shared: Arc<Shared>,
-    parts: TunnelParts,
+    context: Arc<TunnelContext>,
     cluster: Cluster,
     status: Arc<PoolStatus>,
     current: Option<(PoolSpec, TunnelPool)>,
@@ -124,17 +149,15 @@ struct Keeper {
 
 /// Keeps a tunnel until `specs` has `None`, and then closes its pools gracefully.
 pub(super) async fn run(
-    shared: Arc<Shared>,
-    parts: TunnelParts,
+    context: Arc<TunnelContext>,
     cluster: Cluster,
     mut specs: watch::Receiver<Option<PoolSpec>>,
     status: Arc<PoolStatus>,
 ) {
-    let mut trust = shared.trust.changes();
-    let mut config = shared.config.changes();
+    let mut trust = context.settings.trust.changes();
+    let mut config = context.settings.changes();
     let mut keeper = Keeper {
-        shared: shared.clone(),
-        parts,
+        context: context.clone(),
         cluster,
         status,
         current: None,
@@ -163,7 +186,7 @@ pub(super) async fn run(
         };
         let has_moved = tokio::select! {
             biased;
-            () = shared.cut.cancelled() => break,
+            () = context.lifecycle.cut.cancelled() => break,
             changed = specs.changed() => if changed.is_ok() { false } else { break },
             () = trust.changed() => false,
             () = config.changed() => {
@@ -215,7 +238,7 @@ impl Keeper {
 
     /// Returns the part of the proxy's config that applies to the pools.
     fn common(&self) -> CommonConfig {
-        let config = self.shared.config();
+        let config = self.context.settings.config();
         let own = &config.common;
         CommonConfig {
             quic: own.quic.clone(),
@@ -280,12 +303,12 @@ impl Keeper {
     /// Returns why the tunnel cannot have a pool.
     fn blocked_reason(&self) -> Option<String> {
         let cluster = &self.cluster;
-        if *cluster == self.shared.cluster {
+        if *cluster == self.context.settings.cluster {
             return Some(format!(
                 "{cluster} is this proxy's own cluster; delete the tunnel"
             ));
         }
-        self.shared.trust.authority(cluster).is_none().then(|| {
+        self.context.settings.trust.authority(cluster).is_none().then(|| {
             format!(
                 "{cluster} is not trusted here: add a [[trust]] with its name and its authority to the config of each proxy"
             )
@@ -299,22 +322,27 @@ impl Keeper {
         config.connection_count = Some(spec.connections);
         let other = Other {
             cluster: self.cluster.clone(),
-            trust: self.shared.trust.clone(),
+            trust: self.context.settings.trust.clone(),
             answers: Arc::new(Answerer {
-                shared: self.shared.clone(),
+                router: self.context.router.clone(),
                 cluster: self.cluster.clone(),
             }),
         };
-        TunnelPool::start(self.parts.clone(), config, other, &self.shared.cut)
+        TunnelPool::start(
+            self.context.parts.clone(),
+            config,
+            other,
+            &self.context.lifecycle.cut,
+        )
     }
 
     /// Closes a pool gracefully, within the drain deadline.
     fn leave(&mut self, pool: TunnelPool) {
-        let own = Instant::now() + self.shared.config().common.drain_deadline;
+        let own = Instant::now() + self.context.settings.config().common.drain_deadline;
         let until = self
-            .shared
-            .drain_until
-            .borrow()
+            .context
+            .lifecycle
+            .drain_until()
             .map_or(own, |all| all.min(own));
         self.leaving.spawn(pool.leave(until));
     }

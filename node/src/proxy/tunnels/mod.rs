@@ -36,6 +36,7 @@ use mesh_proto::tunnel::Tunnel;
 use tokio::time::Instant;
 
 pub(crate) use self::change::{ChangeError, Changed, TunnelSpec};
+pub(super) use self::keep::TunnelContext;
 #[doc(hidden)]
 pub use self::pools::Tunnels;
 pub(crate) use self::resources::Resources;

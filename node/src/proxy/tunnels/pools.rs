@@ -7,72 +7,29 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use mesh_proto::name::Cluster;
 use mesh_proto::tunnel::Tunnel;
-use prometheus::Registry;
-use tokio::runtime::Handle;
 use tokio::sync::watch;
 
-use super::keep::{self, PoolStatus};
+use super::keep::{self, PoolSpec, PoolStatus, TunnelContext};
 use super::{TunnelRunner, TunnelState};
-use crate::agent::metrics::AgentMetrics;
-use crate::agent::tunnel::TunnelParts;
-use crate::hooks::Hooks;
-use crate::metrics::MetricsError;
-use crate::proxy::{Phase, Shared};
-use crate::quic::keys::EndpointKeys;
+use crate::proxy::Phase;
 use crate::tasks::Tasks;
 
 /// The maximum number of tunnels of a proxy. Further ones, in the order of names, are not kept.
 const TUNNELS_MAX: usize = 16_384;
-
-/// The settings of a tunnel resource that affect its pool.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct PoolSpec {
-    pub(super) addresses: Vec<String>,
-    pub(super) connections: u32,
-}
-
-impl PoolSpec {
-    fn of(tunnel: &Tunnel) -> Self {
-        Self {
-            addresses: tunnel.addresses().iter().map(ToString::to_string).collect(),
-            connections: tunnel.connections(),
-        }
-    }
-}
 
 /// The tunnels of a proxy.
 #[derive(Debug)]
 pub struct Tunnels {
     wanted: watch::Sender<BTreeMap<Cluster, PoolSpec>>,
     statuses: Mutex<BTreeMap<Cluster, Arc<PoolStatus>>>,
-    parts: TunnelParts,
 }
 
 impl Tunnels {
-    pub(in crate::proxy) fn new(
-        shared: &Shared,
-        keys: EndpointKeys,
-        shards: Vec<Handle>,
-    ) -> Result<Arc<Self>, MetricsError> {
-        Ok(Arc::new(Self {
-            wanted: watch::Sender::new(BTreeMap::new()),
+    pub(in crate::proxy) fn new() -> Self {
+        Self {
+            wanted: watch::Sender::default(),
             statuses: Mutex::default(),
-            parts: TunnelParts {
-                network: shared.network.clone(),
-                random: shared.random.clone(),
-                clock: shared.clock.clone(),
-                hooks: Hooks {
-                    on_frame: shared.hooks.on_frame.clone(),
-                    ..Hooks::default()
-                },
-                instance: shared.random.bytes(),
-                keys,
-                node_metrics: shared.node_metrics.clone(),
-                metrics: AgentMetrics::new(&Registry::new())?,
-                budget: shared.budget.clone(),
-                shards,
-            },
-        }))
+        }
     }
 
     /// Replaces the set of tunnels, and returns at once. Starts new tunnels, closes missing ones
@@ -115,9 +72,9 @@ impl Tunnels {
     }
 
     /// Keeps the tunnels until the proxy drains, and then closes all of them.
-    pub(in crate::proxy) async fn run(self: Arc<Self>, shared: Arc<Shared>) {
+    pub(in crate::proxy) async fn run(self: Arc<Self>, context: Arc<TunnelContext>) {
         let mut wanted = self.wanted.subscribe();
-        let mut phase = shared.phase.subscribe();
+        let mut phase = context.lifecycle.phases();
         let mut tasks = Tasks::new("tunnel");
         let mut keepers: BTreeMap<Cluster, watch::Sender<Option<PoolSpec>>> = BTreeMap::new();
         loop {
@@ -151,13 +108,7 @@ impl Tunnels {
                 let (keeper, specs) = watch::channel(Some(spec));
                 let status = Arc::new(PoolStatus::new());
                 self.lock().insert(cluster.clone(), status.clone());
-                tasks.spawn(keep::run(
-                    shared.clone(),
-                    self.parts.clone(),
-                    cluster.clone(),
-                    specs,
-                    status,
-                ));
+                tasks.spawn(keep::run(context.clone(), cluster.clone(), specs, status));
                 keepers.insert(cluster, keeper);
             }
             if drains {
@@ -165,7 +116,7 @@ impl Tunnels {
             }
             tokio::select! {
                 biased;
-                () = shared.cut.cancelled() => break,
+                () = context.lifecycle.cut.cancelled() => break,
                 _ = phase.changed() => {}
                 _ = wanted.changed() => {}
                 () = tasks.reap() => {}

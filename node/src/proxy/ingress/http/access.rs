@@ -20,7 +20,7 @@ use crate::proxy::metrics::ProxyMetrics;
 /// exactly once. The bodies of request and response hold a reference, and so does an upgraded connection.
 #[derive(Debug)]
 pub(super) struct Access {
-    metrics: ProxyMetrics,
+    metrics: Arc<ProxyMetrics>,
     connection: Arc<ConnectionState>,
     started: Instant,
     pub(super) trace: TraceContext,
@@ -45,7 +45,7 @@ pub(super) struct Access {
 impl Access {
     /// Begins the entry of a request. `bodyless` is true for a request without a body.
     pub(super) fn begin(
-        metrics: ProxyMetrics,
+        metrics: Arc<ProxyMetrics>,
         connection: Arc<ConnectionState>,
         method: Method,
         path: &str,

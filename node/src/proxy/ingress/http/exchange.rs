@@ -92,9 +92,10 @@ impl Server {
             .get(TRACEPARENT)
             .and_then(|value| value.to_str().ok())
             .and_then(|value| value.parse().ok());
-        let trace = self.shared.traces.continue_trace(user_trace);
+        let context = &self.ingress.context;
+        let trace = context.router.traces.continue_trace(user_trace);
         let access = Arc::new(Access::begin(
-            self.shared.metrics.clone(),
+            context.env.metrics.clone(),
             connection.state.clone(),
             method.clone(),
             request.uri().path(),
@@ -191,10 +192,9 @@ impl Server {
             IngressAuth::Tokens(tokens) => {
                 auth::by_token(tokens, request.headers_mut()).map_err(Refusal::unauthorized)?
             }
-            IngressAuth::Open | IngressAuth::ClientCa(_) => connection
-                .identity
-                .clone()
-                .unwrap_or_else(|| self.ingress.anonymous.clone()),
+            IngressAuth::Open | IngressAuth::ClientCa(_) => {
+                self.ingress.principal(connection.identity.as_ref())
+            }
         };
         access.set_principal(&principal);
         let asked = request

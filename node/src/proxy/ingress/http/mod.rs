@@ -47,19 +47,16 @@ use bytes::{Bytes, BytesMut};
 use hyper::server::conn::{http1, http2};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use mesh_proto::principal::Principal;
-use rustls::ClientConfig;
 use tokio::io::AsyncReadExt as _;
 use tokio::sync::broadcast::error::RecvError;
 
 use self::connection::{ConnectionState, HEAD_TIMEOUT, UserIo};
 use self::exchange::UserConnection;
 use self::executor::TrackedExecutor;
-pub(super) use self::target_tls::client_config as upstream_tls;
 use self::upstream::Upstream;
-use super::{Ingress, ServeConnection};
+use super::{Ingress, IngressError, ServeConnection};
+use crate::config::IngressKind;
 use crate::net::Socket;
-use crate::proxy::Shared;
 
 /// The maximum idle time of a user's connection between requests.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(75);
@@ -97,41 +94,13 @@ const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
 /// Serves an `http` ingress.
 pub(super) struct Server {
-    shared: Arc<Shared>,
-    ingress: Ingress,
+    ingress: Arc<Ingress>,
     upstream: Upstream,
     executor: TrackedExecutor,
 }
 
 impl Server {
-    /// `upstream` is the TLS config for `https` targets.
-    pub(super) fn new(shared: Arc<Shared>, ingress: Ingress, upstream: Arc<ClientConfig>) -> Self {
-        let executor = TrackedExecutor::new(shared.cut.clone());
-        Self {
-            upstream: Upstream::new(shared.clone(), upstream, executor.clone()),
-            executor,
-            shared,
-            ingress,
-        }
-    }
-
-    async fn leaving(&self) {
-        self.ingress.leaving(&self.shared).await;
-    }
-
-    async fn serve_http1(
-        self: &Arc<Self>,
-        socket: Box<dyn Socket>,
-        first: Bytes,
-        identity: Option<Principal>,
-    ) {
-        let state = ConnectionState::new(true);
-        let user = Arc::new(UserConnection::new(
-            state.clone(),
-            socket.peer_addr(),
-            identity,
-        ));
-        let io = TokioIo::new(UserIo::new(socket, first, state.clone()));
+    async fn serve_http1(self: &Arc<Self>, io: TokioIo<UserIo>, user: Arc<UserConnection>) {
         let service = self.service(&user);
         let connection = http1::Builder::new()
             .timer(TokioTimer::new())
@@ -150,7 +119,7 @@ impl Server {
             let mut connection = pin!(connection);
             let served = tokio::select! {
                 served = connection.as_mut() => served,
-                () = self.leaving() => {
+                () = self.ingress.leaving() => {
                     connection.as_mut().graceful_shutdown();
                     connection.await
                 }
@@ -160,23 +129,11 @@ impl Server {
             }
         }
         if let Some(upgrade) = user.take_upgrade() {
-            upgrade.forward(&state).await;
+            upgrade.forward(&user.state).await;
         }
     }
 
-    async fn serve_http2(
-        self: &Arc<Self>,
-        socket: Box<dyn Socket>,
-        first: Bytes,
-        identity: Option<Principal>,
-    ) {
-        let state = ConnectionState::new(false);
-        let user = Arc::new(UserConnection::new(
-            state.clone(),
-            socket.peer_addr(),
-            identity,
-        ));
-        let io = TokioIo::new(UserIo::new(socket, first, state.clone()));
+    async fn serve_http2(self: &Arc<Self>, io: TokioIo<UserIo>, user: Arc<UserConnection>) {
         let connection = http2::Builder::new(self.executor.clone())
             .timer(TokioTimer::new())
             .max_header_list_size(HTTP2_HEADER_BYTES_MAX)
@@ -192,8 +149,8 @@ impl Server {
             served = connection.as_mut() => served,
             () = async {
                 tokio::select! {
-                    () = self.leaving() => {}
-                    () = idle(&state) => {}
+                    () = self.ingress.leaving() => {}
+                    () = idle(&user.state) => {}
                 }
             } => {
                 connection.as_mut().graceful_shutdown();
@@ -226,7 +183,9 @@ impl Server {
     fn broke(&self, user: &UserConnection, error: &hyper::Error) {
         if error.is_parse() {
             // hyper has sent the response itself.
-            self.shared
+            self.ingress
+                .context
+                .env
                 .metrics
                 .http_request(if error.is_parse_too_large() { 431 } else { 400 });
         }
@@ -266,36 +225,60 @@ async fn preface(socket: &mut dyn Socket) -> io::Result<Option<(Bytes, bool)>> {
 }
 
 impl ServeConnection for Server {
-    async fn serve(self: Arc<Self>, mut socket: Box<dyn Socket>) {
+    const ALPN: &[&[u8]] = &[b"h2", b"http/1.1"];
+
+    fn new(ingress: Arc<Ingress>) -> Result<Self, IngressError> {
+        let (context, config) = (&ingress.context, &ingress.settings().config);
+        let authorities = if let IngressKind::Http { upstream_ca } = &config.kind {
+            upstream_ca.as_deref()
+        } else {
+            None
+        };
+        let address = config.listen;
+        let tls = target_tls::client_config(authorities, &context.env.clock)
+            .map_err(|why| IngressError::Tls { address, why })?;
+        let executor = TrackedExecutor::new(context.lifecycle.cut.clone());
+        Ok(Self {
+            upstream: Upstream::new(context.router.clone(), Arc::new(tls), executor.clone()),
+            executor,
+            ingress,
+        })
+    }
+
+    async fn serve(self: Arc<Self>, socket: Box<dyn Socket>) {
         let peer = socket.peer_addr();
-        let mut identity = None;
-        if let Some(tls) = &self.ingress.settings().tls {
-            (socket, identity) = match tls.accept(socket).await {
-                Ok(accepted) => accepted,
-                Err(error) => {
-                    tracing::info!(listen = %self.ingress.address, ?peer, %error, "TLS with a user failed");
-                    return;
-                }
-            };
-        }
+        let (mut socket, identity) = match self.ingress.accept_tls(socket).await {
+            Ok(accepted) => accepted,
+            Err(error) => {
+                tracing::info!(listen = %self.ingress.address, ?peer, %error, "TLS with a user failed");
+                return;
+            }
+        };
         let preface = tokio::select! {
             biased;
-            () = self.leaving() => return,
+            () = self.ingress.leaving() => return,
             preface = tokio::time::timeout(HEAD_TIMEOUT, preface(&mut *socket)) => preface,
         };
         match preface {
             Ok(Ok(Some((first, is_http2)))) => {
                 let who = identity.clone();
                 let served = async {
+                    let state = ConnectionState::new(!is_http2);
+                    let user = Arc::new(UserConnection::new(
+                        state.clone(),
+                        socket.peer_addr(),
+                        identity,
+                    ));
+                    let io = TokioIo::new(UserIo::new(socket, first, state));
                     if is_http2 {
-                        Box::pin(self.serve_http2(socket, first, identity)).await;
+                        Box::pin(self.serve_http2(io, user)).await;
                     } else {
-                        Box::pin(self.serve_http1(socket, first, identity)).await;
+                        Box::pin(self.serve_http1(io, user)).await;
                     }
                 };
                 tokio::select! {
                     () = served => {}
-                    why = self.shared.denied(who.as_ref()) => {
+                    why = self.ingress.context.settings.denied(who.as_ref()) => {
                         tracing::warn!(listen = %self.ingress.address, ?peer, why, "ended a connection of a user");
                     }
                 }
@@ -312,8 +295,8 @@ impl ServeConnection for Server {
     }
 
     async fn background(self: Arc<Self>) {
-        let mut changed = self.shared.agent_changes.subscribe();
-        let mut leaving = pin!(self.leaving());
+        let mut changed = self.ingress.context.router.agent_changes();
+        let mut leaving = pin!(self.ingress.leaving());
         let mut sweep = pin!(self.upstream.sweep());
         loop {
             tokio::select! {

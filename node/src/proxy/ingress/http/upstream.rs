@@ -27,15 +27,11 @@ use tokio_rustls::TlsConnector;
 use super::access::Access;
 use super::body::RequestBody;
 use super::executor::TrackedExecutor;
-use super::headers;
 use super::path::Scheme;
 use super::pool::{Pool, PoolKey};
-use super::request_target;
 use super::target_io::{RequestLine, Transport, UpstreamIo};
-use super::target_tls;
-use crate::proxy::Shared;
-use crate::proxy::router::{self, DialError, DialRequest, Reach};
-use crate::proxy::shared::DialBasis;
+use super::{headers, request_target, target_tls};
+use crate::proxy::router::{DialBasis, DialError, DialRequest, Reach, Router};
 
 /// The interval at which idle connections are checked, if there are any.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
@@ -104,7 +100,7 @@ pub(super) enum SendError {
 /// Sends the requests of an ingress to the targets.
 #[derive(Debug)]
 pub(super) struct Upstream {
-    shared: Arc<Shared>,
+    router: Arc<Router>,
     tls: Arc<ClientConfig>,
     executor: TrackedExecutor,
     idle: Arc<IdleConnections>,
@@ -139,12 +135,12 @@ impl IdleConnections {
 
 impl Upstream {
     pub(super) fn new(
-        shared: Arc<Shared>,
+        router: Arc<Router>,
         tls: Arc<ClientConfig>,
         executor: TrackedExecutor,
     ) -> Self {
         Self {
-            shared,
+            router,
             tls,
             executor,
             idle: Arc::default(),
@@ -164,12 +160,11 @@ impl Upstream {
         access: &Arc<Access>,
     ) -> Result<Response<Incoming>, SendError> {
         let key = self.canonical(key);
-        let dial = DialRequest::new(
+        let dial = self.router.request(
             key.agent.clone(),
             key.target.clone(),
             key.principal.clone(),
-            self.shared.config().dial_deadline,
-            self.shared.traces.continue_trace(Some(access.trace)),
+            Some(access.trace),
         );
         let mut is_own = false;
         let authenticates = authenticates_connection(request.headers());
@@ -221,8 +216,8 @@ impl Upstream {
                     (pooled?, false)
                 }
             };
-            let is_valid = self.shared.dial_basis(&key.agent) == connection.basis
-                && router::authorized(&self.shared, dial).await.is_ok();
+            let is_valid = self.router.dial_basis(&key.agent) == connection.basis
+                && self.router.authorized(dial).await.is_ok();
             // `ready` fails if the connection is closed.
             if is_valid && connection.sender.ready().await.is_ok() {
                 return Some((connection, is_own));
@@ -262,11 +257,11 @@ impl Upstream {
             self.idle.put(connection);
         } else {
             // The connection becomes idle when both bodies are complete.
-            let (shared, idle) = (self.shared.clone(), self.idle.clone());
+            let (router, idle) = (self.router.clone(), self.idle.clone());
             self.executor.execute(async move {
                 let is_ready = connection.sender.ready().await.is_ok();
                 // An agent that is leaving also waits for idle connections.
-                if is_ready && shared.dial_basis(&connection.key.agent) == connection.basis {
+                if is_ready && router.dial_basis(&connection.key.agent) == connection.basis {
                     idle.put(connection);
                 }
             });
@@ -276,7 +271,7 @@ impl Upstream {
 
     /// Replaces the agent by its canonical name, so that all its names share connections.
     fn canonical(&self, key: PoolKey) -> PoolKey {
-        let agent = match self.shared.place(&key.agent) {
+        let agent = match self.router.place(&key.agent) {
             Some(place) => place.canonical(key.agent),
             None => key.agent,
         };
@@ -285,7 +280,7 @@ impl Upstream {
 
     /// Closes the idle connections through `agent`.
     pub(super) fn evict(&self, agent: &AgentName) {
-        let is_of_agent = |key: &PoolKey| match self.shared.place(&key.agent) {
+        let is_of_agent = |key: &PoolKey| match self.router.place(&key.agent) {
             // Targets that this proxy reaches itself do not use an agent.
             Some(place) => place.name().is_some_and(|name| name == *agent),
             // The agent's cluster is no longer trusted.
@@ -316,7 +311,7 @@ impl Upstream {
             tokio::time::sleep(SWEEP_INTERVAL).await;
             let is_useless = |connection: &Connection| {
                 connection.sender.is_closed()
-                    || self.shared.dial_basis(&connection.key.agent) != connection.basis
+                    || self.router.dial_basis(&connection.key.agent) != connection.basis
             };
             let swept = self.idle.lock().sweep(Instant::now(), is_useless);
             drop(swept);
@@ -326,7 +321,7 @@ impl Upstream {
     async fn connect(&self, key: PoolKey, dial: &DialRequest) -> Result<Connection, SendError> {
         let opened = Instant::now();
         // Read before the dial, so that no change during it is missed.
-        let basis = self.shared.dial_basis(&key.agent);
+        let basis = self.router.dial_basis(&key.agent);
         let io = self.dial(key.scheme, dial, opened + dial.deadline).await?;
         let is_single_use = io.is_single_use();
         let request_line = io.request_line.clone();
@@ -363,7 +358,7 @@ impl Upstream {
         request: &DialRequest,
         until: Instant,
     ) -> Result<UpstreamIo, DialError> {
-        let tunnel = router::dial(&self.shared, request, Reach::Mesh, None).await?;
+        let tunnel = self.router.dial(request, Reach::Mesh, None).await?;
         if scheme == Scheme::Http {
             return Ok(UpstreamIo::new(Transport::Plain(tunnel)));
         }

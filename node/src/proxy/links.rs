@@ -7,30 +7,31 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use bytes::Bytes;
 use mesh_proto::name::NodeName;
 use prometheus::IntGauge;
-use quinn::SendDatagramError;
 use tokio::runtime::Handle;
 use tokio::time::Instant;
 
-use super::super::silence::Silence;
+use super::silence::Silence;
 use crate::changes::{Changes, Watcher};
 use crate::metrics::{Packets, gauge_value};
-use crate::quic::Connection;
+use crate::quic::{Connection, SendDatagramError};
 use crate::report::Failure;
+
+const LOG_TARGET: &str = "node::proxy::peers::links";
 
 /// The most peers and addresses whose last failure is remembered.
 const FAILURES_MAX: usize = 256;
 
 /// A connection to a peer that has sent its hello.
 #[derive(Debug)]
-pub(crate) struct Link {
+pub(super) struct Link {
     /// The peer, as its certificate names it.
-    pub(crate) name: NodeName,
+    pub(super) name: NodeName,
     /// The epoch of the peer at the other end.
-    pub(crate) epoch: u64,
-    pub(crate) connection: Connection,
+    pub(super) epoch: u64,
+    pub(super) connection: Connection,
     /// The runtime of the shard that owns the connection.
-    pub(crate) runtime: Handle,
-    pub(crate) since: Instant,
+    pub(super) runtime: Handle,
+    pub(super) since: Instant,
     /// Whether the proxy with the lower name has dialled it. Of two connections between the same two starts, both
     /// sides keep that one without further messages.
     by_lower_name: bool,
@@ -39,7 +40,7 @@ pub(crate) struct Link {
     /// Open streams in both directions.
     in_use: AtomicUsize,
     silence: Silence,
-    pub(crate) packets: Packets,
+    pub(super) packets: Packets,
 }
 
 impl Link {
@@ -48,30 +49,30 @@ impl Link {
     }
 
     /// Counts a stream until the guard is dropped.
-    pub(crate) fn hold(self: &Arc<Self>) -> InUse {
+    pub(super) fn hold(self: &Arc<Self>) -> InUse {
         self.in_use.fetch_add(1, Ordering::AcqRel);
         InUse(self.clone())
     }
 
     /// Marks the connection silent, because a dial got no sign of life.
-    pub(crate) fn set_silent(&self) {
+    pub(super) fn set_silent(&self) {
         self.silence.mark(&self.connection);
     }
 
     /// Whether no packet has arrived since the connection was marked silent.
-    pub(crate) fn is_silent(&self) -> bool {
+    pub(super) fn is_silent(&self) -> bool {
         self.silence.is_silent(&self.connection)
     }
 
     /// Open streams in both directions.
-    pub(crate) fn streams(&self) -> usize {
+    pub(super) fn streams(&self) -> usize {
         self.in_use.load(Ordering::Acquire)
     }
 }
 
 /// Counts a stream of a link until dropped.
 #[derive(Debug)]
-pub(crate) struct InUse(Arc<Link>);
+pub(super) struct InUse(Arc<Link>);
 
 impl Drop for InUse {
     fn drop(&mut self) {
@@ -81,7 +82,7 @@ impl Drop for InUse {
 
 /// All connections to peers.
 #[derive(Debug)]
-pub(crate) struct Links {
+pub(super) struct Links {
     own: NodeName,
     by_name: Mutex<BTreeMap<NodeName, Vec<Arc<Link>>>>,
     next_number: AtomicU64,
@@ -95,7 +96,7 @@ pub(crate) struct Links {
 
 impl Links {
     /// Creates an empty registry. `connected` is the gauge of peers with a connection.
-    pub(crate) fn new(own: NodeName, connected: IntGauge) -> Self {
+    pub(super) fn new(own: NodeName, connected: IntGauge) -> Self {
         Self {
             own,
             by_name: Mutex::default(),
@@ -107,7 +108,7 @@ impl Links {
     }
 
     /// Notifies of each connection that joins or ends.
-    pub(crate) fn changes(&self) -> Watcher {
+    pub(super) fn changes(&self) -> Watcher {
         self.version.watch()
     }
 
@@ -162,13 +163,13 @@ impl Links {
     }
 
     /// The last failure of a peer or configured address.
-    pub(crate) fn failure(&self, peer_or_address: &str) -> Option<Failure> {
+    pub(super) fn failure(&self, peer_or_address: &str) -> Option<Failure> {
         let failures = self.failures.lock().unwrap_or_else(PoisonError::into_inner);
         failures.get(peer_or_address).map(failure)
     }
 
     /// All recorded failures.
-    pub(crate) fn failures(&self) -> Vec<(String, Failure)> {
+    pub(super) fn failures(&self) -> Vec<(String, Failure)> {
         let failures = self.failures.lock().unwrap_or_else(PoisonError::into_inner);
         failures
             .iter()
@@ -181,12 +182,12 @@ impl Links {
     }
 
     /// The connection to use for a peer.
-    pub(crate) fn best(&self, name: &NodeName) -> Option<Arc<Link>> {
+    pub(super) fn best(&self, name: &NodeName) -> Option<Arc<Link>> {
         best(self.lock().get(name)?)
     }
 
     /// The connection to use for each peer, in the order of their names.
-    pub(crate) fn all(&self) -> Vec<Arc<Link>> {
+    pub(super) fn all(&self) -> Vec<Arc<Link>> {
         self.lock()
             .values()
             .filter_map(|links| best(links))
@@ -194,7 +195,7 @@ impl Links {
     }
 
     /// All connections, including superfluous ones.
-    pub(crate) fn every(&self) -> Vec<Arc<Link>> {
+    pub(super) fn every(&self) -> Vec<Arc<Link>> {
         self.lock().values().flatten().cloned().collect()
     }
 
@@ -210,7 +211,7 @@ impl Links {
     }
 
     /// Sends a gossip packet. Drops it if there is no connection, because gossip tolerates loss.
-    pub(crate) fn send_datagram(&self, to: &NodeName, datagram: Vec<u8>) {
+    pub(super) fn send_datagram(&self, to: &NodeName, datagram: Vec<u8>) {
         let Some(link) = self.best(to) else {
             return;
         };
@@ -222,7 +223,9 @@ impl Links {
                 error @ (SendDatagramError::TooLarge
                 | SendDatagramError::UnsupportedByPeer
                 | SendDatagramError::Disabled),
-            ) => tracing::debug!(peer = %to, %error, "could not send a gossip packet"),
+            ) => {
+                tracing::debug!(target: LOG_TARGET, peer = %to, %error, "could not send a gossip packet");
+            }
         }
     }
 }

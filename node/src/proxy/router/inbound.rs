@@ -8,74 +8,81 @@ use mesh_proto::principal::Principal;
 use mesh_proto::refusal::Reason;
 use mesh_proto::wire::{Answer, Dial, Open, Opened, Refused, WireError};
 
-use super::router::{self, DialRequest, Reach};
-use super::stream::Stream;
-use super::{Phase, Shared};
+use super::{DialRequest, Reach, Router};
 use crate::forward;
-use crate::hooks::Hooks;
 use crate::metrics::StreamMeter;
+use crate::proxy::Phase;
+use crate::proxy::stream::Stream;
 use crate::quic::frames::{self, FrameError, FrameReader};
-use crate::quic::{RecvStream, SendStream};
-use crate::quic::{TunnelRecv, TunnelSend, TunnelStream};
+use crate::quic::{RecvStream, SendStream, TunnelRecv, TunnelSend, TunnelStream};
+
+const LOG_TARGET: &str = "node::proxy::inbound";
 
 /// A stream whose first frame has not been answered yet.
-pub(super) struct Inbound {
+pub(in crate::proxy) struct Inbound<'a> {
+    router: &'a Router,
     send: SendStream,
     recv: RecvStream,
     /// Counts the stream from its start until its last byte was forwarded.
     meter: Arc<StreamMeter>,
     /// The client that opened it, for the log.
     who: String,
-    hooks: Hooks,
 }
 
-impl Inbound {
-    /// Creates the state of a stream that `who` has opened.
-    pub(super) fn new(shared: &Shared, who: String, send: SendStream, recv: RecvStream) -> Self {
-        let meter = StreamMeter::open(&shared.node_metrics);
-        Self {
+impl Router {
+    /// Reads the request on a stream that `who` has opened. Returns `None` after it has refused or reset the stream.
+    pub(in crate::proxy) async fn accept(
+        &self,
+        who: String,
+        mut send: SendStream,
+        mut recv: RecvStream,
+    ) -> Option<(Inbound<'_>, Open)> {
+        let meter = StreamMeter::open(&self.env.node_metrics);
+        let timeout = self.settings.handshake_timeout();
+        let mut reader = FrameReader::default();
+        let read = tokio::time::timeout(timeout, reader.next::<Open>(&mut recv)).await;
+        let request = match read {
+            Ok(Ok(open)) => Ok(open),
+            Ok(Err(FrameError::Wire(error @ WireError::UnknownFrame { .. }))) => Err((
+                Reason::Unsupported,
+                format!(
+                    "this proxy does not support the request ({error}); it may be older than the client"
+                ),
+            )),
+            Ok(Err(FrameError::Wire(error))) => {
+                tracing::info!(target: LOG_TARGET, who, %error, "a malformed request");
+                Err((
+                    Reason::Internal,
+                    format!("the request is malformed: {error}"),
+                ))
+            }
+            Ok(Err(FrameError::Ended | FrameError::Truncated | FrameError::Read(_))) => {
+                // Reset, because the client could mistake a regular end for an answer.
+                let _ = send.reset(ResetCode::Cancelled.code().into());
+                return None;
+            }
+            Err(_) => Err((Reason::Timeout, "no request arrived on the stream".into())),
+        };
+        let inbound = Inbound {
+            router: self,
             send,
             recv,
             meter,
             who,
-            hooks: shared.hooks.clone(),
-        }
-    }
-
-    /// Reads the request. Returns `None` after it has refused or reset the stream.
-    pub(super) async fn open(mut self, shared: &Shared) -> Option<(Self, Open)> {
-        let timeout = shared.config().common.quic.handshake_timeout;
-        let mut reader = FrameReader::default();
-        let read = tokio::time::timeout(timeout, reader.next::<Open>(&mut self.recv)).await;
-        let refused = match read {
-            Ok(Ok(open)) => return Some((self, open)),
-            Ok(Err(FrameError::Wire(error @ WireError::UnknownFrame { .. }))) => Refused::new(
-                Reason::Unsupported,
-                &format!(
-                    "this proxy does not support the request ({error}); it may be older than the client"
-                ),
-            ),
-            Ok(Err(FrameError::Wire(error))) => {
-                tracing::info!(who = self.who, %error, "a malformed request");
-                Refused::new(
-                    Reason::Internal,
-                    &format!("the request is malformed: {error}"),
-                )
-            }
-            Ok(Err(FrameError::Ended | FrameError::Truncated | FrameError::Read(_))) => {
-                // Reset, because a regular end could be taken for an answer.
-                let _ = self.send.reset(ResetCode::Cancelled.code().into());
-                return None;
-            }
-            Err(_) => Refused::new(Reason::Timeout, "no request arrived on the stream"),
         };
-        self.refuse(refused).await;
+        match request {
+            Ok(open) => return Some((inbound, open)),
+            Err((reason, message)) => inbound.refuse(reason, &message).await,
+        }
         None
     }
+}
 
+impl Inbound<'_> {
     /// Refuses the request with a reason.
-    pub(super) async fn refuse(mut self, refused: Refused) {
-        if let Ok(answer) = self.hooks.encode(&Answer::Refused(refused))
+    pub(in crate::proxy) async fn refuse(mut self, reason: Reason, message: &str) {
+        let refused = Refused::new(reason, message);
+        if let Ok(answer) = self.router.env.hooks.encode(&Answer::Refused(refused))
             && self.send.write_all(&answer).await.is_ok()
         {
             // Fails only if the stream has ended already.
@@ -85,21 +92,28 @@ impl Inbound {
     }
 
     /// Accepts the request. The returned halves carry its data, and a drain no longer waits for them.
-    pub(super) async fn opened(mut self) -> Option<(SendStream, RecvStream)> {
-        let answer = self.hooks.encode(&Answer::Opened(Opened::default())).ok()?;
+    pub(in crate::proxy) async fn opened(mut self) -> Option<(SendStream, RecvStream)> {
+        let answer = self
+            .router
+            .env
+            .hooks
+            .encode(&Answer::Opened(Opened::default()))
+            .ok()?;
         self.send.write_all(&answer).await.ok()?;
         Some((self.send, self.recv))
     }
 
     /// Dials the target, and forwards bytes until one side ends the stream.
-    pub(super) async fn dial(
-        self,
-        shared: &Arc<Shared>,
-        dial: Dial,
-        principal: Principal,
-        reach: Reach,
-    ) {
-        let deadline = Duration::from_millis(dial.deadline_ms).min(shared.config().dial_deadline);
+    pub(in crate::proxy) async fn dial(self, dial: Dial, principal: Principal, reach: Reach) {
+        let Self {
+            router,
+            send,
+            mut recv,
+            meter,
+            who,
+        } = self;
+        let deadline =
+            Duration::from_millis(dial.deadline_ms).min(router.settings.config().dial_deadline);
         // Only the proxies of this cluster forward dials, and with them probes.
         let is_probe = reach == Reach::Here && dial.is_probe();
         let claimed = matches!(principal, Principal::Cluster(_)).then_some(dial.principal);
@@ -111,23 +125,16 @@ impl Inbound {
                 dial.target,
                 principal,
                 deadline,
-                shared.traces.continue_trace(dial.trace),
+                router.traces.continue_trace(dial.trace),
             )
         };
-        let Self {
-            send,
-            recv,
-            meter,
-            who,
-            hooks: _,
-        } = self;
         let mut send = TunnelSend::new(send, meter.clone());
         // The dial ends if the client cancels the stream.
         let dialled = tokio::select! {
             biased;
-            dialled = router::dial(shared, &request, reach, None) => dialled,
+            dialled = router.dial(&request, reach, None) => dialled,
             () = send.stopped() => {
-                tracing::debug!(who, agent = %request.agent, trace = %request.trace.id(), "the client cancelled a dial");
+                tracing::debug!(target: LOG_TARGET, who, agent = %request.agent, trace = %request.trace.id(), "the client cancelled a dial");
                 return;
             }
         };
@@ -140,14 +147,14 @@ impl Inbound {
                 if send.write_frame(&answer).await.is_err() {
                     return;
                 }
-                let recv = TunnelRecv::new(recv, meter, &shared.budget);
+                let recv = TunnelRecv::new(recv, meter, &router.budget);
                 let asked = TunnelStream::of(send, recv);
                 let forwarded = match tunnel {
                     Stream::Tunnel(tunnel) => forward::tunnels(asked, tunnel).await,
                     Stream::Direct(socket) => forward::socket(Box::new(socket), asked).await,
                 };
                 if let Err(error) = forwarded {
-                    tracing::debug!(who, trace = %request.trace.id(), %error, "a stream failed");
+                    tracing::debug!(target: LOG_TARGET, who, trace = %request.trace.id(), %error, "a stream failed");
                 }
             }
             Err(error) => {
@@ -155,7 +162,7 @@ impl Inbound {
                 if error.by_other_cluster {
                     refused = refused.by_other_cluster();
                 }
-                if *shared.phase.borrow() == Phase::Draining {
+                if router.lifecycle.phase() == Phase::Draining {
                     refused = refused.by_leaving_proxy();
                 }
                 if let Ok(answer) = frames::encode(&Answer::Refused(refused))
@@ -163,7 +170,6 @@ impl Inbound {
                 {
                     send.finish();
                 }
-                let mut recv = recv;
                 let _ = recv.stop(ResetCode::Refused.code().into());
             }
         }

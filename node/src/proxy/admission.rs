@@ -1,0 +1,110 @@
+//! Limits the rate of handshakes and the number of QUIC connections.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use certs::Identity;
+use governor::{Quota, RateLimiter};
+use mesh_proto::name::Cluster;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::Instant;
+
+use crate::config::QuicConfig;
+
+/// The rate limiter uses tokio's clock, so that it also runs in virtual time.
+#[derive(Debug, Clone, Default)]
+struct TokioClock;
+
+impl governor::clock::Clock for TokioClock {
+    type Instant = std::time::Instant;
+
+    fn now(&self) -> Self::Instant {
+        Instant::now().into_std()
+    }
+}
+
+type HandshakeLimiter = RateLimiter<
+    governor::state::NotKeyed,
+    governor::state::InMemoryState,
+    TokioClock,
+    governor::middleware::NoOpMiddleware<std::time::Instant>,
+>;
+
+/// The limits of the listener, shared by all shards.
+#[derive(Debug)]
+pub(super) struct Admission {
+    rate: HandshakeLimiter,
+    pub(super) connections_max: usize,
+    live: Arc<Semaphore>,
+    pub(super) per_identity_max: usize,
+    by_identity: Mutex<HashMap<String, usize>>,
+}
+
+/// Counts a connection of an identity until dropped.
+pub(super) struct IdentitySlot<'a> {
+    admission: &'a Admission,
+    key: String,
+}
+
+impl Admission {
+    pub(super) fn new(config: &QuicConfig) -> Self {
+        let per_second = std::num::NonZeroU32::new(config.handshakes_per_second)
+            .unwrap_or(std::num::NonZeroU32::MIN);
+        let connections_max = config.connections_max as usize;
+        Self {
+            rate: RateLimiter::direct_with_clock(Quota::per_second(per_second), TokioClock),
+            connections_max,
+            live: Arc::new(Semaphore::new(connections_max)),
+            per_identity_max: config.connections_per_identity as usize,
+            by_identity: Mutex::default(),
+        }
+    }
+
+    /// Counts a handshake. Returns `false` above `quic.handshakes_per_second`.
+    pub(super) fn allows_handshake(&self) -> bool {
+        self.rate.check().is_ok()
+    }
+
+    /// Counts a connection while the permit exists. Returns `None` at the limit.
+    pub(super) fn try_connect(&self) -> Option<OwnedSemaphorePermit> {
+        self.live.clone().try_acquire_owned().ok()
+    }
+
+    /// Counts one more connection of `identity`. Returns `None` at the limit. All proxies of another cluster count
+    /// as one identity, because that cluster decides their number and names.
+    pub(super) fn enter(&self, identity: &Identity, own: &Cluster) -> Option<IdentitySlot<'_>> {
+        let key = if identity.cluster == *own {
+            format!("{}:{}", identity.kind.as_str(), identity.name)
+        } else {
+            format!("cluster:{}", identity.cluster)
+        };
+        let mut by_identity = self.by_identity();
+        let connections = by_identity.entry(key.clone()).or_default();
+        if *connections >= self.per_identity_max {
+            return None;
+        }
+        *connections += 1;
+        Some(IdentitySlot {
+            admission: self,
+            key,
+        })
+    }
+
+    fn by_identity(&self) -> MutexGuard<'_, HashMap<String, usize>> {
+        self.by_identity
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Drop for IdentitySlot<'_> {
+    fn drop(&mut self) {
+        let mut by_identity = self.admission.by_identity();
+        if let Some(connections) = by_identity.get_mut(&self.key) {
+            *connections -= 1;
+            if *connections == 0 {
+                by_identity.remove(&self.key);
+            }
+        }
+    }
+}

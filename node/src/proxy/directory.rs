@@ -1,0 +1,116 @@
+//! Locates agents: at this proxy, at a peer, or nowhere.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use mesh_proto::name::{AgentName, NodeName};
+use prometheus::IntGauge;
+
+use super::agent_changes::AgentChanges;
+use super::agents::{AbsentAgents, Cause};
+use super::lifecycle::{Lifecycle, Phase};
+use super::routing::{Of, Routing};
+use super::session::Sessions;
+use crate::metrics::gauge_value;
+
+/// The interval between counts of the missing agents.
+const LOOK_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The known locations of agents and of other clusters.
+#[derive(Debug)]
+pub(super) struct AgentDirectory {
+    pub(super) sessions: Arc<Sessions>,
+    pub(super) agent_routes: Arc<Routing>,
+    cluster_routes: Arc<Routing>,
+    pub(super) absent: AbsentAgents,
+    pub(super) changes: AgentChanges,
+}
+
+impl AgentDirectory {
+    pub(super) fn new(sessions: Arc<Sessions>, epoch: u64, expected: BTreeSet<NodeName>) -> Self {
+        Self {
+            sessions,
+            agent_routes: Arc::new(Routing::new(epoch, Of::Agents)),
+            cluster_routes: Arc::new(Routing::new(epoch, Of::Clusters)),
+            absent: AbsentAgents::new(expected),
+            changes: AgentChanges::new(),
+        }
+    }
+
+    pub(super) fn routes(&self, of: Of) -> &Arc<Routing> {
+        match of {
+            Of::Agents => &self.agent_routes,
+            Of::Clusters => &self.cluster_routes,
+        }
+    }
+
+    /// The routes that can contain a name.
+    pub(super) fn routes_of(&self, agent: &AgentName) -> &Arc<Routing> {
+        self.routes(if agent.is_cluster() {
+            Of::Clusters
+        } else {
+            Of::Agents
+        })
+    }
+
+    /// The ids of an agent's connected processes, here and at peers.
+    pub(super) fn instances(&self, agent: &AgentName) -> BTreeSet<[u8; 16]> {
+        let here = self.sessions.live(agent);
+        let there = self.routes_of(agent).instances(agent);
+        here.iter()
+            .map(|session| session.instance)
+            .chain(there.into_iter().map(|(_, instance)| instance))
+            .collect()
+    }
+
+    /// Whether an agent is connected, here or at a peer.
+    pub(super) fn is_connected(&self, agent: &AgentName) -> bool {
+        self.sessions.has(agent) || !self.routes_of(agent).holders(agent).is_empty()
+    }
+
+    /// The expected agents that no proxy of the cluster holds, as far as this one knows.
+    pub(super) fn missing_agents(&self) -> Vec<NodeName> {
+        let expected = self.absent.expected();
+        expected
+            .iter()
+            .filter(|name| !self.is_connected(&AgentName::from(*name)))
+            .cloned()
+            .collect()
+    }
+
+    /// Removes all routes of a member, and records the disconnects of its agents.
+    pub(super) fn forget_routes(&self, owner: &NodeName) {
+        let alone = self.agent_routes.only_at(owner);
+        self.agent_routes.forget(owner);
+        self.cluster_routes.forget(owner);
+        for agent in alone {
+            self.lost_at_peer(&agent, owner, Cause::WithPeer);
+        }
+    }
+
+    /// Records the disconnect of an agent from a peer, unless it is connected elsewhere.
+    pub(super) fn lost_at_peer(&self, agent: &AgentName, peer: &NodeName, cause: Cause) {
+        if let Some(name) = agent.node()
+            && !self.is_connected(agent)
+        {
+            self.absent.lost(name, peer, cause);
+        }
+    }
+
+    /// Updates the gauge of missing agents. Pauses while the proxy joins, because it does not know the agents of
+    /// its peers yet. Never completes.
+    pub(super) async fn count_missing(self: Arc<Self>, lifecycle: Arc<Lifecycle>, gauge: IntGauge) {
+        let mut expected = self.absent.watch_expected();
+        loop {
+            lifecycle.wait_for(|phase| phase != Phase::Joining).await;
+            let expects_any = !expected.borrow_and_update().is_empty();
+            gauge.set(gauge_value(self.missing_agents().len()));
+            tokio::select! {
+                biased;
+                _ = expected.changed() => {}
+                () = tokio::time::sleep(LOOK_INTERVAL), if expects_any => {}
+            }
+        }
+    }
+}

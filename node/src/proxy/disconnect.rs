@@ -1,0 +1,72 @@
+//! The reasons for which sessions end.
+
+use mesh_proto::close::CloseCode;
+
+use crate::quic::{CloseReason, ConnectionError};
+
+/// Why a session ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Ending {
+    /// The agent announced that it leaves.
+    Left,
+    /// This proxy closed it at the end of a drain.
+    Drained,
+    /// No packet arrived from the agent for the idle timeout.
+    IdleTimeout,
+    /// The agent closed the connection without announcing that it leaves.
+    ClosedByAgent,
+    /// The agent's host sent a stateless reset, because it no longer knows the connection.
+    Reset,
+    /// The agent violated the protocol.
+    ProtocolError,
+    /// Another failure of QUIC.
+    TransportError,
+    /// The agent is denied, or its cluster is no longer trusted.
+    Untrusted,
+    /// An operator closed it.
+    Kicked,
+}
+
+impl Ending {
+    /// All endings.
+    pub const ALL: [Self; 9] = [
+        Self::Left,
+        Self::Drained,
+        Self::IdleTimeout,
+        Self::ClosedByAgent,
+        Self::Reset,
+        Self::ProtocolError,
+        Self::TransportError,
+        Self::Untrusted,
+        Self::Kicked,
+    ];
+
+    /// The value of the label `reason`.
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Left => "left",
+            Self::Drained => "drained",
+            Self::IdleTimeout => "idle_timeout",
+            Self::ClosedByAgent => "closed_by_agent",
+            Self::Reset => "reset",
+            Self::ProtocolError => "protocol_error",
+            Self::TransportError => "transport_error",
+            Self::Untrusted => "untrusted",
+            Self::Kicked => "kicked",
+        }
+    }
+
+    pub(super) fn of(error: &ConnectionError) -> Self {
+        match CloseReason::of(error) {
+            CloseReason::Peer(Some(CloseCode::Left)) => Self::Left,
+            CloseReason::Peer(_) | CloseReason::Refused | CloseReason::AbortedByPeer(_) => {
+                Self::ClosedByAgent
+            }
+            CloseReason::TimedOut => Self::IdleTimeout,
+            CloseReason::Reset => Self::Reset,
+            CloseReason::Local => Self::Drained,
+            CloseReason::Aborted(_) => Self::TransportError,
+        }
+    }
+}

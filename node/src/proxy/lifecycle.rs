@@ -1,0 +1,147 @@
+//! The phases of a proxy, from joining the mesh to the end of its drain.
+
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use mesh_proto::wire::{Draining, ProxyFrame};
+use tokio::sync::watch;
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+
+/// The phase of the proxy between start and exit.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Phase {
+    /// It serves, but does not know the agents of all peers yet: `/readyz` fails.
+    Joining,
+    /// It serves.
+    Serving,
+    /// It serves, but `/readyz` fails, so that load balancers choose other proxies.
+    Notice,
+    /// It refuses new work. Open streams may continue until the drain deadline.
+    Draining,
+}
+
+impl Phase {
+    fn before_drain(is_joined: bool) -> Self {
+        if is_joined {
+            Self::Serving
+        } else {
+            Self::Joining
+        }
+    }
+
+    /// Whether the proxy has announced its drain.
+    pub(super) fn is_leaving(self) -> bool {
+        matches!(self, Self::Notice | Self::Draining)
+    }
+}
+
+/// The current phase and its transitions.
+#[derive(Debug)]
+pub(super) struct Lifecycle {
+    pub(super) started: Instant,
+    /// Cancelled at the end of a drain, to cut all remaining work.
+    pub(super) cut: CancellationToken,
+    phase: watch::Sender<Phase>,
+    /// Only accessed under the write lock of `phase`.
+    is_joined: AtomicBool,
+    drain_until: OnceLock<Instant>,
+}
+
+impl Lifecycle {
+    pub(super) fn new(is_joined: bool) -> Self {
+        Self {
+            started: Instant::now(),
+            cut: CancellationToken::new(),
+            phase: watch::Sender::new(Phase::before_drain(is_joined)),
+            is_joined: AtomicBool::new(is_joined),
+            drain_until: OnceLock::new(),
+        }
+    }
+
+    pub(super) fn phase(&self) -> Phase {
+        *self.phase.borrow()
+    }
+
+    /// Subscribes to changes of the phase.
+    pub(super) fn phases(&self) -> watch::Receiver<Phase> {
+        self.phase.subscribe()
+    }
+
+    /// Completes when the phase satisfies `condition`.
+    pub(super) async fn wait_for(&self, condition: impl Fn(Phase) -> bool) {
+        // Cannot fail: `self` owns the sender.
+        let _ = self.phases().wait_for(|phase| condition(*phase)).await;
+    }
+
+    /// Returns whether the phase has changed. A leaving proxy keeps its phase.
+    pub(super) fn set_joined(&self, is_joined: bool) -> bool {
+        let next = Phase::before_drain(is_joined);
+        self.phase.send_if_modified(|phase| {
+            self.is_joined.store(is_joined, Ordering::Relaxed);
+            !phase.is_leaving() && std::mem::replace(phase, next) != next
+        })
+    }
+
+    pub(super) fn begin_notice(&self) {
+        self.phase.send_replace(Phase::Notice);
+    }
+
+    pub(super) fn cancel_notice(&self) {
+        self.phase.send_modify(|phase| {
+            *phase = Phase::before_drain(self.is_joined.load(Ordering::Relaxed));
+        });
+    }
+
+    pub(super) fn begin_drain(&self, until: Instant) {
+        self.drain_until.get_or_init(|| until);
+        self.phase.send_replace(Phase::Draining);
+    }
+
+    /// The drain deadline, once the proxy drains.
+    pub(super) fn drain_until(&self) -> Option<Instant> {
+        self.drain_until.get().copied()
+    }
+
+    /// The frame that announces the drain, with the remaining time, or with `default` during the notice.
+    pub(super) fn draining_frame(&self, default: Duration) -> ProxyFrame {
+        let remaining = self.drain_until().map_or(default, |until| {
+            until.saturating_duration_since(Instant::now())
+        });
+        ProxyFrame::Draining(Draining {
+            deadline_ms: u64::try_from(remaining.as_millis()).unwrap_or(u64::MAX),
+            ext: Vec::new(),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn joining_during_a_notice_takes_effect_when_it_is_cancelled() {
+        for (was_joined, is_joined, expected) in [
+            (false, false, Phase::Joining),
+            (false, true, Phase::Serving),
+            (true, false, Phase::Joining),
+            (true, true, Phase::Serving),
+        ] {
+            let running = Lifecycle::new(was_joined);
+            assert_eq!(running.set_joined(is_joined), was_joined != is_joined);
+            assert_eq!(running.phase(), expected);
+
+            let leaving = Lifecycle::new(was_joined);
+            leaving.begin_notice();
+            assert!(!leaving.set_joined(is_joined));
+            assert_eq!(leaving.phase(), Phase::Notice);
+            leaving.cancel_notice();
+            assert_eq!(leaving.phase(), expected);
+
+            leaving.begin_drain(Instant::now());
+            assert!(!leaving.set_joined(!is_joined));
+            assert_eq!(leaving.phase(), Phase::Draining);
+        }
+    }
+}

@@ -1,0 +1,291 @@
+//! Exchanges routes with peers, on one stream for each direction and kind of route.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use mesh_proto::name::AgentName;
+use mesh_proto::routes::Head;
+use mesh_proto::wire::{Answer, OpenRoutes, RoutesFrame, RoutesHead, RoutesReaderFrame, WireError};
+use tokio::time::Instant;
+
+use super::Peers;
+use crate::proxy::agents::Cause;
+use crate::proxy::links::Link;
+use crate::proxy::routing::{Of, Reader, Routing};
+use crate::quic::frames::{FrameError, FrameReader};
+use crate::quic::{ConnectionError, RecvStream, SendStream, WriteError};
+
+const LOG_TARGET: &str = "node::proxy::routing";
+
+/// How long changes of the own routes are collected before gossip announces them. Peers receive each change at
+/// once on their streams; gossip only lets them detect a missed one.
+const HEAD_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How long the copy of a peer's routes may be behind the state in gossip before it is read again.
+const BEHIND_FOR: Duration = Duration::from_secs(3);
+
+/// The wait before a failed stream of routes is opened again.
+const RETRY: Duration = Duration::from_millis(500);
+
+/// The minimum interval between snapshots of a peer's routes. Each costs a pass over all routes, however small it
+/// is, and a correct peer rarely needs another one.
+const SNAPSHOT_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Why a stream of routes could not be opened, or failed.
+#[derive(Debug, thiserror::Error)]
+enum RoutesError {
+    #[error("it refused: {0}")]
+    Refused(String),
+    #[error("its routes do not match the copy: {0}")]
+    Mismatch(#[from] mesh_proto::routes::RoutesError),
+    #[error("gossip announced routes that it has not sent")]
+    Behind,
+    #[error("it sent a route to {0}, which is of the wrong kind")]
+    WrongKind(AgentName),
+    #[error(transparent)]
+    Connection(#[from] ConnectionError),
+    #[error(transparent)]
+    Frame(#[from] FrameError),
+    #[error(transparent)]
+    Write(#[from] WriteError),
+    #[error(transparent)]
+    Encode(#[from] WireError),
+}
+
+impl Peers {
+    /// Announces the state of the own routes by gossip. Never completes.
+    pub(in crate::proxy) async fn announce_routes(self: Arc<Self>) {
+        let mut changes = self.directory.agent_routes.changes.watch();
+        loop {
+            changes.mark_unchanged();
+            let head = self.directory.agent_routes.own().head();
+            self.mesh.set_head(RoutesHead {
+                epoch: head.epoch,
+                sequence: head.sequence,
+                count: u32::try_from(head.count).unwrap_or(u32::MAX),
+            });
+            tokio::time::sleep(HEAD_INTERVAL).await;
+            changes.changed().await;
+        }
+    }
+
+    /// Reads a peer's routes while its connection is open.
+    pub(super) async fn follow_routes(self: Arc<Self>, link: Arc<Link>, of: Of) {
+        let routing = self.directory.routes(of).clone();
+        if of == Of::Clusters {
+            // Most proxies trust no other cluster, and need no such stream.
+            let mut trust = self.settings.trust.changes();
+            while !self.settings.trust.knows_any() {
+                tokio::select! {
+                    biased;
+                    _ = link.connection.closed() => return,
+                    () = trust.changed() => {}
+                }
+            }
+        }
+        let mut links = self.links.changes();
+        loop {
+            links.mark_unchanged();
+            if link.connection.close_reason().is_some() {
+                return;
+            }
+            // Only on the connection that is kept.
+            let is_best = self
+                .links
+                .best(&link.name)
+                .is_some_and(|best| Arc::ptr_eq(&best, &link));
+            if !is_best {
+                tokio::select! {
+                    biased;
+                    _ = link.connection.closed() => return,
+                    () = links.changed() => continue,
+                }
+            }
+            let error = tokio::select! {
+                biased;
+                _ = link.connection.closed() => return,
+                Err(error) = self.read_routes(&routing, &link) => error,
+            };
+            if matches!(
+                error,
+                RoutesError::Mismatch(_) | RoutesError::Behind | RoutesError::WrongKind(_)
+            ) {
+                // The next stream begins with a snapshot.
+                routing.forget(&link.name);
+            }
+            if of == Of::Clusters && matches!(error, RoutesError::Refused(_)) {
+                // An older proxy version, which accepts no connections of other clusters and has no such routes.
+                link.connection.closed().await;
+                return;
+            }
+            tracing::debug!(target: LOG_TARGET, peer = %link.name, %error, "reading a peer's routes again");
+            tokio::time::sleep(RETRY).await;
+        }
+    }
+
+    async fn read_routes(&self, routing: &Routing, link: &Link) -> Result<Infallible, RoutesError> {
+        let (mut send, mut recv) = link.connection.open_bi().await?;
+        let have = routing
+            .have(&link.name)
+            .filter(|head| head.epoch == link.epoch)
+            .map(Head::position);
+        let open = routing.of.open(OpenRoutes {
+            have,
+            ext: Vec::new(),
+        });
+        send.write_all(&self.env.hooks.encode(&open)?).await?;
+        let mut reader = FrameReader::default();
+        match reader.next::<Answer>(&mut recv).await? {
+            Answer::Opened(_) => {}
+            Answer::Refused(refused) => return Err(RoutesError::Refused(refused.message)),
+        }
+        reader.converse();
+        let mut announcements = routing.announcements.watch();
+        let mut behind_since: Option<Instant> = None;
+        let mut snapshots = Snapshots::default();
+        loop {
+            let give_up = behind_since.unwrap_or_else(Instant::now) + BEHIND_FOR;
+            let frame = tokio::select! {
+                biased;
+                frame = reader.next::<RoutesFrame>(&mut recv) => frame?,
+                () = announcements.changed(), if behind_since.is_none() && routing.of == Of::Agents => {
+                    let head = self.mesh.head(&link.name);
+                    if head.is_some_and(|head| routing.is_behind(&link.name, head)) {
+                        behind_since = Some(Instant::now());
+                    }
+                    continue;
+                }
+                () = tokio::time::sleep_until(give_up), if behind_since.is_some() => {
+                    behind_since = None;
+                    match self.mesh.head(&link.name) {
+                        Some(head) if routing.is_behind(&link.name, head) => {
+                            return Err(RoutesError::Behind);
+                        }
+                        Some(_) | None => continue,
+                    }
+                }
+            };
+            if let RoutesFrame::Snapshot(_) = &frame {
+                snapshots.next().await;
+            }
+            if let Some(wrong_kind) = routing.of.wrong_kind(&frame) {
+                return Err(RoutesError::WrongKind(wrong_kind));
+            }
+            let (added_agents, removed_agents) = match &frame {
+                RoutesFrame::Delta(delta) => (names(&delta.added), names(&delta.removed)),
+                RoutesFrame::Rows(rows) => (names(&rows.rows), Vec::new()),
+                RoutesFrame::Snapshot(_) => Default::default(),
+            };
+            let applied = routing.copies_mut().apply(&link.name, frame)?;
+            for agent in added_agents {
+                self.directory.changes.notify(&agent);
+            }
+            // Idle streams must not delay the exit of an agent that leaves.
+            for agent in removed_agents {
+                self.directory.changes.notify(&agent);
+                self.directory
+                    .lost_at_peer(&agent, &link.name, Cause::AtPeer);
+            }
+            if let Some(applied) = applied {
+                routing.copied.notify();
+                let frame = RoutesReaderFrame::Applied(applied);
+                send.write_all(&self.env.hooks.encode(&frame)?).await?;
+            }
+        }
+    }
+
+    /// Sends the own routes to a peer while its stream is open.
+    pub(super) async fn serve_routes(
+        &self,
+        link: &Link,
+        of: Of,
+        open: OpenRoutes,
+        (send, recv): (SendStream, RecvStream),
+    ) {
+        let routing = self.directory.routes(of);
+        let cursor = routing.own().cursor(open.have);
+        let reader = Reader::of(routing, cursor);
+        let Err(error) = tokio::select! {
+            biased;
+            result = read_confirmations(&reader, recv) => result,
+            result = self.send_rows(&reader, send) => result,
+        };
+        tracing::debug!(target: LOG_TARGET, peer = %link.name, %error, "a peer stopped reading the routes of this proxy");
+    }
+
+    async fn send_rows(
+        &self,
+        reader: &Reader<'_>,
+        mut send: SendStream,
+    ) -> Result<Infallible, RoutesError> {
+        let routing = reader.routing;
+        let mut changes = routing.changes.watch();
+        loop {
+            changes.mark_unchanged();
+            loop {
+                // Not in the condition of the loop, because the lock would be held across the await.
+                let frame = routing.own().next_for(&mut reader.cursor());
+                let Some(frame) = frame else {
+                    break;
+                };
+                send.write_all(&self.env.hooks.encode(&frame)?).await?;
+            }
+            changes.changed().await;
+        }
+    }
+}
+
+fn names(rows: &[mesh_proto::wire::Row]) -> Vec<AgentName> {
+    rows.iter().map(|row| row.agent.clone()).collect()
+}
+
+/// Limits the rate of snapshots. Nothing is read from the peer during the wait.
+#[derive(Debug, Default)]
+struct Snapshots {
+    next: Option<Instant>,
+}
+
+impl Snapshots {
+    /// Waits until the next snapshot may begin.
+    async fn next(&mut self) {
+        if let Some(next) = self.next {
+            tokio::time::sleep_until(next).await;
+        }
+        self.next = Some(Instant::now() + SNAPSHOT_INTERVAL);
+    }
+}
+
+async fn read_confirmations(
+    reader: &Reader<'_>,
+    mut recv: RecvStream,
+) -> Result<Infallible, RoutesError> {
+    let mut frames = FrameReader::default();
+    frames.converse();
+    loop {
+        let RoutesReaderFrame::Applied(applied) = frames.next(&mut recv).await?;
+        reader.cursor().applied(&applied)?;
+        reader.confirm(applied.sequence);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn repeated_snapshots_are_held_back() {
+        let start = Instant::now();
+        let mut snapshots = Snapshots::default();
+        snapshots.next().await;
+        assert_eq!(start.elapsed(), Duration::ZERO);
+        for number in 1..=20 {
+            snapshots.next().await;
+            assert_eq!(start.elapsed(), SNAPSHOT_INTERVAL * number);
+        }
+        tokio::time::sleep(Duration::from_secs(60)).await;
+        let quiet = Instant::now();
+        snapshots.next().await;
+        assert_eq!(quiet.elapsed(), Duration::ZERO);
+    }
+}

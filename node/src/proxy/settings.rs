@@ -1,0 +1,140 @@
+//! The settings of a running proxy, which reloads replace.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use mesh_proto::grant::Policy;
+use mesh_proto::name::{Cluster, NodeName};
+use mesh_proto::principal::Principal;
+
+use crate::changes::Watcher;
+use crate::clock::WallClock;
+use crate::config::{ProxyConfig, TrustConfig};
+use crate::denied;
+use crate::live::Live;
+use crate::metrics::NodeMetrics;
+use crate::problems::{LastReload, Rejection};
+use crate::trust::{Trust, TrustChange};
+
+/// The current config, and the policy and trust that follow from it.
+#[derive(Debug)]
+pub(crate) struct ProxySettings {
+    pub(super) name: NodeName,
+    pub(super) cluster: Cluster,
+    pub(super) trust: Arc<Trust>,
+    pub(super) last_reload: LastReload,
+    config: Live<ProxyConfig>,
+    policy: Live<Policy>,
+    clock: WallClock,
+    node_metrics: NodeMetrics,
+}
+
+impl ProxySettings {
+    pub(super) fn new(config: ProxyConfig, clock: WallClock, node_metrics: NodeMetrics) -> Self {
+        node_metrics.reloaded(true, clock.unix_seconds());
+        show_expiry(&node_metrics, &config.trust);
+        Self {
+            name: config.common.name.clone(),
+            cluster: config.common.cluster.clone(),
+            trust: Arc::new(Trust::new(config.trust.clone(), clock.clone())),
+            last_reload: LastReload::new(),
+            policy: Live::new(policy(&config)),
+            config: Live::new(config),
+            clock,
+            node_metrics,
+        }
+    }
+
+    /// The current config.
+    pub(crate) fn config(&self) -> Arc<ProxyConfig> {
+        self.config.now()
+    }
+
+    /// The current policy.
+    pub(super) fn policy(&self) -> Arc<Policy> {
+        self.policy.now()
+    }
+
+    pub(super) fn handshake_timeout(&self) -> Duration {
+        self.config().common.quic.handshake_timeout
+    }
+
+    /// Subscribes to changes of the config.
+    pub(super) fn changes(&self) -> Watcher {
+        self.config.changes()
+    }
+
+    /// A number that increases with each change of the config, the policy or the trust.
+    pub(super) fn version(&self) -> u64 {
+        self.config.version() + self.policy.version() + self.trust.version()
+    }
+
+    pub(super) fn replace(&self, config: ProxyConfig) {
+        self.node_metrics
+            .set_credentials(&config.common.credentials);
+        self.policy.replace(policy(&config));
+        self.set_trust(config.trust.clone());
+        self.config.replace(config);
+    }
+
+    /// See [`super::Proxy::set_trust`].
+    pub(super) fn set_trust(&self, trust: Vec<TrustConfig>) -> TrustChange {
+        show_expiry(&self.node_metrics, &trust);
+        let change = self.trust.replace(trust);
+        for cluster in &change.removed {
+            self.node_metrics.forget_certificate(&certificate(cluster));
+        }
+        change
+    }
+
+    /// Applies only the revocations of a new config: denied identities and trusted clusters. Returns the changed
+    /// keys.
+    pub(crate) fn revoke(&self, new: ProxyConfig) -> Vec<String> {
+        let now = self.config();
+        let mut wanted = ProxyConfig::clone(&now);
+        wanted.common.denied = new.common.denied;
+        wanted.trust = new.trust;
+        let (config, reloaded) = now.apply_reload(wanted);
+        self.set_trust(config.trust.clone());
+        self.config.replace(config);
+        reloaded.changed
+    }
+
+    /// Stores the result of a reload of the config.
+    pub(crate) fn reloaded(&self, result: Result<(), Rejection>) {
+        let now = self.clock.unix_seconds();
+        self.node_metrics.reloaded(result.is_ok(), now);
+        self.last_reload.set(result, now);
+    }
+
+    /// Completes with the reason when `tls.deny` denies the principal of an ingress connection. Never completes
+    /// for `None`.
+    pub(crate) async fn denied(&self, who: Option<&Principal>) -> String {
+        let Some(who) = who else {
+            return std::future::pending().await;
+        };
+        let mut changes = self.config.changes();
+        loop {
+            if let Err(why) = denied::judge_principal(&self.config().common, who) {
+                return why;
+            }
+            changes.changed().await;
+        }
+    }
+}
+
+fn policy(config: &ProxyConfig) -> Policy {
+    Policy::new(config.common.cluster.clone(), config.grants.clone())
+}
+
+/// Reports the expiry of other clusters' authorities in the metrics, like that of the node's own certificate.
+fn show_expiry(metrics: &NodeMetrics, trust: &[TrustConfig]) {
+    for trust in trust {
+        metrics.set_cert_expiry(&certificate(&trust.cluster), trust.authority.not_after());
+    }
+}
+
+/// The name of another cluster's authority in the metrics.
+fn certificate(cluster: &Cluster) -> String {
+    format!("trust:{cluster}")
+}
