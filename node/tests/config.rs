@@ -407,11 +407,11 @@ fn errors_name_the_included_file() {
     assert_eq!(
         lines,
         [
-            "{dir}/conf.d/a.toml:1: include: stands in a file that is itself included: name all files in {dir}/node.toml",
-            "{dir}/conf.d/a.toml:3: quic.keepalive: the number 5 does not fit: write a duration with its unit in quotes, as in \"30s\"",
+            "{dir}/conf.d/a.toml:1: include: is not allowed in an included file: name all files in {dir}/node.toml",
+            "{dir}/conf.d/a.toml:3: quic.keepalive: expected a duration, got 5: write it in quotes with a unit, as in \"30s\"",
             "{dir}/conf.d/b.toml:3: ingress[0].listen: \"here\" is not an address to listen on: write IP:port, as in \"127.0.0.1:8123\", \"[::1]:8123\" or \"0.0.0.0:8123\" for all interfaces",
-            "{dir}/node.toml:1: include[1]: {dir}/absent does not exist: make it, or correct the path (a relative one starts at the directory of this file)",
-            "--set include: is for the file of --config alone: write it there",
+            "{dir}/node.toml:1: include[1]: {dir}/absent does not exist: create it, or correct the path (a relative one starts at the directory of this file)",
+            "--set include: is allowed only in the file of --config: write it there",
         ],
         "{errors}"
     );
@@ -490,15 +490,15 @@ fn variables_and_flags_are_named_in_errors() {
         "MESH__: names no key: write MESH__SECTION__KEY, as in MESH__QUIC__LISTEN, or remove it",
         "MESH__0__X: names no key: write MESH__SECTION__KEY, as in MESH__QUIC__LISTEN, or remove it",
         "MESH__PROXY__PEERS: proxy.peers[1]: \"p3\" is not host:port: the port is missing; write host:port or [v6]:port, as in \"lb.example.com:7443\"",
-        "MESH__QUIC: quic: the number 5 does not fit: write a table",
-        "MESH__QUIC__STREAMS_MAX: quic.streams_max: the text \"many\" does not fit: write a whole number without quotes",
+        "MESH__QUIC: quic: expected a table, got 5: write [quic]",
+        "MESH__QUIC__STREAMS_MAX: quic.streams_max: expected an integer, got \"many\": write a whole number without quotes",
         "MESH__QUIC__STREM_WINDOW: quic.strem_window: unknown key: did you mean \"stream_window\"?",
-        "MESH__STORE__URL: store.url: names no store: it begins with neither redb: nor etcd://: write redb:PATH, or etcd://[user[:password]@]host:port,host:port/prefix?ca=FILE",
-        "--set quic.mtu_max: the text \"1200\" does not fit: write a whole number without quotes",
+        "MESH__STORE__URL: store.url: is not a store URL: it begins with neither redb: nor etcd://: write redb:PATH, or etcd://[user[:password]@]host:port,host:port/prefix?ca=FILE",
+        "--set quic.mtu_max: expected an integer, got \"1200\": write a whole number without quotes",
         "--set quick: unknown key: did you mean \"quic\"?",
-        "--set \"\": is no key: write --set KEY=VALUE, as in --set quic.listen=127.0.0.1:7443",
-        "--set \"ingress[999].listen\": is no key: write --set KEY=VALUE, as in --set quic.listen=127.0.0.1:7443",
-        "--set quic.stream_window: \"8MiB\" is over the limit of 4MiB: choose 64KiB to 4MiB; each node holds up to this much for a stream whose reader is slow",
+        "--set \"\": is not a key: write --set KEY=VALUE, as in --set quic.listen=127.0.0.1:7443",
+        "--set \"ingress[999].listen\": is not a key: write --set KEY=VALUE, as in --set quic.listen=127.0.0.1:7443",
+        "--set quic.stream_window: \"8MiB\" is over the limit of 4MiB: choose 64KiB to 4MiB for the most bytes that a node buffers for one stream whose reader is slow",
     ];
     let mut lines: Vec<&str> = errors.lines().collect();
     let mut expected: Vec<&str> = expected.into();
@@ -681,7 +681,7 @@ fn denied_identities_default_to_the_own_cluster() {
         ]
     );
     assert!(
-        loaded.warnings[0].contains("tls.deny: denies this very node"),
+        loaded.warnings[0].contains("tls.deny: denies this node itself"),
         "{:?}",
         loaded.warnings
     );
@@ -721,7 +721,7 @@ fn expiring_certificates_and_readable_secrets_cause_warnings() {
 fn a_certificate_that_is_not_yet_valid_is_an_error() {
     let files = Files::new();
     let errors = files.errors(&PROXY.replace("proxy-1", "future"));
-    assert!(errors.starts_with("{dir}/node.toml:4: tls.cert: {dir}/future.pem is valid from 2065-01-24T05:20:00Z, and this host's clock says "), "{errors}");
+    assert!(errors.starts_with("{dir}/node.toml:4: tls.cert: {dir}/future.pem is valid from 2065-01-24T05:20:00Z, and this host's clock shows "), "{errors}");
 }
 
 #[test]
@@ -757,7 +757,7 @@ fn a_file_store_is_in_the_state_directory() {
         );
     } else {
         assert!(
-            etcd.contains("store.url: this build of node knows no etcd"),
+            etcd.contains("store.url: this build of node does not support etcd"),
             "{etcd}"
         );
     }

@@ -89,11 +89,10 @@ fn config_files_load() {
     load_example("README.md", file);
     let config = text("docs/CONFIG.md");
     for name in ["deploy/examples/proxy.toml", "deploy/examples/agent.toml"] {
-        let example = text(name);
-        load_example(name, &example);
+        load_example(name, &text(name));
         assert!(
-            blocks(&config, "toml").contains(&example.as_str()),
-            "docs/CONFIG.md has another {name}"
+            config.contains(&format!("](../{name})")),
+            "docs/CONFIG.md has no link to {name}"
         );
     }
 }

@@ -146,7 +146,7 @@ impl Reloader {
             let mut files = std::mem::replace(files, FileWatch::idle());
             #[expect(
                 clippy::disallowed_methods,
-                reason = "files may lie on a slow disk, and this thread serves connections"
+                reason = "files may be on a slow disk, and this thread serves connections"
             )]
             let handle = tokio::task::spawn_blocking(move || {
                 let read = read(&sources);
@@ -201,8 +201,8 @@ impl Reloader {
                     tracing::warn!("{warning}");
                 }
                 self.warnings = warnings;
-                let was_wrong = self.retry.take().is_some();
-                log_reload(&reloaded, reason, was_wrong);
+                let had_failed = self.retry.take().is_some();
+                log_reload(&reloaded, reason, had_failed);
             }
             Err(error) => self.failed(&error, reason),
         }
@@ -271,7 +271,7 @@ fn files_of(loaded: &Result<Loaded, ConfigErrors>) -> &[PathBuf] {
 }
 
 /// Logs the changes, and those that need a restart.
-fn log_reload(reloaded: &Reloaded, reason: Reason, was_wrong: bool) {
+fn log_reload(reloaded: &Reloaded, reason: Reason, had_failed: bool) {
     let Reloaded {
         changed,
         needs_restart,
@@ -284,7 +284,7 @@ fn log_reload(reloaded: &Reloaded, reason: Reason, was_wrong: bool) {
         parts.push(format!("needs a restart: {}", needs_restart.join(", ")));
     }
     if parts.is_empty() {
-        if reason != Reason::Hangup && !was_wrong {
+        if reason != Reason::Hangup && !had_failed {
             // A file was written with the same contents.
             tracing::debug!("reloaded the config: nothing has changed");
             return;

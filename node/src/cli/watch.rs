@@ -95,9 +95,13 @@ impl FileWatch {
     /// changes are reported. Blocks on the disk.
     pub(super) fn watch(&mut self, files: &[PathBuf], read_at: i128) {
         // Watch the files too: one that is bind-mounted alone is written through a directory elsewhere.
-        let places: BTreeSet<PathBuf> = files
+        let watched_paths: BTreeSet<PathBuf> = files
             .iter()
-            .flat_map(|file| places(file).into_iter().chain(fs::canonicalize(file).ok()))
+            .flat_map(|file| {
+                watched_paths(file)
+                    .into_iter()
+                    .chain(fs::canonicalize(file).ok())
+            })
             .collect();
         *self.names.lock().unwrap_or_else(PoisonError::into_inner) = files
             .iter()
@@ -105,7 +109,7 @@ impl FileWatch {
             .filter_map(|file| file.file_name().map(OsString::from))
             .collect();
         if let Some(watcher) = &mut self.watcher {
-            watcher.watch(&places);
+            watcher.watch(&watched_paths);
         }
         // Read the metadata after the watch has started, so that no change is lost in between.
         self.files = files
@@ -144,12 +148,12 @@ impl FileWatch {
             let files = self.files.clone();
             #[expect(
                 clippy::disallowed_methods,
-                reason = "files may lie on a slow disk, and this thread serves connections"
+                reason = "files may be on a slow disk, and this thread serves connections"
             )]
-            let looked = tokio::task::spawn_blocking(move || {
+            let comparison = tokio::task::spawn_blocking(move || {
                 files.iter().any(|(file, before)| version(file) != *before)
             });
-            let has_changed = looked.await.unwrap_or(true);
+            let has_changed = comparison.await.unwrap_or(true);
             self.has_activity = false;
             if has_changed {
                 return;
@@ -161,7 +165,7 @@ impl FileWatch {
 /// Watches directories and files with inotify.
 struct Watcher {
     watches: Watches,
-    places: BTreeMap<PathBuf, WatchDescriptor>,
+    watched_paths: BTreeMap<PathBuf, WatchDescriptor>,
     _listening: Tasks,
 }
 
@@ -177,13 +181,13 @@ impl Watcher {
         listening.spawn_on(listen(inotify, names, activity), runtime);
         Ok(Self {
             watches,
-            places: BTreeMap::new(),
+            watched_paths: BTreeMap::new(),
             _listening: listening,
         })
     }
 
     /// Replaces the watched paths.
-    fn watch(&mut self, places: &BTreeSet<PathBuf>) {
+    fn watch(&mut self, watched_paths: &BTreeSet<PathBuf>) {
         // Not MODIFY, because an open log in the same directory would cause an event with each line.
         // Writers of config files close them.
         let mask = WatchMask::ATTRIB
@@ -193,12 +197,12 @@ impl Watcher {
             | WatchMask::DELETE_SELF
             | WatchMask::MOVE
             | WatchMask::MOVE_SELF;
-        let mut before = std::mem::take(&mut self.places);
-        for place in places {
+        let mut before = std::mem::take(&mut self.watched_paths);
+        for place in watched_paths {
             // Add watched paths again, because the directory may have been replaced.
             match (self.watches.add(place, mask), before.remove(place)) {
                 (Ok(watched), _) => {
-                    self.places.insert(place.clone(), watched);
+                    self.watched_paths.insert(place.clone(), watched);
                 }
                 (Err(error), Some(_)) => {
                     tracing::debug!(place = %place.display(), %error, "stopped watching a path");
@@ -206,10 +210,10 @@ impl Watcher {
                 (Err(error), None) => warn_unwatched(&error),
             }
         }
-        for gone in before.into_values() {
-            if !self.places.values().any(|watched| *watched == gone) {
+        for stale in before.into_values() {
+            if !self.watched_paths.values().any(|watched| *watched == stale) {
                 // This fails if the path was removed, which also removes its watch.
-                let _ = self.watches.remove(gone);
+                let _ = self.watches.remove(stale);
             }
         }
     }
@@ -266,11 +270,11 @@ fn version(file: &Path) -> Option<FileVersion> {
 }
 
 /// The directories in which a change can make `path` refer to another file: its own, and those of all
-/// links on the way.
-fn places(path: &Path) -> BTreeSet<PathBuf> {
-    let mut places = BTreeSet::new();
+/// links in the path.
+fn watched_paths(path: &Path) -> BTreeSet<PathBuf> {
+    let mut watched_paths = BTreeSet::new();
     let Ok(path) = std::path::absolute(path) else {
-        return places;
+        return watched_paths;
     };
     let mut at = PathBuf::from("/");
     let mut ahead = steps(&path);
@@ -284,27 +288,27 @@ fn places(path: &Path) -> BTreeSet<PathBuf> {
         match fs::read_link(&next) {
             Ok(target) if links < LINKS_MAX => {
                 links += 1;
-                places.insert(at.clone());
+                watched_paths.insert(at.clone());
                 if target.is_absolute() {
                     at = PathBuf::from("/");
                 }
-                let mut behind = steps(&target);
-                behind.append(&mut ahead);
-                ahead = behind;
+                let mut expanded = steps(&target);
+                expanded.append(&mut ahead);
+                ahead = expanded;
             }
             // The file itself, or its first missing parent.
             Ok(_) | Err(_) if ahead.is_empty() || !next.exists() => {
-                places.insert(at);
+                watched_paths.insert(at);
                 // A directory changes when a file is added or removed.
                 if next.is_dir() {
-                    places.insert(next);
+                    watched_paths.insert(next);
                 }
                 break;
             }
             Ok(_) | Err(_) => at = next,
         }
     }
-    places
+    watched_paths
 }
 
 fn steps(path: &Path) -> VecDeque<OsString> {
@@ -356,7 +360,7 @@ mod tests {
         let fresh = dir.path().join("fresh");
         fs::write(&fresh, "c").unwrap();
         fs::rename(&fresh, &config).unwrap();
-        assert!(changes_within(&files, LONG_WAIT).await, "in its stead");
+        assert!(changes_within(&files, LONG_WAIT).await, "replaced");
     }
 
     /// Kubernetes mounts a secret in this way: `tls.crt` is a link through `..data`, which is replaced.
@@ -373,23 +377,26 @@ mod tests {
             names.iter().map(|name| root.join(name)).collect()
         };
         assert_eq!(
-            places(&root.join("secret/tls.crt")),
+            watched_paths(&root.join("secret/tls.crt")),
             expected(&["secret", "secret/..1"])
         );
         let mut through = expected(&["secret", "secret/..1"]);
         through.insert(root.clone());
-        assert_eq!(places(&root.join("current/tls.crt")), through);
+        assert_eq!(watched_paths(&root.join("current/tls.crt")), through);
         // A missing file is detected when it is created.
         assert_eq!(
-            places(&root.join("secret/new/tls.crt")),
+            watched_paths(&root.join("secret/new/tls.crt")),
             expected(&["secret"])
         );
         assert_eq!(
-            places(&root.join("secret/../other.txt")),
+            watched_paths(&root.join("secret/../other.txt")),
             BTreeSet::from([root.clone()])
         );
-        assert_eq!(places(&root.join("secret")), expected(&["", "secret"]));
+        assert_eq!(
+            watched_paths(&root.join("secret")),
+            expected(&["", "secret"])
+        );
         symlink("loop", root.join("loop")).unwrap();
-        assert_eq!(places(&root.join("loop")), BTreeSet::from([root]));
+        assert_eq!(watched_paths(&root.join("loop")), BTreeSet::from([root]));
     }
 }

@@ -5,7 +5,7 @@ use std::fmt::Display;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
-use super::misfit::join;
+use super::key::full_key;
 
 /// The column at which comments start, unless the line is longer.
 const COLUMN: usize = 40;
@@ -41,7 +41,7 @@ pub(super) fn annotated<T: Display>(text: &str, comment: impl Fn(&str) -> T) -> 
 
 fn table(table: &DeTable<'_>, key: &str, values: &mut Vec<(String, usize)>) {
     for (name, inner) in table.iter() {
-        value(inner, &join(key, name.get_ref()), values);
+        value(inner, &full_key(key, name.get_ref()), values);
     }
 }
 

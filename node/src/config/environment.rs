@@ -1,9 +1,12 @@
 //! Misspelt environment variables, which would otherwise be ignored.
 
 use super::errors::{ConfigError, ERRORS_MAX, Place};
-use super::file::Shape;
-use super::layers::ENV_PREFIX;
-use super::schema::Described as _;
+use super::key::Shape;
+use super::sections::ROOT;
+
+/// The prefix of environment variables that set config keys. Variables with a single underscore
+/// (`MESH_ADMIN` and the like) belong to the verbs of the command line.
+pub(super) const ENV_PREFIX: &str = "MESH__";
 
 /// Returns an error for each variable that is ignored because of its spelling; the remedy names the
 /// correct one.
@@ -26,19 +29,16 @@ pub(super) fn meant(name: &str) -> Option<String> {
     let rest = name.strip_prefix("MESH_")?;
     let is_separated = rest.contains("__");
     let rest = rest.trim_start_matches('_');
-    let schema = Shape::schema();
-    schema["properties"]
-        .as_object()?
-        .iter()
-        .find_map(|(section, shape)| {
-            let section = section.to_ascii_uppercase();
-            let key = rest
-                .strip_prefix(&section)?
-                .strip_prefix('_')?
-                .trim_start_matches('_');
-            let is_key = !shape["properties"][key.to_ascii_lowercase()].is_null();
-            (is_key || is_separated).then(|| format!("{ENV_PREFIX}{section}__{key}"))
-        })
+    ROOT.keys().iter().find_map(|section| {
+        let prefix = section.name.to_ascii_uppercase();
+        let key = rest
+            .strip_prefix(&prefix)?
+            .strip_prefix('_')?
+            .trim_start_matches('_');
+        let is_key = matches!(&section.shape, Shape::Table(keys)
+            if keys.iter().any(|known| known.name.eq_ignore_ascii_case(key)));
+        (is_key || is_separated).then(|| format!("{ENV_PREFIX}{prefix}__{key}"))
+    })
 }
 
 #[cfg(test)]

@@ -1,5 +1,7 @@
 //! Configuration errors. All are reported at once, each with its place and remedy.
 
+use std::borrow::Cow;
+use std::collections::BTreeSet;
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -58,8 +60,8 @@ pub struct ConfigError {
 
 impl fmt::Display for ConfigError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write_place(f, &self.place, &self.key)?;
-        write!(f, "{}: {}", self.what, self.remedy)
+        let problem = located(&self.place, &self.key, &self.what);
+        write!(f, "{problem}: {}", self.remedy)
     }
 }
 
@@ -98,25 +100,12 @@ impl ConfigErrors {
         })
     }
 
-    /// A list of one error.
-    pub(super) fn of(error: ConfigError) -> Self {
-        Self {
-            errors: vec![error],
-            files: Vec::new(),
-        }
-    }
-
     /// Adds `others` to these errors.
     pub(super) fn and(self, others: Vec<ConfigError>) -> Self {
         let Self { mut errors, files } = self;
         errors.extend(others);
         errors.sort_by(|a, b| a.place.order().cmp(&b.place.order()));
         Self { errors, files }
-    }
-
-    /// Sets the files that [`Self::files`] returns.
-    pub(super) fn with_files(self, files: Vec<PathBuf>) -> Self {
-        Self { files, ..self }
     }
 
     /// The errors, sorted.
@@ -155,17 +144,52 @@ impl fmt::Display for ConfigErrors {
 
 impl std::error::Error for ConfigErrors {}
 
-/// A warning. `Display` writes one line: place, key, text.
-pub(super) struct Warning<'a> {
-    pub(super) place: &'a Place,
-    pub(super) key: &'a str,
-    pub(super) text: &'a str,
+/// The findings of a load so far.
+#[derive(Debug, Default)]
+pub(super) struct Report {
+    pub(super) errors: Vec<ConfigError>,
+    /// Keys that already have an error: they are not also reported as missing.
+    pub(super) invalid_keys: BTreeSet<String>,
+    /// Parts of a file could not be parsed and may contain the keys that seem to be missing.
+    pub(super) incomplete: bool,
+    /// The files that were read or looked for.
+    pub(super) files: BTreeSet<PathBuf>,
 }
 
-impl fmt::Display for Warning<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write_place(f, self.place, self.key)?;
-        f.write_str(self.text)
+impl Report {
+    /// Adds an error; `key` is empty if it concerns no key.
+    pub(super) fn error(
+        &mut self,
+        place: Place,
+        key: &str,
+        what: impl Into<String>,
+        remedy: impl Into<String>,
+    ) {
+        self.invalid_keys.insert(key.to_owned());
+        self.errors.push(ConfigError {
+            place,
+            key: key.to_owned(),
+            what: what.into(),
+            remedy: remedy.into(),
+        });
+    }
+
+    /// The errors of a load that has failed.
+    pub(super) fn into_errors(self) -> ConfigErrors {
+        let errors = match ConfigErrors::new(self.errors) {
+            Some(sorted) => sorted.errors,
+            // Every failure should come with an error, but the list must never be empty.
+            None => vec![ConfigError {
+                place: Place::Nowhere,
+                key: String::new(),
+                what: "the configuration is not complete".into(),
+                remedy: "compare it with docs/CONFIG.md".into(),
+            }],
+        };
+        ConfigErrors {
+            errors,
+            files: self.files.into_iter().collect(),
+        }
     }
 }
 
@@ -196,53 +220,50 @@ pub(super) fn nearest<'a>(word: &str, known: impl IntoIterator<Item = &'a str>) 
     };
     known
         .into_iter()
-        .map(|candidate| (edits(word, candidate), candidate))
+        .map(|candidate| (strsim::osa_distance(word, candidate), candidate))
         .filter(|(edits, _)| *edits <= edits_max)
         .min()
         .map(|(_, candidate)| candidate)
 }
 
-fn write_place(f: &mut fmt::Formatter<'_>, place: &Place, key: &str) -> fmt::Result {
-    match place {
+/// Puts a place and a key before the text of an error or warning.
+pub(super) fn located(place: &Place, key: &str, text: &str) -> String {
+    let place = match place {
         Place::File {
             path,
             line: Some(line),
-        } => write!(f, "{}:{line}: ", path.display())?,
-        Place::File { path, line: None } => write!(f, "{}: ", path.display())?,
-        Place::Env(name) => write!(f, "{name}: ")?,
-        Place::Set => f.write_str("--set ")?,
+        } => format!("{}:{line}: ", path.display()),
+        Place::File { path, line: None } => format!("{}: ", path.display()),
+        Place::Env(name) => format!("{name}: "),
+        Place::Set => "--set ".to_owned(),
         // `--role` is the key `role`, which need not be repeated.
-        Place::Flag(name) if name.strip_prefix("--") == Some(key) => {
-            return write!(f, "{name}: ");
-        }
-        Place::Flag(name) => write!(f, "{name}: ")?,
-        Place::Nowhere => {}
-    }
-    if !key.is_empty() {
-        write!(f, "{key}: ")?;
-    }
-    Ok(())
+        Place::Flag(name) if name.strip_prefix("--") == Some(key) => "--".to_owned(),
+        Place::Flag(name) => format!("{name}: "),
+        Place::Nowhere => String::new(),
+    };
+    let separator = if key.is_empty() { "" } else { ": " };
+    format!("{place}{key}{separator}{text}")
 }
 
-/// The Levenshtein distance in characters; a swap of neighbours counts as one edit.
-fn edits(a: &str, b: &str) -> usize {
-    let a: Vec<char> = a.chars().collect();
-    let b: Vec<char> = b.chars().collect();
-    let mut before_last: Vec<usize> = vec![0; b.len() + 1];
-    let mut last: Vec<usize> = (0..=b.len()).collect();
-    for (i, from) in a.iter().enumerate() {
-        let mut row = vec![i + 1; b.len() + 1];
-        for (j, to) in b.iter().enumerate() {
-            let substituted = last[j] + usize::from(from != to);
-            row[j + 1] = substituted.min(last[j + 1] + 1).min(row[j] + 1);
-            let swapped = i > 0 && j > 0 && a[i - 1] == *to && *from == b[j - 1];
-            if swapped {
-                row[j + 1] = row[j + 1].min(before_last[j - 1] + 1);
-            }
-        }
-        before_last = std::mem::replace(&mut last, row);
+/// A misplaced URL may contain a password, and errors are logged.
+pub(super) fn without_password(text: &str) -> Cow<'_, str> {
+    match text.split_once("://") {
+        Some((scheme, rest)) => match rest.rsplit_once('@') {
+            Some((_, place)) => Cow::Owned(format!("{scheme}://…@{place}")),
+            None => Cow::Borrowed(text),
+        },
+        None => Cow::Borrowed(text),
     }
-    last[b.len()]
+}
+
+/// Truncates a text for a message.
+pub(super) fn truncated(text: &str) -> String {
+    const CHARS_MAX: usize = 120;
+    if text.chars().nth(CHARS_MAX).is_none() {
+        return text.to_owned();
+    }
+    let start: String = text.chars().take(CHARS_MAX).collect();
+    format!("{start}…")
 }
 
 #[cfg(test)]

@@ -2,6 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
+use super::input;
+
 /// The most files of one directory.
 const FILES_MAX: usize = 256;
 
@@ -9,15 +11,10 @@ const FILES_MAX: usize = 256;
 /// names end in `.toml`, sorted by name. An error is the problem and its remedy.
 pub(super) fn files(path: &Path) -> Result<Vec<PathBuf>, (String, &'static str)> {
     const REMEDY: &str =
-        "make it, or correct the path (a relative one starts at the directory of this file)";
-    let metadata = path.metadata().map_err(|error| {
-        let what = if error.kind() == std::io::ErrorKind::NotFound {
-            "does not exist".to_owned()
-        } else {
-            format!("cannot be read: {error}")
-        };
-        (what, REMEDY)
-    })?;
+        "create it, or correct the path (a relative one starts at the directory of this file)";
+    let metadata = path
+        .metadata()
+        .map_err(|error| (input::describe(&error), REMEDY))?;
     if !metadata.is_dir() {
         return Ok(vec![path.to_owned()]);
     }
@@ -31,11 +28,11 @@ pub(super) fn files(path: &Path) -> Result<Vec<PathBuf>, (String, &'static str)>
     for entry in path.read_dir().map_err(failed)? {
         let name = entry.map_err(failed)?.file_name();
         // Backup and swap files of editors start with a dot or have another ending.
-        let counts = !name.as_encoded_bytes().starts_with(b".")
+        let is_config = !name.as_encoded_bytes().starts_with(b".")
             && Path::new(&name)
                 .extension()
                 .is_some_and(|end| end == "toml");
-        if counts {
+        if is_config {
             files.push(path.join(name));
         }
         if files.len() > FILES_MAX {

@@ -61,7 +61,7 @@ pub(crate) fn read_text_or_pipe(path: &Path, bytes_max: u64) -> Result<String, U
 fn read_bounded(path: &Path, bytes_max: u64) -> Result<Vec<u8>, String> {
     // Opening a pipe blocks until it has a writer, and a device may be endless.
     if !std::fs::metadata(path)
-        .map_err(|error| failed(&error))?
+        .map_err(|error| describe(&error))?
         .is_file()
     {
         return Err("is not a file".to_owned());
@@ -69,7 +69,8 @@ fn read_bounded(path: &Path, bytes_max: u64) -> Result<Vec<u8>, String> {
     read_any(path, bytes_max)
 }
 
-fn failed(error: &io::Error) -> String {
+/// The problem of a file that cannot be opened or read.
+pub(super) fn describe(error: &io::Error) -> String {
     if error.kind() == io::ErrorKind::NotFound {
         "does not exist".to_owned()
     } else {
@@ -79,10 +80,10 @@ fn failed(error: &io::Error) -> String {
 
 fn read_any(path: &Path, bytes_max: u64) -> Result<Vec<u8>, String> {
     let mut bytes = Vec::new();
-    let file = File::open(path).map_err(|error| failed(&error))?;
+    let file = File::open(path).map_err(|error| describe(&error))?;
     file.take(bytes_max + 1)
         .read_to_end(&mut bytes)
-        .map_err(|error| failed(&error))?;
+        .map_err(|error| describe(&error))?;
     if u64::try_from(bytes.len()).unwrap_or(u64::MAX) > bytes_max {
         return Err(format!(
             "is over the limit of {} for such a file",

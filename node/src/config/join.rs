@@ -32,7 +32,7 @@ pub struct JoinFile {
 
 /// An error in a join file. It quotes no part of the file except names of keys.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct JoinFault {
+pub(super) struct JoinFileError {
     /// The line, from 1, if it is known.
     pub(super) line: Option<usize>,
     /// The problem.
@@ -84,44 +84,44 @@ impl JoinFile {
                     None => what,
                 }
             })?;
-        Self::from_text(&text).map_err(|fault| format!("{}: {}", fault.what, fault.remedy))
+        Self::from_text(&text).map_err(|error| format!("{}: {}", error.what, error.remedy))
     }
 
     /// Parses the output of [`Self::to_text`].
-    pub(super) fn from_text(text: &str) -> Result<Self, JoinFault> {
-        let fault = |what: String, remedy| JoinFault {
+    pub(super) fn from_text(text: &str) -> Result<Self, JoinFileError> {
+        let error = |what: String, remedy| JoinFileError {
             line: None,
             what,
             remedy,
         };
         if text.trim().is_empty() {
-            return Err(fault(
+            return Err(error(
                 "is empty".into(),
                 "the `node certs bundle` that should have written it failed: run it again, and read its error",
             ));
         }
         // A message of the parser may quote a line, which may be one of the private key.
-        let mut table: Table = toml::from_str(text).map_err(|error| JoinFault {
+        let mut table: Table = toml::from_str(text).map_err(|error| JoinFileError {
             line: error.span().map(|span| {
                 let before = text.get(..span.start).unwrap_or_default();
                 before.matches('\n').count() + 1
             }),
-            what: "is no join file".into(),
+            what: "is not a join file".into(),
             remedy: COPY,
         })?;
         match table.remove("version") {
             Some(Value::Integer(VERSION)) => {}
             Some(Value::Integer(later)) if later > VERSION => {
-                return Err(fault(
-                    format!("is of version {later}, and this node knows {VERSION}"),
+                return Err(error(
+                    format!("has version {later}, and this node supports {VERSION}"),
                     "update this node, or create the file with a `node` of its version",
                 ));
             }
-            _ => return Err(fault("names no version that there is".into(), RECREATE)),
+            _ => return Err(error("has no valid version".into(), RECREATE)),
         }
         let mut pem = |name: &str| match table.remove(name) {
             Some(Value::String(text)) => Ok(text),
-            _ => Err(fault(format!("has no text {name}"), RECREATE)),
+            _ => Err(error(format!("has no string {name}"), RECREATE)),
         };
         let (cert, ca, key) = (pem("cert")?, pem("ca")?, pem("key")?);
         let proxies = match table.remove("proxies") {
@@ -131,9 +131,9 @@ impl JoinFile {
                 .collect(),
             _ => None,
         };
-        let proxies = proxies.ok_or_else(|| fault("has no list of proxies".into(), RECREATE))?;
+        let proxies = proxies.ok_or_else(|| error("has no list of proxies".into(), RECREATE))?;
         if let Some(name) = table.keys().next() {
-            return Err(fault(
+            return Err(error(
                 format!("has an unknown key, {}", quoted(name)),
                 RECREATE,
             ));
@@ -160,8 +160,8 @@ mod tests {
         )
     }
 
-    fn fault(text: &str) -> String {
-        let JoinFault { line, what, remedy } = JoinFile::from_text(text).err().unwrap();
+    fn error(text: &str) -> String {
+        let JoinFileError { line, what, remedy } = JoinFile::from_text(text).err().unwrap();
         format!("{line:?} {what}: {remedy}")
     }
 
@@ -187,13 +187,13 @@ mod tests {
     #[test]
     fn errors_do_not_quote_the_file() {
         let text = file().to_text("").unwrap();
-        for (faulty, expected) in [
+        for (invalid, expected) in [
             (String::new(), "None is empty: "),
             (
                 text.replace("version = 1", "version = 2"),
-                "None is of version 2, and this node knows 1: update",
+                "None has version 2, and this node supports 1: update",
             ),
-            (text.replace("version = 1", ""), "None names no version"),
+            (text.replace("version = 1", ""), "None has no valid version"),
             (
                 text.replace("version = 1", "version = 1\ncolour = 'SECRET'"),
                 "None has an unknown key, \"colour\"",
@@ -202,14 +202,17 @@ mod tests {
                 text.replace("proxies = [", "proxies = [1,"),
                 "None has no list of proxies",
             ),
-            (text.replace("cert = ", "cart = "), "None has no text cert"),
+            (
+                text.replace("cert = ", "cart = "),
+                "None has no string cert",
+            ),
             (text.replace("\"\"\"", ""), "Some("),
             (
                 "-----BEGIN PRIVATE KEY-----\nSECRET\n".into(),
-                "Some(1) is no join file",
+                "Some(1) is not a join file",
             ),
         ] {
-            let shown = fault(&faulty);
+            let shown = error(&invalid);
             assert!(shown.starts_with(expected), "{shown} is not {expected}");
             assert!(!shown.contains("SECRET"), "{shown}");
         }

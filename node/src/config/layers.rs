@@ -5,22 +5,16 @@ use std::path::Path;
 use std::sync::Arc;
 
 use ::config::{Config, ConfigError as MergeError, Map, Source, Value, ValueKind};
-use toml::Spanned;
-use toml::de::{DeTable, DeValue};
 
-use super::errors::{ConfigError, Place, quoted};
-use super::file::Shape;
-use super::input::Unreadable;
-use super::origins::{Origins, find_origins, number_of};
-use super::tree::{self, Report, SourceLocation, Step};
-use super::{environment, include, input};
+use super::environment::{self, ENV_PREFIX};
+use super::errors::{Place, Report, quoted};
+use super::include;
+use super::input::{self, Unreadable};
+use super::origins::{Origins, SourceLocation};
+use super::parse::{self, Step};
 
 /// The largest config file, in bytes.
 const FILE_BYTES_MAX: u64 = 1 << 20;
-
-/// The prefix of environment variables that set config keys. Variables with a single underscore
-/// (`MESH_ADMIN` and the like) belong to the verbs of the command line.
-pub(super) const ENV_PREFIX: &str = "MESH__";
 
 /// The most entries of a list that can be set by index, as in `ingress[3].listen`.
 const INDEX_MAX: usize = 255;
@@ -49,227 +43,147 @@ pub(super) struct Layers {
     /// The lists of tables in the files that were read, by name.
     lists: BTreeMap<String, Vec<Value>>,
     origins: Origins,
+    report: Report,
 }
 
 impl Layers {
     /// Adds the file of `--config`, and above it the files that it includes.
-    pub(super) fn files(&mut self, main: &Arc<Path>, report: &mut Report) {
+    pub(super) fn files(&mut self, main: &Arc<Path>) {
+        self.origins.file = Some(main.clone());
         let dir = main.parent().unwrap_or(Path::new(""));
-        for (location, text) in self.file(main, report) {
+        for (SourceLocation { place, key }, text) in self.file(main) {
             let path = dir.join(text);
-            report.files.insert(path.clone());
-            let files = match include::files(&path) {
-                Ok(files) => files,
-                Err((what, remedy)) => {
-                    report.incomplete = true;
-                    report.errors.push(ConfigError {
-                        place: location.place,
-                        key: location.key,
-                        what: format!("{} {what}", path.display()),
-                        remedy: remedy.into(),
-                    });
-                    continue;
-                }
-            };
+            self.report.files.insert(path.clone());
+            let files = include::files(&path).unwrap_or_else(|(what, remedy)| {
+                self.report.incomplete = true;
+                let what = format!("{} {what}", path.display());
+                self.report.error(place, &key, what, remedy);
+                Vec::new()
+            });
             for file in files {
-                if let Some((location, _)) = self.file(&file.into(), report).into_iter().next() {
-                    report.errors.push(ConfigError {
-                        place: location.place,
-                        key: "include".into(),
-                        what: "stands in a file that is itself included".into(),
-                        remedy: format!("name all files in {}", main.display()),
-                    });
+                if let Some((nested, _)) = self.file(&file.into()).into_iter().next() {
+                    let what = "is not allowed in an included file";
+                    let remedy = format!("name all files in {}", main.display());
+                    self.report.error(nested.place, "include", what, remedy);
                 }
             }
         }
     }
 
     /// Adds one file. Returns the entries of its `include`, each with its place.
-    fn file(&mut self, path: &Arc<Path>, report: &mut Report) -> Vec<(SourceLocation, String)> {
-        report.files.insert(path.to_path_buf());
-        let text = read_text(path).unwrap_or_else(|(what, remedy)| {
-            report.incomplete = true;
-            report.errors.push(ConfigError {
-                place: Place::File {
+    fn file(&mut self, path: &Arc<Path>) -> Vec<(SourceLocation, String)> {
+        self.report.files.insert(path.to_path_buf());
+        let text = match input::read_text(path, FILE_BYTES_MAX) {
+            Ok(text) => text,
+            Err(Unreadable { what, remedy }) => {
+                let place = Place::File {
                     path: path.clone(),
                     line: None,
-                },
-                key: String::new(),
-                what,
-                remedy: remedy.into(),
-            });
-            String::new()
-        });
-        let locations = &mut self.origins.locations;
-        let mut table = tree::parse_file(path, &text, locations, report);
-        tree::fit(&mut table, locations, report);
-        let mut layer = tree::layer(&table);
-        for (name, value) in &mut layer {
-            // Merging loses the origin of tables, and a missing key is reported at its table.
-            if let (ValueKind::Table(_), Some(number)) = (&value.kind, number_of(value)) {
-                self.origins.by_key.entry(name.clone()).or_insert(number);
+                };
+                let remedy = remedy.unwrap_or("check the path given with --config");
+                self.report.incomplete = true;
+                self.report.error(place, "", what, remedy);
+                return Vec::new();
             }
-            // Merging replaces lists. Services, ingresses and the like are appended to those of earlier
-            // files, so that each can have a file of its own.
-            if let ValueKind::Array(list) = &mut value.kind
-                && list
-                    .iter()
-                    .all(|entry| matches!(entry.kind, ValueKind::Table(_)))
-            {
+        };
+        let mut layer = parse::file(path, &text, &mut self.origins, &mut self.report);
+        let included = match layer.remove("include") {
+            Some(Value {
+                kind: ValueKind::Array(list),
+                ..
+            }) => list,
+            single => Vec::from_iter(single),
+        };
+        for (name, value) in &mut layer {
+            if let ValueKind::Table(_) = value.kind {
+                self.origins.record_section(name, value);
+            } else if let ValueKind::Array(list) = &mut value.kind {
+                // Merging replaces lists. Services, ingresses and the like are appended to those of
+                // earlier files, so that each can have a file of its own.
                 let all = self.lists.entry(name.clone()).or_default();
                 all.append(list);
                 list.clone_from(all);
             }
         }
         self.layers.push(Layer(layer));
-        self.included(&table)
-    }
-
-    /// The entries of `include`.
-    fn included(&self, table: &DeTable<'_>) -> Vec<(SourceLocation, String)> {
-        let Some(value) = table.get("include") else {
-            return Vec::new();
-        };
-        let entries: Vec<&Spanned<DeValue<'_>>> = match value.get_ref().as_array() {
-            Some(list) => list.iter().collect(),
-            None => vec![value],
-        };
-        entries
+        included
             .into_iter()
-            .filter_map(|entry| {
-                let location = self.origins.locations.get(entry.span().start)?;
-                Some((location.clone(), entry.get_ref().as_str()?.to_owned()))
-            })
+            .filter_map(|entry| Some((self.origins.location(&entry)?, entry.into_string().ok()?)))
             .collect()
     }
 
-    pub(super) fn variable(&mut self, name: &str, value: &str, report: &mut Report) {
+    /// Adds an environment variable.
+    pub(super) fn variable(&mut self, name: &str, value: &str) {
+        let Some(key) = name.strip_prefix(ENV_PREFIX) else {
+            return;
+        };
         let place = Place::Env(name.to_owned());
-        let key: Option<Vec<Step>> = name
-            .strip_prefix(ENV_PREFIX)
-            .map(|rest| rest.split("__").map(variable_step).collect())
-            .unwrap_or_default();
-        // A single underscore between section and key.
-        let meant =
-            environment::meant(name).filter(|_| key.as_ref().is_some_and(|steps| steps.len() == 1));
-        match key {
-            Some(steps)
-                if meant.is_none()
-                    && matches!(steps[..], [Step::Key(_), ..])
-                    && steps.len() <= STEPS_MAX =>
-            {
-                self.single(&steps, value, &place, report);
+        let steps: Option<Vec<Step>> = key.split("__").map(variable_step).collect();
+        let remedy = match (steps.as_deref(), environment::meant(name)) {
+            // A single underscore between section and key.
+            (Some([_]), Some(meant)) => format!("write {meant}"),
+            (Some(steps @ [Step::Key(_), ..]), _) if steps.len() <= STEPS_MAX => {
+                return self.assign(steps, value, place);
             }
-            Some(_) | None => report.errors.push(ConfigError {
-                place,
-                key: String::new(),
-                what: "names no key".into(),
-                remedy: match meant {
-                    Some(meant) => format!("write {meant}"),
-                    None => {
-                        "write MESH__SECTION__KEY, as in MESH__QUIC__LISTEN, or remove it".into()
-                    }
-                },
-            }),
-        }
+            _ => "write MESH__SECTION__KEY, as in MESH__QUIC__LISTEN, or remove it".into(),
+        };
+        self.report.error(place, "", "names no key", remedy);
     }
 
-    pub(super) fn flag(&mut self, key: &str, value: &str, report: &mut Report) {
+    /// Adds `--set KEY=VALUE`.
+    pub(super) fn set_flag(&mut self, key: &str, value: &str) {
+        let remedy = "write --set KEY=VALUE, as in --set quic.listen=127.0.0.1:7443";
         match flag_steps(key) {
-            Some(steps) => self.single(&steps, value, &Place::Set, report),
-            None => report.errors.push(ConfigError {
-                place: Place::Set,
-                key: quoted(key),
-                what: "is no key".into(),
-                remedy: "write --set KEY=VALUE, as in --set quic.listen=127.0.0.1:7443".into(),
-            }),
+            Some(steps) => self.assign(&steps, value, Place::Set),
+            None => self
+                .report
+                .error(Place::Set, &quoted(key), "is not a key", remedy),
         }
     }
 
-    /// Adds a dedicated flag that sets one key to a text.
-    pub(super) fn own_flag(&mut self, flag: &'static str, key: &str, text: &str) {
-        let value = self.placed(flag, key.to_owned(), text);
-        self.layers
-            .push(Layer(Map::from([(key.to_owned(), value)])));
-    }
-
-    /// Adds a dedicated flag that can be repeated and sets a list.
-    pub(super) fn own_flags(&mut self, flag: &'static str, key: &str, texts: &[String]) {
-        let mut list = Vec::with_capacity(texts.len());
-        for (index, text) in texts.iter().enumerate() {
-            list.push(self.placed(flag, format!("{key}[{index}]"), text.as_str()));
-        }
-        let value = self.placed(flag, key.to_owned(), list);
-        self.layers
-            .push(Layer(Map::from([(key.to_owned(), value)])));
-    }
-
-    fn placed(&mut self, flag: &'static str, key: String, kind: impl Into<ValueKind>) -> Value {
-        let number = self.origins.locations.add(Place::Flag(flag), key);
-        Value::new(Some(&number.to_string()), kind)
+    /// Adds a flag that sets one fixed key.
+    pub(super) fn dedicated_flag(
+        &mut self,
+        flag: &'static str,
+        key: &str,
+        value: impl Into<ValueKind>,
+    ) {
+        let entry = (
+            key.to_owned(),
+            self.origins.track(Place::Flag(flag), key, value),
+        );
+        self.layers.push(Layer(Map::from([entry])));
     }
 
     /// Adds a layer with one value.
-    fn single(&mut self, steps: &[Step], text: &str, place: &Place, report: &mut Report) {
+    fn assign(&mut self, steps: &[Step], text: &str, place: Place) {
         if steps.first() == Some(&Step::Key("include".into())) {
-            report.errors.push(ConfigError {
-                place: place.clone(),
-                key: "include".into(),
-                what: "is for the file of --config alone".into(),
-                remedy: "write it there".into(),
-            });
-            return;
+            let what = "is allowed only in the file of --config";
+            return self.report.error(place, "include", what, "write it there");
         }
-        let locations = &mut self.origins.locations;
-        let key = tree::key_of(steps);
-        let value = tree::parse_value(text, place, &key, locations);
-        let is_text = value.get_ref().is_str();
-        let mut table = tree::nest(steps, value, place, locations);
-        let mut trial = Report::default();
-        tree::fit(&mut table, locations, &mut trial);
-        if !trial.errors.is_empty() && !is_text {
-            // A name such as `1234` is a string that looks like a number.
-            let value = tree::text_value(text, place, &key, locations);
-            let mut as_text = tree::nest(steps, value, place, locations);
-            let mut second_trial = Report::default();
-            tree::fit(&mut as_text, locations, &mut second_trial);
-            if second_trial.errors.is_empty() {
-                (table, trial) = (as_text, second_trial);
-            }
-        }
-        report.errors.append(&mut trial.errors);
-        report.faulty.append(&mut trial.faulty);
-        if let Some(value) = tree::innermost(&table, steps) {
-            self.layers
-                .push(Layer(Map::from([(key, tree::layer_value(value))])));
-        }
+        let entry = parse::assignment(steps, text, &place, &mut self.origins, &mut self.report);
+        self.layers.push(Layer(Map::from_iter(entry)));
     }
 
-    /// Merges all layers; also returns the origin of each value.
-    pub(super) fn merge(self, path: Option<Arc<Path>>, report: &mut Report) -> (Shape, Origins) {
-        let mut origins = Origins {
-            file: path,
-            ..self.origins
-        };
+    /// Merges all layers. Returns the values, their origins and the findings.
+    pub(super) fn merge(mut self) -> (serde_json::Value, Origins, Report) {
         let mut builder = Config::builder();
         for layer in self.layers {
             builder = builder.add_source(layer);
         }
         let merged = builder.build().and_then(|mut merged| {
-            find_origins(&mut merged.cache, "", &mut origins, report);
-            merged.try_deserialize::<Shape>()
+            self.origins
+                .record_merged("", &mut merged.cache, &mut self.report);
+            merged.try_deserialize()
         });
-        let shape = merged.unwrap_or_else(|error| {
-            report.incomplete = true;
-            report.errors.push(ConfigError {
-                place: Place::Nowhere,
-                key: String::new(),
-                what: format!("file, environment and flags cannot be merged: {error}"),
-                remedy: "set the whole value in one of them".into(),
-            });
-            Shape::default()
+        let values = merged.unwrap_or_else(|error| {
+            let what = format!("file, environment and flags cannot be merged: {error}");
+            let remedy = "set the whole value in one of them";
+            self.report.incomplete = true;
+            self.report.error(Place::Nowhere, "", what, remedy);
+            serde_json::json!({})
         });
-        (shape, origins)
+        (values, self.origins, self.report)
     }
 }
 
@@ -315,11 +229,4 @@ fn index_of(part: &str) -> Option<usize> {
         return None;
     }
     part.parse().ok().filter(|index| *index <= INDEX_MAX)
-}
-
-/// Reads a config file; an error is the problem and its remedy.
-fn read_text(path: &Path) -> Result<String, (String, &'static str)> {
-    input::read_text(path, FILE_BYTES_MAX).map_err(|Unreadable { what, remedy }| {
-        (what, remedy.unwrap_or("check the path given with --config"))
-    })
 }

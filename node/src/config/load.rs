@@ -1,68 +1,18 @@
 //! Loads the layers of a configuration into a validated one.
 
 use std::collections::BTreeMap;
-use std::fmt;
-use std::path::{Path, PathBuf};
-use std::str::FromStr;
-use std::sync::Arc;
+use std::path::PathBuf;
 
-use serde_json::json;
+use serde_json::{Value, json};
 
-use super::errors::{ConfigErrors, quoted};
-use super::file::Shape;
-use super::layers::{ENV_PREFIX, Layers};
-use super::model::NodeConfig;
+use super::checker::Checker;
+use super::errors::ConfigErrors;
+use super::layers::Layers;
 use super::origins::{Origin, Origins};
-use super::tree::Report;
-use super::{annotate, environment, show, validate};
-
-/// The role of a node.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, clap::ValueEnum)]
-pub enum Role {
-    /// Accepts agents and users.
-    Proxy,
-    /// Dials proxies, and targets for them.
-    Agent,
-}
-
-impl Role {
-    /// The role as written in a config.
-    #[must_use]
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Proxy => "proxy",
-            Self::Agent => "agent",
-        }
-    }
-}
-
-impl fmt::Display for Role {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(self.as_str())
-    }
-}
-
-/// A text that is not a role.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{value} is not a role: write proxy or agent")]
-pub struct UnknownRole {
-    /// The text, quoted and truncated.
-    value: String,
-}
-
-impl FromStr for Role {
-    type Err = UnknownRole;
-
-    fn from_str(text: &str) -> Result<Self, UnknownRole> {
-        match text {
-            "proxy" => Ok(Self::Proxy),
-            "agent" => Ok(Self::Agent),
-            _ => Err(UnknownRole {
-                value: quoted(text),
-            }),
-        }
-    }
-}
+use super::role::Role;
+use super::sections::{self, NodeConfig, ROOT};
+use super::show::InDeclaredOrder;
+use super::{annotate, environment};
 
 /// The sources of a configuration. Each can be absent, but not all of them.
 #[derive(Debug, Clone, Default)]
@@ -93,7 +43,7 @@ pub struct Loaded {
     /// file, the files that it includes, and the certificates, keys and tokens that these name. A
     /// change to one of them may change the configuration.
     pub files: Vec<PathBuf>,
-    effective: Shape,
+    effective: Value,
     origins: Origins,
 }
 
@@ -104,7 +54,7 @@ impl Loaded {
     /// # Errors
     /// If TOML serialization fails, which no loaded configuration causes.
     pub fn to_toml(&self) -> Result<String, toml::ser::Error> {
-        toml::to_string(&self.effective)
+        toml::to_string(&InDeclaredOrder(&ROOT, &self.effective))
     }
 
     /// As [`Self::to_toml`], with a comment after each value that names its origin.
@@ -120,19 +70,19 @@ impl Loaded {
     ///
     /// # Errors
     /// As [`Self::to_toml`].
-    pub fn to_json(&self) -> Result<serde_json::Value, toml::ser::Error> {
+    pub fn to_json(&self) -> Result<Value, toml::ser::Error> {
         let origins: BTreeMap<String, Origin> = annotate::values(&self.to_toml()?)
             .into_iter()
             .map(|(key, _)| (key.clone(), self.origin(&key)))
             .collect();
-        Ok(json!({ "config": self.effective, "origins": origins }))
+        Ok(json!({ "config": InDeclaredOrder(&ROOT, &self.effective), "origins": origins }))
     }
 
     fn origin(&self, key: &str) -> Origin {
         if let Some(origin) = self.origins.written(key) {
             return origin;
         }
-        let joined = self.effective.join.is_some();
+        let joined = self.effective["join"].is_string();
         match key {
             "name" | "cluster" => Origin::Certificate,
             "role" | "agent.proxies" | "proxy.peers" if joined => Origin::Join,
@@ -155,47 +105,41 @@ pub fn load(sources: &Sources) -> Result<Loaded, ConfigErrors> {
 /// As [`load`], with the current time in Unix seconds.
 pub(super) fn load_at(sources: &Sources, now: i64) -> Result<Loaded, ConfigErrors> {
     let mut layers = Layers::default();
-    let mut report = Report::default();
-    let path: Option<Arc<Path>> = sources.file.as_deref().map(Into::into);
-    if let Some(path) = &path {
-        layers.files(path, &mut report);
+    if let Some(path) = sources.file.as_deref() {
+        layers.files(&path.into());
     }
-    let mut variables: Vec<(&str, &str)> = sources
-        .env
-        .iter()
-        .filter(|(name, _)| name.starts_with(ENV_PREFIX))
-        .map(|(name, value)| (name.as_str(), value.as_str()))
-        .collect();
+    let mut variables: Vec<_> = sources.env.iter().collect();
     variables.sort_unstable();
     for (name, value) in variables {
-        layers.variable(name, value, &mut report);
+        layers.variable(name, value);
     }
     for (key, value) in &sources.set {
-        layers.flag(key, value, &mut report);
+        layers.set_flag(key, value);
     }
     if let Some(path) = &sources.join {
-        layers.own_flag("--join", "join", &path.display().to_string());
+        layers.dedicated_flag("--join", "join", path.display().to_string());
     }
     if !sources.allow.is_empty() {
-        layers.own_flags("--allow", "agent.allow", &sources.allow);
+        layers.dedicated_flag("--allow", "agent.allow", sources.allow.clone());
     }
     if let Some(role) = sources.role {
-        layers.own_flag("--role", "role", role.as_str());
+        layers.dedicated_flag("--role", "role", role.as_str());
     }
-    let (shape, origins) = layers.merge(path, &mut report);
+    let (values, origins, mut report) = layers.merge();
+
+    let mut check = Checker::new(values, &origins, &mut report, now);
+    let config = sections::read(&mut check);
+    let (effective, mut warnings) = check.finish();
     let misspelt = environment::misspelt(&sources.env);
-    let mut checked = match validate::validate(shape, &origins, report, now) {
-        Ok(checked) => checked,
-        // They may be the reason for a missing value.
-        Err(errors) => return Err(errors.and(misspelt)),
+    let Some(config) = config.filter(|_| report.errors.is_empty()) else {
+        // A misspelt variable may be the reason for a missing value.
+        return Err(report.into_errors().and(misspelt));
     };
-    let misspelt = misspelt.iter().map(ToString::to_string);
-    checked.warnings.extend(misspelt);
-    let effective = show::effective(&checked.config, &checked.shape, &origins);
+    warnings.extend(misspelt.iter().map(ToString::to_string));
     Ok(Loaded {
-        config: checked.config,
-        warnings: checked.warnings,
-        files: checked.files,
+        config,
+        warnings,
+        files: report.files.into_iter().collect(),
         effective,
         origins,
     })

@@ -8,15 +8,25 @@ use std::sync::Arc;
 use ::config::{Value, ValueKind};
 use serde::Serialize;
 
-use super::errors::{ConfigError, Place};
-use super::tree::{Report, SourceLocations};
+use super::errors::{Place, Report};
+use super::key::full_key;
 
 /// The place where each value of the merged configuration was written.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Origins {
-    pub(super) locations: SourceLocations,
-    pub(super) by_key: BTreeMap<String, usize>,
+    /// The values of all layers. The origin that the `config` crate keeps with a value is its index here.
+    tracked: Vec<SourceLocation>,
+    /// The values that remain after the merge, by their key in the result.
+    by_key: BTreeMap<String, SourceLocation>,
+    /// The file of `--config`.
     pub(super) file: Option<Arc<Path>>,
+}
+
+/// The place where a value was written, and its key.
+#[derive(Debug, Clone)]
+pub(super) struct SourceLocation {
+    pub(super) place: Place,
+    pub(super) key: String,
 }
 
 /// The origin of a value of the effective configuration.
@@ -62,39 +72,72 @@ impl fmt::Display for Origin {
 }
 
 impl Origins {
+    /// Creates a value that was written at `place` under `key`.
+    pub(super) fn track(&mut self, place: Place, key: &str, kind: impl Into<ValueKind>) -> Value {
+        let index = self.tracked.len().to_string();
+        let key = key.to_owned();
+        self.tracked.push(SourceLocation { place, key });
+        Value::new(Some(&index), kind)
+    }
+
+    /// The location of a value that [`Self::track`] created.
+    pub(super) fn location(&self, value: &Value) -> Option<SourceLocation> {
+        let index: usize = value.origin()?.parse().ok()?;
+        self.tracked.get(index).cloned()
+    }
+
+    /// Records the first header of a section, because merging loses the origin of tables, and a missing
+    /// key is reported at its table.
+    pub(super) fn record_section(&mut self, name: &str, table: &Value) {
+        if let Some(location) = self.location(table) {
+            self.by_key.entry(name.to_owned()).or_insert(location);
+        }
+    }
+
+    /// Records the origins of the merged values. Reports and removes gaps in lists.
+    pub(super) fn record_merged(&mut self, key: &str, value: &mut Value, report: &mut Report) {
+        if let Some(location) = self.location(value) {
+            self.by_key.insert(key.to_owned(), location);
+        }
+        if let ValueKind::Table(table) = &mut value.kind {
+            for (name, inner) in table {
+                self.record_merged(&full_key(key, name), inner, report);
+            }
+        } else if let ValueKind::Array(list) = &mut value.kind {
+            for (index, mut inner) in std::mem::take(list).into_iter().enumerate() {
+                if matches!(inner.kind, ValueKind::Nil) {
+                    report.incomplete = true;
+                    report.error(
+                        Place::Nowhere,
+                        &format!("{key}[{index}]"),
+                        "is not set, though a later one is",
+                        "number the entries from 0 without a gap",
+                    );
+                } else {
+                    self.record_merged(&format!("{key}[{}]", list.len()), &mut inner, report);
+                    list.push(inner);
+                }
+            }
+        }
+    }
+
     /// Returns the place of `key` and the key as written there. For a key that was not written, returns
     /// the place where it belongs: the table around it, or the file.
     pub(super) fn find(&self, key: &str) -> (Place, String) {
-        let mut outer = key;
-        loop {
-            if let Some(location) = self
-                .by_key
-                .get(outer)
-                .and_then(|number| self.locations.get(*number))
-            {
-                let rest = key.get(outer.len()..).unwrap_or_default();
+        // A table that no layer wrote explicitly has the place of its first key.
+        let prefix = format!("{key}.");
+        if !self.by_key.contains_key(key)
+            && let Some((inner, location)) = self.by_key.range(prefix.clone()..).next()
+            && inner.starts_with(&prefix)
+        {
+            return (location.place.clone(), key.to_owned());
+        }
+        let outer_ends = key.rmatch_indices(['.', '[']).map(|(end, _)| end);
+        for end in std::iter::once(key.len()).chain(outer_ends) {
+            let (outer, rest) = key.split_at(end);
+            if let Some(location) = self.by_key.get(outer) {
                 return (location.place.clone(), format!("{}{rest}", location.key));
             }
-            // A table that no layer wrote explicitly has the place of its first key.
-            let within = |inner: &str| {
-                inner
-                    .strip_prefix(outer)
-                    .is_some_and(|rest| rest.starts_with('.'))
-            };
-            if outer == key
-                && let Some((_, number)) = self
-                    .by_key
-                    .range(outer.to_owned()..)
-                    .take_while(|(inner, _)| inner.starts_with(outer))
-                    .find(|(inner, _)| within(inner))
-                && let Some(location) = self.locations.get(*number)
-            {
-                return (location.place.clone(), key.to_owned());
-            }
-            let Some(end) = outer.rfind(['.', '[']) else {
-                break;
-            };
-            outer = outer.get(..end).unwrap_or_default();
         }
         let place = match &self.file {
             Some(path) => Place::File {
@@ -108,8 +151,7 @@ impl Origins {
 
     /// The origin of `key`, if it was written.
     pub(super) fn written(&self, key: &str) -> Option<Origin> {
-        let location = self.locations.get(*self.by_key.get(key)?)?;
-        match &location.place {
+        match &self.by_key.get(key)?.place {
             Place::File { path, line } => Some(Origin::File {
                 file: path.to_path_buf(),
                 line: line.unwrap_or(1),
@@ -135,57 +177,4 @@ impl Origins {
             Place::Env(_) | Place::Set | Place::Flag(_) | Place::Nowhere => PathBuf::from(path),
         }
     }
-}
-
-/// Records the origins of the merged values, and removes gaps in lists.
-pub(super) fn find_origins(
-    value: &mut Value,
-    key: &str,
-    origins: &mut Origins,
-    report: &mut Report,
-) {
-    if let Some(number) = number_of(value) {
-        origins.by_key.insert(key.to_owned(), number);
-    }
-    match &mut value.kind {
-        ValueKind::Table(table) => {
-            for (name, inner) in table.iter_mut() {
-                let inner_key = if key.is_empty() {
-                    name.clone()
-                } else {
-                    format!("{key}.{name}")
-                };
-                find_origins(inner, &inner_key, origins, report);
-            }
-        }
-        ValueKind::Array(list) => {
-            for (index, inner) in list.iter_mut().enumerate() {
-                let inner_key = format!("{key}[{index}]");
-                if matches!(inner.kind, ValueKind::Nil) {
-                    report.incomplete = true;
-                    report.errors.push(ConfigError {
-                        place: Place::Nowhere,
-                        key: inner_key,
-                        what: "is not set, though a later one is".into(),
-                        remedy: "number the entries from 0 without a gap".into(),
-                    });
-                } else {
-                    find_origins(inner, &inner_key, origins, report);
-                }
-            }
-            list.retain(|inner| !matches!(inner.kind, ValueKind::Nil));
-        }
-        ValueKind::Nil
-        | ValueKind::Boolean(_)
-        | ValueKind::I64(_)
-        | ValueKind::I128(_)
-        | ValueKind::U64(_)
-        | ValueKind::U128(_)
-        | ValueKind::Float(_)
-        | ValueKind::String(_) => {}
-    }
-}
-
-pub(super) fn number_of(value: &Value) -> Option<usize> {
-    value.origin()?.parse().ok()
 }

@@ -1,57 +1,52 @@
 //! The JSON Schema of a config file, for editors and pipelines.
-//!
-//! It is generated from the same tables with which `file` parses a config, so both always have the same
-//! keys.
 
 use serde_json::{Map, Value, json};
 
-use super::file::Shape;
-
-/// A part of a config file that has a schema.
-pub(super) trait Described {
-    /// The JSON Schema of the type.
-    fn schema() -> Value;
-}
-
-impl<T: Described> Described for Vec<T> {
-    fn schema() -> Value {
-        json!({ "type": "array", "items": T::schema() })
-    }
-}
+use super::key::{Key, Shape};
+use super::sections::ROOT;
 
 /// Returns the schema of a whole file, for either role, in JSON Schema 2020-12. It does not cover the
-/// contents of texts and the rules between keys: `node config check` checks these.
+/// contents of strings and the rules between keys: `node config check` checks these.
 #[must_use]
 pub fn schema() -> Value {
-    let mut schema = Shape::schema();
-    if let Value::Object(schema) = &mut schema {
-        schema.insert(
-            "$schema".into(),
-            "https://json-schema.org/draft/2020-12/schema".into(),
-        );
-        schema.insert("title".into(), "Configuration of a mesh node".into());
-    }
+    let mut schema = schema_of(&ROOT, "A config file of a node.");
+    schema["$schema"] = "https://json-schema.org/draft/2020-12/schema".into();
+    schema["title"] = "Configuration of a mesh node".into();
     schema
 }
 
-/// The schema of a table, from the name, description and schema of each key.
-pub(super) fn table(
-    description: &str,
-    keys: impl IntoIterator<Item = (&'static str, &'static str, Value)>,
-) -> Value {
-    let properties: Map<String, Value> = keys
-        .into_iter()
-        .map(|(name, meaning, mut schema)| {
-            if let Value::Object(schema) = &mut schema {
-                schema.insert("description".into(), meaning.trim().into());
-            }
-            (name.to_owned(), schema)
-        })
-        .collect();
-    json!({
-        "type": "object",
-        "description": description.trim(),
-        "properties": properties,
-        "additionalProperties": false,
-    })
+fn schema_of(shape: &Shape, description: &str) -> Value {
+    let mut schema = match shape {
+        Shape::String | Shape::Duration | Shape::Size => json!({ "type": "string" }),
+        Shape::Integer => json!({ "type": "integer" }),
+        Shape::Boolean => json!({ "type": "boolean" }),
+        Shape::List(element) if matches!(**element, Shape::String) => {
+            json!({ "type": ["array", "string"], "items": { "type": "string" } })
+        }
+        Shape::List(element) => {
+            json!({ "type": "array", "items": schema_of(element, description) })
+        }
+        Shape::Table(keys) => {
+            let properties: Map<String, Value> = keys
+                .iter()
+                .map(|key| (key.name.to_owned(), schema_of(&key.shape, &describe(key))))
+                .collect();
+            json!({ "type": "object", "properties": properties, "additionalProperties": false })
+        }
+    };
+    schema["description"] = description.into();
+    schema
+}
+
+fn describe(key: &Key) -> String {
+    if key.shape.is_section() {
+        return key.meaning();
+    }
+    format!(
+        "{} Value: {}. Default: {}. A change takes effect {}.",
+        key.meaning(),
+        key.accepts,
+        key.default.describe(),
+        key.effect.describe()
+    )
 }

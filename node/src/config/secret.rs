@@ -21,7 +21,7 @@ pub const TOKEN_CHARS_MIN: usize = 16;
 pub const TOKEN_CHARS_MAX: usize = 1024;
 
 /// The most errors of one file that are listed.
-const FAULTS_MAX: usize = 50;
+const ERRORS_MAX: usize = 50;
 
 /// A SHA-256 digest.
 type Digest = [u8; digest::SHA256_OUTPUT_LEN];
@@ -59,7 +59,7 @@ impl TokenTable {
             if line.is_empty() || line.starts_with('#') {
                 continue;
             }
-            if faults.len() == FAULTS_MAX {
+            if faults.len() == ERRORS_MAX {
                 faults.push(TokenFault::at(
                     line_number,
                     "further lines were not checked".into(),
@@ -453,8 +453,8 @@ mod tests {
             "line 10001: there are more than 10000 tokens: remove unused tokens"
         );
         assert!(TokenTable::from_text(&" ".repeat(TOKENS_FILE_BYTES_MAX + 1)).is_err());
-        let faulty = TokenTable::from_text(&"x\n".repeat(1000)).unwrap_err();
-        assert_eq!(faulty.faults().len(), FAULTS_MAX + 1);
+        let invalid = TokenTable::from_text(&"x\n".repeat(1000)).unwrap_err();
+        assert_eq!(invalid.faults().len(), ERRORS_MAX + 1);
     }
 
     #[test]

@@ -73,37 +73,32 @@ impl UnitError {
 /// # Errors
 /// If a unit is missing or unknown, or the sum is above [`DURATION_MAX`].
 pub fn parse_duration(text: &str) -> Result<Duration, UnitError> {
-    let not_a_duration = || UnitError::NotADuration { text: cut(text) };
-    let too_long = || UnitError::TooLong { text: cut(text) };
     let mut rest = text.trim();
-    let mut total_ms: u64 = 0;
-    if rest.is_empty() {
-        return Err(not_a_duration());
-    }
-    while !rest.is_empty() {
+    let mut total = Duration::ZERO;
+    loop {
+        // `humantime` parses all durations, but a config permits only a part of its syntax: for
+        // example, it would read `5M` as five months.
         let (number, after) = split_at_end_of(rest, |c| c.is_ascii_digit());
         let (unit, after) = split_at_end_of(after.trim_start(), |c| c.is_ascii_alphabetic());
-        let ms = DURATION_UNITS
-            .iter()
-            .find(|(suffix, _)| *suffix == unit)
-            .map(|(_, ms)| *ms);
-        let (Some(ms), false) = (ms, number.is_empty()) else {
-            return Err(not_a_duration());
-        };
-        total_ms = number
-            .parse::<u64>()
-            .ok()
-            .and_then(|count| count.checked_mul(ms))
-            .and_then(|part| total_ms.checked_add(part))
-            .ok_or_else(too_long)?;
+        if number.is_empty() || !DURATION_UNITS.iter().any(|(suffix, _)| *suffix == unit) {
+            return Err(UnitError::NotADuration {
+                text: truncated(text),
+            });
+        }
+        // Only an overflow can fail here.
+        let part = humantime::parse_duration(&format!("{number}{unit}"));
+        total = total.saturating_add(part.unwrap_or(Duration::MAX));
         rest = after.trim_start();
+        if rest.is_empty() {
+            break;
+        }
     }
-    let total = Duration::from_millis(total_ms);
     if total > DURATION_MAX {
-        Err(too_long())
-    } else {
-        Ok(total)
+        return Err(UnitError::TooLong {
+            text: truncated(text),
+        });
     }
+    Ok(total)
 }
 
 /// Parses a size in bytes: a whole number with one of the units `B`, `KiB`, `MiB`, `GiB`, `TiB`.
@@ -117,14 +112,18 @@ pub fn parse_size(text: &str) -> Result<u64, UnitError> {
         .find(|(suffix, _)| *suffix == unit.trim_start())
         .map(|(_, bytes)| *bytes);
     let (Some(bytes), false) = (bytes, number.is_empty()) else {
-        return Err(UnitError::NotASize { text: cut(text) });
+        return Err(UnitError::NotASize {
+            text: truncated(text),
+        });
     };
     number
         .parse::<u64>()
         .ok()
         .and_then(|count| count.checked_mul(bytes))
         .filter(|total| i64::try_from(*total).is_ok())
-        .ok_or_else(|| UnitError::TooLarge { text: cut(text) })
+        .ok_or_else(|| UnitError::TooLarge {
+            text: truncated(text),
+        })
 }
 
 /// Formats a duration so that [`parse_duration`] returns the same one, to the millisecond.
@@ -159,7 +158,7 @@ fn split_at_end_of(text: &str, belongs: impl Fn(char) -> bool) -> (&str, &str) {
 }
 
 /// Truncates a text for a message.
-fn cut(text: &str) -> String {
+fn truncated(text: &str) -> String {
     text.chars().take(80).collect()
 }
 
@@ -270,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_are_cut() {
+    fn messages_are_truncated() {
         let long = "x".repeat(10_000);
         assert!(parse_size(&long).unwrap_err().to_string().len() < 120);
         assert!(parse_duration(&long).unwrap_err().to_string().len() < 120);

@@ -333,11 +333,11 @@ fn exposed_listeners_need_auth() -> Result {
     for ingress in [http, tcp] {
         let (_, errors) = check(ingress, 2)?;
         ensure!(
-            errors.contains("nothing says who may use it") && errors.contains("open = true"),
+            errors.contains("has no authentication") && errors.contains("open = true"),
             "{errors}"
         );
         let (_, warnings) = check(&format!("{ingress}open = true\n"), 0)?;
-        ensure!(warnings.contains("everybody who reaches"), "{warnings}");
+        ensure!(warnings.contains("every client that reaches"), "{warnings}");
     }
     check(&format!("{http}auth = {{ tokens_file = \"tokens\" }}\n"), 0)?;
     let (_, errors) = check(&format!("{tcp}auth = {{ tokens_file = \"tokens\" }}\n"), 2)?;

@@ -60,7 +60,7 @@ async fn running_nodes_follow_their_files() -> Result {
     p1.replace_file("node.pem", &cert)?;
     p1.wait_for_metric(RELOADED, 0.0).await?;
     p1.process
-        .wait_for_log("does not fit the certificate in node.pem")?;
+        .wait_for_log("does not match the certificate in node.pem")?;
     ensure!(p1.metric(EXPIRY).await?.to_bits() == before.to_bits());
     p1.replace_file("node.key", &key)?;
     p1.process
@@ -99,7 +99,11 @@ async fn running_nodes_follow_their_files() -> Result {
     p1.wait_for_metric(RELOADED, 0.0).await?;
     p1.process
         .wait_for_log("the config was not reloaded, and nothing has changed")?;
-    ensure!(p1.process.log().contains("quic.listen: the number 7443"));
+    ensure!(
+        p1.process
+            .log()
+            .contains("quic.listen: expected a string, got 7443")
+    );
     ensure!(status_with_token("fedcba98765432100000").await? == 502);
     p1.configure(&sections)?;
     p1.wait_for_metric(RELOADED, 1.0).await?;

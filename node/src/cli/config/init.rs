@@ -42,7 +42,7 @@ pub(super) fn run(args: &InitArgs) -> Result<String, CliError> {
     let role = args.role;
     if role == Role::Proxy && !args.allow.is_empty() {
         return Err(CliError::Usage(
-            "--allow is for an agent: what a proxy dials itself is proxy.allow in its config"
+            "--allow is for an agent: set the targets of a proxy with proxy.allow in its config"
                 .into(),
         ));
     }
@@ -203,7 +203,7 @@ mod tests {
             "# name = \"web-7\" ",
             "`node certs issue agent web-7`",
             "\nproxies = [\"p1:7443\", \"p2:7443\"]  # a proxy",
-            "\nallow = [\"10.0.0.0/8:*\"]  # what",
+            "\nallow = [\"10.0.0.0/8:*\"]  # the only targets",
         ] {
             assert!(agent.contains(line), "{line} is not in\n{agent}");
         }

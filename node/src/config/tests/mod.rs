@@ -3,23 +3,26 @@
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
 
+mod documents;
+mod settings;
+
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use proptest::prelude::*;
 
-use super::file::Shape;
+use super::errors::Report;
 use super::load::{Sources, load_at};
-use super::tree::{self, Report, SourceLocations};
-use super::{ConfigError, Place};
+use super::origins::Origins;
+use super::sections::ROOT;
+use super::show::InDeclaredOrder;
+use super::{ConfigError, Place, parse};
 
-/// Returns the errors of the shape of a file, before `validate` checks the values.
+/// Returns the errors of the shape of a file, before the sections check the values.
 fn shape_errors(text: &str) -> Vec<String> {
     let path: Arc<Path> = Path::new("node.toml").into();
-    let mut locations = SourceLocations::default();
     let mut report = Report::default();
-    let mut table = tree::parse_file(&path, text, &mut locations, &mut report);
-    tree::fit(&mut table, &locations, &mut report);
+    parse::file(&path, text, &mut Origins::default(), &mut report);
     report.errors.iter().map(ConfigError::to_string).collect()
 }
 
@@ -30,10 +33,10 @@ fn all_shape_errors_are_reported() {
             "[quic]\nlisten = 1\n\nlisten2 = 2\n[[ingress]]\nopen = \"yes\"\n[[ingress]]\nhosts = [1, \"a\", 2]\n"
         ),
         [
-            "node.toml:6: ingress[0].open: the text \"yes\" does not fit: write true or false without quotes",
-            "node.toml:8: ingress[1].hosts[0]: the number 1 does not fit: write a text in quotes",
-            "node.toml:8: ingress[1].hosts[2]: the number 2 does not fit: write a text in quotes",
-            "node.toml:2: quic.listen: the number 1 does not fit: write a text in quotes",
+            "node.toml:6: ingress[0].open: expected a boolean, got \"yes\": write true or false without quotes",
+            "node.toml:8: ingress[1].hosts[0]: expected a string, got 1: put it in quotes",
+            "node.toml:8: ingress[1].hosts[2]: expected a string, got 2: put it in quotes",
+            "node.toml:2: quic.listen: expected a string, got 1: put it in quotes",
             "node.toml:4: quic.listen2: unknown key: did you mean \"listen\"?",
         ]
     );
@@ -121,8 +124,8 @@ fn mangled() -> impl Strategy<Value = String> {
     prop::collection::vec(line, 0..30).prop_map(|lines| lines.join("\n"))
 }
 
-/// Runs the steps of [`load_at`] on a text, because files would be slow.
-fn survives(text: &str) -> Result<(), TestCaseError> {
+/// Checks that a file with this text gives well-formed errors.
+fn check_errors(text: &str) -> Result<(), TestCaseError> {
     let dir = tempfile::tempdir().map_err(|error| TestCaseError::fail(error.to_string()))?;
     let file: PathBuf = dir.path().join("node.toml");
     std::fs::write(&file, text).map_err(|error| TestCaseError::fail(error.to_string()))?;
@@ -153,12 +156,12 @@ fn survives(text: &str) -> Result<(), TestCaseError> {
 proptest! {
     #[test]
     fn no_file_panics(text in mangled()) {
-        survives(&text)?;
+        check_errors(&text)?;
     }
 
     #[test]
     fn no_text_panics(text in "(\\PC|[\\n\\[\\]\"'=.#\\\\])*") {
-        survives(&text)?;
+        check_errors(&text)?;
     }
 
     #[test]
@@ -174,9 +177,10 @@ proptest! {
     /// The writer preserves every value that fits the shape.
     #[test]
     fn shapes_round_trip(text in mangled()) {
-        if let Ok(shape) = toml::from_str::<Shape>(&text) {
-            let written = toml::to_string(&shape).unwrap();
-            prop_assert_eq!(toml::from_str::<Shape>(&written).unwrap(), shape, "{}", written);
+        if shape_errors(&text).is_empty() {
+            let values: serde_json::Value = toml::from_str(&text).unwrap();
+            let written = toml::to_string(&InDeclaredOrder(&ROOT, &values)).unwrap();
+            prop_assert_eq!(toml::from_str::<serde_json::Value>(&written).unwrap(), values, "{}", written);
         }
     }
 }

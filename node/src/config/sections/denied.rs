@@ -1,59 +1,30 @@
 //! `tls.deny`: the file of identities that are rejected even with a valid certificate.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 
 use certs::{Identity, IdentityError, Kind};
 use mesh_proto::name::{Cluster, InvalidName, NodeName};
 
-use super::checker::Checker;
-use crate::config::errors::quoted;
-
-/// The largest such file, in bytes: some 30,000 identities.
-const BYTES_MAX: u64 = 1 << 20;
-
-/// The most errors that are listed.
-const FAULTS_MAX: usize = 20;
+use crate::config::checker::Checker;
 
 const FORMS: &str = "write agent:NAME, user:NAME or proxy:NAME, or a whole identity as in \"spiffe://example.com/agent/a1\"";
 
 /// Parses the file that `tls.deny` names: one identity per line, with `#` comments and blank lines.
 /// Identities without a cluster belong to that of `own`, the node's identity.
-pub(super) fn identities(
+pub(super) fn load(
     check: &mut Checker<'_>,
-    text: &str,
+    path: &Path,
     own: &Identity,
 ) -> Option<BTreeSet<Identity>> {
     const KEY: &str = "tls.deny";
-    let (path, text) = check.read_text(KEY, text, BYTES_MAX)?;
-    let path = path.display();
-    let mut denied = BTreeSet::new();
-    let mut faults = 0;
-    for (index, line) in text.lines().enumerate() {
-        let entry = line.split('#').next().unwrap_or_default().trim();
-        if entry.is_empty() {
-            continue;
-        }
-        match identity(entry, &own.cluster) {
-            Ok(identity) => {
-                denied.insert(identity);
-            }
-            Err(why) => {
-                faults += 1;
-                if faults > FAULTS_MAX {
-                    break;
-                }
-                check.error(
-                    KEY,
-                    format!("{path}:{}: {} is no identity", index + 1, quoted(entry)),
-                    why,
-                );
-            }
-        }
-    }
+    let denied = check.read_lines(KEY, path, "an identity", |line| {
+        identity(line, &own.cluster)
+    })?;
     if denied.contains(own) {
-        check.warn(KEY, "denies this very node, which has no effect here");
+        check.warn(KEY, "denies this node itself, which has no effect here");
     }
-    (faults == 0).then_some(denied)
+    Some(denied)
 }
 
 /// Parses one entry; an error is the problem.
@@ -90,7 +61,7 @@ mod tests {
         assert_ne!(identity("user:a1", &own).unwrap(), whole);
         let other = identity("spiffe://b.example.com/proxy/p1", &own).unwrap();
         assert_eq!(other.cluster.as_str(), "b.example.com");
-        for faulty in [
+        for invalid in [
             "a1",
             "agent:",
             "agent:A1",
@@ -101,7 +72,7 @@ mod tests {
             "spiffe://example.com/agent/A1",
             "agent:*",
         ] {
-            assert!(identity(faulty, &own).is_err(), "{faulty}");
+            assert!(identity(invalid, &own).is_err(), "{invalid}");
         }
     }
 }

@@ -1,0 +1,119 @@
+//! The macros that declare the keys of a section.
+
+use super::checker::Checker;
+use super::key::Key;
+
+/// The values of one table of a config, each of which is `None` after an error. Rules between keys
+/// check these, so that one invalid value does not hide other errors.
+pub(super) trait Section: 'static {
+    /// The descriptions of the keys, in the order of their declaration.
+    fn keys() -> Vec<Key>;
+
+    /// Reads all keys of the table at `table`, as in `ingress[0]`.
+    fn read(check: &mut Checker<'_>, table: &str) -> Self;
+}
+
+/// Declares a [`Section`]. Each key is a doc comment and `name: Type => setting`, and becomes a field
+/// with its value and a function that returns its [`Setting`](super::setting::Setting).
+///
+/// The first paragraph of the comment is a short noun phrase: errors and example files quote it.
+macro_rules! section {
+    ($section:ident { $($(#[doc = $doc:literal])+ $key:ident: $type:ty => $setting:expr,)* }) => {
+        #[allow(dead_code, reason = "some sections are read key by key")]
+        pub(in crate::config) struct $section {
+            $(pub(super) $key: Option<$type>,)*
+        }
+
+        impl $section {
+            $(pub(super) fn $key() -> $crate::config::setting::Setting<$type> {
+                $setting.declared(stringify!($key), concat!($($doc, "\n"),+))
+            })*
+        }
+
+        impl $crate::config::declare::Section for $section {
+            fn keys() -> Vec<$crate::config::key::Key> {
+                vec![$(Self::$key().key,)*]
+            }
+
+            fn read(check: &mut $crate::config::checker::Checker<'_>, table: &str) -> Self {
+                Self { $($key: Self::$key().read(check, table),)* }
+            }
+        }
+    };
+}
+
+/// Declares a public config struct together with the section that it is read from.
+///
+/// | group | entry | is a key | is a field |
+/// |---|---|---|---|
+/// | `required` | `name: Type => setting` | yes | yes |
+/// | `optional` | `name: Type = default => setting` | yes | yes |
+/// | `other_keys` | `name: Type => setting` | yes | no |
+/// | `other_fields` | `name: Type` | no | yes |
+///
+/// An entry of `optional` needs no other code. The section's module converts `other_keys` to
+/// `other_fields`, and reloads those.
+macro_rules! settings {
+    (
+        $(#[$attribute:meta])*
+        pub struct $config:ident from $section:ident;
+        $(required {
+            $($(#[doc = $req_doc:literal])+ $req:ident: $req_type:ty => $req_setting:expr,)*
+        })?
+        $(optional {
+            $($(#[doc = $opt_doc:literal])+ $opt:ident: $opt_type:ty = $default:expr => $opt_setting:expr,)*
+        })?
+        $(other_keys { $($other_keys:tt)* })?
+        $(other_fields { $($(#[$field_doc:meta])+ $field:ident: $field_type:ty,)* })?
+    ) => {
+        $(#[$attribute])*
+        pub struct $config {
+            $($($(#[doc = $req_doc])+ pub $req: $req_type,)*)?
+            $($($(#[doc = $opt_doc])+ pub $opt: $opt_type,)*)?
+            $($($(#[$field_doc])+ pub $field: $field_type,)*)?
+        }
+
+        $crate::config::declare::section! {
+            $section {
+                $($($(#[doc = $req_doc])+ $req: $req_type => $req_setting,)*)?
+                $($($(#[doc = $opt_doc])+ $opt: $opt_type => $opt_setting.or($default),)*)?
+                $($($other_keys)*)?
+            }
+        }
+
+        impl $section {
+            /// Builds the config if all of its values are valid.
+            pub(super) fn build(self, $($($field: $field_type,)*)?) -> Option<$config> {
+                Some($config {
+                    $($($req: self.$req?,)*)?
+                    $($($opt: self.$opt?,)*)?
+                    $($($field,)*)?
+                })
+            }
+        }
+
+        #[allow(dead_code, reason = "some configs have no constructor, or are reloaded as a whole")]
+        impl $config {
+            fn with_defaults($($($req: $req_type,)*)? $($($field: $field_type,)*)?) -> Self {
+                Self {
+                    $($($req,)*)?
+                    $($($opt: $default,)*)?
+                    $($($field,)*)?
+                }
+            }
+
+            /// Reports the keys in which `new` differs, and reverts those that need a restart.
+            pub(super) fn reload_keys(
+                &self,
+                new: &mut Self,
+                table: &str,
+                report: &mut $crate::config::reload::Reloaded,
+            ) {
+                $($($section::$req().reload(&self.$req, &mut new.$req, table, report);)*)?
+                $($($section::$opt().reload(&self.$opt, &mut new.$opt, table, report);)*)?
+            }
+        }
+    };
+}
+
+pub(super) use {section, settings};

@@ -1,0 +1,230 @@
+//! Converts files, variables and flags to values of the `config` crate.
+//!
+//! Unknown keys and values of the wrong type are reported and omitted. The origin of every other value
+//! refers to its place in [`Origins`].
+
+use std::path::Path;
+use std::sync::Arc;
+
+use ::config::{Map, Value, ValueKind};
+use toml::Spanned;
+use toml::de::{DeArray, DeTable, DeValue};
+
+use super::errors::{ERRORS_MAX, Place, Report, nearest, quoted, truncated, without_password};
+use super::key::{Key, Shape, full_key};
+use super::origins::Origins;
+use super::sections::ROOT;
+use super::syntax;
+
+/// A step from a table or list to one of its values.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Step {
+    Key(String),
+    Index(usize),
+}
+
+/// Parses the text of a file.
+pub(super) fn file(
+    path: &Arc<Path>,
+    text: &str,
+    origins: &mut Origins,
+    report: &mut Report,
+) -> Map<String, Value> {
+    let (root, syntax_errors) = DeTable::parse_recoverable(text);
+    let line_ends: Vec<usize> = text.match_indices('\n').map(|(at, _)| at).collect();
+    let place_at = |offset: usize| Place::File {
+        path: path.clone(),
+        line: Some(1 + line_ends.partition_point(|end| *end < offset)),
+    };
+    syntax::report_errors(text, root.get_ref(), &syntax_errors, &place_at, report);
+    let mut converter = Converter {
+        place_at: &place_at,
+        syntax_errors: &syntax_errors,
+        origins,
+        report,
+    };
+    converter.table(root.get_ref(), ROOT.keys(), "")
+}
+
+/// Parses a variable or flag that sets the key at `steps`; returns the full key and the value. The text
+/// is read as TOML if that gives a value of the key's type, and otherwise as a string.
+pub(super) fn assignment(
+    steps: &[Step],
+    text: &str,
+    place: &Place,
+    origins: &mut Origins,
+    report: &mut Report,
+) -> Option<(String, Value)> {
+    let mut converter = Converter {
+        place_at: &|_| place.clone(),
+        syntax_errors: &[],
+        origins,
+        report,
+    };
+    let (key, shape) = converter.follow(steps)?;
+    let is_strings = |value: &DeValue<'_>| match value.as_array() {
+        Some(list) => shape.element().is_some() && list.iter().all(|it| it.get_ref().is_str()),
+        None => value.is_str(),
+    };
+    // A name such as `1234` is a string that looks like a number.
+    let value = DeValue::parse(text)
+        .ok()
+        .filter(|value| !accepts_string(shape) || is_strings(value.get_ref()))
+        .unwrap_or_else(|| Spanned::new(0..0, DeValue::String(text.into())));
+    let value = converter.value(&value, shape, &key)?;
+    Some((key, value))
+}
+
+struct Converter<'a> {
+    /// Returns the place of an offset in the text.
+    place_at: &'a dyn Fn(usize) -> Place,
+    syntax_errors: &'a [toml::de::Error],
+    origins: &'a mut Origins,
+    report: &'a mut Report,
+}
+
+impl Converter<'_> {
+    /// Returns the full key and the shape at the end of `steps`.
+    fn follow(&mut self, steps: &[Step]) -> Option<(String, &'static Shape)> {
+        let (mut key, mut shape) = (String::new(), &*ROOT);
+        for step in steps {
+            (key, shape) = match (step, shape) {
+                (Step::Key(name), Shape::Table(keys)) => {
+                    (full_key(&key, name), self.find(keys, &key, name, 0)?)
+                }
+                (Step::Index(index), Shape::List(element)) => {
+                    (format!("{key}[{index}]"), &**element)
+                }
+                (Step::Key(_), _) => {
+                    return self.wrong_type(&DeValue::Table(DeTable::new()), shape, &key, 0);
+                }
+                (Step::Index(_), _) => {
+                    return self.wrong_type(&DeValue::Array(DeArray::new()), shape, &key, 0);
+                }
+            };
+        }
+        Some((key, shape))
+    }
+
+    fn table(&mut self, table: &DeTable<'_>, keys: &[Key], key: &str) -> Map<String, Value> {
+        let entries = table.iter().filter_map(|(name, value)| {
+            if syntax::is_damaged(value, self.syntax_errors) {
+                return None;
+            }
+            let shape = self.find(keys, key, name.get_ref(), name.span().start)?;
+            let value = self.value(value, shape, &full_key(key, name.get_ref()))?;
+            Some((name.get_ref().to_string(), value))
+        });
+        entries.collect()
+    }
+
+    fn value(&mut self, value: &Spanned<DeValue<'_>>, shape: &Shape, key: &str) -> Option<Value> {
+        let offset = value.span().start;
+        let kind = match (shape, value.get_ref()) {
+            (_, DeValue::String(text)) if accepts_string(shape) => {
+                ValueKind::String(text.to_string())
+            }
+            (Shape::Boolean, DeValue::Boolean(value)) => ValueKind::Boolean(*value),
+            (Shape::Integer, found @ DeValue::Integer(integer)) => {
+                match i64::from_str_radix(integer.as_str(), integer.radix()) {
+                    Ok(integer) => ValueKind::I64(integer),
+                    Err(_) => return self.wrong_type(found, shape, key, offset),
+                }
+            }
+            (Shape::Table(keys), DeValue::Table(table)) => {
+                ValueKind::Table(self.table(table, keys, key))
+            }
+            (Shape::List(element), DeValue::Array(list)) => {
+                let entries = list.iter().enumerate().filter_map(|(index, entry)| {
+                    self.value(entry, element, &format!("{key}[{index}]"))
+                });
+                ValueKind::Array(entries.collect())
+            }
+            (_, found) => return self.wrong_type(found, shape, key, offset),
+        };
+        Some(self.origins.track((self.place_at)(offset), key, kind))
+    }
+
+    /// Returns the shape of the key `name` of `table`, or reports that it is unknown.
+    fn find<'k>(
+        &mut self,
+        keys: &'k [Key],
+        table: &str,
+        name: &str,
+        offset: usize,
+    ) -> Option<&'k Shape> {
+        if let Some(key) = keys.iter().find(|key| key.name == name) {
+            return Some(&key.shape);
+        }
+        let known: Vec<&str> = keys.iter().map(|key| key.name).collect();
+        // The quoted form of a name with unusual characters is far from all keys.
+        let remedy = match nearest(&full_key("", name), known.iter().copied()) {
+            Some(meant) => {
+                self.report.invalid_keys.insert(full_key(table, meant));
+                format!("did you mean {meant:?}?")
+            }
+            None => format!("the keys here are {}", known.join(", ")),
+        };
+        self.reject(&full_key(table, name), offset, "unknown key", &remedy)
+    }
+
+    fn wrong_type<T>(
+        &mut self,
+        found: &DeValue<'_>,
+        shape: &Shape,
+        key: &str,
+        offset: usize,
+    ) -> Option<T> {
+        let (expected, remedy): (&str, &str) = match shape {
+            Shape::String if found.is_array() || found.is_table() => {
+                ("a string", "write one value in quotes")
+            }
+            Shape::String => ("a string", "put it in quotes"),
+            Shape::Duration => (
+                "a duration",
+                "write it in quotes with a unit, as in \"30s\"",
+            ),
+            Shape::Size => ("a size", "write it in quotes with a unit, as in \"4MiB\""),
+            Shape::Integer if found.is_integer() => {
+                ("a 64-bit integer", "write a number of 1 to 18 digits")
+            }
+            Shape::Integer => ("an integer", "write a whole number without quotes"),
+            Shape::Boolean => ("a boolean", "write true or false without quotes"),
+            Shape::List(_) if shape.is_section() => {
+                ("a list of tables", &format!("write [[{key}]]"))
+            }
+            Shape::List(_) => ("a list", "write it as in [\"a\", \"b\"]"),
+            Shape::Table(_) if key.contains(['.', '[']) => ("a table", "write { key = value }"),
+            Shape::Table(_) => ("a table", &format!("write [{key}]")),
+        };
+        let what = format!("expected {expected}, got {}", describe(found));
+        self.reject(key, offset, &what, remedy)
+    }
+
+    fn reject<T>(&mut self, key: &str, offset: usize, what: &str, remedy: &str) -> Option<T> {
+        if self.report.errors.len() > ERRORS_MAX {
+            self.report.incomplete = true;
+        } else {
+            self.report
+                .error((self.place_at)(offset), key, what, remedy);
+        }
+        None
+    }
+}
+
+fn accepts_string(shape: &Shape) -> bool {
+    let single = shape.element().unwrap_or(shape);
+    matches!(single, Shape::String | Shape::Duration | Shape::Size)
+}
+
+fn describe(value: &DeValue<'_>) -> String {
+    match value {
+        DeValue::String(text) => quoted(&without_password(text)),
+        DeValue::Integer(number) => truncated(&number.to_string()),
+        DeValue::Float(number) => truncated(number.as_str()),
+        DeValue::Boolean(value) => value.to_string(),
+        DeValue::Datetime(datetime) => datetime.to_string(),
+        DeValue::Array(_) => "a list".to_owned(),
+        DeValue::Table(_) => "a table".to_owned(),
+    }
+}

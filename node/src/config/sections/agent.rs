@@ -1,0 +1,192 @@
+//! `[agent]` and `[[service]]`
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use certs::Credentials;
+use mesh_proto::allow::{AllowList, AllowRule};
+use mesh_proto::name::ServiceName;
+use mesh_proto::target::Target;
+use mesh_proto::wire::Protocol;
+
+use super::common::{CommonConfig, drain_deadline};
+use crate::config::checker::Checker;
+use crate::config::declare::settings;
+use crate::config::errors::quoted;
+use crate::config::key::Effect;
+use crate::config::reload::Reloaded;
+use crate::config::role::Role;
+use crate::config::setting::Setting;
+use crate::config::values::{
+    allow_list, dial_addresses, integer, name, parsed, strings, undialable, without_forms, word,
+};
+
+settings! {
+    /// The configuration of an agent.
+    #[derive(Debug, Clone)]
+    pub struct AgentConfig from AgentSection;
+
+    required {
+        /// A proxy or load balancer to dial first, or several; it announces the other proxies.
+        ///
+        /// A name is resolved at every attempt, and its addresses are tried in order.
+        proxies: Vec<String> => dial_addresses(64)
+            .not_empty()
+            .and_then(require_dialable)
+            .example(r#"["lb.example.com:7443"]"#)
+            .hint("a load balancer or the proxies themselves")
+            .live(),
+    }
+    optional {
+        /// The number of proxies to connect to; 0 is every proxy.
+        connection_count: Option<u32> = None =>
+            integer(0..=1024).optional().if_absent("as the proxies announce, else 0").live(),
+        /// The only targets that this agent may dial.
+        ///
+        /// An empty list causes a warning when a config is loaded.
+        allow: AllowList = AllowList::default() =>
+            allow_list().if_absent("the addresses of the services").live(),
+    }
+    other_keys {
+        /// The time for which streams continue after a signal; they are then cut.
+        drain_deadline: Duration => drain_deadline(),
+    }
+    other_fields {
+        /// The settings that both roles have.
+        common: CommonConfig,
+        /// The services that the agent announces.
+        services: Vec<ServiceConfig>,
+    }
+}
+
+settings! {
+    /// A service that an agent announces by name.
+    #[derive(Debug, Clone, PartialEq, Eq)]
+    pub struct ServiceConfig from ServiceSection;
+
+    required {
+        /// The name in `service:NAME`, unique on this agent.
+        name: ServiceName => name("a service name").example(r#""web""#).live(),
+        /// The target that the agent dials: `host:port`, `[v6]:port` or `unix:/path`.
+        ///
+        /// If `agent.allow` is set, it must permit the target.
+        address: Target => service_address().example(r#""127.0.0.1:8125""#).live(),
+    }
+    optional {
+        /// The protocol of the target, which the agent announces to the proxies.
+        protocol: Protocol = Protocol::Tcp =>
+            word([("tcp", Protocol::Tcp), ("http", Protocol::Http), ("https", Protocol::Https)]).live(),
+    }
+}
+
+impl AgentConfig {
+    /// Configures an agent with the identity in `credentials` that dials `proxies`. It has no services
+    /// and allows no target.
+    #[must_use]
+    pub fn new(credentials: Arc<Credentials>, proxies: Vec<String>) -> Self {
+        Self::with_defaults(proxies, CommonConfig::new(credentials), Vec::new())
+    }
+
+    /// Returns this config with the changes of `new` that a running agent can apply. `new` has the same
+    /// identity.
+    pub(crate) fn apply_reload(&self, mut new: Self) -> (Self, Reloaded) {
+        let mut report = Reloaded::default();
+        self.common
+            .reload(&mut new.common, Role::Agent, &mut report);
+        self.reload_keys(&mut new, "agent", &mut report);
+        report.compare(
+            "service".into(),
+            Effect::AtOnce,
+            &self.services,
+            &mut new.services,
+        );
+        (new, report)
+    }
+}
+
+impl AgentSection {
+    pub(super) fn validate(
+        mut self,
+        check: &mut Checker<'_>,
+        common: Option<CommonConfig>,
+        services: Vec<ServiceSection>,
+    ) -> Option<AgentConfig> {
+        check_unique_names(check, &services);
+        let services: Vec<_> = services.into_iter().map(ServiceSection::build).collect();
+        let allow = self.allow.as_mut()?;
+        for (index, service) in services.iter().enumerate() {
+            let Some(ServiceConfig { address, .. }) = service else {
+                continue;
+            };
+            if !check.is_set("agent.allow") {
+                // The text of a target is the rule that permits only that target.
+                allow.0.extend(address.to_string().parse::<AllowRule>());
+            } else if !may_permit(allow, address) {
+                check.error(
+                    &format!("service[{index}].address"),
+                    format!("\"{address}\" is not permitted by agent.allow"),
+                    format!("add \"{address}\" to agent.allow"),
+                );
+            }
+        }
+        check.show("agent.allow", strings(&allow.0));
+        if allow.0.is_empty() {
+            check.warn("agent.allow", "nothing is allowed: this agent connects, and refuses every dial; list its targets, as in --allow 127.0.0.1:22 or allow = [\"127.0.0.1:22\"]");
+        }
+        let common = CommonConfig {
+            drain_deadline: self.drain_deadline?,
+            ..common?
+        };
+        self.build(common, services.into_iter().collect::<Option<_>>()?)
+    }
+}
+
+fn check_unique_names(check: &mut Checker<'_>, services: &[ServiceSection]) {
+    let mut indexes = BTreeMap::new();
+    for (index, service) in services.iter().enumerate() {
+        if let Some(name) = &service.name
+            && let Some(first) = indexes.insert(name, index)
+        {
+            check.error(
+                &format!("service[{index}].name"),
+                format!("\"{name}\" is the name of service[{first}] too"),
+                "give every service a name of its own",
+            );
+        }
+    }
+}
+
+/// Host names are not checked, because they are resolved only when they are dialled.
+fn may_permit(allow: &AllowList, target: &Target) -> bool {
+    match target {
+        Target::Address(address) => allow.permits_address(*address),
+        Target::Unix(path) => allow.permits_unix(path),
+        Target::Host { .. } | Target::Service(_) => true,
+    }
+}
+
+/// Rejects a list in which no address can be dialled.
+fn require_dialable(
+    check: &mut Checker<'_>,
+    key: &str,
+    proxies: Vec<String>,
+) -> Option<Vec<String>> {
+    if proxies.iter().any(|text| undialable(text).is_none()) {
+        return Some(proxies);
+    }
+    let first = proxies.first()?;
+    let what = format!("{} cannot be dialled", quoted(first));
+    check.reject(&format!("{key}[0]"), what, undialable(first)?)
+}
+
+fn service_address() -> Setting<Target> {
+    const FORMS: &str = "write host:port, [v6]:port or unix:/path";
+    parsed::<Target>("an address", |error| {
+        format!("{}; {FORMS}", without_forms(&error.rule))
+    })
+    .and_then(|check, key, target| match target {
+        Target::Service(_) => check.reject(key, "is itself a service", FORMS),
+        Target::Address(_) | Target::Host { .. } | Target::Unix(_) => Some(target),
+    })
+}

@@ -1,0 +1,123 @@
+//! The settings that both roles have.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use certs::{Credentials, Identity};
+use mesh_proto::name::{Cluster, NodeName};
+
+use super::admin::{AdminConfig, MetricsConfig};
+use super::log::LogConfig;
+use super::quic::QuicConfig;
+use super::tls::TlsSection;
+use crate::config::key::full_key;
+use crate::config::reload::Reloaded;
+use crate::config::role::Role;
+use crate::config::setting::Setting;
+use crate::config::values::{duration, millis, seconds};
+
+const DEFAULT_DRAIN_DEADLINE: Duration = seconds(30);
+
+/// The settings that both roles have.
+#[derive(Debug, Clone)]
+pub struct CommonConfig {
+    /// The name of this node; it equals the name in its certificate.
+    pub name: NodeName,
+    /// The trust domain; it equals the cluster in the certificate.
+    pub cluster: Cluster,
+    /// The node's identity and the authority that it trusts.
+    pub credentials: Arc<Credentials>,
+    /// Identities that may not connect to this node, even with a valid certificate.
+    pub denied: BTreeSet<Identity>,
+    /// QUIC limits and timers.
+    pub quic: QuicConfig,
+    /// The log filter and format.
+    pub log: LogConfig,
+    /// The metrics listener, if any.
+    pub metrics: Option<MetricsConfig>,
+    /// The admin listener, if any.
+    pub admin: Option<AdminConfig>,
+    /// The time limit for the shutdown after a signal; the node then cuts the remaining streams.
+    pub drain_deadline: Duration,
+}
+
+impl CommonConfig {
+    /// Configures a node with the identity in `credentials` and defaults for all other settings.
+    #[must_use]
+    pub fn new(credentials: Arc<Credentials>) -> Self {
+        Self {
+            name: credentials.identity().name.clone(),
+            cluster: credentials.identity().cluster.clone(),
+            credentials,
+            denied: BTreeSet::new(),
+            quic: QuicConfig::default(),
+            log: LogConfig::default(),
+            metrics: None,
+            admin: None,
+            drain_deadline: DEFAULT_DRAIN_DEADLINE,
+        }
+    }
+
+    /// Reports the keys in which `new` differs, and reverts those that need a restart.
+    pub(super) fn reload(&self, new: &mut Self, role: Role, report: &mut Reloaded) {
+        // The caller has checked that the identity is the same.
+        new.name.clone_from(&self.name);
+        new.cluster.clone_from(&self.cluster);
+        if self.credentials.chain() != new.credentials.chain() {
+            report.changed.push("tls.cert".into());
+        }
+        if !self.credentials.has_authorities_of(&new.credentials) {
+            report.changed.push("tls.ca".into());
+        }
+        TlsSection::deny().reload(&self.denied, &mut new.denied, "tls", report);
+        self.quic.reload_keys(&mut new.quic, "quic", report);
+        self.log.reload_keys(&mut new.log, "log", report);
+        reload_listener(
+            self.metrics.as_ref(),
+            &mut new.metrics,
+            "metrics",
+            report,
+            MetricsConfig::reload_keys,
+        );
+        reload_listener(
+            self.admin.as_ref(),
+            &mut new.admin,
+            "admin",
+            report,
+            AdminConfig::reload,
+        );
+        drain_deadline().reload(
+            &self.drain_deadline,
+            &mut new.drain_deadline,
+            role.as_str(),
+            report,
+        );
+    }
+}
+
+/// The key `drain_deadline`, which each role has in its own section.
+pub(super) fn drain_deadline() -> Setting<Duration> {
+    duration(millis(1)..=seconds(24 * 3600))
+        .or(DEFAULT_DRAIN_DEADLINE)
+        .named("drain_deadline")
+        .live()
+}
+
+/// Reloads the section of an optional listener. Adding or removing it needs a restart.
+fn reload_listener<T: Clone>(
+    running: Option<&T>,
+    new: &mut Option<T>,
+    table: &str,
+    report: &mut Reloaded,
+    reload: fn(&T, &mut T, &str, &mut Reloaded),
+) {
+    match (running, new) {
+        (Some(running), Some(new)) => reload(running, new, table, report),
+        (None, None) => {}
+        (_, new) => {
+            report.needs_restart.push(full_key(table, "listen"));
+            *new = running.cloned();
+        }
+    }
+}

@@ -1,0 +1,85 @@
+//! `[[grant]]`
+
+use std::collections::BTreeSet;
+use std::fmt::Display;
+use std::str::FromStr;
+
+use mesh_proto::grant::{AgentPattern, Grant, InvalidPattern, May, TargetPattern, WhoPattern};
+
+use crate::config::checker::Checker;
+use crate::config::declare::section;
+use crate::config::key::full_key;
+use crate::config::setting::Setting;
+use crate::config::values::{parsed, strings, word};
+
+section! {
+    GrantSection {
+        /// The principals that get the rights.
+        who: Vec<WhoPattern> => patterns("a principal pattern").example(r#"["user:alice"]"#).live(),
+        /// The rights: any of `read`, `dial`, `tunnel` and `admin`.
+        ///
+        /// `dial` permits dials. The others apply to the admin API, so only users can use them: `read`
+        /// (status, peers, routes, tunnels), `tunnel` (change tunnels) and `admin` (drain).
+        may: BTreeSet<May> => word(May::ALL.map(|right| (right.as_str(), right)))
+            .list()
+            .not_empty()
+            .map(BTreeSet::from_iter)
+            .shown(|rights| strings(rights))
+            .example(r#"["dial"]"#)
+            .live(),
+        /// The agents whose targets the principals may dial.
+        agents: Option<Vec<AgentPattern>> => patterns("an agent pattern")
+            .optional()
+            .if_absent("every agent")
+            .example(r#"["db-*"]"#)
+            .hint("or leave it out for every agent")
+            .live(),
+        /// The targets that the principals may dial.
+        targets: Option<Vec<TargetPattern>> => patterns("a target pattern")
+            .optional()
+            .if_absent("every target")
+            .example(r#"["service:web"]"#)
+            .hint("or leave it out for every target")
+            .live(),
+    }
+}
+
+impl GrantSection {
+    pub(super) fn validate(self, check: &mut Checker<'_>, table: &str) -> Option<Grant> {
+        let may = self.may?;
+        for key in [full_key(table, "agents"), full_key(table, "targets")] {
+            if check.is_set(&key) && !may.contains(&May::Dial) {
+                let what = "restricts dials, and this grant does not give \"dial\"";
+                check.error(&key, what, "remove it, or add \"dial\" to may");
+            }
+        }
+        let who = self.who?;
+        let user_rights: Vec<String> = may
+            .iter()
+            .filter(|right| **right != May::Dial)
+            .map(|right| format!("\"{right}\""))
+            .collect();
+        if !user_rights.is_empty() && !who.iter().any(|pattern| pattern.kind() == "user") {
+            let rights = user_rights.join(", ");
+            let warning = format!("only users can use {rights}, and this grant names no user");
+            check.warn(&full_key(table, "who"), &warning);
+        }
+        Some(Grant {
+            who,
+            may,
+            agents: self.agents?,
+            targets: self.targets?,
+        })
+    }
+}
+
+/// An empty list is rejected: it would match nothing, while an absent one matches everything.
+fn patterns<T: FromStr<Err = InvalidPattern> + Display + 'static>(
+    noun: &'static str,
+) -> Setting<Vec<T>> {
+    let remedy = "use patterns with a star, networks and port ranges, or several grants";
+    parsed::<T>(noun, |error| error.rule)
+        .list()
+        .at_most(256, remedy)
+        .not_empty()
+}

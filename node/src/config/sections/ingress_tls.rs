@@ -1,0 +1,125 @@
+//! `tls` of an ingress, and files of certificates.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use certs::Inspection;
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::sign::CertifiedKey;
+
+use crate::config::checker::Checker;
+use crate::config::declare::section;
+use crate::config::key::full_key;
+use crate::config::values::path;
+
+/// The most certificates of one file.
+const CERTIFICATES_MAX: usize = 512;
+
+/// The certificate of an ingress, loaded and checked.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct IngressTls {
+    /// The chain, leaf first.
+    pub chain: Vec<CertificateDer<'static>>,
+    /// The private key.
+    pub key: Arc<PrivateKeyDer<'static>>,
+    /// The expiry of the leaf, in Unix seconds.
+    pub not_after: i64,
+}
+
+section! {
+    IngressTlsSection {
+        /// The certificate of the ingress.
+        cert: PathBuf => path().example(r#""web.pem""#).live_for_new_connections(),
+        /// The private key of the certificate.
+        key: PathBuf => path().example(r#""web.key""#).live_for_new_connections(),
+    }
+}
+
+/// Loads the certificate and key of an ingress, and checks that they belong together.
+pub(super) fn load(
+    check: &mut Checker<'_>,
+    table: &str,
+    section: IngressTlsSection,
+) -> Option<IngressTls> {
+    let (at_cert, at_key) = (full_key(table, "cert"), full_key(table, "key"));
+    let chain = section
+        .cert
+        .as_ref()
+        .and_then(|path| load_certificates(check, &at_cert, path));
+    let key = load_private_key(check, &at_key, section.key.as_ref()?)?;
+    let (chain, cert_path, key_path) = (chain?, section.cert?, section.key?);
+    let (cert_path, key_path) = (cert_path.display(), key_path.display());
+
+    let signing = match certs::provider()
+        .key_provider
+        .load_private_key(key.clone_key())
+    {
+        Ok(signing) => signing,
+        Err(error) => {
+            let what = format!("{key_path} cannot be used: {error}");
+            return check.reject(
+                &at_key,
+                what,
+                "use a key of RSA, ECDSA or Ed25519 in PKCS#8",
+            );
+        }
+    };
+    if let Err(error) = CertifiedKey::new(chain.clone(), signing).keys_match() {
+        let (at, what) = if matches!(error, rustls::Error::InconsistentKeys(_)) {
+            (
+                at_key,
+                format!("{key_path} does not match the certificate in {cert_path}"),
+            )
+        } else {
+            (at_cert, format!("{cert_path} cannot be used: {error}"))
+        };
+        return check.reject(&at, what, "name a certificate and its own key");
+    }
+    // `load_certificates` has checked that the leaf exists and can be inspected.
+    let not_after = Inspection::of(chain.first()?).ok()?.not_after;
+    check.warn_if_expiring(&at_cert, not_after, "renew it");
+    Some(IngressTls {
+        chain,
+        key: Arc::new(key),
+        not_after,
+    })
+}
+
+/// Returns the certificates in the file that `key` names, at least one.
+pub(super) fn load_certificates(
+    check: &mut Checker<'_>,
+    key: &str,
+    path: &Path,
+) -> Option<Vec<CertificateDer<'static>>> {
+    let pem = check.read_pem(key, path)?;
+    let parsed = CertificateDer::pem_slice_iter(&pem).take(CERTIFICATES_MAX + 1);
+    let why = match parsed.collect::<Result<Vec<_>, _>>() {
+        Err(error) => error.to_string(),
+        Ok(all) if all.is_empty() => "it contains none".into(),
+        Ok(all) if all.len() > CERTIFICATES_MAX => {
+            format!("there are more than {CERTIFICATES_MAX}")
+        }
+        Ok(all) if all.iter().any(|one| Inspection::of(one).is_err()) => "one is damaged".into(),
+        Ok(all) => return Some(all),
+    };
+    let what = format!("{} cannot be read as certificates: {why}", path.display());
+    check.reject(key, what, "name a PEM file with BEGIN CERTIFICATE in it")
+}
+
+fn load_private_key(
+    check: &mut Checker<'_>,
+    key: &str,
+    path: &Path,
+) -> Option<PrivateKeyDer<'static>> {
+    let pem = check.read_pem(key, path)?;
+    check.warn_if_readable(key, path);
+    PrivateKeyDer::from_pem_slice(&pem).ok().or_else(|| {
+        let what = format!("{} holds no private key", path.display());
+        check.reject(
+            key,
+            what,
+            "name a PEM file with BEGIN PRIVATE KEY in it, not encrypted",
+        )
+    })
+}

@@ -1,0 +1,87 @@
+//! `join`: one file that replaces `[tls]` and the addresses to dial.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use certs::{Credentials, CredentialsError, Kind, PEM_BYTES_MAX};
+use rustls::pki_types::UnixTime;
+
+use super::tls::{CredentialsProblem, LoadedCredentials};
+use crate::config::checker::Checker;
+use crate::config::join::{JoinFile, JoinFileError};
+use crate::config::role::Role;
+use crate::config::values::parse_dial_address;
+
+const KEY: &str = "join";
+
+/// Loads the join file, and sets absent keys from it: the role, and the proxies of an agent or the peers
+/// of a proxy.
+pub(super) fn load(check: &mut Checker<'_>, path: PathBuf) -> Option<LoadedCredentials> {
+    for key in ["tls.ca", "tls.cert", "tls.key"] {
+        if check.is_set(key) {
+            let what = "is set, but join is too, and its file contains one";
+            check.error(key, what, "remove one of the two");
+        }
+    }
+    let Some((credentials, proxies)) = read(check, &path) else {
+        // The file may contain the missing values.
+        check.ignore_missing_keys();
+        return None;
+    };
+    let (role, proxies_key) = match credentials.identity().kind {
+        Kind::Proxy => (Role::Proxy, "proxy.peers"),
+        Kind::Agent => (Role::Agent, "agent.proxies"),
+        Kind::User => {
+            return check.reject(
+                KEY,
+                format!("{path:?} has the identity of a user, but a node is a proxy or an agent"),
+                "create one with `node certs bundle agent NAME`",
+            );
+        }
+    };
+    check.set_if_absent("role", role.as_str());
+    // A role that differs from the certificate's is reported by `for_role`.
+    if check.written("role")? == role.as_str() {
+        check.set_if_absent(proxies_key, proxies);
+    }
+    Some(LoadedCredentials {
+        credentials,
+        cert_path: path,
+        cert_key: KEY,
+        ca_key: KEY,
+    })
+}
+
+fn read(check: &mut Checker<'_>, path: &Path) -> Option<(Credentials, Vec<String>)> {
+    let text = check.read_text(KEY, path, PEM_BYTES_MAX)?;
+    check.warn_if_readable(KEY, path);
+    let file = match JoinFile::from_text(&text) {
+        Ok(file) => file,
+        Err(JoinFileError { line, what, remedy }) => {
+            let line = line.map(|line| format!(":{line}")).unwrap_or_default();
+            return check.reject(KEY, format!("{}{line} {what}", path.display()), remedy);
+        }
+    };
+    match credentials_at(&file, path, check.now) {
+        Ok(credentials) => {
+            for address in &file.proxies {
+                parse_dial_address(check, KEY, address)?;
+            }
+            Some((credentials, file.proxies))
+        }
+        Err(error) => check.reject(
+            KEY,
+            CredentialsProblem::of(&error, path, path).what,
+            "make a new file with `node certs bundle`, or check this host's clock",
+        ),
+    }
+}
+
+/// Returns the credentials of `file` if they are valid at `now`, in Unix seconds.
+fn credentials_at(file: &JoinFile, path: &Path, now: i64) -> Result<Credentials, CredentialsError> {
+    let [ca, cert, key] = [&file.ca, &file.cert, &file.key].map(String::as_bytes);
+    let credentials = Credentials::from_pem_of(path, ca, cert, key)?;
+    let now = u64::try_from(now).map_err(|_| CredentialsError::NoClock)?;
+    credentials.check_time(UnixTime::since_unix_epoch(Duration::from_secs(now)))?;
+    Ok(credentials)
+}

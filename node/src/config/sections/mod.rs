@@ -1,0 +1,279 @@
+//! The declaration of every key, one file per section, with the rules between keys. This file has the
+//! top level of a config.
+
+pub(super) mod admin;
+pub(super) mod agent;
+pub(super) mod auth;
+pub(super) mod common;
+mod denied;
+mod grant;
+pub(super) mod ingress;
+pub(super) mod ingress_kind;
+pub(super) mod ingress_tls;
+mod join;
+pub(super) mod log;
+pub(super) mod proxy;
+pub(super) mod quic;
+mod store;
+mod tls;
+pub(super) mod trust;
+
+use std::fmt::Display;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::sync::{Arc, LazyLock};
+
+use certs::Credentials;
+use mesh_proto::name::{Cluster, NodeName};
+
+use self::admin::{AdminConfig, MetricsConfig, MetricsSection};
+use self::agent::{AgentConfig, AgentSection, ServiceSection};
+use self::common::CommonConfig;
+use self::grant::GrantSection;
+use self::ingress::IngressSection;
+use self::log::{LogConfig, LogSection};
+use self::proxy::{ProxyConfig, ProxySection};
+use self::quic::QuicSection;
+use self::store::StoreSection;
+use self::tls::TlsSection;
+use self::trust::TrustSection;
+use crate::config::checker::Checker;
+use crate::config::declare::{Section as _, section};
+use crate::config::key::Shape;
+use crate::config::role::Role;
+use crate::config::values::{name, path, table, tables, word};
+
+/// The configuration of a node, by role.
+#[derive(Debug, Clone)]
+pub enum NodeConfig {
+    /// `role = "proxy"`.
+    Proxy(Box<ProxyConfig>),
+    /// `role = "agent"`.
+    Agent(Box<AgentConfig>),
+}
+
+impl NodeConfig {
+    /// The settings that both roles have.
+    #[must_use]
+    pub fn common(&self) -> &CommonConfig {
+        match self {
+            Self::Proxy(proxy) => &proxy.common,
+            Self::Agent(agent) => &agent.common,
+        }
+    }
+}
+
+/// The most ingresses of a proxy.
+const INGRESSES_MAX: usize = 256;
+
+/// The shape of a whole config file.
+pub(super) static ROOT: LazyLock<Shape> = LazyLock::new(|| Shape::Table(RootSection::keys()));
+
+section! {
+    RootSection {
+        /// The role of this node.
+        role: Role => word([Role::Proxy, Role::Agent].map(|role| (role.as_str(), role)))
+            .example(r#""proxy""#)
+            .hint(r#"or role = "agent", or start with --role"#),
+        /// The name of this node; it must equal the one in the certificate.
+        name: Option<NodeName> => name("a name").optional().if_absent("from the certificate"),
+        /// The cluster of this node; it must equal the one in the certificate.
+        cluster: Option<Cluster> => name("a cluster").optional().if_absent("from the certificate"),
+        /// A file of `node certs bundle`, in place of `ca`, `cert` and `key` in `[tls]`.
+        join: Option<PathBuf> => path().optional().live_for_new_connections(),
+        /// Further config files, or directories of them, which override this file.
+        include: Vec<PathBuf> => path().list().or(Vec::new()).live(),
+        /// The identity of this node, and the authority that it trusts.
+        tls: TlsSection => table(),
+        /// Limits and timers of the connections between nodes.
+        quic: QuicSection => table(),
+        /// The settings of a proxy.
+        proxy: ProxySection => table().only(Role::Proxy),
+        /// The settings of an agent.
+        agent: AgentSection => table().only(Role::Agent),
+        /// A name for a target of an agent: users request `service:NAME`.
+        service: Vec<ServiceSection> =>
+            tables(mesh_proto::wire::SERVICES_MAX, "split them over several agents").only(Role::Agent),
+        /// A listener of a proxy for users.
+        ingress: Vec<IngressSection> => tables(INGRESSES_MAX, "split them over several proxies").only(Role::Proxy),
+        /// Rights at a proxy, in addition to the defaults.
+        // The limit exists because each dial is compared with all grants.
+        grant: Vec<GrantSection> =>
+            tables(1024, "put principals with the same rights into one, and use patterns")
+                .only(Role::Proxy),
+        /// The store of a proxy for tunnels to other clusters.
+        store: Option<StoreSection> => table().optional().only(Role::Proxy),
+        /// Another cluster, whose proxies may connect to this proxy.
+        trust: Vec<TrustSection> => tables(4096, "remove those that are not needed").only(Role::Proxy),
+        /// The log filter and format.
+        log: LogConfig => table().and_then(|_, _, log: LogSection| log.build()),
+        /// The listener for `/metrics`, `/healthz` and `/readyz`; without the section there is none.
+        metrics: Option<MetricsConfig> =>
+            table().and_then(|_, _, metrics: MetricsSection| metrics.build()).optional(),
+        /// The listener for the admin API; without the section there is none.
+        admin: Option<AdminConfig> => table().and_then(admin::validate).optional(),
+    }
+}
+
+/// Reads all sections. The result is valid only if no error was reported.
+pub(super) fn read(check: &mut Checker<'_>) -> Option<NodeConfig> {
+    // The join file comes first, because it sets the role and other keys.
+    let join_file = RootSection::join().read(check, "").flatten();
+    let joined = join_file.map(|path| join::load(check, path));
+    let role = RootSection::role().read(check, "");
+    let credentials = joined
+        .unwrap_or_else(|| tls::load(check))
+        .and_then(|loaded| loaded.for_role(check, role));
+    let common = read_common(check, credentials.clone(), role);
+
+    let mut config = None;
+    let mut listeners = Vec::new();
+    if should_read(check, Role::Proxy, role) {
+        let proxy = read_proxy(check, common.clone(), credentials.as_deref());
+        config = proxy.map(|proxy| NodeConfig::Proxy(Box::new(proxy)));
+        let count = check.list_len("ingress").min(INGRESSES_MAX);
+        listeners.extend((0..count).map(|index| format!("ingress[{index}].listen")));
+    }
+    if should_read(check, Role::Agent, role) {
+        let agent = RootSection::agent().read(check, "")?;
+        let services = RootSection::service().read(check, "");
+        let agent = agent.validate(check, common, services.unwrap_or_default());
+        config = agent.map(|agent| NodeConfig::Agent(Box::new(agent)));
+    }
+    listeners.extend(["metrics.listen".into(), "admin.listen".into()]);
+    check_listeners(check, &listeners);
+    role.and(config)
+}
+
+/// Whether the sections of `owner` are read for a node with `role`. Reports those of the other role,
+/// because they would have no effect.
+fn should_read(check: &mut Checker<'_>, owner: Role, role: Option<Role>) -> bool {
+    let mut sections = ROOT.keys().iter().filter(|key| key.role == Some(owner));
+    let Some(role) = role else {
+        // Check the written sections nevertheless, for errors that do not depend on the role.
+        check.ignore_missing_keys();
+        return sections.any(|section| check.is_set(section.name));
+    };
+    for section in sections {
+        if role != owner && check.is_set(section.name) {
+            let header = section.header();
+            let what = format!("{header} is for role {owner}, and this node's role is {role}");
+            check.error(
+                section.name,
+                what,
+                "remove the section, or correct the role",
+            );
+        }
+    }
+    role == owner
+}
+
+fn read_common(
+    check: &mut Checker<'_>,
+    credentials: Option<Arc<Credentials>>,
+    role: Option<Role>,
+) -> Option<CommonConfig> {
+    let name = RootSection::name().read(check, "");
+    let cluster = RootSection::cluster().read(check, "");
+    let quic = RootSection::quic().read(check, "")?.validate(check, role);
+    let log = RootSection::log().read(check, "");
+    let metrics = RootSection::metrics().read(check, "");
+    let admin = RootSection::admin().read(check, "");
+
+    let mut common = CommonConfig::new(credentials?);
+    check_certified(check, "name", name.flatten(), &common.name);
+    check_certified(check, "cluster", cluster.flatten(), &common.cluster);
+    if let Some(path) = TlsSection::deny().read(check, "tls")? {
+        common.denied = denied::load(check, &path, common.credentials.identity())?;
+    }
+    Some(CommonConfig {
+        quic: quic?,
+        log: log?,
+        metrics: metrics?,
+        admin: admin?,
+        ..common
+    })
+}
+
+fn read_proxy(
+    check: &mut Checker<'_>,
+    common: Option<CommonConfig>,
+    own: Option<&Credentials>,
+) -> Option<ProxyConfig> {
+    check.set_if_absent("proxy.group", proxy::DEFAULT_GROUP);
+    let proxy = RootSection::proxy().read(check, "")?;
+    proxy.check_rules(check);
+    let store = match RootSection::store().read(check, "")? {
+        Some(store) => store.validate(check, &proxy).map(Some),
+        None => Some(None),
+    };
+    let grants = RootSection::grant().read(check, "");
+    let grants = validate_each("grant", grants, |table, grant| grant.validate(check, table));
+    let trust = RootSection::trust().read(check, "");
+    let trust = trust.and_then(|entries| trust::validate(check, entries, own));
+    let ingresses = RootSection::ingress().read(check, "");
+    let ingresses = validate_each("ingress", ingresses, |table, ingress| {
+        let ingress = ingress.validate(check, table)?;
+        ingress
+            .kind
+            .check_cluster(check, table, &own?.identity().cluster, trust.as_ref()?);
+        Some(ingress)
+    });
+    let common = CommonConfig {
+        drain_deadline: proxy.drain_deadline?,
+        ..common?
+    };
+    proxy.build(common, ingresses?, grants?, store?, trust?)
+}
+
+/// Validates every table of `list`, also after an error; `validate` gets the full key of the table.
+fn validate_each<S, T>(
+    list: &str,
+    tables: Option<Vec<S>>,
+    mut validate: impl FnMut(&str, S) -> Option<T>,
+) -> Option<Vec<T>> {
+    let results: Vec<Option<T>> = (0..)
+        .zip(tables?)
+        .map(|(index, table)| validate(&format!("{list}[{index}]"), table))
+        .collect();
+    results.into_iter().collect()
+}
+
+/// Checks that a written name equals the one in the certificate, which is the effective one.
+fn check_certified<T: PartialEq + Display>(
+    check: &mut Checker<'_>,
+    key: &str,
+    written: Option<T>,
+    certified: &T,
+) {
+    check.show(key, certified.to_string());
+    if let Some(written) = written.filter(|written| written != certified) {
+        check.error(
+            key,
+            format!("\"{written}\" differs from the certificate, which has \"{certified}\""),
+            "correct it or leave it out, or use another certificate (`node certs issue`)",
+        );
+    }
+}
+
+/// Reports conflicts between the TCP addresses at `keys`.
+fn check_listeners(check: &mut Checker<'_>, keys: &[String]) {
+    let listeners: Vec<(&String, SocketAddr)> = keys
+        .iter()
+        .filter_map(|key| Some((key, check.written(key)?.as_str()?.parse().ok()?)))
+        .collect();
+    for (index, (key, address)) in listeners.iter().enumerate() {
+        let mut earlier = listeners.iter().take(index);
+        if let Some((other_key, other)) = earlier.find(|(_, other)| overlap(*address, *other)) {
+            let what = format!("{address} is taken by {other_key} ({other})");
+            check.error(key, what, "choose another port for one of them");
+        }
+    }
+}
+
+/// Whether two addresses conflict. Port 0 is any free port.
+fn overlap(a: SocketAddr, b: SocketAddr) -> bool {
+    let same_ip = a.ip() == b.ip()
+        || (a.is_ipv4() == b.is_ipv4() && (a.ip().is_unspecified() || b.ip().is_unspecified()));
+    a.port() == b.port() && a.port() != 0 && same_ip
+}

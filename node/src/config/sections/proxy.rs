@@ -1,0 +1,213 @@
+//! `[proxy]`
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use certs::Credentials;
+use mesh_proto::allow::AllowList;
+use mesh_proto::grant::Grant;
+use mesh_proto::name::{Generation, Group, NodeName};
+
+use super::common::{CommonConfig, drain_deadline};
+use super::ingress::{self, IngressConfig};
+use super::trust::{self, TrustConfig};
+use crate::config::checker::Checker;
+use crate::config::declare::settings;
+use crate::config::key::Effect;
+use crate::config::reload::Reloaded;
+use crate::config::role::Role;
+use crate::config::setting::Setting;
+use crate::config::units::format_duration;
+use crate::config::values::{
+    allow_list, dial_addresses, duration, integer, millis, name, path, seconds, word,
+};
+use crate::store::StoreUrl;
+
+/// The default of `proxy.group` in files; [`ProxyConfig::new`] requires a group.
+pub(super) const DEFAULT_GROUP: &str = "default";
+
+settings! {
+    /// The configuration of a proxy.
+    #[derive(Debug, Clone)]
+    pub struct ProxyConfig from ProxySection;
+
+    required {
+        /// The deployment that this proxy belongs to; agents log it.
+        group: Group => name("a group").if_absent(r#"`"default"`"#),
+    }
+    optional {
+        /// The rollout number of the deployment; agents move to the highest one.
+        ///
+        /// An agent moves once it is connected to as many proxies of that generation as of older ones.
+        generation: Generation = Generation(0) =>
+            integer(0..=i64::MAX).map(Generation).shown(|generation| generation.0),
+        /// Other proxies of the cluster; one is enough to discover the rest.
+        ///
+        /// A name may resolve to several proxies, and an address may be a load balancer: the proxy
+        /// contacts it again from another port each time, first after a second and then every 30 s. A
+        /// balancer that hashes only source addresses always leads to the same peer: list several then.
+        peers: Vec<String> = Vec::new() => dial_addresses(256),
+        /// The longest time that `/readyz` waits for the agents of all live peers.
+        ///
+        /// It applies only with `peers`.
+        join_deadline: Duration = seconds(10) => duration(Duration::ZERO..=seconds(600)),
+        /// The time after a signal in which the proxy still serves while `/readyz` fails.
+        ///
+        /// A load balancer must notice within it. It must be under `drain_deadline`.
+        drain_notice: Duration = seconds(5) => duration(Duration::ZERO..=seconds(3600)).live(),
+        /// The time limit of a dial, from the user's request to the connected target.
+        dial_deadline: Duration = seconds(10) => duration(millis(100)..=seconds(300)).live(),
+        /// The highest rate at which agents that lost a proxy dial a remaining one.
+        ///
+        /// Each agent chooses its time at random, so the mean rate is six standard deviations lower: 131
+        /// per second for 200, and 16 for 40.
+        reconnects_per_second: u32 = 200 => integer(1..=1_000_000).live(),
+        /// The connection count of agents that do not set their own; 0 is every proxy.
+        agent_connection_count: Option<u32> = None =>
+            integer(0..=1024).optional().if_absent("not announced").live(),
+        /// The policy for a second process that connects under an agent's name.
+        ///
+        /// `newest`: both stay connected, and the newest is dialled. `refuse`: the second is refused until
+        /// the first has disconnected, which takes `idle_timeout` if it was killed. Two that run for
+        /// longer than that cause a warning, are counted, and appear in `node status`.
+        duplicate_names: DuplicateNames = DuplicateNames::Newest =>
+            word([("newest", DuplicateNames::Newest), ("refuse", DuplicateNames::Refuse)]).live(),
+        /// The agents that should be connected, from a file with one name per line.
+        ///
+        /// The file may have `#` comments, and at most 1 MiB. `node status` lists the agents that are
+        /// connected to no proxy, and `mesh_proxy_agents_missing` counts them.
+        expected_agents: BTreeSet<NodeName> = BTreeSet::new() =>
+            agents_file().named("expected_agents_file").live(),
+        /// The directory that keeps the epoch and the QUIC keys across restarts.
+        ///
+        /// It is created if missing (0700), and locked against a second process. With it, agents notice a
+        /// restart with their next packet (within `keepalive`); without it, after `idle_timeout`. It may
+        /// be removed, restored or added between two starts. A proxy that cannot write it still runs, and
+        /// `node status` shows the reason.
+        state_dir: Option<PathBuf> = None => directory().optional(),
+        /// The targets that this proxy dials itself, without an agent.
+        ///
+        /// Users, tokens, ingresses and (with a grant) agents of this cluster reach them under the name of
+        /// the cluster: `/client/example.com/http/10.0.0.7:80/`.
+        allow: AllowList = AllowList::default() => allow_list().if_absent("none").live(),
+    }
+    other_keys {
+        /// The time limit of a drain, including the notice; remaining streams are then cut.
+        drain_deadline: Duration => drain_deadline(),
+    }
+    other_fields {
+        /// The settings that both roles have.
+        common: CommonConfig,
+        /// The listeners for users.
+        ingresses: Vec<IngressConfig>,
+        /// Grants, in addition to the defaults of [`mesh_proto::grant`].
+        grants: Vec<Grant>,
+        /// The store of tunnel resources; without it there are none.
+        store: Option<StoreUrl>,
+        /// Other clusters, whose proxies may connect here and may be dialled.
+        trust: Vec<TrustConfig>,
+    }
+}
+
+impl ProxyConfig {
+    /// Configures a proxy with the identity in `credentials`, no ingress, and defaults for all other
+    /// settings.
+    #[must_use]
+    pub fn new(credentials: Arc<Credentials>, group: Group) -> Self {
+        let common = CommonConfig::new(credentials);
+        Self::with_defaults(group, common, Vec::new(), Vec::new(), None, Vec::new())
+    }
+
+    /// Returns this config with the changes of `new` that a running proxy can apply. `new` has the same
+    /// identity.
+    pub(crate) fn apply_reload(&self, mut new: Self) -> (Self, Reloaded) {
+        let mut report = Reloaded::default();
+        self.common
+            .reload(&mut new.common, Role::Proxy, &mut report);
+        self.reload_keys(&mut new, "proxy", &mut report);
+        ingress::reload(&self.ingresses, &mut new.ingresses, &mut report);
+        report.compare(
+            "grant".into(),
+            Effect::AtOnce,
+            &self.grants,
+            &mut new.grants,
+        );
+        report.compare(
+            "store.url".into(),
+            Effect::Restart,
+            &self.store,
+            &mut new.store,
+        );
+        trust::report_changes(&self.trust, &new.trust, &mut report);
+        (new, report)
+    }
+}
+
+/// The policy for a second process that connects under an agent's name while the first one is
+/// connected.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum DuplicateNames {
+    /// Both stay connected, and the newest session is dialled.
+    Newest,
+    /// The second one is rejected until the first one has disconnected.
+    Refuse,
+}
+
+impl ProxySection {
+    pub(super) fn has_peers(&self) -> bool {
+        self.peers.as_ref().is_some_and(|peers| !peers.is_empty())
+    }
+
+    /// Checks the rules between keys.
+    pub(super) fn check_rules(&self, check: &mut Checker<'_>) {
+        if self.has_peers() && !has_dialable_address(check) {
+            check.warn("quic.advertise", "is not set, and quic.listen is not an address to dial: other proxies and agents discover this proxy, but cannot dial it; write advertise = [\"HOST:7443\"]");
+        }
+        if let (Some(notice), Some(deadline)) = (self.drain_notice, self.drain_deadline)
+            && notice >= deadline
+        {
+            let (notice, deadline) = (format_duration(notice), format_duration(deadline));
+            check.error(
+                check.first_set("proxy.drain_notice", "proxy.drain_deadline"),
+                format!("drain_notice ({notice}) is not under drain_deadline ({deadline}), which includes it"),
+                "lower drain_notice or raise drain_deadline",
+            );
+        }
+    }
+}
+
+/// Whether the proxy listens on a specific address, or advertises one.
+fn has_dialable_address(check: &Checker<'_>) -> bool {
+    let listen = check.written("quic.listen");
+    let listen = listen.and_then(|listen| listen.as_str()?.parse::<SocketAddr>().ok());
+    listen.is_some_and(|listen| !listen.ip().is_unspecified())
+        || check.is_set("quic.advertise")
+        || check.is_set("quic.peer_advertise")
+}
+
+fn directory() -> Setting<PathBuf> {
+    path().and_then(|check, key, path| {
+        if check.written(key)? == "" {
+            return check.reject(
+                key,
+                "is empty",
+                "write the path of a directory, or remove it",
+            );
+        }
+        Some(path)
+    })
+}
+
+fn agents_file() -> Setting<BTreeSet<NodeName>> {
+    path().and_then(|check, key, path| {
+        let parse = |line: &str| line.parse::<NodeName>().map_err(|error| error.rule);
+        let names = check.read_lines(key, &path, "the name of an agent of this cluster", parse)?;
+        if names.is_empty() {
+            check.warn(key, "the file names no agent, so none is ever missing");
+        }
+        Some(names)
+    })
+}

@@ -1,0 +1,174 @@
+//! `[quic]`
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use mesh_proto::wire::PROFILE_ADDRESSES_BYTES_MAX;
+use serde_json::Value;
+
+use crate::config::checker::Checker;
+use crate::config::declare::{Section as _, settings};
+use crate::config::key::full_key;
+use crate::config::role::Role;
+use crate::config::units::{format_duration, format_size};
+use crate::config::values::{
+    GIB, KIB, MIB, dial_address, dial_addresses, duration, integer, listen_address, millis,
+    seconds, size, word,
+};
+
+settings! {
+    /// Limits and timers of QUIC.
+    #[derive(Debug, Clone, PartialEq, Eq)]
+    pub struct QuicConfig from QuicSection;
+
+    optional {
+        /// The UDP address of a proxy; `"[::]:7443"` serves IPv4 and IPv6.
+        ///
+        /// An agent binds an ephemeral port per connection.
+        listen: SocketAddr = SocketAddr::from(([0, 0, 0, 0], 7443)) => listen_address().only(Role::Proxy),
+        /// The addresses at which agents and other proxies dial this proxy.
+        ///
+        /// Behind a load balancer, write the proxy's own address, not the balancer's. Together with
+        /// `peer_advertise` they may have 200 bytes.
+        advertise: Vec<String> = Vec::new() =>
+            dial_addresses(16).if_absent("`listen`, if that is one address").only(Role::Proxy).live(),
+        /// The address at which other proxies dial this one, if it differs.
+        peer_advertise: Option<String> = None =>
+            dial_address().optional().if_absent("`advertise`").only(Role::Proxy).live(),
+        /// The most bytes that a node buffers for one stream whose reader is slow.
+        ///
+        /// This is the flow-control window of a stream.
+        // With 1 % loss and a round trip of 50 ms, windows of 1, 2 and 4 MiB carry 75, 120 and 138 Mbit/s
+        // (BBR). The p99 of small requests beside them is 112, 131 and 181 ms.
+        stream_window_bytes: u32 = 2 << 20 => size(64 * KIB..=4 * MIB).named("stream_window"),
+        /// The number of stalled streams that do not block the others of their connection.
+        ///
+        /// The window of a connection is this number times that of a stream.
+        stalled_streams_max: u32 = 128 => integer(1..=4096).live_for_new_connections(),
+        /// The most streams that a node accepts on one connection.
+        ///
+        /// A proxy accepts at most 256 from an agent.
+        streams_max: u32 = 4096 => integer(1..=65_536).live_for_new_connections(),
+        /// The most bytes that all stalled streams of the node buffer together.
+        ///
+        /// Above it, the streams that have stalled longest are reset. At least `stream_window`.
+        buffer_bytes_max: u64 = GIB => size(64 * KIB..=16 * 1024 * GIB),
+        /// The interval of keep-alive packets, which also keep NAT mappings open.
+        ///
+        /// It must be under half of `idle_timeout`.
+        keepalive: Duration = seconds(5) => duration(millis(100)..=seconds(600)).live_for_new_connections(),
+        /// The time without a packet from the peer after which a connection is lost.
+        ///
+        /// The smaller value of the two sides applies. QUIC's own timer starts with a keep-alive packet,
+        /// so it is set shorter by `keepalive`.
+        idle_timeout: Duration = seconds(15) =>
+            duration(seconds(1)..=seconds(3600)).live_for_new_connections(),
+        /// The time limit from the first packet to a complete hello.
+        ///
+        /// It also limits the wait for the first frame of a stream.
+        handshake_timeout: Duration = seconds(10) =>
+            duration(seconds(1)..=seconds(60)).live_for_new_connections(),
+        /// The handshake rate above which a proxy validates new addresses first (Retry).
+        handshakes_per_second: u32 = 200 => integer(1..=1_000_000).only(Role::Proxy),
+        /// The most connections of a proxy at one time; further ones are refused.
+        connections_max: u32 = 20_000 => integer(1..=1_000_000).only(Role::Proxy),
+        /// The most connections of one agent, user or proxy; further ones are refused.
+        ///
+        /// The proxies of a trusted cluster count together.
+        connections_per_identity: u32 = 256 => integer(1..=1_000_000).only(Role::Proxy),
+        /// The upper bound of MTU discovery, in bytes of UDP payload.
+        ///
+        /// Discovery starts with the largest size that can leave the host towards the peer, and outside
+        /// loopback with at most 8,952 bytes, the payload of a jumbo frame. Large packets need it on both
+        /// sides. QUIC requires 1,200 bytes (RFC 9000, section 14).
+        // On loopback, these packets take 16 % less CPU time than packets of 6,500 bytes. Larger ones save
+        // no more.
+        mtu_max: u16 = 32_000 => integer(1200..=65_000),
+        /// The congestion controller for the data that this node sends.
+        ///
+        /// `tolerant` is CUBIC that does not slow down after random packet loss; `cubic` does. `bbr` is
+        /// quinn's, which displaces other traffic on a slow link.
+        congestion: Congestion = Congestion::Tolerant =>
+            word([("tolerant", Congestion::Tolerant), ("cubic", Congestion::Cubic), ("bbr", Congestion::Bbr)])
+                .live_for_new_connections(),
+        /// The number of QUIC endpoints, each on a thread of its own.
+        shards: u16 = 1 => integer(1..=64),
+    }
+}
+
+impl Default for QuicConfig {
+    fn default() -> Self {
+        Self::with_defaults()
+    }
+}
+
+/// A congestion controller.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Congestion {
+    /// CUBIC that does not slow down after random packet loss.
+    Tolerant,
+    /// CUBIC, RFC 9438.
+    Cubic,
+    /// BBR, which keeps its rate on lossy links; the authors of quinn call it experimental.
+    Bbr,
+}
+
+impl QuicSection {
+    pub(super) fn validate(
+        self,
+        check: &mut Checker<'_>,
+        role: Option<Role>,
+    ) -> Option<QuicConfig> {
+        if role == Some(Role::Agent) {
+            ignore_proxy_keys(check);
+        }
+        if let (Some(advertise), Some(peer)) = (&self.advertise, &self.peer_advertise) {
+            let bytes: usize = advertise.iter().chain(peer).map(String::len).sum();
+            if bytes > PROFILE_ADDRESSES_BYTES_MAX {
+                check.error(
+                    "quic.advertise",
+                    format!("is too long: with quic.peer_advertise it has {bytes} bytes, over the limit of {PROFILE_ADDRESSES_BYTES_MAX}"),
+                    "every gossip packet contains them: write fewer addresses, or a shorter name",
+                );
+            }
+        }
+        if let (Some(window), Some(buffer)) = (self.stream_window_bytes, self.buffer_bytes_max)
+            && buffer < u64::from(window)
+        {
+            let (buffer, window) = (format_size(buffer), format_size(window.into()));
+            check.error(
+                "quic.buffer_bytes_max",
+                format!(
+                    "{buffer} is under quic.stream_window ({window}), so one stream would exceed it"
+                ),
+                "raise it, or lower quic.stream_window",
+            );
+        }
+        if let (Some(keepalive), Some(idle)) = (self.keepalive, self.idle_timeout)
+            && keepalive >= idle / 2
+        {
+            let (keepalive, idle) = (format_duration(keepalive), format_duration(idle));
+            check.error(
+                check.first_set("quic.keepalive", "quic.idle_timeout"),
+                format!("keepalive ({keepalive}) is not under half of idle_timeout ({idle})"),
+                "lower keepalive or raise idle_timeout, so that one lost packet does not end a connection",
+            );
+        }
+        self.build()
+    }
+}
+
+/// Warns of the keys that have no effect on an agent, and omits them from the effective config.
+fn ignore_proxy_keys(check: &mut Checker<'_>) {
+    let keys = QuicSection::keys().into_iter();
+    for key in keys.filter(|key| key.role == Some(Role::Proxy)) {
+        let key = full_key("quic", key.name);
+        if check.is_set(&key) {
+            check.warn(
+                &key,
+                "has no effect on an agent, which only dials: remove it",
+            );
+        }
+        check.show(&key, Value::Null);
+    }
+}

@@ -1,0 +1,219 @@
+//! `[tls]`: the node's identity.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use certs::{Credentials, CredentialsError, FileError, Kind, PEM_BYTES_MAX};
+
+use crate::config::checker::Checker;
+use crate::config::declare::{Section as _, section};
+use crate::config::role::Role;
+use crate::config::setting::Setting;
+use crate::config::values::path;
+
+section! {
+    TlsSection {
+        /// The cluster's authority.
+        ///
+        /// While an authority is replaced, the file may hold both.
+        ca: PathBuf => pem_file().example(r#""ca.pem""#).live_for_new_connections(),
+        /// This node's certificate.
+        ///
+        /// Intermediates follow it in the same file.
+        cert: PathBuf => pem_file().example(r#""NAME.pem""#).live_for_new_connections(),
+        /// The private key of the certificate.
+        ///
+        /// The node warns if every user of the host can read it.
+        key: PathBuf => pem_file().example(r#""NAME.key""#).live_for_new_connections(),
+        /// A file of identities that are rejected despite a valid certificate, one per line.
+        deny: Option<PathBuf> => path().optional().live(),
+    }
+}
+
+/// Credentials from `[tls]` or a join file, with the config keys at which their errors are reported.
+pub(super) struct LoadedCredentials {
+    pub(super) credentials: Credentials,
+    pub(super) cert_path: PathBuf,
+    pub(super) cert_key: &'static str,
+    pub(super) ca_key: &'static str,
+}
+
+/// Loads the node's identity and authority, and checks that they belong together.
+pub(super) fn load(check: &mut Checker<'_>) -> Option<LoadedCredentials> {
+    if !check.is_set("tls") {
+        return check.missing(
+            "tls",
+            "write [tls] with ca, cert and key, which `node certs issue` makes, or join with the file of `node certs bundle`",
+        );
+    }
+    let section = TlsSection::read(check, "tls");
+    let (ca, cert_path, key) = (section.ca?, section.cert?, section.key?);
+    check.warn_if_readable("tls.key", &key);
+    match Credentials::load(&ca, &cert_path, &key) {
+        Ok(credentials) => Some(LoadedCredentials {
+            credentials,
+            cert_path,
+            cert_key: "tls.cert",
+            ca_key: "tls.ca",
+        }),
+        Err(error) => {
+            let problem = CredentialsProblem::of(&error, &ca, &key);
+            check.reject(problem.key, problem.what, problem.remedy)
+        }
+    }
+}
+
+impl LoadedCredentials {
+    /// Returns the credentials if they fit the node's role; warns if they expire soon.
+    pub(super) fn for_role(
+        self,
+        check: &mut Checker<'_>,
+        role: Option<Role>,
+    ) -> Option<Arc<Credentials>> {
+        let identity = self.credentials.identity();
+        let (kind, name) = (identity.kind, &identity.name);
+        if let Some(role) = role
+            && !matches!(
+                (kind, role),
+                (Kind::Proxy, Role::Proxy) | (Kind::Agent, Role::Agent)
+            )
+        {
+            let file = self.cert_path.display();
+            return check.reject(
+                self.cert_key,
+                format!(
+                    "{file} is the certificate of {kind} \"{name}\", and this node's role is {role}"
+                ),
+                format!("issue one with `node certs issue {role} NAME`, or correct the role"),
+            );
+        }
+        let remedy = "issue a new one (`node certs issue`)";
+        check.warn_if_expiring(self.cert_key, self.credentials.not_after(), remedy);
+        let remedy = "create a new authority (`node certs init`), and issue all certificates again";
+        check.warn_if_expiring(self.ca_key, self.credentials.authority_not_after(), remedy);
+        Some(Arc::new(self.credentials))
+    }
+}
+
+/// The path of a PEM file that can be read.
+fn pem_file() -> Setting<PathBuf> {
+    path().and_then(|check, key, path| check.read_pem(key, &path).map(|_| path))
+}
+
+/// A credentials error, as an error of the configuration.
+pub(super) struct CredentialsProblem {
+    pub(super) key: &'static str,
+    pub(super) what: String,
+    pub(super) remedy: String,
+}
+
+impl CredentialsProblem {
+    pub(super) fn of(error: &CredentialsError, ca: &Path, key: &Path) -> Self {
+        const ISSUE: &str = "issue one with `node certs issue`";
+        let key_of = |path: &Path| match path {
+            path if path == ca => "tls.ca",
+            path if path == key => "tls.key",
+            _ => "tls.cert",
+        };
+        let at = |path: &Path, what: String, remedy: &str| Self {
+            key: key_of(path),
+            what: format!("{} {what}", path.display()),
+            remedy: remedy.to_owned(),
+        };
+        match error {
+            CredentialsError::File(error) => match error {
+                FileError::Missing { path } => at(path, "does not exist".into(), "check the path"),
+                FileError::Exists { path } => at(path, "already exists".into(), "check the path"),
+                FileError::TooLarge { path } => at(
+                    path,
+                    format!("is over the limit of {PEM_BYTES_MAX} bytes"),
+                    "check the path",
+                ),
+                FileError::Io {
+                    path,
+                    doing,
+                    source,
+                } => at(
+                    path,
+                    format!("cannot be {doing}: {source}"),
+                    "check the path and its permissions",
+                ),
+            },
+            CredentialsError::NotPem {
+                path,
+                expected,
+                why,
+            } => {
+                // The description of the actual content may end in the question whether files are
+                // swapped.
+                let (why, remedy) = why
+                    .rsplit_once(": ")
+                    .filter(|(_, question)| question.ends_with('?'))
+                    .unwrap_or((why, "check which files [tls] names"));
+                at(path, format!("holds no {expected}{why}"), remedy)
+            }
+            CredentialsError::Identity { path, source } => {
+                at(path, format!("has no valid identity: {source}"), ISSUE)
+            }
+            CredentialsError::BadCertificate { path, why } => {
+                at(path, format!("cannot be used: {why}"), ISSUE)
+            }
+            CredentialsError::BadKey { path, why } => at(
+                path,
+                format!("cannot be used: {why}"),
+                "issue a new key and certificate with `node certs issue`",
+            ),
+            CredentialsError::BadAuthority { path, why } => at(
+                path,
+                format!("is not a cluster's authority: {why}"),
+                "copy ca.pem from where `node certs init` wrote it",
+            ),
+            CredentialsError::KeyMismatch { key, cert } => at(
+                key,
+                format!("does not match the certificate in {}", cert.display()),
+                "name the two files that one `node certs issue` wrote",
+            ),
+            CredentialsError::OtherCluster {
+                ca,
+                ca_cluster,
+                cert,
+                identity,
+            } => at(
+                cert,
+                format!(
+                    "belongs to cluster {}, and {} is the authority of {ca_cluster}",
+                    identity.cluster,
+                    ca.display()
+                ),
+                "use both files of one cluster",
+            ),
+            CredentialsError::WrongAuthority { cert, ca, cluster } => at(
+                cert,
+                format!(
+                    "was not issued by the authority in {}, though it names {cluster} too",
+                    ca.display()
+                ),
+                "copy the right ca.pem, or issue the certificate again if the authority was recreated",
+            ),
+            CredentialsError::Expired {
+                path,
+                not_after: _,
+                until,
+            } => at(
+                path,
+                format!("expired at {until}"),
+                "issue a new one with `node certs`, or check this host's clock",
+            ),
+            CredentialsError::NotYetValid { path, from, now } => at(
+                path,
+                format!("is valid from {from}, and this host's clock shows {now}"),
+                "check the clock",
+            ),
+            CredentialsError::NoClock => Self {
+                key: "tls.cert",
+                what: "cannot be checked: this host's clock is before 1970".into(),
+                remedy: "set the clock".into(),
+            },
+        }
+    }
+}

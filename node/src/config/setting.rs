@@ -1,0 +1,232 @@
+//! A key with its Rust type: how its value is parsed, shown and reloaded.
+
+use std::rc::Rc;
+
+use serde_json::Value;
+
+use super::checker::Checker;
+use super::key::{Effect, Key, KeyDefault, Shape, full_key};
+use super::reload::Reloaded;
+use super::role::Role;
+
+/// Parses the value at a full key. Returns `None` after it has reported an error.
+type Parse<T> = Box<dyn Fn(&mut Checker<'_>, &str, &Key) -> Option<T>>;
+
+/// Converts a value for `config show`. `None` leaves it as it was written, and null omits it.
+type Show<T> = Rc<dyn Fn(&T) -> Option<Value>>;
+
+/// A key whose value is a `T`. The functions of [`super::values`] create settings. Unless a method
+/// changes it, the key is required and a change needs a restart.
+pub(super) struct Setting<T> {
+    pub(super) key: Key,
+    default: Option<T>,
+    parse: Parse<T>,
+    show: Show<T>,
+}
+
+impl<T: 'static> Setting<T> {
+    pub(super) fn new(
+        shape: Shape,
+        accepts: impl Into<String>,
+        parse: impl Fn(&mut Checker<'_>, &str, &Key) -> Option<T> + 'static,
+    ) -> Self {
+        let key = Key {
+            shape,
+            accepts: accepts.into(),
+            ..Key::default()
+        };
+        Self::with_parser(key, parse)
+    }
+
+    fn with_parser(
+        key: Key,
+        parse: impl Fn(&mut Checker<'_>, &str, &Key) -> Option<T> + 'static,
+    ) -> Self {
+        Self {
+            key,
+            default: None,
+            parse: Box::new(parse),
+            show: Rc::new(|_| None),
+        }
+    }
+
+    /// Reads this key of `table`, and records its effective value. Returns `None` after an error.
+    pub(super) fn read(self, check: &mut Checker<'_>, table: &str) -> Option<T> {
+        let key = full_key(table, self.key.name);
+        let is_set = check.is_set(&key);
+        let value = match self.default {
+            Some(default) if !is_set => default,
+            // An absent section is read like an empty one.
+            None if !is_set && !self.key.shape.is_section() => {
+                return check.missing(&key, &self.key.remedy());
+            }
+            Some(_) | None => (self.parse)(check, &key, &self.key)?,
+        };
+        if let Some(shown) = (self.show)(&value) {
+            check.show(&key, shown);
+        }
+        Some(value)
+    }
+
+    /// Reports this key of `table` if `new` differs, and reverts the change if it needs a restart.
+    pub(super) fn reload<V: PartialEq + Clone>(
+        &self,
+        running: &V,
+        new: &mut V,
+        table: &str,
+        report: &mut Reloaded,
+    ) {
+        report.compare(
+            full_key(table, self.key.name),
+            self.key.effect,
+            running,
+            new,
+        );
+    }
+
+    /// Sets the name of the field and its doc comment.
+    pub(super) fn declared(mut self, field: &'static str, doc: &'static str) -> Self {
+        if self.key.name.is_empty() {
+            self.key.name = field;
+        }
+        self.key.doc = doc;
+        self
+    }
+
+    /// Sets the name of a key that differs from the name of its field.
+    pub(super) fn named(mut self, name: &'static str) -> Self {
+        self.key.name = name;
+        self
+    }
+
+    /// A reload applies a change at once.
+    pub(super) fn live(mut self) -> Self {
+        self.key.effect = Effect::AtOnce;
+        self
+    }
+
+    /// A reload applies a change to new connections.
+    pub(super) fn live_for_new_connections(mut self) -> Self {
+        self.key.effect = Effect::NewConnections;
+        self
+    }
+
+    /// Only this role uses the key.
+    pub(super) fn only(mut self, role: Role) -> Self {
+        self.key.role = Some(role);
+        self
+    }
+
+    /// Sets an example in TOML, which a key without a default value needs.
+    pub(super) fn example(mut self, example: &'static str) -> Self {
+        self.key.example = example;
+        self
+    }
+
+    /// Sets the text after the example in the remedy for a missing value.
+    pub(super) fn hint(mut self, hint: &'static str) -> Self {
+        self.key.hint = Some(hint);
+        self
+    }
+
+    /// Describes a default that cannot be written as a value.
+    pub(super) fn if_absent(mut self, description: &'static str) -> Self {
+        self.key.default = KeyDefault::Described(description);
+        self
+    }
+
+    /// Sets the default.
+    pub(super) fn or(mut self, default: T) -> Self {
+        if matches!(self.key.default, KeyDefault::Required) {
+            let shown = (self.show)(&default).filter(|shown| !shown.is_null());
+            self.key.default = shown.map_or(KeyDefault::Described("none"), KeyDefault::Value);
+        }
+        self.default = Some(default);
+        self
+    }
+
+    /// Sets how `config show` writes the value.
+    pub(super) fn shown<V: Into<Value>>(mut self, show: impl Fn(&T) -> V + 'static) -> Self {
+        self.show = Rc::new(move |value| Some(show(value).into()));
+        self
+    }
+
+    /// Converts the value; `convert` gets the full key, for its errors.
+    pub(super) fn and_then<U: 'static>(
+        self,
+        convert: impl Fn(&mut Checker<'_>, &str, T) -> Option<U> + 'static,
+    ) -> Setting<U> {
+        Setting::with_parser(self.key, move |check, key, declared| {
+            let value = (self.parse)(check, key, declared)?;
+            if let Some(shown) = (self.show)(&value) {
+                check.show(key, shown);
+            }
+            convert(check, key, value)
+        })
+    }
+
+    /// Converts the value.
+    pub(super) fn map<U: 'static>(self, convert: impl Fn(T) -> U + 'static) -> Setting<U> {
+        self.and_then(move |_, _, value| Some(convert(value)))
+    }
+
+    /// The value is `None` if the key is absent.
+    pub(super) fn optional(self) -> Setting<Option<T>> {
+        self.map(Some).or(None)
+    }
+
+    /// A list of such values. `config show` omits an empty one.
+    pub(super) fn list(self) -> Setting<Vec<T>> {
+        let shape = Shape::List(Box::new(self.key.shape));
+        let accepts = format!("list of {}", self.key.accepts);
+        let mut list = Setting::new(shape, accepts, move |check, key, declared| {
+            // Parse all entries before the first error ends the collection.
+            let entries: Vec<Option<T>> = (0..check.list_len(key))
+                .map(|index| (self.parse)(check, &format!("{key}[{index}]"), declared))
+                .collect();
+            entries.into_iter().collect::<Option<Vec<T>>>()
+        });
+        list.show = Rc::new(move |entries| match entries.as_slice() {
+            [] => Some(Value::Null),
+            entries => entries.iter().map(&*self.show).collect(),
+        });
+        list
+    }
+}
+
+impl<T: 'static> Setting<Vec<T>> {
+    /// Rejects a list with more than `max` entries, before it parses them.
+    pub(super) fn at_most(mut self, max: usize, remedy: &'static str) -> Self {
+        self.key.accepts += &format!(", at most {max}");
+        let parse = self.parse;
+        self.parse = Box::new(move |check, key, declared| match check.list_len(key) {
+            count if count > max => {
+                let what = format!("has {count} entries, over the limit of {max}");
+                check.reject(key, what, remedy)
+            }
+            _ => parse(check, key, declared),
+        });
+        self
+    }
+
+    /// Rejects an empty list.
+    pub(super) fn not_empty(mut self) -> Self {
+        self.key.accepts += ", not empty";
+        let parse = self.parse;
+        self.parse = Box::new(move |check, key, declared| match check.list_len(key) {
+            0 => check.reject(key, "is empty", declared.remedy()),
+            _ => parse(check, key, declared),
+        });
+        self
+    }
+
+    /// `config show` writes an empty list as `[]`.
+    pub(super) fn shown_if_empty(mut self) -> Self {
+        let show = self.show;
+        self.show = Rc::new(move |entries| match entries.as_slice() {
+            [] => Some(Value::Array(Vec::new())),
+            _ => show(entries),
+        });
+        self
+    }
+}

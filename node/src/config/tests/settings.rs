@@ -1,0 +1,83 @@
+//! Parsing, defaults, the effective values and reloads all follow from a declaration.
+
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use crate::config::Reloaded;
+use crate::config::checker::Checker;
+use crate::config::declare::{Section as _, settings};
+use crate::config::errors::Report;
+use crate::config::origins::Origins;
+use crate::config::values::{dial_address, duration, integer, seconds};
+
+settings! {
+    #[derive(Debug, Clone, PartialEq)]
+    #[allow(unreachable_pub)]
+    pub struct Sample from SampleSection;
+
+    required {
+        /// The number of lanes.
+        ///
+        /// Errors omit this paragraph.
+        lanes: u8 => integer(1..=4).example("2"),
+    }
+    optional {
+        /// The time limit.
+        timeout: Duration = seconds(5) => duration(seconds(1)..=seconds(90)).named("limit").live(),
+        /// The peers.
+        peers: Vec<String> = Vec::new() => dial_address().list().at_most(1, "remove some"),
+    }
+}
+
+/// Returns the effective values, or the errors.
+fn read(written: Value) -> Result<Value, String> {
+    let (origins, mut report) = (Origins::default(), Report::default());
+    let mut check = Checker::new(written, &origins, &mut report, 0);
+    match SampleSection::read(&mut check, "").build() {
+        Some(_) => Ok(check.finish().0),
+        None => Err(report.into_errors().to_string()),
+    }
+}
+
+#[test]
+fn values_are_checked_and_shown_in_canonical_form() {
+    for (written, expected) in [
+        (
+            json!({ "lanes": 1 }),
+            Ok(json!({ "lanes": 1, "limit": "5s", "peers": null })),
+        ),
+        (
+            json!({ "lanes": 4, "limit": "90 s", "peers": "a:1" }),
+            Ok(json!({ "lanes": 4, "limit": "1m30s", "peers": ["a:1"] })),
+        ),
+        (
+            json!({}),
+            Err("lanes: is not set: write lanes = 2, the number of lanes"),
+        ),
+        (
+            json!({ "lanes": 0 }),
+            Err("lanes: 0 is under the minimum of 1: choose 1 to 4 for the number of lanes"),
+        ),
+        (
+            json!({ "lanes": 1, "limit": "91s", "peers": ["a", "b"] }),
+            Err(
+                "limit: \"91s\" is over the limit of 1m30s: choose 1s to 1m30s for the time limit\n\
+                 peers: has 2 entries, over the limit of 1: remove some",
+            ),
+        ),
+    ] {
+        assert_eq!(read(written), expected.map_err(str::to_owned));
+    }
+}
+
+#[test]
+fn reloads_apply_only_live_keys() {
+    let mut new = Sample::with_defaults(2);
+    new.timeout = seconds(9);
+    let mut report = Reloaded::default();
+    Sample::with_defaults(1).reload_keys(&mut new, "sample", &mut report);
+    assert_eq!((new.lanes, new.timeout), (1, seconds(9)));
+    assert_eq!(report.changed, ["sample.limit"]);
+    assert_eq!(report.needs_restart, ["sample.lanes"]);
+}

@@ -1,0 +1,288 @@
+//! The types of values that several sections use, each as a [`Setting`].
+
+use std::fmt::Display;
+use std::net::SocketAddr;
+use std::ops::RangeInclusive;
+use std::path::PathBuf;
+use std::str::FromStr;
+use std::time::Duration;
+
+use mesh_proto::allow::{AllowList, AllowRule};
+use mesh_proto::name::InvalidName;
+use mesh_proto::target::Target;
+use mesh_proto::tunnel::DialAddress;
+use serde_json::Value;
+
+use super::checker::Checker;
+use super::declare::Section;
+use super::errors::{nearest, quoted};
+use super::key::Shape;
+use super::setting::Setting;
+use super::units::{UnitError, format_duration, format_size, parse_duration, parse_size};
+
+pub(super) const KIB: u64 = 1 << 10;
+pub(super) const MIB: u64 = 1 << 20;
+pub(super) const GIB: u64 = 1 << 30;
+
+pub(super) const fn millis(count: u64) -> Duration {
+    Duration::from_millis(count)
+}
+
+pub(super) const fn seconds(count: u64) -> Duration {
+    Duration::from_secs(count)
+}
+
+/// A table.
+pub(super) fn table<S: Section>() -> Setting<S> {
+    Setting::new(Shape::Table(S::keys()), "table", |check, key, _| {
+        Some(S::read(check, key))
+    })
+}
+
+/// A list of at most `max` tables.
+pub(super) fn tables<S: Section>(max: usize, remedy: &'static str) -> Setting<Vec<S>> {
+    table().list().at_most(max, remedy).shown_if_empty()
+}
+
+/// `true` or `false`.
+pub(super) fn boolean() -> Setting<bool> {
+    Setting::new(Shape::Boolean, "boolean", |check, key, _| {
+        check.written(key)?.as_bool()
+    })
+    .shown(|value| *value)
+}
+
+/// An integer within `bounds`, which must fit `T`.
+pub(super) fn integer<T>(bounds: RangeInclusive<i64>) -> Setting<T>
+where
+    T: TryFrom<i64> + Into<Value> + Copy + 'static,
+{
+    let parse = |value: &Value| value.as_i64().map(Ok);
+    bounded(Shape::Integer, "integer", bounds, parse, |value| {
+        value.to_string()
+    })
+    .and_then(|_, _, value| T::try_from(value).ok())
+    .shown(|value| *value)
+}
+
+/// A duration within `bounds`.
+pub(super) fn duration(bounds: RangeInclusive<Duration>) -> Setting<Duration> {
+    let parse = |value: &Value| value.as_str().map(parse_duration);
+    bounded(Shape::Duration, "duration", bounds, parse, format_duration)
+        .shown(|value| format_duration(*value))
+}
+
+/// A size in bytes within `bounds`, which must fit `T`.
+pub(super) fn size<T>(bounds: RangeInclusive<u64>) -> Setting<T>
+where
+    T: TryFrom<u64> + Into<u64> + Copy + 'static,
+{
+    let parse = |value: &Value| value.as_str().map(parse_size);
+    bounded(Shape::Size, "size", bounds, parse, format_size)
+        .and_then(|_, _, bytes| T::try_from(bytes).ok())
+        .shown(|bytes| format_size((*bytes).into()))
+}
+
+fn bounded<T: PartialOrd + Copy + 'static>(
+    shape: Shape,
+    noun: &str,
+    bounds: RangeInclusive<T>,
+    parse: fn(&Value) -> Option<Result<T, UnitError>>,
+    format: fn(T) -> String,
+) -> Setting<T> {
+    let (min, max) = (format(*bounds.start()), format(*bounds.end()));
+    let accepts = format!("{noun}, {min} to {max}");
+    Setting::new(shape, accepts, move |check, key, declared| {
+        let written = check.written(key)?;
+        let text = written.as_str().map_or_else(|| written.to_string(), quoted);
+        let what = match parse(written)? {
+            Ok(value) if value < *bounds.start() => format!("{text} is under the minimum of {min}"),
+            Ok(value) if value > *bounds.end() => format!("{text} is over the limit of {max}"),
+            Ok(value) => return Some(value),
+            Err(error) => return check.reject(key, error.to_string(), error.remedy()),
+        };
+        let remedy = format!("choose {min} to {max} for {}", declared.summary());
+        check.reject(key, what, remedy)
+    })
+}
+
+/// A string that `parse` converts; it gets the full key and the string.
+pub(super) fn string<T: 'static>(
+    accepts: &str,
+    parse: impl Fn(&mut Checker<'_>, &str, &str) -> Option<T> + 'static,
+) -> Setting<T> {
+    Setting::new(Shape::String, accepts, move |check, key, _| {
+        let text = check.written(key)?.as_str()?.to_owned();
+        parse(check, key, &text)
+    })
+}
+
+/// A string that [`FromStr`] converts. `noun` starts with its article.
+pub(super) fn parsed<T: FromStr + Display + 'static>(
+    noun: &'static str,
+    remedy: fn(T::Err) -> String,
+) -> Setting<T> {
+    let accepts = noun.split_once(' ').map_or(noun, |(_, rest)| rest);
+    string(accepts, move |check, key, text| match text.parse() {
+        Ok(value) => Some(value),
+        Err(error) => check.reject(
+            key,
+            format!("{} is not {noun}", quoted(text)),
+            remedy(error),
+        ),
+    })
+    .shown(T::to_string)
+}
+
+/// A name of a node, cluster, group or service. `noun` starts with its article.
+pub(super) fn name<T: FromStr<Err = InvalidName> + Display + 'static>(
+    noun: &'static str,
+) -> Setting<T> {
+    parsed::<T>(noun, |error| error.rule)
+}
+
+/// A word of a closed set.
+pub(super) fn word<T: Copy + PartialEq + 'static, const N: usize>(
+    words: [(&'static str, T); N],
+) -> Setting<T> {
+    let known = words.map(|(word, _)| word);
+    string(&alternatives(&known), move |check, key, text| {
+        Some(words[find_word(check, key, text, &known)?].1)
+    })
+    .shown(move |value| {
+        words
+            .iter()
+            .find(|(_, it)| it == value)
+            .map(|(word, _)| *word)
+    })
+}
+
+/// Returns the position of `text` in `known`, or reports the word that was probably meant.
+pub(super) fn find_word(
+    check: &mut Checker<'_>,
+    key: &str,
+    text: &str,
+    known: &[&str],
+) -> Option<usize> {
+    if let Some(position) = known.iter().position(|word| *word == text) {
+        return Some(position);
+    }
+    let remedy = match nearest(text, known.iter().copied()) {
+        Some(meant) if meant.eq_ignore_ascii_case(text) => {
+            format!("write it in lower case, {meant:?}")
+        }
+        Some(meant) => format!("did you mean {meant:?}?"),
+        None => format!("write {}", alternatives(known)),
+    };
+    check.reject(key, format!("{} is unknown", quoted(text)), remedy)
+}
+
+/// Joins words as in `"a", "b" or "c"`.
+pub(super) fn alternatives(words: &[&str]) -> String {
+    let words: Vec<String> = words.iter().map(|word| quoted(word)).collect();
+    match words.as_slice() {
+        [others @ .., last] if !others.is_empty() => format!("{} or {last}", others.join(", ")),
+        _ => words.concat(),
+    }
+}
+
+/// A path. It is shown as an absolute one, so that the output can be loaded from any directory.
+pub(super) fn path() -> Setting<PathBuf> {
+    string("path", |check, key, text| Some(check.resolve(key, text))).shown(|path| {
+        let absolute = std::path::absolute(path);
+        absolute.as_ref().unwrap_or(path).display().to_string()
+    })
+}
+
+/// An address to listen on.
+pub(super) fn listen_address() -> Setting<SocketAddr> {
+    string("listen address", parse_listen_address).shown(SocketAddr::to_string)
+}
+
+pub(super) fn parse_listen_address(
+    check: &mut Checker<'_>,
+    key: &str,
+    text: &str,
+) -> Option<SocketAddr> {
+    text.parse().ok().or_else(|| {
+        check.reject(
+            key,
+            format!("{} is not an address to listen on", quoted(text)),
+            "write IP:port, as in \"127.0.0.1:8123\", \"[::1]:8123\" or \"0.0.0.0:8123\" for all interfaces",
+        )
+    })
+}
+
+/// Whether only this host can reach a listener at this address.
+pub(super) fn is_loopback(address: SocketAddr) -> bool {
+    address.ip().to_canonical().is_loopback()
+}
+
+/// An address to dial, `host:port`.
+pub(super) fn dial_address() -> Setting<String> {
+    string("dial address", parse_dial_address).shown(String::clone)
+}
+
+/// At most `max` addresses to dial.
+pub(super) fn dial_addresses(max: usize) -> Setting<Vec<String>> {
+    let remedy = "name a load balancer or a DNS name with several records instead";
+    dial_address().list().at_most(max, remedy)
+}
+
+/// An address that no client can dial is only a warning, because the node may have others.
+pub(super) fn parse_dial_address(check: &mut Checker<'_>, key: &str, text: &str) -> Option<String> {
+    let why = match text.parse::<Target>() {
+        Ok(Target::Address(_) | Target::Host { .. }) => {
+            if let Some(why) = undialable(text) {
+                check.warn(key, &format!("{} cannot be dialled: {why}", quoted(text)));
+            }
+            return Some(text.to_owned());
+        }
+        Ok(Target::Unix(_) | Target::Service(_)) => String::new(),
+        Err(error) => format!("{}; ", without_forms(&error.rule)),
+    };
+    check.reject(
+        key,
+        format!("{} is not host:port", quoted(text)),
+        format!("{why}write host:port or [v6]:port, as in \"lb.example.com:7443\""),
+    )
+}
+
+/// Returns the reason why no client can dial an IP address, if there is one.
+pub(super) fn undialable(text: &str) -> Option<String> {
+    text.parse::<SocketAddr>().ok()?;
+    text.parse::<DialAddress>().err().map(|error| error.rule)
+}
+
+/// Removes the list of all forms of targets from the error of a target. Callers that accept only some
+/// forms list their own.
+pub(super) fn without_forms(rule: &str) -> &str {
+    rule.split("; write ").next().unwrap_or(rule)
+}
+
+/// A list of allow rules.
+pub(super) fn allow_list() -> Setting<AllowList> {
+    parsed::<AllowRule>("an allow rule", |error| error.rule)
+        .list()
+        .at_most(1024, "use networks and port ranges")
+        .and_then(|check, key, rules| {
+            for (index, rule) in rules.iter().enumerate() {
+                warn_if_unrestricted(check, &format!("{key}[{index}]"), rule);
+            }
+            Some(AllowList(rules))
+        })
+        .shown(|allow| strings(&allow.0))
+}
+
+fn warn_if_unrestricted(check: &mut Checker<'_>, key: &str, rule: &AllowRule) {
+    // The canonical text covers all spellings of a rule.
+    let text = rule.to_string();
+    if text.starts_with("0.0.0.0/0:") || text.starts_with("[::]/0:") {
+        check.warn(key, &format!("{text:?} permits every address that this host can reach, its own included: name networks where you can"));
+    }
+}
+
+/// Converts values to a list of strings.
+pub(super) fn strings(values: impl IntoIterator<Item = impl Display>) -> Value {
+    values.into_iter().map(|value| value.to_string()).collect()
+}
