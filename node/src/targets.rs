@@ -10,7 +10,7 @@ use std::path::Path;
 use futures_util::stream;
 use mesh_proto::allow::AllowList;
 use mesh_proto::refusal::Reason;
-use mesh_proto::target::{HostName, Target, UnixPath};
+use mesh_proto::target::{HostName, Target};
 use mesh_proto::wire::Refused;
 use tokio::time::Instant;
 
@@ -46,35 +46,38 @@ impl Targets<'_> {
         target: &Target,
         until: Instant,
     ) -> Result<Box<dyn Socket>, Refused> {
+        let target = self.resolve_service(target)?;
         match target {
-            Target::Address(address) => self.connect_address(target, *address).await,
-            Target::Host { host, port } => self.connect_host(target, host, *port, until).await,
-            Target::Unix(path) => self.connect_unix(target, path).await,
-            Target::Service(name) => {
-                let service = self.services.iter().find(|service| service.name == *name);
-                let Some(service) = service else {
-                    let message = format!(
-                        "{} has no service `{name}`; an agent has those of the [[service]] sections in its config",
-                        self.called
-                    );
-                    return Err(Refused::new(Reason::BadTarget, &message));
-                };
-                match &service.address {
-                    Target::Address(address) => {
-                        self.connect_address(&service.address, *address).await
-                    }
-                    Target::Host { host, port } => {
-                        self.connect_host(&service.address, host, *port, until)
-                            .await
-                    }
-                    Target::Unix(path) => self.connect_unix(&service.address, path).await,
-                    Target::Service(_) => Err(Refused::new(
-                        Reason::BadTarget,
-                        "a service's address must not be a service again",
-                    )),
-                }
+            Target::Address(address) if self.allow.permits_address(*address) => {
+                let connected = self.network.connect(*address).await;
+                connected.map_err(|error| self.failed(&target.to_string(), &error))
             }
+            Target::Unix(path) if self.allow.permits_unix(path) => {
+                let connected = self.network.connect_unix(Path::new(path.as_str())).await;
+                connected.map_err(|error| unix_failure(target, &error))
+            }
+            Target::Address(_) | Target::Unix(_) => Err(self.not_allowed(target, "")),
+            Target::Host { host, port } => self.connect_host(target, host, *port, until).await,
+            Target::Service(_) => Err(Refused::new(
+                Reason::BadTarget,
+                "a service's address must not be a service again",
+            )),
         }
+    }
+
+    /// Returns the address of a service, and other targets unchanged.
+    fn resolve_service<'t>(&'t self, target: &'t Target) -> Result<&'t Target, Refused> {
+        let Target::Service(name) = target else {
+            return Ok(target);
+        };
+        let service = self.services.iter().find(|service| service.name == *name);
+        service.map(|service| &service.address).ok_or_else(|| {
+            let message = format!(
+                "{} has no service `{name}`; an agent has those of the [[service]] sections in its config",
+                self.called
+            );
+            Refused::new(Reason::BadTarget, &message)
+        })
     }
 
     fn not_allowed(&self, target: &Target, what: &str) -> Refused {
@@ -83,20 +86,6 @@ impl Targets<'_> {
             self.called, self.list
         );
         Refused::new(Reason::NotAllowed, &message)
-    }
-
-    async fn connect_address(
-        &self,
-        target: &Target,
-        address: SocketAddr,
-    ) -> Result<Box<dyn Socket>, Refused> {
-        if !self.allow.permits_address(address) {
-            return Err(self.not_allowed(target, ""));
-        }
-        self.network
-            .connect(address)
-            .await
-            .map_err(|error| self.failed(target, address, &error))
     }
 
     async fn connect_host(
@@ -123,15 +112,10 @@ impl Targets<'_> {
         let mut addresses = Alternating::default();
         addresses.add(allowed);
         let attempt = |address| async move {
-            match tokio::time::timeout_at(until, self.network.connect(address)).await {
-                Ok(Ok(socket)) => Ok(socket),
-                Ok(Err(error)) => Err(self.failed(target, address, &error)),
-                Err(_) => {
-                    let message =
-                        format!("{target} ({address}) did not answer {} in time", self.who());
-                    Err(Refused::new(Reason::Timeout, &message))
-                }
-            }
+            tokio::time::timeout_at(until, self.network.connect(address))
+                .await
+                .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
+                .map_err(|error| self.failed(&format!("{target} ({address})"), &error))
         };
         let failures = match Race::TCP
             .run(&mut addresses, stream::empty(), attempt)
@@ -170,57 +154,29 @@ impl Targets<'_> {
             .map_or(self.called, |(who, _)| who)
     }
 
-    #[expect(
-        clippy::wildcard_enum_match_arm,
-        reason = "the kinds of errors of the system have no end"
-    )]
-    async fn connect_unix(
-        &self,
-        target: &Target,
-        path: &UnixPath,
-    ) -> Result<Box<dyn Socket>, Refused> {
-        if !self.allow.permits_unix(path) {
-            return Err(self.not_allowed(target, ""));
-        }
-        self.network
-            .connect_unix(Path::new(path.as_str()))
-            .await
-            .map_err(|error| {
-                let reason = match error.kind() {
-                    io::ErrorKind::ConnectionRefused | io::ErrorKind::PermissionDenied => {
-                        Reason::Refused
-                    }
-                    _ => Reason::Unreachable,
-                };
-                Refused::new(reason, &format!("{target}: {error}"))
-            })
-    }
-
-    #[expect(
-        clippy::wildcard_enum_match_arm,
-        reason = "the kinds of errors of the system have no end"
-    )]
-    fn failed(&self, target: &Target, address: SocketAddr, error: &io::Error) -> Refused {
-        let place = if matches!(target, Target::Address(_)) {
-            target.to_string()
-        } else {
-            format!("{target} ({address})")
-        };
+    fn failed(&self, target: &str, error: &io::Error) -> Refused {
         let who = self.who();
-        match error.kind() {
-            io::ErrorKind::ConnectionRefused => Refused::new(
-                Reason::Refused,
-                &format!(
-                    "{place} refused {who}'s connection; does the service run, and on that port?"
-                ),
-            ),
-            io::ErrorKind::TimedOut => {
-                Refused::new(Reason::Timeout, &format!("{place} did not answer {who}"))
-            }
-            _ => Refused::new(
-                Reason::Unreachable,
-                &format!("{who} cannot reach {place}: {error}"),
-            ),
+        if error.kind() == io::ErrorKind::ConnectionRefused {
+            let message = format!(
+                "{target} refused {who}'s connection; does the service run, and on that port?"
+            );
+            Refused::new(Reason::Refused, &message)
+        } else if error.kind() == io::ErrorKind::TimedOut {
+            let message = format!("{target} did not answer {who} in time");
+            Refused::new(Reason::Timeout, &message)
+        } else {
+            let message = format!("{who} cannot reach {target}: {error}");
+            Refused::new(Reason::Unreachable, &message)
         }
     }
+}
+
+fn unix_failure(target: &Target, error: &io::Error) -> Refused {
+    use io::ErrorKind::{ConnectionRefused, PermissionDenied};
+    let reason = if matches!(error.kind(), ConnectionRefused | PermissionDenied) {
+        Reason::Refused
+    } else {
+        Reason::Unreachable
+    };
+    Refused::new(reason, &format!("{target}: {error}"))
 }

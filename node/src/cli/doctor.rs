@@ -61,12 +61,17 @@ pub fn run(args: &DoctorArgs) -> Result<(), CliError> {
     print(&text)?;
     match examination.errors {
         0 => Ok(()),
-        1 => Err(CliError::Failed(
-            "a node does not work here as it should: 1 error".into(),
-        )),
         errors => Err(CliError::Failed(format!(
-            "a node does not work here as it should: {errors} errors"
+            "the checks found {}",
+            count(errors, "error")
         ))),
+    }
+}
+
+fn count(count: usize, noun: &str) -> String {
+    match count {
+        1 => format!("1 {noun}"),
+        _ => format!("{count} {noun}s"),
     }
 }
 
@@ -102,26 +107,15 @@ async fn metrics(listen: SocketAddr) -> anyhow::Result<String> {
 }
 
 fn text(examination: &Examination) -> String {
-    let Examination {
-        errors,
-        warnings,
-        findings,
-    } = examination;
-    let count = |count: usize, what: &str| match count {
-        1 => format!("1 {what}"),
-        _ => format!("{count} {what}s"),
-    };
-    let mut text = match (errors, warnings) {
+    let mut text = match (examination.errors, examination.warnings) {
         (0, 0) => "ok\n".to_owned(),
-        (errors, warnings) => {
-            format!(
-                "{}, {}\n",
-                count(*errors, "error"),
-                count(*warnings, "warning")
-            )
-        }
+        (errors, warnings) => format!(
+            "{}, {}\n",
+            count(errors, "error"),
+            count(warnings, "warning")
+        ),
     };
-    for finding in findings {
+    for finding in &examination.findings {
         let _ = writeln!(
             text,
             "{:<8} {:<12} {}",

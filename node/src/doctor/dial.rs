@@ -9,7 +9,7 @@ use mesh_proto::name::NodeName;
 use mesh_proto::wire::{Answer, Open, OpenControl};
 use tokio::net::UdpSocket;
 
-use super::NETWORK;
+use super::{Finding, NETWORK};
 use crate::clock::WallClock;
 use crate::config::{CommonConfig, QuicConfig};
 use crate::connect::{ClientRole, ConnectError, Connector, FrameStream};
@@ -49,25 +49,6 @@ pub(super) struct AcceptedConnection {
     pub(super) clock_ahead_ms: Option<i64>,
 }
 
-/// A failed dial.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct DialFailure {
-    pub(super) found: String,
-    pub(super) remedy: String,
-    /// Whether the failure is likely to be temporary.
-    pub(super) is_temporary: bool,
-}
-
-impl DialFailure {
-    fn new(found: impl Into<String>, remedy: impl Into<String>) -> Self {
-        Self {
-            found: found.into(),
-            remedy: remedy.into(),
-            is_temporary: false,
-        }
-    }
-}
-
 impl Dialer {
     pub(super) fn new(common: &CommonConfig, role: ClientRole<'static>) -> Self {
         let random = Random::system();
@@ -84,12 +65,12 @@ impl Dialer {
         }
     }
 
-    /// Connects from a new port.
-    pub(super) async fn dial(&self, remote: SocketAddr) -> Result<AcceptedConnection, DialFailure> {
+    /// Connects from a new port. A failure that is likely to be temporary is a warning.
+    pub(super) async fn dial(&self, remote: SocketAddr) -> Result<AcceptedConnection, Finding> {
         let timeout = self.common.quic.handshake_timeout.min(HANDSHAKE_MAX);
         let no_answer = async {
             tokio::time::sleep(timeout).await;
-            DialFailure::new(
+            failure(
                 format!("no answer from {remote} within {timeout:?}"),
                 format!(
                     "check that a proxy runs there and listens on that port (quic.listen), and that each firewall in between allows UDP port {} in both directions; a working TCP connection proves nothing",
@@ -105,10 +86,10 @@ impl Dialer {
         }
     }
 
-    async fn connect(&self, remote: SocketAddr) -> Result<AcceptedConnection, DialFailure> {
+    async fn connect(&self, remote: SocketAddr) -> Result<AcceptedConnection, Finding> {
         let local_failure = |error: ConnectError| {
             let remedy = "check the limits of this host and the restrictions of this process";
-            DialFailure::new(format!("cannot dial {remote}: {error}"), remedy)
+            failure(format!("cannot dial {remote}: {error}"), remedy)
         };
         let parts = EndpointParts {
             network: &NETWORK,
@@ -135,7 +116,7 @@ impl Dialer {
                 let end = tokio::time::timeout(ANSWER_MAX, connection.closed()).await;
                 return Err(match end {
                     Ok(error) => connection_failure(remote, &error),
-                    Err(_) => DialFailure::new(
+                    Err(_) => failure(
                         format!("{proxy} at {remote} violates the protocol"),
                         "check that it runs a similar version",
                     ),
@@ -199,9 +180,9 @@ async fn icmp_error(remote: SocketAddr) -> io::Error {
     }
 }
 
-fn network_failure(remote: SocketAddr, error: &io::Error) -> DialFailure {
+fn network_failure(remote: SocketAddr, error: &io::Error) -> Finding {
     if error.kind() == io::ErrorKind::ConnectionRefused {
-        return DialFailure::new(
+        return failure(
             format!(
                 "nobody listens on UDP port {} of {}",
                 remote.port(),
@@ -210,7 +191,7 @@ fn network_failure(remote: SocketAddr, error: &io::Error) -> DialFailure {
             "start the proxy there, or correct the address: it is the port of its quic.listen",
         );
     }
-    DialFailure::new(
+    failure(
         format!("this host has no route to {remote}: {error}"),
         format!(
             "check `ip route get {}` and the local firewall",
@@ -220,7 +201,7 @@ fn network_failure(remote: SocketAddr, error: &io::Error) -> DialFailure {
 }
 
 /// Explains why a connection ended before the proxy accepted it.
-fn connection_failure(remote: SocketAddr, error: &ConnectionError) -> DialFailure {
+fn connection_failure(remote: SocketAddr, error: &ConnectionError) -> Finding {
     const COMPARE: &str = "compare `node certs show` of ca.pem and of the certificates on both hosts: they need the same cluster and authority (sha256), and must not be expired; compare the clocks too";
     let reason = CloseReason::of(error);
     let (found, remedy) = if matches!(reason, CloseReason::Aborted(Some(_))) {
@@ -249,8 +230,13 @@ fn connection_failure(remote: SocketAddr, error: &ConnectionError) -> DialFailur
             "read the log of the proxy, and check that the address belongs to a proxy",
         )
     };
-    DialFailure {
-        is_temporary: reason.is_unavailable(),
-        ..DialFailure::new(found, remedy)
+    if reason.is_unavailable() {
+        Finding::warning("proxy", found, remedy)
+    } else {
+        failure(found, remedy)
     }
+}
+
+fn failure(found: String, remedy: impl Into<String>) -> Finding {
+    Finding::error("proxy", found, remedy)
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 use certs::format_utc;
 use futures_util::future::join_all;
 use mesh_proto::target::Target;
+use procfs::process::{LimitValue, Process};
 
 use super::{Finding, NETWORK};
 use crate::clock::WallClock;
@@ -83,14 +84,11 @@ pub(super) fn files(common: Option<&CommonConfig>, running: Option<OpenFiles>) -
 
 /// Returns the soft limit of open files of this process.
 fn own_limit() -> Option<u64> {
-    let limits = std::fs::read_to_string("/proc/self/limits").ok()?;
-    let line = limits
-        .lines()
-        .find_map(|line| line.strip_prefix("Max open files"))?;
-    match line.split_whitespace().next()? {
-        "unlimited" => Some(u64::MAX),
-        limit => limit.parse().ok(),
-    }
+    let limits = Process::myself().ok()?.limits().ok()?;
+    Some(match limits.max_open_files.soft_limit {
+        LimitValue::Unlimited => u64::MAX,
+        LimitValue::Value(limit) => limit,
+    })
 }
 
 /// Checks the buffer sizes that the kernel grants to UDP sockets.

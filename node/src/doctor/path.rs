@@ -8,8 +8,8 @@ use futures_util::future::join_all;
 use mesh_proto::name::NodeName;
 use tokio::time::Instant;
 
-use super::dial::{AcceptedConnection, DialFailure, Dialer};
-use super::{Finding, NETWORK};
+use super::dial::{AcceptedConnection, Dialer};
+use super::{Finding, Health, NETWORK};
 use crate::config::ProxyConfig;
 use crate::connect::{self, ClientRole};
 use crate::net::{Network as _, resolve_address};
@@ -61,7 +61,7 @@ async fn check_remote(dialer: &Dialer, remote: SocketAddr) -> Vec<Finding> {
     let started = Instant::now();
     let accepted = match dialer.dial(remote).await {
         Ok(accepted) => accepted,
-        Err(error) => return vec![failure_finding(error)],
+        Err(error) => return vec![error],
     };
     let took = started.elapsed();
     let mut findings = vec![Finding::ok(
@@ -81,14 +81,6 @@ async fn check_remote(dialer: &Dialer, remote: SocketAddr) -> Vec<Finding> {
     findings.push(balancer(remote, &accepted, &others));
     accepted.close().await;
     findings
-}
-
-fn failure_finding(error: DialFailure) -> Finding {
-    if error.is_temporary {
-        Finding::warning("proxy", error.found, error.remedy)
-    } else {
-        Finding::error("proxy", error.found, error.remedy)
-    }
 }
 
 /// Compares the clocks of this host and the proxy.
@@ -111,7 +103,7 @@ fn clock(accepted: &AcceptedConnection) -> Option<Finding> {
 }
 
 /// Dials from a new port and returns the name of the proxy that answers.
-async fn proxy_name_at(dialer: &Dialer, remote: SocketAddr) -> Result<NodeName, DialFailure> {
+async fn proxy_name_at(dialer: &Dialer, remote: SocketAddr) -> Result<NodeName, Finding> {
     let accepted = dialer.dial(remote).await?;
     let proxy = accepted.proxy.clone();
     accepted.close().await;
@@ -161,7 +153,7 @@ fn packets(remote: SocketAddr, largest: u16, mtu_max: u16) -> Finding {
 fn balancer(
     remote: SocketAddr,
     accepted: &AcceptedConnection,
-    others: &[Result<NodeName, DialFailure>],
+    others: &[Result<NodeName, Finding>],
 ) -> Finding {
     const KEEP: &str = "a load balancer must keep a client's address and port with one proxy for as long as packets arrive: see \"Behind a load balancer\" in docs/PROXIES.md";
     if let Some(error) = accepted.connection.close_reason() {
@@ -178,7 +170,7 @@ fn balancer(
             others.len(),
             error.found
         );
-        return Finding::warning("balancer", found, error.remedy.as_str());
+        return Finding::warning("balancer", found, error.remedy.clone().unwrap_or_default());
     }
     let dials = others.len() + 1;
     let proxies: BTreeSet<&str> = others
@@ -245,7 +237,7 @@ pub(super) async fn check_self(dialer: &Dialer, proxy: &ProxyConfig) -> OwnProxy
     let answer = proxy_name_at(dialer, local).await;
     let is_running = match &answer {
         Ok(name) => name == own,
-        Err(error) => error.is_temporary,
+        Err(error) => error.state == Health::Warning,
     };
     let mut findings = vec![match answer {
         Ok(name) if name == *own => {
@@ -256,7 +248,10 @@ pub(super) async fn check_self(dialer: &Dialer, proxy: &ProxyConfig) -> OwnProxy
             format!("another proxy, {name}, has UDP {}", quic.listen),
             "choose another port in quic.listen",
         ),
-        Err(error) if error.is_temporary => Finding::warning("listen", error.found, error.remedy),
+        Err(error) if error.state == Health::Warning => Finding {
+            check: "listen".into(),
+            ..error
+        },
         Err(error) => Finding::error(
             "listen",
             format!(

@@ -5,8 +5,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 use std::str::FromStr;
 
-use mesh_proto::name::AgentRef;
-use mesh_proto::target::{Target, UnixPath};
+use mesh_proto::name::{AgentRef, InvalidName};
+use mesh_proto::target::{InvalidTarget, Target, UnixPath};
 use mesh_proto::tunnel::DialAddress;
 
 use super::dial::Request;
@@ -117,11 +117,9 @@ fn parse(text: &str) -> Result<ForwardSpec, String> {
             let (path, rest) = rest
                 .split_once(':')
                 .ok_or_else(|| format!("the agent is missing behind the local path; {FORM}"))?;
-            let path: UnixPath =
-                path.parse()
-                    .map_err(|error: mesh_proto::target::InvalidTarget| {
-                        format!("the local path \"{path}\": {}", error.rule)
-                    })?;
+            let path: UnixPath = path.parse().map_err(|error: InvalidTarget| {
+                format!("the local path \"{path}\": {}", error.rule)
+            })?;
             (Local::Unix(PathBuf::from(path.as_str())), rest)
         }
         None => {
@@ -148,17 +146,13 @@ fn parse_remote(rest: &str, form: &str) -> Result<Request, String> {
     }
     let agent = agent
         .parse()
-        .map_err(|error: mesh_proto::name::InvalidName| {
-            format!("the agent \"{}\": {}", error.value, error.rule)
-        })?;
+        .map_err(|error: InvalidName| format!("the agent \"{}\": {}", error.value, error.rule))?;
     if target.is_empty() {
         return Err("the target is missing behind the slash: write host:port, [v6]:port, unix:/path or service:name".into());
     }
-    let target = target
-        .parse()
-        .map_err(|error: mesh_proto::target::InvalidTarget| {
-            format!("the target \"{}\": {}", error.value, error.rule)
-        })?;
+    let target = target.parse().map_err(|error: InvalidTarget| {
+        format!("the target \"{}\": {}", error.value, error.rule)
+    })?;
     Ok(Request { agent, target })
 }
 

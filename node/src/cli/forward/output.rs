@@ -90,175 +90,124 @@ pub(super) struct Printer {
 }
 
 impl Printer {
-    /// Writes `object` for programs, or `text` for people, on standard error if `bad`.
-    fn line(&self, bad: bool, text: impl FnOnce() -> String, object: impl FnOnce() -> Value) {
-        let line = match (self.json, bad) {
-            (true, _) => Line::Out(object().to_string()),
-            (false, false) => Line::Out(text()),
-            (false, true) => Line::Error(text()),
+    /// Writes `object` for programs, or `text` for people, on standard error if `is_warning`.
+    fn line(&self, is_warning: bool, text: String, object: &Value) {
+        let line = match (self.json, is_warning) {
+            (true, _) => Line::Out(object.to_string()),
+            (false, false) => Line::Out(text),
+            (false, true) => Line::Error(text),
         };
         let _ = self.lines.try_send(line);
     }
 
     /// Reports the state of the connection to a proxy: as [`Self::line`], and always on the terminal.
-    fn progress(&self, bad: bool, text: impl Fn() -> String, object: impl FnOnce() -> Value) {
-        if self.mirrors_progress && (self.json || !bad) {
-            let _ = self.lines.try_send(Line::Error(text()));
+    fn progress(&self, is_warning: bool, text: String, object: &Value) {
+        if self.mirrors_progress && (self.json || !is_warning) {
+            let _ = self.lines.try_send(Line::Error(text.clone()));
         }
-        self.line(bad, text, object);
+        self.line(is_warning, text, object);
     }
 
     pub(super) fn connecting(&self, proxies: &[String]) {
-        self.progress(
-            true,
-            || format!("connecting to {}", proxies.join(", ")),
-            || json!({"event": "connecting", "proxies": proxies}),
-        );
+        let text = format!("connecting to {}", proxies.join(", "));
+        let object = json!({"event": "connecting", "proxies": proxies});
+        self.progress(true, text, &object);
     }
 
-    pub(super) fn ready(&self, listening: &Listening) {
-        let Listening { local, spec } = listening;
+    pub(super) fn ready(&self, Listening { local, spec }: &Listening) {
         let (agent, target) = (&spec.request.agent, &spec.request.target);
-        self.line(
-            false,
-            || format!("ready: {local} leads to {agent}/{target}"),
-            || {
-                json!({
-                    "event": "ready", "local": local.to_string(),
-                    "agent": agent.to_string(), "target": target.to_string(),
-                })
-            },
-        );
+        let text = format!("ready: {local} leads to {agent}/{target}");
+        let object = json!({
+            "event": "ready", "local": local.to_string(),
+            "agent": agent.to_string(), "target": target.to_string(),
+        });
+        self.line(false, text, &object);
     }
 
     pub(super) fn exposed(&self, local: &Local) {
         let message = "other hosts can reach it, and act as you";
-        self.line(
-            true,
-            || format!("warning: {local}: {message}"),
-            || json!({"event": "warning", "local": local.to_string(), "message": message}),
-        );
+        let object = json!({"event": "warning", "local": local.to_string(), "message": message});
+        self.line(true, format!("warning: {local}: {message}"), &object);
     }
 
     pub(super) fn ending(&self, signal: &str, open: usize, grace: Duration) {
-        self.line(
-            true,
-            || format!("{signal}: waiting at most {grace:?} for open connections ({open}); a second one ends at once"),
-            || json!({"event": "ending", "signal": signal, "connections": open, "grace_ms": millis(grace)}),
+        let text = format!(
+            "{signal}: waiting at most {grace:?} for open connections ({open}); a second one ends at once"
         );
+        let object = json!({"event": "ending", "signal": signal, "connections": open, "grace_ms": millis(grace)});
+        self.line(true, text, &object);
     }
 
     pub(super) fn ended(&self, cut: usize) {
-        self.line(
-            cut > 0,
-            || match cut {
-                0 => "ended".into(),
-                _ => format!("ended; open connections that were cut: {cut}"),
-            },
-            || json!({"event": "ended", "cut": cut}),
-        );
+        let text = match cut {
+            0 => "ended".into(),
+            _ => format!("ended; open connections that were cut: {cut}"),
+        };
+        self.line(cut > 0, text, &json!({"event": "ended", "cut": cut}));
     }
 
     pub(super) fn event(&self, event: &Event) {
         match event {
-            Event::Connected { .. } | Event::Moved { .. } => {
-                self.progress(false, || text(event), || object(event));
+            Event::Connected { proxy, remote } => {
+                let object =
+                    json!({"event": "connected", "proxy": proxy.as_str(), "remote": remote});
+                self.progress(false, format!("connected to {proxy} at {remote}"), &object);
             }
-            Event::Lost { .. } | Event::Unreachable { .. } => {
-                self.progress(true, || text(event), || object(event));
+            Event::Moved {
+                from,
+                proxy,
+                remote,
+                why,
+            } => {
+                let text = format!("moved to {proxy} at {remote}: {from} {why}");
+                let object = json!({
+                    "event": "moved", "from": from.as_str(), "proxy": proxy.as_str(),
+                    "remote": remote, "why": why.as_str(),
+                });
+                self.progress(false, text, &object);
             }
-            Event::Refused { .. } | Event::AcceptFailed { .. } => {
-                self.line(true, || text(event), || object(event));
+            Event::Lost { proxy, why } => {
+                let text = format!("lost the connection to {proxy}, reconnecting: {why}");
+                let object = json!({"event": "lost", "proxy": proxy.as_str(), "message": why});
+                self.progress(true, text, &object);
+            }
+            Event::Unreachable { failures, retry_in } => {
+                let seconds = retry_in.as_secs_f64();
+                let mut text =
+                    format!("could not connect to any proxy, trying again in {seconds:.1} s:");
+                let mut objects = Vec::new();
+                for Failure { at, kind, message } in failures {
+                    text += &format!("\n  {at}: {message}");
+                    objects.push(json!({"at": at, "reason": kind.as_str(), "message": message}));
+                }
+                let object = json!({"event": "unreachable", "retry_in_ms": millis(*retry_in), "failures": objects});
+                self.progress(true, text, &object);
+            }
+            Event::Refused {
+                local,
+                remote,
+                reason,
+                message,
+                untold,
+            } => {
+                let mut text = format!("refused: {local} to {remote}: {reason}: {message}");
+                if *untold > 0 {
+                    text += &format!(" ({untold} more like this before)");
+                }
+                let object = json!({
+                    "event": "refused", "local": local, "remote": remote, "reason": reason,
+                    "message": message, "untold": untold,
+                });
+                self.line(true, text, &object);
+            }
+            Event::AcceptFailed { local, error } => {
+                let text = format!(
+                    "{local} cannot accept connections, trying again: {error}; is the limit of open files (ulimit -n) reached?"
+                );
+                let object = json!({"event": "accept_failed", "local": local, "message": error});
+                self.line(true, text, &object);
             }
         }
-    }
-}
-
-fn text(event: &Event) -> String {
-    match event {
-        Event::Connected { proxy, remote } => format!("connected to {proxy} at {remote}"),
-        Event::Moved {
-            from,
-            proxy,
-            remote,
-            why,
-        } => {
-            format!("moved to {proxy} at {remote}: {from} {why}")
-        }
-        Event::Lost { proxy, why } => {
-            format!("lost the connection to {proxy}, reconnecting: {why}")
-        }
-        Event::Unreachable { failures, retry_in } => {
-            let failures: Vec<String> = failures
-                .iter()
-                .map(|Failure { at, message, .. }| format!("\n  {at}: {message}"))
-                .collect();
-            format!(
-                "could not connect to any proxy, trying again in {:.1} s and from then on:{}",
-                retry_in.as_secs_f64(),
-                failures.concat()
-            )
-        }
-        Event::Refused {
-            local,
-            remote,
-            reason,
-            message,
-            untold,
-        } => {
-            let more = match untold {
-                0 => String::new(),
-                untold => format!(" ({untold} more like this before)"),
-            };
-            format!("refused: {local} to {remote}: {reason}: {message}{more}")
-        }
-        Event::AcceptFailed { local, error } => {
-            format!(
-                "{local} cannot accept connections, trying again: {error}; is the limit of open files (ulimit -n) reached?"
-            )
-        }
-    }
-}
-
-fn object(event: &Event) -> Value {
-    match event {
-        Event::Connected { proxy, remote } => json!({
-            "event": "connected", "proxy": proxy.to_string(), "remote": remote.to_string(),
-        }),
-        Event::Moved {
-            from,
-            proxy,
-            remote,
-            why,
-        } => json!({
-            "event": "moved", "from": from.to_string(), "proxy": proxy.to_string(),
-            "remote": remote.to_string(), "why": why.as_str(),
-        }),
-        Event::Lost { proxy, why } => json!({
-            "event": "lost", "proxy": proxy.to_string(), "message": why,
-        }),
-        Event::Unreachable { failures, retry_in } => {
-            let failures: Vec<Value> = failures
-                .iter()
-                .map(|Failure { at, kind, message }| {
-                    json!({"at": at, "reason": kind.as_str(), "message": message})
-                })
-                .collect();
-            json!({"event": "unreachable", "retry_in_ms": millis(*retry_in), "failures": failures})
-        }
-        Event::Refused {
-            local,
-            remote,
-            reason,
-            message,
-            untold,
-        } => json!({
-            "event": "refused", "local": local, "remote": remote, "reason": reason,
-            "message": message, "untold": untold,
-        }),
-        Event::AcceptFailed { local, error } => json!({
-            "event": "accept_failed", "local": local, "message": error,
-        }),
     }
 }
 
