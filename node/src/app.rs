@@ -159,7 +159,7 @@ pub struct Bound {
 #[derive(Debug)]
 pub(crate) enum Revoker {
     Proxy(Arc<proxy::ProxySettings>),
-    Agent(Arc<agent::Shared>),
+    Agent(Arc<agent::AgentContext>),
 }
 
 impl Revoker {

@@ -60,7 +60,7 @@ impl Targets<'_> {
             Target::Host { host, port } => self.connect_host(target, host, *port, until).await,
             Target::Service(_) => Err(Refused::new(
                 Reason::BadTarget,
-                "a service's address must not be a service again",
+                "a service's address must not be another service",
             )),
         }
     }
@@ -73,7 +73,7 @@ impl Targets<'_> {
         let service = self.services.iter().find(|service| service.name == *name);
         service.map(|service| &service.address).ok_or_else(|| {
             let message = format!(
-                "{} has no service `{name}`; an agent has those of the [[service]] sections in its config",
+                "{} has no service `{name}`; check the [[service]] sections in its config",
                 self.called
             );
             Refused::new(Reason::BadTarget, &message)
@@ -142,30 +142,30 @@ impl Targets<'_> {
         let message = format!(
             "{} cannot resolve {host} ({why}); the name is looked up on {}'s host",
             self.called,
-            self.who()
+            self.role()
         );
         Refused::new(Reason::ResolveFailed, &message)
     }
 
     /// Returns "the agent" of "the agent a1".
-    fn who(&self) -> &str {
+    fn role(&self) -> &str {
         self.called
             .rsplit_once(' ')
-            .map_or(self.called, |(who, _)| who)
+            .map_or(self.called, |(role, _)| role)
     }
 
     fn failed(&self, target: &str, error: &io::Error) -> Refused {
-        let who = self.who();
+        let role = self.role();
         if error.kind() == io::ErrorKind::ConnectionRefused {
             let message = format!(
-                "{target} refused {who}'s connection; does the service run, and on that port?"
+                "{target} refused {role}'s connection; does the service run, and on that port?"
             );
             Refused::new(Reason::Refused, &message)
         } else if error.kind() == io::ErrorKind::TimedOut {
-            let message = format!("{target} did not answer {who} in time");
+            let message = format!("{target} did not answer {role} in time");
             Refused::new(Reason::Timeout, &message)
         } else {
-            let message = format!("{who} cannot reach {target}: {error}");
+            let message = format!("{role} cannot reach {target}: {error}");
             Refused::new(Reason::Unreachable, &message)
         }
     }

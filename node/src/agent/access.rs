@@ -10,7 +10,7 @@ use crate::metrics::StreamMeter;
 
 /// One dial. It is logged when this is dropped, exactly once on every path.
 #[derive(Debug)]
-pub(super) struct Access<'a> {
+pub(super) struct AccessEntry<'a> {
     pub(super) agent: &'a NodeName,
     /// The proxy from which the dial arrived.
     pub(super) proxy: &'a NodeName,
@@ -21,7 +21,7 @@ pub(super) struct Access<'a> {
     pub(super) result: Option<Result<(), Refused>>,
 }
 
-impl Drop for Access<'_> {
+impl Drop for AccessEntry<'_> {
     fn drop(&mut self) {
         let totals = self.meter.totals();
         let (result, why) = match &self.result {

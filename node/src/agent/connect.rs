@@ -13,7 +13,7 @@ use mesh_proto::wire::{
 use rand::seq::SliceRandom as _;
 use tokio::time::{Instant, timeout_at};
 
-use super::Shared;
+use super::AgentContext;
 use super::failures::FailureKind;
 use crate::config::ServiceConfig;
 use crate::connect::{self, ClientRole, ConnectError, ConnectErrorKind, Connector, FrameStream};
@@ -88,27 +88,27 @@ impl FailedAttempt {
 
 /// Connects to the first address that responds and accepts this agent. If `proxy` is set, accepts only that proxy.
 pub(super) async fn connect(
-    shared: &Shared,
+    context: &AgentContext,
     addresses: &[String],
     proxy: Option<&NodeName>,
 ) -> Result<NewSession, FailedAttempt> {
-    let config = shared.config();
+    let config = context.config();
     let parts = EndpointParts {
-        network: &*shared.network,
-        random: &shared.random,
-        clock: &shared.clock,
+        network: &*context.network,
+        random: &context.random,
+        clock: &context.clock,
         credentials: &config.common.credentials,
         config: &config.common.quic,
-        keys: &shared.keys,
+        keys: &context.keys,
     };
-    let authority = shared.foreign.as_ref().map(|foreign| foreign.authority());
+    let authority = context.foreign.as_ref().map(|foreign| foreign.authority());
     let role = match &authority {
         None => ClientRole::Agent,
         Some(Some(authority)) => ClientRole::Tunnel(authority),
         Some(None) => {
             let message = format!(
                 "the cluster {} is not trusted here any more (its [[trust]] was removed)",
-                shared.cluster
+                context.cluster
             );
             return Err(FailedAttempt::new(ConnectErrorKind::Untrusted, message));
         }
@@ -117,35 +117,35 @@ pub(super) async fn connect(
     let end = Instant::now() + timeout * ATTEMPT_TIMEOUTS;
     let names: FuturesUnordered<_> = addresses
         .iter()
-        .map(|address| resolve(shared, address, timeout))
+        .map(|address| resolve(context, address, timeout))
         .collect();
     let handshake = |remote| {
         let connector = Connector::new(parts, role, remote);
         let until = end.min(Instant::now() + timeout);
-        Box::pin(PendingSession::establish(shared, connector, proxy, until))
+        Box::pin(PendingSession::establish(context, connector, proxy, until))
     };
     let no_address =
         || FailedAttempt::new(ConnectErrorKind::Failed, "it advertises no address".into());
-    connect::race_then_greet(names, handshake, |pending| pending.greet(shared))
+    connect::race_then_greet(names, handshake, |pending| pending.greet(context))
         .await
         .map_err(|failed| failed.unwrap_or_else(no_address))
 }
 
 /// Resolves a name, and selects the addresses to try.
 async fn resolve(
-    shared: &Shared,
+    context: &AgentContext,
     address: &str,
     timeout: Duration,
 ) -> Result<Vec<SocketAddr>, FailedAttempt> {
     let failed = |message| FailedAttempt::new(ConnectErrorKind::ResolveFailed, message);
-    let resolved = connect::resolve(&*shared.network, address, timeout)
+    let resolved = connect::resolve(&*context.network, address, timeout)
         .await
         .map_err(|error| {
             failed(format!(
                 "{error}; see agent.proxies, or the tunnel's addresses"
             ))
         })?;
-    let remotes = choose(shared, address, &resolved);
+    let remotes = choose(context, address, &resolved);
     match resolved.first() {
         Some(found) if remotes.is_empty() => Err(failed(format!(
             "`{address}` resolves to no address that can be dialled, but to {found}; check agent.proxies, and what the proxies advertise"
@@ -155,11 +155,11 @@ async fn resolve(
 }
 
 /// Selects the addresses to try from those that a name resolves to.
-fn choose(shared: &Shared, address: &str, resolved: &[SocketAddr]) -> Vec<SocketAddr> {
+fn choose(context: &AgentContext, address: &str, resolved: &[SocketAddr]) -> Vec<SocketAddr> {
     let is_usable = |remote: &SocketAddr| can_be_dialled(*remote);
     let mut remotes: Vec<_> = resolved.iter().copied().filter(is_usable).collect();
     if remotes.len() > ADDRESSES_MAX {
-        if shared
+        if context
             .pool
             .should_warn(address, FailureKind::TooManyAddresses, String::new())
         {
@@ -170,7 +170,7 @@ fn choose(shared: &Shared, address: &str, resolved: &[SocketAddr]) -> Vec<Socket
             );
         }
         // Shuffled, so that addresses at the end of a resolver's fixed order are tried, too.
-        remotes.shuffle(&mut shared.random.generator());
+        remotes.shuffle(&mut context.random.generator());
         remotes.truncate(ADDRESSES_MAX);
     }
     remotes
@@ -187,7 +187,7 @@ struct PendingSession<'a> {
 
 impl<'a> PendingSession<'a> {
     async fn establish(
-        shared: &Shared,
+        context: &AgentContext,
         connector: Connector<'a>,
         proxy: Option<&NodeName>,
         until: Instant,
@@ -199,12 +199,12 @@ impl<'a> PendingSession<'a> {
         }
         let bound = connector.bind().map_err(failed)?;
         let buffer_bytes = gauge_value(bound.receive_buffer_bytes);
-        shared.node_metrics.udp_rcvbuf_bytes.set(buffer_bytes);
+        context.node_metrics.udp_rcvbuf_bytes.set(buffer_bytes);
         let endpoint = bound.endpoint;
         let connecting = connector.start(&endpoint, proxy).map_err(failed)?;
         let failed = match timeout_at(until, connecting.established()).await {
             Ok(Ok(connection)) => {
-                let Err(why) = denied::judge_connection(&shared.config().common, &connection)
+                let Err(why) = denied::judge_connection(&context.config().common, &connection)
                 else {
                     return Ok(Self {
                         connector,
@@ -214,7 +214,7 @@ impl<'a> PendingSession<'a> {
                     });
                 };
                 connection.close(CloseCode::Untrusted.code().into(), why.as_bytes());
-                let message = format!("the proxy at {remote} is not wanted: {why}");
+                let message = format!("rejected the proxy at {remote}: {why}");
                 FailedAttempt::new(ConnectErrorKind::Untrusted, message)
             }
             Ok(Err(error)) => FailedAttempt::closed(&connector, error),
@@ -224,11 +224,11 @@ impl<'a> PendingSession<'a> {
         Err(failed)
     }
 
-    async fn greet(self, shared: &Shared) -> Result<NewSession, FailedAttempt> {
+    async fn greet(self, context: &AgentContext) -> Result<NewSession, FailedAttempt> {
         let (connection, remote) = (self.connection, self.connector.remote);
-        let services = announced_services(&shared.config().services);
+        let services = announced_services(&context.config().services);
         let exchanged =
-            timeout_at(self.until, exchange_hellos(shared, &connection, &services)).await;
+            timeout_at(self.until, exchange_hellos(context, &connection, &services)).await;
         let failed = match (exchanged, connection.close_reason()) {
             (Ok(Ok((control, hello))), _) => {
                 return Ok(NewSession {
@@ -250,7 +250,7 @@ impl<'a> PendingSession<'a> {
             }
             (Err(_), _) => {
                 let message = format!(
-                    "the proxy at {remote} accepted the connection and said no hello within quic.handshake_timeout ({:?}); is it overloaded, or waiting for its peers?",
+                    "the proxy at {remote} accepted the connection and sent no hello within quic.handshake_timeout ({:?}); is it overloaded, or waiting for its peers?",
                     self.connector.config.handshake_timeout
                 );
                 FailedAttempt::new(ConnectErrorKind::Timeout, message)
@@ -262,11 +262,11 @@ impl<'a> PendingSession<'a> {
 }
 
 async fn exchange_hellos(
-    shared: &Shared,
+    context: &AgentContext,
     connection: &Connection,
     services: &[Service],
 ) -> Result<(FrameStream, ProxyHello), ConnectError> {
-    let hello = hello_bytes(shared, services.to_vec()).map_err(ConnectError::protocol)?;
+    let hello = hello_bytes(context, services.to_vec()).map_err(ConnectError::protocol)?;
     let answered = FrameStream::request(connection, &hello).await;
     let (mut control, answer) = answered.map_err(ConnectError::protocol)?;
     if let Answer::Refused(refused) = answer {
@@ -279,7 +279,7 @@ async fn exchange_hellos(
     let identity = identity::identity(connection).map_err(ConnectError::protocol)?;
     if identity.name != hello.name || identity.cluster != hello.cluster {
         return Err(ConnectError::Protocol(format!(
-            "it calls itself {} of {}, but its certificate says {identity}",
+            "it claims to be {} of {}, but its certificate names {identity}",
             hello.name, hello.cluster
         )));
     }
@@ -287,12 +287,12 @@ async fn exchange_hellos(
     Ok((control, hello))
 }
 
-fn hello_bytes(shared: &Shared, services: Vec<Service>) -> Result<Vec<u8>, WireError> {
-    let mut bytes = shared
+fn hello_bytes(context: &AgentContext, services: Vec<Service>) -> Result<Vec<u8>, WireError> {
+    let mut bytes = context
         .hooks
         .encode(&Open::Control(OpenControl::default()))?;
-    bytes.extend(shared.hooks.encode(&AgentFrame::Hello(AgentHello {
-        instance: shared.instance,
+    bytes.extend(context.hooks.encode(&AgentFrame::Hello(AgentHello {
+        instance: context.instance,
         version: env!("CARGO_PKG_VERSION").into(),
         services,
         ext: Vec::new(),

@@ -46,7 +46,7 @@ pub(crate) struct TunnelParts {
 
 /// The state that all parts of an agent share.
 #[derive(Debug)]
-pub(crate) struct Shared {
+pub(crate) struct AgentContext {
     /// It can be replaced while the agent runs, so do not keep a copy.
     pub(super) config: Live<AgentConfig>,
     pub(super) name: NodeName,
@@ -76,7 +76,7 @@ pub(crate) struct Shared {
     pub(super) cut: CancellationToken,
 }
 
-impl Shared {
+impl AgentContext {
     pub(super) fn new(
         parts: TunnelParts,
         config: AgentConfig,

@@ -10,7 +10,7 @@ use mesh_proto::target::{InvalidTarget, Target};
 use mesh_proto::wire::Dial;
 use tokio::time::Instant;
 
-use super::Shared;
+use super::AgentContext;
 use super::connections::ProxyConnection;
 use crate::dial::{DialFailure, EarlyBytes, PendingDial};
 use crate::quic::TunnelStream;
@@ -21,7 +21,7 @@ const DEADLINE: Duration = Duration::from_secs(10);
 /// Dials the targets of another agent. Created by [`super::Agent::dialer`].
 #[derive(Debug, Clone)]
 pub struct Dialer {
-    shared: Arc<Shared>,
+    context: Arc<AgentContext>,
     agent: AgentRef,
     deadline: Duration,
 }
@@ -33,7 +33,7 @@ pub enum DialerError {
     #[error(transparent)]
     Target(#[from] InvalidTarget),
     /// The agent is not connected to a proxy. Use `Agent::connected` to wait for a connection.
-    #[error("this agent is connected to no proxy now; it continues to try")]
+    #[error("this agent is not connected to a proxy; retrying")]
     NotConnected,
     /// This agent is about to leave and does not dial any more.
     #[error("this agent is about to leave")]
@@ -58,9 +58,9 @@ pub struct DialRefused {
 }
 
 impl Dialer {
-    pub(super) fn new(shared: Arc<Shared>, agent: AgentRef) -> Self {
+    pub(super) fn new(context: Arc<AgentContext>, agent: AgentRef) -> Self {
         Self {
-            shared,
+            context,
             agent,
             deadline: DEADLINE,
         }
@@ -88,7 +88,7 @@ impl Dialer {
     /// Returns a [`DialerError`] if the dial fails.
     pub async fn dial_target(&self, target: Target) -> Result<TunnelStream, DialerError> {
         let result = self.connect(target).await;
-        self.shared.metrics.dialled_out(match &result {
+        self.context.metrics.own_dial(match &result {
             Ok(_) => "ok",
             Err(DialerError::Refused(refused)) => refused.reason.as_str(),
             Err(DialerError::Leaving) => Reason::Draining.as_str(),
@@ -103,18 +103,18 @@ impl Dialer {
 
     async fn connect(&self, target: Target) -> Result<TunnelStream, DialerError> {
         let until = Instant::now() + self.deadline;
-        if self.shared.leaving.borrow().is_some() {
+        if self.context.leaving.borrow().is_some() {
             return Err(DialerError::Leaving);
         }
         let mut last = None;
-        for connection in self.shared.connections.by_preference() {
+        for connection in self.context.connections.by_preference() {
             let proxy = &connection.proxy;
             let Some(in_use) = connection.acquire() else {
                 let message = format!("this agent is leaving the proxy {proxy}");
                 last = Some((Reason::Draining, message));
                 continue;
             };
-            let tokens = (in_use, self.shared.earlier_streams.token());
+            let tokens = (in_use, self.context.earlier_streams.token());
             let failure = match self.attempt(&connection, &target, until).await {
                 Ok(stream) => {
                     stream.meter().on_end(Box::new(move |_| drop(tokens)));
@@ -147,22 +147,22 @@ impl Dialer {
         target: &Target,
         until: Instant,
     ) -> Result<TunnelStream, DialFailure> {
-        let (shared, quic) = (&self.shared, &connection.quic);
+        let (context, quic) = (&self.context, &connection.quic);
         let mut early = EarlyBytes::default();
-        let pending = PendingDial::open(quic, until, &shared.node_metrics, &mut early).await?;
+        let pending = PendingDial::open(quic, until, &context.node_metrics, &mut early).await?;
         // Reduced by one round trip, so that the proxy's refusal at its deadline still arrives in time.
         let remaining = until.saturating_duration_since(Instant::now() + quic.rtt());
         let dial = Dial {
             target: target.clone(),
             agent: self.agent.clone(),
-            principal: Principal::Agent(shared.name.clone()),
+            principal: Principal::Agent(context.name.clone()),
             hops_left: 0,
             deadline_ms: u64::try_from(remaining.as_millis()).unwrap_or(u64::MAX),
             trace: None,
             ext: Vec::new(),
         };
         let never = std::future::pending();
-        let result = pending.request(dial, until, never, &shared.budget).await;
+        let result = pending.request(dial, until, never, &context.budget).await;
         connection.set_timed_out(matches!(result, Err(DialFailure::Timeout)));
         result
     }

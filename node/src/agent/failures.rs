@@ -66,11 +66,11 @@ impl Failures {
     pub(super) fn failed(
         &mut self,
         now: Instant,
-        place: &str,
+        address: &str,
         kind: FailureKind,
         cause: String,
     ) -> LogDecision {
-        let key = (place.to_owned(), kind);
+        let key = (address.to_owned(), kind);
         self.failing
             .retain(|_, failing| now < failing.failed_at + FORGET_AFTER);
         if !self.failing.contains_key(&key) {
@@ -94,10 +94,10 @@ impl Failures {
         }
     }
 
-    /// Removes the failures of `place` after a connection has worked for a while.
-    pub(super) fn worked(&mut self, place: &str) {
+    /// Removes the failures of `address` after a connection has worked for a while.
+    pub(super) fn worked(&mut self, address: &str) {
         for kind in [FailureKind::Connect, FailureKind::Disconnect] {
-            self.failing.remove(&(place.to_owned(), kind));
+            self.failing.remove(&(address.to_owned(), kind));
         }
     }
 
@@ -105,8 +105,8 @@ impl Failures {
     pub(super) fn example(&self) -> Option<String> {
         let is_connecting = |kind| matches!(kind, FailureKind::Connect | FailureKind::Disconnect);
         let mut failing = self.failing.iter().rev();
-        let ((place, _), failing) = failing.find(|((_, kind), _)| is_connecting(*kind))?;
-        Some(format!("{place}: {}", failing.throttle.cause()?))
+        let ((address, _), failing) = failing.find(|((_, kind), _)| is_connecting(*kind))?;
+        Some(format!("{address}: {}", failing.throttle.cause()?))
     }
 }
 
@@ -171,13 +171,13 @@ mod tests {
     }
 
     #[test]
-    fn warnings_about_many_places_are_limited() {
+    fn warnings_about_many_addresses_are_limited() {
         let mut failures = Failures::default();
         let mut decisions = BTreeMap::<_, usize>::new();
         for index in 0..10_000u64 {
-            let place = format!("proxy-{index}");
+            let address = format!("proxy-{index}");
             let decision =
-                failures.failed(at(index / 100), &place, FailureKind::Connect, "x".into());
+                failures.failed(at(index / 100), &address, FailureKind::Connect, "x".into());
             *decisions.entry(format!("{decision:?}")).or_default() += 1;
         }
         assert_eq!(decisions["Warn"], FAILING_MAX);

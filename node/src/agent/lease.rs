@@ -158,9 +158,9 @@ impl PoolState {
     }
 
     /// Records a failure. Returns whether to log it as a warning.
-    pub(super) fn should_warn(&self, place: &str, kind: FailureKind, cause: String) -> bool {
+    pub(super) fn should_warn(&self, address: &str, kind: FailureKind, cause: String) -> bool {
         let now = Instant::now();
-        let decision = self.lock().failures.failed(now, place, kind, cause);
+        let decision = self.lock().failures.failed(now, address, kind, cause);
         match decision {
             LogDecision::Warn => true,
             LogDecision::Repeated => false,
@@ -187,19 +187,19 @@ impl PoolState {
     /// Like [`Self::should_warn`], and stores `message` as the last failure.
     pub(super) fn record_failure(
         &self,
-        place: &str,
+        address: &str,
         kind: FailureKind,
         cause: String,
         message: &str,
     ) -> bool {
-        self.lock().last_failure = Some(format!("{place}: {message}"));
-        self.should_warn(place, kind, cause)
+        self.lock().last_failure = Some(format!("{address}: {message}"));
+        self.should_warn(address, kind, cause)
     }
 
-    /// Resets the failures of `proxy`, dialled as `place`, after a connection was open for a while.
-    pub(super) fn mark_settled(&self, place: &str, proxy: &NodeName) {
+    /// Resets the failures of `proxy`, dialled as `address`, after a connection was open for a while.
+    pub(super) fn mark_settled(&self, address: &str, proxy: &NodeName) {
         let mut inner = self.lock();
-        inner.failures.worked(place);
+        inner.failures.worked(address);
         inner.failures.worked(proxy.as_str());
     }
 }
@@ -244,7 +244,7 @@ impl Lease {
             let verdict = pool.connected(now, id, reached, draw);
             // Until the proxy sends its view of the members, the view contains only itself.
             if verdict == Verdict::Keep {
-                pool.members(now, Some(id), vec![itself(hello)]);
+                pool.members(now, Some(id), vec![member_from_hello(hello)]);
             }
             verdict
         });
@@ -298,13 +298,13 @@ impl Lease {
 fn explain(why: Ignored) -> &'static str {
     match why {
         Ignored::OverLimit => {
-            "there are more of them than any mesh has; check that this is a proxy of your mesh"
+            "their number exceeds the limit; check that this is a proxy of your mesh"
         }
         Ignored::Duplicate => {
-            "it reported a member several times, and the last word counts; check its version"
+            "it reported a member several times, and the last entry is used; check its version"
         }
         Ignored::Stale => {
-            "it goes on telling of an earlier start or generation; check whether a proxy lost its state_dir, and whether this one is connected to its peers"
+            "it keeps reporting an earlier start or generation; check whether a proxy lost its state_dir, and whether this one is connected to its peers"
         }
         Ignored::Address => {
             "an advertised address cannot be dialled; check quic.advertise of the proxies"
@@ -315,7 +315,7 @@ fn explain(why: Ignored) -> &'static str {
     }
 }
 
-fn itself(hello: &ProxyHello) -> Member {
+fn member_from_hello(hello: &ProxyHello) -> Member {
     Member {
         name: hello.name.clone(),
         group: hello.group.clone(),

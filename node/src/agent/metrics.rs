@@ -7,7 +7,7 @@ use mesh_proto::refusal::Reason;
 use mesh_proto::wire::Refused;
 use prometheus::{Gauge, Histogram, IntCounterVec, IntGauge, Registry};
 
-use super::ending::Ending;
+use super::disconnect::DisconnectReason;
 use crate::connect::ConnectErrorKind;
 use crate::metrics::{self, MetricsError, NETWORK_SECONDS, gauge_value};
 
@@ -114,18 +114,18 @@ impl AgentMetrics {
             inflight_leases: metrics::gauge(
                 registry,
                 "mesh_agent_inflight_leases",
-                "Dials of proxies that are under way.",
+                "Attempts to connect to proxies that are in progress.",
             )?,
             cooling_proxies: metrics::gauge(
                 registry,
                 "mesh_agent_cooling_proxies",
-                "Proxies that are not dialled for a while, having failed.",
+                "Proxies that are not dialled for a while after a failure.",
             )?,
             backoff_seconds: metrics::registered(
                 registry,
                 Gauge::new(
                     "mesh_agent_backoff_seconds",
-                    "Time until a configured address is dialled again, having failed; as of the last change.",
+                    "Time until a configured address is dialled again after a failure, as of the last change.",
                 )?,
             )?,
             connects: metrics::counter_vec(
@@ -140,19 +140,19 @@ impl AgentMetrics {
                 "mesh_agent_disconnects_total",
                 "Connections to proxies that have ended, by reason.",
                 "reason",
-                Ending::ALL.map(Ending::as_str),
+                DisconnectReason::ALL.map(DisconnectReason::as_str),
             )?,
             ignored_members: metrics::counter_vec(
                 registry,
                 "mesh_agent_members_ignored_total",
-                "What proxies told of proxies and was ignored, by reason.",
+                "Members that proxies reported and this agent ignored, by reason.",
                 "reason",
                 Ignored::ALL.map(Ignored::as_str),
             )?,
             dials: metrics::counter_vec(
                 registry,
                 "mesh_agent_dials_total",
-                "Dials that proxies asked of this agent, by result.",
+                "Dials that proxies requested from this agent, by result.",
                 "result",
                 Reason::ALL
                     .iter()
@@ -168,7 +168,7 @@ impl AgentMetrics {
             own_dials: metrics::counter_vec(
                 registry,
                 "mesh_agent_own_dials_total",
-                "Dials of other agents' targets that this agent asked of its proxies, by result.",
+                "Dials of other agents' targets that this agent requested from its proxies, by result.",
                 "result",
                 Reason::ALL
                     .iter()
@@ -192,12 +192,12 @@ impl AgentMetrics {
     }
 
     /// Counts the result of a dial of this agent.
-    pub(super) fn dialled_out(&self, result: &str) {
+    pub(super) fn own_dial(&self, result: &str) {
         self.own_dials.with_label_values(&[result]).inc();
     }
 
-    pub(super) fn disconnect(&self, ending: Ending) {
-        self.disconnects.with_label_values(&[ending.as_str()]).inc();
+    pub(super) fn disconnect(&self, reason: DisconnectReason) {
+        self.disconnects.with_label_values(&[reason.as_str()]).inc();
     }
 
     pub(super) fn ignored(&self, ignored: &IgnoredCounts) {

@@ -7,7 +7,7 @@
 //! | `session.rs` | one connection, and its control stream |
 //! | `serve.rs`, `access.rs` | from a dial to a connected socket; the access log |
 //! | `dialer.rs`, `connections.rs` | dials that this agent makes, and the connections for them |
-//! | `leave.rs`, `ending.rs`, `failures.rs` | when a leaving agent stops accepting dials; how connections end; limits the log of repeated failures |
+//! | `leave.rs`, `disconnect.rs`, `failures.rs` | when a leaving agent stops accepting dials; how connections end; limits the log of repeated failures |
 //! | `realm.rs`, `tunnel.rs` | the same pool in a proxy, for connections to another cluster |
 //! | `report.rs`, `metrics.rs` | the status for the admin API; metrics |
 //!
@@ -27,7 +27,7 @@ mod connect;
 mod connections;
 mod context;
 pub mod dialer;
-mod ending;
+mod disconnect;
 mod failures;
 mod lease;
 mod leave;
@@ -50,7 +50,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-pub(crate) use self::context::Shared;
+pub(crate) use self::context::AgentContext;
 use self::context::TunnelParts;
 pub use self::dialer::{DialRefused, Dialer, DialerError};
 use self::leave::{Leave, accepts_dials_for};
@@ -119,7 +119,7 @@ impl Default for AgentParts {
 /// A running agent. Dropping it cuts all streams immediately; use [`Agent::shutdown`] to leave in order.
 #[derive(Debug)]
 pub struct Agent {
-    shared: Arc<Shared>,
+    context: Arc<AgentContext>,
     /// Overrides the config's deadline.
     drain_deadline: Option<Duration>,
     pool: Tasks,
@@ -167,22 +167,22 @@ impl Agent {
             metrics,
             shards: parts.shards.clone(),
         };
-        let shared = Shared::new(pool_parts, config, None, CancellationToken::new());
+        let context = AgentContext::new(pool_parts, config, None, CancellationToken::new());
         let first = parts
             .shards
             .first()
             .cloned()
             .unwrap_or_else(Handle::current);
         let mut background = Tasks::new("buffer budget");
-        background.spawn_on(shared.budget.clone().keep(), &first);
+        background.spawn_on(context.budget.clone().keep(), &first);
         let mut pool = Tasks::new("connection pool");
-        pool.spawn_on(pool::run(shared.clone(), parts.shards), &first);
+        pool.spawn_on(pool::run(context.clone(), parts.shards), &first);
         tracing::info!(
-            agent = %shared.name, cluster = %shared.cluster,
-            proxies = shared.config().proxies.join(","), "agent started"
+            agent = %context.name, cluster = %context.cluster,
+            proxies = context.config().proxies.join(","), "agent started"
         );
         Ok(Self {
-            shared,
+            context,
             drain_deadline: None,
             pool,
             background,
@@ -192,37 +192,37 @@ impl Agent {
     /// Returns the number of open connections to proxies, as a watch. `/readyz` uses it.
     #[must_use]
     pub fn connected(&self) -> watch::Receiver<usize> {
-        self.shared.connections.count()
+        self.context.connections.count()
     }
 
     /// Applies the parts of a new config of the same identity that a running agent can change. Open connections
     /// continue, except those to proxies that the new config does not trust.
     pub(crate) fn reload(&self, new: AgentConfig) -> Reloaded {
-        let shared = &self.shared;
-        let (config, reloaded) = shared.config().apply_reload(new);
-        shared
+        let context = &self.context;
+        let (config, reloaded) = context.config().apply_reload(new);
+        context
             .node_metrics
             .set_credentials(&config.common.credentials);
-        shared
+        context
             .pool
             .configure(config.proxies.clone(), config.connection_count);
-        shared.config.replace(config);
+        context.config.replace(config);
         reloaded
     }
 
     /// Returns the shared state.
-    pub(crate) fn shared(&self) -> Arc<Shared> {
-        self.shared.clone()
+    pub(crate) fn shared(&self) -> Arc<AgentContext> {
+        self.context.clone()
     }
 
     /// Returns the node's identity.
     pub(crate) fn identity(&self) -> Identity {
-        self.shared.config().common.credentials.identity().clone()
+        self.context.config().common.credentials.identity().clone()
     }
 
     /// Returns the source of the agent's status for the admin API.
     pub(crate) fn observer(&self) -> Observer {
-        Observer::new(self.shared.clone())
+        Observer::new(self.context.clone())
     }
 
     /// Sets the deadline of the next drain, instead of the config's.
@@ -236,7 +236,7 @@ impl Agent {
     /// # Errors
     /// Returns an error if `agent` is not a valid name.
     pub fn dialer(&self, agent: &str) -> Result<Dialer, InvalidName> {
-        Ok(Dialer::new(self.shared.clone(), agent.parse()?))
+        Ok(Dialer::new(self.context.clone(), agent.parse()?))
     }
 
     /// Leaves in order: notifies the proxies, waits for streams until `drain_deadline`, and cuts the others.
@@ -247,20 +247,20 @@ impl Agent {
     pub async fn shutdown(mut self) -> u64 {
         let deadline = self
             .drain_deadline
-            .unwrap_or(self.shared.config().common.drain_deadline);
+            .unwrap_or(self.context.config().common.drain_deadline);
         let until = Instant::now() + deadline;
         tracing::info!(?deadline, "leaving");
-        let until_unix = self.shared.clock.unix_seconds() + deadline.as_secs();
-        self.shared.node_metrics.set_draining(until_unix);
+        let until_unix = self.context.clock.unix_seconds() + deadline.as_secs();
+        self.context.node_metrics.set_draining(until_unix);
         let leave = Leave {
             until,
             accepts_dials: true,
         };
-        self.shared.leaving.send_replace(Some(leave));
-        self.shared.earlier_streams.close();
-        let earlier_streams = self.shared.earlier_streams.wait();
+        self.context.leaving.send_replace(Some(leave));
+        self.context.earlier_streams.close();
+        let earlier_streams = self.context.earlier_streams.wait();
         let _ = tokio::time::timeout(accepts_dials_for(deadline), earlier_streams).await;
-        self.shared
+        self.context
             .leaving
             .send_replace(Some(Leave::at_once(until)));
         let in_time = tokio::time::timeout_at(until, self.pool.join_all())
@@ -269,20 +269,20 @@ impl Agent {
         let streams_cut = if in_time {
             0
         } else {
-            u64::try_from(self.shared.node_metrics.streams_open()).unwrap_or(0)
+            u64::try_from(self.context.node_metrics.streams_open()).unwrap_or(0)
         };
         if streams_cut > 0 {
-            self.shared.node_metrics.set_drain_deadline_passed();
-            self.shared
+            self.context.node_metrics.set_drain_deadline_passed();
+            self.context
                 .node_metrics
                 .cut_at_drain_deadline
                 .inc_by(streams_cut);
             tracing::warn!(
                 streams_cut,
-                "the drain deadline has passed: streams that were still open are cut; raise agent.drain_deadline if they should have longer"
+                "the drain deadline has passed: streams that were still open are cut; raise agent.drain_deadline to give them more time"
             );
         }
-        self.shared.cut.cancel();
+        self.context.cut.cancel();
         self.pool.shutdown(CLOSE_GRACE * 2).await;
         self.background.shutdown(Duration::ZERO).await;
         tracing::info!(streams_cut, "left");
@@ -292,6 +292,6 @@ impl Agent {
 
 impl Drop for Agent {
     fn drop(&mut self) {
-        self.shared.cut.cancel();
+        self.context.cut.cancel();
     }
 }

@@ -11,24 +11,24 @@ use super::connect::{NewSession, connect};
 use super::failures::FailureKind;
 use super::lease::Lease;
 use super::metrics::ConnectResult;
-use super::{Shared, session};
+use super::{AgentContext, session};
 use crate::connect::close;
 use crate::hooks::Connected;
 use crate::tasks::{Tasks, sleep_until};
 
 /// Maintains the connections, distributed over the shards, until the agent has left.
-pub(super) async fn run(shared: Arc<Shared>, shards: Vec<Handle>) {
-    let pool = &shared.pool;
+pub(super) async fn run(context: Arc<AgentContext>, shards: Vec<Handle>) {
+    let pool = &context.pool;
     let mut tasks = Tasks::new("connection to a proxy");
-    let mut leaving = shared.leaving.subscribe();
+    let mut leaving = context.leaving.subscribe();
     let mut shards = shards.iter().cycle();
-    while leaving.borrow_and_update().is_none() && !shared.cut.is_cancelled() {
+    while leaving.borrow_and_update().is_none() && !context.cut.is_cancelled() {
         let (actions, wake_at) = pool.poll();
-        pool.update_metrics(&shared.metrics);
+        pool.update_metrics(&context.metrics);
         for action in actions {
             match action {
                 Action::Dial { lease, whom } => {
-                    let task = connect_and_serve(shared.clone(), pool.lease(lease), whom);
+                    let task = connect_and_serve(context.clone(), pool.lease(lease), whom);
                     match shards.next() {
                         Some(shard) => tasks.spawn_on(task, shard),
                         None => tasks.spawn(task),
@@ -39,7 +39,7 @@ pub(super) async fn run(shared: Arc<Shared>, shards: Vec<Handle>) {
         }
         tokio::select! {
             biased;
-            () = shared.cut.cancelled() => break,
+            () = context.cut.cancelled() => break,
             _ = leaving.changed() => {}
             () = pool.needs_poll() => {}
             () = tasks.reap() => {}
@@ -48,33 +48,33 @@ pub(super) async fn run(shared: Arc<Shared>, shards: Vec<Handle>) {
     }
     // The connections watch for the leave and the cut themselves.
     tasks.join_all().await;
-    pool.update_metrics(&shared.metrics);
+    pool.update_metrics(&context.metrics);
 }
 
-async fn connect_and_serve(shared: Arc<Shared>, mut lease: Lease, destination: Whom) {
+async fn connect_and_serve(context: Arc<AgentContext>, mut lease: Lease, destination: Whom) {
     let (address, proxy, addresses) = match destination {
         Whom::Configured { address } => (address.clone(), None, vec![address]),
         Whom::Directed { proxy, addresses } => (proxy.to_string(), Some(proxy), addresses),
     };
-    let mut leaving = shared.leaving.subscribe();
+    let mut leaving = context.leaving.subscribe();
     let attempt = tokio::select! {
         biased;
         // A leaving agent opens no connections.
         _ = leaving.wait_for(Option::is_some) => return,
-        () = shared.cut.cancelled() => return,
-        attempt = connect(&shared, &addresses, proxy.as_ref()) => attempt,
+        () = context.cut.cancelled() => return,
+        attempt = connect(&context, &addresses, proxy.as_ref()) => attempt,
     };
     match attempt {
         Ok(connected) => match lease.connected(&connected.hello) {
             Verdict::Keep => {
-                announce(&shared, &connected);
+                announce(&context, &connected);
                 let span = tracing::info_span!("conn", proxy = %connected.hello.name);
-                session::run(&shared, connected, &mut lease, &address)
+                session::run(&context, connected, &mut lease, &address)
                     .instrument(span)
                     .await;
             }
             Verdict::Duplicate => {
-                shared.metrics.connect(ConnectResult::Duplicate);
+                context.metrics.connect(ConnectResult::Duplicate);
                 tracing::debug!(address, proxy = %connected.hello.name, "reached a proxy that is connected already");
                 close(
                     &connected.endpoint,
@@ -85,10 +85,10 @@ async fn connect_and_serve(shared: Arc<Shared>, mut lease: Lease, destination: W
             }
         },
         Err(failed) => {
-            shared.metrics.connect(failed.kind.into());
-            let (pool, cluster, error) = (&shared.pool, &shared.cluster, failed.message);
+            context.metrics.connect(failed.kind.into());
+            let (pool, cluster, error) = (&context.pool, &context.cluster, failed.message);
             if pool.record_failure(&address, FailureKind::Connect, failed.cause, &error) {
-                tracing::warn!(%cluster, address, "cannot connect to a proxy, and will go on trying: {error}");
+                tracing::warn!(%cluster, address, "cannot connect to a proxy; retrying: {error}");
             } else {
                 tracing::debug!(%cluster, address, "cannot connect to a proxy: {error}");
             }
@@ -97,16 +97,16 @@ async fn connect_and_serve(shared: Arc<Shared>, mut lease: Lease, destination: W
 }
 
 /// Counts and logs a new connection, and calls the hook.
-fn announce(shared: &Shared, connected: &NewSession) {
+fn announce(context: &AgentContext, connected: &NewSession) {
     let hello = &connected.hello;
     let remote = connected.connection.remote_address();
-    shared.metrics.connect(ConnectResult::Ok);
+    context.metrics.connect(ConnectResult::Ok);
     tracing::info!(
         cluster = %hello.cluster, proxy = %hello.name, group = %hello.group, generation = %hello.generation,
         epoch = hello.epoch, %remote, version = hello.version, "connected to a proxy"
     );
-    shared.hooks.connected(&Connected {
-        agent: shared.name.clone(),
+    context.hooks.connected(&Connected {
+        agent: context.name.clone(),
         proxy: hello.name.clone(),
         remote,
     });

@@ -2,33 +2,33 @@
 
 use std::sync::Arc;
 
-use super::Shared;
+use super::AgentContext;
 use crate::problems::of_certificates;
 use crate::report::{AgentStatus, OwnService, Problem, ProblemKind, Status, Traffic};
 
 /// A read-only handle to a running agent.
 #[derive(Debug, Clone)]
 pub(crate) struct Observer {
-    shared: Arc<Shared>,
+    context: Arc<AgentContext>,
 }
 
 impl Observer {
-    pub(super) fn new(shared: Arc<Shared>) -> Self {
-        Self { shared }
+    pub(super) fn new(context: Arc<AgentContext>) -> Self {
+        Self { context }
     }
 
     /// Returns the agent's traffic.
     pub(crate) fn traffic(&self) -> Traffic {
-        self.shared.node_metrics.traffic()
+        self.context.node_metrics.traffic()
     }
 
     /// Returns the agent's status.
     pub(crate) fn status(&self) -> Status {
-        let shared = &self.shared;
-        let config = shared.config();
+        let context = &self.context;
+        let config = context.config();
         let common = &config.common;
-        let counts = shared.pool.counts();
-        let connections = shared.connections.all();
+        let counts = context.pool.counts();
+        let connections = context.connections.all();
         Status {
             role: "agent".into(),
             name: common.name.to_string(),
@@ -42,16 +42,16 @@ impl Observer {
                 "connecting"
             }
             .into(),
-            uptime_seconds: shared.started.elapsed().as_secs_f64(),
+            uptime_seconds: context.started.elapsed().as_secs_f64(),
             problems: self.problems(),
-            certificates: shared.node_metrics.expiries(shared.clock.unix_time()),
+            certificates: context.node_metrics.expiries(context.clock.unix_time()),
             proxy: None,
             agent: Some(AgentStatus {
                 desired: counts.desired,
                 connected: counts.connected,
                 held: counts.held,
                 dialling: counts.dialling,
-                streams: shared.node_metrics.streams_open(),
+                streams: context.node_metrics.streams_open(),
                 proxies: connections.iter().map(|proxy| proxy.report()).collect(),
                 services: config
                     .services
@@ -68,10 +68,10 @@ impl Observer {
 
     /// Returns the current problems, the worst first.
     pub(crate) fn problems(&self) -> Vec<Problem> {
-        let shared = &self.shared;
+        let context = &self.context;
         let mut problems = Vec::new();
-        problems.extend(shared.last_reload.problem());
-        let (counts, failing) = (shared.pool.counts(), shared.pool.current_failure());
+        problems.extend(context.last_reload.problem());
+        let (counts, failing) = (context.pool.counts(), context.pool.current_failure());
         if !self.is_leaving() && counts.connected < counts.desired {
             let why = failing.map_or_else(String::new, |why| format!(": {why}"));
             problems.push(Problem {
@@ -83,12 +83,12 @@ impl Observer {
                 remedy: "the agent continues to try; check that the proxies run and that UDP reaches them, and read the log".into(),
             });
         }
-        let ends = shared.node_metrics.certificate_ends();
-        problems.extend(of_certificates(&ends, shared.clock.unix_time()));
+        let ends = context.node_metrics.certificate_ends();
+        problems.extend(of_certificates(&ends, context.clock.unix_time()));
         problems
     }
 
     fn is_leaving(&self) -> bool {
-        self.shared.leaving.borrow().is_some()
+        self.context.leaving.borrow().is_some()
     }
 }

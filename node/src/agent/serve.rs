@@ -8,8 +8,8 @@ use mesh_proto::refusal::Reason;
 use mesh_proto::wire::{Answer, Dial, Open, Opened, Refused, WireError};
 use tokio::time::Instant;
 
-use super::Shared;
-use super::access::Access;
+use super::AgentContext;
+use super::access::AccessEntry;
 use super::connections::ProxyConnection;
 use crate::forward;
 use crate::hooks::DialInfo;
@@ -26,27 +26,27 @@ const DEADLINE_MAX: Duration = Duration::from_secs(300);
 
 /// Serves one stream that a proxy has opened, until it ends.
 pub(super) async fn stream(
-    shared: Arc<Shared>,
+    context: Arc<AgentContext>,
     connection: Arc<ProxyConnection>,
     send: SendStream,
     mut recv: RecvStream,
 ) {
-    let is_earlier = shared.leaving.borrow().is_none();
-    let _earlier = is_earlier.then(|| shared.earlier_streams.token());
-    let meter = StreamMeter::open(&shared.node_metrics);
+    let is_earlier = context.leaving.borrow().is_none();
+    let _earlier = is_earlier.then(|| context.earlier_streams.token());
+    let meter = StreamMeter::open(&context.node_metrics);
     let rtt = connection.quic.rtt();
-    shared.node_metrics.rtt.observe(rtt.as_secs_f64());
+    context.node_metrics.rtt.observe(rtt.as_secs_f64());
     let mut send = TunnelSend::new(send, meter.clone());
-    let dial = match read_request(&shared, &mut recv).await {
+    let dial = match read_request(&context, &mut recv).await {
         Some(Ok(dial)) => dial,
         Some(Err(refused)) => {
-            shared.metrics.dialled(Some(&refused));
+            context.metrics.dialled(Some(&refused));
             return refuse(&mut send, &mut recv, refused).await;
         }
         None => return,
     };
-    let mut access = Access {
-        agent: &shared.name,
+    let mut access = AccessEntry {
+        agent: &context.name,
         proxy: &connection.proxy,
         dial: &dial,
         meter: meter.clone(),
@@ -55,14 +55,14 @@ pub(super) async fn stream(
     };
     let connected = tokio::select! {
         biased;
-        connected = connect(&shared, &dial) => connected,
+        connected = connect(&context, &dial) => connected,
         // The user has disconnected.
         () = send.stopped() => return,
     };
     if !dial.is_probe() {
         let seconds = access.started.elapsed().as_secs_f64();
-        shared.metrics.dial_duration.observe(seconds);
-        shared.metrics.dialled(connected.as_ref().err());
+        context.metrics.dial_duration.observe(seconds);
+        context.metrics.dialled(connected.as_ref().err());
     }
     access.result = Some(connected.as_ref().map(drop).map_err(Refused::clone));
     let socket = match connected {
@@ -74,16 +74,19 @@ pub(super) async fn stream(
     if !answer(&mut send, &Answer::Opened(Opened::default())).await {
         return;
     }
-    let recv = TunnelRecv::new(recv, meter, &shared.budget);
+    let recv = TunnelRecv::new(recv, meter, &context.budget);
     if let Err(error) = forward::socket(socket, TunnelStream::of(send, recv)).await {
         tracing::debug!(target: LOG_TARGET, %error, "a stream failed");
     }
 }
 
 /// Returns `None` if the stream ends before its request.
-async fn read_request(shared: &Shared, recv: &mut RecvStream) -> Option<Result<Dial, Refused>> {
+async fn read_request(
+    context: &AgentContext,
+    recv: &mut RecvStream,
+) -> Option<Result<Dial, Refused>> {
     let mut reader = FrameReader::default();
-    let timeout = shared.config().common.quic.handshake_timeout;
+    let timeout = context.config().common.quic.handshake_timeout;
     let request = match tokio::time::timeout(timeout, reader.next::<Open>(recv)).await {
         Ok(Ok(Open::Dial(dial))) => Ok(dial),
         Ok(Ok(Open::Control(_))) => Err(Refused::new(
@@ -134,16 +137,16 @@ async fn refuse(send: &mut TunnelSend, recv: &mut RecvStream, refused: Refused) 
 }
 
 /// Connects to the target of `dial`, within its deadline.
-async fn connect(shared: &Shared, dial: &Dial) -> Result<Box<dyn Socket>, Refused> {
+async fn connect(context: &AgentContext, dial: &Dial) -> Result<Box<dyn Socket>, Refused> {
     let deadline = Duration::from_millis(dial.deadline_ms).min(DEADLINE_MAX);
     let until = Instant::now() + deadline;
-    let config = shared.config();
+    let config = context.config();
     let common = &config.common;
     if dial.agent.local_name(&common.cluster).as_ref() != Some(&common.name) {
         let message = format!("this is the agent {}, not {}", common.name, dial.agent);
         return Err(Refused::new(Reason::NoAgent, &message));
     }
-    let leave = *shared.leaving.borrow();
+    let leave = *context.leaving.borrow();
     if leave.is_some_and(|leave| !leave.accepts_dials) {
         return Err(Refused::new(
             Reason::Draining,
@@ -155,12 +158,12 @@ async fn connect(shared: &Shared, dial: &Dial) -> Result<Box<dyn Socket>, Refuse
         target: dial.target.clone(),
         principal: dial.principal.clone(),
     };
-    if let Err(why) = shared.hooks.authorize(info).await {
+    if let Err(why) = context.hooks.authorize(info).await {
         return Err(Refused::new(Reason::NotAllowed, &why));
     }
     let called = format!("the agent {}", common.name);
     let targets = Targets {
-        network: &*shared.network,
+        network: &*context.network,
         allow: &config.allow,
         services: &config.services,
         called: &called,

@@ -9,11 +9,11 @@ use tokio::time::Instant;
 
 use super::connect::{NewSession, announced_services};
 use super::connections::ProxyConnection;
-use super::ending::Ending;
+use super::disconnect::DisconnectReason;
 use super::failures::FailureKind;
 use super::lease::Lease;
 use super::leave::Leave;
-use super::{Shared, serve};
+use super::{AgentContext, serve};
 use crate::changes::Watcher;
 use crate::connect::{CLOSE_GRACE, FrameStream};
 use crate::denied;
@@ -29,17 +29,22 @@ const REPORT_DELAY: Duration = Duration::from_secs(1);
 
 /// Serves the connection until it ends, or until the agent has left it, because the agent shuts down or the pool
 /// released the connection. `address` is the configured address or the name that was dialled.
-pub(super) async fn run(shared: &Arc<Shared>, new: NewSession, lease: &mut Lease, address: &str) {
+pub(super) async fn run(
+    context: &Arc<AgentContext>,
+    new: NewSession,
+    lease: &mut Lease,
+    address: &str,
+) {
     let mut streams = Tasks::new("stream of a dial");
     let mut session = Session {
-        shared,
+        context,
         lease,
-        connection: shared.connections.insert(new.hello.name, new.connection),
+        connection: context.connections.insert(new.hello.name, new.connection),
         control: new.control,
         services: new.services,
         sent_leave: None,
         // Applies if the task is aborted or panics.
-        ending: Ending::TransportError,
+        disconnect: DisconnectReason::TransportError,
     };
     let result = session.serve(&mut streams, address).await;
     session.close(result).await;
@@ -50,20 +55,20 @@ pub(super) async fn run(shared: &Arc<Shared>, new: NewSession, lease: &mut Lease
 
 /// A registered connection. Dropping it removes the connection, and counts its end.
 struct Session<'a> {
-    shared: &'a Arc<Shared>,
+    context: &'a Arc<AgentContext>,
     lease: &'a mut Lease,
     connection: Arc<ProxyConnection>,
     control: FrameStream,
     /// The services that were announced last.
     services: Vec<Service>,
     sent_leave: Option<Leave>,
-    ending: Ending,
+    disconnect: DisconnectReason,
 }
 
 /// A failure of the control stream. It is a protocol violation unless the connection has ended.
 #[derive(Debug, thiserror::Error)]
 enum ControlError {
-    #[error("it said hello twice")]
+    #[error("it sent a second hello")]
     SecondHello,
     #[error("on its control stream, {0}")]
     Read(#[from] FrameError),
@@ -74,17 +79,17 @@ enum ControlError {
 impl Session<'_> {
     /// Returns `Ok` when the agent has left.
     async fn serve(&mut self, streams: &mut Tasks, address: &str) -> Result<(), ControlError> {
-        let (shared, connection) = (self.shared, self.connection.clone());
+        let (context, connection) = (self.context, self.connection.clone());
         let (proxy, quic) = (&connection.proxy, &connection.quic);
         let mut stream_limit = {
-            let config = &shared.config().common.quic;
+            let config = &context.config().common.quic;
             StreamLimit::admit(quic, config, config.streams_max)
         };
-        let foreign = shared.foreign.as_ref();
-        let mut reporter = foreign.is_none().then(|| ConnectionReporter::new(shared));
+        let foreign = context.foreign.as_ref();
+        let mut reporter = foreign.is_none().then(|| ConnectionReporter::new(context));
         let mut trust_changes = foreign.map(|foreign| foreign.trust.changes());
-        let mut config_changes = shared.config.changes();
-        let mut leaving = shared.leaving.subscribe();
+        let mut config_changes = context.config.changes();
+        let mut leaving = context.leaving.subscribe();
         let mut settled_at = Some(Instant::now() + SETTLED_AFTER);
         let mut released = false;
         // Trust and config may have changed between the handshake and the start of the watches.
@@ -96,15 +101,15 @@ impl Session<'_> {
             tokio::select! {
                 biased;
                 () = quic.streams.wait(), if released && streams.len() == 0 => return Ok(()),
-                () = shared.cut.cancelled() => return Ok(()),
+                () = context.cut.cancelled() => return Ok(()),
                 frame = self.control.next() => match frame? {
                     ProxyFrame::Released(_) => {
                         released = true;
                         quic.streams.close();
                     }
                     ProxyFrame::Members(members) => {
-                        quic.count_packets(&shared.node_metrics);
-                        self.lease.members(&shared.metrics, proxy, members, quic.rtt());
+                        quic.count_packets(&context.node_metrics);
+                        self.lease.members(&context.metrics, proxy, members, quic.rtt());
                     }
                     ProxyFrame::Draining(draining) => {
                         connection.set_draining();
@@ -115,23 +120,23 @@ impl Session<'_> {
                 },
                 stream = quic.accept_bi() => {
                     let (send, recv) = stream.map_err(|_| ControlError::Broken)?;
-                    quic.count_packets(&shared.node_metrics);
+                    quic.count_packets(&context.node_metrics);
                     if let Some(foreign) = foreign {
                         let task = foreign.answers.answer(proxy, self.sent_leave.is_some(), send, recv);
-                        streams.spawn_until(&shared.cut, task);
+                        streams.spawn_until(&context.cut, task);
                     } else {
-                        let task = serve::stream(shared.clone(), connection.clone(), send, recv);
-                        streams.spawn_until(&shared.cut, task);
+                        let task = serve::stream(context.clone(), connection.clone(), send, recv);
+                        streams.spawn_until(&context.cut, task);
                     }
                     stream_limit.in_use(quic, streams.len());
                 }
                 () = streams.reap() => {}
-                report = or_pending(reporter.as_mut().map(|reporter| reporter.next(shared))) => {
+                report = or_pending(reporter.as_mut().map(|reporter| reporter.next(context))) => {
                     self.send(&report).await?;
                 }
                 () = sleep_until(settled_at) => {
                     settled_at = None;
-                    shared.pool.mark_settled(address, proxy);
+                    context.pool.mark_settled(address, proxy);
                 }
                 () = config_changes.changed() => self.apply_config(true).await?,
                 () = or_pending(trust_changes.as_mut().map(Watcher::changed)) => self.enforce_trust(),
@@ -152,9 +157,9 @@ impl Session<'_> {
                 ..leave
             },
             (None, Some(why)) if self.sent_leave.is_none() => {
-                let (cluster, proxy) = (&self.shared.cluster, &self.connection.proxy);
+                let (cluster, proxy) = (&self.context.cluster, &self.connection.proxy);
                 tracing::info!(%cluster, %proxy, why = why.as_str(), "releasing the connection to a proxy");
-                Leave::at_once(Instant::now() + self.shared.config().common.drain_deadline)
+                Leave::at_once(Instant::now() + self.context.config().common.drain_deadline)
             }
             (None, _) => return Ok(()),
         };
@@ -171,7 +176,7 @@ impl Session<'_> {
     /// reloaded. The proxy then closes idle connections through this agent, because their targets may have moved or
     /// may not be allowed any more.
     async fn apply_config(&mut self, reloaded: bool) -> Result<(), ControlError> {
-        let (config, quic) = (self.shared.config(), &self.connection.quic);
+        let (config, quic) = (self.context.config(), &self.connection.quic);
         if let Err(why) = denied::judge_connection(&config.common, quic) {
             tracing::warn!(remote = %quic.remote_address(), why, "ending a connection to a proxy");
             quic.close(CloseCode::Untrusted.code().into(), why.as_bytes());
@@ -188,7 +193,7 @@ impl Session<'_> {
     /// Closes the connection of a tunnel if its proxy is not trusted any more, even while the agent is leaving it.
     fn enforce_trust(&self) {
         let quic = &self.connection.quic;
-        if let Some(foreign) = &self.shared.foreign
+        if let Some(foreign) = &self.context.foreign
             && let Err(why) = foreign.judge(quic)
         {
             tracing::warn!(cluster = %foreign.cluster, remote = %quic.remote_address(), why, "ending a connection of a tunnel");
@@ -197,7 +202,7 @@ impl Session<'_> {
     }
 
     async fn send(&mut self, frame: &AgentFrame) -> Result<(), ControlError> {
-        let bytes = self.shared.hooks.encode(frame);
+        let bytes = self.context.hooks.encode(frame);
         let bytes = bytes.map_err(|_| ControlError::Broken)?;
         let written = self.control.send.write_all(&bytes).await;
         written.map_err(|_| ControlError::Broken)
@@ -205,7 +210,7 @@ impl Session<'_> {
 
     /// Closes the connection unless it has ended, and logs the reason.
     async fn close(mut self, result: Result<(), ControlError>) {
-        let (shared, quic) = (self.shared, &self.connection.quic);
+        let (context, quic) = (self.context, &self.connection.quic);
         let (code, text) = match &result {
             Ok(()) => (CloseCode::Left, "the agent has left"),
             Err(ControlError::SecondHello) => (CloseCode::ProtocolError, "a second hello"),
@@ -220,30 +225,30 @@ impl Session<'_> {
             quic.close(code.code().into(), text.as_bytes());
             violation = result.err();
         }
-        quic.count_packets(&shared.node_metrics);
+        quic.count_packets(&context.node_metrics);
         let reason = quic.closed().await;
-        self.ending = if self.sent_leave.is_some() {
-            Ending::Left
+        self.disconnect = if self.sent_leave.is_some() {
+            DisconnectReason::Left
         } else if violation.is_some() {
-            Ending::ProtocolError
+            DisconnectReason::ProtocolError
         } else if self.connection.is_draining() {
-            Ending::ProxyLeft
+            DisconnectReason::ProxyLeft
         } else {
-            Ending::of(&reason)
+            DisconnectReason::of(&reason)
         };
-        let (cluster, proxy) = (&shared.cluster, &self.connection.proxy);
-        if self.ending == Ending::Left {
+        let (cluster, proxy) = (&context.cluster, &self.connection.proxy);
+        if self.disconnect == DisconnectReason::Left {
             tracing::info!(%cluster, %proxy, %reason, "left the proxy");
-        } else if self.ending == Ending::ProxyLeft {
+        } else if self.disconnect == DisconnectReason::ProxyLeft {
             tracing::info!(%cluster, %proxy, %reason, "the proxy has left");
         } else {
             let reason = match violation {
-                Some(violation) => format!("the proxy broke the protocol: {violation}"),
+                Some(violation) => format!("the proxy violated the protocol: {violation}"),
                 None => reason.to_string(),
             };
-            let (pool, cause) = (&shared.pool, self.ending.as_str().to_owned());
+            let (pool, cause) = (&context.pool, self.disconnect.as_str().to_owned());
             if pool.record_failure(proxy.as_str(), FailureKind::Disconnect, cause, &reason) {
-                tracing::warn!(%cluster, %proxy, reason, "lost the connection to a proxy, and will connect again");
+                tracing::warn!(%cluster, %proxy, reason, "lost the connection to a proxy; reconnecting");
             } else {
                 tracing::debug!(%cluster, %proxy, reason, "lost the connection to a proxy again");
             }
@@ -253,8 +258,8 @@ impl Session<'_> {
 
 impl Drop for Session<'_> {
     fn drop(&mut self) {
-        self.shared.connections.remove(&self.connection);
-        self.shared.metrics.disconnect(self.ending);
+        self.context.connections.remove(&self.connection);
+        self.context.metrics.disconnect(self.disconnect);
     }
 }
 
@@ -266,16 +271,16 @@ struct ConnectionReporter {
 }
 
 impl ConnectionReporter {
-    fn new(shared: &Shared) -> Self {
+    fn new(context: &AgentContext) -> Self {
         Self {
-            steps: shared.pool.steps(),
+            steps: context.pool.steps(),
             last_sent: None,
             due_at: Some(Instant::now() + REPORT_DELAY),
         }
     }
 
     /// Returns the next report, when the counts have changed and the delay has passed. Cancel-safe.
-    async fn next(&mut self, shared: &Shared) -> AgentFrame {
+    async fn next(&mut self, context: &AgentContext) -> AgentFrame {
         loop {
             let Some(at) = self.due_at else {
                 self.steps.changed().await;
@@ -285,7 +290,7 @@ impl ConnectionReporter {
             tokio::time::sleep_until(at).await;
             self.due_at = None;
             self.steps.mark_unchanged();
-            let counts = shared.pool.counts();
+            let counts = context.pool.counts();
             let number = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
             let counts = (number(counts.desired), number(counts.connected));
             if self.last_sent.replace(counts) != Some(counts) {

@@ -10,7 +10,7 @@ use tokio_util::sync::CancellationToken;
 pub(crate) use super::context::TunnelParts;
 use super::leave::Leave;
 use super::realm::Other;
-use super::{Shared, pool};
+use super::{AgentContext, pool};
 use crate::config::{AgentConfig, CommonConfig};
 use crate::connect::CLOSE_GRACE;
 use crate::tasks::Tasks;
@@ -18,13 +18,13 @@ use crate::tasks::Tasks;
 /// A running pool. Dropping it cuts all streams immediately; use [`TunnelPool::leave`] to leave in order.
 #[derive(Debug)]
 pub(crate) struct TunnelPool {
-    shared: Arc<Shared>,
+    context: Arc<AgentContext>,
     pool: Tasks,
 }
 
 /// A read-only handle to a running pool.
 #[derive(Debug, Clone)]
-pub(crate) struct PoolHandle(Arc<Shared>);
+pub(crate) struct PoolHandle(Arc<AgentContext>);
 
 impl TunnelPool {
     /// Starts a pool of connections to `other` on the caller's runtime. Cancelling `cut` cuts it.
@@ -35,28 +35,28 @@ impl TunnelPool {
         cut: &CancellationToken,
     ) -> Self {
         let shards = parts.shards.clone();
-        let shared = Shared::new(parts, config, Some(other), cut.child_token());
+        let context = AgentContext::new(parts, config, Some(other), cut.child_token());
         let mut pool = Tasks::new("connection pool of a tunnel");
-        pool.spawn(pool::run(shared.clone(), shards));
-        Self { shared, pool }
+        pool.spawn(pool::run(context.clone(), shards));
+        Self { context, pool }
     }
 
     /// Replaces the identity and the limits. Open connections keep theirs, except that denied proxies are
     /// disconnected.
     pub(crate) fn configure(&self, common: CommonConfig) {
-        let mut config = AgentConfig::clone(&self.shared.config());
+        let mut config = AgentConfig::clone(&self.context.config());
         config.common = common;
-        self.shared.config.replace(config);
+        self.context.config.replace(config);
     }
 
     /// Returns a read-only handle.
     pub(crate) fn look(&self) -> PoolHandle {
-        PoolHandle(self.shared.clone())
+        PoolHandle(self.context.clone())
     }
 
     /// Completes when a connection is open.
     pub(crate) async fn connected(&self) {
-        let mut connected = self.shared.connections.count();
+        let mut connected = self.context.connections.count();
         // `self` keeps the sender alive.
         let _ = connected.wait_for(|connected| *connected > 0).await;
     }
@@ -64,10 +64,10 @@ impl TunnelPool {
     /// Completes when at least one connection, and the desired number of them, is open.
     pub(crate) async fn stands(&self) {
         // Watches the pool, because the desired number can decrease without a change of the connections.
-        let mut steps = self.shared.pool.steps();
+        let mut steps = self.context.pool.steps();
         self.connected().await;
         loop {
-            let counts = self.shared.pool.counts();
+            let counts = self.context.pool.counts();
             if counts.connected > 0 && counts.connected >= counts.desired {
                 return;
             }
@@ -77,10 +77,10 @@ impl TunnelPool {
 
     /// Closes connections to proxies whose certificate the currently trusted authority did not issue.
     pub(crate) fn judge(&self) {
-        let Some(other) = &self.shared.foreign else {
+        let Some(other) = &self.context.foreign else {
             return;
         };
-        for connection in self.shared.connections.all() {
+        for connection in self.context.connections.all() {
             let connection = &connection.quic;
             if let Err(why) = other.judge(connection) {
                 tracing::warn!(cluster = %other.cluster, remote = %connection.remote_address(), why, "ending a connection of a tunnel");
@@ -91,18 +91,18 @@ impl TunnelPool {
 
     /// Leaves in order: notifies the proxies, waits for streams until `until`, and cuts the others.
     pub(crate) async fn leave(mut self, until: Instant) {
-        self.shared
+        self.context
             .leaving
             .send_replace(Some(Leave::at_once(until)));
         let _ = tokio::time::timeout_at(until, self.pool.join_all()).await;
-        self.shared.cut.cancel();
+        self.context.cut.cancel();
         self.pool.shutdown(CLOSE_GRACE * 2).await;
     }
 }
 
 impl Drop for TunnelPool {
     fn drop(&mut self) {
-        self.shared.cut.cancel();
+        self.context.cut.cancel();
     }
 }
 

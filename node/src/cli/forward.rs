@@ -23,7 +23,7 @@ use crate::user::{OnEvent, StartError, UserClient, UserConfig, UserParts};
 const GRACE: Duration = Duration::from_secs(10);
 
 /// A connection attempt that takes longer than this is reported.
-const QUIET: Duration = Duration::from_millis(500);
+const REPORT_CONNECTING_AFTER: Duration = Duration::from_millis(500);
 
 /// The most forwards of one command.
 const FORWARDS_MAX: usize = 64;
@@ -75,7 +75,7 @@ A TARGET is host:port, [v6]:port, unix:/path or service:name, as the agent sees 
 pub fn run(args: &ForwardArgs) -> Result<(), CliError> {
     if args.udp {
         return Err(CliError::Usage(
-            "--udp: UDP is not forwarded. The mesh carries byte streams (TCP, Unix sockets) alone; leave --udp out, or reach the service by TCP".into(),
+            "--udp: UDP is not forwarded. The mesh carries only byte streams (TCP, Unix sockets); remove --udp, or reach the service by TCP".into(),
         ));
     }
     let remote = args.stdio.as_deref().map(spec::remote).transpose();
@@ -93,7 +93,7 @@ pub fn run(args: &ForwardArgs) -> Result<(), CliError> {
     let connections_max = usize::try_from(args.connections_max).unwrap_or(usize::MAX);
     let outcome = runtime.block_on(async {
         match &remote {
-            Some(request) => stdio::carry(config, request, &output).await,
+            Some(request) => stdio::run(config, request, &output).await,
             None => serve(config, &forwards, connections_max, &output).await,
         }
     });
@@ -135,7 +135,7 @@ async fn serve(
     let work = async {
         let connected = client.connected();
         tokio::pin!(connected);
-        let connected = match tokio::time::timeout(QUIET, &mut connected).await {
+        let connected = match tokio::time::timeout(REPORT_CONNECTING_AFTER, &mut connected).await {
             Ok(connected) => connected,
             Err(_) => {
                 printer.connecting(&proxies);
@@ -196,7 +196,7 @@ fn forwards(texts: &[String]) -> Result<Vec<ForwardSpec>, CliError> {
                 let is_chosen = matches!(spec.local, Local::Tcp(address) if address.port() == 0);
                 if !is_chosen && !locals.insert(spec.local.clone()) {
                     errors.push(format!(
-                        "`{text}`: the local side {} is there twice: give each forward its own, or port 0",
+                        "`{text}`: the local side {} is used twice: give each forward its own, or port 0",
                         spec.local
                     ));
                 }

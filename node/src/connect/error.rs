@@ -42,17 +42,17 @@ pub enum ConnectError {
     },
     /// The peer does not support the protocol for users.
     #[error(
-        "the peer serves no users (mesh-user/1); check that it is a proxy of this mesh, and its version"
+        "the peer does not accept users (mesh-user/1); check that it is a proxy of this mesh, and its version"
     )]
     ServesNoUsers,
     /// The proxy does not accept connections now.
-    #[error("the proxy takes no connection now ({0}); it is full or about to leave")]
+    #[error("the proxy is not accepting connections ({0}); it is full or about to leave")]
     Refused(String),
     /// The connection failed.
     #[error("the connection failed: {0}")]
     Connection(ConnectionError),
     /// The proxy violated the protocol.
-    #[error("the proxy broke the protocol: {0}")]
+    #[error("the proxy violated the protocol: {0}")]
     Protocol(String),
     /// The endpoint could not be created.
     #[error(transparent)]

@@ -29,7 +29,7 @@ const KEEPALIVE: Duration = Duration::from_millis(50);
 
 /// Dials with the config of the node.
 #[derive(Debug)]
-pub(super) struct Dialer {
+pub(super) struct Prober {
     pub(super) common: CommonConfig,
     pub(super) role: ClientRole<'static>,
     quic: QuicConfig,
@@ -49,7 +49,7 @@ pub(super) struct AcceptedConnection {
     pub(super) clock_ahead_ms: Option<i64>,
 }
 
-impl Dialer {
+impl Prober {
     pub(super) fn new(common: &CommonConfig, role: ClientRole<'static>) -> Self {
         let random = Random::system();
         Self {
@@ -148,7 +148,7 @@ impl AcceptedConnection {
     }
 }
 
-/// Asks the proxy whether it accepts the connection. Returns `None` if it does not. The inner value is the proxy's time
+/// Checks whether the proxy accepts the connection. Returns `None` if it does not. The inner value is the proxy's time
 /// in Unix milliseconds, if it sent one.
 async fn request_answer(connection: &Connection) -> Option<Option<u64>> {
     let open = frames::encode(&Open::Control(OpenControl::check_only())).ok()?;
@@ -184,7 +184,7 @@ fn network_failure(remote: SocketAddr, error: &io::Error) -> Finding {
     if error.kind() == io::ErrorKind::ConnectionRefused {
         return failure(
             format!(
-                "nobody listens on UDP port {} of {}",
+                "nothing listens on UDP port {} of {}",
                 remote.port(),
                 remote.ip()
             ),

@@ -38,7 +38,7 @@ pub(super) fn certificate(common: &CommonConfig, clock: &WallClock) -> Option<Fi
     let days = credentials.not_after().saturating_sub(now) / (24 * 3600);
     (days >= EXPIRY_WARNING_DAYS).then(|| {
         let found = format!(
-            "{} until {}, and its authority until {}; the key fits",
+            "{} until {}, and its authority until {}; the key matches",
             credentials.identity(),
             format_utc(credentials.not_after()),
             format_utc(credentials.authority_not_after())
@@ -54,7 +54,7 @@ pub(super) fn files(common: Option<&CommonConfig>, running: Option<OpenFiles>) -
         |common| common.quic.streams_max,
     );
     let wanted = u64::from(streams) + FILES_BASE;
-    let (limit, whose) = match running {
+    let (limit, found) = match running {
         Some(OpenFiles { open, limit }) => (
             limit,
             format!("the running node has {open} open files; its limit is {limit}"),
@@ -62,7 +62,7 @@ pub(super) fn files(common: Option<&CommonConfig>, running: Option<OpenFiles>) -
         None => match own_limit() {
             Some(limit) => (
                 limit,
-                format!("a process that is started as this one may have {limit} open files"),
+                format!("processes started from this shell may have {limit} open files"),
             ),
             None => {
                 return Finding::ok(
@@ -73,11 +73,11 @@ pub(super) fn files(common: Option<&CommonConfig>, running: Option<OpenFiles>) -
         },
     };
     if limit >= wanted {
-        return Finding::ok("files", whose);
+        return Finding::ok("files", found);
     }
     Finding::warning(
         "files",
-        format!("{whose}, and one connection alone may ask for {streams} (quic.streams_max)"),
+        format!("{found}, and one connection can need {streams} (quic.streams_max)"),
         "write LimitNOFILE=65536 into the [Service] section of its systemd unit, or run `ulimit -n 65536` before it starts",
     )
 }
@@ -114,7 +114,7 @@ pub(super) fn buffers() -> Finding {
     if receive >= WANTED && send >= WANTED {
         return Finding::ok(
             "buffers",
-            format!("UDP sockets get {WANTED} bytes each way"),
+            format!("UDP sockets get {WANTED} bytes in each direction"),
         );
     }
     Finding::warning(
@@ -132,7 +132,7 @@ pub(super) fn buffers() -> Finding {
 
 /// Connects to each service of an agent.
 pub(super) async fn services(agent: &AgentConfig) -> Vec<Finding> {
-    let examined = agent.services.iter().map(|service| async move {
+    let checks = agent.services.iter().map(|service| async move {
         let (name, address) = (&service.name, &service.address);
         let connecting = async {
             match address {
@@ -159,15 +159,18 @@ pub(super) async fn services(agent: &AgentConfig) -> Vec<Finding> {
             .await
             .unwrap_or_else(|_| Err(std::io::ErrorKind::TimedOut.into()));
         match connected {
-            Ok(()) => Finding::ok("service", format!("{name} at {address} takes connections")),
+            Ok(()) => Finding::ok(
+                "service",
+                format!("{name} at {address} accepts connections"),
+            ),
             Err(error) => Finding::error(
                 "service",
-                format!("{name} at {address} cannot be connected to: {error}"),
+                format!("{name} at {address} does not accept connections: {error}"),
                 "start the service, or correct the address of its [[service]]",
             ),
         }
     });
-    join_all(examined).await
+    join_all(checks).await
 }
 
 #[cfg(test)]

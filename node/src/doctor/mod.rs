@@ -21,7 +21,7 @@ use futures_util::StreamExt as _;
 use futures_util::stream;
 use serde::{Deserialize, Serialize};
 
-use self::dial::Dialer;
+use self::dial::Prober;
 pub use self::host::OpenFiles;
 use crate::clock::WallClock;
 use crate::config::{ConfigErrors, Loaded, NodeConfig};
@@ -158,7 +158,7 @@ pub async fn examine(
     findings.push(host::files(node.map(NodeConfig::common), running));
     findings.push(host::buffers());
     if let Some(node) = node {
-        findings.extend(names::examine(node).await);
+        findings.extend(names::check(node).await);
         findings.extend(check_paths(node).await);
         if let NodeConfig::Agent(agent) = node {
             findings.extend(host::services(agent).await);
@@ -173,21 +173,21 @@ async fn check_paths(node: &NodeConfig) -> Vec<Finding> {
         NodeConfig::Agent(agent) => (ClientRole::Agent, &agent.proxies),
         NodeConfig::Proxy(proxy) => (ClientRole::Peer, &proxy.peers),
     };
-    let dialer = &Dialer::new(node.common(), role);
+    let prober = &Prober::new(node.common(), role);
     let mut findings = Vec::new();
     let mut is_running = false;
     if let NodeConfig::Proxy(proxy) = node {
-        let own = path::check_self(dialer, proxy).await;
+        let own = path::check_self(prober, proxy).await;
         is_running = own.is_running;
         findings.extend(own.findings);
     }
-    findings.extend(ports::examine(node, is_running));
-    let examined: Vec<Vec<Finding>> = stream::iter(addresses)
-        .map(|address| path::check_address(dialer, address))
+    findings.extend(ports::check(node, is_running));
+    let checks: Vec<Vec<Finding>> = stream::iter(addresses)
+        .map(|address| path::check_address(prober, address))
         .buffered(CONCURRENCY)
         .collect()
         .await;
-    findings.extend(examined.into_iter().flatten());
+    findings.extend(checks.into_iter().flatten());
     findings
 }
 

@@ -17,15 +17,15 @@ use crate::store::StoreUrl;
 const DEADLINE: Duration = Duration::from_secs(5);
 
 /// Resolves each name once, even if several keys have it.
-pub(super) async fn examine(node: &NodeConfig) -> Vec<Finding> {
+pub(super) async fn check(node: &NodeConfig) -> Vec<Finding> {
     stream::iter(names(node))
-        .map(|(address, key)| async move { examine_one(&address, key).await })
+        .map(|(address, key)| async move { check_name(&address, key).await })
         .buffered(CONCURRENCY)
         .collect()
         .await
 }
 
-async fn examine_one(address: &str, key: &str) -> Finding {
+async fn check_name(address: &str, key: &str) -> Finding {
     let resolved = tokio::time::timeout(DEADLINE, resolve_address(&NETWORK, address)).await;
     match resolved {
         Ok(Ok(addresses)) => {

@@ -8,7 +8,7 @@ use futures_util::future::join_all;
 use mesh_proto::name::NodeName;
 use tokio::time::Instant;
 
-use super::dial::{AcceptedConnection, Dialer};
+use super::dial::{AcceptedConnection, Prober};
 use super::{Finding, Health, NETWORK};
 use crate::config::ProxyConfig;
 use crate::connect::{self, ClientRole};
@@ -37,29 +37,29 @@ const PACKET_MIN: u16 = 1200;
 const CLOCKS_APART_MS: u64 = 5_000;
 
 /// Checks all proxies at one address of the config. Names that cannot be resolved are reported by `names.rs`.
-pub(super) async fn check_address(dialer: &Dialer, address: &str) -> Vec<Finding> {
+pub(super) async fn check_address(prober: &Prober, address: &str) -> Vec<Finding> {
     let remotes = connect::resolve(&NETWORK, address, Duration::from_secs(5)).await;
-    let examined = remotes
+    let checks = remotes
         .unwrap_or_default()
         .into_iter()
-        .filter(|remote| !is_own_address(dialer, *remote))
+        .filter(|remote| !is_own_address(prober, *remote))
         .take(ADDRESSES_MAX)
-        .map(|remote| check_remote(dialer, remote));
-    join_all(examined).await.into_iter().flatten().collect()
+        .map(|remote| check_remote(prober, remote));
+    join_all(checks).await.into_iter().flatten().collect()
 }
 
 /// Returns whether `remote` is this proxy itself, because proxies that share a config list themselves as peers.
-fn is_own_address(dialer: &Dialer, remote: SocketAddr) -> bool {
-    let listen = dialer.common.quic.listen;
+fn is_own_address(prober: &Prober, remote: SocketAddr) -> bool {
+    let listen = prober.common.quic.listen;
     let is_of_host = || NETWORK.bind_udp((remote.ip(), 0).into(), 1).is_ok();
-    matches!(dialer.role, ClientRole::Peer)
+    matches!(prober.role, ClientRole::Peer)
         && remote.port() == listen.port()
         && (remote.ip() == listen.ip() || (listen.ip().is_unspecified() && is_of_host()))
 }
 
-async fn check_remote(dialer: &Dialer, remote: SocketAddr) -> Vec<Finding> {
+async fn check_remote(prober: &Prober, remote: SocketAddr) -> Vec<Finding> {
     let started = Instant::now();
-    let accepted = match dialer.dial(remote).await {
+    let accepted = match prober.dial(remote).await {
         Ok(accepted) => accepted,
         Err(error) => return vec![error],
     };
@@ -74,8 +74,8 @@ async fn check_remote(dialer: &Dialer, remote: SocketAddr) -> Vec<Finding> {
         ),
     )];
     findings.extend(clock(&accepted));
-    let mtu_max = dialer.common.quic.mtu_max;
-    let more = join_all((0..MORE_DIALS).map(|_| proxy_name_at(dialer, remote)));
+    let mtu_max = prober.common.quic.mtu_max;
+    let more = join_all((0..MORE_DIALS).map(|_| proxy_name_at(prober, remote)));
     let (packet, others) = tokio::join!(largest_packet(&accepted, mtu_max), more);
     findings.push(packets(remote, packet, mtu_max));
     findings.push(balancer(remote, &accepted, &others));
@@ -103,8 +103,8 @@ fn clock(accepted: &AcceptedConnection) -> Option<Finding> {
 }
 
 /// Dials from a new port and returns the name of the proxy that answers.
-async fn proxy_name_at(dialer: &Dialer, remote: SocketAddr) -> Result<NodeName, Finding> {
-    let accepted = dialer.dial(remote).await?;
+async fn proxy_name_at(prober: &Prober, remote: SocketAddr) -> Result<NodeName, Finding> {
+    let accepted = prober.dial(remote).await?;
     let proxy = accepted.proxy.clone();
     accepted.close().await;
     Ok(proxy)
@@ -181,11 +181,11 @@ fn balancer(
         .collect();
     let found = match proxies.len() {
         1 => format!(
-            "{dials} dials of {remote} from as many ports led to {} each",
+            "{dials} dials of {remote} from different ports led to {} each",
             accepted.proxy
         ),
         count => format!(
-            "{dials} dials of {remote} from as many ports led to {count} proxies: {}; each connection stays with its proxy",
+            "{dials} dials of {remote} from different ports led to {count} proxies: {}; each connection stays with its proxy",
             Vec::from_iter(proxies).join(", ")
         ),
     };
@@ -209,7 +209,7 @@ impl OwnProxy {
 }
 
 /// Checks whether the proxy runs here, and whether it can be reached at its advertised addresses.
-pub(super) async fn check_self(dialer: &Dialer, proxy: &ProxyConfig) -> OwnProxy {
+pub(super) async fn check_self(prober: &Prober, proxy: &ProxyConfig) -> OwnProxy {
     let quic = &proxy.common.quic;
     match NETWORK.bind_udp(quic.listen, 1) {
         Ok(_) => {
@@ -234,7 +234,7 @@ pub(super) async fn check_self(dialer: &Dialer, proxy: &ProxyConfig) -> OwnProxy
         });
     }
     let own = &proxy.common.name;
-    let answer = proxy_name_at(dialer, local).await;
+    let answer = proxy_name_at(prober, local).await;
     let is_running = match &answer {
         Ok(name) => name == own,
         Err(error) => error.state == Health::Warning,
@@ -276,7 +276,7 @@ pub(super) async fn check_self(dialer: &Dialer, proxy: &ProxyConfig) -> OwnProxy
             continue;
         };
         for remote in remotes {
-            findings.push(match proxy_name_at(dialer, remote).await {
+            findings.push(match proxy_name_at(prober, remote).await {
                 Ok(name) => Finding::ok("listen", format!("{name} answers at {remote} ({key})")),
                 // Many NATs do not forward connections from inside to their external address.
                 Err(error) => Finding::warning(

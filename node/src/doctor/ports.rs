@@ -14,13 +14,13 @@ use crate::net::Network as _;
 
 /// The owner of a socket, as far as this user can see it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Holder {
+struct SocketOwner {
     user_id: u32,
     /// Process id and name. Only root can see the processes of other users.
     process: Option<(i32, String)>,
 }
 
-impl Holder {
+impl SocketOwner {
     /// Returns whether both sockets belong to the same process, or to the same user if the processes are hidden.
     fn has_same_owner(&self, other: &Self) -> bool {
         match (&self.process, &other.process) {
@@ -32,9 +32,9 @@ impl Holder {
 }
 
 /// Checks each port. `is_running`: a proxy of this config answers at its `quic.listen`.
-pub(super) fn examine(node: &NodeConfig, is_running: bool) -> Vec<Finding> {
+pub(super) fn check(node: &NodeConfig, is_running: bool) -> Vec<Finding> {
     let own = match node {
-        NodeConfig::Proxy(proxy) if is_running => holder_of_udp(proxy.common.quic.listen),
+        NodeConfig::Proxy(proxy) if is_running => owner_of_udp(proxy.common.quic.listen),
         NodeConfig::Proxy(_) | NodeConfig::Agent(_) => None,
     };
     listeners(node)
@@ -43,11 +43,11 @@ pub(super) fn examine(node: &NodeConfig, is_running: bool) -> Vec<Finding> {
         .map(|(key, address)| match NETWORK.listen(address) {
             Ok(_) => Finding::ok("port", format!("TCP {address} ({key}) is free")),
             Err(error) if error.kind() == io::ErrorKind::AddrInUse => {
-                let holder = holder_of_tcp(address);
-                let is_own = match (node, &own, &holder) {
+                let owner = owner_of_tcp(address);
+                let is_own = match (node, &own, &owner) {
                     // A running agent can only be recognized by its program name.
-                    (NodeConfig::Agent(_), _, Some(holder)) => is_node(holder),
-                    (_, Some(own), Some(holder)) => holder.has_same_owner(own),
+                    (NodeConfig::Agent(_), _, Some(owner)) => is_node(owner),
+                    (_, Some(own), Some(owner)) => owner.has_same_owner(own),
                     // The system hides the owners of sockets.
                     (_, _, None) => is_running,
                     (NodeConfig::Proxy(_), None, Some(_)) => false,
@@ -56,7 +56,7 @@ pub(super) fn examine(node: &NodeConfig, is_running: bool) -> Vec<Finding> {
                     let found = format!("the running node has TCP {address} ({key})");
                     Finding::ok("port", found)
                 } else {
-                    in_use(&key, address, holder.as_ref())
+                    in_use(&key, address, owner.as_ref())
                 }
             }
             Err(error) => Finding::error(
@@ -71,13 +71,13 @@ pub(super) fn examine(node: &NodeConfig, is_running: bool) -> Vec<Finding> {
         .collect()
 }
 
-fn in_use(key: &str, address: SocketAddr, holder: Option<&Holder>) -> Finding {
-    let who = match holder {
-        Some(Holder {
+fn in_use(key: &str, address: SocketAddr, owner: Option<&SocketOwner>) -> Finding {
+    let who = match owner {
+        Some(SocketOwner {
             process: Some((id, name)),
             ..
         }) => format!("another program, {name} (process {id}),"),
-        Some(Holder { user_id, .. }) => format!("another program, run by user {user_id},"),
+        Some(SocketOwner { user_id, .. }) => format!("another program, run by user {user_id},"),
         None => "another program".to_owned(),
     };
     let port = address.port();
@@ -109,19 +109,19 @@ fn listeners(node: &NodeConfig) -> Vec<(String, SocketAddr)> {
     listeners
 }
 
-fn holder_of_tcp(address: SocketAddr) -> Option<Holder> {
+fn owner_of_tcp(address: SocketAddr) -> Option<SocketOwner> {
     let (v4, v6) = (procfs::net::tcp(), procfs::net::tcp6());
     let sockets = v4.into_iter().chain(v6).flatten();
     let mut listening = sockets.filter(|socket| socket.state == TcpState::Listen);
     let found = listening.find(|socket| overlap(socket.local_address, address))?;
-    Some(holder(found.uid, found.inode))
+    Some(owner(found.uid, found.inode))
 }
 
-fn holder_of_udp(address: SocketAddr) -> Option<Holder> {
+fn owner_of_udp(address: SocketAddr) -> Option<SocketOwner> {
     let (v4, v6) = (procfs::net::udp(), procfs::net::udp6());
     let mut sockets = v4.into_iter().chain(v6).flatten();
     let found = sockets.find(|socket| overlap(socket.local_address, address))?;
-    Some(holder(found.uid, found.inode))
+    Some(owner(found.uid, found.inode))
 }
 
 /// Returns whether a socket at one address prevents listening on the other.
@@ -130,23 +130,23 @@ fn overlap(one: SocketAddr, other: SocketAddr) -> bool {
     one.port() == other.port() && (is_any || one.ip().to_canonical() == other.ip().to_canonical())
 }
 
-fn holder(user_id: u32, inode: u64) -> Holder {
+fn owner(user_id: u32, inode: u64) -> SocketOwner {
     let processes = process::all_processes().into_iter().flatten().flatten();
-    let mut holding = processes.filter(|process| {
+    let mut owners = processes.filter(|process| {
         let descriptors = process.fd().into_iter().flatten().flatten();
         descriptors
             .into_iter()
             .any(|descriptor| matches!(descriptor.target, FDTarget::Socket(it) if it == inode))
     });
-    let process = holding.next().map(|process| {
+    let process = owners.next().map(|process| {
         let name = process.stat().map(|stat| stat.comm).unwrap_or_default();
         (process.pid, name)
     });
-    Holder { user_id, process }
+    SocketOwner { user_id, process }
 }
 
 /// Returns whether the process runs this program, by name. Also true if the process is hidden.
-fn is_node(holder: &Holder) -> bool {
+fn is_node(owner: &SocketOwner) -> bool {
     let own: BTreeSet<String> = std::env::current_exe()
         .into_iter()
         .chain(std::env::args_os().next().map(Into::into))
@@ -154,5 +154,5 @@ fn is_node(holder: &Holder) -> bool {
         .collect();
     // The kernel truncates process names.
     let is_own = |name: &str| own.iter().any(|own| own.starts_with(name));
-    holder.process.as_ref().is_none_or(|(_, name)| is_own(name))
+    owner.process.as_ref().is_none_or(|(_, name)| is_own(name))
 }

@@ -11,7 +11,7 @@ use mesh_proto::wire::{Answer, Open, OpenAdmin};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
-use super::Shared;
+use super::ClientContext;
 use super::dial::{self, DialError};
 use crate::connect::FrameStream;
 use crate::dial::DialFailure;
@@ -28,11 +28,14 @@ pub struct AdminStream {
     _in_use: TaskTrackerToken,
 }
 
-pub(super) async fn administer(shared: &Shared) -> Result<(NodeName, AdminStream), DialError> {
-    let wait_max = shared.config.wait_max;
-    let (connection, _in_use) = tokio::time::timeout(wait_max, dial::acquire(shared, &Weak::new()))
-        .await
-        .map_err(|_| DialError::NoProxy { waited: wait_max })??;
+pub(super) async fn administer(
+    context: &ClientContext,
+) -> Result<(NodeName, AdminStream), DialError> {
+    let wait_max = context.config.wait_max;
+    let (connection, _in_use) =
+        tokio::time::timeout(wait_max, dial::acquire(context, &Weak::new()))
+            .await
+            .map_err(|_| DialError::NoProxy { waited: wait_max })??;
     let proxy = connection.proxy.clone();
     let request = async {
         let open =

@@ -32,7 +32,7 @@ impl Candidates {
     }
 
     /// Records that a connection to this address was in use until now, so that the address is tried last.
-    pub(super) fn left(&mut self, address: SocketAddr) {
+    pub(super) fn mark_used(&mut self, address: SocketAddr) {
         self.tries += 1;
         self.tried.insert(address, self.tries);
     }
@@ -110,7 +110,7 @@ mod tests {
         candidates.add([1, 2, 3, 9].map(address).into());
         assert_eq!(all(&mut candidates), [9, 1, 2, 3]);
         // An address that was in use until now comes last, regardless of when it was tried.
-        candidates.left(address(1));
+        candidates.mark_used(address(1));
         candidates.begin();
         candidates.add([1, 2, 3, 9].map(address).into());
         assert_eq!(all(&mut candidates), [9, 2, 3, 1]);

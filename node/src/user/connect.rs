@@ -8,10 +8,10 @@ use mesh_proto::close::CloseCode;
 use mesh_proto::refusal::Reason;
 use mesh_proto::wire::{Answer, Open, OpenControl};
 
-use super::Shared;
+use super::ClientContext;
 use super::candidates::Candidates;
 use super::connection::UserConnection;
-use super::event::Failure;
+use super::event::ConnectFailure;
 use crate::connect::{self, ClientRole, ConnectError, Connector, FrameStream};
 use crate::net::race::Race;
 use crate::quic::{Endpoint, frames, identity, transport};
@@ -25,40 +25,40 @@ pub(super) type Accepted = (UserConnection, FrameStream);
 /// Returns the first connection that succeeds, or all failures. The other attempts are dropped, which closes their
 /// sockets.
 pub(super) async fn round(
-    shared: &Shared,
+    context: &ClientContext,
     candidates: &mut Candidates,
-) -> Result<Accepted, Vec<Failure>> {
+) -> Result<Accepted, Vec<ConnectFailure>> {
     candidates.begin();
-    let config = &shared.config;
+    let config = &context.config;
     let names: FuturesUnordered<_> = config
         .proxies
         .iter()
         .map(|address| async move {
-            connect::resolve(&*shared.network, address, config.quic.handshake_timeout)
+            connect::resolve(&*context.network, address, config.quic.handshake_timeout)
                 .await
                 .map_err(|error| failure(address.clone(), &error))
         })
         .collect();
     let attempt = |remote: SocketAddr| async move {
-        let result = Box::pin(attempt(shared, remote)).await;
+        let result = Box::pin(attempt(context, remote)).await;
         result.map_err(|error| failure(remote.to_string(), &error))
     };
     Race::QUIC.run(candidates, names, attempt).await
 }
 
-fn failure(at: String, error: &ConnectError) -> Failure {
-    Failure {
+fn failure(at: String, error: &ConnectError) -> ConnectFailure {
+    ConnectFailure {
         at,
         kind: error.kind(),
         message: error.to_string(),
     }
 }
 
-async fn attempt(shared: &Shared, remote: SocketAddr) -> Result<Accepted, ConnectError> {
-    let connector = Connector::new(shared.endpoint_parts(), ClientRole::User, remote);
+async fn attempt(context: &ClientContext, remote: SocketAddr) -> Result<Accepted, ConnectError> {
+    let connector = Connector::new(context.endpoint_parts(), ClientRole::User, remote);
     let endpoint = connector.bind()?.endpoint;
-    let timeout = shared.config.quic.handshake_timeout;
-    let result = tokio::time::timeout(timeout, establish(shared, &connector, &endpoint))
+    let timeout = context.config.quic.handshake_timeout;
+    let result = tokio::time::timeout(timeout, establish(context, &connector, &endpoint))
         .await
         .unwrap_or_else(|_| Err(connector.timed_out()));
     if result.is_err() {
@@ -70,7 +70,7 @@ async fn attempt(shared: &Shared, remote: SocketAddr) -> Result<Accepted, Connec
 /// Shakes hands and opens the control stream. Users send no hello, but any answer proves that the proxy has accepted
 /// the certificate. Older proxies answer that they do not support the stream.
 async fn establish(
-    shared: &Shared,
+    context: &ClientContext,
     connector: &Connector<'_>,
     endpoint: &Endpoint,
 ) -> Result<Accepted, ConnectError> {
@@ -86,7 +86,7 @@ async fn establish(
     if let Answer::Refused(refused) = &answer {
         let (reason, message) = (refused.reason, &refused.message);
         if reason == Reason::Overloaded
-            || (reason == Reason::Draining && !shared.config.takes_leaving)
+            || (reason == Reason::Draining && !context.config.takes_leaving)
         {
             return Err(ConnectError::Refused(format!("{reason}: {message}")));
         }
@@ -96,7 +96,7 @@ async fn establish(
     if proxy.kind != Kind::Proxy {
         return Err(ConnectError::Protocol(format!("it is {proxy}")));
     }
-    transport::admit(&connection, &shared.config.quic, INCOMING_STREAMS_MAX);
+    transport::admit(&connection, &context.config.quic, INCOMING_STREAMS_MAX);
     control.reader.converse();
     let announces_leaving = matches!(answer, Answer::Opened(_));
     let connection =

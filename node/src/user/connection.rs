@@ -9,13 +9,13 @@ use mesh_proto::name::NodeName;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::event::Why;
+use super::event::MoveReason;
 use crate::connect;
 use crate::connections::TrackedConnection;
 use crate::quic::{Connection, Endpoint};
 
 /// A connection counts as alive if the proxy has answered within this time.
-const FRESH: Duration = Duration::from_secs(2);
+const FRESH_FOR: Duration = Duration::from_secs(2);
 
 /// A connection that the proxy has accepted. It has its own endpoint.
 #[derive(Debug)]
@@ -26,7 +26,7 @@ pub(super) struct UserConnection {
     /// The proxy announces on the control stream that it is about to leave. Older proxies only refuse dials.
     pub(super) announces_leaving: bool,
     endpoint: Endpoint,
-    leave: watch::Sender<Option<Why>>,
+    leave: watch::Sender<Option<MoveReason>>,
     answered_at: Mutex<Instant>,
 }
 
@@ -56,11 +56,11 @@ impl UserConnection {
     /// Returns whether the proxy has answered recently and the connection is not to be replaced. A draining proxy
     /// closes the connection as soon as it has no streams.
     pub(super) fn is_fresh(&self) -> bool {
-        self.leave.borrow().is_none() && self.answered_at().elapsed() < FRESH
+        self.leave.borrow().is_none() && self.answered_at().elapsed() < FRESH_FOR
     }
 
     /// Requests that the connection is replaced for new streams. Only the first reason counts.
-    pub(super) fn leave(&self, why: Why) {
+    pub(super) fn leave(&self, why: MoveReason) {
         self.leave.send_if_modified(|requested| {
             let first = requested.is_none();
             requested.get_or_insert(why);
@@ -69,7 +69,7 @@ impl UserConnection {
     }
 
     /// Completes when the replacement of the connection was requested.
-    pub(super) async fn leave_requested(&self) -> Why {
+    pub(super) async fn leave_requested(&self) -> MoveReason {
         let mut requested = self.leave.subscribe();
         loop {
             if let Some(why) = *requested.borrow_and_update() {

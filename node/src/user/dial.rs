@@ -13,8 +13,8 @@ use tokio::time::Instant;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::connection::UserConnection;
-use super::event::Why;
-use super::{GaveUp, Shared, State};
+use super::event::MoveReason;
+use super::{ClientContext, ClientState, GaveUp};
 use crate::dial::{DialFailure, EarlyBytes, PendingDial};
 use crate::net::Socket;
 use crate::quic::TunnelStream;
@@ -42,7 +42,7 @@ pub struct Request {
 #[derive(Debug, thiserror::Error)]
 pub enum DialError {
     /// A proxy or an agent refused the dial.
-    #[error("{message} (said by {proxy})")]
+    #[error("{message} (reported by {proxy})")]
     Refused {
         /// The proxy that answered.
         proxy: NodeName,
@@ -108,11 +108,11 @@ impl DialError {
 }
 
 pub(super) async fn dial(
-    shared: &Shared,
+    context: &ClientContext,
     request: &Request,
     socket: Option<&mut dyn Socket>,
 ) -> Result<TunnelStream, DialError> {
-    let config = &shared.config;
+    let config = &context.config;
     let mut early = socket
         .map(EarlyBytes::of)
         .unwrap_or_default()
@@ -126,12 +126,12 @@ pub(super) async fn dial(
     for _ in 0..ATTEMPTS_MAX {
         let (connection, in_use) = tokio::select! {
             biased;
-            acquired = acquire(shared, &tried) => acquired?,
+            acquired = acquire(context, &tried) => acquired?,
             () = tokio::time::sleep_until(wait_until) => break,
             error = early.fill() => return Err(DialError::Local(error)),
         };
         tried = Arc::downgrade(&connection);
-        let failure = match attempt(shared, &connection, request, &mut early).await {
+        let failure = match attempt(context, &connection, request, &mut early).await {
             Ok(stream) => {
                 connection.mark_answered();
                 stream.meter().on_end(Box::new(move |_| drop(in_use)));
@@ -145,7 +145,7 @@ pub(super) async fn dial(
             let proxy_leaves = refused.reason == Reason::Draining
                 && (refused.is_by_leaving_proxy() || !connection.announces_leaving);
             if proxy_leaves {
-                connection.leave(Why::Draining);
+                connection.leave(MoveReason::Draining);
             }
             proxy_leaves
         } else {
@@ -161,43 +161,43 @@ pub(super) async fn dial(
 
 /// Waits for an open connection other than `except`. The token keeps it open if it is replaced.
 pub(super) async fn acquire(
-    shared: &Shared,
+    context: &ClientContext,
     except: &Weak<UserConnection>,
 ) -> Result<(Arc<UserConnection>, TaskTrackerToken), DialError> {
-    let mut state = shared.state.subscribe();
-    let wanted = |state: &State| match state {
-        State::Connecting => false,
-        State::Connected(connection) => {
+    let mut state = context.state.subscribe();
+    let wanted = |state: &ClientState| match state {
+        ClientState::Connecting => false,
+        ClientState::Connected(connection) => {
             connection.quic.is_open() && Arc::as_ptr(connection) != except.as_ptr()
         }
-        State::Failed(_) => true,
+        ClientState::Failed(_) => true,
     };
     tokio::select! {
         biased;
-        () = shared.cut.cancelled() => Err(DialError::Ended(None)),
+        () = context.cut.cancelled() => Err(DialError::Ended(None)),
         state = state.wait_for(wanted) => match state.as_deref() {
-            Ok(State::Connected(connection)) => Ok((connection.clone(), connection.quic.streams.token())),
-            Ok(State::Failed(gave_up)) => Err(DialError::Ended(Some(gave_up.clone()))),
-            Ok(State::Connecting) | Err(_) => Err(DialError::Ended(None)),
+            Ok(ClientState::Connected(connection)) => Ok((connection.clone(), connection.quic.streams.token())),
+            Ok(ClientState::Failed(gave_up)) => Err(DialError::Ended(Some(gave_up.clone()))),
+            Ok(ClientState::Connecting) | Err(_) => Err(DialError::Ended(None)),
         },
     }
 }
 
 /// Dials on one connection.
 async fn attempt(
-    shared: &Shared,
+    context: &ClientContext,
     connection: &UserConnection,
     request: &Request,
     early: &mut EarlyBytes<'_>,
 ) -> Result<TunnelStream, DialFailure> {
-    let deadline = shared.config.dial_deadline;
+    let deadline = context.config.dial_deadline;
     early.defer(!connection.is_fresh());
     let until = Instant::now() + deadline;
-    let pending = PendingDial::open(&connection.quic, until, &shared.metrics, early).await?;
+    let pending = PendingDial::open(&connection.quic, until, &context.metrics, early).await?;
     let dial = Dial {
         target: request.target.clone(),
         agent: request.agent.clone(),
-        principal: Principal::User(shared.config.credentials.identity().name.clone()),
+        principal: Principal::User(context.config.credentials.identity().name.clone()),
         hops_left: 1,
         deadline_ms: u64::try_from(deadline.as_millis()).unwrap_or(u64::MAX),
         trace: None,
@@ -206,12 +206,12 @@ async fn attempt(
     let (silent, meter) = (connection.quic.silent_for(SILENCE), pending.meter().clone());
     let silence = async {
         silent.await;
-        connection.leave(Why::Silent);
+        connection.leave(MoveReason::Silent);
         // A dial that cannot be repeated keeps waiting, because the connection may recover.
         if meter.totals().sent_bytes > 0 {
             std::future::pending::<()>().await;
         }
     };
     let until = Instant::now() + deadline + DEADLINE_GRACE;
-    pending.request(dial, until, silence, &shared.budget).await
+    pending.request(dial, until, silence, &context.budget).await
 }

@@ -31,7 +31,7 @@ pub enum Event {
         /// The new proxy's address.
         remote: SocketAddr,
         /// The reason for the replacement.
-        why: Why,
+        why: MoveReason,
     },
     /// The connection was lost with its streams.
     Lost {
@@ -43,7 +43,7 @@ pub enum Event {
     /// All candidates failed. Reported the first time, when the failures change, and then at most once a minute.
     Unreachable {
         /// The failure of each candidate.
-        failures: Vec<Failure>,
+        failures: Vec<ConnectFailure>,
         /// The time until the next round of attempts.
         retry_in: Duration,
     },
@@ -72,7 +72,7 @@ pub enum Event {
 
 /// A failed attempt to connect to a candidate.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Failure {
+pub struct ConnectFailure {
     /// The candidate: an address, or a name that did not resolve.
     pub at: String,
     /// The kind of the failure.
@@ -83,14 +83,14 @@ pub struct Failure {
 
 /// Why an open connection is replaced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Why {
+pub enum MoveReason {
     /// The proxy is about to leave: it has announced this, or refuses new streams.
     Draining,
     /// The proxy does not respond.
     Silent,
 }
 
-impl Why {
+impl MoveReason {
     /// Returns the name for programs.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
@@ -101,11 +101,11 @@ impl Why {
     }
 }
 
-impl fmt::Display for Why {
+impl fmt::Display for MoveReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Draining => "is about to leave",
-            Self::Silent => "has fallen silent",
+            Self::Silent => "stopped responding",
         })
     }
 }

@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::dial::DialError;
 use super::event::Event;
-use super::refusals::Refusals;
+use super::refusals::RefusalThrottle;
 use super::spec::{ForwardSpec, Local};
 use super::{UserClient, UserDialer};
 use crate::forward;
@@ -60,12 +60,12 @@ pub struct Listening {
 
 /// Listens on local ports and forwards their connections. Dropping it cuts all connections.
 pub struct Forwarder {
-    shared: Arc<Shared>,
+    context: Arc<ForwarderContext>,
     listening: Vec<Listening>,
     tasks: Tasks,
 }
 
-struct Shared {
+struct ForwarderContext {
     dialer: UserDialer,
     connections: Arc<Semaphore>,
     connections_max: usize,
@@ -98,7 +98,7 @@ impl Forwarder {
         for spec in specs {
             bound.push((bind(network, &spec.local)?, spec.clone()));
         }
-        let shared = Arc::new(Shared {
+        let context = Arc::new(ForwarderContext {
             dialer: client.dialer(),
             connections: Arc::new(Semaphore::new(connections_max)),
             connections_max,
@@ -109,7 +109,7 @@ impl Forwarder {
         let mut tasks = Tasks::new("forward");
         for ((listener, local), spec) in bound {
             let forward = Arc::new(Forward {
-                shared: shared.clone(),
+                context: context.clone(),
                 local: local.to_string(),
                 spec: spec.clone(),
                 refusals: Mutex::default(),
@@ -118,7 +118,7 @@ impl Forwarder {
             listening.push(Listening { local, spec });
         }
         Ok(Self {
-            shared,
+            context,
             listening,
             tasks,
         })
@@ -133,12 +133,12 @@ impl Forwarder {
     /// Returns the number of connections that are open or being dialled.
     #[must_use]
     pub fn open(&self) -> usize {
-        self.shared.connections_max - self.shared.connections.available_permits()
+        self.context.connections_max - self.context.connections.available_permits()
     }
 
     /// Stops accepting connections.
     pub fn stop(&self) {
-        self.shared.stop.cancel();
+        self.context.stop.cancel();
     }
 
     /// Stops accepting connections, waits at most `grace` for the open ones, and cuts the others. Returns the number
@@ -148,7 +148,7 @@ impl Forwarder {
         let until = Instant::now() + grace;
         let in_time = tokio::time::timeout_at(until, self.tasks.join_all()).await;
         let left = if in_time.is_ok() { 0 } else { self.open() };
-        self.shared.cut.cancel();
+        self.context.cut.cancel();
         self.tasks.shutdown(CUT_GRACE).await;
         left
     }
@@ -156,7 +156,7 @@ impl Forwarder {
 
 impl Drop for Forwarder {
     fn drop(&mut self) {
-        self.shared.cut.cancel();
+        self.context.cut.cancel();
     }
 }
 
@@ -180,10 +180,10 @@ fn bind(network: &dyn Network, local: &Local) -> Result<(Box<dyn Listener>, Loca
 
 /// One forward.
 struct Forward {
-    shared: Arc<Shared>,
+    context: Arc<ForwarderContext>,
     local: String,
     spec: ForwardSpec,
-    refusals: Mutex<Refusals>,
+    refusals: Mutex<RefusalThrottle>,
 }
 
 impl Forward {
@@ -193,8 +193,8 @@ impl Forward {
         loop {
             tokio::select! {
                 biased;
-                () = self.shared.stop.cancelled() => break,
-                () = self.shared.cut.cancelled() => break,
+                () = self.context.stop.cancelled() => break,
+                () = self.context.cut.cancelled() => break,
                 () = connections.reap() => {}
                 accepted = listener.accept() => match accepted {
                     Ok(socket) => {
@@ -205,7 +205,7 @@ impl Forward {
                     Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
                     Err(error) => {
                         if failures.should_report(()) {
-                            self.shared.dialer.report(&Event::AcceptFailed {
+                            self.context.dialer.report(&Event::AcceptFailed {
                                 local: self.local.clone(),
                                 error: error.to_string(),
                             });
@@ -222,18 +222,18 @@ impl Forward {
     fn accepted(self: &Arc<Self>, socket: Box<dyn Socket>, connections: &mut Tasks) {
         // If the dial fails, the local program must receive a reset, not an empty response that looks complete.
         socket.set_reset_on_close(true);
-        match self.shared.connections.clone().try_acquire_owned() {
+        match self.context.connections.clone().try_acquire_owned() {
             Ok(permit) => {
                 let forward = self.clone();
-                connections.spawn_until(&self.shared.cut, async move {
+                connections.spawn_until(&self.context.cut, async move {
                     forward.serve(socket, permit).await;
                 });
             }
             Err(_) => self.refused(
                 "overloaded",
                 &format!(
-                    "{} connections are forwarded already, as many as --connections-max allows",
-                    self.shared.connections_max
+                    "{} connections are open, which is the limit of --connections-max",
+                    self.context.connections_max
                 ),
             ),
         }
@@ -242,7 +242,7 @@ impl Forward {
     async fn serve(&self, mut socket: Box<dyn Socket>, permit: OwnedSemaphorePermit) {
         // Boxed, so that the memory for its state is freed when the dial has ended.
         let dial = Box::pin(
-            self.shared
+            self.context
                 .dialer
                 .dial(&self.spec.request, Some(&mut *socket)),
         );
@@ -270,7 +270,7 @@ impl Forward {
             .count(reason, Instant::now());
         if let Some(untold) = count {
             let request = &self.spec.request;
-            self.shared.dialer.report(&Event::Refused {
+            self.context.dialer.report(&Event::Refused {
                 local: self.local.clone(),
                 remote: format!("{}/{}", request.agent, request.target),
                 reason,

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `candidates.rs` | which address to try next |
 //! | `connect.rs` | one round of attempts at all addresses |
-//! | `keep.rs` | maintains the connection: replaces it if it is lost, draining or silent |
+//! | `reconnect.rs` | maintains the connection: replaces it if it is lost, draining or silent |
 //! | `connection.rs` | an accepted connection |
 //! | `dial.rs` | a stream to a target, with retries on other connections |
 //! | `administer.rs` | a stream to the proxy's admin API |
@@ -21,7 +21,7 @@ mod connection;
 mod dial;
 mod event;
 pub mod forward;
-mod keep;
+mod reconnect;
 mod refusals;
 pub mod spec;
 
@@ -37,7 +37,7 @@ use tokio_util::sync::CancellationToken;
 pub use self::administer::AdminStream;
 use self::connection::UserConnection;
 pub use self::dial::{DialError, Request};
-pub use self::event::{Event, Failure, OnEvent, Why};
+pub use self::event::{ConnectFailure, Event, MoveReason, OnEvent};
 use crate::clock::WallClock;
 use crate::config::QuicConfig;
 use crate::connect::CLOSE_GRACE;
@@ -49,6 +49,14 @@ use crate::quic::keys::EndpointKeys;
 use crate::quic::stall::StallBudget;
 use crate::random::Random;
 use crate::tasks::Tasks;
+
+/// An alias of [`MoveReason`].
+#[deprecated(note = "use `MoveReason`")]
+pub type Why = MoveReason;
+
+/// An alias of [`ConnectFailure`].
+#[deprecated(note = "use `ConnectFailure`")]
+pub type Failure = ConnectFailure;
 
 /// The configuration of a user's client.
 #[derive(Debug, Clone)]
@@ -121,11 +129,11 @@ impl fmt::Debug for UserParts {
 pub enum StartError {
     /// The identity is not a user's.
     #[error(
-        "this certificate is {0}, and it takes a user's: issue one with `node certs issue user NAME`"
+        "this certificate is {0}, but a user certificate is required: issue one with `node certs issue user NAME`"
     )]
     NotAUser(Identity),
     /// The configuration has no proxies.
-    #[error("no proxy is named")]
+    #[error("no proxy is configured")]
     NoProxy,
     /// The TLS configuration is invalid.
     #[error(transparent)]
@@ -148,14 +156,14 @@ pub enum GaveUp {
 
 /// The state of the client.
 #[derive(Debug, Clone)]
-enum State {
+enum ClientState {
     Connecting,
     Connected(Arc<UserConnection>),
     Failed(GaveUp),
 }
 
 /// The state that all parts of a client share.
-struct Shared {
+struct ClientContext {
     config: UserConfig,
     network: Arc<dyn Network>,
     random: Random,
@@ -164,12 +172,12 @@ struct Shared {
     keys: EndpointKeys,
     metrics: NodeMetrics,
     budget: Arc<StallBudget>,
-    state: watch::Sender<State>,
+    state: watch::Sender<ClientState>,
     /// Cancelled when the client ends, to cut all connections and streams.
     cut: CancellationToken,
 }
 
-impl Shared {
+impl ClientContext {
     /// Returns the dependencies of endpoints.
     fn endpoint_parts(&self) -> EndpointParts<'_> {
         EndpointParts {
@@ -190,14 +198,14 @@ impl Shared {
 /// A user's client, which maintains a connection to a proxy. Dropping it cuts all streams immediately; use
 /// [`UserClient::shutdown`] to also notify the proxy.
 pub struct UserClient {
-    shared: Arc<Shared>,
+    context: Arc<ClientContext>,
     tasks: Tasks,
 }
 
 impl fmt::Debug for UserClient {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("UserClient")
-            .field("proxies", &self.shared.config.proxies)
+            .field("proxies", &self.context.config.proxies)
             .finish_non_exhaustive()
     }
 }
@@ -217,7 +225,7 @@ impl UserClient {
         }
         let metrics = NodeMetrics::new(&Registry::new())?;
         let quic = &config.quic;
-        let shared = Arc::new(Shared {
+        let context = Arc::new(ClientContext {
             network: parts.network,
             on_event: parts.on_event,
             keys: EndpointKeys::random(&mut parts.random.generator()),
@@ -229,16 +237,16 @@ impl UserClient {
                 metrics.cut_as_stalled.clone(),
             ),
             metrics,
-            state: watch::Sender::new(State::Connecting),
+            state: watch::Sender::new(ClientState::Connecting),
             cut: CancellationToken::new(),
             config,
         });
         // All attempts do this, so an invalid configuration is reported now.
-        endpoint::user_client_config(&shared.endpoint_parts())?;
+        endpoint::user_client_config(&context.endpoint_parts())?;
         let mut tasks = Tasks::new("connection of a user");
-        tasks.spawn(keep::run(shared.clone()));
-        tasks.spawn_until(&shared.cut, shared.budget.clone().keep());
-        Ok(Self { shared, tasks })
+        tasks.spawn(reconnect::run(context.clone()));
+        tasks.spawn_until(&context.cut, context.budget.clone().keep());
+        Ok(Self { context, tasks })
     }
 
     /// Waits for a connection to a proxy, without a time limit.
@@ -246,23 +254,23 @@ impl UserClient {
     /// # Errors
     /// Returns [`GaveUp`] if the client has stopped trying.
     pub async fn connected(&self) -> Result<(), GaveUp> {
-        let mut state = self.shared.state.subscribe();
+        let mut state = self.context.state.subscribe();
         let reached = state
-            .wait_for(|state| !matches!(state, State::Connecting))
+            .wait_for(|state| !matches!(state, ClientState::Connecting))
             .await;
         match reached.as_deref() {
-            Ok(State::Failed(gave_up)) => Err(gave_up.clone()),
-            Ok(State::Connecting | State::Connected(_)) | Err(_) => Ok(()),
+            Ok(ClientState::Failed(gave_up)) => Err(gave_up.clone()),
+            Ok(ClientState::Connecting | ClientState::Connected(_)) | Err(_) => Ok(()),
         }
     }
 
     /// Completes when the client stops trying to connect.
     pub async fn gave_up(&self) -> GaveUp {
-        let mut state = self.shared.state.subscribe();
+        let mut state = self.context.state.subscribe();
         let failed = state
-            .wait_for(|state| matches!(state, State::Failed(_)))
+            .wait_for(|state| matches!(state, ClientState::Failed(_)))
             .await;
-        if let Ok(State::Failed(gave_up)) = failed.as_deref() {
+        if let Ok(ClientState::Failed(gave_up)) = failed.as_deref() {
             return gave_up.clone();
         }
         std::future::pending().await
@@ -271,34 +279,36 @@ impl UserClient {
     /// Returns the name and the address of the proxy that new streams use, or `None` without a connection.
     #[must_use]
     pub fn proxy(&self) -> Option<(mesh_proto::name::NodeName, std::net::SocketAddr)> {
-        match &*self.shared.state.borrow() {
-            State::Connected(held) => Some((held.proxy.clone(), held.remote)),
-            State::Connecting | State::Failed(_) => None,
+        match &*self.context.state.borrow() {
+            ClientState::Connected(connection) => {
+                Some((connection.proxy.clone(), connection.remote))
+            }
+            ClientState::Connecting | ClientState::Failed(_) => None,
         }
     }
 
     /// Returns a handle for dials. It does not keep the client alive.
     #[must_use]
     pub fn dialer(&self) -> UserDialer {
-        UserDialer(self.shared.clone())
+        UserDialer(self.context.clone())
     }
 
     /// Closes all connections and notifies the proxies. Remaining streams are cut.
     pub async fn shutdown(mut self) {
-        self.shared.cut.cancel();
+        self.context.cut.cancel();
         self.tasks.shutdown(CLOSE_GRACE * 2).await;
     }
 }
 
 impl Drop for UserClient {
     fn drop(&mut self) {
-        self.shared.cut.cancel();
+        self.context.cut.cancel();
     }
 }
 
 /// Dials over the connection of a [`UserClient`]. All dials fail after the client has ended.
 #[derive(Clone)]
-pub struct UserDialer(Arc<Shared>);
+pub struct UserDialer(Arc<ClientContext>);
 
 impl fmt::Debug for UserDialer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

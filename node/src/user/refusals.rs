@@ -12,9 +12,9 @@ pub(super) const REPORT_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The last report of each reason. The size is bounded, because the reasons are a closed set.
 #[derive(Debug, Default)]
-pub(super) struct Refusals(BTreeMap<&'static str, Throttle>);
+pub(super) struct RefusalThrottle(BTreeMap<&'static str, Throttle>);
 
-impl Refusals {
+impl RefusalThrottle {
     /// Counts a refused connection. If it should be reported, returns the number of refusals since the last report.
     pub(super) fn count(&mut self, reason: &'static str, now: Instant) -> Option<u64> {
         let throttle = self
@@ -31,7 +31,7 @@ mod tests {
 
     #[test]
     fn each_reason_is_reported_once_per_period() {
-        let mut refusals = Refusals::default();
+        let mut refusals = RefusalThrottle::default();
         let now = Instant::now();
         assert_eq!(refusals.count("no_agent", now), Some(0));
         for _ in 0..1000 {

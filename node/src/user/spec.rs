@@ -20,7 +20,7 @@ const SHOWN_CHARS_MAX: usize = 120;
 const FORM: &str = "write [BIND:]PORT:AGENT/TARGET, as 5432:a1/10.0.0.7:5432";
 const REMOTE_FORM: &str = "write AGENT/TARGET, as a1/10.0.0.7:5432";
 const LOCAL_FORM: &str =
-    "the local side is PORT, ADDRESS:PORT, [V6]:PORT or unix:/path; port 0 takes a free one";
+    "the local side is PORT, ADDRESS:PORT, [V6]:PORT or unix:/path; port 0 selects a free port";
 const UDP: &str = "UDP is not forwarded: the mesh carries only byte streams (TCP, Unix sockets)";
 
 /// The local side of a forward.
@@ -116,7 +116,7 @@ fn parse(text: &str) -> Result<ForwardSpec, String> {
         Some(rest) => {
             let (path, rest) = rest
                 .split_once(':')
-                .ok_or_else(|| format!("the agent is missing behind the local path; {FORM}"))?;
+                .ok_or_else(|| format!("the agent is missing after the local path; {FORM}"))?;
             let path: UnixPath = path.parse().map_err(|error: InvalidTarget| {
                 format!("the local path \"{path}\": {}", error.rule)
             })?;
@@ -135,12 +135,14 @@ fn parse(text: &str) -> Result<ForwardSpec, String> {
 
 /// Parses `AGENT/TARGET`. `form` is the form of the whole text, for errors.
 fn parse_remote(rest: &str, form: &str) -> Result<Request, String> {
-    let (agent, target) = rest.split_once('/').ok_or_else(|| match rest.parse::<AgentRef>() {
-        Ok(agent) => format!(
-            "the target is missing: write what {agent} shall reach behind a slash, as {agent}/127.0.0.1:22"
-        ),
-        Err(_) => format!("there is no slash between agent and target; {form}"),
-    })?;
+    let (agent, target) = rest
+        .split_once('/')
+        .ok_or_else(|| match rest.parse::<AgentRef>() {
+            Ok(agent) => {
+                format!("the target is missing: add it after a slash, as {agent}/127.0.0.1:22")
+            }
+            Err(_) => format!("there is no slash between agent and target; {form}"),
+        })?;
     if agent.is_empty() {
         return Err(format!("the agent is missing before the slash; {form}"));
     }
@@ -148,7 +150,7 @@ fn parse_remote(rest: &str, form: &str) -> Result<Request, String> {
         .parse()
         .map_err(|error: InvalidName| format!("the agent \"{}\": {}", error.value, error.rule))?;
     if target.is_empty() {
-        return Err("the target is missing behind the slash: write host:port, [v6]:port, unix:/path or service:name".into());
+        return Err("the target is missing after the slash: write host:port, [v6]:port, unix:/path or service:name".into());
     }
     let target = target.parse().map_err(|error: InvalidTarget| {
         format!("the target \"{}\": {}", error.value, error.rule)
@@ -203,7 +205,7 @@ fn parse_local(text: &str) -> Result<SocketAddr, String> {
                 format!("the local address \"[{address}]\" is not an IPv6 address; {LOCAL_FORM}")
             })?;
             let port = rest.strip_prefix(':').ok_or_else(|| {
-                format!("the local port is missing behind the bracket; {LOCAL_FORM}")
+                format!("the local port is missing after the bracket; {LOCAL_FORM}")
             })?;
             (IpAddr::V6(address), port)
         }

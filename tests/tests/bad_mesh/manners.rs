@@ -45,7 +45,7 @@ fn false_proxy_names_are_refused() -> Result {
         // The TLS handshake with `masked` fails, so it does not accept a connection.
         let untrusted = mesh.connects(world, "untrusted")?;
         ensure!((3..=40).contains(&untrusted), "{untrusted} untrusted");
-        log.warns_once(&["\"address\":\"liar\""], "it calls itself proxy-1")?;
+        log.warns_once(&["\"address\":\"liar\""], "it claims to be proxy-1")?;
         log.warns_once(&["\"address\":\"stray\""], "stray of other.example.com")?;
         log.warns_once(&["\"address\":\"masked\""], "do not trust each other")?;
         assert_eq!(log.warnings(&[]).len(), 3);
@@ -106,10 +106,10 @@ fn bad_manners_are_met_with_patience() -> Result {
         });
         // A slow dial takes 10 s and the backoff; the others only the backoff, which is 15 s on average.
         let cases: Vec<(&str, Serve, usize, &str)> = vec![
-            ("late", late, 260, "said no hello"),
-            ("never", never, 260, "said no hello"),
-            ("opened", opened, 260, "said no hello"),
-            ("deaf", deaf, 260, "said no hello"),
+            ("late", late, 260, "sent no hello"),
+            ("never", never, 260, "sent no hello"),
+            ("opened", opened, 260, "sent no hello"),
+            ("deaf", deaf, 260, "sent no hello"),
             ("shut", shut, 400, "not today"),
             ("moody", moody, 400, "not at"),
             ("fickle", fickle, 400, "after all, no"),

@@ -171,7 +171,7 @@ fn duplicate_and_missing_members_are_harmless() -> Result {
         }
         assert_eq!(world.connections(mesh.agent), 5);
         assert_eq!(mesh.ignored(world, "duplicate")?, 2);
-        log.warns_once(&["\"proxy\":\"repeats\""], "the last word counts")?;
+        log.warns_once(&["\"proxy\":\"repeats\""], "the last entry is used")?;
         assert_eq!(log.warnings(&[]).len(), 1);
         Ok(())
     })
@@ -247,7 +247,7 @@ fn ten_thousand_members_are_bounded() -> Result {
         ensure!((20..=56).contains(&(attempts - duplicates)), "{attempts}");
         ensure!(duplicates <= 60, "{duplicates}");
         assert_eq!(mesh.rogues[0].accepted(), 1);
-        log.warns_once(&["\"proxy\":\"crowd\""], "more of them than any mesh has")?;
+        log.warns_once(&["\"proxy\":\"crowd\""], "their number exceeds the limit")?;
         let unreached = log.warnings(&["cannot connect"]).len();
         ensure!(unreached <= 64, "{unreached} lines");
         Ok(())
@@ -307,7 +307,7 @@ fn old_epochs_and_generations_are_ignored() -> Result {
             ensure!(dials <= 2, "{}: {dials} dials", rogue.name);
             log.warns_once(
                 &[&format!("\"proxy\":\"{}\"", rogue.name)],
-                "goes on telling",
+                "keeps reporting",
             )?;
         }
         let stale = mesh.ignored(world, "stale")?;

@@ -60,7 +60,7 @@ async fn good_host_has_no_errors() -> Result {
         ("clock", "proxy-1"),
         ("packets", "carries"),
         ("balancer", "led to proxy-1 each"),
-        ("service", "takes connections"),
+        ("service", "accepts connections"),
     ] {
         let found = of(&agent, check);
         ensure!(
@@ -112,7 +112,7 @@ async fn problems_are_found() -> Result {
     let closed = error(&closed)?;
     ensure!(
         closed.check == "proxy"
-            && closed.found.contains("nobody listens on UDP port")
+            && closed.found.contains("nothing listens on UDP port")
             && closed
                 .remedy
                 .as_ref()

@@ -34,7 +34,7 @@ fn usage_errors_name_the_part_and_the_remedy() -> Result {
         ),
         (
             with(&["1:a1/x:1", "127.0.0.1:1:a1/y:1"]),
-            vec!["there twice", "port 0"],
+            vec!["used twice", "port 0"],
         ),
         (
             with(&["--udp", "53:a1/dns:53"]),

@@ -172,7 +172,7 @@ async fn an_agent_leaves_a_proxy_that_it_denies() -> Result {
     let connection = EchoConnection::connect(tcp).await?;
     a1.replace_file("denied.txt", "proxy:p1\n")?;
     connection.expect_reset().await?;
-    a1.process.wait_for_log("is not wanted")?;
+    a1.process.wait_for_log("rejected the proxy at")?;
     p1.wait_for_metric("mesh_proxy_agents", 0.0).await?;
     a1.replace_file("denied.txt", "proxy:p2\n")?;
     EchoConnection::connect(tcp).await?;

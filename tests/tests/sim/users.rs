@@ -16,7 +16,7 @@ use node::net::{Network, Socket};
 use node::random::Random;
 use node::user::forward::Forwarder;
 use node::user::spec::Local;
-use node::user::{Event, UserClient, UserConfig, UserParts, Why};
+use node::user::{Event, MoveReason, UserClient, UserConfig, UserParts};
 use tokio::task::JoinSet;
 
 const MS: Duration = Duration::from_millis(1);
@@ -161,7 +161,7 @@ fn the_death_of_a_proxy_costs_an_idle_user_no_connection() -> Result {
             matches!(
                 event,
                 Event::Moved {
-                    why: Why::Silent,
+                    why: MoveReason::Silent,
                     ..
                 }
             )
@@ -393,7 +393,7 @@ fn users_move_while_their_proxy_still_serves() -> Result {
                 matches!(
                     event,
                     Event::Moved {
-                        why: Why::Draining,
+                        why: MoveReason::Draining,
                         ..
                     }
                 )

@@ -296,7 +296,7 @@ async fn connections_are_bounded() -> Result {
     let address = format!("\"address\":\"{}\"", bystander.quic_addr()?);
     probe::until("the agent logs the reason", || {
         !logs
-            .lines_with(&[&address, "\"WARN\"", "takes no connection now"])
+            .lines_with(&[&address, "\"WARN\"", "is not accepting connections"])
             .is_empty()
     })
     .await?;

@@ -88,12 +88,12 @@ async fn lying_proxies_are_left_alone() -> Result {
     cases.push((
         "another name",
         behind_opened(&encoded(&proxy_hello("proxy-1", "test.example.com")?)?),
-        "it calls itself proxy-1 of test.example.com, but its certificate says spiffe://test.example.com/proxy/liar",
+        "it claims to be proxy-1 of test.example.com, but its certificate names spiffe://test.example.com/proxy/liar",
     ));
     cases.push((
         "another cluster",
         behind_opened(&encoded(&proxy_hello("liar", "other.example.com")?)?),
-        "it calls itself liar of other.example.com",
+        "it claims to be liar of other.example.com",
     ));
 
     let mut servers = Vec::new();
@@ -181,7 +181,7 @@ async fn hostile_requests_to_agents_are_refused() -> Result {
         result.recv().await.context("no connection")??;
         bystander.check().await?;
     }
-    let lines = logs.lines_with(&["\"WARN\"", "\"proxy\":\"curious\"", "said hello twice"]);
+    let lines = logs.lines_with(&["\"WARN\"", "\"proxy\":\"curious\"", "sent a second hello"]);
     ensure!(!lines.is_empty());
     let metrics = agent.metrics()?;
     for (reason, least) in [

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use crate::cli::{CliError, as_typed};
 use crate::user::forward::Listening;
 use crate::user::spec::Local;
-use crate::user::{Event, Failure};
+use crate::user::{ConnectFailure, Event};
 
 /// The most lines that are queued; further ones are dropped, because a stopped terminal or a program
 /// that does not read must not block the connections.
@@ -36,7 +36,7 @@ impl Output {
         let (done, written) = mpsc::sync_channel(1);
         #[expect(
             clippy::disallowed_methods,
-            reason = "this is main, which makes the threads"
+            reason = "only main starts threads, and this runs in main"
         )]
         thread::Builder::new()
             .name("output".into())
@@ -176,7 +176,7 @@ impl Printer {
                 let mut text =
                     format!("could not connect to any proxy, trying again in {seconds:.1} s:");
                 let mut objects = Vec::new();
-                for Failure { at, kind, message } in failures {
+                for ConnectFailure { at, kind, message } in failures {
                     text += &format!("\n  {at}: {message}");
                     objects.push(json!({"at": at, "reason": kind.as_str(), "message": message}));
                 }

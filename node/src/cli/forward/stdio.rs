@@ -27,7 +27,7 @@ const GRACE: Duration = Duration::from_secs(1);
 ///
 /// # Errors
 /// If the target cannot be reached, or the connection fails.
-pub(super) async fn carry(
+pub(super) async fn run(
     config: UserConfig,
     request: &Request,
     output: &Output,

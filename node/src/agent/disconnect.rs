@@ -6,7 +6,7 @@ use crate::quic::{CloseReason, ConnectionError};
 
 /// Why a connection to a proxy ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Ending {
+pub(super) enum DisconnectReason {
     /// The agent closed the connection, because it leaves or does not need the proxy any more.
     Left,
     /// The proxy left after it had announced that.
@@ -23,7 +23,7 @@ pub(super) enum Ending {
     TransportError,
 }
 
-impl Ending {
+impl DisconnectReason {
     /// All reasons.
     pub(super) const ALL: [Self; 7] = [
         Self::Left,
@@ -57,7 +57,7 @@ impl Ending {
             }
             CloseReason::TimedOut => Self::IdleTimeout,
             CloseReason::Reset => Self::Reset,
-            // If this side closes for another reason, the caller sets the ending itself.
+            // If this side closes for another reason, the caller sets the reason itself.
             CloseReason::Local => Self::Left,
             CloseReason::Aborted(_) => Self::TransportError,
         }

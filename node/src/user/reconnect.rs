@@ -15,8 +15,8 @@ use tokio::time::Instant;
 use super::candidates::Candidates;
 use super::connect::{self, Accepted};
 use super::connection::UserConnection;
-use super::event::{Event, Failure, Why};
-use super::{GaveUp, Shared, State};
+use super::event::{ConnectFailure, Event, MoveReason};
+use super::{ClientContext, ClientState, GaveUp};
 use crate::connect::{CLOSE_GRACE, ConnectErrorKind, FrameStream};
 use crate::quic::ConnectionError;
 use crate::tasks::Tasks;
@@ -29,7 +29,7 @@ const BACKOFF_FIRST: Duration = Duration::from_millis(250);
 const BACKOFF_MAX: Duration = Duration::from_secs(10);
 
 /// A connection that was open this long resets the backoff.
-const SETTLED: Duration = Duration::from_secs(30);
+const SETTLED_AFTER: Duration = Duration::from_secs(30);
 
 /// The least time between two reports of the same failures.
 const REPORT_INTERVAL: Duration = Duration::from_secs(60);
@@ -37,30 +37,33 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(60);
 /// The most replaced connections that stay open for their streams. Beyond that, the oldest is closed.
 const RETIRING_MAX: usize = 8;
 
-/// Runs until the client ends. If no attempt can succeed, sets [`State::Failed`] and waits for the end.
-pub(super) async fn run(shared: Arc<Shared>) {
-    let mut keeper = Keeper {
+/// Runs until the client ends. If no attempt can succeed, sets [`ClientState::Failed`] and waits for the end.
+pub(super) async fn run(context: Arc<ClientContext>) {
+    let mut reconnector = Reconnector {
         candidates: Candidates::default(),
         backoff: Backoff::new(BACKOFF_FIRST, BACKOFF_MAX),
-        rng: shared.random.generator(),
+        rng: context.random.generator(),
         was_connected: false,
         unreachable: Throttle::every(REPORT_INTERVAL),
         current: None,
         retiring: VecDeque::new(),
-        tasks: Tasks::new("connection that is left"),
-        shared,
+        tasks: Tasks::new("replaced connection"),
+        context,
     };
-    let cut = keeper.shared.cut.clone();
-    let outcome = cut.run_until_cancelled(keeper.keep()).await;
+    let cut = reconnector.context.cut.clone();
+    let outcome = cut.run_until_cancelled(reconnector.maintain()).await;
     if let Some(gave_up) = outcome {
-        keeper.shared.state.send_replace(State::Failed(gave_up));
+        reconnector
+            .context
+            .state
+            .send_replace(ClientState::Failed(gave_up));
         cut.cancelled().await;
     }
-    keeper.end().await;
+    reconnector.end().await;
 }
 
-struct Keeper {
-    shared: Arc<Shared>,
+struct Reconnector {
+    context: Arc<ClientContext>,
     candidates: Candidates,
     backoff: Backoff,
     rng: StdRng,
@@ -71,34 +74,34 @@ struct Keeper {
     tasks: Tasks,
 }
 
-impl Keeper {
-    async fn keep(&mut self) -> GaveUp {
+impl Reconnector {
+    async fn maintain(&mut self) -> GaveUp {
         loop {
-            let (held, mut control) = match self.connect().await {
-                Ok((held, control)) => (Arc::new(held), control),
+            let (connection, mut control) = match self.connect().await {
+                Ok((connection, control)) => (Arc::new(connection), control),
                 Err(gave_up) => return gave_up,
             };
-            self.adopt(&held);
+            self.adopt(&connection);
             let since = Instant::now();
             let left = loop {
                 tokio::select! {
                     biased;
-                    error = held.quic.closed() => break Err(error),
-                    why = held.leave_requested() => break Ok(why),
-                    () = draining(&mut control) => held.leave(Why::Draining),
+                    error = connection.quic.closed() => break Err(error),
+                    why = connection.leave_requested() => break Ok(why),
+                    () = draining(&mut control) => connection.leave(MoveReason::Draining),
                     () = self.tasks.reap() => {}
                 }
             };
-            self.candidates.left(held.remote);
-            if since.elapsed() >= SETTLED {
+            self.candidates.mark_used(connection.remote);
+            if since.elapsed() >= SETTLED_AFTER {
                 self.backoff.reset();
             }
             match left {
                 // The connection stays in use until there is another one.
-                Ok(why) => self.current = Some((held, Some(why))),
+                Ok(why) => self.current = Some((connection, Some(why))),
                 Err(error) => {
                     self.current = None;
-                    lost(&self.shared, &held, &error);
+                    lost(&self.context, &connection, &error);
                 }
             }
             if let Some(wait) = replacement_delay(&mut self.backoff, &mut self.rng) {
@@ -113,14 +116,15 @@ impl Keeper {
             if let Err(error) = self.check_time() {
                 return Err(GaveUp::Expired(error));
             }
-            let round = connect::round(&self.shared, &mut self.candidates);
-            let outcome = watching(&self.shared, &mut self.current, round).await;
+            let round = connect::round(&self.context, &mut self.candidates);
+            let outcome = watch_current(&self.context, &mut self.current, round).await;
             let failures = match outcome {
                 Ok(accepted) => return Ok(accepted),
                 Err(failures) => failures,
             };
-            let hopeless = |failure: &Failure| failure.kind == ConnectErrorKind::Untrusted;
-            if !self.was_connected && !failures.is_empty() && failures.iter().all(hopeless) {
+            let is_untrusted =
+                |failure: &ConnectFailure| failure.kind == ConnectErrorKind::Untrusted;
+            if !self.was_connected && !failures.is_empty() && failures.iter().all(is_untrusted) {
                 return Err(GaveUp::Untrusted(list(&failures)));
             }
             let retry_in = retry_delay(&mut self.backoff, &mut self.rng);
@@ -130,72 +134,76 @@ impl Keeper {
     }
 
     async fn sleep(&mut self, wait: Duration) {
-        watching(&self.shared, &mut self.current, tokio::time::sleep(wait)).await;
+        watch_current(&self.context, &mut self.current, tokio::time::sleep(wait)).await;
     }
 
     /// Uses a connection for all new streams, and retires the previous one.
-    fn adopt(&mut self, held: &Arc<UserConnection>) {
-        let former = self.current.replace((held.clone(), None));
-        let (proxy, remote) = (held.proxy.clone(), held.remote);
-        let event = match &former {
-            Some((former, why)) if former.quic.is_open() => Event::Moved {
-                from: former.proxy.clone(),
+    fn adopt(&mut self, connection: &Arc<UserConnection>) {
+        let previous = self.current.replace((connection.clone(), None));
+        let (proxy, remote) = (connection.proxy.clone(), connection.remote);
+        let event = match &previous {
+            Some((previous, why)) if previous.quic.is_open() => Event::Moved {
+                from: previous.proxy.clone(),
                 proxy,
                 remote,
-                why: why.unwrap_or(Why::Silent),
+                why: why.unwrap_or(MoveReason::Silent),
             },
             Some(_) | None => Event::Connected { proxy, remote },
         };
         self.was_connected = true;
         self.unreachable.reset();
-        self.shared.report(&event);
-        self.shared
+        self.context.report(&event);
+        self.context
             .state
-            .send_replace(State::Connected(held.clone()));
-        if let Some((former, _)) = former {
-            self.retire(former);
+            .send_replace(ClientState::Connected(connection.clone()));
+        if let Some((previous, _)) = previous {
+            self.retire(previous);
         }
     }
 
     /// Closes a connection when its streams have ended.
-    fn retire(&mut self, held: Arc<UserConnection>) {
-        self.retiring.retain(|held| held.strong_count() > 0);
+    fn retire(&mut self, connection: Arc<UserConnection>) {
+        self.retiring
+            .retain(|connection| connection.strong_count() > 0);
         if self.retiring.len() >= RETIRING_MAX
-            && let Some(oldest) = self.retiring.pop_front().and_then(|held| held.upgrade())
+            && let Some(oldest) = self
+                .retiring
+                .pop_front()
+                .and_then(|connection| connection.upgrade())
         {
             oldest.quic.close(
                 CloseCode::Done.code().into(),
                 b"too many connections are left",
             );
         }
-        self.retiring.push_back(Arc::downgrade(&held));
-        held.quic.streams.close();
-        let cut = self.shared.cut.clone();
+        self.retiring.push_back(Arc::downgrade(&connection));
+        connection.quic.streams.close();
+        let cut = self.context.cut.clone();
         self.tasks.spawn(async move {
             tokio::select! {
                 biased;
-                _ = held.quic.closed() => {}
-                () = held.quic.streams.wait() => {}
+                _ = connection.quic.closed() => {}
+                () = connection.quic.streams.wait() => {}
                 () = cut.cancelled() => {}
             }
-            held.close().await;
+            connection.close().await;
         });
     }
 
     async fn end(&mut self) {
-        if let Some((held, _)) = self.current.take() {
-            held.close().await;
+        if let Some((connection, _)) = self.current.take() {
+            connection.close().await;
         }
         self.tasks.shutdown(CLOSE_GRACE * 2).await;
     }
 
-    fn report_unreachable(&mut self, failures: Vec<Failure>, retry_in: Duration) {
+    fn report_unreachable(&mut self, failures: Vec<ConnectFailure>, retry_in: Duration) {
         let causes: BTreeSet<_> = failures
             .iter()
             .map(|failure| (failure.at.clone(), failure.kind))
             .collect();
         if self.unreachable.should_report(causes) {
-            self.shared
+            self.context
                 .report(&Event::Unreachable { failures, retry_in });
         }
     }
@@ -203,9 +211,9 @@ impl Keeper {
     /// Checks that the client's certificate is still valid. The certificate is read only once, so no attempt can
     /// succeed after it has expired.
     fn check_time(&self) -> Result<(), String> {
-        match self.shared.clock.provider().current_time() {
+        match self.context.clock.provider().current_time() {
             Some(now) => self
-                .shared
+                .context
                 .config
                 .credentials
                 .check_time(now)
@@ -216,16 +224,20 @@ impl Keeper {
 }
 
 /// The connection in use, and the reason to replace it, if there is one.
-type Current = Option<(Arc<UserConnection>, Option<Why>)>;
+type Current = Option<(Arc<UserConnection>, Option<MoveReason>)>;
 
 /// Waits for `work`, and reports if the connection in use ends meanwhile.
-async fn watching<T>(shared: &Shared, current: &mut Current, work: impl Future<Output = T>) -> T {
+async fn watch_current<T>(
+    context: &ClientContext,
+    current: &mut Current,
+    work: impl Future<Output = T>,
+) -> T {
     let mut work = pin!(work);
-    if let Some((held, _)) = current {
+    if let Some((connection, _)) = current {
         tokio::select! {
             biased;
             done = &mut work => return done,
-            error = held.quic.closed() => lost(shared, held, &error),
+            error = connection.quic.closed() => lost(context, connection, &error),
         }
         *current = None;
     }
@@ -233,10 +245,10 @@ async fn watching<T>(shared: &Shared, current: &mut Current, work: impl Future<O
 }
 
 /// Reports that the connection in use was lost.
-fn lost(shared: &Shared, held: &UserConnection, error: &ConnectionError) {
-    shared.state.send_replace(State::Connecting);
-    shared.report(&Event::Lost {
-        proxy: held.proxy.clone(),
+fn lost(context: &ClientContext, connection: &UserConnection, error: &ConnectionError) {
+    context.state.send_replace(ClientState::Connecting);
+    context.report(&Event::Lost {
+        proxy: connection.proxy.clone(),
         why: error.to_string(),
     });
 }
@@ -254,7 +266,7 @@ async fn draining(control: &mut FrameStream) {
 }
 
 /// Formats failures as one text, one line each.
-fn list(failures: &[Failure]) -> String {
+fn list(failures: &[ConnectFailure]) -> String {
     let lines: Vec<String> = failures
         .iter()
         .map(|failure| format!("{}: {}", failure.at, failure.message))
