@@ -15,6 +15,7 @@ use crate::expiry;
 use crate::live::Live;
 use crate::metrics::{self, MetricsError, gauge_value};
 use crate::report::{Problem, ProblemKind};
+use crate::throttle::Throttle;
 
 /// How often the problems of a node with a metrics or admin listener are counted.
 const INTERVAL: Duration = Duration::from_secs(5);
@@ -186,8 +187,7 @@ pub(crate) async fn watch(list: impl Fn() -> Vec<Problem>, gauge: IntGaugeVec, h
     } else {
         INTERVAL_WITHOUT_LISTENER
     };
-    // The config check at the start has already logged warnings about certificates.
-    let mut logged = BTreeMap::from([(ProblemKind::Certificates, Instant::now())]);
+    let mut throttles = throttles(Instant::now());
     loop {
         let problems = list();
         for kind in ProblemKind::ALL {
@@ -196,27 +196,39 @@ pub(crate) async fn watch(list: impl Fn() -> Vec<Problem>, gauge: IntGaugeVec, h
                 .with_label_values(&[kind.as_str()])
                 .set(gauge_value(count.count()));
         }
-        for problem in due(&problems, &mut logged, Instant::now()) {
+        for problem in due(&problems, &mut throttles, Instant::now()) {
             tracing::warn!(remedy = problem.remedy, "{}", problem.what);
         }
         tokio::time::sleep(interval).await;
     }
 }
 
-/// Returns the problems to log at `now`. `logged` has the time at which each kind was last logged, and is updated.
+/// Returns a throttle for each kind in [`LOGGED`].
+fn throttles(start: Instant) -> Vec<(ProblemKind, Throttle)> {
+    let throttle = |kind| {
+        let mut throttle = Throttle::every(LOG_INTERVAL);
+        // The config check at the start has already logged warnings about certificates.
+        if kind == ProblemKind::Certificates {
+            throttle.record((), start);
+        }
+        (kind, throttle)
+    };
+    LOGGED.map(throttle).into()
+}
+
+/// Returns the problems to log at `now`.
 fn due<'p>(
     problems: &'p [Problem],
-    logged: &mut BTreeMap<ProblemKind, Instant>,
+    throttles: &mut [(ProblemKind, Throttle)],
     now: Instant,
 ) -> Vec<&'p Problem> {
-    let is_due = |problem: &&Problem| {
-        LOGGED.contains(&problem.kind)
-            && logged
-                .get(&problem.kind)
-                .is_none_or(|at| now.duration_since(*at) >= LOG_INTERVAL)
-    };
-    let due: Vec<&Problem> = problems.iter().filter(is_due).collect();
-    logged.extend(due.iter().map(|problem| (problem.kind, now)));
+    let mut due = Vec::new();
+    for (kind, throttle) in throttles {
+        let matching = || problems.iter().filter(|problem| problem.kind == *kind);
+        if matching().next().is_some() && throttle.record((), now).is_some() {
+            due.extend(matching());
+        }
+    }
     due
 }
 
@@ -303,9 +315,9 @@ mod tests {
             problem(ProblemKind::Certificates),
         ];
         let start = Instant::now();
-        let mut logged = BTreeMap::from([(ProblemKind::Certificates, start)]);
+        let mut throttles = throttles(start);
         let mut kinds = |after: Duration| -> Vec<ProblemKind> {
-            let due = due(&problems, &mut logged, start + after);
+            let due = due(&problems, &mut throttles, start + after);
             due.iter().map(|problem| problem.kind).collect()
         };
         assert_eq!(kinds(INTERVAL), [ProblemKind::Generation]);

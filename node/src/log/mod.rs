@@ -23,6 +23,7 @@ use self::recent::{LineFormat, LogWriter};
 use crate::config::{InvalidFilter, LogConfig, LogFormat, log_filter};
 use crate::metrics::MetricsError;
 use crate::report::LogLevel;
+use crate::tasks::sleep_until;
 
 /// The log of this process.
 #[derive(Debug, Clone)]
@@ -183,17 +184,11 @@ impl Log {
                 .temporary
                 .as_ref()
                 .and_then(|(_, until)| *until);
-            let expired = async {
-                match until {
-                    Some(until) => tokio::time::sleep_until(until).await,
-                    None => std::future::pending().await,
-                }
-            };
             tokio::select! {
                 biased;
                 // `self` keeps the sender alive.
                 _ = state.changed() => {}
-                () = expired => match self.reset() {
+                () = sleep_until(until) => match self.reset() {
                     Ok(()) => tracing::info!(level = self.level().level, "restored the configured log filter"),
                     Err(error) => tracing::error!(%error, "cannot restore the configured log filter; keeping the temporary one"),
                 },
