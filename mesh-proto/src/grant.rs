@@ -4,11 +4,11 @@
 //!
 //! | kind of principal | by default |
 //! |---|---|
-//! | `user` | [`May::Read`] and [`May::Dial`] |
-//! | `token`, `ingress` | [`May::Dial`] |
+//! | `user` | [`Permission::Read`] and [`Permission::Dial`] |
+//! | `token`, `ingress` | [`Permission::Dial`] |
 //! | `agent`, `cluster` | nothing |
 //!
-//! If a grant with [`May::Dial`] names a kind of principal, principals of that kind lose their default
+//! If a grant with [`Permission::Dial`] names a kind of principal, principals of that kind lose their default
 //! permission to dial: they may dial only what grants allow. Grants only ever add the other permissions.
 //! An agent refuses whatever its own allow list does not permit, in any case.
 
@@ -26,7 +26,7 @@ use crate::text::quote;
 
 /// A permission.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum May {
+pub enum Permission {
     /// Read the state of the fleet.
     Read,
     /// Dial targets of agents.
@@ -37,15 +37,23 @@ pub enum May {
     Admin,
 }
 
-/// A text that is not the name of a [`May`].
+/// Alias of [`Permission`].
+#[deprecated(note = "use `Permission`")]
+pub use Permission as May;
+
+/// A text that is not the name of a [`Permission`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("\"{value}\" is not a permission; write read, dial, tunnel or admin")]
-pub struct UnknownMay {
+pub struct UnknownPermission {
     /// The rejected text, escaped and truncated to 80 characters.
     pub value: String,
 }
 
-impl May {
+/// Alias of [`UnknownPermission`].
+#[deprecated(note = "use `UnknownPermission`")]
+pub type UnknownMay = UnknownPermission;
+
+impl Permission {
     /// All permissions.
     pub const ALL: [Self; 4] = [Self::Read, Self::Dial, Self::Tunnel, Self::Admin];
 
@@ -61,20 +69,20 @@ impl May {
     }
 }
 
-impl fmt::Display for May {
+impl fmt::Display for Permission {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.pad(self.as_str())
     }
 }
 
-impl FromStr for May {
-    type Err = UnknownMay;
+impl FromStr for Permission {
+    type Err = UnknownPermission;
 
-    fn from_str(text: &str) -> Result<Self, UnknownMay> {
+    fn from_str(text: &str) -> Result<Self, UnknownPermission> {
         Self::ALL
             .into_iter()
             .find(|permission| permission.as_str() == text)
-            .ok_or_else(|| UnknownMay { value: quote(text) })
+            .ok_or_else(|| UnknownPermission { value: quote(text) })
     }
 }
 
@@ -84,10 +92,10 @@ pub struct Grant {
     /// The principals: those that match at least one pattern.
     pub who: Vec<WhoPattern>,
     /// Their permissions.
-    pub may: BTreeSet<May>,
-    /// The agents whose targets they may dial; `None`: all agents. Restricts only [`May::Dial`].
+    pub may: BTreeSet<Permission>,
+    /// The agents whose targets they may dial; `None`: all agents. Restricts only [`Permission::Dial`].
     pub agents: Option<Vec<AgentPattern>>,
-    /// The targets that they may dial; `None`: all targets. Restricts only [`May::Dial`].
+    /// The targets that they may dial; `None`: all targets. Restricts only [`Permission::Dial`].
     pub targets: Option<Vec<TargetPattern>>,
 }
 
@@ -163,7 +171,7 @@ impl Policy {
     pub fn new(own: Cluster, grants: Vec<Grant>) -> Self {
         let replaced = grants
             .iter()
-            .filter(|grant| grant.may.contains(&May::Dial))
+            .filter(|grant| grant.may.contains(&Permission::Dial))
             .flat_map(|grant| grant.who.iter().map(WhoPattern::kind))
             .collect();
         Self {
@@ -204,11 +212,11 @@ impl Policy {
         agent: &AgentRef,
         target: &Target,
     ) -> Result<(), Denied> {
-        if self.is_default(principal, May::Dial) {
+        if self.is_default(principal, Permission::Dial) {
             return Ok(());
         }
         let mut has_grant = false;
-        for grant in self.grants_with(May::Dial, principal) {
+        for grant in self.grants_with(Permission::Dial, principal) {
             has_grant = true;
             if grant.covers_agent(whose, &self.own) && grant.covers_target(target) {
                 return Ok(());
@@ -230,7 +238,7 @@ impl Policy {
         let agents = vec![AgentPattern::exactly_of(whose)];
         let missing = Grant {
             who: vec![WhoPattern::exactly(principal)],
-            may: BTreeSet::from([May::Dial]),
+            may: BTreeSet::from([Permission::Dial]),
             // A cluster directly below the own one has a name like an agent's: no pattern covers it.
             agents: Some(agents)
                 .filter(|agents| agents.iter().any(|agent| agent.covers(whose, &self.own))),
@@ -245,27 +253,28 @@ impl Policy {
     }
 
     /// Whether the principal has this permission at all. [`Policy::may_dial`] checks for which agents
-    /// and targets it has [`May::Dial`].
+    /// and targets it has [`Permission::Dial`].
     #[must_use]
-    pub fn may(&self, principal: &Principal, may: May) -> bool {
+    pub fn may(&self, principal: &Principal, may: Permission) -> bool {
         self.is_default(principal, may) || self.grants_with(may, principal).next().is_some()
     }
 
-    fn grants_with(&self, may: May, principal: &Principal) -> impl Iterator<Item = &Grant> {
+    fn grants_with(&self, may: Permission, principal: &Principal) -> impl Iterator<Item = &Grant> {
         self.grants
             .iter()
             .filter(move |grant| grant.may.contains(&may) && grant.applies_to(principal))
     }
 
-    fn is_default(&self, principal: &Principal, may: May) -> bool {
+    fn is_default(&self, principal: &Principal, may: Permission) -> bool {
         match (principal, may) {
-            (Principal::User(_), May::Read) => true,
-            (Principal::User(_) | Principal::Token(_) | Principal::Ingress(_), May::Dial) => {
-                !self.replaced.contains(principal.kind())
-            }
-            (Principal::Agent(_) | Principal::Cluster(_), May::Read | May::Dial)
-            | (Principal::Token(_) | Principal::Ingress(_), May::Read)
-            | (_, May::Tunnel | May::Admin) => false,
+            (Principal::User(_), Permission::Read) => true,
+            (
+                Principal::User(_) | Principal::Token(_) | Principal::Ingress(_),
+                Permission::Dial,
+            ) => !self.replaced.contains(principal.kind()),
+            (Principal::Agent(_) | Principal::Cluster(_), Permission::Read | Permission::Dial)
+            | (Principal::Token(_) | Principal::Ingress(_), Permission::Read)
+            | (_, Permission::Tunnel | Permission::Admin) => false,
         }
     }
 }

@@ -54,8 +54,11 @@ pub mod wire;
 pub use allow::{AllowList, AllowRule, InvalidAllowRule};
 pub use close::{CloseCode, ResetCode};
 pub use grant::{
-    AgentPattern, Denied, Grant, InvalidPattern, May, Policy, TargetPattern, UnknownMay, WhoPattern,
+    AgentPattern, Denied, Grant, InvalidPattern, Permission, Policy, TargetPattern,
+    UnknownPermission, WhoPattern,
 };
+#[allow(deprecated)]
+pub use grant::{May, UnknownMay};
 pub use name::{
     AgentRef, Cluster, Generation, Group, InvalidName, NodeName, ServiceName, TokenName,
 };

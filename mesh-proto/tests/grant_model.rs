@@ -1,7 +1,7 @@
 //! Compares a proxy's policy with a naive model of the documented rules, for random grants.
 
 use mesh_proto::grant::{AgentPattern, TargetPattern, WhoPattern};
-use mesh_proto::grant::{Grant, May, Policy};
+use mesh_proto::grant::{Grant, Permission, Policy};
 use mesh_proto::{AgentRef, AllowList, AllowRule, Cluster, Principal, Target};
 use proptest::collection::vec;
 use proptest::option;
@@ -95,7 +95,7 @@ const TARGET_PATTERNS: [(&str, &[&str]); 9] = [
 #[derive(Debug, Clone)]
 struct GrantText {
     who: Vec<&'static str>,
-    may: Vec<May>,
+    may: Vec<Permission>,
     agents: Option<Vec<&'static str>>,
     targets: Option<Vec<(&'static str, &'static [&'static str])>>,
 }
@@ -122,7 +122,7 @@ impl GrantText {
 fn grant_text() -> impl Strategy<Value = GrantText> {
     (
         vec(select(&WHO[..]), 1..4),
-        subsequence(&May::ALL[..], 1..=4),
+        subsequence(&Permission::ALL[..], 1..=4),
         option::weighted(0.6, vec(select(&AGENT_PATTERNS[..]), 1..3)),
         option::weighted(0.6, vec(select(&TARGET_PATTERNS[..]), 1..3)),
     )
@@ -169,7 +169,7 @@ fn kind(text: &str) -> &str {
 fn may_dial(grants: &[GrantText], principal: &str, agent: &str, target: &str) -> bool {
     let dialling: Vec<&GrantText> = grants
         .iter()
-        .filter(|grant| grant.may.contains(&May::Dial))
+        .filter(|grant| grant.may.contains(&Permission::Dial))
         .collect();
     let kind_is_named = dialling
         .iter()
@@ -200,20 +200,21 @@ fn may_dial(grants: &[GrantText], principal: &str, agent: &str, target: &str) ->
     })
 }
 
-fn may(grants: &[GrantText], principal: &str, may: May) -> bool {
+fn may(grants: &[GrantText], principal: &str, may: Permission) -> bool {
     let granted = grants
         .iter()
         .any(|grant| grant.may.contains(&may) && grant.who.iter().any(|who| star(who, principal)));
     let some_dial_grant_names_its_kind = grants.iter().any(|grant| {
-        grant.may.contains(&May::Dial) && grant.who.iter().any(|who| kind(who) == kind(principal))
+        grant.may.contains(&Permission::Dial)
+            && grant.who.iter().any(|who| kind(who) == kind(principal))
     });
     let default = match may {
-        May::Read => kind(principal) == "user",
-        May::Dial => {
+        Permission::Read => kind(principal) == "user",
+        Permission::Dial => {
             matches!(kind(principal), "user" | "token" | "ingress")
                 && !some_dial_grant_names_its_kind
         }
-        May::Tunnel | May::Admin => false,
+        Permission::Tunnel | Permission::Admin => false,
     };
     granted || default
 }
@@ -232,7 +233,7 @@ proptest! {
         let policy = policy(&grants);
         for principal in PRINCIPALS {
             let who: Principal = principal.parse().unwrap();
-            for right in May::ALL {
+            for right in Permission::ALL {
                 prop_assert_eq!(policy.may(&who, right), may(&grants, principal, right), "{} {}", principal, right);
             }
             for (agent, resolved) in AGENTS {

@@ -9,7 +9,7 @@ use prometheus::Registry;
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 
-use crate::admin::{self, AdminError, DrainAsk, Readiness};
+use crate::admin::{self, AdminError, DrainControl, Readiness};
 use crate::agent::{self, Agent, AgentParts};
 use crate::clock::WallClock;
 use crate::config::{ConfigErrors, IngressAuth, NodeConfig, Reloaded};
@@ -152,7 +152,7 @@ pub struct Bound {
     config_text: Arc<Live<String>>,
     servers: Tasks,
     stop_servers: CancellationToken,
-    drain: DrainAsk,
+    drain: DrainControl,
 }
 
 /// Applies revocations from a config while the node drains, because a drain may take hours.
@@ -253,7 +253,7 @@ pub async fn build_with(config: NodeConfig, parts: Parts) -> Result<Bound, Build
     let metrics_addr = listeners.metrics_addr();
     let admin_tokens = listeners.tokens();
     let stop_servers = CancellationToken::new();
-    let drain = DrainAsk::new();
+    let drain = DrainControl::new();
     let config_text = Arc::new(Live::new(config_text));
     let observed = node.clone();
     // An agent without an admin listener needs no routes, and one process may run thousands of agents.
@@ -353,8 +353,14 @@ impl Bound {
 
     /// Completes when a drain is requested over the admin API. The request can be cancelled until
     /// [`Bound::notice`] returns.
-    pub async fn drain_asked(&self) {
+    pub async fn drain_requested(&self) {
         self.drain.requested().await;
+    }
+
+    /// Alias of [`Bound::drain_requested`].
+    #[deprecated(note = "use `drain_requested`")]
+    pub async fn drain_asked(&self) {
+        self.drain_requested().await;
     }
 
     /// Applies the parts of a new config that a running node can change. The other parts take effect at the next

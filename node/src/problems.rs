@@ -75,14 +75,14 @@ impl Rejection {
     }
 
     /// Whether `tls.deny` could not be read.
-    pub(crate) fn is_of_deny_list(&self) -> bool {
+    pub(crate) fn concerns_deny_list(&self) -> bool {
         self.kind == ProblemKind::DenyList
     }
 
     fn problem(&self, since: u64) -> Problem {
         let since = format_utc(i64::try_from(since).unwrap_or(i64::MAX));
         let reason = &self.reason;
-        let (what, remedy) = if self.is_of_deny_list() {
+        let (what, remedy) = if self.concerns_deny_list() {
             (
                 format!(
                     "the list of denied identities was rejected at {since}, and the previous one stays in force: {reason}"
@@ -133,7 +133,7 @@ impl LastReload {
 
 /// Returns a problem for each certificate that has expired or expires soon. `expiries` has the expiry times in Unix
 /// seconds, by the names in `mesh_cert_expiry_timestamp_seconds`.
-pub(crate) fn of_certificates(expiries: &BTreeMap<String, i64>, now: i64) -> Vec<Problem> {
+pub(crate) fn expiring_certificates(expiries: &BTreeMap<String, i64>, now: i64) -> Vec<Problem> {
     let problem = |(name, not_after): (&String, &i64)| {
         let expires = expiry::warning(*not_after, now)?;
         let (kind, owner) = name.split_once(':').unwrap_or((name, ""));
@@ -250,14 +250,14 @@ mod tests {
             ("node", 14),
             ("trust:b.example.com", 90),
         ];
-        assert_eq!(of_certificates(&expiries(&far), now), []);
+        assert_eq!(expiring_certificates(&expiries(&far), now), []);
         let near = [
             ("authority", 13),
             ("ingress:0.0.0.0:443", 0),
             ("node", -1),
             ("trust:b.example.com", 3),
         ];
-        let found = of_certificates(&expiries(&near), now);
+        let found = expiring_certificates(&expiries(&near), now);
         let descriptions: Vec<&str> = found.iter().map(|problem| problem.what.as_str()).collect();
         assert_eq!(
             descriptions,

@@ -119,15 +119,16 @@ pub struct AgentStatus {
     pub streams: i64,
     /// The agent's connections, sorted by the name of the proxy.
     #[serde(default)]
-    pub proxies: Vec<HeldProxy>,
+    pub proxies: Vec<ConnectedProxy>,
     /// The agent's services, in the order of its config.
     #[serde(default)]
-    pub services: Vec<OwnService>,
+    pub services: Vec<ConfiguredService>,
 }
 
 /// A connection of an agent to a proxy.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
-pub struct HeldProxy {
+#[schema(as = HeldProxy)]
+pub struct ConnectedProxy {
     /// The name of the proxy.
     pub name: String,
     /// `connected`; `draining` if the proxy is about to leave; `leaving` if the agent is closing the connection.
@@ -140,9 +141,14 @@ pub struct HeldProxy {
     pub rtt_seconds: f64,
 }
 
+/// Alias of [`ConnectedProxy`].
+#[deprecated(note = "use `ConnectedProxy`")]
+pub type HeldProxy = ConnectedProxy;
+
 /// A service in the agent's config.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct OwnService {
+#[schema(as = OwnService)]
+pub struct ConfiguredService {
     /// Users dial it as `service:<name>`.
     pub name: String,
     /// `tcp`, `http` or `https`.
@@ -150,6 +156,10 @@ pub struct OwnService {
     /// The address that the agent dials.
     pub address: String,
 }
+
+/// Alias of [`ConfiguredService`].
+#[deprecated(note = "use `ConfiguredService`")]
+pub type OwnService = ConfiguredService;
 
 /// Another proxy of the cluster: an entry of `GET /api/v1/peers`
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
@@ -173,7 +183,7 @@ pub struct Peer {
     /// The number of the peer's routes that this proxy knows; `None` until it has received the first snapshot.
     pub routes: Option<u64>,
     /// The last connection attempt that failed.
-    pub last_error: Option<Failure>,
+    pub last_error: Option<PeerFailure>,
 }
 
 /// A connection to a peer.
@@ -191,12 +201,17 @@ pub struct PeerConnection {
 
 /// A failed operation.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
-pub struct Failure {
+#[schema(as = Failure)]
+pub struct PeerFailure {
     /// What failed, and why.
     pub what: String,
     /// The time since the failure.
     pub ago_seconds: f64,
 }
+
+/// Alias of [`PeerFailure`].
+#[deprecated(note = "use `PeerFailure`")]
+pub type Failure = PeerFailure;
 
 /// The proxies that an agent is connected to: `GET /api/v1/routes/<agent>`
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
@@ -205,12 +220,13 @@ pub struct Route {
     pub agent: String,
     /// The proxies that the agent is connected to: the queried one first, then the others in the order in which
     /// a dial tries them.
-    pub holders: Vec<Holder>,
+    pub holders: Vec<RouteEntry>,
 }
 
 /// A proxy that an agent is connected to.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
-pub struct Holder {
+#[schema(as = Holder)]
+pub struct RouteEntry {
     /// The proxy's name.
     pub proxy: String,
     /// Whether this is the queried proxy.
@@ -223,6 +239,10 @@ pub struct Holder {
     #[serde(skip_serializing_if = "Vec::is_empty", default)]
     pub sessions: Vec<SessionReport>,
 }
+
+/// Alias of [`RouteEntry`].
+#[deprecated(note = "use `RouteEntry`")]
+pub type Holder = RouteEntry;
 
 /// The current log filter: `GET /api/v1/log-level`
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
@@ -370,14 +390,15 @@ pub struct TunnelChange {
     /// `created`, `changed`, `renewed` (only the times have changed) or `deleted`.
     pub what: String,
     /// The previous tunnel; `None` if there was none, or if the stored value was not a tunnel.
-    pub before: Option<TunnelForm>,
+    pub before: Option<StoredTunnel>,
     /// The new tunnel; `None` if it was deleted.
-    pub after: Option<TunnelForm>,
+    pub after: Option<StoredTunnel>,
 }
 
 /// A tunnel as it is stored.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
-pub struct TunnelForm {
+#[schema(as = TunnelForm)]
+pub struct StoredTunnel {
     /// The addresses at which proxies dial the other cluster.
     pub addresses: Vec<String>,
     /// The number of connections of each proxy. 0 means one to each proxy of the other cluster.
@@ -391,3 +412,7 @@ pub struct TunnelForm {
     /// The tunnel's revision in the store.
     pub revision: u64,
 }
+
+/// Alias of [`StoredTunnel`].
+#[deprecated(note = "use `StoredTunnel`")]
+pub type TunnelForm = StoredTunnel;

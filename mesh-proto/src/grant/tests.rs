@@ -9,7 +9,7 @@ fn patterns<T: FromStr<Err = InvalidPattern>>(texts: &[&str]) -> Vec<T> {
 }
 
 /// A grant as in a config file. Empty `agents` and `targets` are left out of it.
-fn grant(who: &[&str], may: &[May], agents: &[&str], targets: &[&str]) -> Grant {
+fn grant(who: &[&str], may: &[Permission], agents: &[&str], targets: &[&str]) -> Grant {
     Grant {
         who: patterns(who),
         may: may.iter().copied().collect(),
@@ -43,13 +43,13 @@ const PRINCIPALS: [&str; 5] = [
 fn defaults_match_the_documentation() {
     let policy = policy(Vec::new());
     for (who, rights) in [
-        ("user:alice", &[May::Read, May::Dial][..]),
-        ("token:ci", &[May::Dial]),
-        ("ingress:127.0.0.1:8123", &[May::Dial]),
+        ("user:alice", &[Permission::Read, Permission::Dial][..]),
+        ("token:ci", &[Permission::Dial]),
+        ("ingress:127.0.0.1:8123", &[Permission::Dial]),
         ("agent:a1", &[]),
         ("cluster:b.example.org", &[]),
     ] {
-        for may in May::ALL {
+        for may in Permission::ALL {
             let principal = who.parse().unwrap();
             assert_eq!(
                 policy.may(&principal, may),
@@ -60,7 +60,7 @@ fn defaults_match_the_documentation() {
         for agent in ["db-1", "db-1.example.com", "x.b.example.org", "example.com"] {
             assert_eq!(
                 dials(&policy, who, agent, "service:db"),
-                rights.contains(&May::Dial),
+                rights.contains(&Permission::Dial),
                 "{who} {agent}"
             );
         }
@@ -77,7 +77,7 @@ fn a_dial_grant_replaces_the_default_only_of_its_kind() {
         ("cluster:c.example.org", "cluster"),
     ] {
         let before = policy(Vec::new());
-        let after = policy(vec![grant(&[granted], &[May::Dial], &["db-*"], &[])]);
+        let after = policy(vec![grant(&[granted], &[Permission::Dial], &["db-*"], &[])]);
         for who in PRINCIPALS {
             let of_kind = who.starts_with(kind);
             let expected = dials(&before, who, "db-1", "service:db") && !of_kind;
@@ -89,10 +89,10 @@ fn a_dial_grant_replaces_the_default_only_of_its_kind() {
         }
         assert!(dials(&after, granted, "db-1", "service:db"));
         assert!(!dials(&after, granted, "web-1", "service:db"));
-        // A grant without `May::Dial` changes no permission to dial.
+        // A grant without `Permission::Dial` changes no permission to dial.
         let other = policy(vec![grant(
             &[granted],
-            &[May::Read, May::Tunnel, May::Admin],
+            &[Permission::Read, Permission::Tunnel, Permission::Admin],
             &[],
             &[],
         )]);
@@ -110,22 +110,22 @@ fn a_dial_grant_replaces_the_default_only_of_its_kind() {
 fn grants_only_add_other_permissions() {
     let policy = policy(vec![grant(
         &["user:alice", "token:ci"],
-        &[May::Read, May::Admin],
+        &[Permission::Read, Permission::Admin],
         &[],
         &[],
     )]);
     for (who, may, expected) in [
-        ("user:alice", May::Read, true),
-        ("user:alice", May::Dial, true),
-        ("user:alice", May::Tunnel, false),
-        ("user:alice", May::Admin, true),
-        ("user:bob", May::Read, true),
-        ("user:bob", May::Dial, true),
-        ("user:bob", May::Admin, false),
-        ("token:ci", May::Read, true),
-        ("token:ci", May::Admin, true),
-        ("token:other", May::Read, false),
-        ("agent:alice", May::Admin, false),
+        ("user:alice", Permission::Read, true),
+        ("user:alice", Permission::Dial, true),
+        ("user:alice", Permission::Tunnel, false),
+        ("user:alice", Permission::Admin, true),
+        ("user:bob", Permission::Read, true),
+        ("user:bob", Permission::Dial, true),
+        ("user:bob", Permission::Admin, false),
+        ("token:ci", Permission::Read, true),
+        ("token:ci", Permission::Admin, true),
+        ("token:other", Permission::Read, false),
+        ("agent:alice", Permission::Admin, false),
     ] {
         assert_eq!(
             policy.may(&who.parse().unwrap(), may),
@@ -337,7 +337,7 @@ fn invalid_patterns_are_rejected_with_the_rule() {
         ("unix:run/x.sock", "absolute"),
     ]);
     assert_eq!(
-        "dail".parse::<May>().unwrap_err().to_string(),
+        "dail".parse::<Permission>().unwrap_err().to_string(),
         "\"dail\" is not a permission; write read, dial, tunnel or admin"
     );
 }
@@ -371,11 +371,11 @@ fn denials_have_the_reason_and_the_missing_grant() {
     let some = policy(vec![
         grant(
             &["user:alice"],
-            &[May::Dial],
+            &[Permission::Dial],
             &["db-*"],
             &["10.0.0.0/8:5432"],
         ),
-        grant(&["user:carol"], &[May::Dial], &[], &[]),
+        grant(&["user:carol"], &[Permission::Dial], &[], &[]),
     ]);
     for (who, target, reason) in [
         (
@@ -450,7 +450,7 @@ fn a_cluster_that_looks_like_an_agent_is_none() {
         );
     }
     // The suggested grant must be sufficient. No pattern covers this cluster, so it has none.
-    let policy = policy(vec![grant(&["user:bob"], &[May::Dial], &["*"], &[])]);
+    let policy = policy(vec![grant(&["user:bob"], &[Permission::Dial], &["*"], &[])]);
     let (who, target) = ("user:bob".parse().unwrap(), "10.0.0.1:80".parse().unwrap());
     let denied = policy
         .may_dial_of(&who, Whose::Cluster(&text), &text, &target)

@@ -4,36 +4,36 @@ use axum::extract::rejection::{JsonRejection, QueryRejection};
 use axum::extract::{Path, Query};
 use axum::http::StatusCode;
 use axum::{Extension, Json};
-use mesh_proto::grant::May;
+use mesh_proto::grant::Permission;
 use mesh_proto::name::NodeName;
 use utoipa_axum::routes;
 
 use super::error::{ApiResult, bad_request, not_found};
 use super::state::{Api, Endpoints};
 use crate::proxy::Caller;
-use crate::report::{Agents, AgentsAsk, KickRequest, Kicked, Services, ServicesAsk};
+use crate::report::{Agents, AgentsQuery, KickRequest, Kicked, Services, ServicesQuery};
 
 /// The maximum length of the reason for a kick, in bytes. The reason is sent in the packet that closes the connection.
 const REASON_BYTES_MAX: usize = 200;
 
 pub(super) fn endpoints() -> Endpoints {
     vec![
-        (May::Read, routes!(list)),
-        (May::Read, routes!(services)),
-        (May::Admin, routes!(kick)),
-        (May::Admin, routes!(forget)),
+        (Permission::Read, routes!(list)),
+        (Permission::Read, routes!(services)),
+        (Permission::Admin, routes!(kick)),
+        (Permission::Admin, routes!(forget)),
     ]
 }
 
 /// Lists the agents of the cluster: connected, gone, missing.
 #[utoipa::path(
     get, path = "/api/v1/agents", tag = "agents", operation_id = "agents",
-    params(AgentsAsk),
+    params(AgentsQuery),
     responses((status = 200, description = "The agents, sorted by name", body = Agents))
 )]
 async fn list(
     api: Api,
-    query: Result<Query<AgentsAsk>, QueryRejection>,
+    query: Result<Query<AgentsQuery>, QueryRejection>,
 ) -> ApiResult<Json<Agents>> {
     Ok(Json(api.proxy()?.agents(&query?.0).map_err(bad_request)?))
 }
@@ -41,12 +41,12 @@ async fn list(
 /// Lists the services of the agents that are connected to this proxy.
 #[utoipa::path(
     get, path = "/api/v1/services", tag = "agents", operation_id = "services",
-    params(ServicesAsk),
+    params(ServicesQuery),
     responses((status = 200, description = "The services, sorted by name", body = Services))
 )]
 async fn services(
     api: Api,
-    query: Result<Query<ServicesAsk>, QueryRejection>,
+    query: Result<Query<ServicesQuery>, QueryRejection>,
 ) -> ApiResult<Json<Services>> {
     Ok(Json(api.proxy()?.services(&query?.0).map_err(bad_request)?))
 }

@@ -8,7 +8,7 @@ use axum::http::header;
 use axum::response::IntoResponse;
 use axum::{Extension, Router, middleware};
 use bytes::Bytes;
-use mesh_proto::grant::May;
+use mesh_proto::grant::Permission;
 use utoipa::OpenApi as _;
 use utoipa::openapi::{Content, Paths, Ref, ResponseBuilder};
 use utoipa_axum::router::OpenApiRouter;
@@ -30,7 +30,7 @@ pub(crate) fn routes(state: ApiState) -> Router {
         tunnels::endpoints(),
         log::endpoints(),
         bundle::endpoints(),
-        vec![(May::Read, routes!(document))],
+        vec![(Permission::Read, routes!(document))],
     ];
     let mut api = OpenApiRouter::with_openapi(Document::openapi());
     for (permission, (schemas, mut paths, router)) in endpoints.into_iter().flatten() {
@@ -71,7 +71,7 @@ async fn document(Extension(Document(json)): Extension<Document>) -> impl IntoRe
 }
 
 /// Adds the common parts of all operations: the permission that they need, and their error response.
-fn describe(paths: &mut Paths, permission: May) {
+fn describe(paths: &mut Paths, permission: Permission) {
     let error = ResponseBuilder::new()
         .description("What failed, and what to do")
         .content(

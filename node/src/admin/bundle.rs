@@ -9,7 +9,7 @@ use axum::http::{StatusCode, header};
 use axum::response::IntoResponse;
 use flate2::Compression;
 use flate2::write::GzEncoder;
-use mesh_proto::grant::May;
+use mesh_proto::grant::Permission;
 use serde::Serialize;
 use utoipa_axum::routes;
 
@@ -17,7 +17,7 @@ use super::error::{ApiResult, ErrorResponse};
 use super::state::{Api, Endpoints};
 use crate::clock::WallClock;
 use crate::proxy::Caller;
-use crate::report::{AgentsAsk, ServicesAsk, StreamsAsk};
+use crate::report::{AgentsQuery, ServicesQuery, StreamsQuery};
 
 /// Files with the limits and the state of this process and of the host.
 const HOST_FILES: [&str; 18] = [
@@ -45,7 +45,7 @@ const HOST_FILES: [&str; 18] = [
 const HOST_FILE_BYTES_MAX: u64 = 64 << 10;
 
 pub(super) fn endpoints() -> Endpoints {
-    vec![(May::Admin, routes!(bundle))]
+    vec![(Permission::Admin, routes!(bundle))]
 }
 
 /// Returns an archive for the diagnosis of the node: config, metrics, state, log, host.
@@ -75,13 +75,13 @@ fn archive(api: &Api) -> io::Result<Vec<u8>> {
     if let Ok(proxy) = api.proxy() {
         archive.json("peers.json", &proxy.peers())?;
         // The default queries are valid, so that these calls return no error.
-        if let Ok(agents) = proxy.agents(&AgentsAsk::default()) {
+        if let Ok(agents) = proxy.agents(&AgentsQuery::default()) {
             archive.json("agents.json", &agents)?;
         }
-        if let Ok(services) = proxy.services(&ServicesAsk::default()) {
+        if let Ok(services) = proxy.services(&ServicesQuery::default()) {
             archive.json("services.json", &services)?;
         }
-        if let Ok(streams) = proxy.streams(&StreamsAsk::default()) {
+        if let Ok(streams) = proxy.streams(&StreamsQuery::default()) {
             archive.json("streams.json", &streams)?;
         }
         if let Some(tunnels) = proxy.tunnels() {

@@ -18,15 +18,19 @@ enum Stage {
 
 /// Requests a drain of the node, or cancels it. Clones share their state.
 #[derive(Debug, Clone, Default)]
-pub struct DrainAsk {
+pub struct DrainControl {
     stage: watch::Sender<Stage>,
 }
 
+/// Alias of [`DrainControl`].
+#[deprecated(note = "use `DrainControl`")]
+pub type DrainAsk = DrainControl;
+
 /// The drain cannot be requested or cancelled in its current state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct NotNow;
+pub struct DrainStateError;
 
-impl DrainAsk {
+impl DrainControl {
     /// Creates the state of a node without a drain.
     #[must_use]
     pub fn new() -> Self {
@@ -37,20 +41,26 @@ impl DrainAsk {
     ///
     /// # Errors
     /// If a drain was requested or has started already.
-    pub fn ask(&self, deadline: Option<Duration>) -> Result<(), NotNow> {
+    pub fn request(&self, deadline: Option<Duration>) -> Result<(), DrainStateError> {
         self.change(|stage| (stage == Stage::None).then_some(Stage::Requested(deadline)))
+    }
+
+    /// Alias of [`Self::request`].
+    #[deprecated(note = "use `request`")]
+    pub fn ask(&self, deadline: Option<Duration>) -> Result<(), DrainStateError> {
+        self.request(deadline)
     }
 
     /// Cancels a requested drain.
     ///
     /// # Errors
     /// If no drain was requested, or if it has started.
-    pub fn cancel(&self) -> Result<(), NotNow> {
+    pub fn cancel(&self) -> Result<(), DrainStateError> {
         self.change(|stage| matches!(stage, Stage::Requested(_)).then_some(Stage::None))
     }
 
     /// Starts the requested drain, which can then no longer be cancelled. Fails if it was cancelled before.
-    pub(crate) fn begin_requested(&self) -> Result<(), NotNow> {
+    pub(crate) fn begin_requested(&self) -> Result<(), DrainStateError> {
         self.change(|stage| matches!(stage, Stage::Requested(_)).then_some(Stage::Started))
     }
 
@@ -77,7 +87,7 @@ impl DrainAsk {
         let _ = stage.wait_for(|stage| *stage == Stage::None).await;
     }
 
-    fn change(&self, next: impl FnOnce(Stage) -> Option<Stage>) -> Result<(), NotNow> {
+    fn change(&self, next: impl FnOnce(Stage) -> Option<Stage>) -> Result<(), DrainStateError> {
         let changed = self.stage.send_if_modified(|stage| match next(*stage) {
             Some(next) => {
                 *stage = next;
@@ -85,7 +95,11 @@ impl DrainAsk {
             }
             None => false,
         });
-        if changed { Ok(()) } else { Err(NotNow) }
+        if changed {
+            Ok(())
+        } else {
+            Err(DrainStateError)
+        }
     }
 }
 
@@ -95,17 +109,17 @@ mod tests {
 
     #[tokio::test]
     async fn a_drain_can_be_cancelled_until_it_starts() {
-        let drain = DrainAsk::new();
-        assert_eq!(drain.cancel(), Err(NotNow));
-        assert_eq!(drain.ask(Some(Duration::from_secs(3))), Ok(()));
+        let drain = DrainControl::new();
+        assert_eq!(drain.cancel(), Err(DrainStateError));
+        assert_eq!(drain.request(Some(Duration::from_secs(3))), Ok(()));
         assert_eq!(drain.requested().await, Some(Duration::from_secs(3)));
-        assert_eq!(drain.ask(None), Err(NotNow));
+        assert_eq!(drain.request(None), Err(DrainStateError));
         assert_eq!(drain.cancel(), Ok(()));
         drain.cancelled().await;
-        assert_eq!(drain.begin_requested(), Err(NotNow));
-        assert_eq!(drain.ask(None), Ok(()));
+        assert_eq!(drain.begin_requested(), Err(DrainStateError));
+        assert_eq!(drain.request(None), Ok(()));
         assert_eq!(drain.begin_requested(), Ok(()));
-        assert_eq!(drain.cancel(), Err(NotNow));
-        assert_eq!(drain.ask(None), Err(NotNow));
+        assert_eq!(drain.cancel(), Err(DrainStateError));
+        assert_eq!(drain.request(None), Err(DrainStateError));
     }
 }

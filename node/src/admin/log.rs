@@ -5,7 +5,7 @@ use std::time::Duration;
 use axum::extract::rejection::JsonRejection;
 use axum::http::StatusCode;
 use axum::{Extension, Json};
-use mesh_proto::grant::May;
+use mesh_proto::grant::Permission;
 use utoipa_axum::routes;
 
 use super::error::{ApiResult, ErrorResponse, bad_request, not_found};
@@ -19,8 +19,8 @@ const DURATION_MAX: Duration = Duration::from_secs(7 * 24 * 3600);
 
 pub(super) fn endpoints() -> Endpoints {
     vec![
-        (May::Read, routes!(show)),
-        (May::Admin, routes!(set, reset)),
+        (Permission::Read, routes!(show)),
+        (Permission::Admin, routes!(set, reset)),
     ]
 }
 

@@ -4,20 +4,20 @@ use axum::extract::rejection::{JsonRejection, QueryRejection};
 use axum::extract::{Path, Query};
 use axum::http::StatusCode;
 use axum::{Extension, Json};
-use mesh_proto::grant::May;
+use mesh_proto::grant::Permission;
 use utoipa_axum::routes;
 
 use super::error::{ApiResult, ErrorResponse, bad_request};
 use super::state::{Api, Endpoints};
 use crate::proxy::{Caller, ExplainAsk};
-use crate::report::{ExplainRequest, Explanation, Peer, Route, Streams, StreamsAsk};
+use crate::report::{ExplainRequest, Explanation, Peer, Route, Streams, StreamsQuery};
 
 pub(super) fn endpoints() -> Endpoints {
     vec![
-        (May::Read, routes!(peers)),
-        (May::Read, routes!(route)),
-        (May::Read, routes!(streams)),
-        (May::Read, routes!(explain)),
+        (Permission::Read, routes!(peers)),
+        (Permission::Read, routes!(route)),
+        (Permission::Read, routes!(streams)),
+        (Permission::Read, routes!(explain)),
     ]
 }
 
@@ -44,12 +44,12 @@ async fn route(api: Api, Path(agent): Path<String>) -> ApiResult<Json<Route>> {
 /// Lists the open streams of this proxy, with their traffic.
 #[utoipa::path(
     get, path = "/api/v1/streams", tag = "streams", operation_id = "streams",
-    params(StreamsAsk),
+    params(StreamsQuery),
     responses((status = 200, description = "The streams, in the requested order", body = Streams))
 )]
 async fn streams(
     api: Api,
-    query: Result<Query<StreamsAsk>, QueryRejection>,
+    query: Result<Query<StreamsQuery>, QueryRejection>,
 ) -> ApiResult<Json<Streams>> {
     Ok(Json(api.proxy()?.streams(&query?.0).map_err(bad_request)?))
 }
@@ -71,7 +71,7 @@ async fn explain(
     // The target is really dialled, so only callers with the right `admin` may choose another principal.
     if let Caller::Remote(user) = &caller {
         let principal = dial.principal.get_or_insert_with(|| user.clone());
-        if principal != user && !proxy.may(user, May::Admin) {
+        if principal != user && !proxy.may(user, Permission::Admin) {
             let message =
                 format!("{user} may not dial as {principal}: that requires the right `admin`");
             return Err(ErrorResponse(StatusCode::FORBIDDEN, message));

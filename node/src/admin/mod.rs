@@ -33,7 +33,11 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::api::routes as api;
-pub use self::drain::{DrainAsk, NotNow};
+#[allow(deprecated)]
+pub use self::drain::DrainAsk;
+#[deprecated(note = "use `DrainStateError`")]
+pub use self::drain::DrainStateError as NotNow;
+pub use self::drain::{DrainControl, DrainStateError};
 use self::guard::Guard;
 pub(crate) use self::guard::Tokens;
 pub(crate) use self::page::routes as page;

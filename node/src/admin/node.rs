@@ -5,7 +5,7 @@ use std::time::Duration;
 use axum::extract::rejection::JsonRejection;
 use axum::http::StatusCode;
 use axum::{Extension, Json};
-use mesh_proto::grant::May;
+use mesh_proto::grant::Permission;
 use utoipa_axum::routes;
 
 use super::error::{ApiResult, ErrorResponse, bad_request};
@@ -18,8 +18,8 @@ const DRAIN_DEADLINE_MAX: Duration = Duration::from_secs(24 * 3600);
 
 pub(super) fn endpoints() -> Endpoints {
     vec![
-        (May::Read, routes!(status)),
-        (May::Admin, routes!(begin_drain, cancel_drain)),
+        (Permission::Read, routes!(status)),
+        (Permission::Admin, routes!(begin_drain, cancel_drain)),
     ]
 }
 
@@ -48,7 +48,7 @@ async fn begin_drain(
         Some(Ok(deadline)) if deadline <= DRAIN_DEADLINE_MAX => Some(deadline),
         Some(_) => return Err(bad_request("deadline_seconds must be between 0 and 86400")),
     };
-    if api.drain.ask(deadline).is_err() {
+    if api.drain.request(deadline).is_err() {
         let message = "the node is already draining";
         return Err(ErrorResponse(StatusCode::CONFLICT, message.into()));
     }

@@ -4,7 +4,7 @@ use axum::http::header;
 use axum::response::IntoResponse;
 use axum::routing::get;
 use axum::{Router, middleware};
-use mesh_proto::grant::May;
+use mesh_proto::grant::Permission;
 use tokio_util::sync::CancellationToken;
 
 use super::events::{self, EventSource};
@@ -46,7 +46,8 @@ const JS: &str = "text/javascript; charset=utf-8";
 /// Returns the routes of the page and of its events, which end when `stop` is cancelled. Only the admin listener
 /// serves them, because browsers cannot use the API over QUIC.
 pub(crate) fn routes(node: Node, stop: CancellationToken) -> Router {
-    let needs_read = middleware::from_fn_with_state((node.clone(), May::Read), rights::check);
+    let needs_read =
+        middleware::from_fn_with_state((node.clone(), Permission::Read), rights::check);
     let files = FILES.into_iter().fold(Router::new(), |routes, file| {
         routes.route(file.0, get(async move || file_response(file)))
     });

@@ -4,7 +4,7 @@ use axum::extract::{Request, State};
 use axum::http::StatusCode;
 use axum::middleware::Next;
 use axum::response::Response;
-use mesh_proto::grant::May;
+use mesh_proto::grant::Permission;
 
 use super::error::{ApiResult, ErrorResponse};
 use super::state::Node;
@@ -12,7 +12,7 @@ use crate::proxy::Caller;
 
 /// Rejects a request whose caller does not have `permission`.
 pub(super) async fn check(
-    State((node, permission)): State<(Node, May)>,
+    State((node, permission)): State<(Node, Permission)>,
     request: Request,
     next: Next,
 ) -> ApiResult<Response> {
@@ -23,10 +23,10 @@ pub(super) async fn check(
             if proxy.may(principal, permission) => {}
         (Some(Caller::Remote(principal)), _) => {
             let action = match permission {
-                May::Read => "read the state of this proxy",
-                May::Tunnel => "change tunnels",
-                May::Admin => "operate this proxy",
-                May::Dial => "dial",
+                Permission::Read => "read the state of this proxy",
+                Permission::Tunnel => "change tunnels",
+                Permission::Admin => "operate this proxy",
+                Permission::Dial => "dial",
             };
             tracing::info!(target: "audit", who = %principal, right = %permission, path = request.uri().path(), "refused");
             return forbidden(format!(

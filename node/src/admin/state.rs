@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use axum::extract::State;
-use mesh_proto::grant::May;
+use mesh_proto::grant::Permission;
 use prometheus::Registry;
 use utoipa_axum::router::UtoipaMethodRouter;
 
-use super::drain::DrainAsk;
+use super::drain::DrainControl;
 use super::error::{ApiResult, not_found};
 use crate::live::Live;
 use crate::log::Log;
@@ -18,13 +18,13 @@ use crate::{agent, proxy};
 pub(super) type Api = State<Arc<ApiState>>;
 
 /// Handlers, each with the permission that its callers need.
-pub(super) type Endpoints = Vec<(May, UtoipaMethodRouter<Arc<ApiState>>)>;
+pub(super) type Endpoints = Vec<(Permission, UtoipaMethodRouter<Arc<ApiState>>)>;
 
 /// The state that all handlers share.
 #[derive(Debug)]
 pub(crate) struct ApiState {
     pub(crate) node: Node,
-    pub(crate) drain: DrainAsk,
+    pub(crate) drain: DrainControl,
     /// The log of the process; `None` if the node does not control it.
     pub(crate) log: Option<Log>,
     pub(crate) registry: Registry,

@@ -7,7 +7,7 @@ use axum::extract::rejection::JsonRejection;
 use axum::extract::{Path, RawQuery};
 use axum::http::StatusCode;
 use axum::{Extension, Json};
-use mesh_proto::grant::May;
+use mesh_proto::grant::Permission;
 use mesh_proto::tunnel::Tunnel;
 use utoipa_axum::routes;
 
@@ -15,15 +15,15 @@ use super::error::{ApiResult, ErrorResponse, bad_request, not_found};
 use super::state::{Api, Endpoints};
 use crate::proxy::Caller;
 use crate::proxy::tunnels::{ChangeError, Changed, Resources, TunnelSpec};
-use crate::report::{TunnelChange, TunnelForm, TunnelRequest, Tunnels};
+use crate::report::{StoredTunnel, TunnelChange, TunnelRequest, Tunnels};
 use crate::store::StoreError;
 
 const NO_STORE: &str = "this proxy has no tunnels, because its config has no store: add [store] url = \"redb:store.redb\" (for one proxy) or url = \"etcd://host:2379/mesh\" (for several proxies), and restart it";
 
 pub(super) fn endpoints() -> Endpoints {
     vec![
-        (May::Read, routes!(list)),
-        (May::Tunnel, routes!(upsert, delete)),
+        (Permission::Read, routes!(list)),
+        (Permission::Tunnel, routes!(upsert, delete)),
     ]
 }
 
@@ -114,8 +114,8 @@ fn change_response(cluster: String, changed: &Changed) -> Json<TunnelChange> {
     })
 }
 
-fn stored(tunnel: &Tunnel) -> TunnelForm {
-    TunnelForm {
+fn stored(tunnel: &Tunnel) -> StoredTunnel {
+    StoredTunnel {
         addresses: tunnel.addresses().iter().map(ToString::to_string).collect(),
         connections: tunnel.connections(),
         labels: tunnel.labels().clone(),

@@ -10,7 +10,7 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use crate::connections::{ConnectionMap, TrackedConnection};
 use crate::quic::Connection;
-use crate::report::HeldProxy;
+use crate::report::ConnectedProxy;
 
 /// All connections whose hello has arrived.
 #[derive(Debug)]
@@ -125,7 +125,7 @@ impl ProxyConnection {
         self.draining.load(Ordering::Relaxed)
     }
 
-    pub(super) fn report(&self) -> HeldProxy {
+    pub(super) fn report(&self) -> ConnectedProxy {
         let state = if self.quic.streams.is_closed() {
             "leaving"
         } else if self.is_draining() {
@@ -133,7 +133,7 @@ impl ProxyConnection {
         } else {
             "connected"
         };
-        HeldProxy {
+        ConnectedProxy {
             name: self.proxy.to_string(),
             state: state.into(),
             remote: self.quic.remote_address().to_string(),

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use super::AgentContext;
-use crate::problems::of_certificates;
-use crate::report::{AgentStatus, OwnService, Problem, ProblemKind, Status, Traffic};
+use crate::problems::expiring_certificates;
+use crate::report::{AgentStatus, ConfiguredService, Problem, ProblemKind, Status, Traffic};
 
 /// A read-only handle to a running agent.
 #[derive(Debug, Clone)]
@@ -56,7 +56,7 @@ impl Observer {
                 services: config
                     .services
                     .iter()
-                    .map(|service| OwnService {
+                    .map(|service| ConfiguredService {
                         name: service.name.to_string(),
                         protocol: service.protocol.to_string(),
                         address: service.address.to_string(),
@@ -84,7 +84,7 @@ impl Observer {
             });
         }
         let ends = context.node_metrics.certificate_ends();
-        problems.extend(of_certificates(&ends, context.clock.unix_time()));
+        problems.extend(expiring_certificates(&ends, context.clock.unix_time()));
         problems
     }
 

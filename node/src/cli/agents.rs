@@ -9,7 +9,7 @@ use super::client::{self, AdminArgs, AdminClient, ClientError, json, with_query}
 use super::inspect::{OutputArgs, show_with};
 use super::print::print;
 use super::table::{Tone, millis, or_dash, span, toned_table};
-use crate::report::{Agent, AgentState, Agents, AgentsAsk, KickRequest, Kicked};
+use crate::report::{Agent, AgentState, Agents, AgentsQuery, KickRequest, Kicked};
 
 /// Arguments of `node agents`.
 #[derive(Debug, Args)]
@@ -118,10 +118,10 @@ fn list(args: &ListArgs) -> Result<(), CliError> {
 
 /// Requests all pages of the agents that match.
 async fn all_pages(client: &AdminClient, args: &ListArgs) -> Result<Agents, ClientError> {
-    let mut query = AgentsAsk {
+    let mut query = AgentsQuery {
         name: args.name.clone(),
         state: args.state,
-        ..AgentsAsk::default()
+        ..AgentsQuery::default()
     };
     let mut all = Agents::default();
     loop {

@@ -235,7 +235,7 @@ impl Reloader {
     }
 
     fn failed(&mut self, error: &ReloadError, reason: Reason) {
-        let is_of_deny_list = error.rejection().is_of_deny_list();
+        let concerns_deny_list = error.rejection().concerns_deny_list();
         let error = error.to_string().replace('\n', "; ");
         let before = self.retry.take();
         let is_known = before.as_ref().is_some_and(|before| before.error == error);
@@ -244,7 +244,7 @@ impl Reloader {
                 %error,
                 "the config was not reloaded, and nothing has changed; it will be tried again"
             );
-            if is_of_deny_list {
+            if concerns_deny_list {
                 tracing::error!(
                     "tls.deny could not be read: the previous list stays in force, and identities that were added since are not denied"
                 );

@@ -116,10 +116,10 @@ async fn reload_until_drain(bound: &mut Bound, reloader: &mut Reloader, supervis
                         }
                         continue;
                     }
-                    () = bound.drain_asked() => {}
+                    () = bound.drain_requested() => {}
                 }
             }
-            () = bound.drain_asked() => {}
+            () = bound.drain_requested() => {}
         }
         let revoker = bound.revoker();
         tokio::select! {

@@ -6,7 +6,7 @@ use super::CliError;
 use super::client::{AdminArgs, with_query};
 use super::inspect::{OutputArgs, show};
 use super::table::table;
-use crate::report::{Services, ServicesAsk};
+use crate::report::{Services, ServicesQuery};
 
 /// The maximum number of agent names in a row.
 const NAMED_MAX: usize = 8;
@@ -31,7 +31,7 @@ pub struct ServicesArgs {
 /// # Errors
 /// If the node does not answer, or is an agent.
 pub fn run(args: &ServicesArgs) -> Result<(), CliError> {
-    let query = ServicesAsk {
+    let query = ServicesQuery {
         name: args.name.clone(),
         agent: args.agent.clone(),
     };

@@ -6,7 +6,7 @@ use super::CliError;
 use super::client::{AdminArgs, with_query};
 use super::inspect::{OutputArgs, show};
 use super::table::{bytes, span, table};
-use crate::report::{StreamOrder, Streams, StreamsAsk};
+use crate::report::{StreamOrder, Streams, StreamsQuery};
 
 /// Arguments of `node streams`.
 #[derive(Debug, Args)]
@@ -37,7 +37,7 @@ pub struct StreamsArgs {
 /// # Errors
 /// If the node does not answer, or is an agent.
 pub fn run(args: &StreamsArgs) -> Result<(), CliError> {
-    let query = StreamsAsk {
+    let query = StreamsQuery {
         agent: args.agent.clone(),
         principal: args.principal.clone(),
         target: args.target.clone(),

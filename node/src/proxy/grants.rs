@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use mesh_proto::grant::{May, Policy};
+use mesh_proto::grant::{Permission, Policy};
 use mesh_proto::name::AgentName;
 use mesh_proto::principal::Principal;
 use mesh_proto::refusal::Reason;
@@ -20,7 +20,7 @@ const DIALLING_STREAMS_MAX: u32 = 256;
 /// The number of streams that this agent may open. An agent without a grant to dial can open the few that each
 /// connection has before its hello, so that it receives the reason of the refusal.
 pub(super) fn agent_streams(policy: &Policy, quic: &QuicConfig, agent: &AgentName) -> u32 {
-    let may = |agent| policy.may(&Principal::Agent(agent), May::Dial);
+    let may = |agent| policy.may(&Principal::Agent(agent), Permission::Dial);
     let streams = if agent.node().is_some_and(may) {
         DIALLING_STREAMS_MAX
     } else {
@@ -76,7 +76,7 @@ mod tests {
     fn policy() -> Policy {
         let grant = Grant {
             who: vec!["agent:db-*".parse().unwrap()],
-            may: [May::Dial].into(),
+            may: [Permission::Dial].into(),
             agents: None,
             targets: None,
         };

@@ -14,7 +14,7 @@ use super::silence::Silence;
 use crate::changes::{Changes, Watcher};
 use crate::metrics::{Packets, gauge_value};
 use crate::quic::{Connection, SendDatagramError};
-use crate::report::Failure;
+use crate::report::PeerFailure;
 
 const LOG_TARGET: &str = "node::proxy::peers::links";
 
@@ -163,13 +163,13 @@ impl Links {
     }
 
     /// The last failure of a peer or configured address.
-    pub(super) fn failure(&self, peer_or_address: &str) -> Option<Failure> {
+    pub(super) fn failure(&self, peer_or_address: &str) -> Option<PeerFailure> {
         let failures = self.failures.lock().unwrap_or_else(PoisonError::into_inner);
         failures.get(peer_or_address).map(failure)
     }
 
     /// All recorded failures.
-    pub(super) fn failures(&self) -> Vec<(String, Failure)> {
+    pub(super) fn failures(&self) -> Vec<(String, PeerFailure)> {
         let failures = self.failures.lock().unwrap_or_else(PoisonError::into_inner);
         failures
             .iter()
@@ -230,8 +230,8 @@ impl Links {
     }
 }
 
-fn failure((what, at): &(String, Instant)) -> Failure {
-    Failure {
+fn failure((what, at): &(String, Instant)) -> PeerFailure {
+    PeerFailure {
         what: what.clone(),
         ago_seconds: at.elapsed().as_secs_f64(),
     }

@@ -87,7 +87,9 @@ use self::lifecycle::Lifecycle;
 pub use self::lifecycle::Phase;
 use self::mesh::Mesh;
 pub(crate) use self::mesh::Start;
-pub use self::report::BadAsk;
+#[deprecated(note = "use `InvalidQuery`")]
+pub use self::report::InvalidQuery as BadAsk;
+pub use self::report::InvalidQuery;
 pub(crate) use self::report::{ExplainAsk, Observer};
 use self::router::Router;
 use self::session::Session;
@@ -100,7 +102,7 @@ use self::users::UserServer;
 use crate::config::{ProxyConfig, Reloaded, TrustConfig};
 use crate::quic::endpoint;
 use crate::quic::keys::EndpointKeys;
-use crate::report::{self as reports, AgentsAsk, Peer, Route, Status};
+use crate::report::{self as reports, AgentsQuery, Peer, Route, Status};
 use crate::tasks::Tasks;
 use crate::trust::TrustChange;
 
@@ -286,7 +288,7 @@ impl Proxy {
     ///
     /// # Errors
     /// When a pattern or a name in `ask` is invalid.
-    pub fn agents(&self, ask: &AgentsAsk) -> Result<reports::Agents, BadAsk> {
+    pub fn agents(&self, ask: &AgentsQuery) -> Result<reports::Agents, InvalidQuery> {
         self.observer.agents(ask)
     }
 

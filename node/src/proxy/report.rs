@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use mesh_proto::grant::{InvalidPattern, May};
+use mesh_proto::grant::{InvalidPattern, Permission};
 use mesh_proto::name::{AgentName, InvalidName, NodeName};
 use mesh_proto::principal::Principal;
 
@@ -28,13 +28,13 @@ use super::settings::ProxySettings;
 use super::tunnels::Resources;
 use crate::live::Live;
 use crate::report::{
-    Expiry, Holder, Peer, PeerConnection, Problem, ProxyStatus, RefusedDials, Route, SessionReport,
-    Status, Traffic,
+    Expiry, Peer, PeerConnection, Problem, ProxyStatus, RefusedDials, Route, RouteEntry,
+    SessionReport, Status, Traffic,
 };
 
 /// A parameter of the request is invalid.
 #[derive(Debug, thiserror::Error)]
-pub enum BadAsk {
+pub enum InvalidQuery {
     /// The pattern of agent names.
     #[error("agent: {0}")]
     Agent(InvalidPattern),
@@ -130,7 +130,7 @@ impl Observer {
     }
 
     /// Whether the policy permits this to a principal.
-    pub(crate) fn may(&self, principal: &Principal, may: May) -> bool {
+    pub(crate) fn may(&self, principal: &Principal, may: Permission) -> bool {
         self.settings.policy().may(principal, may)
     }
 
@@ -188,11 +188,11 @@ impl Observer {
 
     /// The proxies to which an agent is connected: first this one with `sessions`, then the others in the order in
     /// which dials try them.
-    fn holders(&self, agent: &AgentName, sessions: &[Arc<Session>]) -> Vec<Holder> {
+    fn holders(&self, agent: &AgentName, sessions: &[Arc<Session>]) -> Vec<RouteEntry> {
         let mut holders = Vec::new();
         if !sessions.is_empty() {
             let instances: BTreeSet<_> = sessions.iter().map(|session| session.instance).collect();
-            holders.push(Holder {
+            holders.push(RouteEntry {
                 proxy: self.settings.name.to_string(),
                 here: true,
                 reachable: true,
@@ -215,7 +215,7 @@ impl Observer {
             }
         }
         for owner in order {
-            holders.push(Holder {
+            holders.push(RouteEntry {
                 here: false,
                 reachable: reachable.iter().any(|link| link.name == owner),
                 instances: claims

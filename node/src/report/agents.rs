@@ -3,13 +3,13 @@
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
-use super::Holder;
+use super::RouteEntry;
 
 /// The query of `GET /api/v1/agents`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
-pub struct AgentsAsk {
+pub struct AgentsQuery {
     /// Only agents whose names match this pattern, such as `db-*`. One star matches any text.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
@@ -23,6 +23,10 @@ pub struct AgentsAsk {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub limit: Option<usize>,
 }
+
+/// Alias of [`AgentsQuery`].
+#[deprecated(note = "use `AgentsQuery`")]
+pub type AgentsAsk = AgentsQuery;
 
 /// The agents of the cluster that a proxy knows, connected or not: `GET /api/v1/agents`
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
@@ -69,7 +73,7 @@ pub struct Agent {
     /// Whether `proxy.expected_agents_file` names it.
     pub expected: bool,
     /// The proxies that the agent is connected to: the queried one first, with the sessions there.
-    pub holders: Vec<Holder>,
+    pub holders: Vec<RouteEntry>,
     /// The services that the agent's newest session at the queried proxy announces.
     pub services: Vec<ServiceReport>,
     /// The number of proxies that the agent should be connected to, if it reports this.
@@ -132,7 +136,7 @@ pub struct Kicked {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
-pub struct ServicesAsk {
+pub struct ServicesQuery {
     /// Only the service of this name.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
@@ -141,16 +145,21 @@ pub struct ServicesAsk {
     pub agent: Option<String>,
 }
 
+/// Alias of [`ServicesQuery`].
+#[deprecated(note = "use `ServicesQuery`")]
+pub type ServicesAsk = ServicesQuery;
+
 /// The services of the agents that are connected to the queried proxy: `GET /api/v1/services`
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Services {
     /// Sorted by name.
-    pub services: Vec<Offer>,
+    pub services: Vec<ServiceSummary>,
 }
 
 /// A service, and the agents that offer it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct Offer {
+#[schema(as = Offer)]
+pub struct ServiceSummary {
     /// Users dial it as `service:<name>`.
     pub name: String,
     /// `tcp`, `http` or `https`.
@@ -160,3 +169,7 @@ pub struct Offer {
     /// The names of these agents. A response has at most 10,000 names for all services together.
     pub agents: Vec<String>,
 }
+
+/// Alias of [`ServiceSummary`].
+#[deprecated(note = "use `ServiceSummary`")]
+pub type Offer = ServiceSummary;

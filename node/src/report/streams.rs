@@ -7,7 +7,7 @@ use utoipa::{IntoParams, ToSchema};
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
-pub struct StreamsAsk {
+pub struct StreamsQuery {
     /// Only streams to agents whose names match this pattern. One star matches any text.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub agent: Option<String>,
@@ -24,6 +24,10 @@ pub struct StreamsAsk {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub limit: Option<usize>,
 }
+
+/// Alias of [`StreamsQuery`].
+#[deprecated(note = "use `StreamsQuery`")]
+pub type StreamsAsk = StreamsQuery;
 
 /// The order of streams.
 #[derive(

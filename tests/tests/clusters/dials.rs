@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use anyhow::ensure;
-use mesh_proto::grant::{Grant, May};
+use mesh_proto::grant::{Grant, Permission};
 use mesh_proto::refusal::Reason;
 use mesh_tests::http::get;
 use mesh_tests::pki::Pki;
@@ -18,7 +18,7 @@ fn grant(config: &mut ProxyConfig, who: &str, agents: &[&str]) -> Result {
     let agents: std::result::Result<_, _> = agents.iter().map(|agent| agent.parse()).collect();
     config.grants.push(Grant {
         who: vec![format!("cluster:{who}").parse()?],
-        may: [May::Dial].into(),
+        may: [Permission::Dial].into(),
         agents: Some(agents?),
         targets: None,
     });

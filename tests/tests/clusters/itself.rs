@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, ensure};
 use certs::Kind;
-use mesh_proto::grant::{Grant, May};
+use mesh_proto::grant::{Grant, Permission};
 use mesh_proto::refusal::Reason;
 use mesh_proto::wire::{ALPN_USER, Answer, Dial, Open};
 use mesh_tests::fleet::{Node, agent_config, tcp_ingress};
@@ -121,13 +121,13 @@ async fn users_and_agents() -> Result {
         config.allow = rules(&[echo.rule()])?;
         config.grants.push(Grant {
             who: vec!["agent:may".parse()?],
-            may: [May::Dial].into(),
+            may: [Permission::Dial].into(),
             agents: Some(vec![A.parse()?]),
             targets: None,
         });
         config.grants.push(Grant {
             who: vec!["agent:other".parse()?],
-            may: [May::Dial].into(),
+            may: [Permission::Dial].into(),
             agents: Some(vec!["*".parse()?]),
             targets: None,
         });

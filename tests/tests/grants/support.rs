@@ -2,7 +2,7 @@
 
 use anyhow::{Context as _, bail, ensure};
 use certs::Kind;
-use mesh_proto::grant::{Grant, May};
+use mesh_proto::grant::{Grant, Permission};
 use mesh_proto::refusal::Reason;
 use mesh_proto::target::Target;
 use mesh_proto::wire::{ALPN_USER, Dial, Open};
@@ -28,7 +28,7 @@ pub(crate) fn grant(who: &[&str], agents: &[&str], targets: &[&str]) -> Result<G
     let some = |texts: &[&str]| !texts.is_empty();
     Ok(Grant {
         who: all(who)?,
-        may: [May::Dial].into(),
+        may: [Permission::Dial].into(),
         agents: some(agents).then(|| all(agents)).transpose()?,
         targets: some(targets).then(|| all(targets)).transpose()?,
     })

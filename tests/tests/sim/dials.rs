@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use mesh_proto::grant::{Grant, May};
+use mesh_proto::grant::{Grant, Permission};
 use mesh_proto::refusal::Reason;
 use mesh_tests::Result;
 use mesh_tests::probe::Metrics;
@@ -26,7 +26,7 @@ const STREAMS: usize = 255;
 fn grant_dials_to_all() -> Result<Vec<Grant>> {
     Ok(vec![Grant {
         who: vec!["agent:*".parse()?],
-        may: [May::Dial].into(),
+        may: [Permission::Dial].into(),
         agents: None,
         targets: None,
     }])

@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::str::FromStr;
 
-use mesh_proto::grant::{AgentPattern, Grant, InvalidPattern, May, TargetPattern, WhoPattern};
+use mesh_proto::grant::{
+    AgentPattern, Grant, InvalidPattern, Permission, TargetPattern, WhoPattern,
+};
 
 use crate::config::checker::Checker;
 use crate::config::declare::section;
@@ -20,7 +22,7 @@ section! {
         ///
         /// `dial` permits dials. The others apply to the admin API, so only users can use them: `read`
         /// (status, peers, routes, tunnels), `tunnel` (change tunnels) and `admin` (drain).
-        may: BTreeSet<May> => word(May::ALL.map(|right| (right.as_str(), right)))
+        may: BTreeSet<Permission> => word(Permission::ALL.map(|right| (right.as_str(), right)))
             .list()
             .not_empty()
             .map(BTreeSet::from_iter)
@@ -48,7 +50,7 @@ impl GrantSection {
     pub(super) fn validate(self, check: &mut Checker<'_>, table: &str) -> Option<Grant> {
         let may = self.may?;
         for key in [full_key(table, "agents"), full_key(table, "targets")] {
-            if check.is_set(&key) && !may.contains(&May::Dial) {
+            if check.is_set(&key) && !may.contains(&Permission::Dial) {
                 let what = "restricts dials, and this grant does not give \"dial\"";
                 check.error(&key, what, "remove it, or add \"dial\" to may");
             }
@@ -56,7 +58,7 @@ impl GrantSection {
         let who = self.who?;
         let user_rights: Vec<String> = may
             .iter()
-            .filter(|right| **right != May::Dial)
+            .filter(|right| **right != Permission::Dial)
             .map(|right| format!("\"{right}\""))
             .collect();
         if !user_rights.is_empty() && !who.iter().any(|pattern| pattern.kind() == "user") {

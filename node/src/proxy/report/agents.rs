@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use mesh_proto::grant::{AgentPattern, Whose};
 use mesh_proto::name::{AgentName, NodeName};
 
-use super::{BadAsk, Observer};
+use super::{InvalidQuery, Observer};
 use crate::proxy::agents::{Cause, Disconnect};
 use crate::proxy::session::Ending;
-use crate::report::{Agent, AgentEnd, AgentState, Agents, AgentsAsk, ServiceReport};
+use crate::report::{Agent, AgentEnd, AgentState, Agents, AgentsQuery, ServiceReport};
 
 /// The most agents in one answer.
 const AGENTS_MAX: usize = 10_000;
@@ -32,9 +32,9 @@ struct Found {
 
 impl Observer {
     /// The agents of the cluster that this proxy knows, connected or not, ordered by name.
-    pub(crate) fn agents(&self, ask: &AgentsAsk) -> Result<Agents, BadAsk> {
-        let pattern = |text: &str| text.parse::<AgentPattern>().map_err(BadAsk::Agent);
-        let name = |text: &str| text.parse::<NodeName>().map_err(BadAsk::After);
+    pub(crate) fn agents(&self, ask: &AgentsQuery) -> Result<Agents, InvalidQuery> {
+        let pattern = |text: &str| text.parse::<AgentPattern>().map_err(InvalidQuery::Agent);
+        let name = |text: &str| text.parse::<NodeName>().map_err(InvalidQuery::After);
         let filter = Filter {
             name: ask.name.as_deref().map(pattern).transpose()?,
             state: ask.state,

@@ -10,7 +10,7 @@ use mesh_proto::wire::MemberState;
 
 use super::Observer;
 use crate::expiry;
-use crate::problems::of_certificates;
+use crate::problems::expiring_certificates;
 use crate::proxy::Phase;
 use crate::proxy::mesh::{is_active, state_name};
 use crate::report::{Problem, ProblemKind};
@@ -56,7 +56,7 @@ impl Observer {
             problems.extend(self.of_peers(members));
         }
         problems.extend(of_missing_agents(missing));
-        problems.extend(of_certificates(
+        problems.extend(expiring_certificates(
             &self.env.node_metrics.certificate_ends(),
             now,
         ));

@@ -5,20 +5,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use mesh_proto::grant::{AgentPattern, Whose};
 use mesh_proto::name::AgentName;
 
-use super::{BadAsk, Observer};
-use crate::report::{Offer, Services, ServicesAsk};
+use super::{InvalidQuery, Observer};
+use crate::report::{ServiceSummary, Services, ServicesQuery};
 
 /// The most agent names in one answer. An agent counts once for each of its services.
 const NAMES_MAX: usize = 10_000;
 
 impl Observer {
     /// The services of the agents that are connected here, ordered by name.
-    pub(crate) fn services(&self, ask: &ServicesAsk) -> Result<Services, BadAsk> {
+    pub(crate) fn services(&self, ask: &ServicesQuery) -> Result<Services, InvalidQuery> {
         let own = &self.settings.cluster;
         let pattern: Option<AgentPattern> = ask
             .agent
             .as_deref()
-            .map(|text| text.parse().map_err(BadAsk::Agent))
+            .map(|text| text.parse().map_err(InvalidQuery::Agent))
             .transpose()?;
         let mut agents = self.directory.sessions.names();
         agents.retain(|name| {
@@ -50,7 +50,7 @@ impl Observer {
                 let count = agents.len();
                 let agents: Vec<String> = agents.into_iter().take(room).collect();
                 room -= agents.len();
-                Offer {
+                ServiceSummary {
                     name,
                     protocol,
                     count,

@@ -4,9 +4,9 @@ use std::cmp::Reverse;
 
 use mesh_proto::grant::{AgentPattern, WhoPattern};
 
-use super::{BadAsk, Observer};
+use super::{InvalidQuery, Observer};
 use crate::proxy::streams::{OpenStream, StreamPath};
-use crate::report::{StreamOrder, StreamReport, Streams, StreamsAsk};
+use crate::report::{StreamOrder, StreamReport, Streams, StreamsQuery};
 
 /// The default number of streams in one answer.
 const STREAMS_DEFAULT: usize = 100;
@@ -19,17 +19,17 @@ const AT_ONCE: usize = 1_000;
 
 impl Observer {
     /// The open streams that match the request, in the requested order.
-    pub(crate) fn streams(&self, ask: &StreamsAsk) -> Result<Streams, BadAsk> {
+    pub(crate) fn streams(&self, ask: &StreamsQuery) -> Result<Streams, InvalidQuery> {
         let own = &self.settings.cluster;
         let agent: Option<AgentPattern> = ask
             .agent
             .as_deref()
-            .map(|text| text.parse().map_err(BadAsk::Agent))
+            .map(|text| text.parse().map_err(InvalidQuery::Agent))
             .transpose()?;
         let who: Option<WhoPattern> = ask
             .principal
             .as_deref()
-            .map(|text| text.parse().map_err(BadAsk::Principal))
+            .map(|text| text.parse().map_err(InvalidQuery::Principal))
             .transpose()?;
         let fits = |stream: &OpenStream| {
             let request = &stream.request;
