@@ -33,7 +33,6 @@ pub mod cli;
 pub mod clock;
 pub mod config;
 mod connect;
-#[allow(dead_code)]
 mod connections;
 mod denied;
 mod dial;

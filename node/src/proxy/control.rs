@@ -12,7 +12,6 @@ use mesh_proto::wire::{
     Released, WireError,
 };
 use rand::Rng as _;
-use tokio::runtime::Handle;
 use tokio::time::Instant;
 
 use super::directory::AgentDirectory;
@@ -229,7 +228,6 @@ impl AgentServer {
             version,
             services,
             connection: connection.clone(),
-            runtime: Handle::current(),
         });
         // Trust may have changed since the handshake. Later changes find this session among the registered ones.
         if let Some(cluster) = agent.cluster()
@@ -372,7 +370,7 @@ impl AgentServer {
                         }
                     };
                     control.sent_members = all;
-                    session.count_packets(&self.env.node_metrics);
+                    session.connection.count_packets(&self.env.node_metrics);
                     if cloned.is_some() && self.directory.instances(&session.agent).len() < 2 {
                         session.set_cloned(false);
                         cloned = None;

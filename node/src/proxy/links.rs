@@ -1,18 +1,17 @@
 //! The connections to peers: one per pair, and which one is kept if there are two.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use mesh_proto::name::NodeName;
 use prometheus::IntGauge;
-use tokio::runtime::Handle;
 use tokio::time::Instant;
 
-use super::silence::Silence;
 use crate::changes::{Changes, Watcher};
-use crate::metrics::{Packets, gauge_value};
+use crate::connections::{ConnectionMap, TrackedConnection};
+use crate::metrics::gauge_value;
 use crate::quic::{Connection, SendDatagramError};
 use crate::report::PeerFailure;
 
@@ -28,63 +27,20 @@ pub(super) struct Link {
     pub(super) name: NodeName,
     /// The epoch of the peer at the other end.
     pub(super) epoch: u64,
-    pub(super) connection: Connection,
-    /// The runtime of the shard that owns the connection.
-    pub(super) runtime: Handle,
+    pub(super) connection: TrackedConnection,
     pub(super) since: Instant,
     /// Whether the proxy with the lower name has dialled it. Of two connections between the same two starts, both
     /// sides keep that one without further messages.
     by_lower_name: bool,
     /// A sequence number. Of connections of the same rank otherwise, the newest is kept.
     number: u64,
-    /// Open streams in both directions.
-    in_use: AtomicUsize,
-    silence: Silence,
-    pub(super) packets: Packets,
-}
-
-impl Link {
-    fn rank(&self) -> (u64, bool, u64) {
-        (self.epoch, self.by_lower_name, self.number)
-    }
-
-    /// Counts a stream until the guard is dropped.
-    pub(super) fn hold(self: &Arc<Self>) -> InUse {
-        self.in_use.fetch_add(1, Ordering::AcqRel);
-        InUse(self.clone())
-    }
-
-    /// Marks the connection silent, because a dial got no sign of life.
-    pub(super) fn set_silent(&self) {
-        self.silence.mark(&self.connection);
-    }
-
-    /// Whether no packet has arrived since the connection was marked silent.
-    pub(super) fn is_silent(&self) -> bool {
-        self.silence.is_silent(&self.connection)
-    }
-
-    /// Open streams in both directions.
-    pub(super) fn streams(&self) -> usize {
-        self.in_use.load(Ordering::Acquire)
-    }
-}
-
-/// Counts a stream of a link until dropped.
-#[derive(Debug)]
-pub(super) struct InUse(Arc<Link>);
-
-impl Drop for InUse {
-    fn drop(&mut self) {
-        self.0.in_use.fetch_sub(1, Ordering::AcqRel);
-    }
 }
 
 /// All connections to peers.
 #[derive(Debug)]
 pub(super) struct Links {
     own: NodeName,
-    by_name: Mutex<BTreeMap<NodeName, Vec<Arc<Link>>>>,
+    by_name: Mutex<ConnectionMap<NodeName, Link>>,
     next_number: AtomicU64,
     /// The last failure by peer name or by configured address.
     failures: Mutex<BTreeMap<String, (String, Instant)>>,
@@ -112,7 +68,7 @@ impl Links {
         self.version.watch()
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeName, Vec<Arc<Link>>>> {
+    fn lock(&self) -> MutexGuard<'_, ConnectionMap<NodeName, Link>> {
         self.by_name.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -128,22 +84,15 @@ impl Links {
             by_lower_name: dialled == (self.own < name),
             name,
             epoch,
-            connection,
-            runtime: Handle::current(),
+            connection: TrackedConnection::new(connection),
             since: Instant::now(),
             number: self.next_number.fetch_add(1, Ordering::Relaxed),
-            in_use: AtomicUsize::new(0),
-            silence: Silence::new(),
-            packets: Packets::default(),
         });
         let mut by_name = self.lock();
-        by_name
-            .entry(link.name.clone())
-            .or_default()
-            .push(link.clone());
-        self.connected.set(gauge_value(by_name.len()));
+        by_name.insert(link.name.clone(), link.clone());
+        self.connected.set(gauge_value(by_name.names().len()));
         drop(by_name);
-        self.changed();
+        self.version.notify();
         LinkGuard { links: self, link }
     }
 
@@ -177,26 +126,21 @@ impl Links {
             .collect()
     }
 
-    fn changed(&self) {
-        self.version.notify();
-    }
-
     /// The connection to use for a peer.
     pub(super) fn best(&self, name: &NodeName) -> Option<Arc<Link>> {
-        best(self.lock().get(name)?)
+        best(self.lock().get(name))
     }
 
     /// The connection to use for each peer, in the order of their names.
     pub(super) fn all(&self) -> Vec<Arc<Link>> {
-        self.lock()
-            .values()
-            .filter_map(|links| best(links))
-            .collect()
+        let by_name = self.lock();
+        let names = by_name.names();
+        names.filter_map(|name| best(by_name.get(name))).collect()
     }
 
     /// All connections, including superfluous ones.
     pub(super) fn every(&self) -> Vec<Arc<Link>> {
-        self.lock().values().flatten().cloned().collect()
+        self.lock().all()
     }
 
     /// Whether another connection to the peer is used instead of this one.
@@ -240,8 +184,8 @@ fn failure((what, at): &(String, Instant)) -> PeerFailure {
 fn best(links: &[Arc<Link>]) -> Option<Arc<Link>> {
     links
         .iter()
-        .filter(|link| link.connection.close_reason().is_none())
-        .max_by_key(|link| link.rank())
+        .filter(|link| link.connection.is_open())
+        .max_by_key(|link| (link.epoch, link.by_lower_name, link.number))
         .cloned()
 }
 
@@ -258,21 +202,16 @@ impl LinkGuard<'_> {
         let links = self.links;
         let name = self.link.name.clone();
         drop(self);
-        !links.lock().contains_key(&name)
+        links.lock().get(&name).is_empty()
     }
 }
 
 impl Drop for LinkGuard<'_> {
     fn drop(&mut self) {
         let mut by_name = self.links.lock();
-        if let Some(links) = by_name.get_mut(&self.link.name) {
-            links.retain(|link| link.number != self.link.number);
-            if links.is_empty() {
-                by_name.remove(&self.link.name);
-            }
-        }
-        self.links.connected.set(gauge_value(by_name.len()));
+        by_name.remove(&self.link.name, &self.link);
+        self.links.connected.set(gauge_value(by_name.names().len()));
         drop(by_name);
-        self.links.changed();
+        self.links.version.notify();
     }
 }

@@ -57,7 +57,6 @@ pub mod router;
 mod routing;
 pub mod session;
 mod settings;
-mod silence;
 mod spread;
 mod start;
 mod stream;
@@ -100,6 +99,7 @@ pub use self::stream::{DirectStream, Stream};
 use self::tunnels::Tunnels;
 use self::users::UserServer;
 use crate::config::{ProxyConfig, Reloaded, TrustConfig};
+use crate::connect::CLOSE_GRACE;
 use crate::quic::endpoint;
 use crate::quic::keys::EndpointKeys;
 use crate::report::{self as reports, AgentsQuery, Peer, Route, Status};
@@ -108,9 +108,6 @@ use crate::trust::TrustChange;
 
 /// The ALPN protocols that a proxy's endpoint accepts.
 const ALPNS: [&[u8]; 3] = [ALPN_AGENT, ALPN_PEER, ALPN_USER];
-
-/// Time for closing connections to send their close frames before the sockets are closed.
-const CLOSE_GRACE: Duration = Duration::from_secs(1);
 
 /// Time for gossip to announce that this proxy leaves.
 const LEAVE_GRACE: Duration = Duration::from_millis(20);

@@ -236,7 +236,7 @@ fn connection(link: &Link) -> PeerConnection {
         remote: link.connection.remote_address().to_string(),
         age_seconds: link.since.elapsed().as_secs_f64(),
         rtt_seconds: link.connection.rtt().as_secs_f64(),
-        streams: link.streams(),
+        streams: link.connection.streams.len(),
     }
 }
 

@@ -12,11 +12,10 @@
 //! | `here.rs` | targets to which this proxy connects itself |
 //! | `search.rs` | tries one way after the other; the error if all fail |
 //! | `way.rs` | one way: a session, or a peer |
-//! | `ask.rs` | one stream, from `Open` to the answer |
+//! | `inbound.rs` | streams on which users, agents and other proxies send requests |
 //! | `find.rs` | asks all peers whether they hold an agent |
 //! | `journal.rs` | records the ways that a dial tried, for `node explain` |
 
-mod ask;
 mod find;
 mod here;
 mod inbound;
@@ -36,7 +35,6 @@ use mesh_proto::wire::TraceContext;
 use tokio::sync::broadcast;
 use tokio::time::Instant;
 
-pub(super) use self::ask::EarlyBytes;
 use self::find::Finds;
 pub(super) use self::inbound::Inbound;
 pub(super) use self::journal::{Journal, Obstacle, Tried};
@@ -54,6 +52,7 @@ use super::refusals::Refusals;
 use super::settings::ProxySettings;
 use super::stream::Stream;
 use super::streams::Streams;
+use crate::dial::EarlyBytes;
 use crate::metrics::StreamTotals;
 use crate::quic::stall::StallBudget;
 use crate::trace::Traces;
@@ -317,7 +316,7 @@ impl Router {
             .map(Way::Session);
         let leaving = self.directory.sessions.last_resorts(&name);
         let leaving = leaving.into_iter().map(Way::Session);
-        let mut search = Search::new(self, request, reach, early);
+        let mut search = Search::new(self, request, reach, early.unwrap_or_default());
         match reach {
             Reach::Here => search.all(sessions.chain(leaving).collect()).await,
             Reach::Mesh => {

@@ -1,22 +1,20 @@
 //! Sessions: the connections of agents to this proxy, by the agent's name.
 
-use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock, RwLockReadGuard};
 
 use certs::Identity;
 use mesh_proto::close::CloseCode;
 use mesh_proto::name::{AgentName, NodeName};
 use mesh_proto::wire::Service;
-use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 pub use super::disconnect::Ending;
 use super::metrics::ProxyMetrics;
-use super::silence::Silence;
-use crate::metrics::{NodeMetrics, Packets};
+use crate::connections::{ConnectionMap, TrackedConnection};
+use crate::metrics::NodeMetrics;
 use crate::quic::identity;
 
 /// One connection of an agent.
@@ -38,9 +36,7 @@ pub struct Session {
     pub remote: SocketAddr,
     /// When its hello arrived.
     pub since: Instant,
-    pub(super) connection: crate::quic::Connection,
-    /// The runtime of the shard that owns the connection.
-    pub(super) runtime: Handle,
+    pub(super) connection: TrackedConnection,
     services: Mutex<Vec<Service>>,
     /// The desired and the open connections of the agent, as it reported last.
     connections: Mutex<Option<(u32, u32)>>,
@@ -53,33 +49,13 @@ pub struct Session {
     cloned: AtomicBool,
     /// How and why this proxy ended it, if it did.
     ended: OnceLock<(Ending, String)>,
-    silence: Silence,
-    pub(super) packets: Packets,
-    /// Streams of dials.
-    in_use: AtomicUsize,
-}
-
-/// Counts a stream of a session until dropped.
-#[derive(Debug)]
-pub(super) struct InUse(Arc<Session>);
-
-impl Drop for InUse {
-    fn drop(&mut self) {
-        self.0.in_use.fetch_sub(1, Ordering::AcqRel);
-    }
 }
 
 impl Session {
-    /// Counts a stream until the guard is dropped.
-    pub(super) fn hold(self: &Arc<Self>) -> InUse {
-        self.in_use.fetch_add(1, Ordering::AcqRel);
-        InUse(self.clone())
-    }
-
     /// The open streams of dials.
     #[must_use]
     pub fn streams(&self) -> usize {
-        self.in_use.load(Ordering::Acquire)
+        self.connection.streams.len()
     }
 
     /// Whether the agent is about to leave. It is then dialled through this session only while it
@@ -138,11 +114,6 @@ impl Session {
         self.leaving.store(true, Ordering::Release);
     }
 
-    /// Marks the connection silent, because a dial got no sign of life.
-    pub(super) fn set_silent(&self) {
-        self.silence.mark(&self.connection);
-    }
-
     /// Sets whether another process of the same name is connected for longer than a restart takes.
     pub(super) fn set_cloned(&self, cloned: bool) {
         self.cloned.store(cloned, Ordering::Release);
@@ -175,18 +146,11 @@ impl Session {
     }
 
     fn is_live(&self) -> bool {
-        !self.is_leaving() && self.connection.close_reason().is_none()
+        !self.is_leaving() && self.connection.is_open()
     }
 
     fn is_last_resort(&self) -> bool {
-        self.is_leaving()
-            && !self.released.load(Ordering::Acquire)
-            && self.connection.close_reason().is_none()
-    }
-
-    /// Adds the packets sent and lost since the last call.
-    pub(super) fn count_packets(&self, metrics: &NodeMetrics) {
-        self.packets.count(metrics, &self.connection);
+        self.is_leaving() && !self.released.load(Ordering::Acquire) && self.connection.is_open()
     }
 }
 
@@ -199,13 +163,12 @@ pub(super) struct NewSession {
     pub(super) version: String,
     pub(super) services: Vec<Service>,
     pub(super) connection: crate::quic::Connection,
-    pub(super) runtime: Handle,
 }
 
 /// All sessions of a proxy.
 #[derive(Debug)]
 pub(super) struct Sessions {
-    by_agent: RwLock<HashMap<AgentName, Vec<Arc<Session>>>>,
+    by_agent: RwLock<ConnectionMap<AgentName, Session>>,
     next_id: AtomicU64,
     /// Rotates the sessions of another cluster, so that its proxies share the load.
     turn: AtomicUsize,
@@ -240,24 +203,18 @@ impl Sessions {
             certificate_end: AtomicI64::new(
                 identity::not_after(&new.connection).unwrap_or(i64::MAX),
             ),
-            connection: new.connection,
-            runtime: new.runtime,
+            connection: TrackedConnection::new(new.connection),
             services: Mutex::new(new.services),
             connections: Mutex::default(),
             leaving: AtomicBool::new(false),
             released: AtomicBool::new(false),
             cloned: AtomicBool::new(false),
             ended: OnceLock::new(),
-            silence: Silence::new(),
-            packets: Packets::default(),
-            in_use: AtomicUsize::new(0),
         });
         self.by_agent
             .write()
             .unwrap_or_else(PoisonError::into_inner)
-            .entry(session.agent.clone())
-            .or_default()
-            .push(session.clone());
+            .insert(session.agent.clone(), session.clone());
         self.metrics.agents.inc();
         self.count.send_modify(|count| *count += 1);
         Registration {
@@ -286,50 +243,39 @@ impl Sessions {
         sessions
     }
 
+    fn read(&self) -> RwLockReadGuard<'_, ConnectionMap<AgentName, Session>> {
+        self.by_agent.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
     fn select(&self, agent: &AgentName, wanted: fn(&Session) -> bool) -> Vec<Arc<Session>> {
-        let by_agent = self.by_agent.read().unwrap_or_else(PoisonError::into_inner);
-        let Some(sessions) = by_agent.get(agent) else {
-            return Vec::new();
-        };
-        let mut live: Vec<_> = sessions
-            .iter()
-            .rev()
-            .filter(|session| wanted(session))
-            .cloned()
-            .collect();
+        let mut live = self.of(agent);
+        live.retain(|session| wanted(session));
         if agent.is_cluster() && !live.is_empty() {
             let turn = self.turn.fetch_add(1, Ordering::Relaxed) % live.len();
             live.rotate_left(turn);
         }
-        live.sort_by_key(|session| session.silence.is_silent(&session.connection));
+        live.sort_by_key(|session| session.connection.is_silent());
         live
     }
 
     /// Whether the agent is connected and about to leave.
     pub(super) fn is_leaving(&self, agent: &AgentName) -> bool {
-        let by_agent = self.by_agent.read().unwrap_or_else(PoisonError::into_inner);
-        by_agent
-            .get(agent)
-            .is_some_and(|sessions| sessions.iter().any(|session| session.is_leaving()))
+        self.of(agent).iter().any(|session| session.is_leaving())
     }
 
     /// Whether the agent is connected.
     pub(super) fn has(&self, agent: &AgentName) -> bool {
-        let by_agent = self.by_agent.read().unwrap_or_else(PoisonError::into_inner);
-        by_agent.contains_key(agent)
+        !self.read().get(agent).is_empty()
     }
 
     /// All sessions of an agent, the newest one first.
     pub(super) fn of(&self, agent: &AgentName) -> Vec<Arc<Session>> {
-        let by_agent = self.by_agent.read().unwrap_or_else(PoisonError::into_inner);
-        let sessions = by_agent.get(agent).into_iter().flatten();
-        sessions.rev().cloned().collect()
+        self.read().get(agent).iter().rev().cloned().collect()
     }
 
     /// The connected agents of this cluster, without other clusters.
     pub(super) fn names(&self) -> Vec<NodeName> {
-        let by_agent = self.by_agent.read().unwrap_or_else(PoisonError::into_inner);
-        by_agent.keys().filter_map(AgentName::node).collect()
+        self.read().names().filter_map(AgentName::node).collect()
     }
 
     /// Completes when no agent is connected.
@@ -341,16 +287,7 @@ impl Sessions {
 
     /// All sessions, by name and then oldest first.
     pub(super) fn all(&self) -> Vec<Arc<Session>> {
-        let mut all: Vec<_> = self
-            .by_agent
-            .read()
-            .unwrap_or_else(PoisonError::into_inner)
-            .values()
-            .flatten()
-            .cloned()
-            .collect();
-        all.sort_by(|a, b| (&a.agent, a.id).cmp(&(&b.agent, b.id)));
-        all
+        self.read().all()
     }
 }
 
@@ -365,19 +302,14 @@ pub(super) struct Registration {
 
 impl Drop for Registration {
     fn drop(&mut self) {
-        let mut by_agent = self
-            .sessions
+        self.sessions
             .by_agent
             .write()
-            .unwrap_or_else(PoisonError::into_inner);
-        if let Some(of_agent) = by_agent.get_mut(&self.session.agent) {
-            of_agent.retain(|session| session.id != self.session.id);
-            if of_agent.is_empty() {
-                by_agent.remove(&self.session.agent);
-            }
-        }
-        drop(by_agent);
-        self.session.count_packets(&self.sessions.node_metrics);
+            .unwrap_or_else(PoisonError::into_inner)
+            .remove(&self.session.agent, &self.session);
+        self.session
+            .connection
+            .count_packets(&self.sessions.node_metrics);
         self.sessions.metrics.agents.dec();
         self.sessions.count.send_modify(|count| *count -= 1);
         self.sessions.metrics.disconnected(self.ending);

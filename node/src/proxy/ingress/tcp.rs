@@ -4,8 +4,9 @@ use std::sync::Arc;
 
 use super::{Ingress, IngressError, ServeConnection};
 use crate::config::IngressKind;
+use crate::dial::EarlyBytes;
 use crate::net::Socket;
-use crate::proxy::router::{EarlyBytes, Reach};
+use crate::proxy::router::Reach;
 
 pub(super) struct Server {
     ingress: Arc<Ingress>,

@@ -12,11 +12,12 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::Peers;
-use super::hello::{Control, PeerError};
+use super::hello::{Greeted, PeerError};
+use crate::connect::FrameStream;
 use crate::proxy::links::{Link, LinkGuard};
 use crate::proxy::{Start, routing, trusted};
 use crate::quic::frames::FrameReader;
-use crate::quic::{Connection, RecvStream, SendStream, WriteError};
+use crate::quic::{RecvStream, SendStream, WriteError};
 use crate::tasks::Tasks;
 
 /// How long a superfluous connection is kept at least, so that both sides have seen the other one.
@@ -34,13 +35,13 @@ type Dead = Option<(u64, u32)>;
 
 impl Peers {
     /// Registers the peer among the links while the connection is open. Returns why it ended.
-    pub(super) async fn converse(
-        self: &Arc<Self>,
-        connection: &Connection,
-        mut control: Control,
-        peer: Profile,
-        dialled: bool,
-    ) -> PeerError {
+    pub(super) async fn converse(self: &Arc<Self>, greeted: Greeted, dialled: bool) -> PeerError {
+        let Greeted {
+            ref connection,
+            mut control,
+            peer,
+            sent_profile,
+        } = greeted;
         if let Some(later) = self.mesh.start().waits_for() {
             return self.ask(later, control).await;
         }
@@ -62,12 +63,7 @@ impl Peers {
         // The list of denied identities may have changed since the hello. Later changes find this connection among the
         // links.
         trusted::enforce_denial(&self.settings, Kind::Proxy, &name, connection);
-        let Control {
-            send,
-            recv,
-            reader,
-            sent_profile,
-        } = control;
+        let FrameStream { send, recv, reader } = control;
         let mut tasks = Tasks::new("stream of a peer");
         // A task of its own, because reading must not wait for a peer that reads nothing.
         let own_epoch = sent_profile.epoch;
@@ -82,10 +78,7 @@ impl Peers {
         }
         let receiving = self.receive_all(&joined, own_epoch, recv, reader, &dead, &mut tasks);
         let error = receiving.await;
-        joined
-            .link
-            .packets
-            .count(&self.env.node_metrics, connection);
+        joined.link.connection.count_packets(&self.env.node_metrics);
         if joined.part() {
             self.mesh.closed(&name);
         }
@@ -97,10 +90,10 @@ impl Peers {
     }
 
     /// Asks the peer whether the `later` start is still running. A superseded proxy takes no part in the mesh.
-    async fn ask(&self, later: u64, mut control: Control) -> PeerError {
+    async fn ask(&self, later: u64, mut control: FrameStream) -> PeerError {
         let report = async {
             loop {
-                match control.reader.next::<PeerFrame>(&mut control.recv).await {
+                match control.next().await {
                     Ok(PeerFrame::TakenForDead(taken)) => return Some(taken),
                     Ok(PeerFrame::Changed(_) | PeerFrame::Hello(_)) => {}
                     Err(_) => return None,
@@ -251,7 +244,7 @@ impl Peers {
                 superfluous_since = None;
             } else if self.links.closes(link) {
                 let since = *superfluous_since.get_or_insert_with(Instant::now);
-                if since.elapsed() >= SUPERFLUOUS_FOR && link.streams() == 0 {
+                if since.elapsed() >= SUPERFLUOUS_FOR && connection.streams.is_empty() {
                     return PeerError::Superfluous;
                 }
             }
@@ -302,7 +295,7 @@ impl Peers {
 
     fn gossip(&self, link: &Link, datagram: &Bytes) {
         // Gossip arrives often enough to keep the packet counters current.
-        link.packets.count(&self.env.node_metrics, &link.connection);
+        link.connection.count_packets(&self.env.node_metrics);
         if let Err(error) = self.mesh.receive(&link.name, datagram) {
             self.env.metrics.gossip_refused.inc();
             tracing::debug!(peer = %link.name, %error, "rejected a gossip packet");

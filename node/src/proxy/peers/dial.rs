@@ -4,14 +4,10 @@ use std::net::SocketAddr;
 
 use futures_util::stream;
 use mesh_proto::name::NodeName;
-use mesh_proto::wire::Profile;
 
 use super::Peers;
-use super::hello::{Control, PeerError};
-use crate::config::CommonConfig;
-use crate::net::race::{Addresses as _, Alternating, Race};
-use crate::proxy::environment::Environment;
-use crate::quic::endpoint::{self, peer_client_config};
+use super::hello::{Greeted, PeerError};
+use crate::connect::{ClientRole, Connector, race_then_greet, resolve};
 use crate::quic::keys::EndpointKeys;
 use crate::quic::{Connection, Endpoint, identity};
 
@@ -23,30 +19,6 @@ pub(super) struct Source {
     pub(super) keys: EndpointKeys,
 }
 
-impl Source {
-    /// Returns the listening endpoint. Creates another one if `fresh` requires a new port, or if the proxy does
-    /// not listen on the address family of `remote`.
-    fn endpoint(
-        &self,
-        env: &Environment,
-        common: &CommonConfig,
-        remote: SocketAddr,
-        fresh: bool,
-    ) -> Result<Endpoint, PeerError> {
-        let reaches = self
-            .endpoint
-            .local_addr()
-            .is_ok_and(|local| local.is_ipv6() || remote.is_ipv4());
-        if reaches && !fresh {
-            return Ok(self.endpoint.clone());
-        }
-        let parts = env.endpoint_parts(common, &self.keys);
-        Ok(endpoint::dialling(&parts, remote)?.endpoint)
-    }
-}
-
-pub(super) type Greeted = (Connection, Control, Profile);
-
 impl Peers {
     /// Dials a peer at an address that it advertises. With `name`, accepts only the proxy of that name.
     pub(super) async fn dial(
@@ -57,31 +29,12 @@ impl Peers {
     ) -> Result<Greeted, PeerError> {
         let timeout = self.settings.handshake_timeout();
         let attempt = async {
-            let resolved = crate::net::resolve_address(&*self.env.network, address)
+            let resolved = resolve(&*self.env.network, address, timeout).await?;
+            let handshake = |remote| Box::pin(self.handshake(source, remote, name, false));
+            let greet = |connection| self.greet_if_new(connection);
+            race_then_greet(stream::iter([Ok(resolved)]), handshake, greet)
                 .await
-                .map_err(|error| PeerError::Resolve(address.to_owned(), error))?;
-            let mut remotes = Alternating::default();
-            remotes.add(resolved);
-            let mut refused = None;
-            loop {
-                // Only the handshakes race, so that no peer sees two connections with a hello.
-                let handshake = |remote| Box::pin(self.handshake(source, remote, name, false));
-                match Race::QUIC
-                    .run(&mut remotes, stream::empty(), handshake)
-                    .await
-                {
-                    Ok(connection) => match self.greet_if_new(connection).await {
-                        Ok(greeted) => return Ok(greeted),
-                        Err(error) => refused = Some(error),
-                    },
-                    Err(mut failures) => {
-                        let last = failures.pop().or(refused);
-                        return Err(
-                            last.unwrap_or_else(|| PeerError::NoAddress(address.to_owned()))
-                        );
-                    }
-                }
-            }
+                .map_err(|error| error.unwrap_or_else(|| PeerError::NoAddress(address.to_owned())))
         };
         tokio::time::timeout(timeout, attempt)
             .await
@@ -107,18 +60,16 @@ impl Peers {
         fresh: bool,
     ) -> Result<Connection, PeerError> {
         let config = self.settings.config();
-        let common = &config.common;
-        let quic = endpoint::towards(&common.quic, &*self.env.network, remote);
-        let client = peer_client_config(
-            &common.credentials,
-            &quic,
-            name,
-            &self.env.random,
-            &self.env.clock,
-        )?;
-        let server_name = common.cluster.proxy_dns_name();
-        let endpoint = source.endpoint(&self.env, common, remote, fresh)?;
-        let connecting = endpoint.connect_with(client, remote, &server_name)?;
+        let parts = self.env.endpoint_parts(&config.common, &source.keys);
+        let connector = Connector::new(parts, ClientRole::Peer, remote);
+        // The listening endpoint cannot dial IPv6 from an IPv4 socket.
+        let local = source.endpoint.local_addr();
+        let endpoint = if !fresh && local.is_ok_and(|local| local.is_ipv6() || remote.is_ipv4()) {
+            source.endpoint.clone()
+        } else {
+            connector.bind()?.endpoint
+        };
+        let connecting = connector.start(&endpoint, name)?;
         Ok(connecting.established().await?)
     }
 
@@ -133,7 +84,7 @@ impl Peers {
             return Err(PeerError::Superfluous);
         }
         match self.greet(&connection).await {
-            Ok((control, peer)) => Ok((connection, control, peer)),
+            Ok(greeted) => Ok(greeted),
             Err(error) => {
                 let error = error.or_end_of(&connection);
                 self.close(&connection, &error);

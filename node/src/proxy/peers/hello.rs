@@ -9,20 +9,15 @@ use mesh_proto::wire::{
 };
 
 use super::Peers;
+use crate::connect::{ConnectError, FrameStream};
 use crate::denied;
 use crate::proxy::check;
-use crate::quic::endpoint::EndpointError;
 use crate::quic::frames::{FrameError, FrameReader};
-use crate::quic::{
-    CloseReason, ConnectError, Connection, ConnectionError, RecvStream, SendStream, WriteError,
-    identity, transport,
-};
+use crate::quic::{CloseReason, Connection, ConnectionError, WriteError, identity, transport};
 
 /// Why a connection to a peer failed or ended.
 #[derive(Debug, thiserror::Error)]
 pub(in crate::proxy) enum PeerError {
-    #[error("`{0}` cannot be resolved: {1}")]
-    Resolve(String, std::io::Error),
     #[error("`{0}` has no address")]
     NoAddress(String),
     #[error("it took longer than quic.handshake_timeout ({0:?})")]
@@ -65,7 +60,7 @@ pub(in crate::proxy) enum PeerError {
     Identity(#[from] identity::IdentityError),
     #[error(transparent)]
     Connection(ConnectionError),
-    #[error("cannot be dialled: {0}")]
+    #[error(transparent)]
     Connect(#[from] ConnectError),
     #[error(transparent)]
     Frame(#[from] FrameError),
@@ -73,8 +68,6 @@ pub(in crate::proxy) enum PeerError {
     Write(#[from] WriteError),
     #[error(transparent)]
     Encode(#[from] WireError),
-    #[error(transparent)]
-    Endpoint(#[from] EndpointError),
 }
 
 impl PeerError {
@@ -135,74 +128,64 @@ impl From<ConnectionError> for PeerError {
     }
 }
 
-/// The control stream after both hellos.
-pub(super) struct Control {
-    pub(super) send: SendStream,
-    pub(super) recv: RecvStream,
-    pub(super) reader: FrameReader,
-    /// The profile that this proxy has sent last.
+/// A connection after both hellos.
+pub(super) struct Greeted {
+    pub(super) connection: Connection,
+    pub(super) control: FrameStream,
+    pub(super) peer: Profile,
+    /// The profile in the hello of this proxy.
     pub(super) sent_profile: Profile,
 }
 
 impl Peers {
     /// Sends the first hello on a connection that this proxy has dialled.
-    pub(super) async fn greet(
-        &self,
-        connection: &Connection,
-    ) -> Result<(Control, Profile), PeerError> {
-        let (mut send, mut recv) = connection.open_bi().await?;
+    pub(super) async fn greet(&self, connection: &Connection) -> Result<Greeted, PeerError> {
         let sent_profile = self.mesh.own();
         let mut bytes = self
             .env
             .hooks
             .encode(&Open::Control(OpenControl::default()))?;
         bytes.extend(self.env.hooks.encode(&hello(sent_profile.clone()))?);
-        send.write_all(&bytes).await?;
-        let mut reader = FrameReader::default();
-        match reader.next::<Answer>(&mut recv).await? {
-            Answer::Opened(_) => {}
-            Answer::Refused(Refused { message, .. }) => return Err(PeerError::Refused(message)),
+        let (mut control, answer) = FrameStream::request(connection, &bytes).await?;
+        if let Answer::Refused(refused) = answer {
+            return Err(PeerError::Refused(refused.message));
         }
-        let peer = self.read_hello(connection, &mut reader, &mut recv).await?;
+        let peer = self.read_hello(connection, &mut control).await?;
         self.admit(connection);
-        let control = Control {
-            send,
-            recv,
-            reader,
+        Ok(Greeted {
+            connection: connection.clone(),
+            control,
+            peer,
             sent_profile,
-        };
-        Ok((control, peer))
+        })
     }
 
     /// Answers the hello on a connection that a peer has dialled.
-    pub(super) async fn answer(
-        &self,
-        connection: &Connection,
-    ) -> Result<(Control, Profile), PeerError> {
-        let (mut send, mut recv) = connection.accept_bi().await?;
-        let mut reader = FrameReader::default();
-        let Open::Control(open) = reader.next(&mut recv).await? else {
+    pub(super) async fn answer(&self, connection: &Connection) -> Result<Greeted, PeerError> {
+        let (send, recv) = connection.accept_bi().await?;
+        let reader = FrameReader::default();
+        let mut control = FrameStream { send, recv, reader };
+        let Open::Control(open) = control.next().await? else {
             return Err(PeerError::Protocol(
                 "its first stream is not a control stream",
             ));
         };
         if open.is_check_only() {
-            send.write_all(&check::answer(&self.env)?).await?;
+            control.send.write_all(&check::answer(&self.env)?).await?;
             return Err(PeerError::CheckOnly);
         }
-        let peer = self.read_hello(connection, &mut reader, &mut recv).await?;
+        let peer = self.read_hello(connection, &mut control).await?;
         let sent_profile = self.mesh.own();
         let mut bytes = self.env.hooks.encode(&Answer::Opened(Opened::default()))?;
         bytes.extend(self.env.hooks.encode(&hello(sent_profile.clone()))?);
-        send.write_all(&bytes).await?;
+        control.send.write_all(&bytes).await?;
         self.admit(connection);
-        let control = Control {
-            send,
-            recv,
-            reader,
+        Ok(Greeted {
+            connection: connection.clone(),
+            control,
+            peer,
             sent_profile,
-        };
-        Ok((control, peer))
+        })
     }
 
     /// Allows `quic.streams_max` streams, because all users of one proxy may dial agents of the other.
@@ -215,14 +198,12 @@ impl Peers {
     async fn read_hello(
         &self,
         connection: &Connection,
-        reader: &mut FrameReader,
-        recv: &mut RecvStream,
+        control: &mut FrameStream,
     ) -> Result<Profile, PeerError> {
-        let PeerFrame::Hello(PeerHello { profile, .. }) = reader.next::<PeerFrame>(recv).await?
-        else {
+        let PeerFrame::Hello(PeerHello { profile, .. }) = control.next().await? else {
             return Err(PeerError::Protocol("its first message is not a hello"));
         };
-        reader.converse();
+        control.reader.converse();
         denied::judge_connection(&self.settings.config().common, connection)
             .map_err(PeerError::Denied)?;
         let proven = identity::identity(connection)?.name;

@@ -1,10 +1,11 @@
 //! Maintains a connection to each peer, from the config and from gossip.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use mesh_proto::backoff::Backoff;
 use mesh_proto::name::NodeName;
 use mesh_proto::wire::{MemberState, Profile};
 use rand::Rng as _;
@@ -13,12 +14,14 @@ use tokio::time::Instant;
 use tracing::Instrument as _;
 
 use super::Peers;
-use super::dial::{Greeted, Source};
-use super::hello::PeerError;
+use super::dial::Source;
+use super::hello::{Greeted, PeerError};
+use crate::connect::ConnectError;
 use crate::proxy::mesh::is_active;
 use crate::quic::Endpoint;
 use crate::quic::keys::EndpointKeys;
-use crate::tasks::Tasks;
+use crate::tasks::{Tasks, sleep_until};
+use crate::throttle::Throttle;
 
 /// The upper bound of the first wait after a failed connection attempt.
 const BACKOFF_FIRST: Duration = Duration::from_millis(500);
@@ -57,15 +60,14 @@ impl Peers {
         tasks.spawn_until(&self.lifecycle.cut, self.clone().ask_peers(source.clone()));
         let mut changes = self.mesh.changes();
         // Each member has a task while the mesh knows it.
-        let mut kept = BTreeMap::new();
+        let mut kept = BTreeSet::new();
         loop {
             changes.mark_unchanged();
             let members = self.mesh.members();
-            kept.retain(|name, _: &mut ()| members.iter().any(|known| known.profile.name == *name));
+            kept.retain(|name| members.iter().any(|known| known.profile.name == *name));
             for known in members {
                 let name = known.profile.name.clone();
-                if !kept.contains_key(&name) {
-                    kept.insert(name.clone(), ());
+                if kept.insert(name.clone()) {
                     tasks.spawn(self.clone().keep_member(source.clone(), name));
                 }
             }
@@ -95,18 +97,17 @@ impl Peers {
     /// still running.
     async fn ask_peers(self: Arc<Self>, source: Arc<Source>) {
         let mut starts = self.mesh.starts();
-        let mut interval = ASK_INTERVAL_FIRST;
+        let mut interval = Backoff::new(ASK_INTERVAL_FIRST, SEED_INTERVAL);
         let mut turn = 0_usize;
         loop {
             if self.mesh.start().waits_for().is_none() {
-                interval = ASK_INTERVAL_FIRST;
+                interval.reset();
                 let superseded = starts.wait_for(|start| start.waits_for().is_some());
                 if superseded.await.is_err() {
                     return;
                 }
             }
-            tokio::time::sleep(interval).await;
-            interval = (interval * 2).min(SEED_INTERVAL);
+            tokio::time::sleep(interval.next_delay()).await;
             let mut addresses = self.settings.config().peers.clone();
             for known in self.mesh.members() {
                 if is_active(known.state) {
@@ -155,27 +156,24 @@ impl Peers {
             if asleep {
                 due = None;
             } else if due.is_none() {
-                let wait = match attempts.failures {
+                let wait = match attempts.backoff.attempts() {
                     0 if defers => DEFERENCE,
                     _ => attempts.wait(),
                 };
                 due = Some(Instant::now() + wait);
             }
-            let wait = async {
-                match due {
-                    Some(due) => tokio::time::sleep_until(due).await,
-                    None => std::future::pending().await,
-                }
-            };
             tokio::select! {
                 biased;
                 () = self.lifecycle.cut.cancelled() => return,
                 () = links.changed() => continue,
                 () = members.changed(), if asleep => continue,
-                () = wait => {}
+                () = sleep_until(due) => {}
             }
             due = None;
-            attempts.failures = attempts.failures.max(1);
+            if attempts.backoff.attempts() == 0 {
+                // Only the first attempt waits for the peer to dial.
+                attempts.backoff.next_delay();
+            }
             for address in &addresses {
                 match self.dial(&source, address, Some(&name)).await {
                     Ok(greeted) => {
@@ -191,11 +189,11 @@ impl Peers {
     }
 
     /// Serves a connection that this proxy has dialled. Each log line has the peer's address and name.
-    async fn converse_with(self: &Arc<Self>, (connection, control, peer): Greeted) -> PeerError {
+    async fn converse_with(self: &Arc<Self>, greeted: Greeted) -> PeerError {
+        let (connection, peer) = (greeted.connection.clone(), &greeted.peer);
         let span =
             tracing::info_span!("conn", remote = %connection.remote_address(), proxy = %peer.name);
-        let served = self.converse(&connection, control, peer, true);
-        let error = served.instrument(span).await;
+        let error = self.converse(greeted, true).instrument(span).await;
         self.close(&connection, &error);
         error
     }
@@ -207,7 +205,7 @@ impl Peers {
         let mut attempts = Attempts::new(&self, address.clone());
         let mut tasks = Tasks::new("connection to a peer");
         let mut known: BTreeMap<SocketAddr, NodeName> = BTreeMap::new();
-        let mut interval = SEED_INTERVAL_FIRST;
+        let mut interval = Backoff::new(SEED_INTERVAL_FIRST, SEED_INTERVAL);
         let mut again = false;
         while self.wait_until_active().await {
             let visit = self.visit(&source, &address, &mut known, &mut tasks, again);
@@ -216,11 +214,10 @@ impl Peers {
                 Ok(found) => {
                     attempts.succeeded();
                     if found == Found::New {
-                        interval = SEED_INTERVAL_FIRST;
+                        interval.reset();
                     }
-                    let wait = interval.mul_f64(attempts.rng.random_range(0.8..1.2));
-                    interval = (interval * 2).min(SEED_INTERVAL);
-                    wait
+                    let jitter = attempts.rng.random_range(0.8..1.2);
+                    interval.next_delay().mul_f64(jitter)
                 }
                 Err(error) => {
                     attempts.failed(&address, &error);
@@ -279,7 +276,10 @@ impl Peers {
     ) -> Result<Found, PeerError> {
         let resolved = crate::net::resolve_address(&*self.env.network, address)
             .await
-            .map_err(|error| PeerError::Resolve(address.to_owned(), error))?;
+            .map_err(|error| ConnectError::Resolve {
+                address: address.to_owned(),
+                error,
+            })?;
         let mut result = Err(PeerError::NoAddress(address.to_owned()));
         for remote in resolved {
             let own = &self.settings.name;
@@ -300,8 +300,7 @@ impl Peers {
             }
             match dialled {
                 Ok(greeted) => {
-                    let (_, _, peer) = &greeted;
-                    known.insert(remote, peer.name.clone());
+                    known.insert(remote, greeted.peer.name.clone());
                     result = Ok(Found::New);
                     let peers = self.clone();
                     tasks.spawn(async move {
@@ -328,8 +327,8 @@ struct Attempts<'a> {
     /// The peer's name, or the address of the config.
     peer_or_address: String,
     rng: StdRng,
-    failures: u32,
-    last_logged: String,
+    backoff: Backoff,
+    warnings: Throttle<String>,
 }
 
 impl<'a> Attempts<'a> {
@@ -338,14 +337,14 @@ impl<'a> Attempts<'a> {
             peers,
             peer_or_address,
             rng: peers.env.random.generator(),
-            failures: 0,
-            last_logged: String::new(),
+            backoff: Backoff::new(BACKOFF_FIRST, BACKOFF_MAX),
+            warnings: Throttle::once(),
         }
     }
 
     fn succeeded(&mut self) {
-        self.failures = 0;
-        self.last_logged.clear();
+        self.backoff.reset();
+        self.warnings.reset();
         self.peers.links.succeeded(&self.peer_or_address);
     }
 
@@ -360,22 +359,18 @@ impl<'a> Attempts<'a> {
             );
             return;
         }
-        if what != self.last_logged {
+        if self.warnings.should_report(what.clone()) {
             tracing::warn!(
                 peer = peer_or_address,
                 address,
                 "no connection to a peer; retrying: {what}"
             );
-            self.last_logged.clone_from(&what);
         }
         self.peers.links.failed(peer_or_address, what);
     }
 
     fn wait(&mut self) -> Duration {
-        let bound = BACKOFF_FIRST
-            .saturating_mul(2u32.saturating_pow(self.failures))
-            .min(BACKOFF_MAX);
-        self.failures = self.failures.saturating_add(1);
+        let bound = self.backoff.next_delay();
         self.rng.random_range(Duration::ZERO..=bound)
     }
 }

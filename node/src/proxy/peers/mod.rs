@@ -58,7 +58,7 @@ impl Peers {
             .await
             .unwrap_or(Err(PeerError::Timeout(timeout)));
         let error = match greeted {
-            Ok((control, peer)) => self.converse(&connection, control, peer, false).await,
+            Ok(greeted) => self.converse(greeted, false).await,
             Err(PeerError::CheckOnly) => return check::keep_open(&connection).await,
             Err(error) => error.or_end_of(&connection),
         };

@@ -10,11 +10,13 @@ use mesh_proto::wire::{Answer, OpenRoutes, RoutesFrame, RoutesHead, RoutesReader
 use tokio::time::Instant;
 
 use super::Peers;
+use crate::connect::FrameStream;
 use crate::proxy::agents::Cause;
 use crate::proxy::links::Link;
 use crate::proxy::routing::{Of, Reader, Routing};
 use crate::quic::frames::{FrameError, FrameReader};
-use crate::quic::{ConnectionError, RecvStream, SendStream, WriteError};
+use crate::quic::{RecvStream, SendStream, WriteError};
+use crate::tasks::sleep_until;
 
 const LOG_TARGET: &str = "node::proxy::routing";
 
@@ -43,8 +45,6 @@ enum RoutesError {
     Behind,
     #[error("it sent a route to {0}, which is of the wrong kind")]
     WrongKind(AgentName),
-    #[error(transparent)]
-    Connection(#[from] ConnectionError),
     #[error(transparent)]
     Frame(#[from] FrameError),
     #[error(transparent)]
@@ -125,7 +125,6 @@ impl Peers {
     }
 
     async fn read_routes(&self, routing: &Routing, link: &Link) -> Result<Infallible, RoutesError> {
-        let (mut send, mut recv) = link.connection.open_bi().await?;
         let have = routing
             .have(&link.name)
             .filter(|head| head.epoch == link.epoch)
@@ -134,21 +133,20 @@ impl Peers {
             have,
             ext: Vec::new(),
         });
-        send.write_all(&self.env.hooks.encode(&open)?).await?;
-        let mut reader = FrameReader::default();
-        match reader.next::<Answer>(&mut recv).await? {
-            Answer::Opened(_) => {}
-            Answer::Refused(refused) => return Err(RoutesError::Refused(refused.message)),
+        let open = self.env.hooks.encode(&open)?;
+        let (mut stream, answer) = FrameStream::request(&link.connection, &open).await?;
+        if let Answer::Refused(refused) = answer {
+            return Err(RoutesError::Refused(refused.message));
         }
-        reader.converse();
+        stream.reader.converse();
         let mut announcements = routing.announcements.watch();
         let mut behind_since: Option<Instant> = None;
         let mut snapshots = Snapshots::default();
         loop {
-            let give_up = behind_since.unwrap_or_else(Instant::now) + BEHIND_FOR;
+            let give_up = behind_since.map(|since| since + BEHIND_FOR);
             let frame = tokio::select! {
                 biased;
-                frame = reader.next::<RoutesFrame>(&mut recv) => frame?,
+                frame = stream.next::<RoutesFrame>() => frame?,
                 () = announcements.changed(), if behind_since.is_none() && routing.of == Of::Agents => {
                     let head = self.mesh.head(&link.name);
                     if head.is_some_and(|head| routing.is_behind(&link.name, head)) {
@@ -156,7 +154,7 @@ impl Peers {
                     }
                     continue;
                 }
-                () = tokio::time::sleep_until(give_up), if behind_since.is_some() => {
+                () = sleep_until(give_up) => {
                     behind_since = None;
                     match self.mesh.head(&link.name) {
                         Some(head) if routing.is_behind(&link.name, head) => {
@@ -190,7 +188,10 @@ impl Peers {
             if let Some(applied) = applied {
                 routing.copied.notify();
                 let frame = RoutesReaderFrame::Applied(applied);
-                send.write_all(&self.env.hooks.encode(&frame)?).await?;
+                stream
+                    .send
+                    .write_all(&self.env.hooks.encode(&frame)?)
+                    .await?;
             }
         }
     }

@@ -26,7 +26,7 @@ impl Peers {
         };
         match open {
             Open::Dial(dial) => {
-                let _in_use = link.hold();
+                let _in_use = link.connection.streams.token();
                 // The peer has verified the principal's certificate or token. This proxy trusts the proxies of its
                 // cluster for the identity, but checks the permission itself.
                 let principal = dial.principal.clone();

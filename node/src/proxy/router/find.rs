@@ -83,7 +83,10 @@ impl Router {
                 let distance = link.connection.rtt().as_nanos() / DISTANCE_STEP.as_nanos();
                 let leaves = self.mesh.state(name) == Some(MemberState::Draining);
                 let in_turn = (index + turn) % holders.len().max(1);
-                Some(((link.is_silent(), leaves, distance, in_turn), link))
+                Some((
+                    (link.connection.is_silent(), leaves, distance, in_turn),
+                    link,
+                ))
             })
             .collect();
         claimants.sort_by_key(|(key, _)| *key);

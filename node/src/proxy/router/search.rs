@@ -9,9 +9,9 @@ use mesh_proto::name::{AgentName, NodeName};
 use mesh_proto::refusal::Reason;
 use tokio::time::Instant;
 
-use super::ask::EarlyBytes;
 use super::way::Way;
 use super::{DialRequest, Reach, Refusal, Router};
+use crate::dial::EarlyBytes;
 use crate::proxy::links::Link;
 use crate::proxy::metrics::Path;
 use crate::proxy::stream::Stream;
@@ -22,7 +22,7 @@ pub(super) struct Search<'a, 'e> {
     request: &'a DialRequest,
     reach: Reach,
     pub(super) until: Instant,
-    early: Option<EarlyBytes<'e>>,
+    early: EarlyBytes<'e>,
     /// Peers that were tried. Each is tried once.
     pub(super) tried: BTreeSet<NodeName>,
     /// The refusals of the ways that failed.
@@ -38,7 +38,7 @@ impl<'a, 'e> Search<'a, 'e> {
         router: &'a Router,
         request: &'a DialRequest,
         reach: Reach,
-        early: Option<EarlyBytes<'e>>,
+        early: EarlyBytes<'e>,
     ) -> Self {
         Self {
             router,
@@ -97,9 +97,10 @@ impl<'a, 'e> Search<'a, 'e> {
                     self.request,
                     self.until,
                     patience,
-                    self.early.as_mut(),
+                    &mut self.early,
                 )
-                .await;
+                .await
+                .map_err(|failure| way.refusal(&failure, self.request.deadline));
             if let Some(journal) = &self.request.journal {
                 journal.way(&way, result.as_ref().err());
             }
@@ -139,10 +140,7 @@ impl<'a, 'e> Search<'a, 'e> {
         let reason = refusal.reason;
         match reason {
             // The target may have received the bytes that follow `Open`. They must not be sent twice.
-            Reason::Lost => self
-                .early
-                .as_ref()
-                .is_some_and(|early| !early.is_resendable()),
+            Reason::Lost => self.early.were_sent(),
             // The route of a peer may be outdated.
             Reason::NoAgent => path != Path::Peer || refusal.by_other_cluster,
             Reason::BadTarget

@@ -4,22 +4,18 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use mesh_proto::close::ResetCode;
-use mesh_proto::refusal::Reason;
-use mesh_proto::wire::Refused;
-use tokio::runtime::Handle;
+use mesh_proto::wire::Dial;
 use tokio::time::Instant;
 
-use super::ask::{EarlyBytes, ask};
 use super::{DialRequest, Refusal, Router, log_dial};
-use crate::metrics::{OnEnd, Packets, StreamMeter};
-use crate::proxy::links::{self, Link};
+use crate::connections::TrackedConnection;
+use crate::dial::{DialFailure, EarlyBytes, PendingDial};
+use crate::proxy::links::Link;
 use crate::proxy::metrics::Path;
-use crate::proxy::session::{self, Session};
+use crate::proxy::session::Session;
 use crate::proxy::stream::Stream;
-use crate::proxy::streams::{self, Registered};
-use crate::quic::open::{OpenError, open_stream};
-use crate::quic::{Connection, TunnelRecv, TunnelSend, TunnelStream};
+use crate::proxy::streams;
+use crate::tasks::or_pending;
 
 /// The minimum time without any received packet after which a connection counts as frozen. A slow target does not
 /// cause this, because the process that dials it still acknowledges packets.
@@ -28,6 +24,9 @@ const SILENCE_MIN: Duration = Duration::from_secs(1);
 /// The same minimum, in round-trip times.
 const SILENCE_RTTS: u32 = 4;
 
+/// How long before the deadline the answer must be sent, besides one round-trip time.
+const ANSWER_MARGIN: Duration = Duration::from_millis(20);
+
 /// One way to an agent.
 #[derive(Debug, Clone)]
 pub(in crate::proxy) enum Way {
@@ -35,13 +34,6 @@ pub(in crate::proxy) enum Way {
     Session(Arc<Session>),
     /// A peer that holds the agent.
     Peer(Arc<Link>),
-}
-
-/// Counts a stream as one of its way until dropped.
-#[derive(Debug)]
-struct InUse {
-    _session: Option<session::InUse>,
-    _peer: Option<links::InUse>,
 }
 
 /// Names the way in messages for users.
@@ -58,24 +50,10 @@ impl fmt::Display for Way {
 }
 
 impl Way {
-    fn connection(&self) -> &Connection {
+    fn connection(&self) -> &TrackedConnection {
         match self {
             Self::Session(session) => &session.connection,
             Self::Peer(link) => &link.connection,
-        }
-    }
-
-    fn packets(&self) -> &Packets {
-        match self {
-            Self::Session(session) => &session.packets,
-            Self::Peer(link) => &link.packets,
-        }
-    }
-
-    fn runtime(&self) -> Handle {
-        match self {
-            Self::Session(session) => session.runtime.clone(),
-            Self::Peer(link) => link.runtime.clone(),
         }
     }
 
@@ -99,39 +77,10 @@ impl Way {
         }
     }
 
-    /// Converts a refusal that was received on this way.
-    pub(super) fn refused(&self, refused: Refused) -> Refusal {
-        Refusal {
-            by_other_cluster: self.leads_to_cluster() || refused.is_by_other_cluster(),
-            by_other_side: true,
-            reason: refused.reason,
-            message: refused.message,
-        }
-    }
-
     fn place(&self) -> streams::StreamPath {
         match self {
             Self::Session(session) => streams::StreamPath::Session(session.id),
             Self::Peer(link) => streams::StreamPath::Peer(link.name.clone()),
-        }
-    }
-
-    fn hold(&self) -> InUse {
-        let (session, peer) = match self {
-            Self::Session(session) => (Some(session.hold()), None),
-            Self::Peer(link) => (None, Some(link.hold())),
-        };
-        InUse {
-            _session: session,
-            _peer: peer,
-        }
-    }
-
-    /// Marks the connection silent, so that later dials try it last.
-    fn set_silent(&self) {
-        match self {
-            Self::Session(session) => session.set_silent(),
-            Self::Peer(link) => link.set_silent(),
         }
     }
 
@@ -142,88 +91,61 @@ impl Way {
         request: &DialRequest,
         until: Instant,
         patience: Option<Duration>,
-        early: Option<&mut EarlyBytes<'_>>,
-    ) -> Result<Stream, Refusal> {
+        early: &mut EarlyBytes<'_>,
+    ) -> Result<Stream, DialFailure> {
         let connection = self.connection();
-        let in_use = self.hold();
-        let (send, mut recv) = match open_stream(connection, until, &router.env.node_metrics).await
+        let in_use = connection.streams.token();
+        let pending = PendingDial::open(connection, until, &router.env.node_metrics, early).await?;
+        let meter = pending.meter().clone();
+        let silence = or_pending(patience.map(|patience| {
+            connection.silent_for(patience.max(SILENCE_MIN).max(self.rtt() * SILENCE_RTTS))
+        }));
+        let dial = self.dial_frame(request, until);
+        let result = pending.request(dial, until, silence, &router.budget).await;
+        if matches!(result, Err(DialFailure::Silent))
+            && let Some(agent) = router.place(&request.agent).and_then(|place| place.name())
         {
-            Ok(halves) => halves,
-            Err(OpenError::Lost(error)) => {
-                return Err(Refusal::new(
-                    Reason::Lost,
-                    format!("the connection to {self} was lost: {error}"),
-                ));
-            }
-            Err(OpenError::Full) => {
-                let message =
-                    format!("{self} has reached its limit of open streams (its quic.streams_max)");
-                return Err(Refusal::new(Reason::Overloaded, message));
-            }
-        };
-        let meter = StreamMeter::open(&router.env.node_metrics);
-        let mut send = TunnelSend::new(send, meter);
-
-        let asking = ask(&mut send, &mut recv, request, until, self, early);
-        let asked = tokio::select! {
-            biased;
-            asked = tokio::time::timeout_at(until, asking) => asked,
-            () = silent(connection, patience) => {
-                self.set_silent();
-                if let Some(agent) = router.place(&request.agent).and_then(|place| place.name()) {
-                    router.directory.changes.notify(&agent);
-                }
-                send.reset(ResetCode::DeadlinePassed);
-                return Err(Refusal::new(
-                    Reason::Lost,
-                    format!("no packets arrive from {self}: its process or host may be frozen, or the network between may be down"),
-                ));
-            }
-        };
-        match asked {
-            Ok(Ok(())) => {}
-            Ok(Err(refusal)) => return Err(refusal),
-            Err(_) => {
-                send.reset(ResetCode::DeadlinePassed);
-                let message = format!("no answer from {self} within {:?}", request.deadline);
-                return Err(Refusal::new(Reason::Timeout, message));
-            }
+            router.directory.changes.notify(&agent);
         }
-        router
-            .env
-            .node_metrics
-            .rtt
-            .observe(connection.rtt().as_secs_f64());
-        self.packets().count(&router.env.node_metrics, connection);
-        let recv = TunnelRecv::new(recv, send.meter().clone(), &router.budget);
-        let open = router.streams.add(request, self.place(), send.meter());
-        send.meter().on_end(log_at_end(open, self.path(), in_use));
-        Ok(Stream::Tunnel(TunnelStream {
-            home: Some(self.runtime()),
-            ..TunnelStream::of(send, recv)
-        }))
+        let stream = result?;
+        let open = router.streams.add(request, self.place(), &meter);
+        let path = self.path();
+        meter.on_end(Box::new(move |totals| {
+            drop(in_use);
+            log_dial(&open.request, path, None, open.since, totals);
+        }));
+        Ok(Stream::Tunnel(stream))
     }
-}
 
-/// Completes when a connection has received no packet for `patience`, or for the minimum if that is longer. Never
-/// completes if `patience` is `None`.
-async fn silent(connection: &Connection, patience: Option<Duration>) {
-    let Some(patience) = patience else {
-        return std::future::pending().await;
-    };
-    let before = connection.stats().udp_rx.datagrams;
-    let patience = patience
-        .max(SILENCE_MIN)
-        .max(connection.rtt() * SILENCE_RTTS);
-    tokio::time::sleep(patience).await;
-    if connection.stats().udp_rx.datagrams != before {
-        std::future::pending::<()>().await;
+    fn dial_frame(&self, request: &DialRequest, until: Instant) -> Dial {
+        let remaining = until.saturating_duration_since(Instant::now());
+        // The other end gets an earlier deadline, so that its answer about the target arrives in time.
+        let margin = self.rtt() + ANSWER_MARGIN;
+        let remaining = remaining.saturating_sub(margin.min(remaining / 4));
+        let dial = Dial {
+            target: request.target.clone(),
+            agent: request.agent.clone(),
+            principal: request.principal.clone(),
+            // Another cluster may forward the dial once. Agents and peers do not forward it.
+            hops_left: u8::from(self.leads_to_cluster()),
+            deadline_ms: u64::try_from(remaining.as_millis()).unwrap_or(u64::MAX),
+            trace: Some(request.trace),
+            ext: Vec::new(),
+        };
+        if request.is_probe {
+            dial.as_probe()
+        } else {
+            dial
+        }
     }
-}
 
-fn log_at_end(open: Registered, path: Path, in_use: InUse) -> OnEnd {
-    Box::new(move |totals| {
-        drop(in_use);
-        log_dial(&open.request, path, None, open.since, totals);
-    })
+    /// Describes a failure of [`Self::open`].
+    pub(super) fn refusal(&self, failure: &DialFailure, deadline: Duration) -> Refusal {
+        let mut refusal = Refusal::new(failure.reason(), failure.message(self, deadline));
+        if let DialFailure::Refused(refused) = failure {
+            refusal.by_other_side = true;
+            refusal.by_other_cluster = self.leads_to_cluster() || refused.is_by_other_cluster();
+        }
+        refusal
+    }
 }
