@@ -2,8 +2,9 @@
 //! set can be replaced while connections are open.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
+use arc_swap::ArcSwap;
 use certs::{ForeignAuthority, TrustedClusters};
 use mesh_proto::allow::AllowList;
 use mesh_proto::name::Cluster;
@@ -16,8 +17,7 @@ use crate::config::TrustConfig;
 /// The clusters that are trusted now.
 #[derive(Debug)]
 pub(crate) struct Trust {
-    /// Replaced as a whole. The lock is never held across an await.
-    clusters: RwLock<Arc<BTreeMap<Cluster, TrustConfig>>>,
+    clusters: ArcSwap<BTreeMap<Cluster, TrustConfig>>,
     changes: Changes,
     clock: WallClock,
 }
@@ -53,29 +53,20 @@ pub(crate) enum Side {
 impl Trust {
     pub(crate) fn new(trust: Vec<TrustConfig>, clock: WallClock) -> Self {
         Self {
-            clusters: RwLock::new(Arc::new(by_cluster(trust))),
+            clusters: ArcSwap::from_pointee(by_cluster(trust)),
             changes: Changes::default(),
             clock,
         }
     }
 
     fn now(&self) -> Arc<BTreeMap<Cluster, TrustConfig>> {
-        self.clusters
-            .read()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()
+        self.clusters.load_full()
     }
 
     /// Replaces the trusted clusters, and notifies the watchers, which check the open connections.
     pub(crate) fn replace(&self, trust: Vec<TrustConfig>) -> TrustChange {
         let new = Arc::new(by_cluster(trust));
-        let old = std::mem::replace(
-            &mut *self
-                .clusters
-                .write()
-                .unwrap_or_else(PoisonError::into_inner),
-            new.clone(),
-        );
+        let old = self.clusters.swap(new.clone());
         let change = TrustChange {
             added: missing(&new, &old),
             removed: missing(&old, &new),

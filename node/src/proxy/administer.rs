@@ -10,7 +10,6 @@ use hyper_util::service::TowerToHyperService;
 use mesh_proto::name::NodeName;
 use mesh_proto::principal::Principal;
 use mesh_proto::refusal::Reason;
-use mesh_proto::wire::Refused;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::router::Inbound;
@@ -76,17 +75,16 @@ impl Default for Exchanges {
 
 impl Exchanges {
     /// Counts one more request while the permits are held.
-    fn begin(&self, administration: &Administration) -> Result<[OwnedSemaphorePermit; 2], Refused> {
-        let overloaded = |what: String| Refused::new(Reason::Overloaded, &what);
+    fn begin(&self, administration: &Administration) -> Result<[OwnedSemaphorePermit; 2], String> {
         let of_one = self.0.clone().try_acquire_owned().map_err(|_| {
-            overloaded(format!(
+            format!(
                 "this connection has {EXCHANGES_OF_ONE_MAX} requests to the admin API open, which is the maximum: read their answers first"
-            ))
+            )
         })?;
         let of_all = administration.exchanges.clone().try_acquire_owned().map_err(|_| {
-            overloaded(format!(
+            format!(
                 "this proxy answers {EXCHANGES_MAX} requests of users to its admin API already, which is the maximum: try again later"
-            ))
+            )
         })?;
         Ok([of_one, of_all])
     }
@@ -106,9 +104,9 @@ pub(super) async fn serve(
     };
     let _exchange = match exchanges.begin(administration) {
         Ok(exchange) => exchange,
-        Err(refused) => {
-            tracing::debug!(%user, why = %refused.message, "a request to the admin API was refused");
-            inbound.refuse(refused.reason, &refused.message).await;
+        Err(why) => {
+            tracing::debug!(%user, %why, "a request to the admin API was refused");
+            inbound.refuse(Reason::Overloaded, &why).await;
             return;
         }
     };

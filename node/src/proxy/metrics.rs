@@ -32,7 +32,7 @@ pub struct ProxyMetrics {
     pub agents_missing: IntGauge,
     disconnects: IntCounterVec,
     dials: IntCounterVec,
-    /// In the order of [`Path::ALL`].
+    /// Indexed by [`Path`].
     dial_duration: [Histogram; 3],
     /// The incoming QUIC connections that are open.
     pub(super) connections: IntGauge,
@@ -297,16 +297,9 @@ impl ProxyMetrics {
     }
 
     /// Records a dial that was answered after `duration`.
-    pub(super) fn dialled(&self, path: Path, duration: Duration, result: Result<(), Reason>) {
-        for (of, histogram) in Path::ALL.iter().zip(&self.dial_duration) {
-            if *of == path {
-                histogram.observe(duration.as_secs_f64());
-            }
-        }
-        let result = match result {
-            Ok(()) => "ok",
-            Err(reason) => reason.as_str(),
-        };
+    pub(super) fn dialled(&self, path: Path, duration: Duration, refused: Option<Reason>) {
+        self.dial_duration[path as usize].observe(duration.as_secs_f64());
+        let result = refused.map_or("ok", Reason::as_str);
         self.dials.with_label_values(&[path.as_str(), result]).inc();
     }
 

@@ -5,10 +5,12 @@ mod explain;
 mod fleet;
 mod problems;
 mod services;
+mod steps;
 mod streams;
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
+use std::str::FromStr;
 use std::sync::Arc;
 
 use mesh_proto::grant::{InvalidPattern, Permission};
@@ -22,6 +24,7 @@ use super::environment::Environment;
 use super::lifecycle::Lifecycle;
 use super::links::{Link, Links};
 use super::mesh::{Mesh, is_active, state_name};
+use super::peers::dialled_at;
 use super::router::Router;
 use super::session::Session;
 use super::settings::ProxySettings;
@@ -66,7 +69,7 @@ pub(crate) struct Observer {
 impl Observer {
     /// The proxy's name.
     pub(crate) fn name(&self) -> NodeName {
-        self.settings.config().common.name.clone()
+        self.settings.name.clone()
     }
 
     /// The summary of `node status`.
@@ -78,6 +81,7 @@ impl Observer {
         let members = self.mesh.members();
         let phase = self.lifecycle.phase();
         let missing = self.missing_agents();
+        let (ingresses, tunnels) = (self.ingress_addrs.now(), self.tunnels.as_deref());
         Status {
             role: "proxy".into(),
             name: common.name.to_string(),
@@ -94,8 +98,8 @@ impl Observer {
             problems: self.problems_among(&members, &missing),
             certificates: self.env.node_metrics.expiries(self.env.clock.unix_time()),
             proxy: Some(ProxyStatus {
-                group: self.settings.config().group.to_string(),
-                generation: self.settings.config().generation.0,
+                group: config.group.to_string(),
+                generation: config.generation.0,
                 epoch: self.mesh.start().epoch,
                 agents: agents.len(),
                 sessions: sessions.len(),
@@ -107,18 +111,9 @@ impl Observer {
                     .filter(|known| is_active(known.state))
                     .count(),
                 streams: self.env.node_metrics.streams_open(),
-                ingresses: self
-                    .ingress_addrs
-                    .now()
-                    .iter()
-                    .map(ToString::to_string)
-                    .collect(),
-                store: self.tunnels.as_ref().map(|tunnels| tunnels.store_report()),
-                tunnels: self
-                    .tunnels
-                    .as_ref()
-                    .map(|tunnels| tunnels.by_state())
-                    .unwrap_or_default(),
+                ingresses: ingresses.iter().map(ToString::to_string).collect(),
+                store: tunnels.map(Resources::store_report),
+                tunnels: tunnels.map(Resources::by_state).unwrap_or_default(),
             }),
             agent: None,
         }
@@ -155,11 +150,7 @@ impl Observer {
                     epoch: profile.epoch,
                     state: state_name(known.state).into(),
                     state_seconds: self.mesh.age(known.since).as_secs_f64(),
-                    addresses: if profile.peer_addresses.is_empty() {
-                        profile.addresses.clone()
-                    } else {
-                        profile.peer_addresses.clone()
-                    },
+                    addresses: dialled_at(&profile).to_vec(),
                 }
             })
             .collect()
@@ -254,6 +245,11 @@ fn report(session: &Session, now: i64) -> SessionReport {
         leaving: session.is_leaving(),
         certificate: session.certificate_end().map(|end| Expiry::new(end, now)),
     }
+}
+
+/// Parses an optional parameter of a request.
+fn parse<T: FromStr>(text: Option<&String>) -> Result<Option<T>, T::Err> {
+    text.map(|text| text.parse()).transpose()
 }
 
 fn hex(bytes: &[u8; 16]) -> String {

@@ -37,7 +37,7 @@ use tokio::time::Instant;
 
 use self::find::Finds;
 pub(super) use self::inbound::Inbound;
-pub(super) use self::journal::{Journal, Obstacle, Tried};
+pub(super) use self::journal::{Journal, Tried};
 use self::search::Search;
 pub(super) use self::way::Way;
 pub(super) use self::whose::Destination;
@@ -53,6 +53,7 @@ use super::settings::ProxySettings;
 use super::stream::Stream;
 use super::streams::Streams;
 use crate::dial::EarlyBytes;
+use crate::hooks::DialInfo;
 use crate::metrics::StreamTotals;
 use crate::quic::stall::StallBudget;
 use crate::trace::Traces;
@@ -106,6 +107,18 @@ impl DialRequest {
             claimed: None,
             is_probe: false,
             journal: None,
+        }
+    }
+
+    /// Returns the error for a failure of this dial within this cluster.
+    pub(super) fn error(&self, reason: Reason, message: String) -> DialError {
+        DialError {
+            agent: self.agent.clone(),
+            target: self.target.clone(),
+            reason,
+            message,
+            by_other_cluster: false,
+            trace: self.trace,
         }
     }
 }
@@ -243,46 +256,34 @@ impl Router {
         // stream.
         let (path, result) = Box::pin(self.route(request, reach, early)).await;
         if !request.is_probe {
-            self.env.metrics.dialled(
-                path,
-                started.elapsed(),
-                result
-                    .as_ref()
-                    .map(|_| ())
-                    .map_err(|refusal| refusal.reason),
-            );
+            let refused = result.as_ref().err().map(|refusal| refusal.reason);
+            self.env.metrics.dialled(path, started.elapsed(), refused);
         }
         result.map_err(|refusal| {
-            let Refusal {
-                reason,
-                message,
-                by_other_cluster,
-                by_other_side: _,
-            } = refusal;
+            let (reason, message) = (refusal.reason, refusal.message);
             if !request.is_probe {
                 self.refusals.note(request, reason, &message);
             }
-            log_dial(
-                request,
-                path,
-                Some(reason),
-                started,
-                &StreamTotals::default(),
-            );
+            let totals = StreamTotals::default();
+            log_dial(request, path, Some(reason), started, &totals);
             DialError {
-                agent: request.agent.clone(),
-                target: request.target.clone(),
-                reason,
-                message,
-                by_other_cluster,
-                trace: request.trace,
+                by_other_cluster: refusal.by_other_cluster,
+                ..request.error(reason, message)
             }
         })
     }
 
     /// Lets the hooks of the embedding application authorize a dial.
     pub(super) async fn authorized(&self, request: &DialRequest) -> Result<(), Refusal> {
-        let authorized = self.env.hooks.authorize(|| whose::info(request)).await;
+        let authorized = self
+            .env
+            .hooks
+            .authorize(|| DialInfo {
+                agent: request.agent.clone(),
+                target: request.target.clone(),
+                principal: request.principal.clone(),
+            })
+            .await;
         authorized.map_err(|why| Refusal::new(Reason::NotAllowed, why))
     }
 
@@ -329,8 +330,11 @@ impl Router {
                     let (started, peers) = (Instant::now(), self.links.all().len());
                     let found = self.ask_all(&name, &search.tried, search.until).await;
                     if let Some(journal) = &request.journal {
-                        let asked = peers.saturating_sub(search.tried.len());
-                        journal.asked_all(asked, started.elapsed(), found.is_some());
+                        journal.note(Tried::AskedAll {
+                            peers: peers.saturating_sub(search.tried.len()),
+                            took: started.elapsed(),
+                            found: found.is_some(),
+                        });
                     }
                     let Some(found) = found else {
                         break;

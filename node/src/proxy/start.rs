@@ -24,7 +24,7 @@ use super::router::Router;
 use super::session::Sessions;
 use super::settings::ProxySettings;
 use super::trusted::{enforce_denials, enforce_trust};
-use super::tunnels::{self, Resources, TunnelContext, Tunnels};
+use super::tunnels::{Resources, TunnelContext, Tunnels};
 use super::users::UserServer;
 use super::{ALPNS, Observer, Proxy, epoch};
 use crate::agent::metrics::AgentMetrics;
@@ -311,7 +311,7 @@ impl Proxy {
         if let Some(resources) = &self.observer.tunnels {
             let runner = env.hooks.tunnels.clone();
             resources.keep_with(runner.unwrap_or_else(|| self.tunnels.clone()));
-            let watch = tunnels::run(resources.clone(), env.random.generator());
+            let watch = resources.clone().watch(env.random.generator());
             self.background.spawn(watch);
         }
         Ok(())

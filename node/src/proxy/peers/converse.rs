@@ -225,12 +225,8 @@ impl Peers {
             let best = self.links.best(&link.name);
             if let Some(later) = best.filter(|best| best.epoch > link.epoch) {
                 // This connection leads to an earlier start of the peer, unless the later one has died without notice.
-                let is_changed = dead.send_if_modified(|dead| {
-                    let update = Some((later.epoch, 0));
-                    let is_changed = *dead != update;
-                    *dead = update;
-                    is_changed
-                });
+                let update = (later.epoch, 0);
+                let is_changed = dead.send_if_modified(|dead| dead.replace(update) != Some(update));
                 if is_changed {
                     superfluous_since = Some(Instant::now());
                 } else if superfluous_since.is_some_and(|since| since.elapsed() >= SUPERFLUOUS_FOR)

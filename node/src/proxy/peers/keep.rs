@@ -84,13 +84,11 @@ impl Peers {
     /// Waits while this proxy is superseded. Returns `false` when the proxy ends.
     async fn wait_until_active(&self) -> bool {
         let mut starts = self.mesh.starts();
-        let active = async {
-            starts
-                .wait_for(|start| !start.is_superseded())
-                .await
-                .is_ok()
-        };
-        self.lifecycle.cut.run_until_cancelled(active).await == Some(true)
+        let active = starts.wait_for(|start| !start.is_superseded());
+        matches!(
+            self.lifecycle.cut.run_until_cancelled(active).await,
+            Some(Ok(_))
+        )
     }
 
     /// While this proxy is superseded, connects to one peer after the other. Each reports whether the later start is
@@ -258,10 +256,8 @@ impl Peers {
         let own = self.mesh.own();
         let profiles = members.iter().map(|known| &*known.profile);
         profiles.chain([&own]).any(|profile| {
-            let addresses = profile.addresses.iter().chain(&profile.peer_addresses);
-            addresses
-                .into_iter()
-                .any(|it| *it == remote || it == address)
+            let mut addresses = profile.addresses.iter().chain(&profile.peer_addresses);
+            addresses.any(|it| *it == remote || it == address)
         })
     }
 
@@ -376,7 +372,7 @@ impl<'a> Attempts<'a> {
 }
 
 /// The addresses at which other proxies dial a proxy.
-fn dialled_at(profile: &Profile) -> &[String] {
+pub(in crate::proxy) fn dialled_at(profile: &Profile) -> &[String] {
     if profile.peer_addresses.is_empty() {
         &profile.addresses
     } else {

@@ -28,6 +28,7 @@ use std::sync::Arc;
 use mesh_proto::close::CloseCode;
 
 use self::hello::PeerError;
+pub(super) use self::keep::dialled_at;
 use super::check;
 use super::directory::AgentDirectory;
 use super::environment::Environment;

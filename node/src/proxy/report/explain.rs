@@ -8,16 +8,16 @@ use mesh_proto::name::{AgentName, AgentRef, InvalidName, NodeName, ServiceName};
 use mesh_proto::principal::{InvalidPrincipal, Principal};
 use mesh_proto::refusal::Reason;
 use mesh_proto::target::{InvalidTarget, Target};
+use mesh_proto::wire::MemberState;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::Instant;
 
 use super::Observer;
+use super::steps::{Progress, Steps, explain_ways};
 use crate::proxy::mesh::{is_active, state_name};
-use crate::proxy::router::{
-    Destination, DialError, DialRequest, Journal, Obstacle, Reach, Tried, Way,
-};
+use crate::proxy::router::{Destination, DialError, DialRequest, Journal, Reach};
 use crate::proxy::{Phase, Stream};
-use crate::report::{ExplainRequest, Explanation, Step, StepState};
+use crate::report::{ExplainRequest, Explanation, StepState};
 
 /// The longest deadline of a test dial, even if `proxy.dial_deadline` is higher, because a user waits for the
 /// answer.
@@ -29,9 +29,6 @@ const NO_SERVICE: &str = "service:mesh-explain";
 
 /// How long a target may take to close a connection that carried no data.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
-
-/// The remedy for a failed way without a known cause.
-const SILENT: &str = "check the host at its other end and the log there: the process may hang, or the network between may be down";
 
 /// The most similar names in a message.
 const NEAR_MAX: usize = 3;
@@ -86,47 +83,6 @@ impl TryFrom<&ExplainRequest> for Ask {
     }
 }
 
-/// The steps of an explanation.
-#[derive(Debug, Default)]
-struct Steps(Vec<Step>);
-
-impl Steps {
-    fn ok(&mut self, step: &str, found: impl Into<String>) {
-        self.add(step, StepState::Ok, found, None);
-    }
-
-    fn add(
-        &mut self,
-        step: &str,
-        state: StepState,
-        found: impl Into<String>,
-        remedy: Option<String>,
-    ) {
-        self.0.push(Step {
-            step: step.to_owned(),
-            state,
-            found: found.into(),
-            remedy,
-            seconds: None,
-        });
-    }
-
-    /// Adds a step from a message, which usually has the remedy after a semicolon.
-    fn add_message(&mut self, step: &str, state: StepState, message: &str) {
-        let (found, remedy) = match message.split_once("; ") {
-            Some((found, remedy)) => (found, Some(remedy.to_owned())),
-            None => (message, None),
-        };
-        self.add(step, state, found, remedy);
-    }
-
-    fn took(&mut self, time: Duration) {
-        if let Some(last) = self.0.last_mut() {
-            last.seconds = Some(time.as_secs_f64());
-        }
-    }
-}
-
 impl Observer {
     /// Makes a test dial and reports its steps. Closes the stream as soon as it is connected.
     pub(crate) async fn explain(&self, ask: Ask) -> Explanation {
@@ -152,30 +108,20 @@ impl Observer {
                 (agent, Some(target))
             }
         };
-        if let Some(agent) = agent {
+        let names_target = target.is_some();
+        let target = target.or_else(|| NO_SERVICE.parse().ok());
+        if let (Some(agent), Some(target)) = (agent, target) {
             explanation.agent = agent.to_string();
-            let names_target = target.is_some();
-            let probe = target.or_else(|| NO_SERVICE.parse().ok());
-            if let Some(target) = probe {
-                let deadline = self.settings.config().dial_deadline.min(DEADLINE_MAX);
-                let journal = Arc::new(Journal::default());
-                let request = DialRequest {
-                    is_probe: true,
-                    journal: Some(journal.clone()),
-                    ..DialRequest::new(
-                        agent,
-                        target,
-                        principal,
-                        deadline,
-                        self.router.traces.begin(),
-                    )
-                };
-                if let Some(place) = self.explain_name(&mut steps, &request, names_target) {
-                    explanation.trace = request.trace.id().to_string();
-                    let way =
-                        self.explain_dial(&mut steps, &request, &journal, &place, names_target);
-                    explanation.reachable = way.await;
-                }
+            let journal = Arc::new(Journal::default());
+            let mut request = self.router.request(agent, target, principal, None);
+            request.deadline = request.deadline.min(DEADLINE_MAX);
+            request.is_probe = true;
+            request.journal = Some(journal.clone());
+            if let Some(place) = self.explain_name(&mut steps, &request, names_target) {
+                explanation.trace = request.trace.id().to_string();
+                explanation.reachable = self
+                    .explain_dial(&mut steps, &request, &journal, &place, names_target)
+                    .await;
             }
         }
         explanation.steps = steps.0;
@@ -311,7 +257,7 @@ impl Observer {
         let started = Instant::now();
         let dialled = self.router.dial(request, Reach::Mesh, None).await;
         let took = started.elapsed();
-        let progress = explain_ways(steps, &journal.read(), dialled.is_ok());
+        let progress = explain_ways(steps, &journal.read());
         let error = match dialled {
             Ok(stream) => {
                 steps.ok("target", format!("{} is connected", request.target));
@@ -327,15 +273,11 @@ impl Observer {
             return true;
         }
         match progress {
-            Progress::Answered => {
-                steps.add_message("target", StepState::Blocked, &error.message);
-                steps.took(took);
-            }
             // The steps of the ways already contain the cause.
             Progress::Failed => {}
             Progress::NoWay if name.is_some() => self.explain_no_way(steps, &error, name.as_ref()),
-            // This proxy dials the target itself.
-            Progress::NoWay => {
+            // Without a name, this proxy dials the target itself.
+            Progress::Answered | Progress::NoWay => {
                 steps.add_message("target", StepState::Blocked, &error.message);
                 steps.took(took);
             }
@@ -348,7 +290,7 @@ impl Observer {
         let apart: Vec<String> = members
             .iter()
             .filter(|known| self.links.best(&known.profile.name).is_none())
-            .filter(|known| is_active(known.state) || state_name(known.state) == "down")
+            .filter(|known| is_active(known.state) || known.state == MemberState::Down)
             .map(|known| format!("{} ({})", known.profile.name, state_name(known.state)))
             .collect();
         let connected = self.links.all().len();
@@ -419,91 +361,6 @@ impl Observer {
         let near = near(agent.as_str(), names.into_iter());
         let found = format!("no proxy of the cluster holds an agent {agent}{near}");
         (found, remedy)
-    }
-}
-
-/// How far a dial has come.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Progress {
-    /// There was no way to try.
-    NoWay,
-    /// All ways failed.
-    Failed,
-    /// A node has answered for the target.
-    Answered,
-}
-
-/// Reports the ways that were tried.
-fn explain_ways(steps: &mut Steps, tried: &[Tried], is_connected: bool) -> Progress {
-    let mut progress = Progress::NoWay;
-    // The step of the last failed way.
-    let mut last_obstacle = None;
-    for tried in tried {
-        match tried {
-            Tried::AskedAll { peers: 0, .. } => {}
-            Tried::AskedAll { peers, took, found } => {
-                let answer = if *found {
-                    "one holds it"
-                } else {
-                    "none holds it"
-                };
-                steps.ok(
-                    "route",
-                    format!("asked the other proxies ({peers}): {answer}"),
-                );
-                steps.took(*took);
-            }
-            Tried::Way { way, obstacle } => {
-                let step = match way {
-                    Way::Session(_) => "session",
-                    Way::Peer(_) => "peer",
-                };
-                match obstacle.as_ref().filter(|obstacle| obstacle.is_of_way) {
-                    None => {
-                        progress = Progress::Answered;
-                        steps.ok(step, described(way));
-                    }
-                    Some(Obstacle { message, .. }) => {
-                        if progress == Progress::NoWay {
-                            progress = Progress::Failed;
-                        }
-                        steps.add_message(step, StepState::Warning, message);
-                        if let Some(step) = steps.0.last_mut() {
-                            step.remedy.get_or_insert_with(|| SILENT.to_owned());
-                        }
-                        last_obstacle = Some(steps.0.len() - 1);
-                    }
-                }
-                steps.took(way.rtt());
-            }
-        }
-    }
-    if progress == Progress::Failed
-        && !is_connected
-        && let Some(step) = last_obstacle.and_then(|index| steps.0.get_mut(index))
-    {
-        step.state = StepState::Blocked;
-    }
-    progress
-}
-
-fn described(way: &Way) -> String {
-    match way {
-        Way::Session(session) => {
-            let whose = match &session.proxy {
-                Some(proxy) => format!("{proxy} of {}", session.agent),
-                None => session.agent.to_string(),
-            };
-            format!(
-                "{whose} is connected here from {}, version {}",
-                session.remote, session.version
-            )
-        }
-        Way::Peer(link) => format!(
-            "{} at {} has passed it on",
-            link.name,
-            link.connection.remote_address()
-        ),
     }
 }
 

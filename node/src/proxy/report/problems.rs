@@ -67,7 +67,7 @@ impl Observer {
                 name: &self.settings.name,
                 group: &config.group,
                 generation: config.generation,
-                drains: matches!(self.lifecycle.phase(), Phase::Notice | Phase::Draining),
+                drains: self.lifecycle.phase().is_leaving(),
             };
             let others = members.iter().filter(|known| is_active(known.state));
             let others = others.map(|known| Rollout {

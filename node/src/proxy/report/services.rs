@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use mesh_proto::grant::{AgentPattern, Whose};
 use mesh_proto::name::AgentName;
 
-use super::{InvalidQuery, Observer};
+use super::{InvalidQuery, Observer, parse};
 use crate::report::{ServiceSummary, Services, ServicesQuery};
 
 /// The most agent names in one answer. An agent counts once for each of its services.
@@ -15,11 +15,7 @@ impl Observer {
     /// The services of the agents that are connected here, ordered by name.
     pub(crate) fn services(&self, ask: &ServicesQuery) -> Result<Services, InvalidQuery> {
         let own = &self.settings.cluster;
-        let pattern: Option<AgentPattern> = ask
-            .agent
-            .as_deref()
-            .map(|text| text.parse().map_err(InvalidQuery::Agent))
-            .transpose()?;
+        let pattern: Option<AgentPattern> = parse(ask.agent.as_ref()).map_err(InvalidQuery::Agent)?;
         let mut agents = self.directory.sessions.names();
         agents.retain(|name| {
             pattern

@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 
 use mesh_proto::grant::{AgentPattern, WhoPattern};
 
-use super::{InvalidQuery, Observer};
+use super::{InvalidQuery, Observer, parse};
 use crate::proxy::streams::{OpenStream, StreamPath};
 use crate::report::{StreamOrder, StreamReport, Streams, StreamsQuery};
 
@@ -21,16 +21,8 @@ impl Observer {
     /// The open streams that match the request, in the requested order.
     pub(crate) fn streams(&self, ask: &StreamsQuery) -> Result<Streams, InvalidQuery> {
         let own = &self.settings.cluster;
-        let agent: Option<AgentPattern> = ask
-            .agent
-            .as_deref()
-            .map(|text| text.parse().map_err(InvalidQuery::Agent))
-            .transpose()?;
-        let who: Option<WhoPattern> = ask
-            .principal
-            .as_deref()
-            .map(|text| text.parse().map_err(InvalidQuery::Principal))
-            .transpose()?;
+        let agent: Option<AgentPattern> = parse(ask.agent.as_ref()).map_err(InvalidQuery::Agent)?;
+        let who: Option<WhoPattern> = parse(ask.principal.as_ref()).map_err(InvalidQuery::Principal)?;
         let fits = |stream: &OpenStream| {
             let request = &stream.request;
             agent

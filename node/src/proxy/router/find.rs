@@ -2,6 +2,7 @@
 //! asked.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -33,19 +34,19 @@ const DISTANCE_STEP: Duration = Duration::from_millis(10);
 
 /// Searches for agents that no peer claims.
 #[derive(Debug)]
-pub(in crate::proxy) struct Finds {
+pub(super) struct Finds {
     /// The cached results: the peer that holds the agent, or `None`.
     results: Mutex<BTreeMap<AgentName, (Instant, Option<NodeName>)>>,
     running: Semaphore,
-    turn: std::sync::atomic::AtomicUsize,
+    turn: AtomicUsize,
 }
 
 impl Finds {
-    pub(in crate::proxy) fn new() -> Self {
+    pub(super) fn new() -> Self {
         Self {
             results: Mutex::default(),
             running: Semaphore::new(FINDS_MAX),
-            turn: std::sync::atomic::AtomicUsize::new(0),
+            turn: AtomicUsize::new(0),
         }
     }
 
@@ -71,10 +72,7 @@ impl Router {
     /// before those, then by round-trip time, and round-robin among equals.
     pub(in crate::proxy) fn claimants(&self, agent: &AgentName) -> Vec<Arc<Link>> {
         let holders = self.directory.routes_of(agent).holders(agent);
-        let turn = self
-            .finds
-            .turn
-            .fetch_add(1, std::sync::atomic::Ordering::Relaxed);
+        let turn = self.finds.turn.fetch_add(1, Ordering::Relaxed);
         let mut claimants: Vec<_> = holders
             .iter()
             .enumerate()

@@ -18,8 +18,8 @@ pub(in crate::proxy) enum Tried {
     /// A session of the agent here, or a peer that holds one.
     Way {
         way: Way,
-        /// Why it failed; `None` if it led to the target.
-        obstacle: Option<Obstacle>,
+        /// The message of its failure; `None` if its other end has answered for the target.
+        failure: Option<String>,
     },
     /// All other peers were asked whether they hold the agent.
     AskedAll {
@@ -31,52 +31,16 @@ pub(in crate::proxy) enum Tried {
     },
 }
 
-/// Why a way failed.
-#[derive(Debug, Clone)]
-pub(in crate::proxy) struct Obstacle {
-    /// The message for users.
-    pub(in crate::proxy) message: String,
-    /// Whether the way failed, and not the target: its other end did not answer, has no session of the agent, or
-    /// accepts no dials.
-    pub(in crate::proxy) is_of_way: bool,
-}
-
-impl Obstacle {
-    fn of(refusal: &Refusal) -> Self {
-        let is_of_target = match refusal.reason {
-            Reason::BadTarget
-            | Reason::NotAllowed
-            | Reason::Refused
-            | Reason::Unreachable
-            | Reason::ResolveFailed
-            | Reason::Unsupported
-            | Reason::Timeout => refusal.by_other_side,
-            Reason::NoAgent
-            | Reason::Lost
-            | Reason::Draining
-            | Reason::Overloaded
-            | Reason::Internal => false,
-        };
-        Self {
-            message: refusal.message.clone(),
-            is_of_way: !is_of_target,
-        }
-    }
-}
-
 impl Journal {
     pub(super) fn way(&self, way: &Way, refusal: Option<&Refusal>) {
+        let failure = refusal.filter(|refusal| !is_about_target(refusal));
         self.note(Tried::Way {
             way: way.clone(),
-            obstacle: refusal.map(Obstacle::of),
+            failure: failure.map(|refusal| refusal.message.clone()),
         });
     }
 
-    pub(super) fn asked_all(&self, peers: usize, took: Duration, found: bool) {
-        self.note(Tried::AskedAll { peers, took, found });
-    }
-
-    fn note(&self, tried: Tried) {
+    pub(super) fn note(&self, tried: Tried) {
         self.0
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
@@ -89,5 +53,23 @@ impl Journal {
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
             .clone()
+    }
+}
+
+/// Returns `false` if the other end did not answer, has no session of the agent, or accepts no dials.
+fn is_about_target(refusal: &Refusal) -> bool {
+    match refusal.reason {
+        Reason::BadTarget
+        | Reason::NotAllowed
+        | Reason::Refused
+        | Reason::Unreachable
+        | Reason::ResolveFailed
+        | Reason::Unsupported
+        | Reason::Timeout => refusal.by_other_side,
+        Reason::NoAgent
+        | Reason::Lost
+        | Reason::Draining
+        | Reason::Overloaded
+        | Reason::Internal => false,
     }
 }

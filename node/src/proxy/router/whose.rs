@@ -7,7 +7,6 @@ use mesh_proto::refusal::Reason;
 
 use super::{DialRequest, Refusal, Router};
 use crate::denied;
-use crate::hooks::DialInfo;
 
 /// The destination of a dial.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -104,14 +103,5 @@ impl Router {
                 .map_err(|denied| not_allowed(denied.why))?;
         }
         Ok(place)
-    }
-}
-
-/// The description of a dial for the hooks.
-pub(super) fn info(request: &DialRequest) -> DialInfo {
-    DialInfo {
-        agent: request.agent.clone(),
-        target: request.target.clone(),
-        principal: request.principal.clone(),
     }
 }

@@ -6,7 +6,7 @@ use prometheus::core::{Collector, Desc};
 use prometheus::proto::MetricFamily;
 use prometheus::{IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry};
 
-use super::{Resources, TunnelState};
+use super::Resources;
 use crate::metrics::{self, MetricsError};
 
 /// An operation on the store.
@@ -66,12 +66,7 @@ impl Gauges {
         registry: &Registry,
         resources: &Arc<Resources>,
     ) -> Result<(), MetricsError> {
-        registry.register(Box::new(Self::new(Arc::downgrade(resources))?))
-    }
-
-    fn new(resources: Weak<Resources>) -> Result<Self, MetricsError> {
-        Ok(Self {
-            resources,
+        registry.register(Box::new(Self { resources: Arc::downgrade(resources),
             tunnels: IntGaugeVec::new(
                 Opts::new(
                     "mesh_tunnel_resources",
@@ -82,8 +77,7 @@ impl Gauges {
             connected: IntGauge::new(
                 "mesh_store_connected",
                 "1 while what is known of the store of tunnels is up to date, 0 while it cannot be read.",
-            )?,
-        })
+            )?, }))
     }
 }
 
@@ -96,9 +90,9 @@ impl Collector for Gauges {
         let Some(resources) = self.resources.upgrade() else {
             return Vec::new();
         };
-        for (state, count) in TunnelState::NAMES.iter().zip(resources.count_states()) {
+        for (state, count) in resources.by_state() {
             let count = i64::try_from(count).unwrap_or(i64::MAX);
-            self.tunnels.with_label_values(&[*state]).set(count);
+            self.tunnels.with_label_values(&[&state]).set(count);
         }
         self.connected.set(i64::from(resources.is_up_to_date()));
         [self.tunnels.collect(), self.connected.collect()].concat()

@@ -52,7 +52,7 @@ impl PoolSpec {
 }
 
 /// The status of a tunnel, as reported.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct PoolStatus(Mutex<Snapshot>);
 
 #[derive(Debug, Default)]
@@ -64,10 +64,6 @@ struct Snapshot {
 }
 
 impl PoolStatus {
-    pub(super) fn new() -> Self {
-        Self(Mutex::default())
-    }
-
     fn lock(&self) -> MutexGuard<'_, Snapshot> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -171,16 +167,11 @@ pub(super) async fn run(
             break;
         };
         keeper.keep(spec);
-        let Keeper {
-            current,
-            former,
-            connected_since,
-            leaving,
-            ..
-        } = &mut keeper;
         let moved = async {
-            match (&current, &former) {
-                (Some((_, pool)), Some(_)) => wait_until_ready(pool, connected_since).await,
+            match (&keeper.current, &keeper.former) {
+                (Some((_, pool)), Some(_)) => {
+                    wait_until_ready(pool, &mut keeper.connected_since).await
+                }
                 _ => std::future::pending().await,
             }
         };
@@ -193,22 +184,14 @@ pub(super) async fn run(
                 keeper.configure();
                 false
             }
-            () = leaving.reap() => false,
+            () = keeper.leaving.reap() => false,
             () = moved => true,
         };
         if has_moved && let Some(former) = keeper.former.take() {
             keeper.leave(former);
         }
     }
-    for pool in [
-        keeper.current.take().map(|(_, pool)| pool),
-        keeper.former.take(),
-    ]
-    .into_iter()
-    .flatten()
-    {
-        keeper.leave(pool);
-    }
+    keeper.leave_all(keeper.drain_until());
     keeper.leaving.join_all().await;
 }
 
@@ -230,8 +213,7 @@ impl Keeper {
     /// Applies a changed config of the proxy to the pools.
     fn configure(&self) {
         let common = self.common();
-        let current = self.current.iter().map(|(_, pool)| pool);
-        for pool in current.chain(&self.former) {
+        for pool in self.pools() {
             pool.configure(common.clone());
         }
     }
@@ -250,45 +232,25 @@ impl Keeper {
 
     /// Replaces the pool if the spec has changed, or closes all pools if the other cluster is not trusted.
     fn keep(&mut self, spec: PoolSpec) {
-        if let Some(why) = self.blocked_reason() {
-            // Closes the connections with the reason first, so that the other side receives it.
-            for pool in self
-                .current
-                .iter()
-                .map(|(_, pool)| pool)
-                .chain(&self.former)
-            {
-                pool.judge();
-            }
-            let pools = [
-                self.current.take().map(|(_, pool)| pool),
-                self.former.take(),
-            ];
-            for pool in pools.into_iter().flatten() {
-                self.leaving.spawn(pool.leave(Instant::now()));
-            }
+        let blocked = self.blocked_reason();
+        // Closes untrusted connections first, so that the other side receives the reason.
+        for pool in self.pools() {
+            pool.judge();
+        }
+        if let Some(why) = blocked {
+            self.leave_all(Instant::now());
             self.status.block(why);
             return;
-        }
-        for pool in self
-            .current
-            .iter()
-            .map(|(_, pool)| pool)
-            .chain(&self.former)
-        {
-            pool.judge();
         }
         if self.current.as_ref().is_none_or(|(now, _)| *now != spec) {
             if let Some((_, before)) = self.current.take() {
                 // Of two pools to be closed, the one with connections serves until the new one is ready.
-                let goes = if before.look().report().0.held > 0 {
+                let surplus = if self.former.is_none() || before.look().report().0.held > 0 {
                     self.former.replace(before)
-                } else if self.former.is_some() {
-                    Some(before)
                 } else {
-                    self.former.replace(before)
+                    Some(before)
                 };
-                if let Some(pool) = goes {
+                if let Some(pool) = surplus {
                     self.leave(pool);
                 }
             }
@@ -336,14 +298,26 @@ impl Keeper {
         )
     }
 
-    /// Closes a pool gracefully, within the drain deadline.
-    fn leave(&mut self, pool: TunnelPool) {
+    fn pools(&self) -> impl Iterator<Item = &TunnelPool> {
+        let current = self.current.iter().map(|(_, pool)| pool);
+        current.chain(&self.former)
+    }
+
+    /// The deadline for the streams of a pool that closes now.
+    fn drain_until(&self) -> Instant {
         let own = Instant::now() + self.context.settings.config().common.drain_deadline;
-        let until = self
-            .context
-            .lifecycle
-            .drain_until()
-            .map_or(own, |all| all.min(own));
-        self.leaving.spawn(pool.leave(until));
+        own.min(self.context.lifecycle.drain_until().unwrap_or(own))
+    }
+
+    /// Closes a pool gracefully.
+    fn leave(&mut self, pool: TunnelPool) {
+        self.leaving.spawn(pool.leave(self.drain_until()));
+    }
+
+    fn leave_all(&mut self, until: Instant) {
+        let current = self.current.take().map(|(_, pool)| pool);
+        for pool in current.into_iter().chain(self.former.take()) {
+            self.leaving.spawn(pool.leave(until));
+        }
     }
 }

@@ -3,7 +3,6 @@
 //! | file | contents |
 //! |---|---|
 //! | `resources.rs` | the known tunnel resources, and the reports about them |
-//! | `watch.rs` | keeps them up to date |
 //! | `change.rs` | creates, changes and deletes tunnel resources |
 //! | `gauges.rs` | metrics |
 //! | `pools.rs` | the tunnels of this proxy, each with a pool of connections |
@@ -27,7 +26,6 @@ mod gauges;
 mod keep;
 mod pools;
 mod resources;
-mod watch;
 
 use std::fmt;
 
@@ -40,7 +38,6 @@ pub(super) use self::keep::TunnelContext;
 #[doc(hidden)]
 pub use self::pools::Tunnels;
 pub(crate) use self::resources::Resources;
-pub(super) use self::watch::run;
 
 /// Keeps the connections to other clusters.
 pub trait TunnelRunner: Send + Sync + fmt::Debug + 'static {

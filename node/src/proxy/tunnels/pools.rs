@@ -106,7 +106,7 @@ impl Tunnels {
                 }
                 tracing::info!(%cluster, addresses = spec.addresses.join(","), connections = spec.connections, "keeping a tunnel");
                 let (keeper, specs) = watch::channel(Some(spec));
-                let status = Arc::new(PoolStatus::new());
+                let status = Arc::new(PoolStatus::default());
                 self.lock().insert(cluster.clone(), status.clone());
                 tasks.spawn(keep::run(context.clone(), cluster.clone(), specs, status));
                 keepers.insert(cluster, keeper);

@@ -7,6 +7,7 @@ use std::time::Duration;
 use mesh_proto::name::Cluster;
 use mesh_proto::tunnel::{KEY_PREFIX, Tunnel};
 use prometheus::Registry;
+use rand::rngs::StdRng;
 use tokio::time::Instant;
 
 use super::gauges::{Errors, Gauges, Operation};
@@ -15,7 +16,7 @@ use crate::changes::Changes;
 use crate::clock::WallClock;
 use crate::metrics::MetricsError;
 use crate::report::{Problem, ProblemKind, StoreReport, TunnelReport, Tunnels};
-use crate::store::{Change, Freshness, Revision, Store, StoreError, Update};
+use crate::store::{Change, Freshness, Revision, Store, StoreError, Update, Watched};
 
 /// The maximum number of invalid or failing tunnels among the problems of a proxy.
 const PROBLEMS_MAX: usize = 20;
@@ -39,8 +40,8 @@ pub(crate) struct Resources {
     runner: OnceLock<Arc<dyn TunnelRunner>>,
     view: Mutex<View>,
     /// Notified when the view has changed.
-    pub(super) changes: Changes,
-    pub(super) errors: Errors,
+    changes: Changes,
+    errors: Errors,
 }
 
 /// The known contents of the store.
@@ -113,8 +114,20 @@ impl Resources {
         self.store_name.as_deref().unwrap_or("of the application")
     }
 
+    /// Watches the store until the task is dropped. While the store cannot be read, the task retries, and
+    /// the resources stay as they are.
+    pub(in crate::proxy) async fn watch(self: Arc<Self>, randomness: StdRng) {
+        let errors = self.errors.clone();
+        let mut watched = Watched::new(self.store.clone(), KEY_PREFIX, randomness)
+            .on_failure(move |_| errors.count(Operation::Watch));
+        loop {
+            let update = watched.next().await;
+            self.apply_update(&update);
+        }
+    }
+
     /// Applies an update of the store, and passes changed tunnels to the runner.
-    pub(super) fn apply_update(&self, update: &Update) {
+    fn apply_update(&self, update: &Update) {
         let wanted = {
             let mut view = self.view();
             let first = !view.is_known && update.freshness == Freshness::UpToDate;
@@ -180,41 +193,26 @@ impl Resources {
     }
 
     fn log_freshness(&self, before: &Freshness, now: &Freshness) {
-        let store_name = self.store_name();
-        match (before, now) {
-            (_, Freshness::Stale { error: None, .. })
-            | (Freshness::UpToDate, Freshness::UpToDate) => {}
-            (
-                Freshness::Stale {
-                    error: Some(_),
-                    since,
-                },
-                Freshness::UpToDate,
-            ) => {
-                tracing::info!(store = store_name, outage = ?since.elapsed(), "the store of tunnels can be read again");
+        let store = self.store_name();
+        let outage = match before {
+            Freshness::Stale { since, error } => error.is_some().then(|| since.elapsed()),
+            Freshness::UpToDate => None,
+        };
+        match (now, outage) {
+            (Freshness::Stale { error, .. }, _) => match error {
+                Some(error) if outage.is_some() => {
+                    tracing::debug!(store, %error, "the store of tunnels fails with another error");
+                }
+                Some(error) => {
+                    tracing::warn!(store, %error, "the store of tunnels cannot be read: tunnels stay as they are; retrying");
+                }
+                None => {}
+            },
+            (Freshness::UpToDate, Some(outage)) => {
+                tracing::info!(store, ?outage, "the store of tunnels can be read again");
             }
-            (Freshness::Stale { error: None, .. }, Freshness::UpToDate) => {
-                tracing::debug!(store = store_name, "read the store of tunnels");
-            }
-            (
-                Freshness::Stale { error: Some(_), .. },
-                Freshness::Stale {
-                    error: Some(error), ..
-                },
-            ) => {
-                tracing::debug!(store = store_name, %error, "the store of tunnels fails with another error");
-            }
-            (
-                _,
-                Freshness::Stale {
-                    error: Some(error), ..
-                },
-            ) => {
-                tracing::warn!(
-                    store = store_name, %error,
-                    "the store of tunnels cannot be read: tunnels stay as they are; retrying"
-                );
-            }
+            (Freshness::UpToDate, None) if before == now => {}
+            (Freshness::UpToDate, None) => tracing::debug!(store, "read the store of tunnels"),
         }
     }
 
@@ -222,11 +220,7 @@ impl Resources {
     pub(super) async fn wait_for(&self, is_so: impl Fn() -> bool) {
         let mut changes = self.changes.watch();
         let waited = async {
-            loop {
-                changes.mark_unchanged();
-                if is_so() {
-                    return;
-                }
+            while !is_so() {
                 changes.changed().await;
             }
         };
@@ -272,31 +266,19 @@ impl Resources {
         })
     }
 
-    /// Returns the number of tunnels in each state, in the order of [`TunnelState::NAMES`].
-    pub(super) fn count_states(&self) -> [usize; 4] {
+    /// Returns the number of tunnels in each state.
+    pub(crate) fn by_state(&self) -> BTreeMap<String, usize> {
         let states = self.states();
         let view = self.view();
-        let mut counts = [0; 4];
-        let mut count = |name: &str| {
-            if let Some(at) = TunnelState::NAMES.iter().position(|known| *known == name) {
-                counts[at] += 1;
-            }
-        };
+        let mut counts = BTreeMap::from(TunnelState::NAMES.map(|name| (name.to_owned(), 0)));
         let kept = view.tunnels.keys();
         // A tunnel that stays as it was, although the stored value is invalid now, counts only as invalid.
         for cluster in kept.filter(|cluster| !view.invalid.contains_key(&Tunnel::key(cluster))) {
-            count(states.get(cluster).unwrap_or(&UNREPORTED).as_str());
+            let state = states.get(cluster).unwrap_or(&UNREPORTED);
+            *counts.entry(state.as_str().to_owned()).or_default() += 1;
         }
-        for _ in view.invalid.keys() {
-            count(INVALID);
-        }
+        counts.insert(INVALID.to_owned(), view.invalid.len());
         counts
-    }
-
-    /// Returns the number of tunnels by state.
-    pub(crate) fn by_state(&self) -> BTreeMap<String, usize> {
-        let names = TunnelState::NAMES.iter().map(|name| (*name).to_owned());
-        names.zip(self.count_states()).collect()
     }
 
     /// Returns the state of the store.

@@ -84,9 +84,8 @@ pub(super) struct ResponseBody {
 #[derive(Debug)]
 enum Inner {
     Target(Incoming),
+    /// `None` after the end of any body, and in the response to a HEAD request.
     Text(Option<Bytes>),
-    /// The response to a HEAD request has no body.
-    None,
 }
 
 impl ResponseBody {
@@ -97,8 +96,7 @@ impl ResponseBody {
 
     /// Returns the body of a response by this proxy.
     pub(super) fn text(text: Option<String>, access: Arc<Access>) -> Self {
-        let inner = text.map_or(Inner::None, |text| Inner::Text(Some(text.into())));
-        Self::new(inner, access)
+        Self::new(Inner::Text(text.map(Bytes::from)), access)
     }
 
     fn new(inner: Inner, access: Arc<Access>) -> Self {
@@ -126,11 +124,10 @@ impl Body for ResponseBody {
         let frame = match &mut this.inner {
             Inner::Target(inner) => ready!(Pin::new(inner).poll_frame(cx)),
             Inner::Text(text) => text.take().map(|text| Ok(Frame::data(text))),
-            Inner::None => None,
         };
         match &frame {
             None => {
-                this.inner = Inner::None;
+                this.inner = Inner::Text(None);
                 this.note_end();
             }
             Some(Ok(frame)) => {
@@ -138,7 +135,7 @@ impl Body for ResponseBody {
                     this.access.add_sent(data.len() as u64);
                 }
                 if frame.is_trailers() {
-                    this.inner = Inner::None;
+                    this.inner = Inner::Text(None);
                 }
                 this.note_end();
             }
@@ -156,7 +153,6 @@ impl Body for ResponseBody {
         match &self.inner {
             Inner::Target(inner) => inner.is_end_stream(),
             Inner::Text(text) => text.is_none(),
-            Inner::None => true,
         }
     }
 
@@ -166,7 +162,6 @@ impl Body for ResponseBody {
             Inner::Text(text) => {
                 SizeHint::with_exact(text.as_ref().map_or(0, |text| text.len() as u64))
             }
-            Inner::None => SizeHint::with_exact(0),
         }
     }
 }

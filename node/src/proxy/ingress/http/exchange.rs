@@ -129,13 +129,15 @@ impl Server {
         } = self.admit(connection, &mut request, access)?;
         let user_upgrade = hyper::upgrade::on(&mut request);
         let (parts, body) = request.into_parts();
-        let Head { request, wanted } = self.head(
+        let version = parts.version;
+        let (request, wants_upgrade) = self.head(
             connection,
             parts,
             &path,
             host.as_ref(),
             body.is_end_stream(),
         );
+        let user_upgrade = wants_upgrade.then_some(user_upgrade);
         let key = PoolKey {
             agent: path.agent.clone(),
             target: path.target.clone(),
@@ -147,21 +149,13 @@ impl Server {
         // available again.
         let is_repeatable = body.is_end_stream() && request.method().is_idempotent();
         let body = RequestBody::new(Some(body), access.clone());
-        let own = (wanted.version < Version::HTTP_2).then_some(&connection.own);
+        let own = (version < Version::HTTP_2).then_some(&connection.own);
         let response = self
             .upstream
             .send(key, request.map(|()| body), is_repeatable, own, access)
             .await
             .map_err(|error| failure(&error, &path))?;
-        finish(
-            connection,
-            response,
-            &path,
-            access,
-            user_upgrade,
-            wanted.upgrade,
-            wanted.version,
-        )
+        finish(connection, response, &path, access, user_upgrade, version)
     }
 
     /// Checks whether a request can be served, and authenticates the user. The result does not
@@ -213,7 +207,7 @@ impl Server {
         })
     }
 
-    /// Builds the head of the request to the target.
+    /// Builds the head of the request to the target. Also returns whether it requests an upgrade.
     fn head(
         &self,
         connection: &UserConnection,
@@ -221,7 +215,7 @@ impl Server {
         path: &UserPath,
         host: Option<&HeaderValue>,
         bodyless: bool,
-    ) -> Head {
+    ) -> (Request<()>, bool) {
         let upgrade = headers::wanted_upgrade(&user.headers, user.version);
         let arrival = Arrival {
             peer: connection.peer.map(|peer| peer.ip()),
@@ -236,31 +230,13 @@ impl Server {
             prefix: &path.prefix,
         };
         let target_host = headers::host_of(&path.target, path.scheme);
-        let wanted = Wanted {
-            upgrade: upgrade.is_some(),
-            version: user.version,
-        };
+        let wants_upgrade = upgrade.is_some();
         headers::to_target(&mut user.headers, &arrival, target_host, upgrade, !bodyless);
-        let uri = Uri::from(path.rest.clone());
-        let mut request = Request::new(());
-        *request.method_mut() = user.method;
-        *request.uri_mut() = uri;
-        *request.headers_mut() = user.headers;
-        // The extensions contain the original case of header names.
-        *request.extensions_mut() = user.extensions;
-        Head { request, wanted }
+        user.uri = Uri::from(path.rest.clone());
+        user.version = Version::HTTP_11;
+        // The extensions stay, because they contain the original case of header names.
+        (Request::from_parts(user, ()), wants_upgrade)
     }
-}
-
-struct Head {
-    request: Request<()>,
-    wanted: Wanted,
-}
-
-/// Properties of the user's request that affect the response.
-struct Wanted {
-    upgrade: bool,
-    version: Version,
 }
 
 /// Converts the target's response to the response for the user.
@@ -269,18 +245,17 @@ fn finish(
     mut response: Response<Incoming>,
     path: &UserPath,
     access: &Arc<Access>,
-    user: OnUpgrade,
-    wants_upgrade: bool,
+    user_upgrade: Option<OnUpgrade>,
     version: Version,
 ) -> Result<Response<Incoming>, Refusal> {
     if response.status() == StatusCode::SWITCHING_PROTOCOLS {
-        if !wants_upgrade {
+        let Some(user) = user_upgrade else {
             let why = format!(
                 "{} answered with an upgrade that was not asked for",
                 path.target
             );
             return Err(Refusal::new(Reason::Unsupported, why));
-        }
+        };
         let target = hyper::upgrade::on(&mut response);
         connection.set_upgrade(Upgrade {
             user,
@@ -309,7 +284,7 @@ fn failure(error: &SendError, path: &UserPath) -> Refusal {
         SendError::Http(error) => error,
     };
     let UserPath { agent, target, .. } = path;
-    if cause::<UserBodyError>(error).is_some() {
+    if causes(error).any(|cause| cause.is::<UserBodyError>()) {
         return Refusal::bad_request("the request's body ended early");
     }
     if is_not_http(error) {
@@ -337,33 +312,23 @@ fn is_not_http(error: &hyper::Error) -> bool {
         || error.is_canceled()
         || error.is_closed()
         || error.is_body_write_aborted()
-        || cause::<std::io::Error>(error).is_some();
+        || causes(error).any(|cause| cause.is::<std::io::Error>());
     error.is_parse() || !broke
 }
 
-/// Returns the first error of type `E` in the chain of causes.
-fn cause<'a, E: Error + 'static>(error: &'a (dyn Error + 'static)) -> Option<&'a E> {
-    let mut next = Some(error);
-    while let Some(error) = next {
-        if let Some(found) = error.downcast_ref() {
-            return Some(found);
-        }
-        next = error.source();
-    }
-    None
+/// Returns the error and its causes.
+fn causes<'a>(error: &'a (dyn Error + 'static)) -> impl Iterator<Item = &'a (dyn Error + 'static)> {
+    std::iter::successors(Some(error), |&error| error.source())
 }
 
 /// Formats an error with its causes on one line.
 fn chain(error: &(dyn Error + 'static)) -> String {
     let mut text = error.to_string();
-    let mut next = error.source();
-    while let Some(error) = next {
-        let cause = error.to_string();
+    for cause in causes(error).skip(1).map(ToString::to_string) {
         if !text.contains(&cause) {
             text.push_str(": ");
             text.push_str(&cause);
         }
-        next = error.source();
     }
     text
 }

@@ -49,18 +49,15 @@ impl Upgrade {
         // hyper may have read beyond the heads. These bytes are forwarded first.
         socket.after_upgrade(user.read_buf, target.read_buf);
         match target.io.into_inner().transport {
-            Transport::Plain(Stream::Tunnel(tunnel)) => forward::socket(Box::new(socket), tunnel)
-                .await
-                .map_err(io::Error::other),
-            Transport::Plain(Stream::Direct(target)) => {
-                forward::sockets(Box::new(socket), Box::new(target))
-                    .await
-                    .map_err(io::Error::other)
+            Transport::Plain(Stream::Tunnel(tunnel)) => {
+                forward::socket(Box::new(socket), tunnel).await
             }
-            Transport::Tls(target) => forward::sockets(Box::new(socket), target)
-                .await
-                .map_err(io::Error::other),
+            Transport::Plain(Stream::Direct(target)) => {
+                forward::sockets(Box::new(socket), Box::new(target)).await
+            }
+            Transport::Tls(target) => forward::sockets(Box::new(socket), target).await,
         }
+        .map_err(io::Error::other)
     }
 }
 

@@ -362,26 +362,18 @@ impl Upstream {
         if scheme == Scheme::Http {
             return Ok(UpstreamIo::new(Transport::Plain(tunnel)));
         }
-        let refused = |reason, message| DialError {
-            agent: request.agent.clone(),
-            target: request.target.clone(),
-            reason,
-            message,
-            by_other_cluster: false,
-            trace: request.trace,
-        };
         let name = target_tls::server_name(&request.target)
-            .map_err(|why| refused(Reason::BadTarget, why))?;
+            .map_err(|why| request.error(Reason::BadTarget, why))?;
         let handshake = TlsConnector::from(self.tls.clone()).connect(name, tunnel);
         match tokio::time::timeout_at(until, handshake).await {
             Ok(Ok(stream)) => Ok(UpstreamIo::new(Transport::Tls(Box::new(stream)))),
-            Ok(Err(error)) => Err(refused(
+            Ok(Err(error)) => Err(request.error(
                 Reason::Unreachable,
                 format!(
                     "TLS with the target failed: {error}; use `http` for a target that speaks plain HTTP; if the system does not trust the certificate, add it or its authority to the ingress's upstream_ca"
                 ),
             )),
-            Err(_) => Err(refused(
+            Err(_) => Err(request.error(
                 Reason::Timeout,
                 format!(
                     "TLS with the target was not established within {:?}; check whether the target is overloaded, or raise proxy.dial_deadline",

@@ -1,0 +1,134 @@
+//! The steps of `node explain`, and how the journal of a dial becomes steps.
+
+use std::time::Duration;
+
+use crate::proxy::router::{Tried, Way};
+use crate::report::{Step, StepState};
+
+/// The remedy for a failed way without a known cause.
+const SILENT: &str = "check the host at its other end and the log there: the process may hang, or the network between may be down";
+
+/// The steps of an explanation.
+#[derive(Debug, Default)]
+pub(super) struct Steps(pub(super) Vec<Step>);
+
+impl Steps {
+    pub(super) fn ok(&mut self, step: &str, found: impl Into<String>) {
+        self.add(step, StepState::Ok, found, None);
+    }
+
+    pub(super) fn add(
+        &mut self,
+        step: &str,
+        state: StepState,
+        found: impl Into<String>,
+        remedy: Option<String>,
+    ) {
+        self.0.push(Step {
+            step: step.to_owned(),
+            state,
+            found: found.into(),
+            remedy,
+            seconds: None,
+        });
+    }
+
+    /// Adds a step from a message, which usually has the remedy after a semicolon.
+    pub(super) fn add_message(&mut self, step: &str, state: StepState, message: &str) {
+        let (found, remedy) = match message.split_once("; ") {
+            Some((found, remedy)) => (found, Some(remedy.to_owned())),
+            None => (message, None),
+        };
+        self.add(step, state, found, remedy);
+    }
+
+    pub(super) fn took(&mut self, time: Duration) {
+        if let Some(last) = self.0.last_mut() {
+            last.seconds = Some(time.as_secs_f64());
+        }
+    }
+}
+
+/// How far a dial has come.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Progress {
+    /// There was no way to try.
+    NoWay,
+    /// All ways failed.
+    Failed,
+    /// A node has answered for the target.
+    Answered,
+}
+
+/// Reports the ways that were tried.
+pub(super) fn explain_ways(steps: &mut Steps, tried: &[Tried]) -> Progress {
+    let mut progress = Progress::NoWay;
+    // The step of the last failed way.
+    let mut last_failure = None;
+    for tried in tried {
+        match tried {
+            Tried::AskedAll { peers: 0, .. } => {}
+            Tried::AskedAll { peers, took, found } => {
+                let answer = if *found {
+                    "one holds it"
+                } else {
+                    "none holds it"
+                };
+                steps.ok(
+                    "route",
+                    format!("asked the other proxies ({peers}): {answer}"),
+                );
+                steps.took(*took);
+            }
+            Tried::Way { way, failure } => {
+                let step = match way {
+                    Way::Session(_) => "session",
+                    Way::Peer(_) => "peer",
+                };
+                match failure {
+                    None => {
+                        progress = Progress::Answered;
+                        steps.ok(step, described(way));
+                    }
+                    Some(message) => {
+                        if progress == Progress::NoWay {
+                            progress = Progress::Failed;
+                        }
+                        steps.add_message(step, StepState::Warning, message);
+                        if let Some(step) = steps.0.last_mut() {
+                            step.remedy.get_or_insert_with(|| SILENT.to_owned());
+                        }
+                        last_failure = Some(steps.0.len() - 1);
+                    }
+                }
+                steps.took(way.rtt());
+            }
+        }
+    }
+    if progress == Progress::Failed
+        && let Some(step) = last_failure.and_then(|index| steps.0.get_mut(index))
+    {
+        step.state = StepState::Blocked;
+    }
+    progress
+}
+
+fn described(way: &Way) -> String {
+    match way {
+        Way::Session(session) => {
+            let whose = match &session.proxy {
+                Some(proxy) => format!("{proxy} of {}", session.agent),
+                None => session.agent.to_string(),
+            };
+            format!(
+                "{whose} is connected here from {}, version {}",
+                session.remote, session.version
+            )
+        }
+        Way::Peer(link) => format!(
+            "{} at {} has passed it on",
+            link.name,
+            link.connection.remote_address()
+        ),
+    }
+}
