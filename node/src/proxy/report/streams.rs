@@ -74,6 +74,7 @@ impl Observer {
             }
         }
         found.sort_by_key(|(key, id, _)| (*key, *id));
+        found.truncate(limit);
         Ok(Streams {
             open,
             fitting,

@@ -584,3 +584,27 @@ async fn large_bodies_are_forwarded_completely() {
     connection.await.unwrap().unwrap();
     mesh.stop().await;
 }
+
+#[tokio::test]
+async fn the_list_of_open_streams_keeps_its_limit() {
+    let mesh = Mesh::start().await;
+    let target = Target::start(|mut stream, _| async move {
+        let _ = read_all(&mut stream).await;
+    })
+    .await;
+    let dialer = mesh.proxy.dialer("a1").unwrap();
+    let mut open = Vec::new();
+    for _ in 0..3 {
+        open.push(dialer.dial(&target.addr.to_string()).await.unwrap());
+    }
+    for (limit, listed) in [(Some(2), 2), (Some(4), 3), (None, 3)] {
+        let query = crate::report::StreamsAsk {
+            limit,
+            ..Default::default()
+        };
+        let report = mesh.proxy.observer().streams(&query).unwrap();
+        assert_eq!((report.fitting, report.streams.len()), (3, listed));
+    }
+    drop(open);
+    mesh.stop().await;
+}
