@@ -268,7 +268,7 @@ pub async fn build_with(config: NodeConfig, parts: Parts) -> Result<Bound, Build
             config_text: config_text.clone(),
         });
         if let Role::Proxy(proxy) = &role {
-            proxy.administer_by(api.clone());
+            proxy.set_admin_routes(api.clone());
         }
         routes = api.merge(page);
     }

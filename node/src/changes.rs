@@ -11,11 +11,11 @@ use tokio::sync::Notify;
 /// Counts changes and notifies watchers.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Changes {
-    shared: Arc<Shared>,
+    counter: Arc<ChangeCounter>,
 }
 
 #[derive(Debug, Default)]
-struct Shared {
+struct ChangeCounter {
     version: AtomicU64,
     notify: Notify,
 }
@@ -23,27 +23,27 @@ struct Shared {
 /// Waits for changes that it has not seen.
 #[derive(Debug)]
 pub(crate) struct Watcher {
-    shared: Arc<Shared>,
+    counter: Arc<ChangeCounter>,
     seen: u64,
 }
 
 impl Changes {
     /// Counts a change and wakes all watchers.
     pub(crate) fn notify(&self) {
-        self.shared.version.fetch_add(1, Ordering::AcqRel);
-        self.shared.notify.notify_waiters();
+        self.counter.version.fetch_add(1, Ordering::AcqRel);
+        self.counter.notify.notify_waiters();
     }
 
     /// Returns the number of changes so far.
     pub(crate) fn version(&self) -> u64 {
-        self.shared.version.load(Ordering::Acquire)
+        self.counter.version.load(Ordering::Acquire)
     }
 
     /// Returns a watcher of later changes.
     pub(crate) fn watch(&self) -> Watcher {
         Watcher {
-            shared: self.shared.clone(),
-            seen: self.shared.version.load(Ordering::Acquire),
+            counter: self.counter.clone(),
+            seen: self.counter.version.load(Ordering::Acquire),
         }
     }
 }
@@ -51,16 +51,16 @@ impl Changes {
 impl Watcher {
     /// Marks all changes so far as seen.
     pub(crate) fn mark_unchanged(&mut self) {
-        self.seen = self.shared.version.load(Ordering::Acquire);
+        self.seen = self.counter.version.load(Ordering::Acquire);
     }
 
     /// Completes when there is an unseen change, and marks it as seen. Cancel-safe.
     pub(crate) async fn changed(&mut self) {
         loop {
-            let mut notified = std::pin::pin!(self.shared.notify.notified());
+            let mut notified = std::pin::pin!(self.counter.notify.notified());
             // Registers before the version is read, so that no change is missed.
             notified.as_mut().enable();
-            let version = self.shared.version.load(Ordering::Acquire);
+            let version = self.counter.version.load(Ordering::Acquire);
             if version != self.seen {
                 self.seen = version;
                 return;

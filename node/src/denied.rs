@@ -11,7 +11,7 @@ use crate::quic::{Connection, identity};
 ///
 /// # Errors
 /// Returns the reason, for both sides to read.
-pub(crate) fn judge(common: &CommonConfig, who: &Identity) -> Result<(), String> {
+pub(crate) fn check(common: &CommonConfig, who: &Identity) -> Result<(), String> {
     if common.denied.contains(who) {
         return Err(format!(
             "{who} is denied by {} (tls.deny in its config)",
@@ -21,11 +21,11 @@ pub(crate) fn judge(common: &CommonConfig, who: &Identity) -> Result<(), String>
     Ok(())
 }
 
-/// Like [`judge`], for the peer of a connection.
+/// Like [`check`], for the peer of a connection.
 ///
 /// # Errors
 /// Returns the reason, for both sides to read.
-pub(crate) fn judge_connection(
+pub(crate) fn check_connection(
     common: &CommonConfig,
     connection: &Connection,
 ) -> Result<(), String> {
@@ -33,16 +33,16 @@ pub(crate) fn judge_connection(
         return Ok(());
     }
     match identity::identity(connection) {
-        Ok(who) => judge(common, &who),
+        Ok(who) => check(common, &who),
         Err(error) => Err(error.to_string()),
     }
 }
 
-/// Like [`judge`], for the principal of a request that another node forwards.
+/// Like [`check`], for the principal of a request that another node forwards.
 ///
 /// # Errors
 /// Returns the reason, for both sides to read.
-pub(crate) fn judge_principal(common: &CommonConfig, who: &Principal) -> Result<(), String> {
+pub(crate) fn check_principal(common: &CommonConfig, who: &Principal) -> Result<(), String> {
     if common.denied.is_empty() {
         return Ok(());
     }
@@ -57,5 +57,5 @@ pub(crate) fn judge_principal(common: &CommonConfig, who: &Principal) -> Result<
         kind,
         name: name.clone(),
     };
-    judge(common, &who)
+    check(common, &who)
 }

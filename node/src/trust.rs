@@ -93,12 +93,12 @@ impl Trust {
     }
 
     /// Returns whether a cluster is trusted.
-    pub(crate) fn knows(&self, cluster: &Cluster) -> bool {
+    pub(crate) fn contains(&self, cluster: &Cluster) -> bool {
         self.now().contains_key(cluster)
     }
 
     /// Returns whether any cluster is trusted.
-    pub(crate) fn knows_any(&self) -> bool {
+    pub(crate) fn contains_any(&self) -> bool {
         !self.now().is_empty()
     }
 
@@ -112,7 +112,7 @@ impl Trust {
     ///
     /// # Errors
     /// Returns the reason, for both sides to read.
-    pub(crate) fn judge(
+    pub(crate) fn verify(
         &self,
         cluster: &Cluster,
         connection: &crate::quic::Connection,
@@ -129,11 +129,11 @@ impl Trust {
         let (Some(chain), Some(now)) = (chain, self.clock.provider().current_time()) else {
             return Err("its certificate, or the time, is not available".to_owned());
         };
-        let judged = match side {
+        let verified = match side {
             Side::Client => authority.judge_client(&chain, now),
             Side::Server => authority.judge_server(&chain, now),
         };
-        judged.map_err(|error| {
+        verified.map_err(|error| {
             format!("the authority of the cluster {cluster} that is trusted here now does not vouch for it: {error}")
         })
     }

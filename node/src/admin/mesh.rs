@@ -9,7 +9,7 @@ use utoipa_axum::routes;
 
 use super::error::{ApiResult, ErrorResponse, bad_request};
 use super::state::{Api, Endpoints};
-use crate::proxy::{Caller, ExplainAsk};
+use crate::proxy::{Caller, ExplainQuery};
 use crate::report::{ExplainRequest, Explanation, Peer, Route, Streams, StreamsQuery};
 
 pub(super) fn endpoints() -> Endpoints {
@@ -67,7 +67,7 @@ async fn explain(
 ) -> ApiResult<Json<Explanation>> {
     let proxy = api.proxy()?;
     let Json(request) = request?;
-    let mut dial = ExplainAsk::try_from(&request).map_err(bad_request)?;
+    let mut dial = ExplainQuery::try_from(&request).map_err(bad_request)?;
     // The target is really dialled, so only callers with the right `admin` may choose another principal.
     if let Caller::Remote(user) = &caller {
         let principal = dial.principal.get_or_insert_with(|| user.clone());

@@ -34,7 +34,7 @@ pub(super) fn endpoints() -> Endpoints {
 )]
 async fn list(api: Api) -> ApiResult<Json<Tunnels>> {
     let tunnels = tunnels(&api)?;
-    tunnels.asked().await;
+    tunnels.first_response().await;
     Ok(Json(tunnels.report()))
 }
 

@@ -204,7 +204,7 @@ impl<'a> PendingSession<'a> {
         let connecting = connector.start(&endpoint, proxy).map_err(failed)?;
         let failed = match timeout_at(until, connecting.established()).await {
             Ok(Ok(connection)) => {
-                let Err(why) = denied::judge_connection(&context.config().common, &connection)
+                let Err(why) = denied::check_connection(&context.config().common, &connection)
                 else {
                     return Ok(Self {
                         connector,

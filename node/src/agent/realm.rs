@@ -42,6 +42,6 @@ impl Other {
     /// # Errors
     /// Returns the reason.
     pub(crate) fn judge(&self, connection: &Connection) -> Result<(), String> {
-        self.trust.judge(&self.cluster, connection, Side::Server)
+        self.trust.verify(&self.cluster, connection, Side::Server)
     }
 }

@@ -177,7 +177,7 @@ impl Session<'_> {
     /// may not be allowed any more.
     async fn apply_config(&mut self, reloaded: bool) -> Result<(), ControlError> {
         let (config, quic) = (self.context.config(), &self.connection.quic);
-        if let Err(why) = denied::judge_connection(&config.common, quic) {
+        if let Err(why) = denied::check_connection(&config.common, quic) {
             tracing::warn!(remote = %quic.remote_address(), why, "ending a connection to a proxy");
             quic.close(CloseCode::Untrusted.code().into(), why.as_bytes());
         }

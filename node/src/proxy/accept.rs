@@ -125,7 +125,7 @@ impl QuicAcceptor {
                 return;
             }
         };
-        if let Err(why) = denied::judge(&self.settings.config().common, &identity) {
+        if let Err(why) = denied::check(&self.settings.config().common, &identity) {
             self.metrics.refused(HandshakeRefusal::Denied);
             tracing::warn!(%remote, reason = HandshakeRefusal::Denied.as_str(), why, "refused a connection");
             connection.close(CloseCode::Untrusted.code().into(), why.as_bytes());
@@ -139,10 +139,10 @@ impl QuicAcceptor {
         let Some(_slot) = self.admission.enter(&identity, own) else {
             self.metrics.refused(HandshakeRefusal::Overloaded);
             tracing::warn!(
-            %remote, %identity, connections = self.admission.per_identity_max,
-            "refused a connection: its identity has reached quic.connections_per_identity; check \
-             whether a client reconnects in a loop, or many processes share one certificate"
-                );
+                %remote, %identity, connections = self.admission.per_identity_max,
+                "refused a connection: its identity has reached quic.connections_per_identity; check \
+                 whether a client reconnects in a loop, or many processes share one certificate"
+            );
             connection.close(
                 CloseCode::Overloaded.code().into(),
                 b"this identity has too many connections here",

@@ -12,7 +12,7 @@ use mesh_proto::principal::Principal;
 use mesh_proto::refusal::Reason;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use super::router::Inbound;
+use super::router::InboundStream;
 
 /// The client of an admin request. An extension of each request.
 #[derive(Debug, Clone)]
@@ -26,14 +26,14 @@ pub(crate) enum Caller {
 impl fmt::Display for Caller {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Operator(way) => f.write_str(way),
+            Self::Operator(connection) => f.write_str(connection),
             Self::Remote(principal) => principal.fmt(f),
         }
     }
 }
 
 /// The limit from the first byte of the request to the last one of the answer. Operations of the store take less.
-const EXCHANGE_DEADLINE: Duration = Duration::from_secs(60);
+const REQUEST_DEADLINE: Duration = Duration::from_secs(60);
 
 /// The limit for receiving the head of a request.
 const HEAD_DEADLINE: Duration = Duration::from_secs(10);
@@ -41,69 +41,69 @@ const HEAD_DEADLINE: Duration = Duration::from_secs(10);
 /// The size of the read buffer in bytes, which also limits the head.
 const HEAD_BYTES_MAX: usize = 64 << 10;
 
-/// The most concurrent requests. An answer stays in memory until it is read, and its size can grow with the mesh.
-const EXCHANGES_MAX: usize = 32;
+/// The maximum number of concurrent requests. An answer stays in memory until it is read, and its size can grow with the mesh.
+const REQUESTS_MAX: usize = 32;
 
-/// The most concurrent requests of one connection.
-const EXCHANGES_OF_ONE_MAX: usize = 4;
+/// The maximum number of concurrent requests of one connection.
+const CONNECTION_REQUESTS_MAX: usize = 4;
 
 /// The routes of the admin API, if the node has one, and the limit of all requests.
 #[derive(Debug)]
-pub(super) struct Administration {
+pub(super) struct AdminApi {
     pub(super) routes: OnceLock<Router>,
-    exchanges: Arc<Semaphore>,
+    requests: Arc<Semaphore>,
 }
 
-impl Default for Administration {
+impl Default for AdminApi {
     fn default() -> Self {
         Self {
             routes: OnceLock::new(),
-            exchanges: Arc::new(Semaphore::new(EXCHANGES_MAX)),
+            requests: Arc::new(Semaphore::new(REQUESTS_MAX)),
         }
     }
 }
 
 /// The open requests of one connection.
 #[derive(Debug)]
-pub(super) struct Exchanges(Arc<Semaphore>);
+pub(super) struct AdminRequests(Arc<Semaphore>);
 
-impl Default for Exchanges {
+impl Default for AdminRequests {
     fn default() -> Self {
-        Self(Arc::new(Semaphore::new(EXCHANGES_OF_ONE_MAX)))
+        Self(Arc::new(Semaphore::new(CONNECTION_REQUESTS_MAX)))
     }
 }
 
-impl Exchanges {
+impl AdminRequests {
     /// Counts one more request while the permits are held.
-    fn begin(&self, administration: &Administration) -> Result<[OwnedSemaphorePermit; 2], String> {
-        let of_one = self.0.clone().try_acquire_owned().map_err(|_| {
+    fn begin(&self, admin_api: &AdminApi) -> Result<[OwnedSemaphorePermit; 2], String> {
+        let per_connection = self.0.clone().try_acquire_owned().map_err(|_| {
             format!(
-                "this connection has {EXCHANGES_OF_ONE_MAX} requests to the admin API open, which is the maximum: read their answers first"
+                "this connection has {CONNECTION_REQUESTS_MAX} requests to the admin API open, which is the maximum: read their answers first"
             )
         })?;
-        let of_all = administration.exchanges.clone().try_acquire_owned().map_err(|_| {
+        let total = admin_api.requests.clone().try_acquire_owned().map_err(|_| {
             format!(
-                "this proxy answers {EXCHANGES_MAX} requests of users to its admin API already, which is the maximum: try again later"
+                "this proxy answers {REQUESTS_MAX} requests of users to its admin API already, which is the maximum: try again later"
             )
         })?;
-        Ok([of_one, of_all])
+        Ok([per_connection, total])
     }
 }
 
 /// Serves one request. The routes check the user's permission.
 pub(super) async fn serve(
-    administration: &Administration,
+    admin_api: &AdminApi,
     user: &NodeName,
-    exchanges: &Exchanges,
-    inbound: Inbound<'_>,
+    requests: &AdminRequests,
+    inbound: InboundStream<'_>,
 ) {
-    let Some(routes) = administration.routes.get().cloned() else {
+    let Some(routes) = admin_api.routes.get().cloned() else {
         let what = "this proxy is part of an application without an admin API";
         inbound.refuse(Reason::Unsupported, what).await;
         return;
     };
-    let _exchange = match exchanges.begin(administration) {
-        Ok(exchange) => exchange,
+    let _permits = match requests.begin(admin_api) {
+        Ok(permits) => permits,
         Err(why) => {
             tracing::debug!(%user, %why, "a request to the admin API was refused");
             inbound.refuse(Reason::Overloaded, &why).await;
@@ -123,7 +123,7 @@ pub(super) async fn serve(
         .header_read_timeout(HEAD_DEADLINE)
         .max_buf_size(HEAD_BYTES_MAX)
         .serve_connection(io, service);
-    match tokio::time::timeout(EXCHANGE_DEADLINE, served).await {
+    match tokio::time::timeout(REQUEST_DEADLINE, served).await {
         Ok(Ok(())) => {}
         Ok(Err(error)) => tracing::debug!(%user, %error, "a request to the admin API failed"),
         Err(_) => tracing::debug!(%user, "a request to the admin API took too long"),

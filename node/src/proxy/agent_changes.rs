@@ -12,7 +12,7 @@ use tokio::sync::broadcast;
 /// costs a new connection now and then.
 const REVISIONS: usize = 1024;
 
-/// The most changes that a slow subscriber may lag behind.
+/// The maximum number of changes that a slow subscriber may lag behind.
 const CHANGES_MAX: usize = 256;
 
 /// Counts the changes of all agents, and notifies those that hold idle connections.
@@ -45,7 +45,7 @@ impl AgentChanges {
         self.counter(agent).load(Ordering::Acquire)
     }
 
-    /// Records a change of an agent: a new dial may take another way or be refused.
+    /// Records a change of an agent: a new dial may take another path or be refused.
     pub(super) fn notify(&self, agent: &AgentName) {
         self.counter(agent).fetch_add(1, Ordering::AcqRel);
         // Fails when no ingress pools connections.

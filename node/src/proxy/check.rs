@@ -20,7 +20,7 @@ pub(super) fn answer(env: &Environment) -> Result<Vec<u8>, WireError> {
 
 /// Keeps the connection open until the other side closes it, but at most [`DURATION_MAX`].
 pub(super) async fn keep_open(connection: &Connection) {
-    tracing::info!(remote = %connection.remote_address(), "a node has checked the way here");
+    tracing::info!(remote = %connection.remote_address(), "a node has checked its path to this proxy");
     if tokio::time::timeout(DURATION_MAX, connection.closed())
         .await
         .is_err()

@@ -20,8 +20,8 @@ use super::lifecycle::Lifecycle;
 use super::mesh::{Mesh, REFRESH_INTERVAL};
 use super::metrics::HandshakeRefusal;
 use super::router::Router;
-use super::routing::Row;
-use super::session::{Ending, NewSession, Registration, Session};
+use super::routing::RouteGuard;
+use super::session::{DisconnectReason, NewSession, Registration, Session};
 use super::settings::ProxySettings;
 use super::spread::spread_ms;
 use super::{Phase, check, grants};
@@ -65,11 +65,11 @@ enum HelloError {
 }
 
 /// How long changes of the members are collected before agents are notified.
-const COALESCE: Duration = Duration::from_millis(200);
+const COALESCE_INTERVAL: Duration = Duration::from_millis(200);
 
 impl HelloError {
     /// The close code for the agent, and the reason that the metrics count.
-    fn verdict(&self) -> (CloseCode, HandshakeRefusal) {
+    fn classify(&self) -> (CloseCode, HandshakeRefusal) {
         match self {
             Self::Timeout(_) => (CloseCode::HandshakeTimeout, HandshakeRefusal::Timeout),
             // Not counted: the caller handles it first.
@@ -91,14 +91,14 @@ impl HelloError {
     }
 }
 
-struct Control {
+struct ControlStream {
     send: SendStream,
     recv: RecvStream,
     reader: FrameReader,
     /// The members that this agent has received last.
     sent_members: Vec<Member>,
     /// The route that announces the agent to peers.
-    row: Option<Row>,
+    route: Option<RouteGuard>,
 }
 
 /// Serves the connections of agents, and those of the proxies of other clusters.
@@ -125,14 +125,14 @@ impl AgentServer {
             )
         };
         let timeout = self.settings.handshake_timeout();
-        let greeted = tokio::time::timeout(timeout, self.greet(&connection, &agent, identity))
+        let hellos = tokio::time::timeout(timeout, self.greet(&connection, &agent, identity))
             .await
             .unwrap_or(Err(HelloError::Timeout(timeout)));
-        let (control, mut registration) = match greeted {
-            Ok(greeted) => greeted,
+        let (control, mut registration) = match hellos {
+            Ok(hellos) => hellos,
             Err(HelloError::CheckOnly) => return check::keep_open(&connection).await,
             Err(error) => {
-                let (code, refusal) = error.verdict();
+                let (code, refusal) = error.classify();
                 self.env.metrics.refused(refusal);
                 tracing::warn!(
                     %agent, cluster_proxy = proxy.as_ref().map(NodeName::as_str), remote = %connection.remote_address(), %error,
@@ -160,14 +160,14 @@ impl AgentServer {
         }
 
         let mut dials = Tasks::new("dial of an agent");
-        registration.ending = self
-            .converse(&connection, control, &registration, &mut dials)
+        registration.reason = self
+            .serve_session(&connection, control, &registration, &mut dials)
             .await;
-        if let Some((ending, _)) = session.ended() {
-            registration.ending = ending;
+        if let Some((reason, _)) = session.ended() {
+            registration.reason = reason;
         }
-        let ending = registration.ending;
-        if ending == Ending::ProtocolError {
+        let reason = registration.reason;
+        if reason == DisconnectReason::ProtocolError {
             connection.close(
                 CloseCode::ProtocolError.code().into(),
                 b"protocol error on the control stream",
@@ -175,10 +175,10 @@ impl AgentServer {
         }
         self.directory
             .absent
-            .ended(&self.settings.name, &session, ending);
+            .ended(&self.settings.name, &session, reason);
         drop(registration);
         self.directory.changes.notify(&agent);
-        log_disconnect(&session, ending);
+        log_disconnect(&session, reason);
         // Their streams have ended with the connection.
         dials.join_all().await;
     }
@@ -190,7 +190,7 @@ impl AgentServer {
         connection: &Connection,
         agent: &AgentName,
         identity: Identity,
-    ) -> Result<(Control, Registration), HelloError> {
+    ) -> Result<(ControlStream, Registration), HelloError> {
         let (mut send, mut recv) = connection.accept_bi().await?;
         let mut reader = FrameReader::default();
         let Open::Control(open) = reader.next(&mut recv).await? else {
@@ -234,11 +234,11 @@ impl AgentServer {
             && let Err(why) = self
                 .settings
                 .trust
-                .judge(&cluster, connection, Side::Client)
+                .verify(&cluster, connection, Side::Client)
         {
             return Err(HelloError::Untrusted(why));
         }
-        denied::judge(
+        denied::check(
             &self.settings.config().common,
             &registration.session.identity,
         )
@@ -246,11 +246,11 @@ impl AgentServer {
         self.directory.absent.connected(agent);
         // Dials go to the newest session first.
         self.directory.changes.notify(agent);
-        let row = self
+        let route = self
             .directory
             .routes_of(agent)
-            .hold(registration.session.agent.clone(), instance);
-        row.shared().await;
+            .add_route(registration.session.agent.clone(), instance);
+        route.confirmed().await;
         let config = self.settings.config();
         let sent_members = self.mesh.view();
         let mut answer = self.env.hooks.encode(&Answer::Opened(Opened::default()))?;
@@ -269,23 +269,23 @@ impl AgentServer {
         reader.converse();
         let streams = grants::agent_streams(&self.settings.policy(), &config.common.quic, agent);
         transport::admit(connection, &config.common.quic, streams);
-        let control = Control {
+        let control = ControlStream {
             send,
             recv,
             reader,
             sent_members,
-            row: Some(row),
+            route: Some(route),
         };
         Ok((control, registration))
     }
 
-    async fn converse(
+    async fn serve_session(
         &self,
         connection: &Connection,
-        mut control: Control,
+        mut control: ControlStream,
         registration: &Registration,
         dials: &mut Tasks,
-    ) -> Ending {
+    ) -> DisconnectReason {
         let session = &registration.session;
         let mut phase = self.lifecycle.phases();
         let mut is_drain_sent = false;
@@ -308,7 +308,7 @@ impl AgentServer {
                 is_drain_sent = true;
                 let notice = self.lifecycle.draining_frame(Duration::ZERO);
                 if self.send(&mut control.send, &notice).await.is_err() {
-                    return broken(connection);
+                    return write_failure(connection);
                 }
             }
             tokio::select! {
@@ -331,34 +331,34 @@ impl AgentServer {
                         }
                         let accepts_dials = leaving.accepts_dials();
                         session.set_leaving(accepts_dials);
-                        control.row = None;
+                        control.route = None;
                         self.directory.changes.notify(&session.agent);
                         if !accepts_dials && self.send(&mut control.send, &ProxyFrame::Released(Released::default())).await.is_err() {
-                            return broken(connection);
+                            return write_failure(connection);
                         }
                     }
                     Ok(AgentFrame::Hello(_)) => {
-                        tracing::warn!(agent = %session.agent, session = session.id, "the agent said hello twice");
-                        return Ending::ProtocolError;
+                        tracing::warn!(agent = %session.agent, session = session.id, "the agent sent a second hello");
+                        return DisconnectReason::ProtocolError;
                     }
-                    Err(FrameError::Read(ReadError::ConnectionLost(error))) => return Ending::of(&error),
+                    Err(FrameError::Read(ReadError::ConnectionLost(error))) => return DisconnectReason::of(&error),
                     Err(error) => {
                         // A closing connection ends its streams first.
                         if let Some(reason) = connection.close_reason() {
-                            return Ending::of(&reason);
+                            return DisconnectReason::of(&reason);
                         }
                         tracing::warn!(agent = %session.agent, session = session.id, %error, "the agent violated the protocol on its control stream");
-                        return Ending::ProtocolError;
+                        return DisconnectReason::ProtocolError;
                     }
                 },
                 stream = connection.accept_bi() => match stream {
                     Ok((send, recv)) => dials.spawn_until(&self.lifecycle.cut, grants::serve(self.router.clone(), session.agent.clone(), send, recv)),
-                    Err(error) => return Ending::of(&error),
+                    Err(error) => return DisconnectReason::of(&error),
                 },
                 () = dials.reap() => {}
                 () = changes.changed(), if notify_at.is_none() => {
                     // A rollout of proxies causes many changes, which are sent together.
-                    notify_at = Some(Instant::now() + COALESCE);
+                    notify_at = Some(Instant::now() + COALESCE_INTERVAL);
                 }
                 () = tokio::time::sleep_until(notify_at.unwrap_or(refresh)) => {
                     let all = self.mesh.view();
@@ -376,7 +376,7 @@ impl AgentServer {
                         cloned = None;
                     }
                     if self.send(&mut control.send, &self.members(updates)).await.is_err() {
-                        return broken(connection);
+                        return write_failure(connection);
                     }
                 }
                 () = &mut clone_check, if !clones_checked && session.proxy.is_none() => {
@@ -395,7 +395,7 @@ impl AgentServer {
                 changed = phase.changed(), if !is_drain_sent => {
                     // The sender lives as long as the proxy, which then closes the connection.
                     if changed.is_err() {
-                        return Ending::of(&connection.closed().await);
+                        return DisconnectReason::of(&connection.closed().await);
                     }
                 }
             }
@@ -432,44 +432,46 @@ fn changed_members(sent_members: &[Member], all: &[Member]) -> Vec<Member> {
     updates.cloned().collect()
 }
 
-/// The ending after a failed write to the control stream: that of the connection, or a protocol error if only the
+/// The disconnect reason after a failed write to the control stream: that of the connection, or a protocol error if only the
 /// stream was closed.
-fn broken(connection: &Connection) -> Ending {
+fn write_failure(connection: &Connection) -> DisconnectReason {
     connection
         .close_reason()
-        .map_or(Ending::ProtocolError, |reason| Ending::of(&reason))
+        .map_or(DisconnectReason::ProtocolError, |reason| {
+            DisconnectReason::of(&reason)
+        })
 }
 
-fn log_disconnect(session: &Session, ending: Ending) {
+fn log_disconnect(session: &Session, reason: DisconnectReason) {
     let (agent, proxy) = (&session.agent, &session.proxy);
-    match ending {
-        Ending::Left | Ending::Drained => {
-            tracing::info!(%agent, session = session.id, reason = ending.as_str(), "agent disconnected");
+    match reason {
+        DisconnectReason::Left | DisconnectReason::Drained => {
+            tracing::info!(%agent, session = session.id, reason = reason.as_str(), "agent disconnected");
         }
-        Ending::Untrusted if proxy.is_none() => {
+        DisconnectReason::Untrusted if proxy.is_none() => {
             tracing::warn!(%agent, session = session.id, why = session.ended().map(|(_, why)| why), "ended a session of an agent");
         }
-        Ending::Untrusted => {
+        DisconnectReason::Untrusted => {
             tracing::warn!(
                 cluster = %agent, cluster_proxy = proxy.as_ref().map(NodeName::as_str), session = session.id, why = session.ended().map(|(_, why)| why),
                 "ended a session of another cluster, which is no longer trusted"
             );
         }
-        Ending::Kicked => {
+        DisconnectReason::Kicked => {
             tracing::info!(%agent, session = session.id, why = session.ended().map(|(_, why)| why), "closed a session of an agent for an operator");
         }
-        Ending::IdleTimeout
-        | Ending::ClosedByAgent
-        | Ending::Reset
-        | Ending::ProtocolError
-        | Ending::TransportError => {
+        DisconnectReason::IdleTimeout
+        | DisconnectReason::ClosedByAgent
+        | DisconnectReason::Reset
+        | DisconnectReason::ProtocolError
+        | DisconnectReason::TransportError => {
             let why = session
                 .connection
                 .close_reason()
                 .map(|reason| reason.to_string());
             tracing::warn!(
-                %agent, session = session.id, reason = ending.as_str(), why,
-                "agent lost; it will come back by itself unless its host or network is down"
+                %agent, session = session.id, reason = reason.as_str(), why,
+                "agent lost; it will reconnect unless its host or network is down"
             );
         }
     }

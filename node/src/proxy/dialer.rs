@@ -8,7 +8,7 @@ use mesh_proto::principal::Principal;
 use mesh_proto::target::Target;
 
 use super::Stream;
-use super::router::{DialError, DialRequest, Reach, Router};
+use super::router::{DialError, DialRequest, DialScope, Router};
 
 /// Dials the targets of one agent through a proxy in this process.
 #[derive(Debug, Clone)]
@@ -76,6 +76,6 @@ impl Dialer {
             self.deadline,
             self.router.traces.begin(),
         );
-        self.router.dial(&request, Reach::Mesh, None).await
+        self.router.dial(&request, DialScope::Mesh, None).await
     }
 }

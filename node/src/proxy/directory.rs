@@ -7,22 +7,22 @@ use std::time::Duration;
 use mesh_proto::name::{AgentName, NodeName};
 use prometheus::IntGauge;
 
+use super::absent::{AbsentAgents, DisconnectCause};
 use super::agent_changes::AgentChanges;
-use super::agents::{AbsentAgents, Cause};
 use super::lifecycle::{Lifecycle, Phase};
-use super::routing::{Of, Routing};
+use super::routing::{RouteKind, RouteTable};
 use super::session::Sessions;
 use crate::metrics::gauge_value;
 
 /// The interval between counts of the missing agents.
-const LOOK_INTERVAL: Duration = Duration::from_secs(5);
+const COUNT_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The known locations of agents and of other clusters.
 #[derive(Debug)]
 pub(super) struct AgentDirectory {
     pub(super) sessions: Arc<Sessions>,
-    pub(super) agent_routes: Arc<Routing>,
-    cluster_routes: Arc<Routing>,
+    pub(super) agent_routes: Arc<RouteTable>,
+    cluster_routes: Arc<RouteTable>,
     pub(super) absent: AbsentAgents,
     pub(super) changes: AgentChanges,
 }
@@ -31,26 +31,26 @@ impl AgentDirectory {
     pub(super) fn new(sessions: Arc<Sessions>, epoch: u64, expected: BTreeSet<NodeName>) -> Self {
         Self {
             sessions,
-            agent_routes: Arc::new(Routing::new(epoch, Of::Agents)),
-            cluster_routes: Arc::new(Routing::new(epoch, Of::Clusters)),
+            agent_routes: Arc::new(RouteTable::new(epoch, RouteKind::Agents)),
+            cluster_routes: Arc::new(RouteTable::new(epoch, RouteKind::Clusters)),
             absent: AbsentAgents::new(expected),
             changes: AgentChanges::new(),
         }
     }
 
-    pub(super) fn routes(&self, of: Of) -> &Arc<Routing> {
-        match of {
-            Of::Agents => &self.agent_routes,
-            Of::Clusters => &self.cluster_routes,
+    pub(super) fn routes(&self, kind: RouteKind) -> &Arc<RouteTable> {
+        match kind {
+            RouteKind::Agents => &self.agent_routes,
+            RouteKind::Clusters => &self.cluster_routes,
         }
     }
 
     /// The routes that can contain a name.
-    pub(super) fn routes_of(&self, agent: &AgentName) -> &Arc<Routing> {
+    pub(super) fn routes_of(&self, agent: &AgentName) -> &Arc<RouteTable> {
         self.routes(if agent.is_cluster() {
-            Of::Clusters
+            RouteKind::Clusters
         } else {
-            Of::Agents
+            RouteKind::Agents
         })
     }
 
@@ -81,16 +81,16 @@ impl AgentDirectory {
 
     /// Removes all routes of a member, and records the disconnects of its agents.
     pub(super) fn forget_routes(&self, owner: &NodeName) {
-        let alone = self.agent_routes.only_at(owner);
+        let orphaned = self.agent_routes.only_at(owner);
         self.agent_routes.forget(owner);
         self.cluster_routes.forget(owner);
-        for agent in alone {
-            self.lost_at_peer(&agent, owner, Cause::WithPeer);
+        for agent in orphaned {
+            self.lost_at_peer(&agent, owner, DisconnectCause::WithPeer);
         }
     }
 
     /// Records the disconnect of an agent from a peer, unless it is connected elsewhere.
-    pub(super) fn lost_at_peer(&self, agent: &AgentName, peer: &NodeName, cause: Cause) {
+    pub(super) fn lost_at_peer(&self, agent: &AgentName, peer: &NodeName, cause: DisconnectCause) {
         if let Some(name) = agent.node()
             && !self.is_connected(agent)
         {
@@ -109,7 +109,7 @@ impl AgentDirectory {
             tokio::select! {
                 biased;
                 _ = expected.changed() => {}
-                () = tokio::time::sleep(LOOK_INTERVAL), if expects_any => {}
+                () = tokio::time::sleep(COUNT_INTERVAL), if expects_any => {}
             }
         }
     }

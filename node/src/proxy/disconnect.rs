@@ -6,7 +6,7 @@ use crate::quic::{CloseReason, ConnectionError};
 
 /// Why a session ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Ending {
+pub enum DisconnectReason {
     /// The agent announced that it leaves.
     Left,
     /// This proxy closed it at the end of a drain.
@@ -27,8 +27,8 @@ pub enum Ending {
     Kicked,
 }
 
-impl Ending {
-    /// All endings.
+impl DisconnectReason {
+    /// All reasons.
     pub const ALL: [Self; 9] = [
         Self::Left,
         Self::Drained,

@@ -40,7 +40,7 @@ pub(super) fn store(directory: &mut StateDir, epoch: u64, problem: &Live<Option<
 }
 
 /// Keeps the state directory locked until the proxy ends. Stores each new epoch, and retries after a failure.
-pub(super) async fn keep_stored(
+pub(super) async fn store_changes(
     mut directory: StateDir,
     mut starts: watch::Receiver<Start>,
     problem: Arc<Live<Option<Problem>>>,

@@ -8,7 +8,7 @@ use mesh_proto::principal::Principal;
 use mesh_proto::refusal::Reason;
 use mesh_proto::wire::Open;
 
-use super::router::{Reach, Router};
+use super::router::{DialScope, Router};
 use crate::config::QuicConfig;
 use crate::quic::transport::STREAMS_BEFORE_HELLO;
 use crate::quic::{RecvStream, SendStream};
@@ -48,7 +48,7 @@ pub(super) async fn serve(
         // The certificate decides the principal; the one in the frame is ignored.
         (Some(agent), Open::Dial(dial)) => {
             inbound
-                .dial(dial, Principal::Agent(agent), Reach::Mesh)
+                .dial(dial, Principal::Agent(agent), DialScope::Mesh)
                 .await;
         }
         (Some(_), _) => {

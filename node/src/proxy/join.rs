@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::lifecycle::Lifecycle;
 use super::mesh::{Mesh, Start, is_active};
-use super::routing::Routing;
+use super::routing::RouteTable;
 use super::settings::ProxySettings;
 
 /// How long the agents of all peers must be known, with no new peer, before this proxy has joined. The first peer
@@ -19,7 +19,7 @@ pub(super) struct JoinMonitor {
     pub(super) settings: Arc<ProxySettings>,
     pub(super) lifecycle: Arc<Lifecycle>,
     pub(super) mesh: Arc<Mesh>,
-    pub(super) routes: Arc<Routing>,
+    pub(super) routes: Arc<RouteTable>,
 }
 
 impl JoinMonitor {
@@ -95,7 +95,7 @@ impl JoinMonitor {
         let mut missing = Vec::new();
         for member in self.mesh.members() {
             let name = &member.profile.name;
-            if self.routes.have(name).is_some() {
+            if self.routes.copy_head(name).is_some() {
                 known = true;
             } else if is_active(member.state) {
                 known = true;

@@ -17,12 +17,12 @@ use crate::report::PeerFailure;
 
 const LOG_TARGET: &str = "node::proxy::peers::links";
 
-/// The most peers and addresses whose last failure is remembered.
+/// The maximum number of peers and addresses whose last failure is remembered.
 const FAILURES_MAX: usize = 256;
 
 /// A connection to a peer that has sent its hello.
 #[derive(Debug)]
-pub(super) struct Link {
+pub(super) struct PeerLink {
     /// The peer, as its certificate names it.
     pub(super) name: NodeName,
     /// The epoch of the peer at the other end.
@@ -38,9 +38,9 @@ pub(super) struct Link {
 
 /// All connections to peers.
 #[derive(Debug)]
-pub(super) struct Links {
+pub(super) struct PeerLinks {
     own: NodeName,
-    by_name: Mutex<ConnectionMap<NodeName, Link>>,
+    by_name: Mutex<ConnectionMap<NodeName, PeerLink>>,
     next_number: AtomicU64,
     /// The last failure by peer name or by configured address.
     failures: Mutex<BTreeMap<String, (String, Instant)>>,
@@ -50,7 +50,7 @@ pub(super) struct Links {
     connected: IntGauge,
 }
 
-impl Links {
+impl PeerLinks {
     /// Creates an empty registry. `connected` is the gauge of peers with a connection.
     pub(super) fn new(own: NodeName, connected: IntGauge) -> Self {
         Self {
@@ -68,7 +68,7 @@ impl Links {
         self.version.watch()
     }
 
-    fn lock(&self) -> MutexGuard<'_, ConnectionMap<NodeName, Link>> {
+    fn lock(&self) -> MutexGuard<'_, ConnectionMap<NodeName, PeerLink>> {
         self.by_name.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -80,7 +80,7 @@ impl Links {
         connection: Connection,
         dialled: bool,
     ) -> LinkGuard<'a> {
-        let link = Arc::new(Link {
+        let link = Arc::new(PeerLink {
             by_lower_name: dialled == (self.own < name),
             name,
             epoch,
@@ -127,30 +127,30 @@ impl Links {
     }
 
     /// The connection to use for a peer.
-    pub(super) fn best(&self, name: &NodeName) -> Option<Arc<Link>> {
+    pub(super) fn best(&self, name: &NodeName) -> Option<Arc<PeerLink>> {
         best(self.lock().get(name))
     }
 
     /// The connection to use for each peer, in the order of their names.
-    pub(super) fn all(&self) -> Vec<Arc<Link>> {
+    pub(super) fn all(&self) -> Vec<Arc<PeerLink>> {
         let by_name = self.lock();
         let names = by_name.names();
         names.filter_map(|name| best(by_name.get(name))).collect()
     }
 
     /// All connections, including superfluous ones.
-    pub(super) fn every(&self) -> Vec<Arc<Link>> {
+    pub(super) fn including_superfluous(&self) -> Vec<Arc<PeerLink>> {
         self.lock().all()
     }
 
     /// Whether another connection to the peer is used instead of this one.
-    pub(super) fn is_superfluous(&self, link: &Link) -> bool {
+    pub(super) fn is_superfluous(&self, link: &PeerLink) -> bool {
         self.best(&link.name)
             .is_some_and(|best| best.number != link.number)
     }
 
     /// Whether this proxy, and not the peer, closes a superfluous connection between the same two starts.
-    pub(super) fn closes(&self, link: &Link) -> bool {
+    pub(super) fn closes(&self, link: &PeerLink) -> bool {
         self.own < link.name
     }
 
@@ -181,7 +181,7 @@ fn failure((what, at): &(String, Instant)) -> PeerFailure {
     }
 }
 
-fn best(links: &[Arc<Link>]) -> Option<Arc<Link>> {
+fn best(links: &[Arc<PeerLink>]) -> Option<Arc<PeerLink>> {
     links
         .iter()
         .filter(|link| link.connection.is_open())
@@ -189,16 +189,16 @@ fn best(links: &[Arc<Link>]) -> Option<Arc<Link>> {
         .cloned()
 }
 
-/// Keeps a connection in [`Links`] until dropped.
+/// Keeps a connection in [`PeerLinks`] until dropped.
 #[derive(Debug)]
 pub(super) struct LinkGuard<'a> {
-    links: &'a Links,
-    pub(super) link: Arc<Link>,
+    links: &'a PeerLinks,
+    pub(super) link: Arc<PeerLink>,
 }
 
 impl LinkGuard<'_> {
     /// Removes the connection. Returns `true` if it was the last one to the peer.
-    pub(super) fn part(self) -> bool {
+    pub(super) fn remove(self) -> bool {
         let links = self.links;
         let name = self.link.name.clone();
         drop(self);

@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::directory::AgentDirectory;
-use super::links::Links;
+use super::links::PeerLinks;
 use super::metrics::ProxyMetrics;
 use super::settings::ProxySettings;
 use crate::changes::{Changes, Watcher};
@@ -295,7 +295,7 @@ fn member(profile: &Profile, state: MemberState) -> Member {
 #[derive(Debug)]
 pub(super) struct GossipDriver {
     pub(super) mesh: Arc<Mesh>,
-    pub(super) links: Arc<Links>,
+    pub(super) links: Arc<PeerLinks>,
     pub(super) directory: Arc<AgentDirectory>,
     pub(super) settings: Arc<ProxySettings>,
     pub(super) metrics: Arc<ProxyMetrics>,

@@ -13,7 +13,7 @@ use prometheus::{
 };
 
 use self::mesh::MeshMetrics;
-use super::disconnect::Ending;
+use super::disconnect::DisconnectReason;
 use crate::config::QuicConfig;
 use crate::metrics::{self, MetricsError, NETWORK_SECONDS};
 
@@ -53,7 +53,7 @@ pub struct ProxyMetrics {
     pub gossip_refused: IntCounter,
 }
 
-/// The way that a dial took.
+/// The path that a dial took.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Path {
     /// A session of this proxy, or a socket of its own.
@@ -160,7 +160,7 @@ impl ProxyMetrics {
             IntCounterVec::new(
                 Opts::new(
                     "mesh_dials_total",
-                    "Dials asked of this proxy, by the way they went and their result.",
+                    "Dials requested from this proxy, by path and result.",
                 ),
                 &["path", "result"],
             )?,
@@ -191,20 +191,20 @@ impl ProxyMetrics {
             HistogramVec::new(
                 HistogramOpts::new(
                     "mesh_dial_duration_seconds",
-                    "From the request of a dial to its answer, refused ones too, by the way it went.",
+                    "Time from the request of a dial to its answer or refusal, by path.",
                 )
                 .buckets(NETWORK_SECONDS.to_vec()),
                 &["path"],
             )?,
         )?;
-        let of_ingresses = |name, help| {
+        let per_ingress = |name, help| {
             let gauge = IntGaugeVec::new(Opts::new(name, help), &["listen"])?;
             metrics::registered(registry, gauge)
         };
         metrics::gauge(
             registry,
             "mesh_quic_connections_max",
-            "The most connections that this proxy takes (quic.connections_max).",
+            "Maximum number of connections that this proxy accepts (quic.connections_max).",
         )?
         .set(quic.connections_max.into());
         Ok(Self {
@@ -212,7 +212,7 @@ impl ProxyMetrics {
             connections: metrics::gauge(
                 registry,
                 "mesh_quic_connections",
-                "Connections that agents, peers and users have made to this proxy, those in their handshake too.",
+                "Connections that agents, peers and users have made to this proxy, including handshakes.",
             )?,
             cloned: metrics::gauge(
                 registry,
@@ -227,7 +227,7 @@ impl ProxyMetrics {
             gossip_refused: metrics::counter(
                 registry,
                 "mesh_proxy_gossip_refused_total",
-                "Packets of gossip that were malformed, or bore another sender than the certificate.",
+                "Packets of gossip that were malformed, or whose sender differed from the certificate.",
             )?,
             agents: metrics::gauge(
                 registry,
@@ -244,7 +244,7 @@ impl ProxyMetrics {
                 "mesh_proxy_agent_disconnects_total",
                 "Ended sessions of agents, by reason.",
                 "reason",
-                Ending::ALL.map(Ending::as_str),
+                DisconnectReason::ALL.map(DisconnectReason::as_str),
             )?,
             dials,
             dial_duration: Path::ALL.map(|path| dial_duration.with_label_values(&[path.as_str()])),
@@ -255,25 +255,25 @@ impl ProxyMetrics {
                 "From an HTTP request to the head of its response, the target's own time included.",
                 NETWORK_SECONDS,
             )?,
-            ingress_connections: of_ingresses(
+            ingress_connections: per_ingress(
                 "mesh_ingress_connections",
                 "Connections of users that an ingress serves now.",
             )?,
-            ingress_connections_max: of_ingresses(
+            ingress_connections_max: per_ingress(
                 "mesh_ingress_connections_max",
-                "The most that it serves at one time (ingress.connections_max); further ones wait.",
+                "Maximum number of concurrent connections of an ingress (ingress.connections_max); further ones wait.",
             )?,
             handshakes_refused: metrics::counter_vec(
                 registry,
                 "mesh_proxy_handshakes_refused_total",
-                "QUIC connections that were not taken, by reason.",
+                "Refused QUIC connections, by reason.",
                 "reason",
                 HandshakeRefusal::ALL.map(HandshakeRefusal::as_str),
             )?,
             handshakes_retried: metrics::counter(
                 registry,
                 "mesh_proxy_handshakes_retried_total",
-                "QUIC handshakes answered with Retry, being over quic.handshakes_per_second.",
+                "QUIC handshakes answered with Retry because their rate exceeded quic.handshakes_per_second.",
             )?,
         })
     }
@@ -288,11 +288,11 @@ impl ProxyMetrics {
     }
 
     /// Removes the series of an ingress.
-    pub(super) fn ingress_gone(&self, listen: SocketAddr) {
+    pub(super) fn remove_ingress(&self, listen: SocketAddr) {
         let listen = listen.to_string();
-        for of_ingresses in [&self.ingress_connections, &self.ingress_connections_max] {
+        for per_ingress in [&self.ingress_connections, &self.ingress_connections_max] {
             // Fails only if the series does not exist.
-            let _ = of_ingresses.remove_label_values(&[&listen]);
+            let _ = per_ingress.remove_label_values(&[&listen]);
         }
     }
 
@@ -313,8 +313,8 @@ impl ProxyMetrics {
             .collect()
     }
 
-    pub(super) fn disconnected(&self, ending: Ending) {
-        self.disconnects.with_label_values(&[ending.as_str()]).inc();
+    pub(super) fn disconnected(&self, reason: DisconnectReason) {
+        self.disconnects.with_label_values(&[reason.as_str()]).inc();
     }
 
     pub(super) fn refused(&self, refusal: HandshakeRefusal) {

@@ -1,23 +1,30 @@
 //! The proxy accepts agents and users, and connects users to the targets of agents.
 //!
-//! | file | contents |
+//! `start.rs` creates the parts and connects them. Each struct lists the parts that it uses; it uses none from a later
+//! table.
+//!
+//! | state | contents |
 //! |---|---|
-//! | `start.rs`, `self.rs` | starts a proxy from a config; the state that all parts share |
-//! | `accept.rs` | accepts, limits and authenticates QUIC connections |
-//! | `control.rs`, `session.rs` | the control stream of one agent; the sessions of all agents, by name |
-//! | `ingress/` | listeners for users |
-//! | `users.rs`, `inbound.rs` | users with a certificate; streams that users, agents and peers open |
-//! | `administer.rs` | the admin API on a stream of such a user |
-//! | `dialer.rs` | dials of an embedding application |
-//! | `router/`, `silence.rs` | from a dial request to a connected stream; connections without a sign of life, which are tried last |
-//! | `stream.rs`, `streams.rs`, `refusals.rs` | a dialled stream; the lists of open and of refused dials |
-//! | `grants.rs`, `trusted.rs` | permissions to dial; closes connections that are no longer trusted |
-//! | `peers/`, `mesh.rs`, `routing.rs` | connections to other proxies, membership, routes |
-//! | `epoch.rs`, `join.rs`, `spread.rs` | the epoch of this start; readiness; the pace of agents that reconnect |
-//! | `agents.rs`, `agent_changes.rs` | agents that left or are missing; changes that end the reuse of idle connections |
-//! | `tunnels/` | tunnels to other clusters |
-//! | `check.rs` | connections of `node doctor` |
-//! | `report/`, `metrics/` | the status for the admin API; metrics |
+//! | `environment.rs`, `metrics.rs` | network, clock, randomness, hooks and metrics |
+//! | `settings.rs` | the current config, policy and trust |
+//! | `lifecycle.rs` | the phase: joining, serving or draining |
+//! | `directory.rs` | the locations of agents: here (`session.rs`), at peers (`routing.rs`) or nowhere (`absent.rs`) |
+//! | `mesh.rs`, `links.rs` | the members of the mesh; the open connections to them |
+//!
+//! | dials | contents |
+//! |---|---|
+//! | `router.rs` | from a dial request to a connected stream (`stream.rs`) |
+//! | `streams.rs`, `refusals.rs` | the lists of open and of refused dials |
+//!
+//! | servers and tasks | contents |
+//! |---|---|
+//! | `accept.rs`, `admission.rs` | authenticates and limits QUIC connections |
+//! | `control.rs`, `grants.rs`, `check.rs` | agents: the control stream; their own dials; `node doctor` |
+//! | `users.rs`, `administer.rs` | users with a certificate; their requests to the admin API |
+//! | `peers/`, `tunnels/` | other proxies; other clusters |
+//! | `ingress/`, `dialer.rs` | listeners for users; dials of an embedding application |
+//! | `join.rs`, `trusted.rs`, `epoch.rs` | readiness; closes untrusted connections; stores the epoch |
+//! | `report.rs` | the reports of the admin API |
 //!
 //! # Shutdown
 //!
@@ -31,11 +38,11 @@
 //!    proxy does not wait for agents if no other proxy serves.
 //! 4. Gossip announces the end, connections close, and all tasks are joined.
 
+mod absent;
 mod accept;
 mod administer;
 mod admission;
 mod agent_changes;
-mod agents;
 mod check;
 mod control;
 mod dialer;
@@ -89,7 +96,7 @@ pub(crate) use self::mesh::Start;
 #[deprecated(note = "use `InvalidQuery`")]
 pub use self::report::InvalidQuery as BadAsk;
 pub use self::report::InvalidQuery;
-pub(crate) use self::report::{ExplainAsk, Observer};
+pub(crate) use self::report::{ExplainQuery, Observer};
 use self::router::Router;
 use self::session::Session;
 pub(crate) use self::settings::ProxySettings;
@@ -250,7 +257,7 @@ impl Proxy {
 
     /// Replaces the set of expected agents. Those that are connected to no proxy are reported as missing.
     pub fn set_expected_agents(&self, expected: BTreeSet<NodeName>) {
-        self.directory.absent.expect(expected);
+        self.directory.absent.set_expected(expected);
     }
 
     /// The settings, which can still be changed during a drain.
@@ -284,9 +291,9 @@ impl Proxy {
     /// The agents of the cluster that this proxy knows, as `node agents` shows them.
     ///
     /// # Errors
-    /// When a pattern or a name in `ask` is invalid.
-    pub fn agents(&self, ask: &AgentsQuery) -> Result<reports::Agents, InvalidQuery> {
-        self.observer.agents(ask)
+    /// When a pattern or a name in `query` is invalid.
+    pub fn agents(&self, query: &AgentsQuery) -> Result<reports::Agents, InvalidQuery> {
+        self.observer.agents(query)
     }
 
     /// The tunnel resources in the store, as `node tunnel ls` shows them; `None` without a store.
@@ -302,8 +309,8 @@ impl Proxy {
     }
 
     /// Serves these routes to users on admin streams. Each request has its [`Caller`] as an extension.
-    pub(crate) fn administer_by(&self, routes: axum::Router) {
-        self.users.administration.routes.get_or_init(|| routes);
+    pub(crate) fn set_admin_routes(&self, routes: axum::Router) {
+        self.users.admin_api.routes.get_or_init(|| routes);
     }
 
     /// Overrides the drain deadline of the config for the next drain.

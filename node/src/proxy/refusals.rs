@@ -11,19 +11,19 @@ use tokio::time::Instant;
 use super::router::DialRequest;
 use crate::report::RefusedDials;
 
-/// The most remembered refusals. Repeated ones count as one, so that a client that retries does not displace the
+/// The maximum number of remembered refusals. Repeated ones count as one, so that a client that retries does not displace the
 /// others.
 const REMEMBERED_MAX: usize = 100;
 
 /// The recently refused dials.
 #[derive(Debug, Default)]
 pub(super) struct Refusals {
-    recent: Mutex<Vec<Refused>>,
+    recent: Mutex<Vec<RefusalRecord>>,
 }
 
 /// Refused dials with the same agent, target, principal and reason.
 #[derive(Debug)]
-struct Refused {
+struct RefusalRecord {
     agent: AgentRef,
     target: Target,
     principal: Principal,
@@ -36,7 +36,7 @@ struct Refused {
 
 impl Refusals {
     /// Records a refusal.
-    pub(super) fn note(&self, request: &DialRequest, reason: Reason, message: &str) {
+    pub(super) fn record(&self, request: &DialRequest, reason: Reason, message: &str) {
         let now = Instant::now();
         let mut recent = self.recent.lock().unwrap_or_else(PoisonError::into_inner);
         let same = recent.iter_mut().find(|refused| {
@@ -59,7 +59,7 @@ impl Refusals {
                 recent.swap_remove(oldest);
             }
         }
-        recent.push(Refused {
+        recent.push(RefusalRecord {
             agent: request.agent.clone(),
             target: request.target.clone(),
             principal: request.principal.clone(),
@@ -114,15 +114,15 @@ mod tests {
     async fn repeated_refusals_are_merged_and_the_oldest_is_forgotten() {
         let refusals = Refusals::default();
         let pass = || tokio::time::advance(Duration::from_secs(1));
-        refusals.note(&dial("often"), Reason::NoAgent, "nobody");
-        refusals.note(&dial("once"), Reason::NoAgent, "nobody");
+        refusals.record(&dial("often"), Reason::NoAgent, "nobody");
+        refusals.record(&dial("once"), Reason::NoAgent, "nobody");
         for number in 0..REMEMBERED_MAX {
             pass().await;
-            refusals.note(&dial("often"), Reason::NoAgent, "still nobody");
-            refusals.note(&dial(&format!("a{number}")), Reason::Refused, "no");
+            refusals.record(&dial("often"), Reason::NoAgent, "still nobody");
+            refusals.record(&dial(&format!("a{number}")), Reason::Refused, "no");
         }
         pass().await;
-        refusals.note(&dial("often"), Reason::NotAllowed, "no");
+        refusals.record(&dial("often"), Reason::NotAllowed, "no");
 
         let report = refusals.report();
         assert_eq!(report.len(), REMEMBERED_MAX);

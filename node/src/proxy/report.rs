@@ -17,14 +17,14 @@ use mesh_proto::grant::{InvalidPattern, Permission};
 use mesh_proto::name::{AgentName, InvalidName, NodeName};
 use mesh_proto::principal::Principal;
 
-pub(crate) use self::explain::Ask as ExplainAsk;
+pub(crate) use self::explain::ExplainQuery;
 use super::Phase;
 use super::directory::AgentDirectory;
 use super::environment::Environment;
 use super::lifecycle::Lifecycle;
-use super::links::{Link, Links};
+use super::links::{PeerLink, PeerLinks};
 use super::mesh::{Mesh, is_active, state_name};
-use super::peers::dialled_at;
+use super::peers::peer_addresses;
 use super::router::Router;
 use super::session::Session;
 use super::settings::ProxySettings;
@@ -57,7 +57,7 @@ pub(crate) struct Observer {
     pub(super) lifecycle: Arc<Lifecycle>,
     pub(super) directory: Arc<AgentDirectory>,
     pub(super) mesh: Arc<Mesh>,
-    pub(super) links: Arc<Links>,
+    pub(super) links: Arc<PeerLinks>,
     pub(super) router: Arc<Router>,
     /// The tunnel resources, if the node has a store.
     pub(super) tunnels: Option<Arc<Resources>>,
@@ -141,7 +141,7 @@ impl Observer {
                     routes: self
                         .directory
                         .agent_routes
-                        .have(&profile.name)
+                        .copy_head(&profile.name)
                         .map(|head| head.count),
                     last_error: self.links.failure(profile.name.as_str()),
                     name: profile.name.to_string(),
@@ -150,7 +150,7 @@ impl Observer {
                     epoch: profile.epoch,
                     state: state_name(known.state).into(),
                     state_seconds: self.mesh.age(known.since).as_secs_f64(),
-                    addresses: dialled_at(&profile).to_vec(),
+                    addresses: peer_addresses(&profile).to_vec(),
                 }
             })
             .collect()
@@ -222,7 +222,7 @@ impl Observer {
     }
 }
 
-fn connection(link: &Link) -> PeerConnection {
+fn connection(link: &PeerLink) -> PeerConnection {
     PeerConnection {
         remote: link.connection.remote_address().to_string(),
         age_seconds: link.since.elapsed().as_secs_f64(),

@@ -1,28 +1,28 @@
 //! Routes dial requests to connected streams: selects the connections, their order, and the time for each.
 //!
 //! The router tries the agent's live sessions at this proxy, newest first; then each peer that claims the agent,
-//! once; then the sessions here of processes that are about to leave. If none of these exist, it asks all peers
+//! once; then the sessions here of processes that are about to leave. If none of these exist, it queries all peers
 //! whether they hold the agent. A dial that a peer has forwarded goes only to a session here: with one hop at
 //! most, no dial can loop. A dial for another cluster goes to a session of that cluster in the same way, and may
 //! take one more hop there; that cluster does not forward it to a third one.
 //!
 //! | file | contents |
 //! |---|---|
-//! | `whose.rs` | resolves an agent name, and authorizes the dial |
-//! | `here.rs` | targets to which this proxy connects itself |
-//! | `search.rs` | tries one way after the other; the error if all fail |
-//! | `way.rs` | one way: a session, or a peer |
+//! | `destination.rs` | resolves an agent name, and authorizes the dial |
+//! | `direct.rs` | targets to which this proxy connects itself |
+//! | `search.rs` | tries one hop after the other; the error if all fail |
+//! | `hop.rs` | one hop: a session, or a peer |
 //! | `inbound.rs` | streams on which users, agents and other proxies send requests |
-//! | `find.rs` | asks all peers whether they hold an agent |
-//! | `journal.rs` | records the ways that a dial tried, for `node explain` |
+//! | `find.rs` | queries all peers whether they hold an agent |
+//! | `journal.rs` | records the hops that a dial tried, for `node explain` |
 
+mod destination;
+mod direct;
 mod find;
-mod here;
+mod hop;
 mod inbound;
 mod journal;
 mod search;
-mod way;
-mod whose;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,17 +35,17 @@ use mesh_proto::wire::TraceContext;
 use tokio::sync::broadcast;
 use tokio::time::Instant;
 
-use self::find::Finds;
-pub(super) use self::inbound::Inbound;
-pub(super) use self::journal::{Journal, Tried};
+pub(super) use self::destination::Destination;
+use self::find::PeerLookups;
+pub(super) use self::hop::NextHop;
+pub(super) use self::inbound::InboundStream;
+pub(super) use self::journal::{Journal, JournalEntry};
 use self::search::Search;
-pub(super) use self::way::Way;
-pub(super) use self::whose::Destination;
 use super::Phase;
 use super::directory::AgentDirectory;
 use super::environment::Environment;
 use super::lifecycle::Lifecycle;
-use super::links::Links;
+use super::links::PeerLinks;
 use super::mesh::Mesh;
 use super::metrics::Path;
 use super::refusals::Refusals;
@@ -60,7 +60,7 @@ use crate::trace::Traces;
 
 /// Through which connections a dial may go.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Reach {
+pub(super) enum DialScope {
     /// Sessions here, and peers.
     Mesh,
     /// Sessions here only, because a peer has forwarded the dial.
@@ -78,13 +78,13 @@ pub struct DialRequest {
     pub principal: Principal,
     /// The limit for the whole dial.
     pub deadline: Duration,
-    /// The trace of the dial: all nodes on the way log its id.
+    /// The trace of the dial: all nodes on the path log its id.
     pub trace: TraceContext,
     /// For a dial from another cluster: the principal there, as that cluster claims. Only for the log.
     pub claimed: Option<Principal>,
     /// A probe: its result is logged, but it is not counted, and a refusal is not remembered.
     pub(super) is_probe: bool,
-    /// Records the ways that the dial tries, if the caller needs them.
+    /// Records the hops that the dial tries, if the caller needs them.
     pub(super) journal: Option<Arc<Journal>>,
 }
 
@@ -141,14 +141,14 @@ pub struct DialError {
     pub trace: TraceContext,
 }
 
-/// Why one way did not connect the stream.
+/// Why one hop did not connect the stream.
 #[derive(Debug)]
 pub(super) struct Refusal {
     reason: Reason,
     pub(super) message: String,
     /// The other cluster refused the dial, and not a node of this one.
     by_other_cluster: bool,
-    /// The other end of the way refused the dial. `false` if this proxy gave up without an answer.
+    /// The other end of the hop refused the dial. `false` if this proxy gave up without an answer.
     by_other_side: bool,
 }
 
@@ -163,9 +163,9 @@ impl Refusal {
     }
 }
 
-/// The versions of everything that decides whether a dial is allowed and which way it takes.
+/// The versions of everything that decides whether a dial is allowed and which path it takes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct DialBasis {
+pub(super) struct DialVersion {
     settings: u64,
     agent: u64,
 }
@@ -178,8 +178,8 @@ pub(super) struct Router {
     lifecycle: Arc<Lifecycle>,
     directory: Arc<AgentDirectory>,
     mesh: Arc<Mesh>,
-    links: Arc<Links>,
-    finds: Finds,
+    links: Arc<PeerLinks>,
+    lookups: PeerLookups,
     pub(super) budget: Arc<StallBudget>,
     pub(super) traces: Traces,
     pub(super) refusals: Refusals,
@@ -193,12 +193,12 @@ impl Router {
         lifecycle: Arc<Lifecycle>,
         directory: Arc<AgentDirectory>,
         mesh: Arc<Mesh>,
-        links: Arc<Links>,
+        links: Arc<PeerLinks>,
     ) -> Self {
         let quic = &settings.config().common.quic;
         let stalled = env.node_metrics.cut_as_stalled.clone();
         Self {
-            finds: Finds::new(),
+            lookups: PeerLookups::new(),
             budget: StallBudget::new(quic.stream_window_bytes, quic.buffer_bytes_max, stalled),
             traces: Traces::new(&env.random),
             refusals: Refusals::default(),
@@ -229,17 +229,19 @@ impl Router {
         DialRequest::new(agent, target, principal, deadline, trace)
     }
 
-    /// The current basis of dials of `agent`. While it does not change, another dial would have the same result
-    /// and take the same way.
-    pub(super) fn dial_basis(&self, agent: &AgentRef) -> DialBasis {
-        let name = self.place(agent).and_then(|place| place.name());
-        DialBasis {
+    /// The current version of dials of `agent`. While it does not change, another dial would have the same result
+    /// and take the same path.
+    pub(super) fn dial_version(&self, agent: &AgentRef) -> DialVersion {
+        let name = self
+            .resolve(agent)
+            .and_then(|destination| destination.name());
+        DialVersion {
             settings: self.settings.version(),
             agent: name.map_or(0, |name| self.directory.changes.revision(&name)),
         }
     }
 
-    /// Subscribes to the agents whose [`DialBasis`] changes; `None` means any agent.
+    /// Subscribes to the agents whose [`DialVersion`] changes; `None` means any agent.
     pub(super) fn agent_changes(&self) -> broadcast::Receiver<Option<AgentName>> {
         self.directory.changes.subscribe()
     }
@@ -248,13 +250,13 @@ impl Router {
     pub(super) async fn dial(
         &self,
         request: &DialRequest,
-        reach: Reach,
+        scope: DialScope,
         early: Option<EarlyBytes<'_>>,
     ) -> Result<Stream, DialError> {
         let started = Instant::now();
         // Boxed because this future takes 4 KB, which the caller's future would otherwise hold for the life of the
         // stream.
-        let (path, result) = Box::pin(self.route(request, reach, early)).await;
+        let (path, result) = Box::pin(self.route(request, scope, early)).await;
         if !request.is_probe {
             let refused = result.as_ref().err().map(|refusal| refusal.reason);
             self.env.metrics.dialled(path, started.elapsed(), refused);
@@ -262,7 +264,7 @@ impl Router {
         result.map_err(|refusal| {
             let (reason, message) = (refusal.reason, refusal.message);
             if !request.is_probe {
-                self.refusals.note(request, reason, &message);
+                self.refusals.record(request, reason, &message);
             }
             let totals = StreamTotals::default();
             log_dial(request, path, Some(reason), started, &totals);
@@ -274,8 +276,8 @@ impl Router {
     }
 
     /// Lets the hooks of the embedding application authorize a dial.
-    pub(super) async fn authorized(&self, request: &DialRequest) -> Result<(), Refusal> {
-        let authorized = self
+    pub(super) async fn authorize(&self, request: &DialRequest) -> Result<(), Refusal> {
+        let result = self
             .env
             .hooks
             .authorize(|| DialInfo {
@@ -284,28 +286,28 @@ impl Router {
                 principal: request.principal.clone(),
             })
             .await;
-        authorized.map_err(|why| Refusal::new(Reason::NotAllowed, why))
+        result.map_err(|why| Refusal::new(Reason::NotAllowed, why))
     }
 
     async fn route(
         &self,
         request: &DialRequest,
-        reach: Reach,
+        scope: DialScope,
         early: Option<EarlyBytes<'_>>,
     ) -> (Path, Result<Stream, Refusal>) {
         // Dials that peers forward are still served, for agents that are connected only to this proxy.
-        if reach == Reach::Mesh && self.lifecycle.phase() == Phase::Draining {
+        if scope == DialScope::Mesh && self.lifecycle.phase() == Phase::Draining {
             let message = "this proxy is about to leave: try again, and the load balancer will choose another one";
             return (Path::None, Err(Refusal::new(Reason::Draining, message)));
         }
-        let place = match self.admitted(request) {
-            Ok(place) => place,
+        let destination = match self.check_access(request) {
+            Ok(destination) => destination,
             Err(refusal) => return (Path::None, Err(refusal)),
         };
-        if let Err(refusal) = self.authorized(request).await {
+        if let Err(refusal) = self.authorize(request).await {
             return (Path::None, Err(refusal));
         }
-        let Some(name) = place.name() else {
+        let Some(name) = destination.name() else {
             let connected = self.connect_directly(request).await;
             return (Path::Local, connected);
         };
@@ -314,23 +316,23 @@ impl Router {
             .sessions
             .live(&name)
             .into_iter()
-            .map(Way::Session);
+            .map(NextHop::Session);
         let leaving = self.directory.sessions.last_resorts(&name);
-        let leaving = leaving.into_iter().map(Way::Session);
-        let mut search = Search::new(self, request, reach, early.unwrap_or_default());
-        match reach {
-            Reach::Here => search.all(sessions.chain(leaving).collect()).await,
-            Reach::Mesh => {
-                let peers = self.claimants(&name).into_iter().map(Way::Peer);
+        let leaving = leaving.into_iter().map(NextHop::Session);
+        let mut search = Search::new(self, request, scope, early.unwrap_or_default());
+        match scope {
+            DialScope::Here => search.all(sessions.chain(leaving).collect()).await,
+            DialScope::Mesh => {
+                let peers = self.claimants(&name).into_iter().map(NextHop::Peer);
                 search
                     .all(sessions.chain(peers).chain(leaving).collect())
                     .await;
                 // A peer does not claim an agent that has just connected or is about to leave.
                 while search.is_missing() {
                     let (started, peers) = (Instant::now(), self.links.all().len());
-                    let found = self.ask_all(&name, &search.tried, search.until).await;
+                    let found = self.query_peers(&name, &search.tried, search.until).await;
                     if let Some(journal) = &request.journal {
-                        journal.note(Tried::AskedAll {
+                        journal.record(JournalEntry::QueriedPeers {
                             peers: peers.saturating_sub(search.tried.len()),
                             took: started.elapsed(),
                             found: found.is_some(),

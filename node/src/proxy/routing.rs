@@ -13,11 +13,11 @@ use mesh_proto::wire::{Open, OpenRoutes, RoutesFrame, RoutesHead};
 use crate::changes::Changes;
 
 /// How long the registration of an agent waits for the peers to confirm its route.
-const SHARE_DEADLINE: Duration = Duration::from_millis(500);
+const CONFIRM_DEADLINE: Duration = Duration::from_millis(500);
 
 /// What a set of routes contains.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Of {
+pub(super) enum RouteKind {
     /// Agents of this cluster.
     Agents,
     /// Other clusters. They have separate streams, because not every proxy version accepts cluster names among the
@@ -25,7 +25,7 @@ pub(super) enum Of {
     Clusters,
 }
 
-impl Of {
+impl RouteKind {
     /// Both kinds.
     pub(super) const ALL: [Self; 2] = [Self::Agents, Self::Clusters];
 
@@ -36,7 +36,7 @@ impl Of {
         }
     }
 
-    fn fits(self, agent: &AgentName) -> bool {
+    fn contains(self, agent: &AgentName) -> bool {
         agent.is_cluster() == (self == Self::Clusters)
     }
 
@@ -47,15 +47,15 @@ impl Of {
             RoutesFrame::Rows(rows) => &rows.rows,
             RoutesFrame::Delta(delta) => &delta.added,
         };
-        let wrong_kind = rows.iter().find(|row| !self.fits(&row.agent))?;
+        let wrong_kind = rows.iter().find(|row| !self.contains(&row.agent))?;
         Some(wrong_kind.agent.clone())
     }
 }
 
 /// The own routes, the copies of the peers' routes, and the confirmations of the readers.
 #[derive(Debug)]
-pub(super) struct Routing {
-    pub(super) of: Of,
+pub(super) struct RouteTable {
+    pub(super) kind: RouteKind,
     own: Mutex<OwnRoutes>,
     /// Changes of the own routes.
     pub(super) changes: Changes,
@@ -70,10 +70,10 @@ pub(super) struct Routing {
     pub(super) copied: Changes,
 }
 
-impl Routing {
-    pub(super) fn new(epoch: u64, of: Of) -> Self {
+impl RouteTable {
+    pub(super) fn new(epoch: u64, kind: RouteKind) -> Self {
         Self {
-            of,
+            kind,
             own: Mutex::new(OwnRoutes::new(epoch, &Limits::default())),
             changes: Changes::default(),
             copies: RwLock::new(PeerRoutes::new(Limits::default())),
@@ -114,10 +114,10 @@ impl Routing {
     }
 
     /// Adds a route to an agent until the guard is dropped.
-    pub(super) fn hold(self: &Arc<Self>, agent: AgentName, instance: [u8; 16]) -> Row {
+    pub(super) fn add_route(self: &Arc<Self>, agent: AgentName, instance: [u8; 16]) -> RouteGuard {
         let sequence = self.own().add(agent.clone(), instance);
         self.changes.notify();
-        Row {
+        RouteGuard {
             routing: self.clone(),
             agent,
             instance,
@@ -139,7 +139,7 @@ impl Routing {
     }
 
     /// The state of the copy of a peer's routes; `None` if the copy is incomplete.
-    pub(super) fn have(&self, owner: &NodeName) -> Option<Head> {
+    pub(super) fn copy_head(&self, owner: &NodeName) -> Option<Head> {
         self.copies().have(owner)
     }
 
@@ -154,7 +154,7 @@ impl Routing {
     }
 
     /// The next agents at peers after `after`, ordered by name, each with the peers that hold it.
-    pub(super) fn holders_behind(
+    pub(super) fn holders_after(
         &self,
         after: Option<&AgentName>,
         agents_max: usize,
@@ -189,30 +189,30 @@ impl Routing {
 
 /// A row of the own routes, which is removed on drop.
 #[derive(Debug)]
-pub(super) struct Row {
-    routing: Arc<Routing>,
+pub(super) struct RouteGuard {
+    routing: Arc<RouteTable>,
     agent: AgentName,
     instance: [u8; 16],
     sequence: u64,
 }
 
-impl Row {
-    /// Completes when all peers that read this proxy's routes have confirmed the row, or after [`SHARE_DEADLINE`].
+impl RouteGuard {
+    /// Completes when all peers that read this proxy's routes have confirmed the row, or after [`CONFIRM_DEADLINE`].
     /// The agent can then be dialled through any proxy.
-    pub(super) async fn shared(&self) {
+    pub(super) async fn confirmed(&self) {
         let mut confirmations = self.routing.confirmations.watch();
         let known = async {
             while !self.routing.is_confirmed(self.sequence) {
                 confirmations.changed().await;
             }
         };
-        if tokio::time::timeout(SHARE_DEADLINE, known).await.is_err() {
+        if tokio::time::timeout(CONFIRM_DEADLINE, known).await.is_err() {
             tracing::debug!(agent = %self.agent, "a peer has not confirmed the agent's route in time");
         }
     }
 }
 
-impl Drop for Row {
+impl Drop for RouteGuard {
     fn drop(&mut self) {
         self.routing.own().remove(&self.agent, &self.instance);
         self.routing.changes.notify();
@@ -220,14 +220,14 @@ impl Drop for Row {
 }
 
 /// A peer that reads the own routes. Registrations of agents wait for its confirmations.
-pub(super) struct Reader<'a> {
-    pub(super) routing: &'a Routing,
+pub(super) struct RouteReader<'a> {
+    pub(super) routing: &'a RouteTable,
     id: u64,
     cursor: Mutex<Cursor>,
 }
 
-impl<'a> Reader<'a> {
-    pub(super) fn of(routing: &'a Routing, cursor: Cursor) -> Self {
+impl<'a> RouteReader<'a> {
+    pub(super) fn new(routing: &'a RouteTable, cursor: Cursor) -> Self {
         let id = routing.next_reader.fetch_add(1, Ordering::Relaxed);
         routing.confirmed().insert(id, 0);
         Self {
@@ -249,7 +249,7 @@ impl<'a> Reader<'a> {
     }
 }
 
-impl Drop for Reader<'_> {
+impl Drop for RouteReader<'_> {
     fn drop(&mut self) {
         self.routing.confirmed().remove(&self.id);
         self.routing.confirmations.notify();

@@ -11,7 +11,9 @@ use mesh_proto::wire::Service;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-pub use super::disconnect::Ending;
+pub use super::disconnect::DisconnectReason;
+#[deprecated(note = "use `DisconnectReason`")]
+pub use super::disconnect::DisconnectReason as Ending;
 use super::metrics::ProxyMetrics;
 use crate::connections::{ConnectionMap, TrackedConnection};
 use crate::metrics::NodeMetrics;
@@ -48,7 +50,7 @@ pub struct Session {
     /// Another process of the same name has been connected for a while.
     cloned: AtomicBool,
     /// How and why this proxy ended it, if it did.
-    ended: OnceLock<(Ending, String)>,
+    ended: OnceLock<(DisconnectReason, String)>,
 }
 
 impl Session {
@@ -126,23 +128,23 @@ impl Session {
 
     /// Ends the session because the agent is no longer trusted. The agent receives the reason.
     pub(super) fn distrust(&self, why: &str) {
-        self.end(Ending::Untrusted, CloseCode::Untrusted, why);
+        self.end(DisconnectReason::Untrusted, CloseCode::Untrusted, why);
     }
 
     /// Ends the session for an operator. The agent receives the reason and may reconnect.
     pub(super) fn kick(&self, why: &str) {
-        self.end(Ending::Kicked, CloseCode::Kicked, why);
+        self.end(DisconnectReason::Kicked, CloseCode::Kicked, why);
     }
 
-    fn end(&self, ending: Ending, code: CloseCode, why: &str) {
-        let _ = self.ended.set((ending, why.to_owned()));
+    fn end(&self, reason: DisconnectReason, code: CloseCode, why: &str) {
+        let _ = self.ended.set((reason, why.to_owned()));
         self.connection.close(code.code().into(), why.as_bytes());
     }
 
     /// How and why this proxy ended it, if it did.
-    pub(super) fn ended(&self) -> Option<(Ending, &str)> {
-        let (ending, why) = self.ended.get()?;
-        Some((*ending, why))
+    pub(super) fn ended(&self) -> Option<(DisconnectReason, &str)> {
+        let (reason, why) = self.ended.get()?;
+        Some((*reason, why))
     }
 
     fn is_live(&self) -> bool {
@@ -220,7 +222,7 @@ impl Sessions {
         Registration {
             sessions: self.clone(),
             session,
-            ending: Ending::TransportError,
+            reason: DisconnectReason::TransportError,
         }
     }
 
@@ -297,7 +299,7 @@ pub(super) struct Registration {
     sessions: Arc<Sessions>,
     pub(super) session: Arc<Session>,
     /// The reason that is counted.
-    pub(super) ending: Ending,
+    pub(super) reason: DisconnectReason,
 }
 
 impl Drop for Registration {
@@ -312,6 +314,6 @@ impl Drop for Registration {
             .count_packets(&self.sessions.node_metrics);
         self.sessions.metrics.agents.dec();
         self.sessions.count.send_modify(|count| *count -= 1);
-        self.sessions.metrics.disconnected(self.ending);
+        self.sessions.metrics.disconnected(self.reason);
     }
 }

@@ -32,7 +32,7 @@ pub(crate) struct ProxySettings {
 impl ProxySettings {
     pub(super) fn new(config: ProxyConfig, clock: WallClock, node_metrics: NodeMetrics) -> Self {
         node_metrics.reloaded(true, clock.unix_seconds());
-        show_expiry(&node_metrics, &config.trust);
+        export_expiry(&node_metrics, &config.trust);
         Self {
             name: config.common.name.clone(),
             cluster: config.common.cluster.clone(),
@@ -79,7 +79,7 @@ impl ProxySettings {
 
     /// See [`super::Proxy::set_trust`].
     pub(super) fn set_trust(&self, trust: Vec<TrustConfig>) -> TrustChange {
-        show_expiry(&self.node_metrics, &trust);
+        export_expiry(&self.node_metrics, &trust);
         let change = self.trust.replace(trust);
         for cluster in &change.removed {
             self.node_metrics.forget_certificate(&certificate(cluster));
@@ -115,7 +115,7 @@ impl ProxySettings {
         };
         let mut changes = self.config.changes();
         loop {
-            if let Err(why) = denied::judge_principal(&self.config().common, who) {
+            if let Err(why) = denied::check_principal(&self.config().common, who) {
                 return why;
             }
             changes.changed().await;
@@ -128,7 +128,7 @@ fn policy(config: &ProxyConfig) -> Policy {
 }
 
 /// Reports the expiry of other clusters' authorities in the metrics, like that of the node's own certificate.
-fn show_expiry(metrics: &NodeMetrics, trust: &[TrustConfig]) {
+fn export_expiry(metrics: &NodeMetrics, trust: &[TrustConfig]) {
     for trust in trust {
         metrics.set_cert_expiry(&certificate(&trust.cluster), trust.authority.not_after());
     }

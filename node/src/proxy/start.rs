@@ -8,7 +8,7 @@ use prometheus::Registry;
 use tokio::runtime::Handle;
 
 use super::accept::QuicAcceptor;
-use super::administer::Administration;
+use super::administer::AdminApi;
 use super::admission::Admission;
 use super::control::AgentServer;
 use super::directory::AgentDirectory;
@@ -16,7 +16,7 @@ use super::environment::Environment;
 use super::ingress::{self, IngressContext, Ingresses};
 use super::join::JoinMonitor;
 use super::lifecycle::Lifecycle;
-use super::links::Links;
+use super::links::PeerLinks;
 use super::mesh::{self, GossipDriver, Mesh};
 use super::metrics::ProxyMetrics;
 use super::peers::Peers;
@@ -152,7 +152,7 @@ impl Proxy {
         let seed = u64::from_be_bytes(env.random.bytes());
         let mesh = Arc::new(Mesh::new(profile(&config, epoch), seed)?);
         let connected_peers = env.metrics.mesh.connected_peers.clone();
-        let links = Arc::new(Links::new(settings.name.clone(), connected_peers));
+        let links = Arc::new(PeerLinks::new(settings.name.clone(), connected_peers));
         let router = Arc::new(Router::new(
             env.clone(),
             settings.clone(),
@@ -188,7 +188,7 @@ impl Proxy {
                 lifecycle: lifecycle.clone(),
                 router: router.clone(),
                 node_metrics: env.node_metrics.clone(),
-                administration: Administration::default(),
+                admin_api: AdminApi::default(),
             }),
             observer: Observer {
                 env: env.clone(),
@@ -227,7 +227,7 @@ impl Proxy {
         proxy.spawn_mesh(peers);
         if let Some(state_dir) = state_dir {
             let (starts, cut) = (proxy.starts(), proxy.lifecycle.cut.clone());
-            let store = epoch::keep_stored(state_dir, starts, state_problem, cut);
+            let store = epoch::store_changes(state_dir, starts, state_problem, cut);
             proxy.background.spawn(store);
         }
         tracing::info!(
@@ -239,7 +239,7 @@ impl Proxy {
     }
 
     /// Accepts QUIC connections on each shard. Returns the server for peers.
-    fn spawn_acceptors(&mut self, links: &Arc<Links>, shards: &[Handle]) -> Arc<Peers> {
+    fn spawn_acceptors(&mut self, links: &Arc<PeerLinks>, shards: &[Handle]) -> Arc<Peers> {
         let acceptor = Arc::new(QuicAcceptor {
             settings: self.settings.clone(),
             lifecycle: self.lifecycle.clone(),
@@ -272,7 +272,7 @@ impl Proxy {
     }
 
     /// Watches for stalled streams, revoked trust and missing agents.
-    fn spawn_monitors(&mut self, links: Arc<Links>) {
+    fn spawn_monitors(&mut self, links: Arc<PeerLinks>) {
         let (tasks, cut) = (&mut self.background, &self.lifecycle.cut);
         let (settings, sessions) = (self.settings.clone(), self.directory.sessions.clone());
         tasks.spawn(self.router.budget.clone().keep());
@@ -310,7 +310,7 @@ impl Proxy {
         self.tunnel_tasks.spawn(self.tunnels.clone().run(context));
         if let Some(resources) = &self.observer.tunnels {
             let runner = env.hooks.tunnels.clone();
-            resources.keep_with(runner.unwrap_or_else(|| self.tunnels.clone()));
+            resources.set_runner(runner.unwrap_or_else(|| self.tunnels.clone()));
             let watch = resources.clone().watch(env.random.generator());
             self.background.spawn(watch);
         }
@@ -415,7 +415,7 @@ async fn resources(
     config: &ProxyConfig,
     parts: &ProxyParts,
 ) -> Result<Option<Arc<Resources>>, StartError> {
-    let (store, place) = match (&parts.hooks.store, &config.store) {
+    let (store, store_name) = match (&parts.hooks.store, &config.store) {
         (Some(store), _) => (store.clone(), None),
         (None, Some(url)) => {
             let store = store::open(url, parts.clock.for_store()).await?;
@@ -425,7 +425,7 @@ async fn resources(
     };
     let resources = Resources::new(
         store,
-        place,
+        store_name,
         config.common.cluster.clone(),
         parts.clock.clone(),
         &parts.registry,

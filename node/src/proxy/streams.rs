@@ -26,7 +26,7 @@ pub(super) enum StreamPath {
 #[derive(Debug)]
 pub(super) struct OpenStream {
     pub(super) request: DialRequest,
-    pub(super) way: StreamPath,
+    pub(super) path: StreamPath,
     pub(super) since: Instant,
     meter: Weak<StreamMeter>,
 }
@@ -54,18 +54,18 @@ impl Streams {
     pub(super) fn add(
         self: &Arc<Self>,
         request: &DialRequest,
-        way: StreamPath,
+        path: StreamPath,
         meter: &Arc<StreamMeter>,
-    ) -> Registered {
+    ) -> StreamGuard {
         let id = self.last.fetch_add(1, Ordering::Relaxed) + 1;
         let stream = Arc::new(OpenStream {
             request: request.clone(),
-            way,
+            path,
             since: Instant::now(),
             meter: Arc::downgrade(meter),
         });
         self.open().insert(id, stream.clone());
-        Registered {
+        StreamGuard {
             streams: self.clone(),
             id,
             stream,
@@ -79,7 +79,7 @@ impl Streams {
 
     /// The next streams after the id `after`, oldest first. The lock delays dials, so that `streams_max` should be
     /// small.
-    pub(super) fn some(&self, after: u64, streams_max: usize) -> Vec<(u64, Arc<OpenStream>)> {
+    pub(super) fn page(&self, after: u64, streams_max: usize) -> Vec<(u64, Arc<OpenStream>)> {
         self.open()
             .range((Bound::Excluded(after), Bound::Unbounded))
             .take(streams_max)
@@ -90,13 +90,13 @@ impl Streams {
 
 /// Keeps a stream in [`Streams`] until dropped.
 #[derive(Debug)]
-pub(super) struct Registered {
+pub(super) struct StreamGuard {
     streams: Arc<Streams>,
     id: u64,
     stream: Arc<OpenStream>,
 }
 
-impl Deref for Registered {
+impl Deref for StreamGuard {
     type Target = OpenStream;
 
     fn deref(&self) -> &OpenStream {
@@ -104,7 +104,7 @@ impl Deref for Registered {
     }
 }
 
-impl Drop for Registered {
+impl Drop for StreamGuard {
     fn drop(&mut self) {
         self.streams.open().remove(&self.id);
     }

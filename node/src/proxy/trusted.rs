@@ -7,7 +7,7 @@ use certs::{Identity, Kind};
 use mesh_proto::close::CloseCode;
 use mesh_proto::name::NodeName;
 
-use super::links::Links;
+use super::links::PeerLinks;
 use super::session::Sessions;
 use super::settings::ProxySettings;
 use crate::denied;
@@ -23,10 +23,10 @@ pub(super) async fn enforce_trust(settings: Arc<ProxySettings>, sessions: Arc<Se
             let Some(cluster) = session.agent.cluster() else {
                 continue;
             };
-            let judged = settings
+            let verified = settings
                 .trust
-                .judge(&cluster, &session.connection, Side::Client);
-            if let Err(why) = judged {
+                .verify(&cluster, &session.connection, Side::Client);
+            if let Err(why) = verified {
                 session.distrust(&why);
             }
         }
@@ -38,18 +38,18 @@ pub(super) async fn enforce_trust(settings: Arc<ProxySettings>, sessions: Arc<Se
 pub(super) async fn enforce_denials(
     settings: Arc<ProxySettings>,
     sessions: Arc<Sessions>,
-    links: Arc<Links>,
+    links: Arc<PeerLinks>,
 ) {
     let mut changes = settings.changes();
     loop {
         changes.changed().await;
         let config = settings.config();
         for session in sessions.all() {
-            if let Err(why) = denied::judge(&config.common, &session.identity) {
+            if let Err(why) = denied::check(&config.common, &session.identity) {
                 session.distrust(&why);
             }
         }
-        for link in links.every() {
+        for link in links.including_superfluous() {
             enforce_denial(&settings, Kind::Proxy, &link.name, &link.connection);
         }
     }
@@ -67,7 +67,7 @@ pub(super) fn enforce_denial(
         kind,
         name: name.clone(),
     };
-    if let Err(why) = denied::judge(&settings.config().common, &who) {
+    if let Err(why) = denied::check(&settings.config().common, &who) {
         tracing::warn!(remote = %connection.remote_address(), why, "closed the connection of a denied identity");
         connection.close(CloseCode::Untrusted.code().into(), why.as_bytes());
     }

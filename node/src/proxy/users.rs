@@ -10,7 +10,7 @@ use mesh_proto::refusal::Reason;
 use mesh_proto::wire::Open;
 
 use super::lifecycle::Lifecycle;
-use super::router::{Inbound, Reach, Router};
+use super::router::{DialScope, InboundStream, Router};
 use super::settings::ProxySettings;
 use super::{Phase, administer, trusted};
 use crate::metrics::{NodeMetrics, Packets};
@@ -25,16 +25,16 @@ pub(super) struct UserServer {
     pub(super) lifecycle: Arc<Lifecycle>,
     pub(super) router: Arc<Router>,
     pub(super) node_metrics: NodeMetrics,
-    pub(super) administration: administer::Administration,
+    pub(super) admin_api: administer::AdminApi,
 }
 
 /// A user's connection.
 struct User {
     name: NodeName,
     /// Whether it has a control stream.
-    controlled: AtomicBool,
+    has_control_stream: AtomicBool,
     /// Its open requests to the admin API.
-    exchanges: administer::Exchanges,
+    admin_requests: administer::AdminRequests,
 }
 
 impl UserServer {
@@ -48,8 +48,8 @@ impl UserServer {
         tracing::debug!(%user, remote = %connection.remote_address(), "user connected");
         let user = Arc::new(User {
             name: user,
-            controlled: AtomicBool::new(false),
-            exchanges: administer::Exchanges::default(),
+            has_control_stream: AtomicBool::new(false),
+            admin_requests: administer::AdminRequests::default(),
         });
         let mut tasks = Tasks::new("stream of a user");
         let packets = Packets::default();
@@ -89,29 +89,29 @@ impl UserServer {
             // The certificate decides the principal; the one in the frame is ignored.
             Open::Dial(dial) => {
                 let principal = Principal::User(user.name.clone());
-                inbound.dial(dial, principal, Reach::Mesh).await;
+                inbound.dial(dial, principal, DialScope::Mesh).await;
             }
             Open::Admin(_) => {
-                administer::serve(&self.administration, &user.name, &user.exchanges, inbound).await;
+                administer::serve(&self.admin_api, &user.name, &user.admin_requests, inbound).await;
             }
             Open::Control(_) => self.control(&user, inbound).await,
             Open::Routes(_) | Open::Find(_) | Open::ClusterRoutes(_) => {
-                let what = "a user may dial and administer, and nothing else";
-                inbound.refuse(Reason::Unsupported, what).await;
+                let message = "a user may dial and administer, and nothing else";
+                inbound.refuse(Reason::Unsupported, message).await;
             }
         }
     }
 
     /// Notifies the user when this proxy is about to leave. It still serves then, so that a client can switch to
     /// another proxy without a failure. The stream stays open as long as the connection.
-    async fn control(&self, user: &User, inbound: Inbound<'_>) {
-        if user.controlled.swap(true, Ordering::AcqRel) {
-            let what = "this connection has a control stream already";
-            return inbound.refuse(Reason::Unsupported, what).await;
+    async fn control(&self, user: &User, inbound: InboundStream<'_>) {
+        if user.has_control_stream.swap(true, Ordering::AcqRel) {
+            let message = "this connection has a control stream already";
+            return inbound.refuse(Reason::Unsupported, message).await;
         }
         if self.lifecycle.phase().is_leaving() {
-            let what = "this proxy is about to leave: connect to another one";
-            return inbound.refuse(Reason::Draining, what).await;
+            let message = "this proxy is about to leave: connect to another one";
+            return inbound.refuse(Reason::Draining, message).await;
         }
         let Some((mut send, _recv)) = inbound.opened().await else {
             return;

@@ -91,7 +91,10 @@ async fn good_host_has_no_errors() -> Result {
     proxy.signal("TERM")?;
     proxy.wait()?;
     let log = proxy.log();
-    ensure!(log.contains("a node has checked the way here"), "{log}");
+    ensure!(
+        log.contains("a node has checked its path to this proxy"),
+        "{log}"
+    );
     for not in [
         "agent connected",
         "did not become",

@@ -128,12 +128,12 @@ async fn refuses_messages_of_dialers(logs: &Logs, bystander: &Bystander) -> Resu
         (
             "another proxy's name",
             "p8".parse()?,
-            "it calls itself p8, but its certificate says p9".to_owned(),
+            "its hello has the name p8, but its certificate has p9".to_owned(),
         ),
         (
             "this proxy's name",
             own.clone(),
-            format!("it calls itself {own}, but its certificate says p9"),
+            format!("its hello has the name {own}, but its certificate has p9"),
         ),
     ] {
         let raw = quic::connect(remote, &credentials, ALPN_PEER).await?;

@@ -93,7 +93,7 @@ async fn no_upsert_is_lost_silently() -> Result {
         ensure!(!done.is_empty(), "no request succeeded");
         for answer in answers.iter().filter(|answer| answer.status != 200) {
             ensure!(
-                answer.status == 409 && answer.text().contains("somebody else has just changed"),
+                answer.status == 409 && answer.text().contains("another client has just changed"),
                 "round {round}: {} {}",
                 answer.status,
                 answer.text()

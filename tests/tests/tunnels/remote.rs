@@ -77,7 +77,7 @@ fn grants_say_who_may_do_what() -> Result {
     let (text, _) = site.node_as("alice", &upsert, 0)?;
     ensure!(text.contains("created"), "{text}");
     let (_, error) = site.node_as("alice", &[&upsert[..], &["--revision", "0"]].concat(), 1)?;
-    ensure!(error.contains("somebody else has just changed"), "{error}");
+    ensure!(error.contains("another client has just changed"), "{error}");
     let (text, _) = site.node_as("alice", &delete, 0)?;
     ensure!(text.contains("deleted"), "{text}");
     let (_, error) = site.node_as("alice", &delete, 1)?;

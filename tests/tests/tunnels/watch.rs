@@ -157,7 +157,7 @@ fn tunnel_upsert_is_watched() -> Result {
                     .any(|problem| problem.what.contains(what))
             };
             ensure!(
-                has_problem("stored as the tunnel to c.example.com is none"),
+                has_problem("stored tunnel to c.example.com is invalid"),
                 "{status:?}"
             );
             let report = world

@@ -123,7 +123,7 @@ pub(crate) async fn control_streams(bystander: &Bystander) -> Result {
     let mut cases = malformed(0x0202, &services);
     // The control stream has no such limit, because a long session may receive many frames of later versions.
     cases.retain(|(what, ..)| *what != "too many unknown frames");
-    cases.push(("a second hello", encoded(&hello())?, "said hello twice"));
+    cases.push(("a second hello", encoded(&hello())?, "sent a second hello"));
     cases.push(("a second opening", encoded(&control())?, "not known here"));
     cases.push((
         "half a frame",

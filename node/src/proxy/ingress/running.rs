@@ -74,7 +74,7 @@ impl Ingresses {
         self.tasks.reap_ended();
         for ingress in self.running.iter().filter(|ingress| !stays(ingress)) {
             ingress.removed.cancel();
-            env.metrics.ingress_gone(ingress.address);
+            env.metrics.remove_ingress(ingress.address);
             env.node_metrics
                 .forget_certificate(&certificate(ingress.address));
         }

@@ -6,7 +6,7 @@ use super::{Ingress, IngressError, ServeConnection};
 use crate::config::IngressKind;
 use crate::dial::EarlyBytes;
 use crate::net::Socket;
-use crate::proxy::router::Reach;
+use crate::proxy::router::DialScope;
 
 pub(super) struct Server {
     ingress: Arc<Ingress>,
@@ -40,7 +40,7 @@ impl ServeConnection for Server {
         let early = EarlyBytes::of(&mut *socket);
         let dialled = context
             .router
-            .dial(&request, Reach::Mesh, Some(early))
+            .dial(&request, DialScope::Mesh, Some(early))
             .await;
         let refused = dialled.as_ref().err().map(|error| error.reason);
         context.env.metrics.ingress_dial("tcp", refused);
@@ -49,7 +49,7 @@ impl ServeConnection for Server {
                 tokio::select! {
                     biased;
                     forwarded = self.ingress.forward(socket, tunnel) => if let Err(error) = forwarded {
-                        tracing::debug!(listen = %self.ingress.address, peer = ?peer, %trace, %error, "a connection broke");
+                        tracing::debug!(listen = %self.ingress.address, peer = ?peer, %trace, %error, "a connection failed");
                     },
                     why = context.settings.denied(identity.as_ref()) => {
                         tracing::warn!(listen = %self.ingress.address, ?peer, why, "ended a connection of a user");

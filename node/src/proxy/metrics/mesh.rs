@@ -22,7 +22,7 @@ const STATES: [MemberState; 6] = [
     MemberState::Other(u16::MAX),
 ];
 
-/// The most groups with a series: this proxy's own, and the first others by name.
+/// The maximum number of groups with a series: this proxy's own, and the first others by name.
 const GROUPS_MAX: usize = 32;
 
 /// The metrics of known and connected proxies.
@@ -42,7 +42,7 @@ impl MeshMetrics {
             IntGaugeVec::new(
                 Opts::new(
                     "mesh_proxy_members",
-                    "Other proxies of the cluster that this one knows of, by state. Those that have left or are down are forgotten in time.",
+                    "Other proxies of the cluster that this one knows of, by state. Those that have left or are down are removed after a while.",
                 ),
                 &["state"],
             )?,

@@ -6,13 +6,13 @@ use futures_util::stream;
 use mesh_proto::name::NodeName;
 
 use super::Peers;
-use super::hello::{Greeted, PeerError};
+use super::hello::{PeerError, PeerHandshake};
 use crate::connect::{ClientRole, Connector, race_then_greet, resolve};
 use crate::quic::keys::EndpointKeys;
 use crate::quic::{Connection, Endpoint, identity};
 
 /// The endpoints from which peers are dialled.
-pub(super) struct Source {
+pub(super) struct DialEndpoints {
     /// The endpoint on which the proxy also listens.
     pub(super) endpoint: Endpoint,
     /// The keys of endpoints that only dial.
@@ -23,10 +23,10 @@ impl Peers {
     /// Dials a peer at an address that it advertises. With `name`, accepts only the proxy of that name.
     pub(super) async fn dial(
         &self,
-        source: &Source,
+        source: &DialEndpoints,
         address: &str,
         name: Option<&NodeName>,
-    ) -> Result<Greeted, PeerError> {
+    ) -> Result<PeerHandshake, PeerError> {
         let timeout = self.settings.handshake_timeout();
         let attempt = async {
             let resolved = resolve(&*self.env.network, address, timeout).await?;
@@ -44,17 +44,17 @@ impl Peers {
     /// Connects to one address and exchanges hellos. With `fresh`, dials from a new port.
     pub(super) async fn connect(
         &self,
-        source: &Source,
+        source: &DialEndpoints,
         remote: SocketAddr,
         fresh: bool,
-    ) -> Result<Greeted, PeerError> {
+    ) -> Result<PeerHandshake, PeerError> {
         self.greet_if_new(self.handshake(source, remote, None, fresh).await?)
             .await
     }
 
     async fn handshake(
         &self,
-        source: &Source,
+        source: &DialEndpoints,
         remote: SocketAddr,
         name: Option<&NodeName>,
         fresh: bool,
@@ -73,10 +73,10 @@ impl Peers {
         Ok(connecting.established().await?)
     }
 
-    async fn greet_if_new(&self, connection: Connection) -> Result<Greeted, PeerError> {
-        let proven = identity::identity(&connection)?.name;
+    async fn greet_if_new(&self, connection: Connection) -> Result<PeerHandshake, PeerError> {
+        let certified = identity::identity(&connection)?.name;
         // Before the peer is notified of this connection.
-        if self.links.best(&proven).is_some() {
+        if self.links.best(&certified).is_some() {
             // Closing now could end the connection within the peer's handshake, which the peer would report as
             // abandoned.
             tokio::time::sleep(2 * connection.rtt()).await;
@@ -84,12 +84,12 @@ impl Peers {
             return Err(PeerError::Superfluous);
         }
         match self.greet(&connection).await {
-            Ok(greeted) => Ok(greeted),
+            Ok(hellos) => Ok(hellos),
             Err(error) => {
-                let error = error.or_end_of(&connection);
+                let error = error.or_close_reason(&connection);
                 self.close(&connection, &error);
                 // The other end of the connection is this process, and has closed it first.
-                if proven == self.settings.name && error.is_superseded() {
+                if certified == self.settings.name && error.is_superseded() {
                     return Err(PeerError::Itself);
                 }
                 Err(error)

@@ -7,12 +7,12 @@ use mesh_proto::epoch::{self, LaterStart, Receiver};
 use mesh_proto::wire::TakenForDead;
 
 use super::Peers;
-use crate::proxy::routing::Of;
+use crate::proxy::routing::RouteKind;
 
 const LOG_TARGET: &str = "node::proxy::epoch";
 
 /// How long after its last connection another process of this proxy's name is assumed to be running.
-const NAMESAKE_FOR: Duration = Duration::from_secs(60);
+const DUPLICATE_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl Peers {
     /// A peer marked this proxy dead, or reports a later start of its name: this proxy renews itself,
@@ -47,7 +47,11 @@ impl Peers {
     /// Handles a peer that does not know the later start by which this proxy was superseded. That start ended long
     /// ago, unless this proxy was connected to it recently.
     pub(super) fn unknown_to_peer(&self, later: u64) {
-        if self.mesh.met_ago().is_none_or(|ago| ago > NAMESAKE_FOR) {
+        if self
+            .mesh
+            .met_ago()
+            .is_none_or(|ago| ago > DUPLICATE_TIMEOUT)
+        {
             self.resume(epoch::at_start(Some(later), self.start_time()));
         }
     }
@@ -66,8 +70,8 @@ impl Peers {
             epoch,
             "another start of this proxy had this epoch or a higher one: continuing above it; if it was an earlier start, check the clock of this host"
         );
-        for of in Of::ALL {
-            self.directory.routes(of).begin_epoch(epoch);
+        for kind in RouteKind::ALL {
+            self.directory.routes(kind).begin_epoch(epoch);
         }
         self.mesh.resume(epoch);
     }

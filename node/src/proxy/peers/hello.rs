@@ -5,7 +5,7 @@ use std::time::Duration;
 use mesh_proto::close::CloseCode;
 use mesh_proto::name::NodeName;
 use mesh_proto::wire::{
-    Answer, Open, OpenControl, Opened, PeerFrame, PeerHello, Profile, Refused, WireError,
+    Answer, Open, OpenControl, Opened, PeerFrame, PeerHello, Profile, WireError,
 };
 
 use super::Peers;
@@ -22,8 +22,11 @@ pub(in crate::proxy) enum PeerError {
     NoAddress(String),
     #[error("it took longer than quic.handshake_timeout ({0:?})")]
     Timeout(Duration),
-    #[error("it calls itself {claimed}, but its certificate says {proven}")]
-    NameMismatch { claimed: NodeName, proven: NodeName },
+    #[error("its hello has the name {claimed}, but its certificate has {certified}")]
+    NameMismatch {
+        claimed: NodeName,
+        certified: NodeName,
+    },
     #[error("it is this proxy itself")]
     Itself,
     #[error("it only checks whether it would be accepted")]
@@ -73,7 +76,7 @@ pub(in crate::proxy) enum PeerError {
 impl PeerError {
     /// Returns the close reason of the connection instead of a stream error that it caused, because it is more
     /// precise.
-    pub(super) fn or_end_of(self, connection: &Connection) -> Self {
+    pub(super) fn or_close_reason(self, connection: &Connection) -> Self {
         match (&self, connection.close_reason()) {
             (
                 Self::Frame(FrameError::Read(_) | FrameError::Ended | FrameError::Truncated)
@@ -85,7 +88,7 @@ impl PeerError {
     }
 
     /// Whether this is the normal end of a connection, or of one that is not needed.
-    pub(super) fn is_end(&self) -> bool {
+    pub(super) fn is_normal_close(&self) -> bool {
         matches!(
             self,
             Self::Itself
@@ -129,7 +132,7 @@ impl From<ConnectionError> for PeerError {
 }
 
 /// A connection after both hellos.
-pub(super) struct Greeted {
+pub(super) struct PeerHandshake {
     pub(super) connection: Connection,
     pub(super) control: FrameStream,
     pub(super) peer: Profile,
@@ -139,7 +142,7 @@ pub(super) struct Greeted {
 
 impl Peers {
     /// Sends the first hello on a connection that this proxy has dialled.
-    pub(super) async fn greet(&self, connection: &Connection) -> Result<Greeted, PeerError> {
+    pub(super) async fn greet(&self, connection: &Connection) -> Result<PeerHandshake, PeerError> {
         let sent_profile = self.mesh.own();
         let mut bytes = self
             .env
@@ -152,7 +155,7 @@ impl Peers {
         }
         let peer = self.read_hello(connection, &mut control).await?;
         self.admit(connection);
-        Ok(Greeted {
+        Ok(PeerHandshake {
             connection: connection.clone(),
             control,
             peer,
@@ -161,7 +164,7 @@ impl Peers {
     }
 
     /// Answers the hello on a connection that a peer has dialled.
-    pub(super) async fn answer(&self, connection: &Connection) -> Result<Greeted, PeerError> {
+    pub(super) async fn answer(&self, connection: &Connection) -> Result<PeerHandshake, PeerError> {
         let (send, recv) = connection.accept_bi().await?;
         let reader = FrameReader::default();
         let mut control = FrameStream { send, recv, reader };
@@ -180,7 +183,7 @@ impl Peers {
         bytes.extend(self.env.hooks.encode(&hello(sent_profile.clone()))?);
         control.send.write_all(&bytes).await?;
         self.admit(connection);
-        Ok(Greeted {
+        Ok(PeerHandshake {
             connection: connection.clone(),
             control,
             peer,
@@ -204,13 +207,13 @@ impl Peers {
             return Err(PeerError::Protocol("its first message is not a hello"));
         };
         control.reader.converse();
-        denied::judge_connection(&self.settings.config().common, connection)
+        denied::check_connection(&self.settings.config().common, connection)
             .map_err(PeerError::Denied)?;
-        let proven = identity::identity(connection)?.name;
-        if profile.name != proven {
+        let certified = identity::identity(connection)?.name;
+        if profile.name != certified {
             return Err(PeerError::NameMismatch {
                 claimed: profile.name,
-                proven,
+                certified,
             });
         }
         if profile.name == self.settings.name {

@@ -2,12 +2,13 @@
 //!
 //! | file | contents |
 //! |---|---|
-//! | `links.rs` | the connections by name; which one of two is kept |
-//! | `keep.rs` | dials the configured peers and the members of the mesh |
+//! | `maintain.rs` | dials the configured peers and the members of the mesh |
 //! | `dial.rs` | connects to an address and exchanges hellos |
 //! | `hello.rs` | the hellos at the start of a connection |
-//! | `converse.rs` | the control stream, gossip and streams of an open connection |
+//! | `connection.rs` | the control stream, gossip and streams of an open connection |
 //! | `streams.rs` | the requests of a peer, one per stream |
+//! | `routes.rs` | sends and receives routes |
+//! | `epoch.rs` | handles reports of another start of this proxy |
 //!
 //! The proxy with the lower name dials, and the other one only if no connection arrives within a second. If both have
 //! dialled, the connection of the lower name is kept; the other one gets no new streams, and is closed when it is idle.
@@ -15,11 +16,11 @@
 //! Gossip is sent in datagrams, which can be lost. A proxy therefore also sends changes of its own profile on the control
 //! stream, and the end of a connection starts a suspicion at once.
 
-mod converse;
+mod connection;
 mod dial;
 mod epoch;
 mod hello;
-mod keep;
+mod maintain;
 mod routes;
 mod streams;
 
@@ -28,12 +29,12 @@ use std::sync::Arc;
 use mesh_proto::close::CloseCode;
 
 use self::hello::PeerError;
-pub(super) use self::keep::dialled_at;
+pub(super) use self::maintain::peer_addresses;
 use super::check;
 use super::directory::AgentDirectory;
 use super::environment::Environment;
 use super::lifecycle::Lifecycle;
-use super::links::Links;
+use super::links::PeerLinks;
 use super::mesh::Mesh;
 use super::router::Router;
 use super::settings::ProxySettings;
@@ -47,7 +48,7 @@ pub(super) struct Peers {
     pub(super) lifecycle: Arc<Lifecycle>,
     pub(super) directory: Arc<AgentDirectory>,
     pub(super) mesh: Arc<Mesh>,
-    pub(super) links: Arc<Links>,
+    pub(super) links: Arc<PeerLinks>,
     pub(super) router: Arc<Router>,
 }
 
@@ -55,16 +56,16 @@ impl Peers {
     /// Serves a connection that a peer has dialled.
     pub(super) async fn serve(self: &Arc<Self>, connection: Connection) {
         let timeout = self.settings.handshake_timeout();
-        let greeted = tokio::time::timeout(timeout, self.answer(&connection))
+        let hellos = tokio::time::timeout(timeout, self.answer(&connection))
             .await
             .unwrap_or(Err(PeerError::Timeout(timeout)));
-        let error = match greeted {
-            Ok(greeted) => self.converse(greeted, false).await,
+        let error = match hellos {
+            Ok(hellos) => self.serve_link(hellos, false).await,
             Err(PeerError::CheckOnly) => return check::keep_open(&connection).await,
-            Err(error) => error.or_end_of(&connection),
+            Err(error) => error.or_close_reason(&connection),
         };
         let remote = connection.remote_address();
-        if error.is_end() {
+        if error.is_normal_close() {
             tracing::debug!(%remote, %error, "a peer disconnected");
         } else {
             tracing::warn!(%remote, %error, "a peer's connection ended");

@@ -11,9 +11,9 @@ use tokio::time::Instant;
 
 use super::Peers;
 use crate::connect::FrameStream;
-use crate::proxy::agents::Cause;
-use crate::proxy::links::Link;
-use crate::proxy::routing::{Of, Reader, Routing};
+use crate::proxy::absent::DisconnectCause;
+use crate::proxy::links::PeerLink;
+use crate::proxy::routing::{RouteKind, RouteReader, RouteTable};
 use crate::quic::frames::{FrameError, FrameReader};
 use crate::quic::{RecvStream, SendStream, WriteError};
 use crate::tasks::sleep_until;
@@ -25,7 +25,7 @@ const LOG_TARGET: &str = "node::proxy::routing";
 const HEAD_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long the copy of a peer's routes may be behind the state in gossip before it is read again.
-const BEHIND_FOR: Duration = Duration::from_secs(3);
+const LAG_MAX: Duration = Duration::from_secs(3);
 
 /// The wait before a failed stream of routes is opened again.
 const RETRY: Duration = Duration::from_millis(500);
@@ -71,12 +71,12 @@ impl Peers {
     }
 
     /// Reads a peer's routes while its connection is open.
-    pub(super) async fn follow_routes(self: Arc<Self>, link: Arc<Link>, of: Of) {
-        let routing = self.directory.routes(of).clone();
-        if of == Of::Clusters {
+    pub(super) async fn follow_routes(self: Arc<Self>, link: Arc<PeerLink>, kind: RouteKind) {
+        let routing = self.directory.routes(kind).clone();
+        if kind == RouteKind::Clusters {
             // Most proxies trust no other cluster, and need no such stream.
             let mut trust = self.settings.trust.changes();
-            while !self.settings.trust.knows_any() {
+            while !self.settings.trust.contains_any() {
                 tokio::select! {
                     biased;
                     _ = link.connection.closed() => return,
@@ -114,7 +114,7 @@ impl Peers {
                 // The next stream begins with a snapshot.
                 routing.forget(&link.name);
             }
-            if of == Of::Clusters && matches!(error, RoutesError::Refused(_)) {
+            if kind == RouteKind::Clusters && matches!(error, RoutesError::Refused(_)) {
                 // An older proxy version, which accepts no connections of other clusters and has no such routes.
                 link.connection.closed().await;
                 return;
@@ -124,12 +124,16 @@ impl Peers {
         }
     }
 
-    async fn read_routes(&self, routing: &Routing, link: &Link) -> Result<Infallible, RoutesError> {
+    async fn read_routes(
+        &self,
+        routing: &RouteTable,
+        link: &PeerLink,
+    ) -> Result<Infallible, RoutesError> {
         let have = routing
-            .have(&link.name)
+            .copy_head(&link.name)
             .filter(|head| head.epoch == link.epoch)
             .map(Head::position);
-        let open = routing.of.open(OpenRoutes {
+        let open = routing.kind.open(OpenRoutes {
             have,
             ext: Vec::new(),
         });
@@ -141,13 +145,13 @@ impl Peers {
         stream.reader.converse();
         let mut announcements = routing.announcements.watch();
         let mut behind_since: Option<Instant> = None;
-        let mut snapshots = Snapshots::default();
+        let mut snapshots = SnapshotLimiter::default();
         loop {
-            let give_up = behind_since.map(|since| since + BEHIND_FOR);
+            let give_up = behind_since.map(|since| since + LAG_MAX);
             let frame = tokio::select! {
                 biased;
                 frame = stream.next::<RoutesFrame>() => frame?,
-                () = announcements.changed(), if behind_since.is_none() && routing.of == Of::Agents => {
+                () = announcements.changed(), if behind_since.is_none() && routing.kind == RouteKind::Agents => {
                     let head = self.mesh.head(&link.name);
                     if head.is_some_and(|head| routing.is_behind(&link.name, head)) {
                         behind_since = Some(Instant::now());
@@ -167,7 +171,7 @@ impl Peers {
             if let RoutesFrame::Snapshot(_) = &frame {
                 snapshots.next().await;
             }
-            if let Some(wrong_kind) = routing.of.wrong_kind(&frame) {
+            if let Some(wrong_kind) = routing.kind.wrong_kind(&frame) {
                 return Err(RoutesError::WrongKind(wrong_kind));
             }
             let (added_agents, removed_agents) = match &frame {
@@ -183,7 +187,7 @@ impl Peers {
             for agent in removed_agents {
                 self.directory.changes.notify(&agent);
                 self.directory
-                    .lost_at_peer(&agent, &link.name, Cause::AtPeer);
+                    .lost_at_peer(&agent, &link.name, DisconnectCause::AtPeer);
             }
             if let Some(applied) = applied {
                 routing.copied.notify();
@@ -199,14 +203,14 @@ impl Peers {
     /// Sends the own routes to a peer while its stream is open.
     pub(super) async fn serve_routes(
         &self,
-        link: &Link,
-        of: Of,
+        link: &PeerLink,
+        kind: RouteKind,
         open: OpenRoutes,
         (send, recv): (SendStream, RecvStream),
     ) {
-        let routing = self.directory.routes(of);
+        let routing = self.directory.routes(kind);
         let cursor = routing.own().cursor(open.have);
-        let reader = Reader::of(routing, cursor);
+        let reader = RouteReader::new(routing, cursor);
         let Err(error) = tokio::select! {
             biased;
             result = read_confirmations(&reader, recv) => result,
@@ -217,7 +221,7 @@ impl Peers {
 
     async fn send_rows(
         &self,
-        reader: &Reader<'_>,
+        reader: &RouteReader<'_>,
         mut send: SendStream,
     ) -> Result<Infallible, RoutesError> {
         let routing = reader.routing;
@@ -243,11 +247,11 @@ fn names(rows: &[mesh_proto::wire::Row]) -> Vec<AgentName> {
 
 /// Limits the rate of snapshots. Nothing is read from the peer during the wait.
 #[derive(Debug, Default)]
-struct Snapshots {
+struct SnapshotLimiter {
     next: Option<Instant>,
 }
 
-impl Snapshots {
+impl SnapshotLimiter {
     /// Waits until the next snapshot may begin.
     async fn next(&mut self) {
         if let Some(next) = self.next {
@@ -258,7 +262,7 @@ impl Snapshots {
 }
 
 async fn read_confirmations(
-    reader: &Reader<'_>,
+    reader: &RouteReader<'_>,
     mut recv: RecvStream,
 ) -> Result<Infallible, RoutesError> {
     let mut frames = FrameReader::default();
@@ -275,9 +279,9 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn repeated_snapshots_are_held_back() {
+    async fn repeated_snapshots_are_delayed() {
         let start = Instant::now();
-        let mut snapshots = Snapshots::default();
+        let mut snapshots = SnapshotLimiter::default();
         snapshots.next().await;
         assert_eq!(start.elapsed(), Duration::ZERO);
         for number in 1..=20 {

@@ -7,16 +7,16 @@ use mesh_proto::refusal::Reason;
 use mesh_proto::wire::Open;
 
 use super::Peers;
-use crate::proxy::links::Link;
-use crate::proxy::router::Reach;
-use crate::proxy::routing::Of;
+use crate::proxy::links::PeerLink;
+use crate::proxy::router::DialScope;
+use crate::proxy::routing::RouteKind;
 use crate::quic::{RecvStream, SendStream};
 
 impl Peers {
     /// Serves one stream of a peer.
     pub(super) async fn serve_stream(
         self: Arc<Self>,
-        link: Arc<Link>,
+        link: Arc<PeerLink>,
         send: SendStream,
         recv: RecvStream,
     ) {
@@ -30,16 +30,18 @@ impl Peers {
                 // The peer has verified the principal's certificate or token. This proxy trusts the proxies of its
                 // cluster for the identity, but checks the permission itself.
                 let principal = dial.principal.clone();
-                inbound.dial(dial, principal, Reach::Here).await;
+                inbound.dial(dial, principal, DialScope::Here).await;
             }
             Open::Routes(routes) => {
                 if let Some(halves) = inbound.opened().await {
-                    self.serve_routes(&link, Of::Agents, routes, halves).await;
+                    self.serve_routes(&link, RouteKind::Agents, routes, halves)
+                        .await;
                 }
             }
             Open::ClusterRoutes(routes) => {
                 if let Some(halves) = inbound.opened().await {
-                    self.serve_routes(&link, Of::Clusters, routes, halves).await;
+                    self.serve_routes(&link, RouteKind::Clusters, routes, halves)
+                        .await;
                 }
             }
             Open::Find(find) => {

@@ -6,15 +6,15 @@ use mesh_proto::grant::{AgentPattern, Whose};
 use mesh_proto::name::{AgentName, NodeName};
 
 use super::{InvalidQuery, Observer};
-use crate::proxy::agents::{Cause, Disconnect};
-use crate::proxy::session::Ending;
+use crate::proxy::absent::{Disconnect, DisconnectCause};
+use crate::proxy::session::DisconnectReason;
 use crate::report::{Agent, AgentEnd, AgentState, Agents, AgentsQuery, ServiceReport};
 
-/// The most agents in one answer.
+/// The maximum number of agents in one answer.
 const AGENTS_MAX: usize = 10_000;
 
-/// The most names that are read from the routes of peers under one lock, which delays new routes.
-pub(super) const NAMES_AT_ONCE: usize = 1_000;
+/// The maximum number of names that are read from the routes of peers under one lock, which delays new routes.
+pub(super) const NAMES_PER_PAGE: usize = 1_000;
 
 /// The selection of a request.
 struct Filter {
@@ -32,15 +32,15 @@ struct Found {
 
 impl Observer {
     /// The agents of the cluster that this proxy knows, connected or not, ordered by name.
-    pub(crate) fn agents(&self, ask: &AgentsQuery) -> Result<Agents, InvalidQuery> {
+    pub(crate) fn agents(&self, query: &AgentsQuery) -> Result<Agents, InvalidQuery> {
         let pattern = |text: &str| text.parse::<AgentPattern>().map_err(InvalidQuery::Agent);
         let name = |text: &str| text.parse::<NodeName>().map_err(InvalidQuery::After);
         let filter = Filter {
-            name: ask.name.as_deref().map(pattern).transpose()?,
-            state: ask.state,
-            after: ask.after.as_deref().map(name).transpose()?,
+            name: query.name.as_deref().map(pattern).transpose()?,
+            state: query.state,
+            after: query.after.as_deref().map(name).transpose()?,
         };
-        let limit = ask.limit.unwrap_or(AGENTS_MAX).clamp(1, AGENTS_MAX);
+        let limit = query.limit.unwrap_or(AGENTS_MAX).clamp(1, AGENTS_MAX);
         let expected = self.directory.absent.expected();
         let found = self.names(&filter, &expected, limit);
         let mut agents = Vec::new();
@@ -51,8 +51,8 @@ impl Observer {
         {
             let agent = self.agent(&name, expected.contains(&name));
             // The state may have changed since the name was selected.
-            let fits = |agent: &Agent| filter.state.is_none_or(|state| state == agent.state);
-            agents.extend(agent.filter(fits));
+            let matches = |agent: &Agent| filter.state.is_none_or(|state| state == agent.state);
+            agents.extend(agent.filter(matches));
             last = Some(name.to_string());
         }
         let more = found.more || names.next().is_some();
@@ -79,7 +79,7 @@ impl Observer {
     /// The first matching names. Returns more than `limit` if that many match.
     fn names(&self, filter: &Filter, expected: &BTreeSet<NodeName>, limit: usize) -> Found {
         let own = &self.settings.cluster;
-        let fits = |name: &NodeName| {
+        let matches = |name: &NodeName| {
             filter.after.as_ref().is_none_or(|after| name > after)
                 && filter
                     .name
@@ -90,19 +90,19 @@ impl Observer {
         // The last name that was read from the routes of peers, if not all were read.
         let mut until = None;
         if !matches!(filter.state, Some(AgentState::Gone | AgentState::Missing)) {
-            names.extend(self.directory.sessions.names().into_iter().filter(&fits));
+            names.extend(self.directory.sessions.names().into_iter().filter(&matches));
             let mut after = filter.after.as_ref().map(AgentName::from);
             let mut found = 0;
             loop {
-                let some = self
+                let page = self
                     .directory
                     .agent_routes
-                    .agents(after.as_ref(), NAMES_AT_ONCE);
-                let Some(last) = some.last() else {
+                    .agents(after.as_ref(), NAMES_PER_PAGE);
+                let Some(last) = page.last() else {
                     break;
                 };
                 let before = names.len();
-                names.extend(some.iter().filter_map(AgentName::node).filter(&fits));
+                names.extend(page.iter().filter_map(AgentName::node).filter(&matches));
                 found += names.len() - before;
                 if found > limit {
                     until = last.node();
@@ -116,7 +116,7 @@ impl Observer {
             Some(AgentState::Connected | AgentState::Leaving)
         ) {
             let ended = self.directory.absent.disconnected();
-            let others = ended.iter().chain(expected).filter(|name| fits(name));
+            let others = ended.iter().chain(expected).filter(|name| matches(name));
             names.extend(
                 others
                     .filter(|name| !self.directory.is_connected(&AgentName::from(*name)))
@@ -138,7 +138,7 @@ impl Observer {
         let sessions = self.directory.sessions.of(&agent);
         let holders = self.holders(&agent, &sessions);
         let end = if holders.is_empty() {
-            self.directory.absent.end(name)
+            self.directory.absent.last_disconnect(name)
         } else {
             None
         };
@@ -191,24 +191,28 @@ fn report(end: &Disconnect) -> AgentEnd {
 pub(super) fn why(end: &Disconnect) -> String {
     let proxy = &end.proxy;
     match end.cause {
-        Cause::AtPeer => {
+        DisconnectCause::AtPeer => {
             format!("it was connected to {proxy}, which knows the reason: run `node agents` there")
         }
-        Cause::WithPeer => format!("it was connected to {proxy} only, which has left or is down"),
-        Cause::Session(ending) => match ending {
-            Ending::Left => "it was stopped in order".into(),
-            Ending::Drained => format!("{proxy} has left"),
-            Ending::IdleTimeout => {
-                "it fell silent: its process or host is down, or the network between".into()
+        DisconnectCause::WithPeer => {
+            format!("it was connected to {proxy} only, which has left or is down")
+        }
+        DisconnectCause::Session(reason) => match reason {
+            DisconnectReason::Left => "it was stopped in order".into(),
+            DisconnectReason::Drained => format!("{proxy} has left"),
+            DisconnectReason::IdleTimeout => {
+                "it timed out: its process or host is down, or the network between".into()
             }
-            Ending::ClosedByAgent => "its process ended without leaving first".into(),
-            Ending::Reset => {
+            DisconnectReason::ClosedByAgent => "its process ended without leaving first".into(),
+            DisconnectReason::Reset => {
                 "its host no longer knows the connection: its process was killed".into()
             }
-            Ending::ProtocolError => format!("it broke the protocol: see the log of {proxy}"),
-            Ending::TransportError => format!("QUIC failed: see the log of {proxy}"),
-            Ending::Untrusted => "it is no longer trusted".into(),
-            Ending::Kicked => "an operator closed its connection".into(),
+            DisconnectReason::ProtocolError => {
+                format!("it violated the protocol: see the log of {proxy}")
+            }
+            DisconnectReason::TransportError => format!("QUIC failed: see the log of {proxy}"),
+            DisconnectReason::Untrusted => "it is no longer trusted".into(),
+            DisconnectReason::Kicked => "an operator closed its connection".into(),
         },
     }
 }

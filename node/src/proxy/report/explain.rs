@@ -13,9 +13,9 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::Instant;
 
 use super::Observer;
-use super::steps::{Progress, Steps, explain_ways};
+use super::steps::{Progress, Steps, explain_hops};
 use crate::proxy::mesh::{is_active, state_name};
-use crate::proxy::router::{Destination, DialError, DialRequest, Journal, Reach};
+use crate::proxy::router::{Destination, DialError, DialRequest, DialScope, Journal};
 use crate::proxy::{Phase, Stream};
 use crate::report::{ExplainRequest, Explanation, StepState};
 
@@ -30,13 +30,13 @@ const NO_SERVICE: &str = "service:mesh-explain";
 /// How long a target may take to close a connection that carried no data.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// The most similar names in a message.
-const NEAR_MAX: usize = 3;
+/// The maximum number of similar names in a message.
+const SUGGESTIONS_MAX: usize = 3;
 
 /// The lowest similarity of names that are suggested, from 0 to 1 (Jaro-Winkler).
-const NEAR: f64 = 0.85;
+const SIMILARITY_MIN: f64 = 0.85;
 
-/// The most names that are compared.
+/// The maximum number of names that are compared.
 const COMPARED_MAX: usize = 20_000;
 
 /// A parameter of the request is invalid.
@@ -52,7 +52,7 @@ pub(crate) enum BadRequest {
 
 /// The parsed request.
 #[derive(Debug)]
-pub(crate) struct Ask {
+pub(crate) struct ExplainQuery {
     subject: Subject,
     target: Option<Target>,
     pub(crate) principal: Option<Principal>,
@@ -65,7 +65,7 @@ enum Subject {
     Service(ServiceName),
 }
 
-impl TryFrom<&ExplainRequest> for Ask {
+impl TryFrom<&ExplainRequest> for ExplainQuery {
     type Error = BadRequest;
 
     fn try_from(request: &ExplainRequest) -> Result<Self, BadRequest> {
@@ -85,12 +85,12 @@ impl TryFrom<&ExplainRequest> for Ask {
 
 impl Observer {
     /// Makes a test dial and reports its steps. Closes the stream as soon as it is connected.
-    pub(crate) async fn explain(&self, ask: Ask) -> Explanation {
+    pub(crate) async fn explain(&self, query: ExplainQuery) -> Explanation {
         let mut steps = Steps::default();
-        let principal = ask.principal.unwrap_or_else(|| self.usual_principal());
+        let principal = query.principal.unwrap_or_else(|| self.default_principal());
         let mut explanation = Explanation {
             agent: String::new(),
-            target: ask.target.as_ref().map(ToString::to_string),
+            target: query.target.as_ref().map(ToString::to_string),
             principal: principal.to_string(),
             proxy: self.settings.name.to_string(),
             reachable: false,
@@ -98,12 +98,12 @@ impl Observer {
             steps: Vec::new(),
         };
         self.explain_phase(&mut steps);
-        let (agent, target) = match ask.subject {
-            Subject::Agent(agent) => (Some(agent), ask.target),
+        let (agent, target) = match query.subject {
+            Subject::Agent(agent) => (Some(agent), query.target),
             Subject::Service(service) => {
                 let agent = self.explain_service(&mut steps, &service);
                 explanation.agent = format!("service:{service}");
-                let target = ask.target.unwrap_or(Target::Service(service));
+                let target = query.target.unwrap_or(Target::Service(service));
                 explanation.target = Some(target.to_string());
                 (agent, Some(target))
             }
@@ -117,10 +117,10 @@ impl Observer {
             request.deadline = request.deadline.min(DEADLINE_MAX);
             request.is_probe = true;
             request.journal = Some(journal.clone());
-            if let Some(place) = self.explain_name(&mut steps, &request, names_target) {
+            if let Some(destination) = self.explain_name(&mut steps, &request, names_target) {
                 explanation.trace = request.trace.id().to_string();
                 explanation.reachable = self
-                    .explain_dial(&mut steps, &request, &journal, &place, names_target)
+                    .explain_dial(&mut steps, &request, &journal, &destination, names_target)
                     .await;
             }
         }
@@ -129,7 +129,7 @@ impl Observer {
     }
 
     /// The default principal: that of the first ingress.
-    fn usual_principal(&self) -> Principal {
+    fn default_principal(&self) -> Principal {
         let ingresses = self.ingress_addrs.now();
         let ingress = ingresses.first();
         Principal::Ingress(ingress.map_or_else(|| "admin".to_owned(), ToString::to_string))
@@ -147,12 +147,12 @@ impl Observer {
             Phase::Notice => (
                 StepState::Warning,
                 format!("{own} is about to leave, and still serves"),
-                "ask another proxy",
+                "query another proxy",
             ),
             Phase::Draining => (
                 StepState::Blocked,
                 format!("{own} is leaving, and accepts no new dials"),
-                "ask another proxy",
+                "query another proxy",
             ),
         };
         steps.add("proxy", state, found, Some(remedy.to_owned()));
@@ -172,11 +172,11 @@ impl Observer {
                 .flat_map(|session| session.services())
                 .map(|service| service.name.to_string())
                 .collect();
-            let near = near(service.as_str(), offered.iter().map(String::as_str));
+            let similar = similar(service.as_str(), offered.iter().map(String::as_str));
             steps.add(
                 "service",
                 StepState::Blocked,
-                format!("no agent that is connected here offers the service {service}{near}"),
+                format!("no agent that is connected here offers the service {service}{similar}"),
                 Some("see the [[service]] sections of the agents' configs; for an agent that is connected elsewhere, name it: `node explain AGENT service:NAME`".into()),
             );
             return None;
@@ -199,8 +199,8 @@ impl Observer {
     ) -> Option<Destination> {
         let own = &self.settings.cluster;
         let agent = &request.agent;
-        let place = self.router.place(agent);
-        let meant = match &place {
+        let destination = self.router.resolve(agent);
+        let description = match &destination {
             None => {
                 steps.add(
                     "name",
@@ -223,8 +223,8 @@ impl Observer {
                 format!("{agent} is an agent of another cluster, {cluster}")
             }
         };
-        steps.ok("name", meant);
-        if let Err(refusal) = self.router.admitted(request) {
+        steps.ok("name", description);
+        if let Err(refusal) = self.router.check_access(request) {
             steps.add_message("grant", StepState::Blocked, &refusal.message);
             return None;
         }
@@ -234,30 +234,30 @@ impl Observer {
             agent.to_string()
         };
         steps.ok("grant", format!("{} may dial {what}", request.principal));
-        place
+        destination
     }
 
-    /// Dials the target and reports the way. Returns whether the target, or the agent if no target was named, was
+    /// Dials the target and reports the path. Returns whether the target, or the agent if no target was named, was
     /// reached.
     async fn explain_dial(
         &self,
         steps: &mut Steps,
         request: &DialRequest,
         journal: &Journal,
-        place: &Destination,
+        destination: &Destination,
         names_target: bool,
     ) -> bool {
         let agent = &request.agent;
-        let name = place.name();
+        let name = destination.name();
         if let Some(name) = &name {
             self.explain_peers(steps);
             self.explain_route(steps, name);
         }
 
         let started = Instant::now();
-        let dialled = self.router.dial(request, Reach::Mesh, None).await;
+        let dialled = self.router.dial(request, DialScope::Mesh, None).await;
         let took = started.elapsed();
-        let progress = explain_ways(steps, &journal.read());
+        let progress = explain_hops(steps, &journal.read());
         let error = match dialled {
             Ok(stream) => {
                 steps.ok("target", format!("{} is connected", request.target));
@@ -273,11 +273,11 @@ impl Observer {
             return true;
         }
         match progress {
-            // The steps of the ways already contain the cause.
+            // The steps of the hops already contain the cause.
             Progress::Failed => {}
-            Progress::NoWay if name.is_some() => self.explain_no_way(steps, &error, name.as_ref()),
+            Progress::NoHop if name.is_some() => self.explain_no_hop(steps, &error, name.as_ref()),
             // Without a name, this proxy dials the target itself.
-            Progress::Answered | Progress::NoWay => {
+            Progress::Answered | Progress::NoHop => {
                 steps.add_message("target", StepState::Blocked, &error.message);
                 steps.took(took);
             }
@@ -287,15 +287,18 @@ impl Observer {
 
     fn explain_peers(&self, steps: &mut Steps) {
         let members = self.mesh.members();
-        let apart: Vec<String> = members
+        let disconnected: Vec<String> = members
             .iter()
             .filter(|known| self.links.best(&known.profile.name).is_none())
             .filter(|known| is_active(known.state) || known.state == MemberState::Down)
             .map(|known| format!("{} ({})", known.profile.name, state_name(known.state)))
             .collect();
         let connected = self.links.all().len();
-        if !apart.is_empty() {
-            let found = format!("{connected} connected; not connected: {}", apart.join(", "));
+        if !disconnected.is_empty() {
+            let found = format!(
+                "{connected} connected; not connected: {}",
+                disconnected.join(", ")
+            );
             let remedy =
                 "agents that are connected only to those cannot be reached: see `node peers`";
             steps.add("peers", StepState::Warning, found, Some(remedy.into()));
@@ -317,7 +320,7 @@ impl Observer {
             steps.ok("route", format!("no proxy claims {agent}"));
             return;
         }
-        let held: Vec<String> = holders
+        let proxies: Vec<String> = holders
             .iter()
             .map(|holder| match (holder.here, holder.reachable) {
                 (true, _) => format!("{} (here)", holder.proxy),
@@ -325,11 +328,14 @@ impl Observer {
                 (false, false) => format!("{} (not connected)", holder.proxy),
             })
             .collect();
-        steps.ok("route", format!("{agent} is held by {}", held.join(", ")));
+        steps.ok(
+            "route",
+            format!("{agent} is held by {}", proxies.join(", ")),
+        );
     }
 
-    /// Reports why there was no way to the agent.
-    fn explain_no_way(&self, steps: &mut Steps, error: &DialError, agent: Option<&AgentName>) {
+    /// Reports why there was no hop to the agent.
+    fn explain_no_hop(&self, steps: &mut Steps, error: &DialError, agent: Option<&AgentName>) {
         let Some(agent) = agent.filter(|_| error.reason == Reason::NoAgent) else {
             return steps.add_message("route", StepState::Blocked, &error.message);
         };
@@ -345,7 +351,7 @@ impl Observer {
 
     /// Describes an agent that is connected to no proxy, with the remedy.
     fn absent(&self, agent: &NodeName) -> (String, String) {
-        let remedy = "see that it runs, and read its log; `node doctor` on its host shows why it cannot connect".to_owned();
+        let remedy = "check that it runs, and read its log; `node doctor` on its host shows why it cannot connect".to_owned();
         if let Some(end) = self.agent(agent, false).and_then(|agent| agent.end) {
             let ago = humantime::format_duration(Duration::from_secs(end.ago_seconds as u64));
             let found = format!(
@@ -358,8 +364,8 @@ impl Observer {
         let here = sessions.iter().map(|session| &session.agent);
         let at_peers = self.directory.agent_routes.agents(None, COMPARED_MAX);
         let names: BTreeSet<&str> = here.chain(&at_peers).map(AgentName::as_str).collect();
-        let near = near(agent.as_str(), names.into_iter());
-        let found = format!("no proxy of the cluster holds an agent {agent}{near}");
+        let similar = similar(agent.as_str(), names.into_iter());
+        let found = format!("no proxy of the cluster holds an agent {agent}{similar}");
         (found, remedy)
     }
 }
@@ -377,15 +383,15 @@ async fn close_stream(mut stream: Stream) {
 }
 
 /// Suggests the most similar names, as the end of a sentence.
-fn near<'a>(name: &str, names: impl Iterator<Item = &'a str>) -> String {
-    let mut near: Vec<(f64, &str)> = names
+fn similar<'a>(name: &str, names: impl Iterator<Item = &'a str>) -> String {
+    let mut similar: Vec<(f64, &str)> = names
         .take(COMPARED_MAX)
         .map(|other| (strsim::jaro_winkler(name, other), other))
-        .filter(|(score, _)| *score >= NEAR)
+        .filter(|(score, _)| *score >= SIMILARITY_MIN)
         .collect();
-    near.sort_by(|(a, one), (b, other)| b.total_cmp(a).then_with(|| one.cmp(other)));
-    near.truncate(NEAR_MAX);
-    let names: Vec<&str> = near.into_iter().map(|(_, name)| name).collect();
+    similar.sort_by(|(a, one), (b, other)| b.total_cmp(a).then_with(|| one.cmp(other)));
+    similar.truncate(SUGGESTIONS_MAX);
+    let names: Vec<&str> = similar.into_iter().map(|(_, name)| name).collect();
     match names.is_empty() {
         true => String::new(),
         false => format!("; there is {}", names.join(", ")),
@@ -399,7 +405,7 @@ mod tests {
     #[test]
     fn similar_names_are_suggested_most_similar_first() {
         let names = ["db-1", "db-2", "web", "dbb-1", "a-much-longer-name", "db"];
-        assert_eq!(near("db1", names.into_iter()), "; there is db-1, db");
-        assert_eq!(near("ftp", names.into_iter()), "");
+        assert_eq!(similar("db1", names.into_iter()), "; there is db-1, db");
+        assert_eq!(similar("ftp", names.into_iter()), "");
     }
 }

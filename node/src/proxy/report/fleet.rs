@@ -6,10 +6,10 @@ use mesh_proto::name::{AgentName, NodeName};
 use tokio::time::Instant;
 
 use super::Observer;
-use super::agents::{NAMES_AT_ONCE, why};
+use super::agents::{NAMES_PER_PAGE, why};
 use crate::report::{AgentState, FleetAgent};
 
-/// The most connected agents in a report: more than a person reads, and few enough for a browser.
+/// The maximum number of connected agents in a report: more than a person reads, and few enough for a browser.
 const CONNECTED_MAX: usize = 20_000;
 
 /// The agents of a cluster.
@@ -78,11 +78,11 @@ impl Observer {
         let common = first.filter(|first| reported.all(|count| count == *first));
         let mut after = None;
         loop {
-            let some = self
+            let page = self
                 .directory
                 .agent_routes
-                .holders_behind(after.as_ref(), NAMES_AT_ONCE);
-            for (agent, holders) in &some {
+                .holders_after(after.as_ref(), NAMES_PER_PAGE);
+            for (agent, holders) in &page {
                 if let Some(name) = agent.node()
                     && let Some(agent) = fleet.entry(&name)
                 {
@@ -93,7 +93,7 @@ impl Observer {
                     agent.proxies.sort_unstable();
                 }
             }
-            match some.into_iter().next_back() {
+            match page.into_iter().next_back() {
                 Some((last, _)) => after = Some(last),
                 None => break,
             }
@@ -118,7 +118,7 @@ impl Observer {
             {
                 continue;
             }
-            let end = self.directory.absent.end(name);
+            let end = self.directory.absent.last_disconnect(name);
             let agent = FleetAgent {
                 name: name.to_string(),
                 state: match end {

@@ -15,7 +15,7 @@ use crate::proxy::Phase;
 use crate::proxy::mesh::{is_active, state_name};
 use crate::report::{Problem, ProblemKind};
 
-/// The most agents or proxies that one problem names.
+/// The maximum number of agents or proxies that one problem names.
 const NAMED_MAX: usize = 10;
 
 /// The part of a proxy's profile that matters for rollouts.
@@ -53,14 +53,14 @@ impl Observer {
         problems.extend(Option::clone(&self.state_problem.now()));
         // Peers do not stay connected to a superseded proxy.
         if !is_superseded {
-            problems.extend(self.of_peers(members));
+            problems.extend(self.peer_problems(members));
         }
-        problems.extend(of_missing_agents(missing));
+        problems.extend(missing_agents_problem(missing));
         problems.extend(expiring_certificates(
             &self.env.node_metrics.certificate_ends(),
             now,
         ));
-        problems.extend(of_agent_certificates(&self.certificate_ends(), now));
+        problems.extend(agent_certificates_problem(&self.certificate_ends(), now));
         if !is_superseded {
             let config = self.settings.config();
             let own = Rollout {
@@ -78,7 +78,7 @@ impl Observer {
             });
             let mut proxies: Vec<_> = others.chain([own]).collect();
             proxies.sort_by_key(|proxy| proxy.name);
-            problems.extend(of_generations(&proxies));
+            problems.extend(generation_problems(&proxies));
         }
         if let Some(tunnels) = &self.tunnels {
             problems.extend(tunnels.problems());
@@ -109,7 +109,7 @@ impl Observer {
         })
     }
 
-    fn of_peers(&self, members: &[Known]) -> Vec<Problem> {
+    fn peer_problems(&self, members: &[Known]) -> Vec<Problem> {
         let mut problems = Vec::new();
         let mut problem = |what: String, remedy: &str| {
             problems.push(Problem {
@@ -194,8 +194,8 @@ impl Observer {
     }
 }
 
-fn of_missing_agents(missing: &[NodeName]) -> Option<Problem> {
-    let names = first_of(missing);
+fn missing_agents_problem(missing: &[NodeName]) -> Option<Problem> {
+    let names = list_first(missing);
     let what = match missing.len() {
         0 => return None,
         1 => format!("an expected agent is connected to no proxy: {names}"),
@@ -209,7 +209,7 @@ fn of_missing_agents(missing: &[NodeName]) -> Option<Problem> {
 }
 
 /// `ends` and `now` are in Unix seconds.
-fn of_agent_certificates(ends: &BTreeMap<NodeName, i64>, now: i64) -> Option<Problem> {
+fn agent_certificates_problem(ends: &BTreeMap<NodeName, i64>, now: i64) -> Option<Problem> {
     let mut near: Vec<(i64, String)> = ends
         .iter()
         .filter_map(|(agent, end)| {
@@ -219,7 +219,7 @@ fn of_agent_certificates(ends: &BTreeMap<NodeName, i64>, now: i64) -> Option<Pro
         .collect();
     near.sort();
     let texts: Vec<&str> = near.iter().map(|(_, text)| text.as_str()).collect();
-    let texts = first_of(&texts);
+    let texts = list_first(&texts);
     let what = match near.len() {
         0 => return None,
         1 => format!("the certificate of a connected agent ends soon: {texts}"),
@@ -233,13 +233,13 @@ fn of_agent_certificates(ends: &BTreeMap<NodeName, i64>, now: i64) -> Option<Pro
 }
 
 /// Reports generations below the highest of their group, because agents leave those proxies.
-fn of_generations(proxies: &[Rollout<'_>]) -> Vec<Problem> {
+fn generation_problems(proxies: &[Rollout<'_>]) -> Vec<Problem> {
     let mut highest = BTreeMap::new();
     for proxy in proxies {
         let generation = highest.entry(proxy.group).or_insert(proxy.generation);
         *generation = proxy.generation.max(*generation);
     }
-    let of_group = |(group, highest): (&Group, Generation)| {
+    let group_problem = |(group, highest): (&Group, Generation)| {
         let is_left = |proxy: &&Rollout<'_>| {
             proxy.group == group && proxy.generation < highest && !proxy.drains
         };
@@ -252,16 +252,16 @@ fn of_generations(proxies: &[Rollout<'_>]) -> Vec<Problem> {
             what: format!(
                 "agents leave proxies of the group {group} whose generation is below its highest, {}: {}",
                 highest.0,
-                first_of(&left)
+                list_first(&left)
             ),
             remedy: "finish the rollout: set the same proxy.generation on all proxies of the group, and restart those that differ".into(),
         })
     };
-    highest.into_iter().filter_map(of_group).collect()
+    highest.into_iter().filter_map(group_problem).collect()
 }
 
 /// Lists the first items and the number of the others.
-fn first_of(items: &[impl Display]) -> String {
+fn list_first(items: &[impl Display]) -> String {
     let first: Vec<String> = items
         .iter()
         .take(NAMED_MAX)
@@ -290,14 +290,14 @@ mod tests {
                 .map(|(number, days)| (format!("a{number}").parse().unwrap(), now + days * DAY))
                 .collect()
         };
-        assert_eq!(of_agent_certificates(&ends(&[14, 90]), now), None);
-        let one = of_agent_certificates(&ends(&[90, 2]), now).unwrap();
+        assert_eq!(agent_certificates_problem(&ends(&[14, 90]), now), None);
+        let one = agent_certificates_problem(&ends(&[90, 2]), now).unwrap();
         assert_eq!(
             one.what,
             "the certificate of a connected agent ends soon: a1 expires in 2 days, at 2027-01-17T08:00:00Z"
         );
         let days: Vec<i64> = (-3..9).rev().collect();
-        let many = of_agent_certificates(&ends(&days), now).unwrap().what;
+        let many = agent_certificates_problem(&ends(&days), now).unwrap().what;
         assert!(
             many.starts_with("the certificates of 12 connected agents end soon: a11 expired at 2027-01-12T08:00:00Z, a10 expired at")
                 && many.ends_with(" and 2 more"),
@@ -317,17 +317,17 @@ mod tests {
             generation: Generation(generation),
             drains,
         };
-        let whats = |proxies: &[Rollout<'_>]| -> Vec<String> {
-            let problems = of_generations(proxies).into_iter();
+        let messages = |proxies: &[Rollout<'_>]| -> Vec<String> {
+            let problems = generation_problems(proxies).into_iter();
             problems.map(|problem| problem.what).collect()
         };
         let (one, same) = (proxy(0, &blue, 3, false), proxy(1, &blue, 3, false));
         // Each group has its own generations, and a draining proxy is not reported.
         let (other, drains) = (proxy(2, &green, 1, false), proxy(3, &blue, 1, true));
-        assert_eq!(whats(&[one, same, other, drains]), Vec::<String>::new());
+        assert_eq!(messages(&[one, same, other, drains]), Vec::<String>::new());
         let old = proxy(3, &blue, 2, false);
         assert_eq!(
-            whats(&[one, same, other, old]),
+            messages(&[one, same, other, old]),
             [
                 "agents leave proxies of the group blue whose generation is below its highest, 3: p4 (2)"
             ]

@@ -8,14 +8,15 @@ use mesh_proto::name::AgentName;
 use super::{InvalidQuery, Observer, parse};
 use crate::report::{ServiceSummary, Services, ServicesQuery};
 
-/// The most agent names in one answer. An agent counts once for each of its services.
+/// The maximum number of agent names in one answer. An agent counts once for each of its services.
 const NAMES_MAX: usize = 10_000;
 
 impl Observer {
     /// The services of the agents that are connected here, ordered by name.
-    pub(crate) fn services(&self, ask: &ServicesQuery) -> Result<Services, InvalidQuery> {
+    pub(crate) fn services(&self, query: &ServicesQuery) -> Result<Services, InvalidQuery> {
         let own = &self.settings.cluster;
-        let pattern: Option<AgentPattern> = parse(ask.agent.as_ref()).map_err(InvalidQuery::Agent)?;
+        let pattern: Option<AgentPattern> =
+            parse(query.agent.as_ref()).map_err(InvalidQuery::Agent)?;
         let mut agents = self.directory.sessions.names();
         agents.retain(|name| {
             pattern
@@ -30,8 +31,8 @@ impl Observer {
                 continue;
             };
             for service in session.services() {
-                let is_asked_for = |asked: &String| *asked == service.name.as_str();
-                if ask.name.as_ref().is_none_or(is_asked_for) {
+                let is_requested = |requested: &String| *requested == service.name.as_str();
+                if query.name.as_ref().is_none_or(is_requested) {
                     offers
                         .entry((service.name.to_string(), service.protocol.to_string()))
                         .or_default()

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use crate::proxy::router::{Tried, Way};
+use crate::proxy::router::{JournalEntry, NextHop};
 use crate::report::{Step, StepState};
 
-/// The remedy for a failed way without a known cause.
+/// The remedy for a failed hop without a known cause.
 const SILENT: &str = "check the host at its other end and the log there: the process may hang, or the network between may be down";
 
 /// The steps of an explanation.
@@ -52,23 +52,23 @@ impl Steps {
 /// How far a dial has come.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Progress {
-    /// There was no way to try.
-    NoWay,
-    /// All ways failed.
+    /// There was no hop to try.
+    NoHop,
+    /// All hops failed.
     Failed,
     /// A node has answered for the target.
     Answered,
 }
 
-/// Reports the ways that were tried.
-pub(super) fn explain_ways(steps: &mut Steps, tried: &[Tried]) -> Progress {
-    let mut progress = Progress::NoWay;
-    // The step of the last failed way.
+/// Reports the hops that were tried.
+pub(super) fn explain_hops(steps: &mut Steps, tried: &[JournalEntry]) -> Progress {
+    let mut progress = Progress::NoHop;
+    // The step of the last failed hop.
     let mut last_failure = None;
     for tried in tried {
         match tried {
-            Tried::AskedAll { peers: 0, .. } => {}
-            Tried::AskedAll { peers, took, found } => {
+            JournalEntry::QueriedPeers { peers: 0, .. } => {}
+            JournalEntry::QueriedPeers { peers, took, found } => {
                 let answer = if *found {
                     "one holds it"
                 } else {
@@ -76,22 +76,22 @@ pub(super) fn explain_ways(steps: &mut Steps, tried: &[Tried]) -> Progress {
                 };
                 steps.ok(
                     "route",
-                    format!("asked the other proxies ({peers}): {answer}"),
+                    format!("queried the other proxies ({peers}): {answer}"),
                 );
                 steps.took(*took);
             }
-            Tried::Way { way, failure } => {
-                let step = match way {
-                    Way::Session(_) => "session",
-                    Way::Peer(_) => "peer",
+            JournalEntry::NextHop { hop, failure } => {
+                let step = match hop {
+                    NextHop::Session(_) => "session",
+                    NextHop::Peer(_) => "peer",
                 };
                 match failure {
                     None => {
                         progress = Progress::Answered;
-                        steps.ok(step, described(way));
+                        steps.ok(step, described(hop));
                     }
                     Some(message) => {
-                        if progress == Progress::NoWay {
+                        if progress == Progress::NoHop {
                             progress = Progress::Failed;
                         }
                         steps.add_message(step, StepState::Warning, message);
@@ -101,7 +101,7 @@ pub(super) fn explain_ways(steps: &mut Steps, tried: &[Tried]) -> Progress {
                         last_failure = Some(steps.0.len() - 1);
                     }
                 }
-                steps.took(way.rtt());
+                steps.took(hop.rtt());
             }
         }
     }
@@ -113,9 +113,9 @@ pub(super) fn explain_ways(steps: &mut Steps, tried: &[Tried]) -> Progress {
     progress
 }
 
-fn described(way: &Way) -> String {
-    match way {
-        Way::Session(session) => {
+fn described(hop: &NextHop) -> String {
+    match hop {
+        NextHop::Session(session) => {
             let whose = match &session.proxy {
                 Some(proxy) => format!("{proxy} of {}", session.agent),
                 None => session.agent.to_string(),
@@ -125,8 +125,8 @@ fn described(way: &Way) -> String {
                 session.remote, session.version
             )
         }
-        Way::Peer(link) => format!(
-            "{} at {} has passed it on",
+        NextHop::Peer(link) => format!(
+            "{} at {} forwarded the dial",
             link.name,
             link.connection.remote_address()
         ),

@@ -11,19 +11,21 @@ use crate::report::{StreamOrder, StreamReport, Streams, StreamsQuery};
 /// The default number of streams in one answer.
 const STREAMS_DEFAULT: usize = 100;
 
-/// The most streams in one answer.
+/// The maximum number of streams in one answer.
 const STREAMS_MAX: usize = 10_000;
 
-/// The most streams that are read under one lock, which delays dials.
-const AT_ONCE: usize = 1_000;
+/// The maximum number of streams that are read under one lock, which delays dials.
+const PAGE_SIZE: usize = 1_000;
 
 impl Observer {
     /// The open streams that match the request, in the requested order.
-    pub(crate) fn streams(&self, ask: &StreamsQuery) -> Result<Streams, InvalidQuery> {
+    pub(crate) fn streams(&self, query: &StreamsQuery) -> Result<Streams, InvalidQuery> {
         let own = &self.settings.cluster;
-        let agent: Option<AgentPattern> = parse(ask.agent.as_ref()).map_err(InvalidQuery::Agent)?;
-        let who: Option<WhoPattern> = parse(ask.principal.as_ref()).map_err(InvalidQuery::Principal)?;
-        let fits = |stream: &OpenStream| {
+        let agent: Option<AgentPattern> =
+            parse(query.agent.as_ref()).map_err(InvalidQuery::Agent)?;
+        let who: Option<WhoPattern> =
+            parse(query.principal.as_ref()).map_err(InvalidQuery::Principal)?;
+        let matches = |stream: &OpenStream| {
             let request = &stream.request;
             agent
                 .as_ref()
@@ -31,26 +33,26 @@ impl Observer {
                 && who
                     .as_ref()
                     .is_none_or(|pattern| pattern.matches(&request.principal))
-                && ask
+                && query
                     .target
                     .as_ref()
                     .is_none_or(|text| request.target.to_string().contains(text))
         };
-        let limit = ask.limit.unwrap_or(STREAMS_DEFAULT).clamp(1, STREAMS_MAX);
-        let order = ask.sort.unwrap_or_default();
+        let limit = query.limit.unwrap_or(STREAMS_DEFAULT).clamp(1, STREAMS_MAX);
+        let order = query.sort.unwrap_or_default();
         let mut found = Vec::new();
         let (mut open, mut fitting, mut after) = (0, 0, 0);
         // Streams that open during the report are left out, because it might never end otherwise.
         let until = self.router.streams.last();
         while after < until {
-            let some = self.router.streams.some(after, AT_ONCE);
-            let Some((last, _)) = some.last() else {
+            let page = self.router.streams.page(after, PAGE_SIZE);
+            let Some((last, _)) = page.last() else {
                 break;
             };
             after = *last;
-            open += some.len();
-            for (id, stream) in some {
-                if !fits(&stream) {
+            open += page.len();
+            for (id, stream) in page {
+                if !matches(&stream) {
                     continue;
                 }
                 // The stream may have ended meanwhile.
@@ -89,7 +91,7 @@ impl Observer {
 fn report(id: u64, stream: &OpenStream) -> StreamReport {
     let request = &stream.request;
     let totals = stream.totals().unwrap_or_default();
-    let (path, session, peer) = match &stream.way {
+    let (path, session, peer) = match &stream.path {
         StreamPath::Session(session) => ("local", Some(*session), None),
         StreamPath::Peer(peer) => ("peer", None, Some(peer.to_string())),
         StreamPath::Direct => ("local", None, None),

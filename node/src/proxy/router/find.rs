@@ -1,5 +1,5 @@
 //! Finds the peers that hold an agent: those that claim it or, if there are none, those that confirm it when
-//! asked.
+//! queried.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -14,38 +14,38 @@ use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 use super::Router;
-use crate::proxy::links::Link;
+use crate::proxy::links::PeerLink;
 use crate::quic::frames::FrameReader;
 
 /// The limit for the answers of all peers to one search.
 const FIND_DEADLINE: Duration = Duration::from_secs(1);
 
 /// How long the result of a search is cached, so that frequent dials of one name do not start a search each.
-const RESULT_FOR: Duration = Duration::from_secs(1);
+const RESULT_TTL: Duration = Duration::from_secs(1);
 
-/// The most cached results.
+/// The maximum number of cached results.
 const RESULTS_MAX: usize = 1024;
 
-/// The most concurrent searches.
-const FINDS_MAX: usize = 64;
+/// The maximum number of concurrent searches.
+const LOOKUPS_MAX: usize = 64;
 
 /// Round-trip times within one step count as the same distance, so that peers at one location share the load.
 const DISTANCE_STEP: Duration = Duration::from_millis(10);
 
 /// Searches for agents that no peer claims.
 #[derive(Debug)]
-pub(super) struct Finds {
+pub(super) struct PeerLookups {
     /// The cached results: the peer that holds the agent, or `None`.
     results: Mutex<BTreeMap<AgentName, (Instant, Option<NodeName>)>>,
     running: Semaphore,
     turn: AtomicUsize,
 }
 
-impl Finds {
+impl PeerLookups {
     pub(super) fn new() -> Self {
         Self {
             results: Mutex::default(),
-            running: Semaphore::new(FINDS_MAX),
+            running: Semaphore::new(LOOKUPS_MAX),
             turn: AtomicUsize::new(0),
         }
     }
@@ -53,13 +53,13 @@ impl Finds {
     fn recent(&self, agent: &AgentName) -> Option<Option<NodeName>> {
         let results = self.results.lock().unwrap_or_else(PoisonError::into_inner);
         let (at, found) = results.get(agent)?;
-        (at.elapsed() < RESULT_FOR).then(|| found.clone())
+        (at.elapsed() < RESULT_TTL).then(|| found.clone())
     }
 
-    fn note(&self, agent: &AgentName, found: Option<NodeName>) {
+    fn record(&self, agent: &AgentName, found: Option<NodeName>) {
         let mut results = self.results.lock().unwrap_or_else(PoisonError::into_inner);
         if results.len() >= RESULTS_MAX {
-            results.retain(|_, (at, _)| at.elapsed() < RESULT_FOR);
+            results.retain(|_, (at, _)| at.elapsed() < RESULT_TTL);
         }
         if results.len() < RESULTS_MAX {
             results.insert(agent.clone(), (Instant::now(), found));
@@ -70,9 +70,9 @@ impl Finds {
 impl Router {
     /// The connected peers that claim an agent, in the order in which to try them: silent peers last, draining ones
     /// before those, then by round-trip time, and round-robin among equals.
-    pub(in crate::proxy) fn claimants(&self, agent: &AgentName) -> Vec<Arc<Link>> {
+    pub(in crate::proxy) fn claimants(&self, agent: &AgentName) -> Vec<Arc<PeerLink>> {
         let holders = self.directory.routes_of(agent).holders(agent);
-        let turn = self.finds.turn.fetch_add(1, Ordering::Relaxed);
+        let turn = self.lookups.turn.fetch_add(1, Ordering::Relaxed);
         let mut claimants: Vec<_> = holders
             .iter()
             .enumerate()
@@ -91,14 +91,14 @@ impl Router {
         claimants.into_iter().map(|(_, link)| link).collect()
     }
 
-    /// Asks all peers except `tried` in parallel. Returns the first one that holds the agent, or `None`.
-    pub(super) async fn ask_all(
+    /// Queries all peers except `tried` in parallel. Returns the first one that holds the agent, or `None`.
+    pub(super) async fn query_peers(
         &self,
         agent: &AgentName,
         tried: &BTreeSet<NodeName>,
         until: Instant,
-    ) -> Option<Arc<Link>> {
-        match self.finds.recent(agent) {
+    ) -> Option<Arc<PeerLink>> {
+        match self.lookups.recent(agent) {
             Some(None) => return None,
             Some(Some(peer)) if !tried.contains(&peer) => {
                 let link = self.links.best(&peer);
@@ -110,11 +110,11 @@ impl Router {
         }
         let until = until.min(Instant::now() + FIND_DEADLINE);
         // A search that got no permit is not cached as a failure: a flood of searches must not hide an agent.
-        let running = tokio::time::timeout_at(until, self.finds.running.acquire());
+        let running = tokio::time::timeout_at(until, self.lookups.running.acquire());
         let Ok(Ok(_running)) = running.await else {
             return None;
         };
-        let asked = async {
+        let query = async {
             let mut answers: FuturesUnordered<_> = self
                 .links
                 .all()
@@ -132,14 +132,14 @@ impl Router {
             }
             None
         };
-        let found = tokio::time::timeout_at(until, asked).await.ok().flatten();
+        let found = tokio::time::timeout_at(until, query).await.ok().flatten();
         let peer = found.as_ref().map(|link| link.name.clone());
-        self.finds.note(agent, peer);
+        self.lookups.record(agent, peer);
         found
     }
 
     /// Asks a peer whether it holds an agent. Returns `false` if the peer does not answer.
-    async fn holds(&self, link: &Link, agent: &AgentName) -> bool {
+    async fn holds(&self, link: &PeerLink, agent: &AgentName) -> bool {
         let request = async {
             let (mut send, mut recv) = link.connection.open_bi().await.ok()?;
             let open = self.env.hooks.encode(&Open::Find(OpenFind {

@@ -8,7 +8,7 @@ use mesh_proto::principal::Principal;
 use mesh_proto::refusal::Reason;
 use mesh_proto::wire::{Answer, Dial, Open, Opened, Refused, WireError};
 
-use super::{DialRequest, Reach, Router};
+use super::{DialRequest, DialScope, Router};
 use crate::forward;
 use crate::metrics::StreamMeter;
 use crate::proxy::Phase;
@@ -19,7 +19,7 @@ use crate::quic::{RecvStream, SendStream, TunnelRecv, TunnelSend, TunnelStream};
 const LOG_TARGET: &str = "node::proxy::inbound";
 
 /// A stream whose first frame has not been answered yet.
-pub(in crate::proxy) struct Inbound<'a> {
+pub(in crate::proxy) struct InboundStream<'a> {
     router: &'a Router,
     send: SendStream,
     recv: RecvStream,
@@ -36,7 +36,7 @@ impl Router {
         who: String,
         mut send: SendStream,
         mut recv: RecvStream,
-    ) -> Option<(Inbound<'_>, Open)> {
+    ) -> Option<(InboundStream<'_>, Open)> {
         let meter = StreamMeter::open(&self.env.node_metrics);
         let timeout = self.settings.handshake_timeout();
         let mut reader = FrameReader::default();
@@ -63,7 +63,7 @@ impl Router {
             }
             Err(_) => Err((Reason::Timeout, "no request arrived on the stream".into())),
         };
-        let inbound = Inbound {
+        let inbound = InboundStream {
             router: self,
             send,
             recv,
@@ -78,7 +78,7 @@ impl Router {
     }
 }
 
-impl Inbound<'_> {
+impl InboundStream<'_> {
     /// Refuses the request with a reason.
     pub(in crate::proxy) async fn refuse(mut self, reason: Reason, message: &str) {
         let refused = Refused::new(reason, message);
@@ -104,7 +104,7 @@ impl Inbound<'_> {
     }
 
     /// Dials the target, and forwards bytes until one side ends the stream.
-    pub(in crate::proxy) async fn dial(self, dial: Dial, principal: Principal, reach: Reach) {
+    pub(in crate::proxy) async fn dial(self, dial: Dial, principal: Principal, scope: DialScope) {
         let Self {
             router,
             send,
@@ -115,7 +115,7 @@ impl Inbound<'_> {
         let deadline =
             Duration::from_millis(dial.deadline_ms).min(router.settings.config().dial_deadline);
         // Only the proxies of this cluster forward dials, and with them probes.
-        let is_probe = reach == Reach::Here && dial.is_probe();
+        let is_probe = scope == DialScope::Here && dial.is_probe();
         let claimed = matches!(principal, Principal::Cluster(_)).then_some(dial.principal);
         let request = DialRequest {
             claimed,
@@ -132,7 +132,7 @@ impl Inbound<'_> {
         // The dial ends if the client cancels the stream.
         let dialled = tokio::select! {
             biased;
-            dialled = router.dial(&request, reach, None) => dialled,
+            dialled = router.dial(&request, scope, None) => dialled,
             () = send.stopped() => {
                 tracing::debug!(target: LOG_TARGET, who, agent = %request.agent, trace = %request.trace.id(), "the client cancelled a dial");
                 return;
@@ -148,10 +148,10 @@ impl Inbound<'_> {
                     return;
                 }
                 let recv = TunnelRecv::new(recv, meter, &router.budget);
-                let asked = TunnelStream::of(send, recv);
+                let client = TunnelStream::of(send, recv);
                 let forwarded = match tunnel {
-                    Stream::Tunnel(tunnel) => forward::tunnels(asked, tunnel).await,
-                    Stream::Direct(socket) => forward::socket(Box::new(socket), asked).await,
+                    Stream::Tunnel(tunnel) => forward::tunnels(client, tunnel).await,
+                    Stream::Direct(socket) => forward::socket(Box::new(socket), client).await,
                 };
                 if let Err(error) = forwarded {
                     tracing::debug!(target: LOG_TARGET, who, trace = %request.trace.id(), %error, "a stream failed");

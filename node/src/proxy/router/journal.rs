@@ -1,4 +1,4 @@
-//! Records the ways that a dial tries, in order, for callers that set [`super::DialRequest::journal`].
+//! Records the hops that a dial tries, in order, for callers that set [`super::DialRequest::journal`].
 
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
@@ -6,24 +6,24 @@ use std::time::Duration;
 use mesh_proto::refusal::Reason;
 
 use super::Refusal;
-use super::way::Way;
+use super::hop::NextHop;
 
 /// The record of one dial.
 #[derive(Debug, Default)]
-pub(in crate::proxy) struct Journal(Mutex<Vec<Tried>>);
+pub(in crate::proxy) struct Journal(Mutex<Vec<JournalEntry>>);
 
 /// One step of a dial.
 #[derive(Debug, Clone)]
-pub(in crate::proxy) enum Tried {
+pub(in crate::proxy) enum JournalEntry {
     /// A session of the agent here, or a peer that holds one.
-    Way {
-        way: Way,
+    NextHop {
+        hop: NextHop,
         /// The message of its failure; `None` if its other end has answered for the target.
         failure: Option<String>,
     },
-    /// All other peers were asked whether they hold the agent.
-    AskedAll {
-        /// The number of peers that were asked.
+    /// All other peers were queried whether they hold the agent.
+    QueriedPeers {
+        /// The number of peers that were queried.
         peers: usize,
         took: Duration,
         /// Whether one of them holds it.
@@ -32,15 +32,15 @@ pub(in crate::proxy) enum Tried {
 }
 
 impl Journal {
-    pub(super) fn way(&self, way: &Way, refusal: Option<&Refusal>) {
+    pub(super) fn hop(&self, hop: &NextHop, refusal: Option<&Refusal>) {
         let failure = refusal.filter(|refusal| !is_about_target(refusal));
-        self.note(Tried::Way {
-            way: way.clone(),
+        self.record(JournalEntry::NextHop {
+            hop: hop.clone(),
             failure: failure.map(|refusal| refusal.message.clone()),
         });
     }
 
-    pub(super) fn note(&self, tried: Tried) {
+    pub(super) fn record(&self, tried: JournalEntry) {
         self.0
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
@@ -48,7 +48,7 @@ impl Journal {
     }
 
     /// Returns all steps so far.
-    pub(in crate::proxy) fn read(&self) -> Vec<Tried> {
+    pub(in crate::proxy) fn read(&self) -> Vec<JournalEntry> {
         self.0
             .lock()
             .unwrap_or_else(PoisonError::into_inner)

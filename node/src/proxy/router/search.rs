@@ -1,4 +1,4 @@
-//! Tries one way after the other, until one leads to the agent or the deadline has passed.
+//! Tries one hop after the other, until one leads to the agent or the deadline has passed.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -9,10 +9,10 @@ use mesh_proto::name::{AgentName, NodeName};
 use mesh_proto::refusal::Reason;
 use tokio::time::Instant;
 
-use super::way::Way;
-use super::{DialRequest, Reach, Refusal, Router};
+use super::hop::NextHop;
+use super::{DialRequest, DialScope, Refusal, Router};
 use crate::dial::EarlyBytes;
-use crate::proxy::links::Link;
+use crate::proxy::links::PeerLink;
 use crate::proxy::metrics::Path;
 use crate::proxy::stream::Stream;
 
@@ -20,14 +20,14 @@ use crate::proxy::stream::Stream;
 pub(super) struct Search<'a, 'e> {
     router: &'a Router,
     request: &'a DialRequest,
-    reach: Reach,
+    scope: DialScope,
     pub(super) until: Instant,
     early: EarlyBytes<'e>,
     /// Peers that were tried. Each is tried once.
     pub(super) tried: BTreeSet<NodeName>,
-    /// The refusals of the ways that failed.
+    /// The refusals of the hops that failed.
     refusals: Vec<(Path, Refusal)>,
-    /// The deadline passed before all ways were tried.
+    /// The deadline passed before all hops were tried.
     is_timed_out: bool,
     /// The final result, once there is one.
     end: Option<(Path, Result<Stream, Refusal>)>,
@@ -37,13 +37,13 @@ impl<'a, 'e> Search<'a, 'e> {
     pub(super) fn new(
         router: &'a Router,
         request: &'a DialRequest,
-        reach: Reach,
+        scope: DialScope,
         early: EarlyBytes<'e>,
     ) -> Self {
         Self {
             router,
             request,
-            reach,
+            scope,
             until: Instant::now() + request.deadline,
             early,
             tried: BTreeSet::new(),
@@ -53,61 +53,61 @@ impl<'a, 'e> Search<'a, 'e> {
         }
     }
 
-    /// Whether no session of the agent was found so far, and there is time to ask other peers.
+    /// Whether no session of the agent was found so far, and there is time to query other peers.
     pub(super) fn is_missing(&self) -> bool {
         self.end.is_none()
-            && self.may_go_on()
+            && self.has_time_left()
             && self.refusals.iter().all(|(path, refusal)| {
                 *path == Path::Peer && matches!(refusal.reason, Reason::NoAgent | Reason::Lost)
             })
     }
 
-    fn may_go_on(&self) -> bool {
+    fn has_time_left(&self) -> bool {
         Instant::now() < self.until
     }
 
     /// Tries a peer that does not claim the agent, but has answered that it holds it.
-    pub(super) async fn found(&mut self, link: Arc<Link>) {
-        self.all(vec![Way::Peer(link)]).await;
+    pub(super) async fn found(&mut self, link: Arc<PeerLink>) {
+        self.all(vec![NextHop::Peer(link)]).await;
         if let Some((_, Ok(stream))) = &mut self.end {
             stream.set_single_use();
         }
     }
 
-    /// Tries ways in this order, until one has a final result.
-    pub(super) async fn all(&mut self, ways: Vec<Way>) {
-        let count = ways.len();
-        for (index, way) in ways.into_iter().enumerate() {
+    /// Tries hops in this order, until one has a final result.
+    pub(super) async fn all(&mut self, hops: Vec<NextHop>) {
+        let count = hops.len();
+        for (index, hop) in hops.into_iter().enumerate() {
             if self.end.is_some() {
                 return;
             }
-            if !self.may_go_on() {
+            if !self.has_time_left() {
                 self.is_timed_out = true;
                 return;
             }
-            if let Way::Peer(link) = &way
+            if let NextHop::Peer(link) = &hop
                 && !self.tried.insert(link.name.clone())
             {
                 continue;
             }
-            let patience = self.patience(&way, count - index - 1);
-            let result = way
+            let silence_timeout = self.silence_timeout(&hop, count - index - 1);
+            let result = hop
                 .open(
                     self.router,
                     self.request,
                     self.until,
-                    patience,
+                    silence_timeout,
                     &mut self.early,
                 )
                 .await
-                .map_err(|failure| way.refusal(&failure, self.request.deadline));
+                .map_err(|failure| hop.refusal(&failure, self.request.deadline));
             if let Some(journal) = &self.request.journal {
-                journal.way(&way, result.as_ref().err());
+                journal.hop(&hop, result.as_ref().err());
             }
-            let path = way.path();
+            let path = hop.path();
             match result {
                 Ok(mut stream) => {
-                    if let Way::Session(session) = &way
+                    if let NextHop::Session(session) = &hop
                         && session.is_leaving()
                     {
                         stream.set_single_use();
@@ -122,19 +122,19 @@ impl<'a, 'e> Search<'a, 'e> {
         }
     }
 
-    /// How long a way may be silent, which is short if there are other ways. After the last peer, this proxy asks
-    /// all others; and if a peer has forwarded the dial, that peer may know other ways. `None`: until the
+    /// How long a hop may be silent, which is short if there are other hops. After the last peer, this proxy queries
+    /// all others; and if a peer has forwarded the dial, that peer may know other hops. `None`: until the
     /// deadline.
-    fn patience(&self, way: &Way, others: usize) -> Option<Duration> {
+    fn silence_timeout(&self, hop: &NextHop, others: usize) -> Option<Duration> {
         let left = self.until.saturating_duration_since(Instant::now());
-        match (others, self.reach, way) {
-            (0, Reach::Mesh, Way::Session(_)) => None,
-            (0, Reach::Mesh, Way::Peer(_)) | (0, Reach::Here, _) => Some(left / 2),
+        match (others, self.scope, hop) {
+            (0, DialScope::Mesh, NextHop::Session(_)) => None,
+            (0, DialScope::Mesh, NextHop::Peer(_)) | (0, DialScope::Here, _) => Some(left / 2),
             _ => Some(Duration::ZERO),
         }
     }
 
-    /// Whether the search ends with this refusal, because other ways would give the same answer or another attempt
+    /// Whether the search ends with this refusal, because other hops would give the same answer or another attempt
     /// could do harm.
     fn is_final(&self, path: Path, refusal: &Refusal) -> bool {
         let reason = refusal.reason;
@@ -176,7 +176,7 @@ impl<'a, 'e> Search<'a, 'e> {
             }
             return (
                 Path::None,
-                Err(self::missing(self.router, agent, self.reach)),
+                Err(self::missing(self.router, agent, self.scope)),
             );
         };
         let mut message = last.message.clone();
@@ -194,7 +194,7 @@ impl<'a, 'e> Search<'a, 'e> {
     }
 }
 
-fn missing(router: &Router, agent: &AgentName, reach: Reach) -> Refusal {
+fn missing(router: &Router, agent: &AgentName, scope: DialScope) -> Refusal {
     let what = if agent.is_cluster() {
         "cluster"
     } else {
@@ -206,10 +206,10 @@ fn missing(router: &Router, agent: &AgentName, reach: Reach) -> Refusal {
     }
     let own = &router.settings.name;
     let peers = router.links.all().len();
-    let place = match (reach, peers) {
-        (Reach::Here, _) | (Reach::Mesh, 0) => format!("the proxy {own}"),
-        (Reach::Mesh, 1) => format!("the proxy {own} or its one peer"),
-        (Reach::Mesh, peers) => format!("the proxy {own} or one of its {peers} peers"),
+    let place = match (scope, peers) {
+        (DialScope::Here, _) | (DialScope::Mesh, 0) => format!("the proxy {own}"),
+        (DialScope::Mesh, 1) => format!("the proxy {own} or its one peer"),
+        (DialScope::Mesh, peers) => format!("the proxy {own} or one of its {peers} peers"),
     };
     if agent.is_cluster() {
         let message = format!(

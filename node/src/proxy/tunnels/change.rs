@@ -52,11 +52,11 @@ pub(crate) enum ChangeError {
     #[error("cluster: {0} is this cluster itself, and a tunnel leads to another one")]
     Own(Cluster),
     /// The tunnel does not exist.
-    #[error("there is no tunnel to {0}; `node tunnel ls` shows which there are")]
+    #[error("there is no tunnel to {0}; `node tunnel ls` lists the tunnels")]
     Absent(String),
     /// Another client has changed the tunnel.
     #[error(
-        "somebody else has just changed the tunnel to {cluster}: {now}; check it with `node tunnel ls`, and retry if you still want your change"
+        "another client has just changed the tunnel to {cluster}: {now}; check it with `node tunnel ls`, and retry if you still want your change"
     )]
     Conflict {
         /// The name of the cluster.
@@ -73,40 +73,40 @@ impl Resources {
     /// Stores a tunnel, or renews the existing one.
     pub(crate) async fn upsert(
         &self,
-        wish: &TunnelSpec,
+        spec: &TunnelSpec,
         who: &str,
     ) -> Result<Changed, ChangeError> {
         let now_ms = self.clock.unix_millis();
-        let asked = Draft {
-            cluster: wish.cluster.clone(),
-            addresses: wish.addresses.clone(),
-            connections: wish.connections,
-            labels: wish.labels.clone(),
+        let requested = Draft {
+            cluster: spec.cluster.clone(),
+            addresses: spec.addresses.clone(),
+            connections: spec.connections,
+            labels: spec.labels.clone(),
             created_ms: now_ms,
-            expires_ms: wish.ttl.map(|ttl| {
+            expires_ms: spec.ttl.map(|ttl| {
                 now_ms.saturating_add(u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX))
             }),
         }
         .check()?;
-        if *asked.cluster() == self.own {
+        if *requested.cluster() == self.own {
             return Err(ChangeError::Own(self.own.clone()));
         }
-        let key = Tunnel::key(asked.cluster());
+        let key = Tunnel::key(requested.cluster());
         let mut stored = self.get(&key).await?;
         for _ in 0..RENEWAL_ATTEMPTS {
             let revision = stored
                 .as_ref()
                 .map_or(Revision::NONE, |entry| entry.modified);
-            if wish.expected.is_some_and(|expected| expected != revision.0) {
-                return Err(self.conflict(asked.cluster().as_str(), stored.as_ref()));
+            if spec.expected.is_some_and(|expected| expected != revision.0) {
+                return Err(self.conflict(requested.cluster().as_str(), stored.as_ref()));
             }
             let before = stored.as_ref().and_then(|entry| self.tunnel(entry));
             let wanted = match &before {
-                Some(before) => asked.clone().created_at(before.created_ms()),
-                None => asked.clone(),
+                Some(before) => requested.clone().created_at(before.created_ms()),
+                None => requested.clone(),
             };
             let value = wanted.encode().into();
-            match self.store.put(&key, value, revision, wish.ttl).await {
+            match self.store.put(&key, value, revision, spec.ttl).await {
                 Ok(written) => {
                     let after = wanted.at_revision(written.0);
                     log(
@@ -122,11 +122,11 @@ impl Resources {
                         after: Some(after),
                     });
                 }
-                Err(StoreError::Conflict { .. }) if wish.expected.is_none() => {
+                Err(StoreError::Conflict { .. }) if spec.expected.is_none() => {
                     stored = self.get(&key).await?;
                     // Concurrent requests for the same tunnel do not conflict.
                     let same = stored.as_ref().and_then(|entry| self.tunnel(entry));
-                    if !same.is_some_and(|same| same.wishes_the_same(&asked)) {
+                    if !same.is_some_and(|same| same.wishes_the_same(&requested)) {
                         break;
                     }
                 }
@@ -137,7 +137,7 @@ impl Resources {
                 Err(error) => return Err(self.store_failed(Operation::Write, error)),
             }
         }
-        Err(self.conflict(asked.cluster().as_str(), stored.as_ref()))
+        Err(self.conflict(requested.cluster().as_str(), stored.as_ref()))
     }
 
     /// Removes a tunnel, or an invalid value under its key. `name` need not be a valid cluster name.
@@ -195,7 +195,7 @@ impl Resources {
             Some(entry) => match self.tunnel(entry) {
                 Some(tunnel) => format!(
                     "it leads to {}, with the connection count {}, at revision {}",
-                    listed(&tunnel),
+                    address_list(&tunnel),
                     tunnel.connections(),
                     tunnel.revision()
                 ),
@@ -218,7 +218,7 @@ impl Resources {
     }
 }
 
-fn listed(tunnel: &Tunnel) -> String {
+fn address_list(tunnel: &Tunnel) -> String {
     let addresses: Vec<String> = tunnel.addresses().iter().map(ToString::to_string).collect();
     addresses.join(",")
 }

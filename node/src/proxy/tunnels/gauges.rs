@@ -41,7 +41,7 @@ impl Errors {
         metrics::counter_vec(
             registry,
             "mesh_store_errors_total",
-            "What the store of tunnels failed to do.",
+            "Failed operations of the tunnel store.",
             "operation",
             Operation::ALL.map(Operation::as_str),
         )
@@ -70,13 +70,13 @@ impl Gauges {
             tunnels: IntGaugeVec::new(
                 Opts::new(
                     "mesh_tunnel_resources",
-                    "Tunnels to other clusters, by how they are.",
+                    "Tunnels to other clusters, by state.",
                 ),
                 &["state"],
             )?,
             connected: IntGauge::new(
                 "mesh_store_connected",
-                "1 while what is known of the store of tunnels is up to date, 0 while it cannot be read.",
+                "1 while the view of the tunnel store is up to date, 0 while the store cannot be read.",
             )?, }))
     }
 }

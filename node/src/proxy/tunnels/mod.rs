@@ -6,8 +6,8 @@
 //! | `change.rs` | creates, changes and deletes tunnel resources |
 //! | `gauges.rs` | metrics |
 //! | `pools.rs` | the tunnels of this proxy, each with a pool of connections |
-//! | `keep.rs` | the lifecycle of one tunnel |
-//! | `answer.rs` | streams from the other cluster's proxies |
+//! | `maintain.rs` | the lifecycle of one tunnel |
+//! | `inbound.rs` | streams from the other cluster's proxies |
 //!
 //! The proxies of cluster B connect to those of cluster A with the protocol of agents, and appear there as one agent,
 //! `b.example.com`, of which each proxy of B is an instance:
@@ -20,10 +20,10 @@
 //!                     └─ dial of b.example.com ───────────▶│──TCP──▶ 10.0.0.9:443    the allow of B's [[trust]] of A
 //! ```
 
-mod answer;
 mod change;
 mod gauges;
-mod keep;
+mod inbound;
+mod maintain;
 mod pools;
 mod resources;
 
@@ -34,7 +34,7 @@ use mesh_proto::tunnel::Tunnel;
 use tokio::time::Instant;
 
 pub(crate) use self::change::{ChangeError, Changed, TunnelSpec};
-pub(super) use self::keep::TunnelContext;
+pub(super) use self::maintain::TunnelContext;
 #[doc(hidden)]
 pub use self::pools::Tunnels;
 pub(crate) use self::resources::Resources;

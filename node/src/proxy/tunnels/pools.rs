@@ -9,7 +9,7 @@ use mesh_proto::name::Cluster;
 use mesh_proto::tunnel::Tunnel;
 use tokio::sync::watch;
 
-use super::keep::{self, PoolSpec, PoolStatus, TunnelContext};
+use super::maintain::{self, PoolSpec, PoolStatus, TunnelContext};
 use super::{TunnelRunner, TunnelState};
 use crate::proxy::Phase;
 use crate::tasks::Tasks;
@@ -76,7 +76,7 @@ impl Tunnels {
         let mut wanted = self.wanted.subscribe();
         let mut phase = context.lifecycle.phases();
         let mut tasks = Tasks::new("tunnel");
-        let mut keepers: BTreeMap<Cluster, watch::Sender<Option<PoolSpec>>> = BTreeMap::new();
+        let mut maintainers: BTreeMap<Cluster, watch::Sender<Option<PoolSpec>>> = BTreeMap::new();
         loop {
             let now = *phase.borrow_and_update();
             let drains = now == Phase::Draining;
@@ -86,18 +86,18 @@ impl Tunnels {
                 // cluster that another proxy could serve.
                 Phase::Joining | Phase::Draining => BTreeMap::new(),
             };
-            keepers.retain(|cluster, keeper| {
+            maintainers.retain(|cluster, maintainer| {
                 let stays = specs.contains_key(cluster);
                 if !stays {
                     tracing::info!(%cluster, "leaving a tunnel");
-                    keeper.send_replace(None);
+                    maintainer.send_replace(None);
                     self.lock().remove(cluster);
                 }
                 stays
             });
             for (cluster, spec) in specs {
-                if let Some(keeper) = keepers.get(&cluster) {
-                    keeper.send_if_modified(|now| {
+                if let Some(maintainer) = maintainers.get(&cluster) {
+                    maintainer.send_if_modified(|now| {
                         let changed = now.as_ref() != Some(&spec);
                         *now = Some(spec);
                         changed
@@ -105,11 +105,16 @@ impl Tunnels {
                     continue;
                 }
                 tracing::info!(%cluster, addresses = spec.addresses.join(","), connections = spec.connections, "keeping a tunnel");
-                let (keeper, specs) = watch::channel(Some(spec));
+                let (maintainer, specs) = watch::channel(Some(spec));
                 let status = Arc::new(PoolStatus::default());
                 self.lock().insert(cluster.clone(), status.clone());
-                tasks.spawn(keep::run(context.clone(), cluster.clone(), specs, status));
-                keepers.insert(cluster, keeper);
+                tasks.spawn(maintain::run(
+                    context.clone(),
+                    cluster.clone(),
+                    specs,
+                    status,
+                ));
+                maintainers.insert(cluster, maintainer);
             }
             if drains {
                 break;

@@ -94,7 +94,7 @@ impl Resources {
     }
 
     /// Sets the runner, which receives the tunnels once they are known.
-    pub(in crate::proxy) fn keep_with(&self, runner: Arc<dyn TunnelRunner>) {
+    pub(in crate::proxy) fn set_runner(&self, runner: Arc<dyn TunnelRunner>) {
         // A second runner is ignored, because the first one would keep its tunnels.
         let _ = self.runner.set(runner);
     }
@@ -152,10 +152,10 @@ impl Resources {
         let Some(entry) = &change.after else {
             view.revisions.remove(key);
             view.invalid.remove(key);
-            let gone = key
+            let deleted = key
                 .strip_prefix(KEY_PREFIX)
                 .and_then(|name| name.parse::<Cluster>().ok());
-            return gone.is_some_and(|gone| view.tunnels.remove(&gone).is_some());
+            return deleted.is_some_and(|deleted| view.tunnels.remove(&deleted).is_some());
         };
         view.revisions.insert(key.clone(), entry.modified);
         match self.read(key, &entry.value, entry.modified) {
@@ -217,10 +217,10 @@ impl Resources {
     }
 
     /// Waits until the view satisfies a condition, for [`VIEW_WAIT_MAX`] at most.
-    pub(super) async fn wait_for(&self, is_so: impl Fn() -> bool) {
+    pub(super) async fn wait_for(&self, condition: impl Fn() -> bool) {
         let mut changes = self.changes.watch();
         let waited = async {
-            while !is_so() {
+            while !condition() {
                 changes.changed().await;
             }
         };
@@ -229,13 +229,13 @@ impl Resources {
 
     /// Waits for a short time until the store has responded or failed for the first time. Until
     /// then, a proxy that has just started reports no tunnels although there may be some.
-    pub(crate) async fn asked(&self) {
-        let is_asked = || {
+    pub(crate) async fn first_response(&self) {
+        let has_responded = || {
             let view = self.view();
             let failed = matches!(view.freshness, Freshness::Stale { error: Some(_), .. });
             view.is_known || failed
         };
-        self.wait_for(is_asked).await;
+        self.wait_for(has_responded).await;
     }
 
     /// Returns whether the view includes this change of a key, or a later one.
@@ -353,7 +353,7 @@ impl Resources {
         let faulty = tunnels.iter().filter_map(|tunnel| {
             let (what, remedy) = match (tunnel.state.as_str(), &tunnel.why) {
                 (INVALID, Some(why)) => (
-                    format!("what is stored as the tunnel to {} is none: {}", tunnel.cluster, why.replace('\n', "; ")),
+                    format!("the stored tunnel to {} is invalid: {}", tunnel.cluster, why.replace('\n', "; ")),
                     format!("replace it with `node tunnel upsert {}`, or remove it with `node tunnel del`", tunnel.cluster),
                 ),
                 ("failing", Some(why)) => (
@@ -415,7 +415,7 @@ mod tests {
         let resources =
             Resources::new(Arc::new(store.unwrap()), None, own, clock, &registry).unwrap();
         let since = Instant::now();
-        resources.asked().await;
+        resources.first_response().await;
         assert!(since.elapsed() >= VIEW_WAIT_MAX, "the wait is bounded");
 
         let error = Some(StoreError::Compacted);
@@ -429,7 +429,7 @@ mod tests {
                 });
             };
             let since = Instant::now();
-            tokio::join!(resources.asked(), updated);
+            tokio::join!(resources.first_response(), updated);
             assert!(since.elapsed() < VIEW_WAIT_MAX);
         }
     }

@@ -19,7 +19,7 @@ use crate::proxy::metrics::ProxyMetrics;
 /// The log entry of a request. It is written when the last reference is dropped, and therefore
 /// exactly once. The bodies of request and response hold a reference, and so does an upgraded connection.
 #[derive(Debug)]
-pub(super) struct Access {
+pub(super) struct AccessLogEntry {
     metrics: Arc<ProxyMetrics>,
     connection: Arc<ConnectionState>,
     started: Instant,
@@ -42,7 +42,7 @@ pub(super) struct Access {
     cut: OnceLock<&'static str>,
 }
 
-impl Access {
+impl AccessLogEntry {
     /// Begins the entry of a request. `bodyless` is true for a request without a body.
     pub(super) fn begin(
         metrics: Arc<ProxyMetrics>,
@@ -140,7 +140,7 @@ impl Access {
     }
 }
 
-impl Drop for Access {
+impl Drop for AccessLogEntry {
     fn drop(&mut self) {
         self.connection.request_over();
         let status = self.status.load(Ordering::Relaxed);

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};
 use hyper::body::Incoming;
 
-use super::access::Access;
+use super::access::AccessLogEntry;
 use crate::quic::StreamError;
 
 /// The request's body is incomplete, because the user disconnected or violated the protocol.
@@ -27,11 +27,11 @@ pub(super) enum UserBodyError {
 pub(super) struct RequestBody {
     /// `None` without a body, as in a repeated request.
     inner: Option<Incoming>,
-    access: Arc<Access>,
+    access: Arc<AccessLogEntry>,
 }
 
 impl RequestBody {
-    pub(super) fn new(inner: Option<Incoming>, access: Arc<Access>) -> Self {
+    pub(super) fn new(inner: Option<Incoming>, access: Arc<AccessLogEntry>) -> Self {
         Self { inner, access }
     }
 }
@@ -78,7 +78,7 @@ impl Body for RequestBody {
 #[derive(Debug)]
 pub(super) struct ResponseBody {
     inner: Inner,
-    access: Arc<Access>,
+    access: Arc<AccessLogEntry>,
 }
 
 #[derive(Debug)]
@@ -90,16 +90,16 @@ enum Inner {
 
 impl ResponseBody {
     /// Returns the body of a target's response.
-    pub(super) fn target(inner: Incoming, access: Arc<Access>) -> Self {
+    pub(super) fn target(inner: Incoming, access: Arc<AccessLogEntry>) -> Self {
         Self::new(Inner::Target(inner), access)
     }
 
     /// Returns the body of a response by this proxy.
-    pub(super) fn text(text: Option<String>, access: Arc<Access>) -> Self {
+    pub(super) fn text(text: Option<String>, access: Arc<AccessLogEntry>) -> Self {
         Self::new(Inner::Text(text.map(Bytes::from)), access)
     }
 
-    fn new(inner: Inner, access: Arc<Access>) -> Self {
+    fn new(inner: Inner, access: Arc<AccessLogEntry>) -> Self {
         let body = Self { inner, access };
         body.note_end();
         body
@@ -143,7 +143,7 @@ impl Body for ResponseBody {
                 // If no stream broke, the target itself has ended its response too early.
                 let cause = StreamError::behind(error).map_or("target", StreamError::cause);
                 this.access.cut(cause);
-                tracing::debug!(%error, cause, "a response from the target broke");
+                tracing::debug!(%error, cause, "a response from the target failed");
             }
         }
         Poll::Ready(frame)

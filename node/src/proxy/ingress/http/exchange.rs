@@ -14,16 +14,16 @@ use mesh_proto::principal::Principal;
 use mesh_proto::refusal::Reason;
 
 use super::Server;
-use super::access::Access;
+use super::access::AccessLogEntry;
 use super::body::{RequestBody, ResponseBody, UserBodyError};
 use super::connection::ConnectionState;
 use super::headers::{self, Arrival};
 use super::hosts::{self, Hosts};
 use super::path::{self, PathError, Scheme, UserPath};
 use super::pool::PoolKey;
-use super::respond::Refusal;
+use super::respond::ErrorResponse;
 use super::upgrade::Upgrade;
-use super::upstream::{OwnConnections, SendError};
+use super::upstream::{ReservedConnections, SendError};
 use crate::config::IngressAuth;
 use crate::proxy::ingress::auth;
 
@@ -39,7 +39,7 @@ pub(super) struct UserConnection {
     /// The identity in the user's certificate.
     pub(super) identity: Option<Principal>,
     /// Connections to targets that the user has authenticated (NTLM, Negotiate).
-    own: OwnConnections,
+    reserved: ReservedConnections,
     /// An accepted upgrade, which begins when hyper has finished with the connection.
     upgrade: Mutex<Option<Upgrade>>,
 }
@@ -54,7 +54,7 @@ impl UserConnection {
             state,
             peer,
             identity,
-            own: OwnConnections::default(),
+            reserved: ReservedConnections::default(),
             upgrade: Mutex::default(),
         }
     }
@@ -94,7 +94,7 @@ impl Server {
             .and_then(|value| value.parse().ok());
         let context = &self.ingress.context;
         let trace = context.router.traces.continue_trace(user_trace);
-        let access = Arc::new(Access::begin(
+        let access = Arc::new(AccessLogEntry::begin(
             context.env.metrics.clone(),
             connection.state.clone(),
             method.clone(),
@@ -120,8 +120,8 @@ impl Server {
         &self,
         connection: &UserConnection,
         mut request: Request<Incoming>,
-        access: &Arc<Access>,
-    ) -> Result<Response<Incoming>, Refusal> {
+        access: &Arc<AccessLogEntry>,
+    ) -> Result<Response<Incoming>, ErrorResponse> {
         let Admitted {
             path,
             principal,
@@ -149,10 +149,10 @@ impl Server {
         // available again.
         let is_repeatable = body.is_end_stream() && request.method().is_idempotent();
         let body = RequestBody::new(Some(body), access.clone());
-        let own = (version < Version::HTTP_2).then_some(&connection.own);
+        let reserved = (version < Version::HTTP_2).then_some(&connection.reserved);
         let response = self
             .upstream
-            .send(key, request.map(|()| body), is_repeatable, own, access)
+            .send(key, request.map(|()| body), is_repeatable, reserved, access)
             .await
             .map_err(|error| failure(&error, &path))?;
         finish(connection, response, &path, access, user_upgrade, version)
@@ -164,40 +164,39 @@ impl Server {
         &self,
         connection: &UserConnection,
         request: &mut Request<Incoming>,
-        access: &Access,
-    ) -> Result<Admitted, Refusal> {
+        access: &AccessLogEntry,
+    ) -> Result<Admitted, ErrorResponse> {
         if request.method() == Method::CONNECT {
-            return Err(Refusal::connect());
+            return Err(ErrorResponse::connect());
         }
         if headers::has_unknown_coding(request.headers()) {
-            return Err(Refusal::unknown_coding());
+            return Err(ErrorResponse::unknown_coding());
         }
         let (authority, version) = (request.uri().authority(), request.version());
-        let host =
-            hosts::host_of(request.headers(), authority, version).map_err(Refusal::bad_request)?;
+        let host = hosts::host_of(request.headers(), authority, version)
+            .map_err(ErrorResponse::bad_request)?;
         if request.version() == Version::HTTP_11 && host.is_none() {
-            return Err(Refusal::bad_request("the request has no Host"));
+            return Err(ErrorResponse::bad_request("the request has no Host"));
         }
         let settings = self.ingress.settings();
         Hosts::new(self.ingress.address, &settings.config.hosts)
             .check(host.as_ref(), request.headers())
-            .map_err(|why| Refusal::new(Reason::NotAllowed, why))?;
+            .map_err(|why| ErrorResponse::new(Reason::NotAllowed, why))?;
         let principal = match &settings.config.auth {
-            IngressAuth::Tokens(tokens) => {
-                auth::by_token(tokens, request.headers_mut()).map_err(Refusal::unauthorized)?
-            }
+            IngressAuth::Tokens(tokens) => auth::by_token(tokens, request.headers_mut())
+                .map_err(ErrorResponse::unauthorized)?,
             IngressAuth::Open | IngressAuth::ClientCa(_) => {
                 self.ingress.principal(connection.identity.as_ref())
             }
         };
         access.set_principal(&principal);
-        let asked = request
+        let requested = request
             .uri()
             .path_and_query()
             .map_or("", PathAndQuery::as_str);
-        let path = path::parse(asked).map_err(|error| match error {
-            PathError::NotClient => Refusal::not_found(),
-            PathError::Malformed(why) => Refusal::bad_path(&why),
+        let path = path::parse(requested).map_err(|error| match error {
+            PathError::NotClient => ErrorResponse::not_found(),
+            PathError::Malformed(why) => ErrorResponse::bad_path(&why),
         })?;
         access.set_target(&path.agent, &path.target);
         Ok(Admitted {
@@ -244,17 +243,17 @@ fn finish(
     connection: &UserConnection,
     mut response: Response<Incoming>,
     path: &UserPath,
-    access: &Arc<Access>,
+    access: &Arc<AccessLogEntry>,
     user_upgrade: Option<OnUpgrade>,
     version: Version,
-) -> Result<Response<Incoming>, Refusal> {
+) -> Result<Response<Incoming>, ErrorResponse> {
     if response.status() == StatusCode::SWITCHING_PROTOCOLS {
         let Some(user) = user_upgrade else {
             let why = format!(
-                "{} answered with an upgrade that was not asked for",
+                "{} answered with an upgrade that was not requested",
                 path.target
             );
-            return Err(Refusal::new(Reason::Unsupported, why));
+            return Err(ErrorResponse::new(Reason::Unsupported, why));
         };
         let target = hyper::upgrade::on(&mut response);
         connection.set_upgrade(Upgrade {
@@ -268,7 +267,7 @@ fn finish(
             "{} answered with a transfer coding that this proxy does not support; configure it to use `Content-Encoding` instead",
             path.target
         );
-        return Err(Refusal::new(Reason::Unsupported, why));
+        return Err(ErrorResponse::new(Reason::Unsupported, why));
     }
     let status = response.status();
     headers::to_user(response.headers_mut(), status, version);
@@ -278,17 +277,17 @@ fn finish(
 }
 
 /// Converts an error to a response.
-fn failure(error: &SendError, path: &UserPath) -> Refusal {
+fn failure(error: &SendError, path: &UserPath) -> ErrorResponse {
     let error = match error {
-        SendError::Dial(error) => return Refusal::from(error),
+        SendError::Dial(error) => return ErrorResponse::from(error),
         SendError::Http(error) => error,
     };
     let UserPath { agent, target, .. } = path;
     if causes(error).any(|cause| cause.is::<UserBodyError>()) {
-        return Refusal::bad_request("the request's body ended early");
+        return ErrorResponse::bad_request("the request's body ended early");
     }
     if is_not_http(error) {
-        return Refusal::new(
+        return ErrorResponse::new(
             Reason::Unsupported,
             format!(
                 "the response of {target} (through agent {agent}) is not HTTP: {}; check that an HTTP server listens there, and use `https` if it requires TLS",
@@ -296,7 +295,7 @@ fn failure(error: &SendError, path: &UserPath) -> Refusal {
             ),
         );
     }
-    Refusal::new(
+    ErrorResponse::new(
         Reason::Lost,
         format!(
             "the connection to {target} through agent {agent} broke before an answer came: {}; the target may have seen the request: check its log and that of the agent before you repeat it",

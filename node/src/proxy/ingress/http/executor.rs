@@ -44,7 +44,7 @@ where
                 tracing::error!(
                     task = "http connection",
                     error = why.as_deref().unwrap_or("unknown"),
-                    "a task panicked: this is a defect of the program, please report it with this line; the node goes on"
+                    "a task panicked: this is a defect of the program, please report it with this line; the node continues"
                 );
             }
         }));

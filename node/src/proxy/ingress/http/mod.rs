@@ -125,7 +125,7 @@ impl Server {
                 }
             };
             if let Err(error) = served {
-                self.broke(&user, &error);
+                self.log_failure(&user, &error);
             }
         }
         if let Some(upgrade) = user.take_upgrade() {
@@ -158,7 +158,7 @@ impl Server {
             }
         };
         if let Err(error) = served {
-            self.broke(&user, &error);
+            self.log_failure(&user, &error);
         }
     }
 
@@ -180,7 +180,7 @@ impl Server {
     }
 
     /// Logs a connection that ended with an error, and counts a request that hyper rejected.
-    fn broke(&self, user: &UserConnection, error: &hyper::Error) {
+    fn log_failure(&self, user: &UserConnection, error: &hyper::Error) {
         if error.is_parse() {
             // hyper has sent the response itself.
             self.ingress
@@ -189,7 +189,7 @@ impl Server {
                 .metrics
                 .http_request(if error.is_parse_too_large() { 431 } else { 400 });
         }
-        tracing::debug!(listen = %self.ingress.address, peer = ?user.peer, %error, "a connection of a user broke");
+        tracing::debug!(listen = %self.ingress.address, peer = ?user.peer, %error, "a connection of a user failed");
     }
 }
 
@@ -286,7 +286,7 @@ impl ServeConnection for Server {
             // Health checks connect without sending anything.
             Ok(Ok(None)) => {}
             Ok(Err(error)) => {
-                tracing::debug!(listen = %self.ingress.address, ?peer, %error, "a connection of a user broke");
+                tracing::debug!(listen = %self.ingress.address, ?peer, %error, "a connection of a user failed");
             }
             Err(_) => {
                 tracing::debug!(listen = %self.ingress.address, ?peer, "a user connected and sent no request");

@@ -263,7 +263,7 @@ mod tests {
             ("/client/foo/http/unix:%2Frun%2F..%2Fdb.sock/x", "unix"),
         ] {
             let Err(PathError::Malformed(text)) = parse(path) else {
-                panic!("{path} is taken")
+                panic!("{path} is accepted")
             };
             assert!(text.contains(why), "{path}: {text}");
         }

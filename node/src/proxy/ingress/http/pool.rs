@@ -94,15 +94,15 @@ impl<C> Pool<C> {
         if self.is_closed || is_old || self.count >= CONNECTIONS_MAX {
             return Some(connection);
         }
-        let of_key = self.by_key.entry(key).or_default();
-        of_key.push(Idle {
+        let connections = self.by_key.entry(key).or_default();
+        connections.push(Idle {
             connection,
             since: now,
             opened,
             keep_alive,
         });
-        if of_key.len() > PER_KEY_MAX {
-            return Some(of_key.remove(0).connection);
+        if connections.len() > PER_KEY_MAX {
+            return Some(connections.remove(0).connection);
         }
         self.count += 1;
         None
@@ -110,12 +110,12 @@ impl<C> Pool<C> {
 
     /// Removes and returns the connection that became idle last, if one can serve the request.
     pub(super) fn take(&mut self, key: &PoolKey, is_repeatable: bool, now: Instant) -> Option<C> {
-        let of_key = self.by_key.get_mut(key)?;
-        let at = of_key
+        let connections = self.by_key.get_mut(key)?;
+        let at = connections
             .iter()
             .rposition(|idle| idle.may_serve(now, is_repeatable))?;
-        let taken = of_key.remove(at);
-        if of_key.is_empty() {
+        let taken = connections.remove(at);
+        if connections.is_empty() {
             self.by_key.remove(key);
         }
         self.count -= 1;
@@ -140,10 +140,10 @@ impl<C> Pool<C> {
 
     fn remove(&mut self, is_removed: impl Fn(&PoolKey, &Idle<C>) -> bool) -> Vec<C> {
         let mut removed = Vec::new();
-        self.by_key.retain(|key, of_key| {
-            let of_key_removed = of_key.extract_if(.., |idle| is_removed(key, idle));
-            removed.extend(of_key_removed.map(|idle| idle.connection));
-            !of_key.is_empty()
+        self.by_key.retain(|key, connections| {
+            let extracted = connections.extract_if(.., |idle| is_removed(key, idle));
+            removed.extend(extracted.map(|idle| idle.connection));
+            !connections.is_empty()
         });
         self.count -= removed.len();
         removed

@@ -14,7 +14,7 @@ use crate::proxy::router::DialError;
 
 /// A response of the mesh, sent if there is none from the target.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Refusal {
+pub(super) struct ErrorResponse {
     pub(super) status: StatusCode,
     /// `None` if the request was not for the mesh, or not valid HTTP.
     pub(super) reason: Option<Reason>,
@@ -24,7 +24,7 @@ pub(super) struct Refusal {
     field: Option<(HeaderName, &'static str)>,
 }
 
-impl Refusal {
+impl ErrorResponse {
     /// Creates a refusal with the HTTP status of the reason.
     pub(super) fn new(reason: Reason, text: impl Into<String>) -> Self {
         let status =
@@ -50,7 +50,7 @@ impl Refusal {
     /// The path does not exist.
     pub(super) fn not_found() -> Self {
         let text = format!(
-            "nothing is served here: ask for {FORM}, as in\n  /client/a1/http/127.0.0.1:8080/index.html"
+            "nothing is served here: request {FORM}, as in\n  /client/a1/http/127.0.0.1:8080/index.html"
         );
         Self {
             status: StatusCode::NOT_FOUND,
@@ -62,7 +62,7 @@ impl Refusal {
 
     /// The path is malformed.
     pub(super) fn bad_path(why: &str) -> Self {
-        Self::new(Reason::BadTarget, format!("{why}; ask for {FORM}"))
+        Self::new(Reason::BadTarget, format!("{why}; request {FORM}"))
     }
 
     /// The user must authenticate.
@@ -130,7 +130,7 @@ impl Refusal {
     }
 }
 
-impl From<&DialError> for Refusal {
+impl From<&DialError> for ErrorResponse {
     fn from(error: &DialError) -> Self {
         let DialError {
             agent,
@@ -172,7 +172,7 @@ mod tests {
                 by_other_cluster: false,
                 trace: trace(),
             };
-            let refusal = Refusal::from(&error);
+            let refusal = ErrorResponse::from(&error);
             let response = refusal.response((), trace().id());
             assert_eq!(response.status().as_u16(), reason.http_status());
             assert_eq!(response.headers()["x-mesh-error"], reason.as_str());
@@ -199,19 +199,19 @@ mod tests {
 
     #[test]
     fn responses_without_a_dial_error() {
-        let response = Refusal::unauthorized(AuthError::Missing).response((), trace().id());
+        let response = ErrorResponse::unauthorized(AuthError::Missing).response((), trace().id());
         assert_eq!(response.status(), 401);
         assert_eq!(
             response.headers()["www-authenticate"],
             "Bearer realm=\"mesh\""
         );
         assert_eq!(response.headers()["x-mesh-error"], "not_allowed");
-        let response = Refusal::unauthorized(AuthError::Unknown).response((), trace().id());
+        let response = ErrorResponse::unauthorized(AuthError::Unknown).response((), trace().id());
         assert_eq!(
             response.headers()["www-authenticate"],
             "Bearer realm=\"mesh\", error=\"invalid_token\""
         );
-        let not_found = Refusal::not_found();
+        let not_found = ErrorResponse::not_found();
         assert_eq!(not_found.status, 404);
         assert!(
             !not_found
@@ -220,14 +220,14 @@ mod tests {
                 .contains_key("x-mesh-error")
         );
         assert!(not_found.body().contains(FORM) && not_found.body().ends_with('\n'));
-        let bad_path = Refusal::bad_path("the agent is missing");
+        let bad_path = ErrorResponse::bad_path("the agent is missing");
         assert_eq!(bad_path.status, 400);
         assert!(
             bad_path
                 .body()
-                .starts_with("bad_target: the agent is missing; ask for /client/")
+                .starts_with("bad_target: the agent is missing; request /client/")
         );
-        let response = Refusal::connect().response((), trace().id());
+        let response = ErrorResponse::connect().response((), trace().id());
         assert_eq!(response.status(), 405);
         assert!(response.headers().contains_key("allow"));
     }

@@ -11,7 +11,7 @@ use crate::clock::WallClock;
 ///
 /// # Errors
 /// If the authorities cannot be used.
-pub(in crate::proxy::ingress) fn client_config(
+pub(super) fn client_config(
     authorities: Option<&[CertificateDer<'static>]>,
     clock: &WallClock,
 ) -> Result<ClientConfig, String> {

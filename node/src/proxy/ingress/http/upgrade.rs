@@ -8,7 +8,7 @@ use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use tokio_rustls::client::TlsStream;
 
-use super::access::Access;
+use super::access::AccessLogEntry;
 use super::connection::{ConnectionState, UserIo};
 use super::target_io::{Transport, UpstreamIo};
 use crate::forward;
@@ -20,7 +20,7 @@ use crate::proxy::Stream;
 pub(super) struct Upgrade {
     pub(super) user: OnUpgrade,
     pub(super) target: OnUpgrade,
-    pub(super) access: Arc<Access>,
+    pub(super) access: Arc<AccessLogEntry>,
 }
 
 impl Upgrade {
@@ -34,7 +34,7 @@ impl Upgrade {
         self.access.add_received(after.1 - before.1);
         match result {
             Ok(()) => self.access.response_ended(),
-            Err(error) => tracing::debug!(%error, "an upgraded connection broke"),
+            Err(error) => tracing::debug!(%error, "an upgraded connection failed"),
         }
     }
 

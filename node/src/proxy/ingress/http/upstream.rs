@@ -2,8 +2,8 @@
 //! or a new one.
 //!
 //! A connection is reused only while the conditions of its dial are unchanged: the authorization,
-//! the agent's session and its config ([`DialBasis`]). It serves one principal. After a user has
-//! authenticated it, it serves only that connection of the user ([`OwnConnections`]).
+//! the agent's session and its config ([`DialVersion`]). It serves one principal. After a user has
+//! authenticated it, it serves only that connection of the user ([`ReservedConnections`]).
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -24,20 +24,20 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 use tokio_rustls::TlsConnector;
 
-use super::access::Access;
+use super::access::AccessLogEntry;
 use super::body::RequestBody;
 use super::executor::TrackedExecutor;
 use super::path::Scheme;
 use super::pool::{Pool, PoolKey};
 use super::target_io::{RequestLine, Transport, UpstreamIo};
 use super::{headers, request_target, target_tls};
-use crate::proxy::router::{DialBasis, DialError, DialRequest, Reach, Router};
+use crate::proxy::router::{DialError, DialRequest, DialScope, DialVersion, Router};
 
 /// The interval at which idle connections are checked, if there are any.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The maximum number of authenticated connections for one connection of a user.
-const OWN_CONNECTIONS_MAX: usize = 16;
+const RESERVED_CONNECTIONS_MAX: usize = 16;
 
 /// The limit of hyper's buffer for a connection, in bytes. The head of a response must fit.
 const BUFFER_BYTES_MAX: usize = 256 << 10;
@@ -51,7 +51,7 @@ struct Connection {
     sender: SendRequest<RequestBody>,
     request_line: RequestLine,
     key: PoolKey,
-    basis: DialBasis,
+    dial_version: DialVersion,
     opened: Instant,
     /// The trace of the request for which it was dialled.
     dialled_by: TraceContext,
@@ -64,22 +64,24 @@ struct Connection {
 /// Connections to targets that are reserved for one connection of a user, because NTLM and
 /// Negotiate authenticate a connection and not a request (RFC 4559, section 6).
 #[derive(Debug, Default)]
-pub(super) struct OwnConnections(Mutex<Vec<Connection>>);
+pub(super) struct ReservedConnections(Mutex<Vec<Connection>>);
 
-impl OwnConnections {
+impl ReservedConnections {
     fn lock(&self) -> MutexGuard<'_, Vec<Connection>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn take(&self, key: &PoolKey) -> Option<Connection> {
         let mut connections = self.lock();
-        let at = connections.iter().position(|own| own.key == *key)?;
+        let at = connections
+            .iter()
+            .position(|reserved| reserved.key == *key)?;
         Some(connections.remove(at))
     }
 
     fn keep(&self, connection: Connection) {
         let mut connections = self.lock();
-        if connections.len() >= OWN_CONNECTIONS_MAX {
+        if connections.len() >= RESERVED_CONNECTIONS_MAX {
             connections.remove(0);
         }
         connections.push(connection);
@@ -148,7 +150,7 @@ impl Upstream {
     }
 
     /// Sends a request to the target of `key`. With `is_repeatable`, the request has no body and
-    /// may be sent twice: if a reused connection breaks, it is repeated on a new one. `own` has the
+    /// may be sent twice: if a reused connection breaks, it is repeated on a new one. `reserved` has the
     /// connections that are reserved for the user's connection. It is `None` for HTTP/2, which
     /// cannot authenticate connections, because its requests share one in any order.
     pub(super) async fn send(
@@ -156,8 +158,8 @@ impl Upstream {
         key: PoolKey,
         mut request: Request<RequestBody>,
         is_repeatable: bool,
-        own: Option<&OwnConnections>,
-        access: &Arc<Access>,
+        reserved: Option<&ReservedConnections>,
+        access: &Arc<AccessLogEntry>,
     ) -> Result<Response<Incoming>, SendError> {
         let key = self.canonical(key);
         let dial = self.router.request(
@@ -166,16 +168,19 @@ impl Upstream {
             key.principal.clone(),
             Some(access.trace),
         );
-        let mut is_own = false;
+        let mut is_reserved = false;
         let authenticates = authenticates_connection(request.headers());
-        while let Some((connection, of_user)) = self
-            .reusable_connection(&key, &dial, is_repeatable, authenticates, own)
+        while let Some((connection, was_reserved)) = self
+            .reusable_connection(&key, &dial, is_repeatable, authenticates, reserved)
             .await
         {
-            is_own |= of_user;
+            is_reserved |= was_reserved;
             access.set_dial_trace(connection.dialled_by);
             let repeated = is_repeatable.then(|| without_body(&request, access));
-            match self.send_over(connection, request, is_own, own).await {
+            match self
+                .send_over(connection, request, is_reserved, reserved)
+                .await
+            {
                 Ok(response) => return Ok(response),
                 Err(mut failed) => match (failed.take_message(), repeated) {
                     // Nothing of the request was sent.
@@ -191,7 +196,7 @@ impl Upstream {
         }
         let connection = self.connect(key, &dial).await?;
         access.set_dial_trace(connection.dialled_by);
-        self.send_over(connection, request, is_own || authenticates, own)
+        self.send_over(connection, request, is_reserved || authenticates, reserved)
             .await
             .map_err(|failed| failed.into_error().into())
     }
@@ -204,23 +209,24 @@ impl Upstream {
         dial: &DialRequest,
         is_repeatable: bool,
         authenticates: bool,
-        own: Option<&OwnConnections>,
+        reserved: Option<&ReservedConnections>,
     ) -> Option<(Connection, bool)> {
         loop {
-            let (mut connection, is_own) = match own.and_then(|own| own.take(key)) {
-                Some(connection) => (connection, true),
-                // The target might close a pooled connection between two messages of the authentication.
-                None if authenticates => return None,
-                None => {
-                    let pooled = self.idle.lock().take(key, is_repeatable, Instant::now());
-                    (pooled?, false)
-                }
-            };
-            let is_valid = self.router.dial_basis(&key.agent) == connection.basis
-                && self.router.authorized(dial).await.is_ok();
+            let (mut connection, is_reserved) =
+                match reserved.and_then(|reserved| reserved.take(key)) {
+                    Some(connection) => (connection, true),
+                    // The target might close a pooled connection between two messages of the authentication.
+                    None if authenticates => return None,
+                    None => {
+                        let pooled = self.idle.lock().take(key, is_repeatable, Instant::now());
+                        (pooled?, false)
+                    }
+                };
+            let is_valid = self.router.dial_version(&key.agent) == connection.dial_version
+                && self.router.authorize(dial).await.is_ok();
             // `ready` fails if the connection is closed.
             if is_valid && connection.sender.ready().await.is_ok() {
-                return Some((connection, is_own));
+                return Some((connection, is_reserved));
             }
         }
     }
@@ -230,8 +236,8 @@ impl Upstream {
         &self,
         mut connection: Connection,
         request: Request<RequestBody>,
-        is_own: bool,
-        own: Option<&OwnConnections>,
+        is_reserved: bool,
+        reserved: Option<&ReservedConnections>,
     ) -> Result<Response<Incoming>, TrySendError<Request<RequestBody>>> {
         if request_target::has_replacements(
             request
@@ -246,9 +252,9 @@ impl Upstream {
             return Ok(response);
         }
         connection.keep_alive = headers::keep_alive_timeout(response.headers());
-        if is_own {
-            if let Some(own) = own {
-                own.keep(connection);
+        if is_reserved {
+            if let Some(reserved) = reserved {
+                reserved.keep(connection);
             }
         } else if connection.is_single_use {
             // The connection ends after this response.
@@ -261,7 +267,8 @@ impl Upstream {
             self.executor.execute(async move {
                 let is_ready = connection.sender.ready().await.is_ok();
                 // An agent that is leaving also waits for idle connections.
-                if is_ready && router.dial_basis(&connection.key.agent) == connection.basis {
+                if is_ready && router.dial_version(&connection.key.agent) == connection.dial_version
+                {
                     idle.put(connection);
                 }
             });
@@ -271,8 +278,8 @@ impl Upstream {
 
     /// Replaces the agent by its canonical name, so that all its names share connections.
     fn canonical(&self, key: PoolKey) -> PoolKey {
-        let agent = match self.router.place(&key.agent) {
-            Some(place) => place.canonical(key.agent),
+        let agent = match self.router.resolve(&key.agent) {
+            Some(destination) => destination.canonical(key.agent),
             None => key.agent,
         };
         PoolKey { agent, ..key }
@@ -280,13 +287,13 @@ impl Upstream {
 
     /// Closes the idle connections through `agent`.
     pub(super) fn evict(&self, agent: &AgentName) {
-        let is_of_agent = |key: &PoolKey| match self.router.place(&key.agent) {
+        let uses_agent = |key: &PoolKey| match self.router.resolve(&key.agent) {
             // Targets that this proxy reaches itself do not use an agent.
-            Some(place) => place.name().is_some_and(|name| name == *agent),
+            Some(destination) => destination.name().is_some_and(|name| name == *agent),
             // The agent's cluster is no longer trusted.
             None => true,
         };
-        let evicted = self.idle.lock().evict(is_of_agent);
+        let evicted = self.idle.lock().evict(uses_agent);
         tracing::debug!(%agent, connections = evicted.len(), "closed the idle connections through an agent");
     }
 
@@ -311,7 +318,7 @@ impl Upstream {
             tokio::time::sleep(SWEEP_INTERVAL).await;
             let is_useless = |connection: &Connection| {
                 connection.sender.is_closed()
-                    || self.router.dial_basis(&connection.key.agent) != connection.basis
+                    || self.router.dial_version(&connection.key.agent) != connection.dial_version
             };
             let swept = self.idle.lock().sweep(Instant::now(), is_useless);
             drop(swept);
@@ -321,7 +328,7 @@ impl Upstream {
     async fn connect(&self, key: PoolKey, dial: &DialRequest) -> Result<Connection, SendError> {
         let opened = Instant::now();
         // Read before the dial, so that no change during it is missed.
-        let basis = self.router.dial_basis(&key.agent);
+        let dial_version = self.router.dial_version(&key.agent);
         let io = self.dial(key.scheme, dial, opened + dial.deadline).await?;
         let is_single_use = io.is_single_use();
         let request_line = io.request_line.clone();
@@ -337,14 +344,14 @@ impl Upstream {
             .await?;
         self.executor.execute(async move {
             if let Err(error) = connection.with_upgrades().await {
-                tracing::debug!(%error, "a connection to a target broke");
+                tracing::debug!(%error, "a connection to a target failed");
             }
         });
         Ok(Connection {
             sender,
             request_line,
             key,
-            basis,
+            dial_version,
             opened,
             dialled_by: dial.trace,
             is_single_use,
@@ -358,7 +365,7 @@ impl Upstream {
         request: &DialRequest,
         until: Instant,
     ) -> Result<UpstreamIo, DialError> {
-        let tunnel = self.router.dial(request, Reach::Mesh, None).await?;
+        let tunnel = self.router.dial(request, DialScope::Mesh, None).await?;
         if scheme == Scheme::Http {
             return Ok(UpstreamIo::new(Transport::Plain(tunnel)));
         }
@@ -396,7 +403,10 @@ fn authenticates_connection(headers: &HeaderMap) -> bool {
     })
 }
 
-fn without_body(request: &Request<RequestBody>, access: &Arc<Access>) -> Request<RequestBody> {
+fn without_body(
+    request: &Request<RequestBody>,
+    access: &Arc<AccessLogEntry>,
+) -> Request<RequestBody> {
     let mut repeated = Request::new(RequestBody::new(None, access.clone()));
     *repeated.method_mut() = request.method().clone();
     *repeated.uri_mut() = request.uri().clone();

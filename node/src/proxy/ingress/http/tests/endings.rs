@@ -67,14 +67,14 @@ async fn a_truncated_upload_does_not_look_complete() {
     for reset in [true, false] {
         let request = "PUT TARGET/ HTTP/1.1\r\nHOST\r\nContent-Length: 100\r\n\r\npart";
         let stream = mesh.send(target.addr, request).await;
-        tokio::time::timeout(PATIENCE, arrived.notified())
+        tokio::time::timeout(STEP_TIMEOUT, arrived.notified())
             .await
             .unwrap();
         if reset {
             reset_on_close(&stream);
         }
         drop(stream);
-        let broken = tokio::time::timeout(PATIENCE, rx.recv())
+        let broken = tokio::time::timeout(STEP_TIMEOUT, rx.recv())
             .await
             .unwrap()
             .unwrap();
@@ -164,7 +164,7 @@ async fn a_disconnected_user_closes_the_target_connection() {
         let mut stream = mesh
             .send(target.addr, "GET TARGET/ HTTP/1.1\r\nHOST\r\n\r\n")
             .await;
-        tokio::time::timeout(PATIENCE, arrived.notified())
+        tokio::time::timeout(STEP_TIMEOUT, arrived.notified())
             .await
             .unwrap();
         if ends_half_first {
@@ -173,7 +173,7 @@ async fn a_disconnected_user_closes_the_target_connection() {
         // The host of a disconnected client responds to a keep-alive with a reset.
         reset_on_close(&stream);
         drop(stream);
-        tokio::time::timeout(PATIENCE, was_closed.recv())
+        tokio::time::timeout(STEP_TIMEOUT, was_closed.recv())
             .await
             .expect("the target's connection stays open")
             .unwrap();
@@ -258,13 +258,13 @@ async fn an_upgrade_forwards_bytes_and_ends() {
     );
 
     let answer = mesh
-        .ask(
+        .fetch(
             target.addr,
             "GET TARGET/ HTTP/1.1\r\nHOST\r\nConnection: close\r\n\r\n",
         )
         .await;
     assert!(
-        answer.starts_with("HTTP/1.1 502 ") && answer.contains("not asked for"),
+        answer.starts_with("HTTP/1.1 502 ") && answer.contains("not requested"),
         "{answer}"
     );
     mesh.stop().await;
@@ -299,7 +299,7 @@ async fn a_drain_closes_idle_connections_at_once_and_busy_ones_after_the_respons
     let mut busy = mesh
         .send(target.addr, &request.replace("TARGET/", "TARGET/slow"))
         .await;
-    tokio::time::timeout(PATIENCE, arrived.notified())
+    tokio::time::timeout(STEP_TIMEOUT, arrived.notified())
         .await
         .unwrap();
 
@@ -313,7 +313,7 @@ async fn a_drain_closes_idle_connections_at_once_and_busy_ones_after_the_respons
         answer.contains("Connection: close\r\n") && answer.ends_with("ok"),
         "{answer}"
     );
-    let report = tokio::time::timeout(PATIENCE, drain)
+    let report = tokio::time::timeout(STEP_TIMEOUT, drain)
         .await
         .unwrap()
         .unwrap();

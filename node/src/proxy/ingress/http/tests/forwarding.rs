@@ -11,7 +11,7 @@ async fn a_request_is_forwarded_unchanged() {
     let mesh = Mesh::start().await;
     let target = Target::mirror("\r\n\r\n").await;
     let answer = mesh
-        .ask(
+        .fetch(
             target.addr,
             "GET TARGET/a/../b//%2f%2F?q=%20&x=/client HTTP/1.1\r\nHOST\r\nX-One: 1\r\nConnection: close, X-Hop\r\nX-Hop: 2\r\n\
              traceparent: 00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01\r\n\r\n",
@@ -115,7 +115,7 @@ async fn connections_to_the_target_are_reused() {
     let target = Target::mirror("\r\n\r\n").await;
     for _ in 0..5 {
         let answer = mesh
-            .ask(
+            .fetch(
                 target.addr,
                 "GET TARGET/ HTTP/1.1\r\nHOST\r\nConnection: close\r\n\r\n",
             )
@@ -134,7 +134,7 @@ async fn bodies_without_length_are_forwarded_for_all_methods() {
         let request = format!(
             "{method} TARGET/ HTTP/1.1\r\nHOST\r\nConnection: close\r\nTransfer-Encoding: chunked\r\n\r\n5\r\nhello\r\n0\r\n\r\n"
         );
-        let answer = mesh.ask(target.addr, &request).await;
+        let answer = mesh.fetch(target.addr, &request).await;
         assert!(
             answer.contains("Transfer-Encoding: chunked\r\n"),
             "{answer}"
@@ -161,7 +161,7 @@ async fn forwarded_requests_have_one_length() {
         let request = format!(
             "POST TARGET/ HTTP/1.1\r\nHOST\r\n{lengths}\r\n\r\n2\r\nab\r\n0\r\n\r\nGET TARGET/smuggled HTTP/1.1\r\nHOST\r\n\r\n"
         );
-        let answer = mesh.ask(target.addr, &request).await;
+        let answer = mesh.fetch(target.addr, &request).await;
         assert!(answer.starts_with("HTTP/1.1 200"), "{answer}");
         assert!(
             !answer.contains("Content-Length: 5") && !answer.contains("smuggled"),
@@ -175,7 +175,7 @@ async fn forwarded_requests_have_one_length() {
         "Content-Length: +5",
     ] {
         let request = format!("POST TARGET/ HTTP/1.1\r\nHOST\r\n{refused}\r\n\r\nhello");
-        let answer = mesh.ask(target.addr, &request).await;
+        let answer = mesh.fetch(target.addr, &request).await;
         assert!(answer.starts_with("HTTP/1.1 400"), "{answer}");
     }
     assert!(target.accepted() <= 3);
@@ -193,7 +193,7 @@ async fn trailers_are_forwarded_in_both_directions() {
     })
     .await;
     let answer = mesh
-        .ask(
+        .fetch(
             target.addr,
             "POST TARGET/ HTTP/1.1\r\nHOST\r\nTE: trailers\r\nTrailer: X-Sum\r\nTransfer-Encoding: chunked\r\nConnection: close\r\n\r\n1\r\na\r\n0\r\nX-Sum: 1\r\n\r\n",
         )
@@ -227,10 +227,10 @@ async fn continue_is_sent_after_the_target_was_reached() {
         .unwrap()
         .local_addr()
         .unwrap();
-    let answer = mesh.ask(gone, head).await;
+    let answer = mesh.fetch(gone, head).await;
     assert!(
         answer.starts_with("HTTP/1.1 502"),
-        "no body is asked for in vain: {answer}"
+        "the body must not be requested: {answer}"
     );
     assert!(answer.contains("X-Mesh-Error: refused\r\n"), "{answer}");
     mesh.stop().await;
@@ -397,7 +397,7 @@ async fn refusals_have_a_status_and_a_reason() {
             let request = format!(
                 "{method} {path} HTTP/1.1\r\nHost: {host}\r\n{more}Connection: close\r\n\r\n"
             );
-            let answer = mesh.ask(gone, &request).await;
+            let answer = mesh.fetch(gone, &request).await;
             assert!(
                 answer.starts_with(&format!("HTTP/1.1 {status} ")),
                 "{path} {host}: {answer}"
@@ -418,7 +418,7 @@ async fn refusals_have_a_status_and_a_reason() {
         }
     }
     let answer = mesh
-        .ask(
+        .fetch(
             gone,
             "CONNECT a1:80 HTTP/1.1\r\nHOST\r\nConnection: close\r\n\r\n",
         )
@@ -426,11 +426,11 @@ async fn refusals_have_a_status_and_a_reason() {
     assert!(answer.starts_with("HTTP/1.1 405 "), "{answer}");
     assert!(answer.contains("\r\nAllow: "), "{answer}");
     let answer = mesh
-        .ask(gone, "GET TARGET/ HTTP/1.1\r\nConnection: close\r\n\r\n")
+        .fetch(gone, "GET TARGET/ HTTP/1.1\r\nConnection: close\r\n\r\n")
         .await;
     assert!(answer.starts_with("HTTP/1.1 400 "), "{answer}");
     let answer = mesh
-        .ask(
+        .fetch(
             gone,
             &format!(
                 "GET / HTTP/1.1\r\nHOST\r\nConnection: close\r\nX: {}\r\n\r\n",
@@ -507,7 +507,7 @@ async fn requests_are_repeated_if_the_pooled_connection_was_closed() {
     .await;
     for (method, status) in [("GET", 200), ("GET", 200), ("PUT", 200), ("POST", 502)] {
         let request = format!("{method} TARGET/ HTTP/1.1\r\nHOST\r\nConnection: close\r\n\r\n");
-        let answer = mesh.ask(target.addr, &request).await;
+        let answer = mesh.fetch(target.addr, &request).await;
         assert!(
             answer.starts_with(&format!("HTTP/1.1 {status} ")),
             "{method}: {answer}"
@@ -525,9 +525,9 @@ async fn requests_are_repeated_if_the_pooled_connection_was_closed() {
 async fn pools_are_emptied_when_the_agent_leaves() {
     let mesh = Mesh::start().await;
     let closed = Arc::new(tokio::sync::Notify::new());
-    let told = closed.clone();
+    let notify = closed.clone();
     let target = Target::start(move |mut stream, _| {
-        let told = told.clone();
+        let notify = notify.clone();
         async move {
             read_until(&mut stream, "\r\n\r\n").await;
             stream
@@ -535,21 +535,23 @@ async fn pools_are_emptied_when_the_agent_leaves() {
                 .await
                 .unwrap();
             assert_eq!(read_all(&mut stream).await.expect("a reset"), "");
-            told.notify_one();
+            notify.notify_one();
         }
     })
     .await;
     let answer = mesh
-        .ask(
+        .fetch(
             target.addr,
             "GET TARGET/ HTTP/1.1\r\nHOST\r\nConnection: close\r\n\r\n",
         )
         .await;
     assert!(answer.ends_with("ok"), "{answer}");
     let leaving = mesh.agent.shutdown();
-    tokio::time::timeout(PATIENCE, async { tokio::join!(leaving, closed.notified()) })
-        .await
-        .unwrap();
+    tokio::time::timeout(STEP_TIMEOUT, async {
+        tokio::join!(leaving, closed.notified())
+    })
+    .await
+    .unwrap();
     mesh.proxy.shutdown().await;
 }
 
@@ -598,7 +600,7 @@ async fn the_list_of_open_streams_keeps_its_limit() {
         open.push(dialer.dial(&target.addr.to_string()).await.unwrap());
     }
     for (limit, listed) in [(Some(2), 2), (Some(4), 3), (None, 3)] {
-        let query = crate::report::StreamsAsk {
+        let query = crate::report::StreamsQuery {
             limit,
             ..Default::default()
         };

@@ -23,7 +23,7 @@ use crate::hooks::{DialInfo, Hooks};
 use crate::proxy::{Proxy, ProxyParts};
 
 /// The timeout of each test step.
-const PATIENCE: Duration = Duration::from_secs(20);
+const STEP_TIMEOUT: Duration = Duration::from_secs(20);
 
 struct Mesh {
     authority: Authority,
@@ -125,7 +125,7 @@ impl Mesh {
     }
 
     /// Sends `request`, which must contain `Connection: close`, and returns the response.
-    async fn ask(&self, target: SocketAddr, request: &str) -> String {
+    async fn fetch(&self, target: SocketAddr, request: &str) -> String {
         let mut stream = self.send(target, request).await;
         read_all(&mut stream).await.unwrap()
     }
@@ -146,7 +146,7 @@ fn credentials(authority: &Authority, kind: Kind, name: &str) -> Arc<Credentials
 /// Reads to the end. Returns an error if the connection breaks.
 async fn read_all(stream: &mut (impl AsyncRead + Unpin)) -> std::io::Result<String> {
     let mut text = Vec::new();
-    tokio::time::timeout(PATIENCE, stream.read_to_end(&mut text))
+    tokio::time::timeout(STEP_TIMEOUT, stream.read_to_end(&mut text))
         .await
         .expect("no end")?;
     Ok(String::from_utf8_lossy(&text).into_owned())
@@ -156,7 +156,7 @@ async fn read_all(stream: &mut (impl AsyncRead + Unpin)) -> std::io::Result<Stri
 async fn read_until(stream: &mut (impl AsyncRead + Unpin), end: &str) -> String {
     let mut text = String::new();
     while !text.ends_with(end) {
-        let read = tokio::time::timeout(PATIENCE, stream.read_u8()).await;
+        let read = tokio::time::timeout(STEP_TIMEOUT, stream.read_u8()).await;
         match read.unwrap_or_else(|_| panic!("no {end:?} in {text:?}")) {
             Ok(byte) => text.push(char::from(byte)),
             Err(error) => panic!("{error} in {text:?}, before {end:?}"),

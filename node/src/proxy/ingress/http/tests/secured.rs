@@ -85,7 +85,7 @@ async fn tokens() {
                 "GET /client/{agent}/http/{}/ HTTP/1.1\r\nHOST\r\n{header}Connection: close\r\n\r\n",
                 target.addr
             );
-            let answer = mesh.ask(target.addr, &request).await;
+            let answer = mesh.fetch(target.addr, &request).await;
             assert!(answer.starts_with("HTTP/1.1 401 "), "{answer}");
             let error = if header.is_empty() {
                 ""
@@ -106,7 +106,7 @@ async fn tokens() {
         (format!("Authorization: Bearer {TOKEN}\r\n"), "Host: "),
     ] {
         let request = format!("GET TARGET/ HTTP/1.1\r\nHOST\r\n{header}Connection: close\r\n\r\n");
-        let answer = mesh.ask(target.addr, &request).await;
+        let answer = mesh.fetch(target.addr, &request).await;
         assert!(
             answer.starts_with("HTTP/1.1 200 ") && answer.contains(kept),
             "{answer}"
@@ -205,8 +205,8 @@ async fn secure_target(authority: &Authority) -> Target {
                     )
                     .await
                     .unwrap();
-                let said = read_until(&mut stream, ";").await;
-                stream.write_all(said.as_bytes()).await.unwrap();
+                let received = read_until(&mut stream, ";").await;
+                stream.write_all(received.as_bytes()).await.unwrap();
                 let _ = read_all(&mut stream).await;
             } else {
                 stream
@@ -235,7 +235,7 @@ async fn https_targets_are_verified() {
     ] {
         let request =
             format!("GET /client/a1/https/{host}/ HTTP/1.1\r\nHOST\r\nConnection: close\r\n\r\n");
-        let answer = mesh.ask(target.addr, &request).await;
+        let answer = mesh.fetch(target.addr, &request).await;
         assert!(
             answer.starts_with("HTTP/1.1 200 ") && answer.ends_with("secure"),
             "{answer}"
@@ -260,7 +260,7 @@ async fn https_targets_are_verified() {
         "GET /client/a1/https/{}/ HTTP/1.1\r\nHOST\r\nConnection: close\r\n\r\n",
         forged.addr
     );
-    let answer = mesh.ask(forged.addr, &request).await;
+    let answer = mesh.fetch(forged.addr, &request).await;
     assert!(answer.starts_with("HTTP/1.1 502 "), "{answer}");
     assert!(
         answer.contains("X-Mesh-Error: unreachable\r\n") && answer.contains("upstream_ca"),

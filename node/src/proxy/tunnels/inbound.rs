@@ -9,17 +9,17 @@ use mesh_proto::wire::Open;
 
 use crate::agent::realm::StreamHandler;
 use crate::net::BoxFuture;
-use crate::proxy::router::{Reach, Router};
+use crate::proxy::router::{DialScope, Router};
 use crate::quic::{RecvStream, SendStream};
 
 /// Answers the proxies of one cluster.
 #[derive(Debug)]
-pub(super) struct Answerer {
+pub(super) struct TunnelStreamHandler {
     pub(super) router: Arc<Router>,
     pub(super) cluster: Cluster,
 }
 
-impl StreamHandler for Answerer {
+impl StreamHandler for TunnelStreamHandler {
     fn answer(
         &self,
         proxy: &NodeName,
@@ -44,12 +44,12 @@ impl StreamHandler for Answerer {
             // The principal is the cluster, as in its certificate. The other cluster
             // authorizes its own users.
             let principal = Principal::Cluster(cluster);
-            let reach = if dial.hops_left == 0 {
-                Reach::Here
+            let scope = if dial.hops_left == 0 {
+                DialScope::Here
             } else {
-                Reach::Mesh
+                DialScope::Mesh
             };
-            inbound.dial(dial, principal, reach).await;
+            inbound.dial(dial, principal, scope).await;
         })
     }
 }

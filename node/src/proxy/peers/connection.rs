@@ -12,54 +12,60 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::Peers;
-use super::hello::{Greeted, PeerError};
+use super::hello::{PeerError, PeerHandshake};
 use crate::connect::FrameStream;
-use crate::proxy::links::{Link, LinkGuard};
+use crate::proxy::links::{LinkGuard, PeerLink};
 use crate::proxy::{Start, routing, trusted};
 use crate::quic::frames::FrameReader;
 use crate::quic::{RecvStream, SendStream, WriteError};
 use crate::tasks::Tasks;
 
+const LOG_TARGET: &str = "node::proxy::peers::converse";
+
 /// How long a superfluous connection is kept at least, so that both sides have seen the other one.
-const SUPERFLUOUS_FOR: Duration = Duration::from_secs(2);
+const SUPERFLUOUS_GRACE: Duration = Duration::from_secs(2);
 
 /// How long the tasks of a connection may continue after its end.
 const END_GRACE: Duration = Duration::from_secs(1);
 
 /// How long a superseded proxy waits for a peer to report the later start. A peer that does not report it has
 /// forgotten it.
-const REPORT_WITHIN: Duration = Duration::from_secs(3);
+const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The epoch and revision of the peer that this proxy considers dead, and must report to the peer.
-type Dead = Option<(u64, u32)>;
+type DeadReport = Option<(u64, u32)>;
 
 impl Peers {
     /// Registers the peer among the links while the connection is open. Returns why it ended.
-    pub(super) async fn converse(self: &Arc<Self>, greeted: Greeted, dialled: bool) -> PeerError {
-        let Greeted {
+    pub(super) async fn serve_link(
+        self: &Arc<Self>,
+        hellos: PeerHandshake,
+        dialled: bool,
+    ) -> PeerError {
+        let PeerHandshake {
             ref connection,
             mut control,
             peer,
             sent_profile,
-        } = greeted;
+        } = hellos;
         if let Some(later) = self.mesh.start().waits_for() {
-            return self.ask(later, control).await;
+            return self.query_later_start(later, control).await;
         }
         let (name, epoch) = (peer.name.clone(), peer.epoch);
         let dead = watch::Sender::new(None);
         // Subscribed before the first change, because a new receiver counts the current value as seen.
         let dead_changes = dead.subscribe();
-        if let Err(error) = self.check_standing(name.clone(), self.mesh.connected(peer), &dead) {
+        if let Err(error) = self.check_admission(name.clone(), self.mesh.connected(peer), &dead) {
             if let PeerError::Older { epoch, .. } = &error {
                 self.report_later_start(&name, &mut control.send, *epoch)
                     .await;
             }
             return error;
         }
-        let joined = self
+        let guard = self
             .links
             .join(name.clone(), epoch, connection.clone(), dialled);
-        tracing::info!(peer = %name, epoch, remote = %connection.remote_address(), "connected to a peer");
+        tracing::info!(target: LOG_TARGET, peer = %name, epoch, remote = %connection.remote_address(), "connected to a peer");
         // The list of denied identities may have changed since the hello. Later changes find this connection among the
         // links.
         trusted::enforce_denial(&self.settings, Kind::Proxy, &name, connection);
@@ -68,21 +74,21 @@ impl Peers {
         // A task of its own, because reading must not wait for a peer that reads nothing.
         let own_epoch = sent_profile.epoch;
         tasks.spawn(self.clone().send_changes(
-            joined.link.clone(),
+            guard.link.clone(),
             send,
             sent_profile,
             dead_changes,
         ));
-        for of in routing::Of::ALL {
-            tasks.spawn(self.clone().follow_routes(joined.link.clone(), of));
+        for kind in routing::RouteKind::ALL {
+            tasks.spawn(self.clone().follow_routes(guard.link.clone(), kind));
         }
-        let receiving = self.receive_all(&joined, own_epoch, recv, reader, &dead, &mut tasks);
+        let receiving = self.receive_all(&guard, own_epoch, recv, reader, &dead, &mut tasks);
         let error = receiving.await;
-        joined.link.connection.count_packets(&self.env.node_metrics);
-        if joined.part() {
+        guard.link.connection.count_packets(&self.env.node_metrics);
+        if guard.remove() {
             self.mesh.closed(&name);
         }
-        tracing::info!(peer = %name, epoch, %error, "disconnected from a peer");
+        tracing::info!(target: LOG_TARGET, peer = %name, epoch, %error, "disconnected from a peer");
         // Their streams end with the connection.
         self.close(connection, &error);
         tasks.shutdown(END_GRACE).await;
@@ -90,18 +96,18 @@ impl Peers {
     }
 
     /// Asks the peer whether the `later` start is still running. A superseded proxy takes no part in the mesh.
-    async fn ask(&self, later: u64, mut control: FrameStream) -> PeerError {
+    async fn query_later_start(&self, later: u64, mut control: FrameStream) -> PeerError {
         let report = async {
             loop {
                 match control.next().await {
-                    Ok(PeerFrame::TakenForDead(taken)) => return Some(taken),
+                    Ok(PeerFrame::TakenForDead(report)) => return Some(report),
                     Ok(PeerFrame::Changed(_) | PeerFrame::Hello(_)) => {}
                     Err(_) => return None,
                 }
             }
         };
-        match tokio::time::timeout(REPORT_WITHIN, report).await {
-            Ok(Some(taken)) if taken.epoch >= later => self.taken_for_dead(&taken),
+        match tokio::time::timeout(REPORT_TIMEOUT, report).await {
+            Ok(Some(report)) if report.epoch >= later => self.taken_for_dead(&report),
             Ok(None) => {}
             Ok(Some(_)) | Err(_) => self.unknown_to_peer(later),
         }
@@ -110,10 +116,10 @@ impl Peers {
 
     /// Reports a later start of the peer's name to the peer, and waits until the peer has read the report.
     async fn report_later_start(&self, name: &NodeName, send: &mut SendStream, epoch: u64) {
-        let taken =
+        let report =
             PeerFrame::TakenForDead(TakenForDead::later_start(epoch, self.mesh.state(name)));
         let sending = async {
-            send.write_all(&self.env.hooks.encode(&taken).unwrap_or_default())
+            send.write_all(&self.env.hooks.encode(&report).unwrap_or_default())
                 .await?;
             let _ = send.finish();
             Ok::<_, WriteError>(send.stopped().await)
@@ -122,13 +128,13 @@ impl Peers {
         let _ = tokio::time::timeout(END_GRACE, sending).await;
     }
 
-    fn check_standing(
+    fn check_admission(
         &self,
         name: NodeName,
-        standing: Standing,
-        dead: &watch::Sender<Dead>,
+        admission: Standing,
+        dead: &watch::Sender<DeadReport>,
     ) -> Result<(), PeerError> {
-        match standing {
+        match admission {
             Standing::Taken => Ok(()),
             Standing::Dead { epoch, revision } => {
                 dead.send_replace(Some((epoch, revision)));
@@ -144,10 +150,10 @@ impl Peers {
     /// Sends the peer the changes of this proxy's profile. Ends with the connection.
     async fn send_changes(
         self: Arc<Self>,
-        link: Arc<Link>,
+        link: Arc<PeerLink>,
         mut send: SendStream,
         mut sent_profile: Profile,
-        mut dead: watch::Receiver<Dead>,
+        mut dead: watch::Receiver<DeadReport>,
     ) {
         let mut changes = self.mesh.changes();
         let mut reconfigured = self.directory.changes.subscribe_reconfigured();
@@ -176,7 +182,7 @@ impl Peers {
             if dead.has_changed().unwrap_or(false)
                 && let Some((epoch, revision)) = *dead.borrow_and_update()
             {
-                let taken = PeerFrame::TakenForDead(if epoch > link.epoch {
+                let report = PeerFrame::TakenForDead(if epoch > link.epoch {
                     TakenForDead::later_start(epoch, self.mesh.state(&link.name))
                 } else {
                     TakenForDead {
@@ -185,7 +191,7 @@ impl Peers {
                         ext: Vec::new(),
                     }
                 });
-                bytes.extend(self.env.hooks.encode(&taken).unwrap_or_default());
+                bytes.extend(self.env.hooks.encode(&report).unwrap_or_default());
             }
             if !bytes.is_empty() && send.write_all(&bytes).await.is_err() {
                 // The reading side reports the cause.
@@ -208,14 +214,14 @@ impl Peers {
     /// Receives frames, gossip and streams until the connection ends. Returns why it ended.
     async fn receive_all(
         self: &Arc<Self>,
-        joined: &LinkGuard<'_>,
+        guard: &LinkGuard<'_>,
         own_epoch: u64,
         mut recv: RecvStream,
         mut reader: FrameReader,
-        dead: &watch::Sender<Dead>,
+        dead: &watch::Sender<DeadReport>,
         tasks: &mut Tasks,
     ) -> PeerError {
-        let link = &joined.link;
+        let link = &guard.link;
         let connection = &link.connection;
         let mut starts = self.mesh.starts();
         let mut links = self.links.changes();
@@ -229,7 +235,8 @@ impl Peers {
                 let is_changed = dead.send_if_modified(|dead| dead.replace(update) != Some(update));
                 if is_changed {
                     superfluous_since = Some(Instant::now());
-                } else if superfluous_since.is_some_and(|since| since.elapsed() >= SUPERFLUOUS_FOR)
+                } else if superfluous_since
+                    .is_some_and(|since| since.elapsed() >= SUPERFLUOUS_GRACE)
                 {
                     return PeerError::Older {
                         name: link.name.clone(),
@@ -240,7 +247,7 @@ impl Peers {
                 superfluous_since = None;
             } else if self.links.closes(link) {
                 let since = *superfluous_since.get_or_insert_with(Instant::now);
-                if since.elapsed() >= SUPERFLUOUS_FOR && connection.streams.is_empty() {
+                if since.elapsed() >= SUPERFLUOUS_GRACE && connection.streams.is_empty() {
                     return PeerError::Superfluous;
                 }
             }
@@ -263,16 +270,16 @@ impl Peers {
                         if profile.name != link.name || profile.epoch != link.epoch {
                             return PeerError::Protocol("it sent the profile of another proxy");
                         }
-                        let standing = self.mesh.profile_changed(profile);
-                        if let Err(error) = self.check_standing(link.name.clone(), standing, dead) {
+                        let admission = self.mesh.profile_changed(profile);
+                        if let Err(error) = self.check_admission(link.name.clone(), admission, dead) {
                             return error;
                         }
                     }
-                    Ok(PeerFrame::TakenForDead(taken)) => {
-                        self.taken_for_dead(&taken);
+                    Ok(PeerFrame::TakenForDead(report)) => {
+                        self.taken_for_dead(&report);
                     }
-                    Ok(PeerFrame::Hello(_)) => return PeerError::Protocol("it said hello twice"),
-                    Err(error) => return PeerError::from(error).or_end_of(connection),
+                    Ok(PeerFrame::Hello(_)) => return PeerError::Protocol("it sent a second hello"),
+                    Err(error) => return PeerError::from(error).or_close_reason(connection),
                 },
                 datagram = connection.read_datagram() => match datagram {
                     Ok(datagram) => self.gossip(link, &datagram),
@@ -284,17 +291,17 @@ impl Peers {
                 },
                 () = links.changed() => {}
                 () = tasks.reap() => {}
-                () = tokio::time::sleep(SUPERFLUOUS_FOR), if superfluous_since.is_some() => {}
+                () = tokio::time::sleep(SUPERFLUOUS_GRACE), if superfluous_since.is_some() => {}
             }
         }
     }
 
-    fn gossip(&self, link: &Link, datagram: &Bytes) {
+    fn gossip(&self, link: &PeerLink, datagram: &Bytes) {
         // Gossip arrives often enough to keep the packet counters current.
         link.connection.count_packets(&self.env.node_metrics);
         if let Err(error) = self.mesh.receive(&link.name, datagram) {
             self.env.metrics.gossip_refused.inc();
-            tracing::debug!(peer = %link.name, %error, "rejected a gossip packet");
+            tracing::debug!(target: LOG_TARGET, peer = %link.name, %error, "rejected a gossip packet");
         }
     }
 }

@@ -10,7 +10,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::TunnelState;
-use super::answer::Answerer;
+use super::inbound::TunnelStreamHandler;
 use crate::agent::realm::Other;
 use crate::agent::tunnel::{PoolHandle, TunnelParts, TunnelPool};
 use crate::config::{AgentConfig, CommonConfig};
@@ -18,6 +18,8 @@ use crate::proxy::lifecycle::Lifecycle;
 use crate::proxy::router::Router;
 use crate::proxy::settings::ProxySettings;
 use crate::tasks::Tasks;
+
+const LOG_TARGET: &str = "node::proxy::tunnels::keep";
 
 /// How long a new pool must have all its connections before the former one is closed. The delay is
 /// needed because only the first connection brings the list of proxies, and with it the intended number.
@@ -73,7 +75,7 @@ impl PoolStatus {
         let since = match &snapshot.blocked {
             Some((before, since)) if *before == why => *since,
             Some(_) | None => {
-                tracing::warn!(why, "a tunnel cannot be kept");
+                tracing::warn!(target: LOG_TARGET, why, "cannot connect a tunnel");
                 Instant::now()
             }
         };
@@ -83,7 +85,7 @@ impl PoolStatus {
         };
     }
 
-    fn show(&self, pool: Option<&TunnelPool>, former: Option<&TunnelPool>) {
+    fn set_pools(&self, pool: Option<&TunnelPool>, former: Option<&TunnelPool>) {
         *self.lock() = Snapshot {
             pool: pool.map(TunnelPool::look),
             former: former.map(TunnelPool::look),
@@ -130,7 +132,7 @@ impl PoolStatus {
 }
 
 /// The pools of one tunnel.
-struct Keeper {
+struct TunnelMaintainer {
     context: Arc<TunnelContext>,
     cluster: Cluster,
     status: Arc<PoolStatus>,
@@ -152,25 +154,25 @@ pub(super) async fn run(
 ) {
     let mut trust = context.settings.trust.changes();
     let mut config = context.settings.changes();
-    let mut keeper = Keeper {
+    let mut maintainer = TunnelMaintainer {
         context: context.clone(),
         cluster,
         status,
         current: None,
         former: None,
         connected_since: None,
-        leaving: Tasks::new("pool of a tunnel that is left"),
+        leaving: Tasks::new("closing pool of a tunnel"),
     };
     loop {
         trust.mark_unchanged();
         let Some(spec) = specs.borrow_and_update().clone() else {
             break;
         };
-        keeper.keep(spec);
+        maintainer.reconcile(spec);
         let moved = async {
-            match (&keeper.current, &keeper.former) {
+            match (&maintainer.current, &maintainer.former) {
                 (Some((_, pool)), Some(_)) => {
-                    wait_until_ready(pool, &mut keeper.connected_since).await
+                    wait_until_ready(pool, &mut maintainer.connected_since).await;
                 }
                 _ => std::future::pending().await,
             }
@@ -181,18 +183,18 @@ pub(super) async fn run(
             changed = specs.changed() => if changed.is_ok() { false } else { break },
             () = trust.changed() => false,
             () = config.changed() => {
-                keeper.configure();
+                maintainer.configure();
                 false
             }
-            () = keeper.leaving.reap() => false,
+            () = maintainer.leaving.reap() => false,
             () = moved => true,
         };
-        if has_moved && let Some(former) = keeper.former.take() {
-            keeper.leave(former);
+        if has_moved && let Some(former) = maintainer.former.take() {
+            maintainer.leave(former);
         }
     }
-    keeper.leave_all(keeper.drain_until());
-    keeper.leaving.join_all().await;
+    maintainer.leave_all(maintainer.drain_until());
+    maintainer.leaving.join_all().await;
 }
 
 /// Completes when a pool has had all its connections for `SETTLE_TIME`, or some of them for
@@ -209,7 +211,7 @@ async fn wait_until_ready(pool: &TunnelPool, connected_since: &mut Option<Instan
     pool.connected().await;
 }
 
-impl Keeper {
+impl TunnelMaintainer {
     /// Applies a changed config of the proxy to the pools.
     fn configure(&self) {
         let common = self.common();
@@ -231,7 +233,7 @@ impl Keeper {
     }
 
     /// Replaces the pool if the spec has changed, or closes all pools if the other cluster is not trusted.
-    fn keep(&mut self, spec: PoolSpec) {
+    fn reconcile(&mut self, spec: PoolSpec) {
         let blocked = self.blocked_reason();
         // Closes untrusted connections first, so that the other side receives the reason.
         for pool in self.pools() {
@@ -259,7 +261,7 @@ impl Keeper {
             self.current = Some((spec, pool));
         }
         let current = self.current.as_ref().map(|(_, pool)| pool);
-        self.status.show(current, self.former.as_ref());
+        self.status.set_pools(current, self.former.as_ref());
     }
 
     /// Returns why the tunnel cannot have a pool.
@@ -285,7 +287,7 @@ impl Keeper {
         let other = Other {
             cluster: self.cluster.clone(),
             trust: self.context.settings.trust.clone(),
-            answers: Arc::new(Answerer {
+            answers: Arc::new(TunnelStreamHandler {
                 router: self.context.router.clone(),
                 cluster: self.cluster.clone(),
             }),

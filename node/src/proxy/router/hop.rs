@@ -1,4 +1,4 @@
-//! One way to an agent: one of its sessions here, or a peer that holds it.
+//! The next hop towards an agent: one of its sessions here, or a peer that holds it.
 
 use std::fmt;
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use super::{DialRequest, Refusal, Router, log_dial};
 use crate::connections::TrackedConnection;
 use crate::dial::{DialFailure, EarlyBytes, PendingDial};
-use crate::proxy::links::Link;
+use crate::proxy::links::PeerLink;
 use crate::proxy::metrics::Path;
 use crate::proxy::session::Session;
 use crate::proxy::stream::Stream;
@@ -27,17 +27,17 @@ const SILENCE_RTTS: u32 = 4;
 /// How long before the deadline the answer must be sent, besides one round-trip time.
 const ANSWER_MARGIN: Duration = Duration::from_millis(20);
 
-/// One way to an agent.
+/// The next hop towards an agent.
 #[derive(Debug, Clone)]
-pub(in crate::proxy) enum Way {
+pub(in crate::proxy) enum NextHop {
     /// A session of the agent at this proxy.
     Session(Arc<Session>),
     /// A peer that holds the agent.
-    Peer(Arc<Link>),
+    Peer(Arc<PeerLink>),
 }
 
-/// Names the way in messages for users.
-impl fmt::Display for Way {
+/// Names the hop in messages for users.
+impl fmt::Display for NextHop {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Session(session) => match &session.proxy {
@@ -49,7 +49,7 @@ impl fmt::Display for Way {
     }
 }
 
-impl Way {
+impl NextHop {
     fn connection(&self) -> &TrackedConnection {
         match self {
             Self::Session(session) => &session.connection,
@@ -77,38 +77,44 @@ impl Way {
         }
     }
 
-    fn place(&self) -> streams::StreamPath {
+    fn stream_path(&self) -> streams::StreamPath {
         match self {
             Self::Session(session) => streams::StreamPath::Session(session.id),
             Self::Peer(link) => streams::StreamPath::Peer(link.name.clone()),
         }
     }
 
-    /// Tries this way once. Gives up after `patience` without a received packet, so that another way can be tried.
+    /// Tries this hop once. Gives up after `silence_timeout` without a received packet, so that another hop can be tried.
     pub(super) async fn open(
         &self,
         router: &Router,
         request: &DialRequest,
         until: Instant,
-        patience: Option<Duration>,
+        silence_timeout: Option<Duration>,
         early: &mut EarlyBytes<'_>,
     ) -> Result<Stream, DialFailure> {
         let connection = self.connection();
         let in_use = connection.streams.token();
         let pending = PendingDial::open(connection, until, &router.env.node_metrics, early).await?;
         let meter = pending.meter().clone();
-        let silence = or_pending(patience.map(|patience| {
-            connection.silent_for(patience.max(SILENCE_MIN).max(self.rtt() * SILENCE_RTTS))
+        let silence = or_pending(silence_timeout.map(|silence_timeout| {
+            connection.silent_for(
+                silence_timeout
+                    .max(SILENCE_MIN)
+                    .max(self.rtt() * SILENCE_RTTS),
+            )
         }));
         let dial = self.dial_frame(request, until);
         let result = pending.request(dial, until, silence, &router.budget).await;
         if matches!(result, Err(DialFailure::Silent))
-            && let Some(agent) = router.place(&request.agent).and_then(|place| place.name())
+            && let Some(agent) = router
+                .resolve(&request.agent)
+                .and_then(|destination| destination.name())
         {
             router.directory.changes.notify(&agent);
         }
         let stream = result?;
-        let open = router.streams.add(request, self.place(), &meter);
+        let open = router.streams.add(request, self.stream_path(), &meter);
         let path = self.path();
         meter.on_end(Box::new(move |totals| {
             drop(in_use);

@@ -41,12 +41,12 @@ impl Destination {
 impl Router {
     /// Resolves a name. If it matches both an agent of this cluster and a trusted cluster, it is the cluster, because
     /// the agent also has a shorter name.
-    pub(in crate::proxy) fn place(&self, agent: &AgentRef) -> Option<Destination> {
+    pub(in crate::proxy) fn resolve(&self, agent: &AgentRef) -> Option<Destination> {
         let own = &self.settings.cluster;
         if agent.is_cluster(own) {
             return Some(Destination::Here);
         }
-        let cluster = agent.cluster_in(|cluster| self.settings.trust.knows(cluster));
+        let cluster = agent.cluster_in(|cluster| self.settings.trust.contains(cluster));
         match (cluster, agent.local_name(own)) {
             (Some(cluster), Some(_)) if agent.is_cluster(&cluster) => {
                 Some(Destination::Cluster(cluster))
@@ -58,21 +58,24 @@ impl Router {
     }
 
     /// Resolves the destination of a dial, and checks that its principal may dial it.
-    pub(in crate::proxy) fn admitted(&self, request: &DialRequest) -> Result<Destination, Refusal> {
+    pub(in crate::proxy) fn check_access(
+        &self,
+        request: &DialRequest,
+    ) -> Result<Destination, Refusal> {
         let own = &self.settings.cluster;
         let not_allowed = |why: String| Refusal::new(Reason::NotAllowed, why);
         // A principal that is denied here may have connected to another proxy.
-        denied::judge_principal(&self.settings.config().common, &request.principal)
+        denied::check_principal(&self.settings.config().common, &request.principal)
             .map_err(not_allowed)?;
-        let place = self.place(&request.agent);
+        let destination = self.resolve(&request.agent);
         if let Principal::Cluster(cluster) = &request.principal {
-            if !self.settings.trust.knows(cluster) {
+            if !self.settings.trust.contains(cluster) {
                 let why = format!("the cluster {cluster} is not trusted by this one, {own}");
                 return Err(not_allowed(why));
             }
             // Checked before an unknown name is reported, so that the answer does not reveal which other clusters are
             // connected.
-            if !matches!(place, Some(Destination::Agent(_) | Destination::Here)) {
+            if !matches!(destination, Some(Destination::Agent(_) | Destination::Here)) {
                 let why = format!(
                     "`{}` is not in the cluster {own}, which passes nothing on from {cluster} to a third one",
                     request.agent
@@ -80,28 +83,28 @@ impl Router {
                 return Err(not_allowed(why));
             }
         }
-        let Some(place) = place else {
+        let Some(destination) = destination else {
             let message = format!(
                 "`{}` is neither an agent of the cluster {own} nor of one that is connected to it",
                 request.agent
             );
             return Err(Refusal::new(Reason::NoAgent, message));
         };
-        let whose = match &place {
+        let owner = match &destination {
             Destination::Agent(name) => Whose::Agent(name),
             Destination::Cluster(_) | Destination::Here => Whose::Cluster(&request.agent),
         };
         // For targets of this proxy itself, only `[[trust]]` decides what another cluster may reach.
         let by_trust = matches!(
-            (&place, &request.principal),
+            (&destination, &request.principal),
             (Destination::Here, Principal::Cluster(_))
         );
         if !by_trust {
             self.settings
                 .policy()
-                .may_dial_of(&request.principal, whose, &request.agent, &request.target)
+                .may_dial_of(&request.principal, owner, &request.agent, &request.target)
                 .map_err(|denied| not_allowed(denied.why))?;
         }
-        Ok(place)
+        Ok(destination)
     }
 }

@@ -14,14 +14,16 @@ use tokio::time::Instant;
 use tracing::Instrument as _;
 
 use super::Peers;
-use super::dial::Source;
-use super::hello::{Greeted, PeerError};
+use super::dial::DialEndpoints;
+use super::hello::{PeerError, PeerHandshake};
 use crate::connect::ConnectError;
 use crate::proxy::mesh::is_active;
 use crate::quic::Endpoint;
 use crate::quic::keys::EndpointKeys;
 use crate::tasks::{Tasks, sleep_until};
 use crate::throttle::Throttle;
+
+const LOG_TARGET: &str = "node::proxy::peers::keep";
 
 /// The upper bound of the first wait after a failed connection attempt.
 const BACKOFF_FIRST: Duration = Duration::from_millis(500);
@@ -37,38 +39,41 @@ const SEED_INTERVAL: Duration = Duration::from_secs(30);
 const SEED_INTERVAL_FIRST: Duration = Duration::from_secs(1);
 
 /// How long the proxy with the higher name waits for the other one to dial.
-const DEFERENCE: Duration = Duration::from_secs(1);
+const DIAL_DELAY: Duration = Duration::from_secs(1);
 
 /// How long a superseded proxy waits before it asks a peer whether the later start of its name is still running.
 /// It doubles up to [`SEED_INTERVAL`].
-const ASK_INTERVAL_FIRST: Duration = Duration::from_secs(3);
+const POLL_INTERVAL_FIRST: Duration = Duration::from_secs(3);
 
-/// The most resolved addresses per configured name whose proxies are remembered.
+/// The maximum number of resolved addresses per configured name whose proxies are remembered.
 const KNOWN_MAX: usize = 256;
 
 impl Peers {
     /// Maintains the connections until the proxy ends.
     pub(in crate::proxy) async fn run(self: Arc<Self>, endpoint: Endpoint) {
-        let source = Arc::new(Source {
+        let source = Arc::new(DialEndpoints {
             endpoint,
             keys: EndpointKeys::random(&mut self.env.random.generator()),
         });
         let mut tasks = Tasks::new("connection to a peer");
         for address in &self.settings.config().peers {
-            tasks.spawn(self.clone().keep_seed(source.clone(), address.clone()));
+            tasks.spawn(self.clone().maintain_seed(source.clone(), address.clone()));
         }
-        tasks.spawn_until(&self.lifecycle.cut, self.clone().ask_peers(source.clone()));
+        tasks.spawn_until(
+            &self.lifecycle.cut,
+            self.clone().poll_while_superseded(source.clone()),
+        );
         let mut changes = self.mesh.changes();
         // Each member has a task while the mesh knows it.
-        let mut kept = BTreeSet::new();
+        let mut maintained = BTreeSet::new();
         loop {
             changes.mark_unchanged();
             let members = self.mesh.members();
-            kept.retain(|name| members.iter().any(|known| known.profile.name == *name));
+            maintained.retain(|name| members.iter().any(|known| known.profile.name == *name));
             for known in members {
                 let name = known.profile.name.clone();
-                if kept.insert(name.clone()) {
-                    tasks.spawn(self.clone().keep_member(source.clone(), name));
+                if maintained.insert(name.clone()) {
+                    tasks.spawn(self.clone().maintain_member(source.clone(), name));
                 }
             }
             tokio::select! {
@@ -93,9 +98,9 @@ impl Peers {
 
     /// While this proxy is superseded, connects to one peer after the other. Each reports whether the later start is
     /// still running.
-    async fn ask_peers(self: Arc<Self>, source: Arc<Source>) {
+    async fn poll_while_superseded(self: Arc<Self>, source: Arc<DialEndpoints>) {
         let mut starts = self.mesh.starts();
-        let mut interval = Backoff::new(ASK_INTERVAL_FIRST, SEED_INTERVAL);
+        let mut interval = Backoff::new(POLL_INTERVAL_FIRST, SEED_INTERVAL);
         let mut turn = 0_usize;
         loop {
             if self.mesh.start().waits_for().is_none() {
@@ -109,7 +114,7 @@ impl Peers {
             let mut addresses = self.settings.config().peers.clone();
             for known in self.mesh.members() {
                 if is_active(known.state) {
-                    addresses.extend_from_slice(dialled_at(&known.profile));
+                    addresses.extend_from_slice(peer_addresses(&known.profile));
                 }
             }
             turn = turn.wrapping_add(1);
@@ -118,17 +123,19 @@ impl Peers {
             };
             let address = addresses.swap_remove(at);
             match self.dial(&source, &address, None).await {
-                Ok(greeted) => {
-                    self.converse_with(greeted).await;
+                Ok(hellos) => {
+                    self.serve_dialled(hellos).await;
                 }
-                Err(error) => tracing::debug!(address, %error, "a peer cannot be reached"),
+                Err(error) => {
+                    tracing::debug!(target: LOG_TARGET, address, %error, "a peer cannot be reached");
+                }
             }
         }
     }
 
     /// Maintains the connection to a member, at its current addresses, while the mesh knows it.
-    async fn keep_member(self: Arc<Self>, source: Arc<Source>, name: NodeName) {
-        let mut attempts = Attempts::new(&self, name.to_string());
+    async fn maintain_member(self: Arc<Self>, source: Arc<DialEndpoints>, name: NodeName) {
+        let mut attempts = RetryState::new(&self, name.to_string());
         let (mut links, mut members) = (self.links.changes(), self.mesh.changes());
         let defers = self.settings.name > name;
         // Not reset by other changes, because frequent changes in the mesh would postpone the dial forever.
@@ -148,14 +155,14 @@ impl Peers {
             let Some(known) = known else {
                 return;
             };
-            let addresses = dialled_at(&known.profile).to_vec();
+            let addresses = peer_addresses(&known.profile).to_vec();
             // A proxy that has left dials this one when it returns.
             let asleep = is_connected || known.state == MemberState::Left || addresses.is_empty();
             if asleep {
                 due = None;
             } else if due.is_none() {
                 let wait = match attempts.backoff.attempts() {
-                    0 if defers => DEFERENCE,
+                    0 if defers => DIAL_DELAY,
                     _ => attempts.wait(),
                 };
                 due = Some(Instant::now() + wait);
@@ -174,9 +181,9 @@ impl Peers {
             }
             for address in &addresses {
                 match self.dial(&source, address, Some(&name)).await {
-                    Ok(greeted) => {
+                    Ok(hellos) => {
                         attempts.succeeded();
-                        let error = self.converse_with(greeted).await;
+                        let error = self.serve_dialled(hellos).await;
                         attempts.failed(address, &error);
                         break;
                     }
@@ -187,11 +194,10 @@ impl Peers {
     }
 
     /// Serves a connection that this proxy has dialled. Each log line has the peer's address and name.
-    async fn converse_with(self: &Arc<Self>, greeted: Greeted) -> PeerError {
-        let (connection, peer) = (greeted.connection.clone(), &greeted.peer);
-        let span =
-            tracing::info_span!("conn", remote = %connection.remote_address(), proxy = %peer.name);
-        let error = self.converse(greeted, true).instrument(span).await;
+    async fn serve_dialled(self: &Arc<Self>, hellos: PeerHandshake) -> PeerError {
+        let (connection, peer) = (hellos.connection.clone(), &hellos.peer);
+        let span = tracing::info_span!(target: LOG_TARGET, "conn", remote = %connection.remote_address(), proxy = %peer.name);
+        let error = self.serve_link(hellos, true).instrument(span).await;
         self.close(&connection, &error);
         error
     }
@@ -199,19 +205,19 @@ impl Peers {
     /// Dials an address of the config until the proxy there is connected, and again from time to time, because the
     /// name may resolve to further addresses. Behind the address of a load balancer, each dial from a new port may
     /// reach another proxy.
-    async fn keep_seed(self: Arc<Self>, source: Arc<Source>, address: String) {
-        let mut attempts = Attempts::new(&self, address.clone());
+    async fn maintain_seed(self: Arc<Self>, source: Arc<DialEndpoints>, address: String) {
+        let mut attempts = RetryState::new(&self, address.clone());
         let mut tasks = Tasks::new("connection to a peer");
         let mut known: BTreeMap<SocketAddr, NodeName> = BTreeMap::new();
         let mut interval = Backoff::new(SEED_INTERVAL_FIRST, SEED_INTERVAL);
         let mut again = false;
         while self.wait_until_active().await {
-            let visit = self.visit(&source, &address, &mut known, &mut tasks, again);
+            let dial_seed = self.dial_seed(&source, &address, &mut known, &mut tasks, again);
             again = true;
-            let wait = match visit.await {
+            let wait = match dial_seed.await {
                 Ok(found) => {
                     attempts.succeeded();
-                    if found == Found::New {
+                    if found == SeedResult::New {
                         interval.reset();
                     }
                     let jitter = attempts.rng.random_range(0.8..1.2);
@@ -262,14 +268,14 @@ impl Peers {
     }
 
     /// Connects to all proxies behind a configured address that are not connected yet.
-    async fn visit(
+    async fn dial_seed(
         self: &Arc<Self>,
-        source: &Source,
+        source: &DialEndpoints,
         address: &str,
         known: &mut BTreeMap<SocketAddr, NodeName>,
         tasks: &mut Tasks,
         fresh: bool,
-    ) -> Result<Found, PeerError> {
+    ) -> Result<SeedResult, PeerError> {
         let resolved = crate::net::resolve_address(&*self.env.network, address)
             .await
             .map_err(|error| ConnectError::Resolve {
@@ -282,7 +288,7 @@ impl Peers {
             if let Some(name) = known.get(&remote)
                 && (name == own || self.links.best(name).is_some())
             {
-                result = result.or(Ok(Found::Known));
+                result = result.or(Ok(SeedResult::Known));
                 if self.is_advertised(address, remote) {
                     continue;
                 }
@@ -295,22 +301,24 @@ impl Peers {
                 known.clear();
             }
             match dialled {
-                Ok(greeted) => {
-                    known.insert(remote, greeted.peer.name.clone());
-                    result = Ok(Found::New);
+                Ok(hellos) => {
+                    known.insert(remote, hellos.peer.name.clone());
+                    result = Ok(SeedResult::New);
                     let peers = self.clone();
                     tasks.spawn(async move {
-                        peers.converse_with(greeted).await;
+                        peers.serve_dialled(hellos).await;
                     });
                 }
                 Err(PeerError::Itself) => {
-                    tracing::debug!(address, %remote, "this address of proxy.peers is this proxy itself");
+                    tracing::debug!(target: LOG_TARGET, address, %remote, "this address of proxy.peers is this proxy itself");
                     known.insert(remote, own.clone());
-                    result = result.or(Ok(Found::Known));
+                    result = result.or(Ok(SeedResult::Known));
                 }
-                Err(PeerError::Superfluous) => result = result.or(Ok(Found::Known)),
+                Err(PeerError::Superfluous) => result = result.or(Ok(SeedResult::Known)),
                 Err(error) if result.is_err() => result = Err(error),
-                Err(error) => tracing::debug!(address, %remote, %error, "a peer cannot be reached"),
+                Err(error) => {
+                    tracing::debug!(target: LOG_TARGET, address, %remote, %error, "a peer cannot be reached");
+                }
             }
         }
         result
@@ -318,7 +326,7 @@ impl Peers {
 }
 
 /// Computes waits with exponential backoff and full jitter, and logs each new failure once.
-struct Attempts<'a> {
+struct RetryState<'a> {
     peers: &'a Peers,
     /// The peer's name, or the address of the config.
     peer_or_address: String,
@@ -327,7 +335,7 @@ struct Attempts<'a> {
     warnings: Throttle<String>,
 }
 
-impl<'a> Attempts<'a> {
+impl<'a> RetryState<'a> {
     fn new(peers: &'a Peers, peer_or_address: String) -> Self {
         Self {
             peers,
@@ -346,23 +354,25 @@ impl<'a> Attempts<'a> {
 
     fn failed(&mut self, address: &str, error: &PeerError) {
         let peer_or_address = &self.peer_or_address;
-        let what = error.to_string();
-        if error.is_end() || self.peers.lifecycle.cut.is_cancelled() {
+        let message = error.to_string();
+        if error.is_normal_close() || self.peers.lifecycle.cut.is_cancelled() {
             tracing::debug!(
+                target: LOG_TARGET,
                 peer = peer_or_address,
                 address,
-                "the connection to a peer ended: {what}"
+                "the connection to a peer ended: {message}"
             );
             return;
         }
-        if self.warnings.should_report(what.clone()) {
+        if self.warnings.should_report(message.clone()) {
             tracing::warn!(
+                target: LOG_TARGET,
                 peer = peer_or_address,
                 address,
-                "no connection to a peer; retrying: {what}"
+                "no connection to a peer; retrying: {message}"
             );
         }
-        self.peers.links.failed(peer_or_address, what);
+        self.peers.links.failed(peer_or_address, message);
     }
 
     fn wait(&mut self) -> Duration {
@@ -372,7 +382,7 @@ impl<'a> Attempts<'a> {
 }
 
 /// The addresses at which other proxies dial a proxy.
-pub(in crate::proxy) fn dialled_at(profile: &Profile) -> &[String] {
+pub(in crate::proxy) fn peer_addresses(profile: &Profile) -> &[String] {
     if profile.peer_addresses.is_empty() {
         &profile.addresses
     } else {
@@ -382,7 +392,7 @@ pub(in crate::proxy) fn dialled_at(profile: &Profile) -> &[String] {
 
 /// The result of dialling a configured address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Found {
+enum SeedResult {
     /// A proxy that was not connected.
     New,
     /// Only this proxy, or proxies that are already connected.

@@ -8,31 +8,31 @@ use mesh_proto::name::{AgentName, NodeName};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::session::{Ending, Session};
+use super::session::{DisconnectReason, Session};
 
-/// The most agents whose last disconnect is remembered. An entry takes about 200 bytes.
-const GONE_MAX: usize = 10_000;
+/// The maximum number of agents whose last disconnect is remembered. An entry takes about 200 bytes.
+const DISCONNECTS_MAX: usize = 10_000;
 
 /// Peers report the end of a session here a little later and with less detail. Their reports within this time are
 /// ignored.
-const SAME_END: Duration = Duration::from_secs(60);
+const LATE_REPORT_WINDOW: Duration = Duration::from_secs(60);
 
 /// Why an agent is no longer connected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Cause {
+pub(super) enum DisconnectCause {
     /// A session here ended for this reason.
-    Session(Ending),
+    Session(DisconnectReason),
     /// The agent left the peer that held it, which knows the reason.
     AtPeer,
     /// The peer that held it has left or is down.
     WithPeer,
 }
 
-impl Cause {
+impl DisconnectCause {
     /// The name of the cause in the admin API.
     pub(super) fn as_str(self) -> &'static str {
         match self {
-            Self::Session(ending) => ending.as_str(),
+            Self::Session(reason) => reason.as_str(),
             Self::AtPeer => "at_peer",
             Self::WithPeer => "with_peer",
         }
@@ -43,7 +43,7 @@ impl Cause {
 #[derive(Debug, Clone)]
 pub(super) struct Disconnect {
     pub(super) at: Instant,
-    pub(super) cause: Cause,
+    pub(super) cause: DisconnectCause,
     /// The proxy to which it was connected.
     pub(super) proxy: NodeName,
     /// Details, if the session was at this proxy.
@@ -61,22 +61,22 @@ pub(super) struct EndedSession {
 /// The last disconnects and the expected agents.
 #[derive(Debug)]
 pub(super) struct AbsentAgents {
-    ends: Mutex<Ends>,
+    disconnects: Mutex<Disconnects>,
     expected: watch::Sender<Arc<BTreeSet<NodeName>>>,
 }
 
 /// The last disconnects, by agent and by age.
 #[derive(Debug, Default)]
-struct Ends {
+struct Disconnects {
     by_agent: BTreeMap<NodeName, (u64, Disconnect)>,
     by_number: BTreeMap<u64, NodeName>,
     next: u64,
 }
 
-impl Ends {
+impl Disconnects {
     fn insert(&mut self, agent: NodeName, end: Disconnect) {
         self.remove(&agent);
-        if self.by_agent.len() >= GONE_MAX
+        if self.by_agent.len() >= DISCONNECTS_MAX
             && let Some((_, oldest)) = self.by_number.pop_first()
         {
             self.by_agent.remove(&oldest);
@@ -98,17 +98,19 @@ impl Ends {
 impl AbsentAgents {
     pub(super) fn new(expected: BTreeSet<NodeName>) -> Self {
         Self {
-            ends: Mutex::default(),
+            disconnects: Mutex::default(),
             expected: watch::Sender::new(Arc::new(expected)),
         }
     }
 
-    fn ends(&self) -> MutexGuard<'_, Ends> {
-        self.ends.lock().unwrap_or_else(PoisonError::into_inner)
+    fn disconnects(&self) -> MutexGuard<'_, Disconnects> {
+        self.disconnects
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Replaces the set of expected agents.
-    pub(super) fn expect(&self, expected: BTreeSet<NodeName>) {
+    pub(super) fn set_expected(&self, expected: BTreeSet<NodeName>) {
         self.expected.send_replace(Arc::new(expected));
     }
 
@@ -125,18 +127,18 @@ impl AbsentAgents {
     /// Forgets the last disconnect of an agent that has connected here.
     pub(super) fn connected(&self, agent: &AgentName) {
         if let Some(agent) = agent.node() {
-            self.ends().remove(&agent);
+            self.disconnects().remove(&agent);
         }
     }
 
     /// Records the end of a session here.
-    pub(super) fn ended(&self, own: &NodeName, session: &Session, ending: Ending) {
+    pub(super) fn ended(&self, own: &NodeName, session: &Session, reason: DisconnectReason) {
         let Some(agent) = session.agent.node() else {
             return;
         };
         let end = Disconnect {
             at: Instant::now(),
-            cause: Cause::Session(ending),
+            cause: DisconnectCause::Session(reason),
             proxy: own.clone(),
             session: Some(EndedSession {
                 remote: session.remote.to_string(),
@@ -144,17 +146,16 @@ impl AbsentAgents {
                 lasted: session.since.elapsed(),
             }),
         };
-        self.ends().insert(agent, end);
+        self.disconnects().insert(agent, end);
     }
 
     /// Records that an agent which is connected to no proxy now has disconnected from a peer.
-    pub(super) fn lost(&self, agent: NodeName, proxy: &NodeName, cause: Cause) {
-        let mut ends = self.ends();
+    pub(super) fn lost(&self, agent: NodeName, proxy: &NodeName, cause: DisconnectCause) {
+        let mut disconnects = self.disconnects();
         let now = Instant::now();
-        let is_known = ends
-            .by_agent
-            .get(&agent)
-            .is_some_and(|(_, end)| end.session.is_some() && now.duration_since(end.at) < SAME_END);
+        let is_known = disconnects.by_agent.get(&agent).is_some_and(|(_, end)| {
+            end.session.is_some() && now.duration_since(end.at) < LATE_REPORT_WINDOW
+        });
         if !is_known {
             let end = Disconnect {
                 at: now,
@@ -162,23 +163,26 @@ impl AbsentAgents {
                 proxy: proxy.clone(),
                 session: None,
             };
-            ends.insert(agent, end);
+            disconnects.insert(agent, end);
         }
     }
 
     /// Forgets the last disconnect of an agent. Returns `false` if none was remembered.
     pub(super) fn forget(&self, agent: &NodeName) -> bool {
-        self.ends().remove(agent)
+        self.disconnects().remove(agent)
     }
 
     /// The last disconnect of an agent, if it is remembered.
-    pub(super) fn end(&self, agent: &NodeName) -> Option<Disconnect> {
-        self.ends().by_agent.get(agent).map(|(_, end)| end.clone())
+    pub(super) fn last_disconnect(&self, agent: &NodeName) -> Option<Disconnect> {
+        self.disconnects()
+            .by_agent
+            .get(agent)
+            .map(|(_, end)| end.clone())
     }
 
     /// The agents whose last disconnect is remembered, ordered by name.
     pub(super) fn disconnected(&self) -> Vec<NodeName> {
-        self.ends().by_agent.keys().cloned().collect()
+        self.disconnects().by_agent.keys().cloned().collect()
     }
 }
 
@@ -192,7 +196,7 @@ mod tests {
         text.parse().unwrap()
     }
 
-    fn end(cause: Cause) -> Disconnect {
+    fn end(cause: DisconnectCause) -> Disconnect {
         Disconnect {
             at: Instant::now(),
             cause,
@@ -203,21 +207,24 @@ mod tests {
 
     #[tokio::test]
     async fn the_oldest_disconnects_are_forgotten_first() {
-        let mut ends = Ends::default();
-        for number in 0..=GONE_MAX {
-            ends.insert(name(&format!("a{number}")), end(Cause::AtPeer));
+        let mut disconnects = Disconnects::default();
+        for number in 0..=DISCONNECTS_MAX {
+            disconnects.insert(name(&format!("a{number}")), end(DisconnectCause::AtPeer));
             if number == 2 {
                 // Its new disconnect is now the latest.
-                ends.insert(name("a0"), end(Cause::WithPeer));
+                disconnects.insert(name("a0"), end(DisconnectCause::WithPeer));
             }
         }
-        assert_eq!(ends.by_agent.len(), GONE_MAX);
-        assert_eq!(ends.by_number.len(), GONE_MAX);
-        assert!(!ends.by_agent.contains_key(&name("a1")));
-        assert_eq!(ends.by_agent[&name("a0")].1.cause, Cause::WithPeer);
-        assert!(ends.remove(&name("a0")));
-        assert!(!ends.remove(&name("a0")));
-        assert_eq!(ends.by_number.len(), GONE_MAX - 1);
+        assert_eq!(disconnects.by_agent.len(), DISCONNECTS_MAX);
+        assert_eq!(disconnects.by_number.len(), DISCONNECTS_MAX);
+        assert!(!disconnects.by_agent.contains_key(&name("a1")));
+        assert_eq!(
+            disconnects.by_agent[&name("a0")].1.cause,
+            DisconnectCause::WithPeer
+        );
+        assert!(disconnects.remove(&name("a0")));
+        assert!(!disconnects.remove(&name("a0")));
+        assert_eq!(disconnects.by_number.len(), DISCONNECTS_MAX - 1);
     }
 
     #[tokio::test(start_paused = true)]
@@ -229,17 +236,20 @@ mod tests {
                 version: "1".into(),
                 lasted: Duration::from_secs(9),
             }),
-            ..end(Cause::Session(Ending::IdleTimeout))
+            ..end(DisconnectCause::Session(DisconnectReason::IdleTimeout))
         };
-        agents.ends().insert(name("a1"), of_a_session);
-        let cause = || agents.end(&name("a1")).unwrap().cause;
-        agents.lost(name("a1"), &name("proxy-2"), Cause::AtPeer);
-        assert_eq!(cause(), Cause::Session(Ending::IdleTimeout));
+        agents.disconnects().insert(name("a1"), of_a_session);
+        let cause = || agents.last_disconnect(&name("a1")).unwrap().cause;
+        agents.lost(name("a1"), &name("proxy-2"), DisconnectCause::AtPeer);
+        assert_eq!(
+            cause(),
+            DisconnectCause::Session(DisconnectReason::IdleTimeout)
+        );
         // After this time, the report is about another connection.
-        tokio::time::sleep(SAME_END).await;
-        agents.lost(name("a1"), &name("proxy-2"), Cause::AtPeer);
-        assert_eq!(cause(), Cause::AtPeer);
+        tokio::time::sleep(LATE_REPORT_WINDOW).await;
+        agents.lost(name("a1"), &name("proxy-2"), DisconnectCause::AtPeer);
+        assert_eq!(cause(), DisconnectCause::AtPeer);
         agents.connected(&AgentName::from(name("a1")));
-        assert!(agents.end(&name("a1")).is_none());
+        assert!(agents.last_disconnect(&name("a1")).is_none());
     }
 }
