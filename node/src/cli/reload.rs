@@ -6,6 +6,7 @@ use std::convert::Infallible;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use mesh_proto::backoff::Backoff;
 use tokio::runtime::Handle;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::task::JoinHandle;
@@ -16,12 +17,10 @@ use super::watch::FileWatch;
 use crate::app::{Bound, ReloadError, Revoker};
 use crate::clock::WallClock;
 use crate::config::{self, ConfigErrors, Loaded, Reloaded, Sources};
+use crate::tasks::sleep_until;
 
-/// The first delay before an invalid config is read again; it doubles with each failure.
-const RETRY_FIRST: Duration = Duration::from_secs(1);
-
-/// The longest delay.
-const RETRY_MAX: Duration = Duration::from_secs(60);
+/// The delays before an invalid config is read again.
+const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
 
 /// Reads the config again when necessary.
 pub(super) struct Reloader {
@@ -42,9 +41,20 @@ pub(super) struct Reloader {
 
 struct Retry {
     at: Instant,
-    wait: Duration,
+    /// The number of retries that have failed.
+    attempts: u32,
     /// The last error; it is not logged again.
     error: String,
+}
+
+impl Retry {
+    fn after(attempts: u32, error: String) -> Self {
+        Self {
+            at: Instant::now() + RETRY_BACKOFF.delay(attempts),
+            attempts,
+            error,
+        }
+    }
 }
 
 /// The reason to read the config again.
@@ -113,23 +123,12 @@ impl Reloader {
         if let Some((reason, _)) = &self.reading {
             return *reason;
         }
-        let Self {
-            hangups,
-            files,
-            retry,
-            ..
-        } = self;
-        let retry = async {
-            match retry {
-                Some(retry) => tokio::time::sleep_until(retry.at).await,
-                None => std::future::pending().await,
-            }
-        };
+        let retry_at = self.retry.as_ref().map(|retry| retry.at);
         tokio::select! {
             biased;
-            Some(()) = hangups.recv() => Reason::Hangup,
-            () = files.changed() => Reason::Files,
-            () = retry => Reason::Retry,
+            Some(()) = self.hangups.recv() => Reason::Hangup,
+            () = self.files.changed() => Reason::Files,
+            () = sleep_until(retry_at) => Reason::Retry,
         }
     }
 
@@ -168,11 +167,7 @@ impl Reloader {
                 self.files = FileWatch::new(&self.runtime);
                 // Without this, the next read would start at once.
                 self.is_partly_applied = false;
-                self.retry = Some(Retry {
-                    at: Instant::now() + RETRY_MAX,
-                    wait: RETRY_MAX,
-                    error: error.to_string(),
-                });
+                self.retry = Some(Retry::after(u32::MAX, error.to_string()));
                 None
             }
         }
@@ -250,15 +245,11 @@ impl Reloader {
                 );
             }
         }
-        let wait = match before {
-            Some(before) if reason == Reason::Retry => (before.wait * 2).min(RETRY_MAX),
-            Some(_) | None => RETRY_FIRST,
+        let attempts = match before {
+            Some(before) if reason == Reason::Retry => before.attempts.saturating_add(1),
+            Some(_) | None => 0,
         };
-        self.retry = Some(Retry {
-            at: Instant::now() + wait,
-            wait,
-            error,
-        });
+        self.retry = Some(Retry::after(attempts, error));
     }
 }
 
