@@ -178,7 +178,7 @@ impl<T: 'static> Setting<T> {
     /// A list of such values. `config show` omits an empty one.
     pub(super) fn list(self) -> Setting<Vec<T>> {
         let shape = Shape::List(Box::new(self.key.shape));
-        let accepts = format!("list of {}", self.key.accepts);
+        let accepts = format!("list ({})", self.key.accepts);
         let mut list = Setting::new(shape, accepts, move |check, key, declared| {
             // Parse all entries before the first error ends the collection.
             let entries: Vec<Option<T>> = (0..check.list_len(key))

@@ -198,8 +198,8 @@ mod tests {
         )
         .unwrap();
         for line in [
-            "cert = \"web-7.pem\"\n",
-            "key = \"web-7.key\"\n",
+            "\ncert = \"web-7.pem\"  ",
+            "\nkey = \"web-7.key\"  ",
             "# name = \"web-7\" ",
             "`node certs issue agent web-7`",
             "\nproxies = [\"p1:7443\", \"p2:7443\"]  # a proxy",

@@ -16,7 +16,9 @@ settings! {
         /// The levels are `off`, `error`, `warn`, `info`, `debug` and `trace`. A level that
         /// `node log-level` has set takes precedence.
         filter: String = "info".into() => filter().named("level").live(),
-        /// The format of a line: `"text"`, or `"json"` for one object per line.
+        /// The format of a line.
+        ///
+        /// `json` writes one object per line.
         format: LogFormat = LogFormat::Text => word([("text", LogFormat::Text), ("json", LogFormat::Json)]),
     }
 }

@@ -25,6 +25,7 @@ use std::sync::{Arc, LazyLock};
 
 use certs::Credentials;
 use mesh_proto::name::{Cluster, NodeName};
+use mesh_proto::wire::SERVICES_MAX;
 
 use self::admin::{AdminConfig, MetricsConfig, MetricsSection};
 use self::agent::{AgentConfig, AgentSection, ServiceSection};
@@ -93,7 +94,7 @@ section! {
         agent: AgentSection => table().only(Role::Agent),
         /// A name for a target of an agent: users request `service:NAME`.
         service: Vec<ServiceSection> =>
-            tables(mesh_proto::wire::SERVICES_MAX, "split them over several agents").only(Role::Agent),
+            tables(SERVICES_MAX, "split them over several agents").only(Role::Agent),
         /// A listener of a proxy for users.
         ingress: Vec<IngressSection> => tables(INGRESSES_MAX, "split them over several proxies").only(Role::Proxy),
         /// Rights at a proxy, in addition to the defaults.

@@ -47,7 +47,7 @@ settings! {
         stalled_streams_max: u32 = 128 => integer(1..=4096).live_for_new_connections(),
         /// The most streams that a node accepts on one connection.
         ///
-        /// A proxy accepts at most 256 from an agent.
+        /// It applies at agents, and at proxies for users. A proxy accepts at most 256 from an agent.
         streams_max: u32 = 4096 => integer(1..=65_536).live_for_new_connections(),
         /// The most bytes that all stalled streams of the node buffer together.
         ///

@@ -129,8 +129,9 @@ fn update_example(lines: &mut Vec<String>, header: Option<&str>, key: &Key) {
         line.split("  # ").next().unwrap().trim_end().to_owned()
     };
     assert!(!setting.ends_with('='), "{} needs an example", key.name);
-    *line = format!(
-        "{setting:30}  # {}",
-        key.summary().replace("`\"", "\"").replace("\"`", "\"")
-    );
+    let mut comment = key.summary().replace("`\"", "\"").replace("\"`", "\"");
+    if key.accepts.starts_with('"') {
+        comment += &format!(": {}", key.accepts);
+    }
+    *line = format!("{setting:30}  # {comment}");
 }
