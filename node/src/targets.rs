@@ -28,12 +28,12 @@ pub(crate) struct Targets<'a> {
     pub(crate) allow: &'a AllowList,
     pub(crate) services: &'a [ServiceConfig],
     /// The name of this node in messages to users: "the agent a1".
-    pub(crate) called: &'a str,
+    pub(crate) node: &'a str,
     /// The name of the allow list in messages to users.
     pub(crate) list: &'a str,
     /// Whether refusals may reveal how names that are not allowed resolve. Otherwise, a client without access could
     /// query this host's resolver.
-    pub(crate) tells: bool,
+    pub(crate) reveals_dns: bool,
 }
 
 impl Targets<'_> {
@@ -74,7 +74,7 @@ impl Targets<'_> {
         service.map(|service| &service.address).ok_or_else(|| {
             let message = format!(
                 "{} has no service `{name}`; check the [[service]] sections in its config",
-                self.called
+                self.node
             );
             Refused::new(Reason::BadTarget, &message)
         })
@@ -83,7 +83,7 @@ impl Targets<'_> {
     fn not_allowed(&self, target: &Target, what: &str) -> Refused {
         let message = format!(
             "{} does not allow {target}{what}; add a rule that covers it to {}",
-            self.called, self.list
+            self.node, self.list
         );
         Refused::new(Reason::NotAllowed, &message)
     }
@@ -95,11 +95,11 @@ impl Targets<'_> {
         port: u16,
         until: Instant,
     ) -> Result<Box<dyn Socket>, Refused> {
-        let tells = self.tells || self.allow.permits_name(host, port);
+        let reveals_dns = self.reveals_dns || self.allow.permits_name(host, port);
         let resolved = self.network.resolve(host.as_str(), port).await;
         let resolved = match resolved {
             Ok(addresses) if !addresses.is_empty() => addresses,
-            _ if !tells => return Err(self.not_allowed(target, "")),
+            _ if !reveals_dns => return Err(self.not_allowed(target, "")),
             Ok(_) => return Err(self.unresolved(host, "it has no address")),
             Err(error) => return Err(self.unresolved(host, &error.to_string())),
         };
@@ -129,7 +129,7 @@ impl Targets<'_> {
                 .iter()
                 .map(|address| address.ip().to_string())
                 .collect();
-            let what = if self.tells {
+            let what = if self.reveals_dns {
                 format!(" (which is {})", addresses.join(", "))
             } else {
                 String::new()
@@ -141,7 +141,7 @@ impl Targets<'_> {
     fn unresolved(&self, host: &HostName, why: &str) -> Refused {
         let message = format!(
             "{} cannot resolve {host} ({why}); the name is looked up on {}'s host",
-            self.called,
+            self.node,
             self.role()
         );
         Refused::new(Reason::ResolveFailed, &message)
@@ -149,9 +149,9 @@ impl Targets<'_> {
 
     /// Returns "the agent" of "the agent a1".
     fn role(&self) -> &str {
-        self.called
+        self.node
             .rsplit_once(' ')
-            .map_or(self.called, |(role, _)| role)
+            .map_or(self.node, |(role, _)| role)
     }
 
     fn failed(&self, target: &str, error: &io::Error) -> Refused {

@@ -12,10 +12,10 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::connections::ProxyConnections;
+use super::foreign::ForeignCluster;
 use super::lease::PoolState;
 use super::leave::Leave;
 use super::metrics::AgentMetrics;
-use super::realm::Other;
 use crate::clock::WallClock;
 use crate::config::AgentConfig;
 use crate::hooks::Hooks;
@@ -29,7 +29,7 @@ use crate::random::Random;
 
 /// The dependencies of a pool. All tunnels of a proxy have the same.
 #[derive(Debug, Clone)]
-pub(crate) struct TunnelParts {
+pub(crate) struct PoolParts {
     pub(crate) network: Arc<dyn Network>,
     pub(crate) random: Random,
     pub(crate) clock: WallClock,
@@ -53,7 +53,7 @@ pub(crate) struct AgentContext {
     /// The cluster of the proxies.
     pub(super) cluster: Cluster,
     /// Set if this is the pool of a tunnel.
-    pub(super) foreign: Option<Other>,
+    pub(super) foreign: Option<ForeignCluster>,
     pub(super) network: Arc<dyn Network>,
     pub(super) random: Random,
     pub(super) clock: WallClock,
@@ -78,9 +78,9 @@ pub(crate) struct AgentContext {
 
 impl AgentContext {
     pub(super) fn new(
-        parts: TunnelParts,
+        parts: PoolParts,
         config: AgentConfig,
-        foreign: Option<Other>,
+        foreign: Option<ForeignCluster>,
         cut: CancellationToken,
     ) -> Arc<Self> {
         let cluster = match &foreign {

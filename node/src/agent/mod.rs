@@ -8,7 +8,7 @@
 //! | `serve.rs`, `access.rs` | from a dial to a connected socket; the access log |
 //! | `dialer.rs`, `connections.rs` | dials that this agent makes, and the connections for them |
 //! | `leave.rs`, `disconnect.rs`, `failures.rs` | when a leaving agent stops accepting dials; how connections end; limits the log of repeated failures |
-//! | `realm.rs`, `tunnel.rs` | the same pool in a proxy, for connections to another cluster |
+//! | `foreign.rs`, `tunnel.rs` | the same pool in a proxy, for connections to another cluster |
 //! | `report.rs`, `metrics.rs` | the status for the admin API; metrics |
 //!
 //! # Shutdown
@@ -29,11 +29,11 @@ mod context;
 pub mod dialer;
 mod disconnect;
 mod failures;
+pub(crate) mod foreign;
 mod lease;
 mod leave;
 pub mod metrics;
 mod pool;
-pub(crate) mod realm;
 mod report;
 mod serve;
 mod session;
@@ -51,7 +51,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::context::AgentContext;
-use self::context::TunnelParts;
+use self::context::PoolParts;
 pub use self::dialer::{DialRefused, Dialer, DialerError};
 use self::leave::{Leave, accepts_dials_for};
 use self::metrics::AgentMetrics;
@@ -151,7 +151,7 @@ impl Agent {
         node_metrics.reloaded(true, parts.clock.unix_seconds());
         let metrics = AgentMetrics::new(&parts.registry)?;
         let quic = &config.common.quic;
-        let pool_parts = TunnelParts {
+        let pool_parts = PoolParts {
             network: parts.network,
             hooks: parts.hooks,
             instance: parts.random.bytes(),

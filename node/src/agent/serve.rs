@@ -161,14 +161,14 @@ async fn connect(context: &AgentContext, dial: &Dial) -> Result<Box<dyn Socket>,
     if let Err(why) = context.hooks.authorize(info).await {
         return Err(Refused::new(Reason::NotAllowed, &why));
     }
-    let called = format!("the agent {}", common.name);
+    let node = format!("the agent {}", common.name);
     let targets = Targets {
         network: &*context.network,
         allow: &config.allow,
         services: &config.services,
-        called: &called,
+        node: &node,
         list: "agent.allow in its config",
-        tells: true,
+        reveals_dns: true,
     };
     tokio::time::timeout_at(until, targets.connect(&dial.target, until))
         .await

@@ -122,7 +122,7 @@ impl Session<'_> {
                     let (send, recv) = stream.map_err(|_| ControlError::Broken)?;
                     quic.count_packets(&context.node_metrics);
                     if let Some(foreign) = foreign {
-                        let task = foreign.answers.answer(proxy, self.sent_leave.is_some(), send, recv);
+                        let task = foreign.handler.serve(proxy, self.sent_leave.is_some(), send, recv);
                         streams.spawn_until(&context.cut, task);
                     } else {
                         let task = serve::stream(context.clone(), connection.clone(), send, recv);
@@ -194,7 +194,7 @@ impl Session<'_> {
     fn enforce_trust(&self) {
         let quic = &self.connection.quic;
         if let Some(foreign) = &self.context.foreign
-            && let Err(why) = foreign.judge(quic)
+            && let Err(why) = foreign.verify(quic)
         {
             tracing::warn!(cluster = %foreign.cluster, remote = %quic.remote_address(), why, "ending a connection of a tunnel");
             quic.close(CloseCode::Untrusted.code().into(), why.as_bytes());

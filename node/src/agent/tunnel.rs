@@ -7,9 +7,9 @@ use mesh_proto::pool::Counts;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-pub(crate) use super::context::TunnelParts;
+pub(crate) use super::context::PoolParts;
+use super::foreign::ForeignCluster;
 use super::leave::Leave;
-use super::realm::Other;
 use super::{AgentContext, pool};
 use crate::config::{AgentConfig, CommonConfig};
 use crate::connect::CLOSE_GRACE;
@@ -27,15 +27,15 @@ pub(crate) struct TunnelPool {
 pub(crate) struct PoolHandle(Arc<AgentContext>);
 
 impl TunnelPool {
-    /// Starts a pool of connections to `other` on the caller's runtime. Cancelling `cut` cuts it.
+    /// Starts a pool of connections to `foreign` on the caller's runtime. Cancelling `cut` cuts it.
     pub(crate) fn start(
-        parts: TunnelParts,
+        parts: PoolParts,
         config: AgentConfig,
-        other: Other,
+        foreign: ForeignCluster,
         cut: &CancellationToken,
     ) -> Self {
         let shards = parts.shards.clone();
-        let context = AgentContext::new(parts, config, Some(other), cut.child_token());
+        let context = AgentContext::new(parts, config, Some(foreign), cut.child_token());
         let mut pool = Tasks::new("connection pool of a tunnel");
         pool.spawn(pool::run(context.clone(), shards));
         Self { context, pool }
@@ -50,7 +50,7 @@ impl TunnelPool {
     }
 
     /// Returns a read-only handle.
-    pub(crate) fn look(&self) -> PoolHandle {
+    pub(crate) fn handle(&self) -> PoolHandle {
         PoolHandle(self.context.clone())
     }
 
@@ -62,7 +62,7 @@ impl TunnelPool {
     }
 
     /// Completes when at least one connection, and the desired number of them, is open.
-    pub(crate) async fn stands(&self) {
+    pub(crate) async fn fully_connected(&self) {
         // Watches the pool, because the desired number can decrease without a change of the connections.
         let mut steps = self.context.pool.steps();
         self.connected().await;
@@ -76,14 +76,14 @@ impl TunnelPool {
     }
 
     /// Closes connections to proxies whose certificate the currently trusted authority did not issue.
-    pub(crate) fn judge(&self) {
-        let Some(other) = &self.context.foreign else {
+    pub(crate) fn enforce_trust(&self) {
+        let Some(foreign) = &self.context.foreign else {
             return;
         };
         for connection in self.context.connections.all() {
             let connection = &connection.quic;
-            if let Err(why) = other.judge(connection) {
-                tracing::warn!(cluster = %other.cluster, remote = %connection.remote_address(), why, "ending a connection of a tunnel");
+            if let Err(why) = foreign.verify(connection) {
+                tracing::warn!(cluster = %foreign.cluster, remote = %connection.remote_address(), why, "ending a connection of a tunnel");
                 connection.close(CloseCode::Untrusted.code().into(), why.as_bytes());
             }
         }

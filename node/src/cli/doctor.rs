@@ -12,7 +12,7 @@ use tokio::net::TcpStream;
 use super::CliError;
 use super::client::exchange;
 use super::config::SourceArgs;
-use super::print::print;
+use super::print::{print, render};
 use crate::clock::WallClock;
 use crate::config::{self, Loaded};
 use crate::doctor::{self, Examination, OpenFiles};
@@ -52,13 +52,7 @@ pub fn run(args: &DoctorArgs) -> Result<(), CliError> {
         };
         Ok(doctor::examine(config.as_ref(), running, &WallClock::system()).await)
     })?;
-    let text = if args.json {
-        let json = serde_json::to_string(&examination);
-        json.map_err(|error| CliError::Failed(error.to_string()))? + "\n"
-    } else {
-        text(&examination)
-    };
-    print(&text)?;
+    print(&render(&examination, args.json, text)?)?;
     match examination.errors {
         0 => Ok(()),
         errors => Err(CliError::Failed(format!(

@@ -28,7 +28,7 @@ use super::tunnels::{Resources, TunnelContext, Tunnels};
 use super::users::UserServer;
 use super::{ALPNS, Observer, Proxy, epoch};
 use crate::agent::metrics::AgentMetrics;
-use crate::agent::tunnel::TunnelParts;
+use crate::agent::tunnel::PoolParts;
 use crate::clock::WallClock;
 use crate::config::ProxyConfig;
 use crate::hooks::Hooks;
@@ -291,7 +291,7 @@ impl Proxy {
             settings: self.settings.clone(),
             lifecycle: self.lifecycle.clone(),
             router: self.router.clone(),
-            parts: TunnelParts {
+            parts: PoolParts {
                 network: env.network.clone(),
                 random: env.random.clone(),
                 clock: env.clock.clone(),

@@ -19,7 +19,7 @@ impl Router {
     pub(super) async fn connect_directly(&self, request: &DialRequest) -> Result<Stream, Refusal> {
         let until = Instant::now() + request.deadline;
         let config = self.settings.config();
-        let (allow, list, tells) = match &request.principal {
+        let (allow, list, reveals_dns) = match &request.principal {
             Principal::Cluster(cluster) => (
                 // If the cluster has lost its trust since the dial was admitted, the list is empty.
                 self.settings.trust.allow(cluster).unwrap_or_default(),
@@ -35,14 +35,14 @@ impl Router {
                 true,
             ),
         };
-        let called = format!("the proxy {}", config.common.name);
+        let node = format!("the proxy {}", config.common.name);
         let targets = Targets {
             network: &*self.env.network,
             allow: &allow,
             services: &[],
-            called: &called,
+            node: &node,
             list: &list,
-            tells,
+            reveals_dns,
         };
         // Counted from the start of the attempt, so that a drain waits for it.
         let meter = StreamMeter::open(&self.env.node_metrics);
@@ -52,7 +52,7 @@ impl Router {
             Ok(Err(refused)) => return Err(Refusal::new(refused.reason, refused.message)),
             Err(_) => {
                 let message = format!(
-                    "{} did not answer {called} within {:?}",
+                    "{} did not answer {node} within {:?}",
                     request.target, request.deadline
                 );
                 return Err(Refusal::new(Reason::Timeout, message));

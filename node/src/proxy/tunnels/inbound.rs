@@ -7,7 +7,7 @@ use mesh_proto::principal::Principal;
 use mesh_proto::refusal::Reason;
 use mesh_proto::wire::Open;
 
-use crate::agent::realm::StreamHandler;
+use crate::agent::foreign::StreamHandler;
 use crate::net::BoxFuture;
 use crate::proxy::router::{DialScope, Router};
 use crate::quic::{RecvStream, SendStream};
@@ -20,7 +20,7 @@ pub(super) struct TunnelStreamHandler {
 }
 
 impl StreamHandler for TunnelStreamHandler {
-    fn answer(
+    fn serve(
         &self,
         proxy: &NodeName,
         leaving: bool,

@@ -11,8 +11,8 @@ use tokio::time::Instant;
 
 use super::TunnelState;
 use super::inbound::TunnelStreamHandler;
-use crate::agent::realm::Other;
-use crate::agent::tunnel::{PoolHandle, TunnelParts, TunnelPool};
+use crate::agent::foreign::ForeignCluster;
+use crate::agent::tunnel::{PoolHandle, PoolParts, TunnelPool};
 use crate::config::{AgentConfig, CommonConfig};
 use crate::proxy::lifecycle::Lifecycle;
 use crate::proxy::router::Router;
@@ -34,7 +34,7 @@ pub(in crate::proxy) struct TunnelContext {
     pub(in crate::proxy) settings: Arc<ProxySettings>,
     pub(in crate::proxy) lifecycle: Arc<Lifecycle>,
     pub(in crate::proxy) router: Arc<Router>,
-    pub(in crate::proxy) parts: TunnelParts,
+    pub(in crate::proxy) parts: PoolParts,
 }
 
 /// The settings of a tunnel resource that affect its pool.
@@ -87,8 +87,8 @@ impl PoolStatus {
 
     fn set_pools(&self, pool: Option<&TunnelPool>, former: Option<&TunnelPool>) {
         *self.lock() = Snapshot {
-            pool: pool.map(TunnelPool::look),
-            former: former.map(TunnelPool::look),
+            pool: pool.map(TunnelPool::handle),
+            former: former.map(TunnelPool::handle),
             blocked: None,
         };
     }
@@ -203,9 +203,9 @@ async fn wait_until_ready(pool: &TunnelPool, connected_since: &mut Option<Instan
     pool.connected().await;
     let since = *connected_since.get_or_insert_with(Instant::now);
     let all = async {
-        pool.stands().await;
+        pool.fully_connected().await;
         tokio::time::sleep(SETTLE_TIME).await;
-        pool.stands().await;
+        pool.fully_connected().await;
     };
     let _ = tokio::time::timeout_at(since + REPLACE_TIMEOUT, all).await;
     pool.connected().await;
@@ -237,7 +237,7 @@ impl TunnelMaintainer {
         let blocked = self.blocked_reason();
         // Closes untrusted connections first, so that the other side receives the reason.
         for pool in self.pools() {
-            pool.judge();
+            pool.enforce_trust();
         }
         if let Some(why) = blocked {
             self.leave_all(Instant::now());
@@ -247,7 +247,7 @@ impl TunnelMaintainer {
         if self.current.as_ref().is_none_or(|(now, _)| *now != spec) {
             if let Some((_, before)) = self.current.take() {
                 // Of two pools to be closed, the one with connections serves until the new one is ready.
-                let surplus = if self.former.is_none() || before.look().report().0.held > 0 {
+                let surplus = if self.former.is_none() || before.handle().report().0.held > 0 {
                     self.former.replace(before)
                 } else {
                     Some(before)
@@ -284,10 +284,10 @@ impl TunnelMaintainer {
         let mut config = AgentConfig::new(common.credentials.clone(), spec.addresses.clone());
         config.common = common;
         config.connection_count = Some(spec.connections);
-        let other = Other {
+        let other = ForeignCluster {
             cluster: self.cluster.clone(),
             trust: self.context.settings.trust.clone(),
-            answers: Arc::new(TunnelStreamHandler {
+            handler: Arc::new(TunnelStreamHandler {
                 router: self.context.router.clone(),
                 cluster: self.cluster.clone(),
             }),

@@ -12,17 +12,17 @@ use crate::trust::{Side, Trust};
 
 /// Another cluster, whose proxies dial into this one.
 #[derive(Debug)]
-pub(crate) struct Other {
+pub(crate) struct ForeignCluster {
     pub(crate) cluster: Cluster,
     /// The trusted clusters, with the authority of this cluster's proxies.
     pub(crate) trust: Arc<Trust>,
-    pub(crate) answers: Arc<dyn StreamHandler>,
+    pub(crate) handler: Arc<dyn StreamHandler>,
 }
 
 /// Serves the streams that proxies of another cluster open.
 pub(crate) trait StreamHandler: fmt::Debug + Send + Sync {
     /// Serves a stream that `proxy` opened until it ends. Refuses the stream if the connection is `leaving`.
-    fn answer(
+    fn serve(
         &self,
         proxy: &NodeName,
         leaving: bool,
@@ -31,7 +31,7 @@ pub(crate) trait StreamHandler: fmt::Debug + Send + Sync {
     ) -> BoxFuture<'static, ()>;
 }
 
-impl Other {
+impl ForeignCluster {
     /// Returns the authority of the cluster's proxies, or `None` if the cluster is not trusted.
     pub(crate) fn authority(&self) -> Option<ForeignAuthority> {
         self.trust.authority(&self.cluster)
@@ -41,7 +41,7 @@ impl Other {
     ///
     /// # Errors
     /// Returns the reason.
-    pub(crate) fn judge(&self, connection: &Connection) -> Result<(), String> {
+    pub(crate) fn verify(&self, connection: &Connection) -> Result<(), String> {
         self.trust.verify(&self.cluster, connection, Side::Server)
     }
 }
