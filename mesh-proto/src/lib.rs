@@ -43,6 +43,7 @@ pub mod name;
 pub mod pool;
 pub mod principal;
 pub mod refusal;
+mod rng;
 pub mod routes;
 pub mod target;
 mod text;

@@ -42,7 +42,6 @@
 mod engine;
 mod outbox;
 mod receive;
-mod rng;
 mod send;
 mod timers;
 mod types;
@@ -56,12 +55,12 @@ pub use receive::GossipError;
 pub use types::{Event, Output, Settings, Standing};
 pub use view::Known;
 
-use self::engine::Engine;
+use self::engine::{Engine, Id};
 use self::outbox::Outbox;
-use self::rng::SeededRng;
 use self::timers::Timers;
-use self::view::{CachedEntry, Suspicion};
+use self::view::Suspicion;
 use crate::name::NodeName;
+use crate::rng::SeededRng;
 use crate::time::Time;
 use crate::wire::{MemberHead, Profile, ProfileError, RoutesHead};
 
@@ -95,7 +94,9 @@ pub struct Membership {
     timers: Timers,
     rng: SeededRng,
     view: BTreeMap<NodeName, Known>,
-    cache: Vec<CachedEntry>,
+    /// foca's list at the last synchronization. Most entries are unchanged, and comparing them by position is
+    /// faster than looking up their names.
+    synced: Vec<foca::Member<Id>>,
     heads: BTreeMap<NodeName, RoutesHead>,
     suspicions: BTreeMap<NodeName, Suspicion>,
     connected: BTreeSet<NodeName>,
@@ -129,7 +130,7 @@ impl Membership {
             timers: Timers::default(),
             rng,
             view: BTreeMap::new(),
-            cache: Vec::new(),
+            synced: Vec::new(),
             heads: BTreeMap::new(),
             suspicions: BTreeMap::new(),
             connected: BTreeSet::new(),
@@ -213,18 +214,10 @@ impl Membership {
         self.tick(now);
         let id = peer.id();
         let standing = self.update_peer(peer, true);
-        match standing {
-            Standing::Taken | Standing::Dead { .. } if self.silence.is_none() => {
-                self.connected.insert(id.name.clone());
-                self.engine.announce(id);
-                self.process_effects();
-            }
-            Standing::Taken
-            | Standing::Dead { .. }
-            | Standing::Older { .. }
-            | Standing::SameName
-            | Standing::Full
-            | Standing::Invalid(_) => {}
+        if matches!(standing, Standing::Taken | Standing::Dead { .. }) && self.silence.is_none() {
+            self.connected.insert(id.name.clone());
+            self.engine.announce(id);
+            self.process_effects();
         }
         standing
     }
@@ -401,8 +394,11 @@ impl Membership {
             if let Some(own) = &self.engine.identity().profile {
                 self.own = Arc::clone(own);
             }
-            for (to, packet) in effects.sends {
-                self.send_packet(to, &packet);
+            for packet in effects.sends {
+                self.engine.count_fault(&packet);
+                if let Ok(gossip) = packet {
+                    self.send_packet(gossip);
+                }
             }
             self.sync_view();
             for (timer, after) in effects.timers {
@@ -419,14 +415,9 @@ impl Membership {
             self.engine.apply([]);
             self.announce_renewal();
         }
-        self.revive_at = match (
-            self.engine.is_alone() && !self.view.is_empty(),
-            self.revive_at,
-        ) {
-            (true, None) => Some(self.now + self.settings.revive_period),
-            (true, at) => at,
-            (false, _) => None,
-        };
+        let is_isolated = self.engine.is_alone() && !self.view.is_empty();
+        let next = self.now + self.settings.revive_period;
+        self.revive_at = is_isolated.then_some(self.revive_at.unwrap_or(next));
     }
 
     fn rename(&mut self, own: Profile) {

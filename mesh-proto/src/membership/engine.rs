@@ -1,7 +1,8 @@
 //! A wrapper of foca: its identities, its codec and its runtime.
 //!
-//! foca's encoding stays inside this process: outgoing packets are split and sent as
-//! [`Gossip`](crate::wire::Gossip), and incoming data is decoded and filtered before foca receives it.
+//! foca sends and receives only bytes, in a layout of its own that stays inside this module. Its packets are
+//! converted to [`Gossip`]. Received updates are filtered and passed to foca as values; only the header, which
+//! may have been readdressed, is encoded for it.
 
 use std::num::{NonZeroU8, NonZeroUsize};
 use std::sync::Arc;
@@ -14,12 +15,13 @@ use foca::{
 };
 
 use super::Settings;
-use super::rng::SeededRng;
 use crate::name::NodeName;
-use crate::wire::gossip::{self, GOSSIP};
+use crate::rng::SeededRng;
+use crate::wire::codec::{decode_part, encode_part};
+use crate::wire::gossip::GOSSIP;
 use crate::wire::{
-    GOSSIP_BYTES_MAX, GossipKind, GossipMessage, MemberHead, MemberState, MemberUpdate, Profile,
-    ProfileId, WireError,
+    GOSSIP_BYTES_MAX, Gossip, GossipKind, GossipMessage, MemberHead, MemberState, MemberUpdate,
+    Profile, ProfileId, WireError,
 };
 
 /// The bytes of a datagram that foca does not count: the frame's header (6), the sender's head (24), the
@@ -85,7 +87,7 @@ impl Identity for Id {
 /// What foca has requested since the last call.
 #[derive(Debug, Default)]
 pub(super) struct Effects {
-    pub(super) sends: Vec<(NodeName, Vec<u8>)>,
+    pub(super) sends: Vec<Result<Gossip, WireError>>,
     pub(super) timers: Vec<(Timer<Id>, Duration)>,
     /// foca has raised its own revision, because it was declared dead.
     pub(super) renewed: bool,
@@ -107,8 +109,8 @@ impl Runtime<Id> for &mut Effects {
         }
     }
 
-    fn send_to(&mut self, to: Id, data: &[u8]) {
-        self.sends.push((to.key.name, data.to_vec()));
+    fn send_to(&mut self, _: Id, packet: &[u8]) {
+        self.sends.push(decode_packet(packet));
     }
 
     fn submit_after(&mut self, event: Timer<Id>, after: Duration) {
@@ -167,112 +169,84 @@ impl Engine {
         let result = self
             .foca
             .apply_many(updates.into_iter(), true, &mut self.effects);
-        self.count(&result);
+        self.count_fault(&result);
     }
 
     /// Handles a message whose updates have already been applied.
     pub(super) fn handle(&mut self, message: &GossipMessage) {
-        let result = gossip::encode_part(message)
+        let result = encode_part(GOSSIP, message)
             .map_err(|error| foca::Error::Encode(Box::new(error)))
             .and_then(|bytes| self.foca.handle_data(&bytes, &mut self.effects));
-        self.count(&result);
+        self.count_fault(&result);
     }
 
     /// Changes the identity to `own`, which must be later than the current one.
     pub(super) fn rename(&mut self, own: Arc<Profile>) {
         let result = self.foca.change_identity(Id::known(own), &mut self.effects);
-        self.count(&result);
+        self.count_fault(&result);
         // After a change of identity, foca stops probing until the next packet.
         self.apply([]);
     }
 
     pub(super) fn announce(&mut self, to: ProfileId) {
         let result = self.foca.announce(Id::named(to), &mut self.effects);
-        self.count(&result);
+        self.count_fault(&result);
     }
 
     pub(super) fn leave(&mut self) {
         let result = self.foca.leave_cluster(&mut self.effects);
-        self.count(&result);
+        self.count_fault(&result);
         // The last update is not repeated later, so send it to more members than usual.
         for _ in 0..2 {
             let result = self.foca.gossip(&mut self.effects);
-            self.count(&result);
+            self.count_fault(&result);
         }
     }
 
     pub(super) fn timer(&mut self, timer: Timer<Id>) {
         let result = self.foca.handle_timer(timer, &mut self.effects);
-        self.count(&result);
+        self.count_fault(&result);
     }
 
     pub(super) fn spread(&mut self, head: &MemberHead) {
-        let result = gossip::encode_part(head)
+        let result = encode_part(GOSSIP, head)
             .map_err(|error| foca::Error::Encode(Box::new(error)))
             .and_then(|bytes| self.foca.add_broadcast(&bytes));
-        self.count(&result.map(drop));
+        self.count_fault(&result);
     }
 
-    fn count(&mut self, result: &Result<(), foca::Error>) {
+    pub(super) fn count_fault<T, E>(&mut self, result: &Result<T, E>) {
         if result.is_err() {
             self.faults = self.faults.saturating_add(1);
         }
     }
 }
 
-/// The contents of one packet from foca.
-pub(super) struct Parts {
-    pub(super) message: GossipMessage,
-    pub(super) updates: Vec<MemberUpdate>,
-    pub(super) heads: Vec<MemberHead>,
-}
-
-/// Splits a packet from foca: header, u16 count of updates, updates, then heads, each preceded by its
+/// Decodes a packet from foca: header, u16 count of updates, updates, then heads, each preceded by its
 /// length as u16.
-pub(super) fn split_packet(packet: &[u8]) -> Result<Parts, WireError> {
-    let (message, used) = gossip::decode_part(packet)?;
-    let mut rest = packet.get(used..).unwrap_or_default();
-    let mut parts = Parts {
-        message,
-        updates: Vec::new(),
-        heads: Vec::new(),
-    };
-    let counted = !matches!(
-        parts.message.kind,
-        GossipKind::TellHeads | GossipKind::Announce | GossipKind::TurnUndead
-    );
-    let count = if counted && rest.len() >= 2 {
-        rest.get_u16()
-    } else {
-        0
-    };
-    for _ in 0..count {
-        let (update, used) = gossip::decode_part(rest)?;
-        parts.updates.push(update);
-        rest = rest.get(used..).unwrap_or_default();
+fn decode_packet(mut packet: &[u8]) -> Result<Gossip, WireError> {
+    let mut gossip = Gossip::new(decode_part(GOSSIP, &mut packet)?, Vec::new());
+    if gossip.message.kind != GossipKind::TellHeads {
+        for _ in 0..packet.try_get_u16().unwrap_or(0) {
+            gossip.updates.push(decode_part(GOSSIP, &mut packet)?);
+        }
     }
-    while rest.len() > 2 {
-        let length = usize::from(rest.get_u16());
-        let (head, _) = gossip::decode_part(rest.get(..length).unwrap_or_default())?;
-        parts.heads.push(head);
-        rest = rest.get(length..).unwrap_or_default();
+    while packet.try_get_u16().is_ok() {
+        gossip.heads.push(decode_part(GOSSIP, &mut packet)?);
     }
-    Ok(parts)
+    Ok(gossip)
 }
 
 /// Converts an update for foca; `None` if foca has no such state.
-pub(super) fn member(update: &MemberUpdate) -> Option<Member<Id>> {
-    let id = Id::known(Arc::new(update.profile.clone()));
-    state(update.state).map(|state| Member::new(id, update.incarnation, state))
-}
-
-fn state(state: MemberState) -> Option<foca::State> {
-    match state {
-        MemberState::Alive => Some(foca::State::Alive),
-        MemberState::Suspect => Some(foca::State::Suspect),
-        MemberState::Down => Some(foca::State::Down),
-        MemberState::Draining | MemberState::Left | MemberState::Other(_) => None,
-    }
+pub(super) fn member(update: MemberUpdate) -> Option<Member<Id>> {
+    let state = match update.state {
+        MemberState::Alive => foca::State::Alive,
+        MemberState::Suspect => foca::State::Suspect,
+        MemberState::Down => foca::State::Down,
+        MemberState::Draining | MemberState::Left | MemberState::Other(_) => return None,
+    };
+    let id = Id::known(Arc::new(update.profile));
+    Some(Member::new(id, update.incarnation, state))
 }
 
 /// Converts foca's state to that of the wire.
@@ -300,12 +274,13 @@ impl Codec<Id> for Bincode {
             probe,
             about,
         };
-        put(&gossip::encode_part(&message)?, buf)
+        put(&encode_part(GOSSIP, &message)?, buf)
     }
 
     fn decode_header(&mut self, mut buf: impl Buf) -> Result<Header<Id>, WireError> {
-        let (message, used) = gossip::decode_part::<GossipMessage>(buf.chunk())?;
-        buf.advance(used);
+        // `Engine::handle` passes only a header.
+        let message: GossipMessage = decode_part(GOSSIP, &mut buf.chunk())?;
+        buf.advance(buf.remaining());
         Ok(Header {
             message: foca_message(&message)?,
             src: Id::known(Arc::new(message.from)),
@@ -320,13 +295,11 @@ impl Codec<Id> for Bincode {
             incarnation: member.incarnation(),
             state: wire_state(member.state()),
         };
-        put(&gossip::encode_part(&update)?, buf)
+        put(&encode_part(GOSSIP, &update)?, buf)
     }
 
-    fn decode_member(&mut self, mut buf: impl Buf) -> Result<Member<Id>, WireError> {
-        let (update, used) = gossip::decode_part::<MemberUpdate>(buf.chunk())?;
-        buf.advance(used);
-        member(&update).ok_or_else(|| fault("foca has no such state"))
+    fn decode_member(&mut self, _: impl Buf) -> Result<Member<Id>, WireError> {
+        Err(fault("updates must be passed to foca as values"))
     }
 }
 
@@ -434,7 +407,7 @@ impl BroadcastHandler<Id> for Heads {
     type Error = WireError;
 
     fn receive_item(&mut self, data: &[u8], _: Option<&Id>) -> Result<Option<HeadOf>, WireError> {
-        let (head, _) = gossip::decode_part::<MemberHead>(data)?;
+        let head: MemberHead = decode_part(GOSSIP, &mut &*data)?;
         Ok(Some(HeadOf(head.name)))
     }
 }

@@ -56,14 +56,7 @@ impl Event {
             (Self::Renewed, Self::Renewed) | (Self::Superseded { .. }, Self::Superseded { .. }) => {
                 true
             }
-            (
-                Self::Changed(_)
-                | Self::Removed(_)
-                | Self::Head { .. }
-                | Self::Renewed
-                | Self::Superseded { .. },
-                _,
-            ) => false,
+            _ => false,
         }
     }
 }

@@ -9,7 +9,8 @@ use super::{Event, Membership};
 use crate::name::NodeName;
 use crate::time::Time;
 use crate::wire::{
-    About, GOSSIP_BYTES_MAX, Gossip, GossipKind, GossipMessage, MemberHead, MemberUpdate, WireError,
+    About, GOSSIP_BYTES_MAX, Gossip, GossipKind, GossipMessage, MemberHead, MemberUpdate,
+    RoutesHead, WireError,
 };
 
 /// Why a datagram was rejected. The view is unchanged.
@@ -65,15 +66,6 @@ pub enum GossipError {
     },
 }
 
-/// The state of a packet's sender in the view.
-enum Sender {
-    Active,
-    /// Its updates are ignored until it has raised its revision.
-    Dead,
-    /// A later start of its name is known.
-    Older,
-}
-
 impl Membership {
     /// Handles a datagram from the proxy whose certificate has the name `from`.
     ///
@@ -97,8 +89,10 @@ impl Membership {
         if self.silence.is_some() {
             return Ok(());
         }
-        let sender = self.sender(&gossip.message)?;
-        self.apply_gossip(gossip, &sender);
+        if !self.view.contains_key(from) && !self.make_room() {
+            return Err(GossipError::Full { from: from.clone() });
+        }
+        self.apply_gossip(gossip);
         Ok(())
     }
 
@@ -127,57 +121,33 @@ impl Membership {
         Ok(())
     }
 
-    fn sender(&mut self, message: &GossipMessage) -> Result<Sender, GossipError> {
-        let from = &message.from;
-        let Some(known) = self.view.get(&from.name) else {
-            if self.make_room() {
-                return Ok(Sender::Active);
-            }
-            let from = from.name.clone();
-            return Err(GossipError::Full { from });
-        };
-        let id = known.id();
-        Ok(if known.profile.epoch > from.epoch {
-            Sender::Older
-        } else if from.id() > id || from.id() == id && !known.is_dead() {
-            Sender::Active
-        } else {
-            Sender::Dead
-        })
-    }
-
-    fn apply_gossip(&mut self, gossip: Gossip, sender: &Sender) {
+    fn apply_gossip(&mut self, gossip: Gossip) {
         let mut message = gossip.message;
         let from = message.from.id();
-        match sender {
-            Sender::Active => {}
-            Sender::Dead => {
-                // foca replies that the sender is dead.
+        if let Some(known) = self.view.get(&from.name) {
+            if known.profile.epoch > from.epoch {
+                // Report the later start of the sender's name.
+                return self.send_updates(from, vec![known.update()]);
+            }
+            if from < known.id() || from == known.id() && known.is_dead() {
+                // foca replies that the sender is dead. Its updates are ignored until it raises its revision.
                 self.redirect_to_current(&mut message);
                 self.engine.handle(&message);
                 return self.process_effects();
-            }
-            Sender::Older => {
-                let known = self.view.get(&from.name);
-                let update = known.map(|known| self.update(known));
-                return self.send_updates(from, update.into_iter().collect());
             }
         }
         let (about_self, others): (Vec<_>, Vec<_>) = gossip
             .updates
             .into_iter()
             .partition(|update| update.profile.name == self.own.name);
-        let Some(mut updates) = self.handle_own_updates(&message, &about_self) else {
+        let Some(updates) = self.handle_own_updates(&message, about_self) else {
             return;
         };
         let sender = Id::known(message.from.clone().into());
-        updates.insert(
-            0,
-            Member::new(sender, message.incarnation, foca::State::Alive),
-        );
-        self.engine.apply(updates);
+        let sender = Member::new(sender, message.incarnation, foca::State::Alive);
+        self.engine.apply([sender].into_iter().chain(updates));
         self.process_effects();
-        let others = self.limit_new_members(&others);
+        let others = self.limit_new_members(others);
         self.engine.apply(others);
         self.process_effects();
         self.apply_heads(&from.name, gossip.head, gossip.heads);
@@ -190,22 +160,19 @@ impl Membership {
 
     /// Converts updates about other members. Skips states of later versions, and new members above the
     /// limit.
-    fn limit_new_members(&mut self, updates: &[MemberUpdate]) -> Vec<Member<Id>> {
+    fn limit_new_members(&mut self, updates: Vec<MemberUpdate>) -> Vec<Member<Id>> {
         let mut room = self.room();
         let mut new = BTreeSet::new();
         let mut accepted = Vec::new();
-        for update in updates {
-            let name = &update.profile.name;
-            let Some(member) = engine::member(update) else {
-                continue;
-            };
+        for member in updates.into_iter().filter_map(engine::member) {
+            let name = &member.id().key.name;
             if !self.view.contains_key(name) && !new.contains(name) {
                 if room > 0 {
                     room -= 1;
                 } else if !self.evict() {
                     continue;
                 }
-                new.insert(name);
+                new.insert(name.clone());
             }
             accepted.push(member);
         }
@@ -226,12 +193,11 @@ impl Membership {
     fn handle_own_updates(
         &mut self,
         message: &GossipMessage,
-        updates: &[MemberUpdate],
+        updates: Vec<MemberUpdate>,
     ) -> Option<Vec<Member<Id>>> {
         let mut for_foca = Vec::new();
         let mut behind = false;
         let mut above = None;
-        let mut claimed = false;
         let reported = updates.iter().map(|update| update.profile.id());
         for id in reported.chain([message.to.clone()]) {
             if id.epoch > self.own.epoch {
@@ -240,7 +206,6 @@ impl Membership {
             }
             if id.epoch == self.own.epoch && id.revision > self.own.revision {
                 above = above.max(Some(id.revision));
-                claimed = true;
             }
         }
         for update in updates {
@@ -249,12 +214,11 @@ impl Membership {
                 behind |= id < self.own.id();
             } else if update.profile != *self.own {
                 above = above.max(Some(id.revision));
-                claimed = true;
             } else if let Some(member) = engine::member(update) {
                 for_foca.push(member);
             }
         }
-        if claimed && self.should_yield_name() {
+        if above.is_some() && self.should_yield_name() {
             self.supersede(self.own.epoch);
             return None;
         }
@@ -279,12 +243,7 @@ impl Membership {
         self.claims.0 > self.claims_max
     }
 
-    fn apply_heads(
-        &mut self,
-        from: &NodeName,
-        head: Option<crate::wire::RoutesHead>,
-        heads: Vec<MemberHead>,
-    ) {
+    fn apply_heads(&mut self, from: &NodeName, head: Option<RoutesHead>, heads: Vec<MemberHead>) {
         let name = from.clone();
         let first = head.map(|head| MemberHead { name, head });
         for MemberHead { name, head } in first.into_iter().chain(heads) {

@@ -1,47 +1,37 @@
-//! Sends gossip: converts foca's packets to the wire format, and sends updates of its own.
+//! Sends gossip: foca's packets, and updates for a single member.
 
-use super::{Membership, Silence, engine};
-use crate::name::NodeName;
-use crate::wire::{
-    Frame, Gossip, GossipKind, GossipMessage, MemberHead, MemberUpdate, Profile, ProfileId,
-};
+use super::{Membership, Silence};
+use crate::wire::{Frame, Gossip, GossipKind, GossipMessage, MemberUpdate, Profile, ProfileId};
 
 impl Membership {
     /// Sends a packet from foca. Removes the update that an earlier revision of this proxy is dead, which
     /// foca adds after a change of identity.
-    pub(super) fn send_packet(&mut self, to: NodeName, packet: &[u8]) {
+    pub(super) fn send_packet(&mut self, mut gossip: Gossip) {
         if self.superseded_by().is_some() {
             return;
         }
-        let Ok(mut parts) = engine::split_packet(packet) else {
-            self.engine.faults = self.engine.faults.saturating_add(1);
-            return;
-        };
         let own = self.own.id();
         let leaving = self.silence == Some(Silence::Left);
-        parts.updates.retain(|update| {
+        gossip.updates.retain(|update| {
             update.profile.name != own.name || leaving && update.profile.id() == own
         });
-        let to = self.redirected(to, &mut parts.message);
-        self.incarnation = (parts.message.from.revision, parts.message.incarnation);
-        self.send(to, parts.message, parts.updates, parts.heads);
+        self.redirect_to_connected(&mut gossip.message);
+        self.incarnation = (gossip.message.from.revision, gossip.message.incarnation);
+        self.send(gossip);
     }
 
     /// Selects a connected member for gossip that foca addressed to a member without a connection: foca
     /// sends each update a limited number of times, and none of them should be lost.
-    fn redirected(&mut self, to: NodeName, message: &mut GossipMessage) -> NodeName {
+    fn redirect_to_connected(&mut self, message: &mut GossipMessage) {
         let is_gossip = matches!(message.kind, GossipKind::Tell | GossipKind::TellHeads);
-        if !is_gossip || self.connected.contains(&to) {
-            return to;
+        if !is_gossip || self.connected.contains(&message.to.name) {
+            return;
         }
         let known = self.connected.iter().filter_map(|name| self.view.get(name));
         let mut alive: Vec<_> = known.filter(|known| !known.is_dead()).collect();
-        if alive.is_empty() {
-            return to;
+        if !alive.is_empty() {
+            message.to = alive.swap_remove(self.rng.below(alive.len())).id();
         }
-        let chosen = alive.swap_remove(self.rng.below(alive.len()));
-        message.to = chosen.id();
-        chosen.profile.name.clone()
     }
 
     /// Sends updates to one proxy, together with this proxy's own state.
@@ -59,27 +49,16 @@ impl Membership {
             probe: 0,
             about: None,
         };
-        self.send(message.to.name.clone(), message, updates, Vec::new());
+        self.send(Gossip::new(message, updates));
     }
 
-    fn send(
-        &mut self,
-        to: NodeName,
-        message: GossipMessage,
-        updates: Vec<MemberUpdate>,
-        heads: Vec<MemberHead>,
-    ) {
-        let gossip = Gossip {
-            message,
-            head: self.own_head,
-            updates,
-            heads,
-            ext: Vec::new(),
-        };
+    fn send(&mut self, mut gossip: Gossip) {
+        gossip.head = self.own_head;
         let mut datagram = Vec::new();
-        match gossip.encode(&mut datagram) {
-            Ok(()) => self.out.send(to, datagram),
-            Err(_) => self.engine.faults = self.engine.faults.saturating_add(1),
+        let result = gossip.encode(&mut datagram);
+        self.engine.count_fault(&result);
+        if result.is_ok() {
+            self.out.send(gossip.message.to.name, datagram);
         }
     }
 }

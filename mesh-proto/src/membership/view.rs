@@ -33,8 +33,22 @@ impl Known {
         self.swim == State::Down
     }
 
-    fn is(&self, epoch: u64, revision: u32) -> bool {
-        self.profile.epoch == epoch && self.profile.revision == revision
+    /// The update that reports a member to other proxies.
+    pub(super) fn update(&self) -> MemberUpdate {
+        MemberUpdate {
+            profile: Profile::clone(&self.profile),
+            incarnation: self.incarnation,
+            state: engine::wire_state(self.swim),
+        }
+    }
+
+    /// The answer to a hello that does not match this entry. `ahead` is added to the revision: a revision that
+    /// the peer never had shows it that another process uses its name.
+    fn dead(&self, ahead: u32) -> Standing {
+        Standing::Dead {
+            epoch: self.profile.epoch,
+            revision: self.profile.revision.saturating_add(ahead),
+        }
     }
 
     fn member(&self, state: State) -> Member<Id> {
@@ -43,29 +57,6 @@ impl Known {
             self.incarnation,
             state,
         )
-    }
-}
-
-/// An entry of foca's list at the last synchronization. Most entries are unchanged, and comparing them is
-/// faster than looking up the name.
-#[derive(Debug)]
-pub(super) struct CachedEntry {
-    profile: Arc<Profile>,
-    incarnation: Incarnation,
-    swim: State,
-}
-
-impl CachedEntry {
-    fn new(profile: &Arc<Profile>, incarnation: Incarnation, swim: State) -> Self {
-        Self {
-            profile: Arc::clone(profile),
-            incarnation,
-            swim,
-        }
-    }
-
-    fn is(&self, profile: &Arc<Profile>, incarnation: Incarnation, swim: State) -> bool {
-        Arc::ptr_eq(&self.profile, profile) && self.incarnation == incarnation && self.swim == swim
     }
 }
 
@@ -93,20 +84,16 @@ impl Suspicion {
 impl Membership {
     /// Synchronizes the view with foca's list.
     pub(super) fn sync_view(&mut self) {
-        let mut count = 0;
-        for (place, member) in self.engine.members().enumerate() {
+        for (index, member) in self.engine.members().enumerate() {
             let Some(profile) = &member.id().profile else {
                 continue;
             };
-            count = place + 1;
             let name = &profile.name;
             let (incarnation, swim) = (member.incarnation(), member.state());
-            match self.cache.get_mut(place) {
-                Some(entry) if entry.is(profile, incarnation, swim) => continue,
-                Some(entry) => *entry = CachedEntry::new(profile, incarnation, swim),
-                None => self
-                    .cache
-                    .push(CachedEntry::new(profile, incarnation, swim)),
+            match self.synced.get_mut(index) {
+                Some(entry) if entry == member => continue,
+                Some(entry) => *entry = member.clone(),
+                None => self.synced.push(member.clone()),
             }
             let state = match (swim, profile.draining) {
                 (State::Alive | State::Suspect, true) => MemberState::Draining,
@@ -118,7 +105,7 @@ impl Membership {
             let mut since = self.now;
             let mut is_visible = true;
             if let Some(known) = self.view.get(name) {
-                let same = known.is(profile.epoch, profile.revision);
+                let same = known.id() == member.id().key;
                 if same && known.swim == swim && known.incarnation == incarnation {
                     continue;
                 }
@@ -148,7 +135,6 @@ impl Membership {
             }
             self.view.insert(name.clone(), known);
         }
-        self.cache.truncate(count);
     }
 
     /// A new suspicion of a member that other proxies suspect.
@@ -218,21 +204,10 @@ impl Membership {
 
     /// Sends a suspect the suspicion, so that it can refute it at once.
     fn notify_suspect(&mut self, name: &NodeName) {
-        let Some(known) = self.view.get(name) else {
-            return;
-        };
-        if known.swim == State::Suspect {
-            let update = self.update(known);
-            self.send_updates(known.id(), vec![update]);
-        }
-    }
-
-    /// The update that reports a member to other proxies.
-    pub(super) fn update(&self, known: &Known) -> MemberUpdate {
-        MemberUpdate {
-            profile: Profile::clone(&known.profile),
-            incarnation: known.incarnation,
-            state: engine::wire_state(known.swim),
+        if let Some(known) = self.view.get(name)
+            && known.swim == State::Suspect
+        {
+            self.send_updates(known.id(), vec![known.update()]);
         }
     }
 
@@ -352,6 +327,8 @@ impl Membership {
             return;
         };
         self.heads.remove(name);
+        // The member may return at the same position before the next synchronization.
+        self.synced.clear();
         self.engine
             .timer(Timer::RemoveDown(Id::known(known.profile)));
         self.out.push_event(Event::Removed(name.clone()));
@@ -365,16 +342,5 @@ impl Membership {
         let dead = self.view.values().filter(|known| known.is_dead());
         let next = dead.map(|known| known.since).min()?;
         Some(next + self.settings.remember)
-    }
-}
-
-impl Known {
-    /// The answer to a hello that does not match this entry. `ahead` is added to the revision: a revision that
-    /// the peer never had shows it that another process uses its name.
-    fn dead(&self, ahead: u32) -> Standing {
-        Standing::Dead {
-            epoch: self.profile.epoch,
-            revision: self.profile.revision.saturating_add(ahead),
-        }
     }
 }

@@ -5,6 +5,7 @@
 use std::time::Duration;
 
 use crate::name::NodeName;
+use crate::rng::mix;
 
 /// The rank of `proxy` for `agent`, higher first. It is the same on all machines and in all versions.
 pub(super) fn score(agent: &NodeName, proxy: &NodeName) -> u64 {
@@ -23,7 +24,7 @@ pub(super) fn first(agent: &NodeName, count: usize) -> usize {
 /// The delay of `agent`, from zero to `bound`, when all agents learn at the same time that `proxy` has started
 /// with `epoch`. Delays are uniform over the agents and independent of [`score`].
 pub(super) fn turn(agent: &NodeName, proxy: &NodeName, epoch: u64, bound: Duration) -> Duration {
-    let hash = finalize(score(agent, proxy) ^ finalize(epoch.wrapping_add(0x9e37_79b9_7f4a_7c15)));
+    let hash = mix(score(agent, proxy) ^ mix(epoch.wrapping_add(0x9e37_79b9_7f4a_7c15)));
     // 32 bits are precise enough, and the multiplication below cannot overflow.
     let part = u32::try_from(hash >> 32).unwrap_or(u32::MAX);
     let nanoseconds = (bound.as_nanos() * u128::from(part)) >> 32;
@@ -36,13 +37,7 @@ fn hash(bytes: impl Iterator<Item = u8>) -> u64 {
     for byte in bytes {
         hash = (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
     }
-    finalize(hash)
-}
-
-fn finalize(mut hash: u64) -> u64 {
-    hash = (hash ^ (hash >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    hash = (hash ^ (hash >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    hash ^ (hash >> 31)
+    mix(hash)
 }
 
 #[cfg(test)]

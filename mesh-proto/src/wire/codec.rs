@@ -4,16 +4,12 @@
 //! is checked against the available bytes before anything is copied. Lists grow entry by entry, and each has
 //! a limit. And bincode itself limits the number of bytes that it reads.
 
-use std::fmt;
-use std::marker::PhantomData;
-
 use bincode::config::{Configuration, Limit, LittleEndian, Varint, standard};
 use bincode::error::{DecodeError, EncodeError};
-use serde::de::{self, Deserialize, Deserializer, SeqAccess, Visitor};
-use serde::ser::{self, Serialize, Serializer};
+use serde::{Deserialize, Serialize};
 
 use super::frame::{Frame, FrameHeader, WireError};
-use super::limits::{CONTROL_BYTES_MAX, EXT_ENTRIES_MAX, FRAME_HEADER_BYTES};
+use super::limits::{CONTROL_BYTES_MAX, FRAME_HEADER_BYTES};
 use crate::text::quote;
 
 /// The limit of bincode for one body. It counts integers by their size in memory, and a length as 8 bytes
@@ -52,11 +48,7 @@ fn encode<F: Frame>(
     out: &mut Vec<u8>,
 ) -> Result<(), WireError> {
     let start = out.len();
-    let result = append(kind, optional, body, F::BODY_BYTES_MAX, out);
-    if result.is_err() {
-        out.truncate(start);
-    }
-    result
+    append(kind, optional, body, F::BODY_BYTES_MAX, out).inspect_err(|_| out.truncate(start))
 }
 
 fn append(
@@ -68,12 +60,8 @@ fn append(
 ) -> Result<(), WireError> {
     let start = out.len();
     out.extend_from_slice(&[0; FRAME_HEADER_BYTES]);
-    let written = bincode::serde::encode_into_std_write(body, out, CONFIG).map_err(|error| {
-        WireError::Malformed {
-            kind,
-            why: encode_fault(error),
-        }
-    })?;
+    let written = bincode::serde::encode_into_std_write(body, out, CONFIG)
+        .map_err(|error| encode_error(kind, error))?;
     let body_bytes = u32::try_from(written)
         .ok()
         .filter(|_| written <= body_bytes_max)
@@ -94,43 +82,35 @@ fn append(
     Ok(())
 }
 
-/// Checks the length of a body, then decodes it as a `T`.
-pub(crate) fn decode_body<'de, F: Frame, T: Deserialize<'de>>(
+/// Checks the length of a body, decodes it, and wraps it in its `variant` of the frame.
+pub(crate) fn decode_frame<'de, F: Frame, T: Deserialize<'de>>(
     header: FrameHeader,
-    body: &'de [u8],
-) -> Result<T, WireError> {
+    mut body: &'de [u8],
+    variant: fn(T) -> F,
+) -> Result<Option<F>, WireError> {
     let kind = header.kind;
     check_body::<F>(header, body)?;
-    let (value, consumed) =
-        bincode::serde::borrow_decode_from_slice(body, CONFIG).map_err(|error| {
-            WireError::Malformed {
-                kind,
-                why: decode_fault(error),
-            }
-        })?;
-    match body.len() - consumed {
-        0 => Ok(value),
+    let value = decode_part(kind, &mut body)?;
+    match body.len() {
+        0 => Ok(Some(variant(value))),
         extra => Err(WireError::TrailingBytes { kind, extra }),
     }
 }
 
 /// Encodes a part of a body of type `kind`.
 pub(crate) fn encode_part(kind: u16, part: &impl Serialize) -> Result<Vec<u8>, WireError> {
-    bincode::serde::encode_to_vec(part, CONFIG).map_err(|error| WireError::Malformed {
-        kind,
-        why: encode_fault(error),
-    })
+    bincode::serde::encode_to_vec(part, CONFIG).map_err(|error| encode_error(kind, error))
 }
 
-/// Decodes a part that [`encode_part`] has encoded. Also returns its length in bytes.
+/// Decodes a part of a body of type `kind`, and advances `bytes` past it.
 pub(crate) fn decode_part<'de, T: Deserialize<'de>>(
     kind: u16,
-    bytes: &'de [u8],
-) -> Result<(T, usize), WireError> {
-    bincode::serde::borrow_decode_from_slice(bytes, CONFIG).map_err(|error| WireError::Malformed {
-        kind,
-        why: decode_fault(error),
-    })
+    bytes: &mut &'de [u8],
+) -> Result<T, WireError> {
+    let (part, length) = bincode::serde::borrow_decode_from_slice(bytes, CONFIG)
+        .map_err(|error| decode_error(kind, error))?;
+    *bytes = bytes.get(length..).unwrap_or_default();
+    Ok(part)
 }
 
 /// Handles a frame of unknown type: returns `None` if it is optional, otherwise an error.
@@ -163,30 +143,26 @@ fn check_body<F: Frame>(header: FrameHeader, body: &[u8]) -> Result<(), WireErro
     Ok(())
 }
 
-fn decode_fault(error: DecodeError) -> String {
-    if let DecodeError::OtherString(why) = error {
-        return truncate(why);
-    }
-    if let DecodeError::Other(why) = error {
-        return why.to_owned();
-    }
-    if matches!(error, DecodeError::UnexpectedEnd { .. }) {
-        return "the body ends too early".to_owned();
-    }
-    if matches!(error, DecodeError::LimitExceeded) {
-        return "a length in the body is larger than any body".to_owned();
-    }
-    if matches!(error, DecodeError::Utf8 { .. }) {
-        return "a text is not UTF-8".to_owned();
-    }
-    quote(&error.to_string())
+fn decode_error(kind: u16, error: DecodeError) -> WireError {
+    #[expect(clippy::wildcard_enum_match_arm, reason = "bincode describes the rest")]
+    let why = match error {
+        DecodeError::OtherString(why) => truncate(why),
+        DecodeError::Other(why) => why.to_owned(),
+        DecodeError::UnexpectedEnd { .. } => "the body ends too early".to_owned(),
+        DecodeError::LimitExceeded => "a length in the body is larger than any body".to_owned(),
+        DecodeError::Utf8 { .. } => "a text is not UTF-8".to_owned(),
+        other => quote(&other.to_string()),
+    };
+    WireError::Malformed { kind, why }
 }
 
-fn encode_fault(error: EncodeError) -> String {
-    if let EncodeError::OtherString(why) = error {
-        return truncate(why);
-    }
-    quote(&error.to_string())
+fn encode_error(kind: u16, error: EncodeError) -> WireError {
+    let why = if let EncodeError::OtherString(why) = error {
+        truncate(why)
+    } else {
+        quote(&error.to_string())
+    };
+    WireError::Malformed { kind, why }
 }
 
 /// Limits the length of an error message from this crate, in which untrusted text is already escaped.
@@ -196,133 +172,6 @@ fn truncate(mut why: String) -> String {
         why.push('…');
     }
     why
-}
-
-/// Serializes a list with a maximum length, for `#[serde(with)]`.
-pub(crate) fn serialize_list<S: Serializer, T: Serialize>(
-    list: &[T],
-    what: &'static str,
-    entries_max: usize,
-    serializer: S,
-) -> Result<S::Ok, S::Error> {
-    if list.len() > entries_max {
-        return Err(ser::Error::custom(too_many(what, list.len(), entries_max)));
-    }
-    list.serialize(serializer)
-}
-
-/// Deserializes a list with a maximum length. Allocates in proportion to the received entries, not to the
-/// announced length.
-pub(crate) fn deserialize_list<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
-    what: &'static str,
-    entries_max: usize,
-    deserializer: D,
-) -> Result<Vec<T>, D::Error> {
-    deserializer.deserialize_seq(ListVisitor {
-        what,
-        entries_max,
-        entry: PhantomData,
-    })
-}
-
-struct ListVisitor<T> {
-    what: &'static str,
-    entries_max: usize,
-    entry: PhantomData<T>,
-}
-
-impl<'de, T: Deserialize<'de>> Visitor<'de> for ListVisitor<T> {
-    type Value = Vec<T>;
-
-    fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(formatter, "at most {} {}", self.entries_max, self.what)
-    }
-
-    fn visit_seq<A: SeqAccess<'de>>(self, mut entries: A) -> Result<Vec<T>, A::Error> {
-        if let Some(announced) = entries.size_hint()
-            && announced > self.entries_max
-        {
-            return Err(de::Error::custom(too_many(
-                self.what,
-                announced,
-                self.entries_max,
-            )));
-        }
-        let mut list = Vec::new();
-        while let Some(entry) = entries.next_element()? {
-            if list.len() == self.entries_max {
-                return Err(de::Error::custom(too_many(
-                    self.what,
-                    list.len() + 1,
-                    self.entries_max,
-                )));
-            }
-            list.push(entry);
-        }
-        Ok(list)
-    }
-}
-
-fn too_many(what: &str, count: usize, entries_max: usize) -> String {
-    format!("it has {count} {what}, and at most {entries_max} are allowed")
-}
-
-/// `Ext` for `#[serde(with)]`: a list of (tag, bytes).
-pub(crate) mod ext {
-    use super::{
-        Deserialize, Deserializer, EXT_ENTRIES_MAX, Serialize, Serializer, Visitor, de,
-        deserialize_list, fmt, serialize_list,
-    };
-    use crate::wire::frame::Ext;
-
-    pub(crate) fn serialize<S: Serializer>(ext: &Ext, serializer: S) -> Result<S::Ok, S::Error> {
-        let entries: Vec<_> = ext
-            .iter()
-            .map(|(tag, value)| (*tag, Bytes(value)))
-            .collect();
-        serialize_list(&entries, "ext entries", EXT_ENTRIES_MAX, serializer)
-    }
-
-    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Ext, D::Error> {
-        let entries: Vec<(u16, Bytes<'de>)> =
-            deserialize_list("ext entries", EXT_ENTRIES_MAX, deserializer)?;
-        Ok(entries
-            .into_iter()
-            .map(|(tag, Bytes(value))| (tag, value.to_vec()))
-            .collect())
-    }
-
-    /// Borrowed bytes. Serde's implementation for `Vec<u8>` would process them one by one.
-    struct Bytes<'a>(&'a [u8]);
-
-    impl Serialize for Bytes<'_> {
-        fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-            serializer.serialize_bytes(self.0)
-        }
-    }
-
-    impl<'de> Deserialize<'de> for Bytes<'de> {
-        fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-            struct BytesVisitor;
-
-            impl<'de> Visitor<'de> for BytesVisitor {
-                type Value = Bytes<'de>;
-
-                fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-                    formatter.write_str("bytes")
-                }
-
-                fn visit_borrowed_bytes<E: de::Error>(
-                    self,
-                    bytes: &'de [u8],
-                ) -> Result<Bytes<'de>, E> {
-                    Ok(Bytes(bytes))
-                }
-            }
-
-            deserializer.deserialize_bytes(BytesVisitor)
-        }
-    }
 }
 
 #[cfg(test)]

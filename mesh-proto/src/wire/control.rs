@@ -5,10 +5,10 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de, ser};
 
-use super::codec;
 use super::frame::{Ext, Frame, FrameHeader, WireError};
-use super::limits::{CONTROL_BYTES_MAX, VERSION_BYTES_MAX};
+use super::limits::{CONTROL_BYTES_MAX, SERVICES_MAX, VERSION_BYTES_MAX};
 use super::members::Members;
+use super::{codec, ext, list};
 use crate::name::{Cluster, Generation, Group, NodeName, ServiceName};
 use crate::text::quote;
 
@@ -45,11 +45,11 @@ pub struct AgentHello {
         deserialize_with = "deserialize_version"
     )]
     pub version: String,
-    /// The agent's services: at most [`SERVICES_MAX`](super::SERVICES_MAX).
-    #[serde(with = "services")]
+    /// The agent's services: at most [`SERVICES_MAX`].
+    #[serde(with = "list")]
     pub services: Vec<Service>,
     /// Entries of later versions.
-    #[serde(with = "codec::ext")]
+    #[serde(with = "ext")]
     pub ext: Ext,
 }
 
@@ -61,8 +61,13 @@ pub struct Service {
     /// The application protocol.
     pub protocol: Protocol,
     /// Entries of later versions.
-    #[serde(with = "codec::ext")]
+    #[serde(with = "ext")]
     pub ext: Ext,
+}
+
+impl list::Entry for Service {
+    const PLURAL: &str = "services";
+    const COUNT_MAX: usize = SERVICES_MAX;
 }
 
 /// The application protocol of a service.
@@ -81,11 +86,11 @@ pub enum Protocol {
 /// A new list of services, which replaces the previous one.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Services {
-    /// All services of the agent: at most [`SERVICES_MAX`](super::SERVICES_MAX).
-    #[serde(with = "services")]
+    /// All services of the agent: at most [`SERVICES_MAX`].
+    #[serde(with = "list")]
     pub services: Vec<Service>,
     /// Entries of later versions.
-    #[serde(with = "codec::ext")]
+    #[serde(with = "ext")]
     pub ext: Ext,
 }
 
@@ -106,8 +111,7 @@ impl Services {
     /// When the agent's certificate ends, in Unix seconds. Earlier versions do not report it.
     #[must_use]
     pub fn certificate_end(&self) -> Option<i64> {
-        let (_, bytes) = self.ext.iter().find(|(tag, _)| *tag == CERTIFICATE_END)?;
-        Some(i64::from_be_bytes(bytes.as_slice().try_into().ok()?))
+        ext::get_array(&self.ext, CERTIFICATE_END).map(i64::from_be_bytes)
     }
 }
 
@@ -119,7 +123,7 @@ pub struct Leaving {
     /// The time until the agent closes the connection, even if streams are open, in milliseconds.
     pub deadline_ms: u64,
     /// Entries of later versions.
-    #[serde(with = "codec::ext")]
+    #[serde(with = "ext")]
     pub ext: Ext,
 }
 
@@ -140,9 +144,7 @@ impl Leaving {
     /// Whether the agent still accepts dials.
     #[must_use]
     pub fn accepts_dials(&self) -> bool {
-        self.ext
-            .iter()
-            .any(|(tag, bytes)| *tag == ACCEPTS_DIALS && bytes.is_empty())
+        self.ext.contains(&(ACCEPTS_DIALS, Vec::new()))
     }
 }
 
@@ -154,7 +156,7 @@ pub struct Connections {
     /// The number of wanted connections that are open.
     pub connected: u32,
     /// Entries of later versions.
-    #[serde(with = "codec::ext")]
+    #[serde(with = "ext")]
     pub ext: Ext,
 }
 
@@ -174,17 +176,10 @@ impl Frame for AgentFrame {
 
     fn decode(header: FrameHeader, body: &[u8]) -> Result<Option<Self>, WireError> {
         match header.kind {
-            AGENT_HELLO => {
-                codec::decode_body::<Self, _>(header, body).map(|body| Some(Self::Hello(body)))
-            }
-            AGENT_SERVICES => {
-                codec::decode_body::<Self, _>(header, body).map(|body| Some(Self::Services(body)))
-            }
-            AGENT_LEAVING => {
-                codec::decode_body::<Self, _>(header, body).map(|body| Some(Self::Leaving(body)))
-            }
-            AGENT_CONNECTIONS => codec::decode_body::<Self, _>(header, body)
-                .map(|body| Some(Self::Connections(body))),
+            AGENT_HELLO => codec::decode_frame(header, body, Self::Hello),
+            AGENT_SERVICES => codec::decode_frame(header, body, Self::Services),
+            AGENT_LEAVING => codec::decode_frame(header, body, Self::Leaving),
+            AGENT_CONNECTIONS => codec::decode_frame(header, body, Self::Connections),
             _ => codec::unknown(header, body),
         }
     }
@@ -225,7 +220,7 @@ pub struct ProxyHello {
     )]
     pub version: String,
     /// Entries of later versions.
-    #[serde(with = "codec::ext")]
+    #[serde(with = "ext")]
     pub ext: Ext,
 }
 
@@ -235,7 +230,7 @@ pub struct Draining {
     /// The time until the proxy closes the remaining streams, in milliseconds.
     pub deadline_ms: u64,
     /// Entries of later versions.
-    #[serde(with = "codec::ext")]
+    #[serde(with = "ext")]
     pub ext: Ext,
 }
 
@@ -243,7 +238,7 @@ pub struct Draining {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Released {
     /// Entries of later versions.
-    #[serde(with = "codec::ext")]
+    #[serde(with = "ext")]
     pub ext: Ext,
 }
 
@@ -261,18 +256,10 @@ impl Frame for ProxyFrame {
 
     fn decode(header: FrameHeader, body: &[u8]) -> Result<Option<Self>, WireError> {
         match header.kind {
-            PROXY_HELLO => {
-                codec::decode_body::<Self, _>(header, body).map(|body| Some(Self::Hello(body)))
-            }
-            PROXY_DRAINING => {
-                codec::decode_body::<Self, _>(header, body).map(|body| Some(Self::Draining(body)))
-            }
-            PROXY_RELEASED => {
-                codec::decode_body::<Self, _>(header, body).map(|body| Some(Self::Released(body)))
-            }
-            PROXY_MEMBERS => {
-                codec::decode_body::<Self, _>(header, body).map(|body| Some(Self::Members(body)))
-            }
+            PROXY_HELLO => codec::decode_frame(header, body, Self::Hello),
+            PROXY_DRAINING => codec::decode_frame(header, body, Self::Draining),
+            PROXY_RELEASED => codec::decode_frame(header, body, Self::Released),
+            PROXY_MEMBERS => codec::decode_frame(header, body, Self::Members),
             _ => codec::unknown(header, body),
         }
     }
@@ -376,25 +363,6 @@ fn deserialize_version<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Str
     let version = <&str>::deserialize(deserializer)?;
     check_version(version).map_err(de::Error::custom)?;
     Ok(version.to_owned())
-}
-
-/// Serde functions for lists of services.
-mod services {
-    use super::{Deserializer, Serializer, Service, codec};
-    use crate::wire::limits::SERVICES_MAX;
-
-    pub(super) fn serialize<S: Serializer>(
-        services: &[Service],
-        serializer: S,
-    ) -> Result<S::Ok, S::Error> {
-        codec::serialize_list(services, "services", SERVICES_MAX, serializer)
-    }
-
-    pub(super) fn deserialize<'de, D: Deserializer<'de>>(
-        deserializer: D,
-    ) -> Result<Vec<Service>, D::Error> {
-        codec::deserialize_list("services", SERVICES_MAX, deserializer)
-    }
 }
 
 #[cfg(test)]

@@ -6,13 +6,13 @@
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de, ser};
 
-use super::codec;
 use super::frame::{Ext, Frame, FrameHeader, WireError};
 use super::limits::{
     ADDRESSES_MAX, FRAME_HEADER_BYTES, GOSSIP_BYTES_MAX, GOSSIP_HEADS_MAX, GOSSIP_UPDATES_MAX,
     PROFILE_ADDRESSES_BYTES_MAX, PROFILE_EXT_BYTES_MAX,
 };
-use super::members::{self, Address, MemberState};
+use super::members::{MemberState, addresses};
+use super::{codec, ext, list};
 use crate::name::{Generation, Group, NodeName};
 
 /// The frame's type.
@@ -130,7 +130,7 @@ impl Profile {
             return Err(ProfileError::AddressBytes { bytes });
         }
         addresses()
-            .try_for_each(|address| Address::check(address))
+            .try_for_each(|address| addresses::check(address).map(drop))
             .map_err(ProfileError::Address)?;
         let entries = self.ext.iter();
         let bytes = entries
@@ -151,13 +151,13 @@ pub struct Gossip {
     /// The current head of the sender's routes, if it sends one.
     pub head: Option<RoutesHead>,
     /// Updates about other proxies: at most [`GOSSIP_UPDATES_MAX`].
-    #[serde(with = "updates")]
+    #[serde(with = "list")]
     pub updates: Vec<MemberUpdate>,
     /// Heads of other proxies' routes: at most [`GOSSIP_HEADS_MAX`].
-    #[serde(with = "heads")]
+    #[serde(with = "list")]
     pub heads: Vec<MemberHead>,
     /// Entries of later versions.
-    #[serde(with = "codec::ext")]
+    #[serde(with = "ext")]
     pub ext: Ext,
 }
 
@@ -290,6 +290,11 @@ pub struct MemberUpdate {
     pub state: MemberState,
 }
 
+impl list::Entry for MemberUpdate {
+    const PLURAL: &str = "updates";
+    const COUNT_MAX: usize = GOSSIP_UPDATES_MAX;
+}
+
 /// The head of a proxy's routes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberHead {
@@ -299,19 +304,23 @@ pub struct MemberHead {
     pub head: RoutesHead,
 }
 
-/// Encodes a part of a datagram for foca.
-pub(crate) fn encode_part(part: &impl Serialize) -> Result<Vec<u8>, WireError> {
-    codec::encode_part(GOSSIP, part)
-}
-
-/// Decodes a part that [`encode_part`] has encoded. Also returns its length in bytes.
-pub(crate) fn decode_part<'de, T: Deserialize<'de>>(
-    bytes: &'de [u8],
-) -> Result<(T, usize), WireError> {
-    codec::decode_part(GOSSIP, bytes)
+impl list::Entry for MemberHead {
+    const PLURAL: &str = "route heads";
+    const COUNT_MAX: usize = GOSSIP_HEADS_MAX;
 }
 
 impl Gossip {
+    /// A datagram without heads.
+    pub(crate) fn new(message: GossipMessage, updates: Vec<MemberUpdate>) -> Self {
+        Self {
+            message,
+            head: None,
+            updates,
+            heads: Vec::new(),
+            ext: Ext::new(),
+        }
+    }
+
     /// Decodes a datagram. Returns `Ok(None)` for an optional frame of a later version: skip it.
     ///
     /// # Errors
@@ -336,7 +345,7 @@ impl Frame for Gossip {
 
     fn decode(header: FrameHeader, body: &[u8]) -> Result<Option<Self>, WireError> {
         match header.kind {
-            GOSSIP => codec::decode_body::<Self, _>(header, body).map(Some),
+            GOSSIP => codec::decode_frame(header, body, |gossip| gossip),
             _ => codec::unknown(header, body),
         }
     }
@@ -354,109 +363,35 @@ impl<'de> Deserialize<'de> for GossipKind {
     }
 }
 
-/// A profile for encoding.
-#[derive(Serialize)]
-struct ProfileOut<'a> {
-    name: &'a NodeName,
-    epoch: u64,
-    revision: u32,
-    group: &'a Group,
-    generation: Generation,
-    #[serde(serialize_with = "members::addresses::serialize")]
-    addresses: &'a [String],
-    #[serde(serialize_with = "members::addresses::serialize")]
-    peer_addresses: &'a [String],
-    draining: bool,
-    #[serde(serialize_with = "codec::ext::serialize")]
-    ext: &'a Ext,
-}
-
-/// A decoded profile, before it is checked.
-#[derive(Deserialize)]
-struct ProfileIn {
+/// The encoding of a [`Profile`], without [`Profile::check`].
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "Profile")]
+struct ProfileEncoding {
     name: NodeName,
     epoch: u64,
     revision: u32,
     group: Group,
     generation: Generation,
-    #[serde(deserialize_with = "members::addresses::deserialize")]
+    #[serde(with = "addresses")]
     addresses: Vec<String>,
-    #[serde(deserialize_with = "members::addresses::deserialize")]
+    #[serde(with = "addresses")]
     peer_addresses: Vec<String>,
     draining: bool,
-    #[serde(deserialize_with = "codec::ext::deserialize")]
+    #[serde(with = "ext")]
     ext: Ext,
 }
 
 impl Serialize for Profile {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         self.check().map_err(ser::Error::custom)?;
-        ProfileOut {
-            name: &self.name,
-            epoch: self.epoch,
-            revision: self.revision,
-            group: &self.group,
-            generation: self.generation,
-            addresses: &self.addresses,
-            peer_addresses: &self.peer_addresses,
-            draining: self.draining,
-            ext: &self.ext,
-        }
-        .serialize(serializer)
+        ProfileEncoding::serialize(self, serializer)
     }
 }
 
 impl<'de> Deserialize<'de> for Profile {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let decoded = ProfileIn::deserialize(deserializer)?;
-        let profile = Self {
-            name: decoded.name,
-            epoch: decoded.epoch,
-            revision: decoded.revision,
-            group: decoded.group,
-            generation: decoded.generation,
-            addresses: decoded.addresses,
-            peer_addresses: decoded.peer_addresses,
-            draining: decoded.draining,
-            ext: decoded.ext,
-        };
+        let profile = ProfileEncoding::deserialize(deserializer)?;
         profile.check().map_err(de::Error::custom)?;
         Ok(profile)
-    }
-}
-
-/// Serde functions for lists of updates.
-mod updates {
-    use super::{Deserializer, GOSSIP_UPDATES_MAX, MemberUpdate, Serializer, codec};
-
-    pub(super) fn serialize<S: Serializer>(
-        updates: &[MemberUpdate],
-        serializer: S,
-    ) -> Result<S::Ok, S::Error> {
-        codec::serialize_list(updates, "updates", GOSSIP_UPDATES_MAX, serializer)
-    }
-
-    pub(super) fn deserialize<'de, D: Deserializer<'de>>(
-        deserializer: D,
-    ) -> Result<Vec<MemberUpdate>, D::Error> {
-        codec::deserialize_list("updates", GOSSIP_UPDATES_MAX, deserializer)
-    }
-}
-
-/// Serde functions for lists of route heads.
-mod heads {
-    use super::{Deserializer, GOSSIP_HEADS_MAX, MemberHead, Serializer, codec};
-
-    pub(super) fn serialize<S: Serializer>(
-        heads: &[MemberHead],
-        serializer: S,
-    ) -> Result<S::Ok, S::Error> {
-        codec::serialize_list(heads, "route heads", GOSSIP_HEADS_MAX, serializer)
-    }
-
-    pub(super) fn deserialize<'de, D: Deserializer<'de>>(
-        deserializer: D,
-    ) -> Result<Vec<MemberHead>, D::Error> {
-        codec::deserialize_list("route heads", GOSSIP_HEADS_MAX, deserializer)
     }
 }

@@ -1,25 +1,25 @@
 //! Lists of members that proxies send to agents: the full list after the hello, changes as they occur, and
 //! a refresh well before the shortest TTL ends.
 
-use serde::{Deserialize, Deserializer, Serialize, Serializer, de, ser};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::codec;
 use super::frame::Ext;
 use super::limits::{ADDRESS_BYTES_MAX, ADDRESSES_MAX, MEMBERS_MAX};
+use super::{ext, list};
 use crate::name::{Generation, Group, NodeName};
 
 /// A list of proxies, or of changes to it. Proxies that are not listed are unchanged.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Members {
     /// The proxies: at most [`MEMBERS_MAX`].
-    #[serde(with = "member_list")]
+    #[serde(with = "list")]
     pub members: Vec<Member>,
     /// How many proxies an agent connects to if its config sets no number; 0 means all desired ones.
     pub agent_connection_count: Option<u32>,
     /// Over how long agents spread their dials after they have lost a connection, in milliseconds.
     pub reconnect_spread_ms: u64,
     /// Entries of later versions.
-    #[serde(with = "codec::ext")]
+    #[serde(with = "ext")]
     pub ext: Ext,
 }
 
@@ -43,8 +43,13 @@ pub struct Member {
     /// How long this entry is valid, in milliseconds.
     pub ttl_ms: u64,
     /// Entries of later versions.
-    #[serde(with = "codec::ext")]
+    #[serde(with = "ext")]
     pub ext: Ext,
+}
+
+impl list::Entry for Member {
+    const PLURAL: &str = "members";
+    const COUNT_MAX: usize = MEMBERS_MAX;
 }
 
 /// The state of a proxy.
@@ -104,71 +109,47 @@ impl<'de> Deserialize<'de> for MemberState {
     }
 }
 
-/// Serde functions for lists of members.
-mod member_list {
-    use super::{Deserializer, MEMBERS_MAX, Member, Serializer, codec};
+/// Serde functions for lists of addresses.
+pub(super) mod addresses {
+    use serde::{Deserialize, Deserializer, Serialize, Serializer, de, ser};
 
-    pub(super) fn serialize<S: Serializer>(
-        members: &[Member],
-        serializer: S,
-    ) -> Result<S::Ok, S::Error> {
-        codec::serialize_list(members, "members", MEMBERS_MAX, serializer)
+    use super::{ADDRESS_BYTES_MAX, ADDRESSES_MAX, list};
+
+    #[derive(Serialize, Deserialize)]
+    #[serde(transparent)]
+    struct Address<'a>(&'a str);
+
+    impl list::Entry for Address<'_> {
+        const PLURAL: &'static str = "addresses";
+        const COUNT_MAX: usize = ADDRESSES_MAX;
     }
 
-    pub(super) fn deserialize<'de, D: Deserializer<'de>>(
-        deserializer: D,
-    ) -> Result<Vec<Member>, D::Error> {
-        codec::deserialize_list("members", MEMBERS_MAX, deserializer)
-    }
-}
-
-/// An address of printable ASCII characters. Its form is checked only when it is dialled.
-pub(in crate::wire) struct Address(String);
-
-impl Address {
-    pub(in crate::wire) fn check(text: &str) -> Result<(), String> {
-        if text.len() <= ADDRESS_BYTES_MAX && text.bytes().all(|byte| matches!(byte, b'!'..=b'~')) {
-            return Ok(());
+    /// Checks the length and the characters of an address. Its form is checked only when it is dialled.
+    pub(crate) fn check(text: &str) -> Result<&str, String> {
+        if text.len() <= ADDRESS_BYTES_MAX && text.bytes().all(|byte| byte.is_ascii_graphic()) {
+            return Ok(text);
         }
         Err(format!(
             "the address \"{}\" is not at most {ADDRESS_BYTES_MAX} printable ASCII characters",
             crate::text::quote(text)
         ))
     }
-}
 
-impl Serialize for Address {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        Self::check(&self.0).map_err(ser::Error::custom)?;
-        serializer.serialize_str(&self.0)
-    }
-}
-
-impl<'de> Deserialize<'de> for Address {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let text = <&str>::deserialize(deserializer)?;
-        Self::check(text).map_err(de::Error::custom)?;
-        Ok(Self(text.to_owned()))
-    }
-}
-
-/// Serde functions for lists of addresses.
-pub(in crate::wire) mod addresses {
-    use super::{ADDRESSES_MAX, Address, Deserializer, Serializer, codec};
-
-    pub(in crate::wire) fn serialize<S: Serializer>(
-        addresses: &[String],
+    pub(crate) fn serialize<S: Serializer>(
+        texts: &[String],
         serializer: S,
     ) -> Result<S::Ok, S::Error> {
-        let addresses: Vec<Address> = addresses.iter().cloned().map(Address).collect();
-        codec::serialize_list(&addresses, "addresses", ADDRESSES_MAX, serializer)
+        let checked: Result<Vec<_>, _> =
+            texts.iter().map(|text| check(text).map(Address)).collect();
+        list::serialize(&checked.map_err(ser::Error::custom)?, serializer)
     }
 
-    pub(in crate::wire) fn deserialize<'de, D: Deserializer<'de>>(
+    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(
         deserializer: D,
     ) -> Result<Vec<String>, D::Error> {
-        let addresses: Vec<Address> =
-            codec::deserialize_list("addresses", ADDRESSES_MAX, deserializer)?;
-        Ok(addresses.into_iter().map(|Address(text)| text).collect())
+        list::deserialize(deserializer)?
+            .into_iter()
+            .map(|Address(text)| check(text).map(str::to_owned).map_err(de::Error::custom))
+            .collect()
     }
 }

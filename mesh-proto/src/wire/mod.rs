@@ -11,6 +11,7 @@
 //! | `limits.rs` | all limits, with their units |
 //! | `frame.rs` | the header, the trait [`Frame`], errors |
 //! | `codec.rs` | the calls of bincode |
+//! | `list.rs`, `ext.rs` | the encoding of bounded lists and of [`Ext`] |
 //! | `stream.rs` | the start of each stream: [`Open`] and [`Answer`] |
 //! | `members.rs` | lists of proxies, sent to agents |
 //! | `peer.rs` | the control stream between proxies: [`PeerFrame`] |
@@ -18,11 +19,13 @@
 //! | `gossip.rs` | datagrams between proxies: [`Gossip`], [`Profile`], [`RoutesHead`] |
 //! | `control.rs` | the control stream between agent and proxy: [`AgentFrame`] and [`ProxyFrame`] |
 
-mod codec;
+pub(crate) mod codec;
 pub mod control;
+mod ext;
 pub mod frame;
 pub mod gossip;
 pub mod limits;
+mod list;
 pub mod members;
 pub mod peer;
 pub mod routes;

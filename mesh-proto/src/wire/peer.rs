@@ -2,11 +2,11 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::codec;
 use super::frame::{Ext, Frame, FrameHeader, WireError};
 use super::gossip::Profile;
 use super::limits::CONTROL_BYTES_MAX;
 use super::members::MemberState;
+use super::{codec, ext};
 use crate::name::AgentName;
 
 const PEER_HELLO: u16 = 0x0401;
@@ -33,7 +33,7 @@ pub struct PeerHello {
     /// The sender's profile. Its name must be that of the certificate.
     pub profile: Profile,
     /// Entries of later versions.
-    #[serde(with = "codec::ext")]
+    #[serde(with = "ext")]
     pub ext: Ext,
 }
 
@@ -43,7 +43,7 @@ pub struct PeerChanged {
     /// The sender's current profile.
     pub profile: Profile,
     /// Entries of later versions.
-    #[serde(with = "codec::ext")]
+    #[serde(with = "ext")]
     pub ext: Ext,
 }
 
@@ -57,7 +57,7 @@ pub struct TakenForDead {
     /// The revision that is marked dead.
     pub revision: u32,
     /// Entries of later versions.
-    #[serde(with = "codec::ext")]
+    #[serde(with = "ext")]
     pub ext: Ext,
 }
 
@@ -79,7 +79,7 @@ impl PeerChanged {
     /// The agents whose config has changed, if the frame reports any. An empty list means any agent.
     #[must_use]
     pub fn reconfigured_agents(&self) -> Option<Vec<AgentName>> {
-        let (_, names) = self.ext.iter().find(|(tag, _)| *tag == RECONFIGURED)?;
+        let names = ext::get(&self.ext, RECONFIGURED)?;
         let names = std::str::from_utf8(names).unwrap_or_default();
         let agents: Result<_, _> = names.split_ascii_whitespace().map(str::parse).collect();
         // An invalid list may have named any agent.
@@ -102,8 +102,7 @@ impl TakenForDead {
     /// The state of that start. Earlier versions do not report it.
     #[must_use]
     pub fn state(&self) -> Option<MemberState> {
-        let (_, bytes) = self.ext.iter().find(|(tag, _)| *tag == STATE)?;
-        let code = u16::from_be_bytes(bytes.as_slice().try_into().ok()?);
+        let code = u16::from_be_bytes(ext::get_array(&self.ext, STATE)?);
         Some(MemberState::from_code(code))
     }
 }
@@ -121,14 +120,9 @@ impl Frame for PeerFrame {
 
     fn decode(header: FrameHeader, body: &[u8]) -> Result<Option<Self>, WireError> {
         match header.kind {
-            PEER_HELLO => {
-                codec::decode_body::<Self, _>(header, body).map(|body| Some(Self::Hello(body)))
-            }
-            PEER_CHANGED => {
-                codec::decode_body::<Self, _>(header, body).map(|body| Some(Self::Changed(body)))
-            }
-            PEER_TAKEN_FOR_DEAD => codec::decode_body::<Self, _>(header, body)
-                .map(|body| Some(Self::TakenForDead(body))),
+            PEER_HELLO => codec::decode_frame(header, body, Self::Hello),
+            PEER_CHANGED => codec::decode_frame(header, body, Self::Changed),
+            PEER_TAKEN_FOR_DEAD => codec::decode_frame(header, body, Self::TakenForDead),
             _ => codec::unknown(header, body),
         }
     }

@@ -6,11 +6,11 @@
 
 use std::fmt;
 
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde::{Deserialize, Serialize};
 
-use super::codec;
 use super::frame::{Ext, Frame, FrameHeader, WireError};
 use super::limits::{CONTROL_BYTES_MAX, ROUTES_ROWS_MAX};
+use super::{codec, ext, list};
 use crate::name::AgentName;
 
 const ROUTES_SNAPSHOT: u16 = 0x0501;
@@ -22,10 +22,14 @@ const ROUTES_APPLIED: u16 = 0x0581;
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Row {
     /// The agent.
-    #[serde(serialize_with = "serialize_name")]
     pub agent: AgentName,
     /// The instance, from the agent's hello.
     pub instance: [u8; 16],
+}
+
+impl list::Entry for Row {
+    const PLURAL: &str = "rows";
+    const COUNT_MAX: usize = ROUTES_ROWS_MAX;
 }
 
 /// Identifies a state of one owner's rows. Later states are greater.
@@ -50,7 +54,7 @@ pub struct OpenRoutes {
     /// The state of the reader's copy, if it is complete.
     pub have: Option<RoutesPosition>,
     /// Entries of later versions.
-    #[serde(with = "codec::ext")]
+    #[serde(with = "ext")]
     pub ext: Ext,
 }
 
@@ -58,10 +62,9 @@ pub struct OpenRoutes {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OpenFind {
     /// The agent.
-    #[serde(serialize_with = "serialize_name")]
     pub agent: AgentName,
     /// Entries of later versions.
-    #[serde(with = "codec::ext")]
+    #[serde(with = "ext")]
     pub ext: Ext,
 }
 
@@ -86,7 +89,7 @@ pub struct RoutesSnapshot {
     /// The number of rows of that state.
     pub count: u64,
     /// Entries of later versions.
-    #[serde(with = "codec::ext")]
+    #[serde(with = "ext")]
     pub ext: Ext,
 }
 
@@ -94,12 +97,12 @@ pub struct RoutesSnapshot {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RoutesRows {
     /// Rows in ascending order, greater than all previous ones: at most [`ROUTES_ROWS_MAX`].
-    #[serde(with = "rows")]
+    #[serde(with = "list")]
     pub rows: Vec<Row>,
     /// Whether these are the last rows of the snapshot.
     pub last: bool,
     /// Entries of later versions.
-    #[serde(with = "codec::ext")]
+    #[serde(with = "ext")]
     pub ext: Ext,
 }
 
@@ -113,13 +116,13 @@ pub struct RoutesDelta {
     /// The state after this delta.
     pub to: u64,
     /// Rows that only `to` has, in ascending order: at most [`ROUTES_ROWS_MAX`].
-    #[serde(with = "rows")]
+    #[serde(with = "list")]
     pub added: Vec<Row>,
     /// Rows that only `from` has, in ascending order: at most [`ROUTES_ROWS_MAX`].
-    #[serde(with = "rows")]
+    #[serde(with = "list")]
     pub removed: Vec<Row>,
     /// Entries of later versions.
-    #[serde(with = "codec::ext")]
+    #[serde(with = "ext")]
     pub ext: Ext,
 }
 
@@ -136,15 +139,9 @@ impl Frame for RoutesFrame {
 
     fn decode(header: FrameHeader, body: &[u8]) -> Result<Option<Self>, WireError> {
         match header.kind {
-            ROUTES_SNAPSHOT => {
-                codec::decode_body::<Self, _>(header, body).map(|body| Some(Self::Snapshot(body)))
-            }
-            ROUTES_ROWS => {
-                codec::decode_body::<Self, _>(header, body).map(|body| Some(Self::Rows(body)))
-            }
-            ROUTES_DELTA => {
-                codec::decode_body::<Self, _>(header, body).map(|body| Some(Self::Delta(body)))
-            }
+            ROUTES_SNAPSHOT => codec::decode_frame(header, body, Self::Snapshot),
+            ROUTES_ROWS => codec::decode_frame(header, body, Self::Rows),
+            ROUTES_DELTA => codec::decode_frame(header, body, Self::Delta),
             _ => codec::unknown(header, body),
         }
     }
@@ -165,7 +162,7 @@ pub struct RoutesApplied {
     /// The state.
     pub sequence: u64,
     /// Entries of later versions.
-    #[serde(with = "codec::ext")]
+    #[serde(with = "ext")]
     pub ext: Ext,
 }
 
@@ -180,30 +177,8 @@ impl Frame for RoutesReaderFrame {
 
     fn decode(header: FrameHeader, body: &[u8]) -> Result<Option<Self>, WireError> {
         match header.kind {
-            ROUTES_APPLIED => {
-                codec::decode_body::<Self, _>(header, body).map(|body| Some(Self::Applied(body)))
-            }
+            ROUTES_APPLIED => codec::decode_frame(header, body, Self::Applied),
             _ => codec::unknown(header, body),
         }
-    }
-}
-
-/// Writes the same bytes as `Display`, without allocating a text for each row.
-fn serialize_name<S: Serializer>(name: &AgentName, serializer: S) -> Result<S::Ok, S::Error> {
-    serializer.serialize_str(name.as_str())
-}
-
-/// Serde functions for lists of rows.
-mod rows {
-    use super::{Deserializer, ROUTES_ROWS_MAX, Row, Serializer, codec};
-
-    pub(super) fn serialize<S: Serializer>(rows: &[Row], serializer: S) -> Result<S::Ok, S::Error> {
-        codec::serialize_list(rows, "rows", ROUTES_ROWS_MAX, serializer)
-    }
-
-    pub(super) fn deserialize<'de, D: Deserializer<'de>>(
-        deserializer: D,
-    ) -> Result<Vec<Row>, D::Error> {
-        codec::deserialize_list("rows", ROUTES_ROWS_MAX, deserializer)
     }
 }

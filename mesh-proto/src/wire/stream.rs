@@ -5,10 +5,10 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de, ser};
 
-use super::codec;
 use super::frame::{Ext, Frame, FrameHeader, WireError};
 use super::limits::{HOPS_LEFT_MAX, MESSAGE_BYTES_MAX, OPEN_BYTES_MAX};
 use super::routes::{OpenFind, OpenRoutes};
+use super::{codec, ext};
 use crate::name::AgentRef;
 use crate::principal::Principal;
 use crate::refusal::Reason;
@@ -46,7 +46,7 @@ pub enum Open {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OpenControl {
     /// Entries of later versions.
-    #[serde(with = "codec::ext")]
+    #[serde(with = "ext")]
     pub ext: Ext,
 }
 
@@ -66,9 +66,7 @@ impl OpenControl {
     /// Whether the connection is only a check.
     #[must_use]
     pub fn is_check_only(&self) -> bool {
-        self.ext
-            .iter()
-            .any(|(tag, bytes)| *tag == CHECK_ONLY && bytes.is_empty())
+        self.ext.contains(&(CHECK_ONLY, Vec::new()))
     }
 }
 
@@ -76,7 +74,7 @@ impl OpenControl {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OpenAdmin {
     /// Entries of later versions.
-    #[serde(with = "codec::ext")]
+    #[serde(with = "ext")]
     pub ext: Ext,
 }
 
@@ -100,7 +98,7 @@ pub struct Dial {
     /// The trace of this dial.
     pub trace: Option<TraceContext>,
     /// Entries of later versions.
-    #[serde(with = "codec::ext")]
+    #[serde(with = "ext")]
     pub ext: Ext,
 }
 
@@ -119,7 +117,7 @@ impl Dial {
     /// hide their dials from the metrics.
     #[must_use]
     pub fn is_probe(&self) -> bool {
-        self.ext.iter().any(|(tag, _)| *tag == PROBE)
+        ext::get(&self.ext, PROBE).is_some()
     }
 }
 
@@ -141,23 +139,12 @@ impl Frame for Open {
 
     fn decode(header: FrameHeader, body: &[u8]) -> Result<Option<Self>, WireError> {
         match header.kind {
-            OPEN_CONTROL => {
-                codec::decode_body::<Self, _>(header, body).map(|body| Some(Self::Control(body)))
-            }
-            OPEN_DIAL => {
-                codec::decode_body::<Self, _>(header, body).map(|body| Some(Self::Dial(body)))
-            }
-            OPEN_ROUTES => {
-                codec::decode_body::<Self, _>(header, body).map(|body| Some(Self::Routes(body)))
-            }
-            OPEN_FIND => {
-                codec::decode_body::<Self, _>(header, body).map(|body| Some(Self::Find(body)))
-            }
-            OPEN_ADMIN => {
-                codec::decode_body::<Self, _>(header, body).map(|body| Some(Self::Admin(body)))
-            }
-            OPEN_CLUSTER_ROUTES => codec::decode_body::<Self, _>(header, body)
-                .map(|body| Some(Self::ClusterRoutes(body))),
+            OPEN_CONTROL => codec::decode_frame(header, body, Self::Control),
+            OPEN_DIAL => codec::decode_frame(header, body, Self::Dial),
+            OPEN_ROUTES => codec::decode_frame(header, body, Self::Routes),
+            OPEN_FIND => codec::decode_frame(header, body, Self::Find),
+            OPEN_ADMIN => codec::decode_frame(header, body, Self::Admin),
+            OPEN_CLUSTER_ROUTES => codec::decode_frame(header, body, Self::ClusterRoutes),
             _ => codec::unknown(header, body),
         }
     }
@@ -176,7 +163,7 @@ pub enum Answer {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Opened {
     /// Entries of later versions.
-    #[serde(with = "codec::ext")]
+    #[serde(with = "ext")]
     pub ext: Ext,
 }
 
@@ -195,8 +182,7 @@ impl Opened {
     /// The time of the answering node's clock in Unix milliseconds, if it was sent.
     #[must_use]
     pub fn clock(&self) -> Option<u64> {
-        let (_, bytes) = self.ext.iter().find(|(tag, _)| *tag == CLOCK)?;
-        Some(u64::from_be_bytes(bytes.as_slice().try_into().ok()?))
+        ext::get_array(&self.ext, CLOCK).map(u64::from_be_bytes)
     }
 }
 
@@ -213,7 +199,7 @@ pub struct Refused {
     )]
     pub message: String,
     /// Entries of later versions.
-    #[serde(with = "codec::ext")]
+    #[serde(with = "ext")]
     pub ext: Ext,
 }
 
@@ -252,14 +238,14 @@ impl Refused {
     /// Whether the destination cluster has sent the refusal.
     #[must_use]
     pub fn is_by_other_cluster(&self) -> bool {
-        self.ext.iter().any(|(tag, _)| *tag == OTHER_CLUSTER)
+        ext::get(&self.ext, OTHER_CLUSTER).is_some()
     }
 
     /// Whether the proxy that sent the refusal is draining. [`Reason::Draining`] alone can also refer to an
     /// agent, for which another proxy would not help.
     #[must_use]
     pub fn is_by_leaving_proxy(&self) -> bool {
-        self.ext.iter().any(|(tag, _)| *tag == PROXY_LEAVES)
+        ext::get(&self.ext, PROXY_LEAVES).is_some()
     }
 }
 
@@ -275,12 +261,8 @@ impl Frame for Answer {
 
     fn decode(header: FrameHeader, body: &[u8]) -> Result<Option<Self>, WireError> {
         match header.kind {
-            OPENED => {
-                codec::decode_body::<Self, _>(header, body).map(|body| Some(Self::Opened(body)))
-            }
-            REFUSED => {
-                codec::decode_body::<Self, _>(header, body).map(|body| Some(Self::Refused(body)))
-            }
+            OPENED => codec::decode_frame(header, body, Self::Opened),
+            REFUSED => codec::decode_frame(header, body, Self::Refused),
             _ => codec::unknown(header, body),
         }
     }

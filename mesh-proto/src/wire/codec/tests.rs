@@ -1,5 +1,5 @@
 use super::*;
-use crate::wire::{Answer, Ext, OPEN_BYTES_MAX, Open, OpenControl, Opened};
+use crate::wire::{Answer, EXT_ENTRIES_MAX, Ext, OPEN_BYTES_MAX, Open, OpenControl, Opened};
 
 const CONTROL: u16 = 1;
 

@@ -1,0 +1,43 @@
+//! Lookups in an [`Ext`], and its encoding for `#[serde(with = "ext")]`.
+
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+use super::frame::Ext;
+use super::limits::EXT_ENTRIES_MAX;
+use super::list;
+
+/// The value of the first entry with this tag.
+pub(super) fn get(ext: &Ext, tag: u16) -> Option<&[u8]> {
+    let (_, value) = ext.iter().find(|entry| entry.0 == tag)?;
+    Some(value)
+}
+
+/// Like [`get`], for a value that must have `N` bytes.
+pub(super) fn get_array<const N: usize>(ext: &Ext, tag: u16) -> Option<[u8; N]> {
+    get(ext, tag)?.try_into().ok()
+}
+
+pub(super) fn serialize<S: Serializer>(ext: &Ext, serializer: S) -> Result<S::Ok, S::Error> {
+    let entries = ext.iter().map(|(tag, value)| ExtEntry(*tag, value));
+    list::serialize(&entries.collect::<Vec<_>>(), serializer)
+}
+
+pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Ext, D::Error> {
+    let to_owned = |ExtEntry(tag, value)| (tag, value.to_vec());
+    let entries = list::deserialize(deserializer)?;
+    Ok(entries.into_iter().map(to_owned).collect())
+}
+
+/// Borrows its value, so that an announced length is checked before anything is allocated.
+#[derive(Serialize, Deserialize)]
+struct ExtEntry<'a>(u16, #[serde(serialize_with = "serialize_bytes")] &'a [u8]);
+
+impl list::Entry for ExtEntry<'_> {
+    const PLURAL: &'static str = "ext entries";
+    const COUNT_MAX: usize = EXT_ENTRIES_MAX;
+}
+
+/// Serde's implementation for slices would write the bytes one by one.
+fn serialize_bytes<S: Serializer>(bytes: &[u8], serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_bytes(bytes)
+}
