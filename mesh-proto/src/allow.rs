@@ -8,7 +8,7 @@ use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
 use crate::target::{
-    HostName, HostText, Target, UnixPath, canonical, parse_host_name, parse_unix_path, parse_v6,
+    HostName, HostText, Target, UnixPath, parse_host_name, parse_unix_path, parse_v6,
     split_host_port,
 };
 use crate::text::{quote, serde_as_text};
@@ -46,20 +46,14 @@ impl AllowList {
     /// Whether an address rule permits this address. IPv4-mapped IPv6 counts as IPv4.
     #[must_use]
     pub fn permits_address(&self, address: SocketAddr) -> bool {
-        let ip = canonical(address.ip());
-        self.rules().any(|rule| match rule {
-            Rule::Net { net, ports } => net.contains(&ip) && ports.contain(address.port()),
-            Rule::Name { .. } | Rule::Unix(_) => false,
-        })
+        self.covers(&Target::Address(address))
     }
 
     /// Whether a name rule permits this name and port.
     #[must_use]
     pub fn permits_name(&self, name: &HostName, port: u16) -> bool {
-        self.rules().any(|rule| match rule {
-            Rule::Name { pattern, ports } => pattern.matches(name) && ports.contain(port),
-            Rule::Net { .. } | Rule::Unix(_) => false,
-        })
+        let host = name.clone();
+        self.covers(&Target::Host { host, port })
     }
 
     /// Whether `address`, to which `name` has resolved, may be dialled.
@@ -72,20 +66,17 @@ impl AllowList {
     pub fn permits_name_address(&self, name: &HostName, address: SocketAddr) -> bool {
         self.permits_address(address)
             || (self.permits_name(name, address.port())
-                && !needs_address_rule(canonical(address.ip())))
+                && !needs_address_rule(address.ip().to_canonical()))
     }
 
     /// Whether a rule names exactly this Unix socket.
     #[must_use]
     pub fn permits_unix(&self, path: &UnixPath) -> bool {
-        self.rules().any(|rule| match rule {
-            Rule::Unix(permitted) => permitted == path,
-            Rule::Net { .. } | Rule::Name { .. } => false,
-        })
+        self.covers(&Target::Unix(path.clone()))
     }
 
-    fn rules(&self) -> impl Iterator<Item = &Rule> {
-        self.0.iter().map(|AllowRule(rule)| rule)
+    fn covers(&self, target: &Target) -> bool {
+        self.0.iter().any(|rule| rule.covers(target))
     }
 }
 
@@ -96,7 +87,7 @@ impl AllowRule {
     pub fn covers(&self, target: &Target) -> bool {
         match (&self.0, target) {
             (Rule::Net { net, ports }, Target::Address(address)) => {
-                net.contains(&canonical(address.ip())) && ports.contain(address.port())
+                net.contains(&address.ip().to_canonical()) && ports.contain(address.port())
             }
             (Rule::Name { pattern, ports }, Target::Host { host, port }) => {
                 pattern.matches(host) && ports.contain(*port)
@@ -109,7 +100,7 @@ impl AllowRule {
     /// The rule that permits only this address and port.
     pub(crate) fn of_address(address: SocketAddr) -> Self {
         Self(Rule::Net {
-            net: canonical(address.ip()).into(),
+            net: address.ip().to_canonical().into(),
             ports: Ports::one(address.port()),
         })
     }
@@ -315,20 +306,15 @@ fn parse(text: &str) -> Result<Rule, String> {
         return net_rule(IpAddr::V4(address), None, ports);
     }
     let ports = parse_ports(ports)?;
-    let pattern = match host.strip_prefix("*.") {
-        Some(name) => NamePattern {
-            name: parse_host_name(name)?,
-            below: true,
-        },
-        None if host.contains('*') => {
-            return Err(format!(
-                "a star stands for whole labels at the front, as in *.svc.local; for every address write 0.0.0.0/0:ports and [::]/0:ports; {FORMS}"
-            ));
-        }
-        None => NamePattern {
-            name: parse_host_name(host)?,
-            below: false,
-        },
+    let parent = host.strip_prefix("*.");
+    if parent.is_none() && host.contains('*') {
+        return Err(format!(
+            "a star stands for whole labels at the front, as in *.svc.local; for every address write 0.0.0.0/0:ports and [::]/0:ports; {FORMS}"
+        ));
+    }
+    let pattern = NamePattern {
+        name: parse_host_name(parent.unwrap_or(host))?,
+        below: parent.is_some(),
     };
     Ok(Rule::Name { pattern, ports })
 }
@@ -373,7 +359,7 @@ fn parse_length(text: &str, bits_max: u8) -> Result<u8, String> {
 fn canonical_net(net: IpNet) -> IpNet {
     const MAPPED_BITS: u8 = 96;
     match (
-        canonical(net.addr()),
+        net.addr().to_canonical(),
         net.prefix_len().checked_sub(MAPPED_BITS),
     ) {
         (address @ IpAddr::V4(_), Some(bits)) if net.addr().is_ipv6() => {

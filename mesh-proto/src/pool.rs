@@ -53,13 +53,6 @@ pub use limits::Limits;
 use member::KnownProxy;
 pub use member::{Member, MemberState};
 
-#[derive(Debug)]
-enum LeaseState {
-    /// To this proxy, or, through a configured address, to any.
-    Dialling(Option<NodeName>),
-    Connected(Connected),
-}
-
 /// A connection. It claims its proxy in the tracker until it is released, or until a connection to a newer
 /// start of the proxy replaces it.
 #[derive(Debug)]
@@ -88,7 +81,9 @@ pub struct Pool {
     /// The number of connections that a proxy announced last.
     announced_count: Option<u32>,
     members: BTreeMap<NodeName, KnownProxy>,
-    leases: BTreeMap<LeaseId, LeaseState>,
+    /// Dials in progress: to this proxy, or, through a configured address, to any.
+    dials: BTreeMap<LeaseId, Option<NodeName>>,
+    connections: BTreeMap<LeaseId, Connected>,
     addresses: Vec<String>,
     next_address: usize,
     configured_failures: Backoff,
@@ -125,7 +120,8 @@ impl Pool {
             configured_count: connection_count,
             announced_count: None,
             members: BTreeMap::new(),
-            leases: BTreeMap::new(),
+            dials: BTreeMap::new(),
+            connections: BTreeMap::new(),
             addresses,
             next_address,
             configured_failures: Backoff::default(),
@@ -169,22 +165,17 @@ impl Pool {
         self.announced_count = connection_count;
         self.set_count();
         let spread = spread.min(self.limits.spread_max);
-        if let Some(LeaseState::Connected(connection)) =
-            from.and_then(|lease| self.leases.get_mut(&lease))
-        {
+        if let Some(connection) = from.and_then(|lease| self.connections.get_mut(&lease)) {
             connection.spread = spread;
         }
-        let others = self.leases.values().filter_map(|state| match state {
-            LeaseState::Connected(connection) => Some(connection.spread),
-            LeaseState::Dialling(_) => None,
-        });
+        let others = self.connections.values().map(|other| other.spread);
         // The spread of a lost connection applies until the next announcement.
         self.spread = others.max().unwrap_or_default().max(spread);
     }
 
     /// Handles the announcement of a connection's proxy that it will stop `within` this time.
     pub fn draining(&mut self, now: Time, lease: LeaseId, within: Duration, draw: &mut dyn Draw) {
-        let Some(LeaseState::Connected(connection)) = self.leases.get_mut(&lease) else {
+        let Some(connection) = self.connections.get_mut(&lease) else {
             return;
         };
         connection.draining = true;
@@ -212,10 +203,9 @@ impl Pool {
         reached: Reached,
         draw: &mut dyn Draw,
     ) -> Verdict {
-        let Some(LeaseState::Dialling(directed)) = self.leases.get(&lease) else {
+        let Some(directed) = self.dials.remove(&lease) else {
             return Verdict::Duplicate;
         };
-        let directed = directed.clone();
         let has_others = self.held().next().is_some();
         let proxy = reached.proxy.clone();
         self.supersede(&reached);
@@ -231,10 +221,11 @@ impl Pool {
         };
         let is_claimed = self.tracker.claim(lease, &[proxy.as_str()]);
         if is_claimed {
-            self.leases.insert(lease, LeaseState::Connected(connection));
+            self.connections.insert(lease, connection);
         }
         if !is_claimed || self.is_superfluous(lease) {
-            self.remove_lease(lease);
+            self.tracker.release(lease);
+            self.connections.remove(&lease);
             match directed {
                 Some(directed) if !self.tracker.is_claimed(&[directed.as_str()]) => {
                     self.cool_down(now, &directed, draw);
@@ -282,26 +273,28 @@ impl Pool {
     fn ended(&mut self, now: Time, lease: LeaseId, draw: &mut dyn Draw) {
         self.mark_settled(now);
         let was_claimed = self.tracker.claimed_by(lease).is_some();
-        match self.remove_lease(lease) {
-            None => {}
-            Some(LeaseState::Dialling(Some(proxy))) => {
+        self.tracker.release(lease);
+        match self.dials.remove(&lease) {
+            Some(Some(proxy)) => {
                 if let Some(known) = self.members.get_mut(&proxy) {
                     known.is_unreachable = true;
                 }
                 self.cool_down(now, &proxy, draw);
             }
-            Some(LeaseState::Dialling(None)) => {
-                self.configured_failed(now, draw);
-            }
-            // It was released, or replaced by a newer start: its end is not a loss.
-            Some(LeaseState::Connected(_)) if !was_claimed => {}
-            Some(LeaseState::Connected(connection)) => self.connection_lost(now, &connection, draw),
+            Some(None) => self.configured_failed(now, draw),
+            None => {}
+        }
+        // A connection without a claim was released, or replaced by a newer start: its end is not a loss.
+        if let Some(connection) = self.connections.remove(&lease)
+            && was_claimed
+        {
+            self.connection_lost(now, &connection, draw);
         }
     }
 
     /// Sets the last measured round-trip time of a connection.
     pub fn rtt(&mut self, lease: LeaseId, rtt: Duration) {
-        if let Some(LeaseState::Connected(connection)) = self.leases.get_mut(&lease) {
+        if let Some(connection) = self.connections.get_mut(&lease) {
             connection.rtt = rtt;
         }
     }
@@ -331,10 +324,8 @@ impl Pool {
             .members
             .values()
             .map(|known| known.expiry + Duration::from_nanos(1));
-        let settling = self.leases.values().filter_map(|state| match state {
-            LeaseState::Connected(connection) => Some(connection.since + self.limits.settle),
-            LeaseState::Dialling(_) => None,
-        });
+        let connections = self.connections.values();
+        let settling = connections.map(|connection| connection.since + self.limits.settle);
         [
             self.paced_until,
             self.configured_failures.until(),
@@ -352,8 +343,6 @@ impl Pool {
     /// The numbers of current and wanted connections.
     #[must_use]
     pub fn counts(&self, now: Time) -> Counts {
-        let connected = |state: &&LeaseState| matches!(state, LeaseState::Connected(_));
-        let held = self.leases.values().filter(connected).count();
         let want = self.tracker.want();
         Counts {
             desired: want.max(1),
@@ -362,8 +351,8 @@ impl Pool {
                 0 => self.held().count().min(1),
                 _ => self.tracker.claimed_desired(),
             },
-            held,
-            dialling: self.leases.len() - held,
+            held: self.connections.len(),
+            dialling: self.dials.len(),
             cooling: self
                 .members
                 .iter()
@@ -390,17 +379,14 @@ impl Pool {
 
     /// The connections that have not been released.
     fn held(&self) -> impl Iterator<Item = (LeaseId, &Connected)> {
-        self.leases.iter().filter_map(|(lease, state)| match state {
-            LeaseState::Connected(connection) if !connection.let_go => Some((*lease, connection)),
-            LeaseState::Connected(_) | LeaseState::Dialling(_) => None,
-        })
+        self.connections
+            .iter()
+            .filter(|(_, connection)| !connection.let_go)
+            .map(|(lease, connection)| (*lease, connection))
     }
 
     fn connected_to(&self, lease: LeaseId) -> Option<&Reached> {
-        match self.leases.get(&lease)? {
-            LeaseState::Connected(connection) => Some(&connection.reached),
-            LeaseState::Dialling(_) => None,
-        }
+        Some(&self.connections.get(&lease)?.reached)
     }
 
     fn is_desired(&self, proxy: &NodeName) -> bool {
@@ -411,28 +397,16 @@ impl Pool {
 
     /// The connection to the latest start of a proxy, even if it has been released.
     fn connection_to(&self, proxy: &NodeName) -> Option<&Connected> {
-        self.leases
+        self.connections
             .values()
-            .filter_map(|state| match state {
-                LeaseState::Connected(connection) => {
-                    (connection.reached.proxy == *proxy).then_some(connection)
-                }
-                LeaseState::Dialling(_) => None,
-            })
+            .filter(|connection| connection.reached.proxy == *proxy)
             .max_by_key(|connection| (connection.reached.epoch, !connection.let_go))
-    }
-
-    fn remove_lease(&mut self, lease: LeaseId) -> Option<LeaseState> {
-        self.tracker.release(lease);
-        self.leases.remove(&lease)
     }
 
     /// Releases the claims of connections to earlier starts of the same proxy, which must be dead.
     fn supersede(&mut self, reached: &Reached) {
-        for (lease, connection) in &self.leases {
-            if let LeaseState::Connected(connection) = connection
-                && connection.reached.proxy == reached.proxy
-                && connection.reached.epoch < reached.epoch
+        for (lease, connection) in &self.connections {
+            if connection.reached.proxy == reached.proxy && connection.reached.epoch < reached.epoch
             {
                 self.tracker.release(*lease);
             }
@@ -441,11 +415,8 @@ impl Pool {
 
     /// Marks the connections that have been open long enough to reset the waits for their proxies.
     fn mark_settled(&mut self, now: Time) {
-        for connection in self.leases.values_mut() {
-            if let LeaseState::Connected(connection) = connection
-                && !connection.settled
-                && connection.since + self.limits.settle <= now
-            {
+        for connection in self.connections.values_mut() {
+            if !connection.settled && connection.since + self.limits.settle <= now {
                 connection.settled = true;
                 if let Some(known) = self.members.get_mut(&connection.reached.proxy) {
                     known.backoff.reset();
@@ -459,7 +430,7 @@ impl Pool {
 
     fn poll_let_go(&mut self, now: Time) -> Option<Action> {
         let (lease, why) = self.find_let_go(now)?;
-        if let Some(LeaseState::Connected(connection)) = self.leases.get_mut(&lease) {
+        if let Some(connection) = self.connections.get_mut(&lease) {
             connection.let_go = true;
         }
         // Only connections in use claim a proxy. If this proxy is wanted again while the last streams end,

@@ -6,7 +6,7 @@ use std::str::FromStr;
 use serde::{Serialize, Serializer, ser};
 
 use crate::name::{Cluster, NodeName, TokenName};
-use crate::text::quote;
+use crate::text::{deserialize_as_text, quote};
 
 /// The longest name of an ingress in a principal, in bytes.
 pub const INGRESS_BYTES_MAX: usize = 64;
@@ -46,13 +46,16 @@ impl Principal {
     /// # Errors
     /// Returns an error if `listen` is not 1 to 64 printable ASCII characters without spaces.
     pub fn ingress(listen: impl Into<String>) -> Result<Self, InvalidPrincipal> {
-        let listen = listen.into();
-        match check_ingress(&listen) {
-            Ok(()) => Ok(Self::Ingress(listen)),
-            Err(rule) => Err(InvalidPrincipal {
-                value: quote(&format!("ingress:{listen}")),
-                rule,
-            }),
+        format!("ingress:{}", listen.into()).parse()
+    }
+
+    /// The text after the colon.
+    pub(crate) fn name(&self) -> &str {
+        match self {
+            Self::User(name) | Self::Agent(name) => name.as_str(),
+            Self::Cluster(cluster) => cluster.as_str(),
+            Self::Token(name) => name.as_str(),
+            Self::Ingress(listen) => listen,
         }
     }
 
@@ -71,13 +74,7 @@ impl Principal {
 
 impl fmt::Display for Principal {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let name = match self {
-            Self::User(name) | Self::Agent(name) => name.as_str(),
-            Self::Cluster(cluster) => cluster.as_str(),
-            Self::Token(name) => name.as_str(),
-            Self::Ingress(listen) => listen,
-        };
-        write!(formatter, "{}:{name}", self.kind())
+        write!(formatter, "{}:{}", self.kind(), self.name())
     }
 }
 
@@ -110,11 +107,7 @@ impl Serialize for Principal {
     }
 }
 
-impl<'de> serde::Deserialize<'de> for Principal {
-    fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        crate::text::deserialize(deserializer, "a principal")
-    }
-}
+deserialize_as_text!(Principal, "a principal");
 
 const FORMS: &str =
     "write user:<name>, agent:<name>, cluster:<cluster>, token:<name> or ingress:<listen>";

@@ -1,14 +1,14 @@
 //! Targets: the destinations that an agent can be asked to dial.
 
 use std::fmt;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::str::FromStr;
 use std::sync::Arc;
 
 use serde::{Serialize, Serializer, ser};
 
 use crate::name::{DNS_NAME_BYTES_MAX, LABEL_BYTES_MAX, ServiceName};
-use crate::text::{quote, serde_as_text, serialize};
+use crate::text::{deserialize_as_text, quote, serialize, string_newtype};
 
 /// The longest path of a Unix socket, in bytes: the size of Linux's `sun_path` without the final NUL.
 pub const UNIX_PATH_BYTES_MAX: usize = 107;
@@ -51,10 +51,7 @@ impl Target {
     /// # Errors
     /// Returns an error if the port is 0, or if the address has a zone, which is valid only on one host.
     pub fn address(address: SocketAddr) -> Result<Self, InvalidTarget> {
-        address_target(address).map_err(|rule| InvalidTarget {
-            value: quote(&address.to_string()),
-            rule,
-        })
+        address_target(address).map_err(|rule| invalid(&address.to_string(), rule))
     }
 
     /// Creates a target from a DNS name and a port.
@@ -63,10 +60,7 @@ impl Target {
     /// Returns an error if the port is 0.
     pub fn host(host: HostName, port: u16) -> Result<Self, InvalidTarget> {
         if port == 0 {
-            return Err(InvalidTarget {
-                value: quote(&format!("{host}:0")),
-                rule: PORT_RULE.to_owned(),
-            });
+            return Err(invalid(&format!("{host}:0"), PORT_RULE.to_owned()));
         }
         Ok(Self::Host { host, port })
     }
@@ -76,10 +70,7 @@ impl Target {
     /// # Errors
     /// Returns the same errors as `FromStr`, and one if `port` is needed and 0.
     pub fn default_port(text: &str, port: u16) -> Result<Self, InvalidTarget> {
-        parse(text, Some(port)).map_err(|rule| InvalidTarget {
-            value: quote(text),
-            rule,
-        })
+        parse(text, Some(port)).map_err(|rule| invalid(text, rule))
     }
 
     /// The TCP port, if the target has one.
@@ -97,10 +88,7 @@ impl FromStr for Target {
     type Err = InvalidTarget;
 
     fn from_str(text: &str) -> Result<Self, InvalidTarget> {
-        parse(text, None).map_err(|rule| InvalidTarget {
-            value: quote(text),
-            rule,
-        })
+        parse(text, None).map_err(|rule| invalid(text, rule))
     }
 }
 
@@ -127,11 +115,7 @@ impl Serialize for Target {
     }
 }
 
-impl<'de> serde::Deserialize<'de> for Target {
-    fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        crate::text::deserialize(deserializer, "a target")
-    }
-}
+deserialize_as_text!(Target, "a target");
 
 impl TryFrom<String> for Target {
     type Error = InvalidTarget;
@@ -150,22 +134,11 @@ impl TryFrom<String> for Target {
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct HostName(Arc<str>);
 
-impl HostName {
-    /// The name as text.
-    #[must_use]
-    pub fn as_str(&self) -> &str {
-        &self.0
-    }
-}
-
 impl FromStr for HostName {
     type Err = InvalidTarget;
 
     fn from_str(text: &str) -> Result<Self, InvalidTarget> {
-        parse_host_name(text).map_err(|rule| InvalidTarget {
-            value: quote(text),
-            rule,
-        })
+        parse_host_name(text).map_err(|rule| invalid(text, rule))
     }
 }
 
@@ -173,51 +146,16 @@ impl FromStr for HostName {
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct UnixPath(Arc<str>);
 
-impl UnixPath {
-    /// The path as text.
-    #[must_use]
-    pub fn as_str(&self) -> &str {
-        &self.0
-    }
-}
-
 impl FromStr for UnixPath {
     type Err = InvalidTarget;
 
     fn from_str(text: &str) -> Result<Self, InvalidTarget> {
-        parse_unix_path(text).map_err(|rule| InvalidTarget {
-            value: quote(text),
-            rule,
-        })
+        parse_unix_path(text).map_err(|rule| invalid(text, rule))
     }
 }
 
-macro_rules! text_type {
-    ($type:ident, $expecting:literal) => {
-        impl AsRef<str> for $type {
-            fn as_ref(&self) -> &str {
-                self.as_str()
-            }
-        }
-
-        impl fmt::Display for $type {
-            fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-                formatter.pad(self.as_str())
-            }
-        }
-
-        impl fmt::Debug for $type {
-            fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-                fmt::Debug::fmt(self.as_str(), formatter)
-            }
-        }
-
-        serde_as_text!($type, $expecting);
-    };
-}
-
-text_type!(HostName, "a host name");
-text_type!(UnixPath, "an absolute path");
+string_newtype!(HostName, "a host name");
+string_newtype!(UnixPath, "an absolute path");
 
 /// As host names, these would be written as `service:80`, which is a service.
 const RESERVED_HOSTS: [&str; 2] = ["unix", "service"];
@@ -225,7 +163,13 @@ const RESERVED_HOSTS: [&str; 2] = ["unix", "service"];
 const FORMS: &str = "write host:port, [v6]:port, unix:/path or service:name";
 const PORT_RULE: &str = "a port is a number from 1 to 65535";
 const UNIX_RULE: &str = "the path of a Unix socket is absolute, has at most 107 bytes, no '..' and no control characters";
+const ZONE_RULE: &str = "an address with a zone is valid only on one host; leave the zone out";
 const V6_RULE: &str = "write an IPv6 address in brackets, as [2001:db8::7]:80";
+
+fn invalid(text: &str, rule: String) -> InvalidTarget {
+    let value = quote(text);
+    InvalidTarget { value, rule }
+}
 
 fn parse(text: &str, default_port: Option<u16>) -> Result<Target, String> {
     if let Some(path) = text.strip_prefix("unix:") {
@@ -263,19 +207,12 @@ fn address_target(address: SocketAddr) -> Result<Target, String> {
     if let SocketAddr::V6(address) = address
         && address.scope_id() != 0
     {
-        return Err(
-            "an address with a zone is valid only on one host; leave the zone out".to_owned(),
-        );
+        return Err(ZONE_RULE.to_owned());
     }
     Ok(Target::Address(SocketAddr::new(
-        canonical(address.ip()),
+        address.ip().to_canonical(),
         address.port(),
     )))
-}
-
-/// Converts an IPv4-mapped IPv6 address (RFC 4291, section 2.5.5.2) to IPv4, so that each address has one form.
-pub(crate) fn canonical(address: IpAddr) -> IpAddr {
-    address.to_canonical()
 }
 
 /// The part of a target before its port.
@@ -308,7 +245,7 @@ pub(crate) fn split_host_port(text: &str) -> Result<(HostText<'_>, Option<&str>)
 pub(crate) fn parse_v6(text: &str) -> Result<Ipv6Addr, String> {
     text.parse().map_err(|_| {
         if text.contains('%') {
-            "an address with a zone is valid only on one host; leave the zone out".to_owned()
+            ZONE_RULE.to_owned()
         } else {
             format!("there is no IPv6 address between the brackets; {V6_RULE}")
         }

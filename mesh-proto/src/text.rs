@@ -84,6 +84,46 @@ macro_rules! deserialize_as_text {
 }
 pub(crate) use deserialize_as_text;
 
+/// Implements `as_str`, formatting and serde for a newtype of a string that `FromStr` validates.
+macro_rules! string_newtype {
+    ($type:ident, $expecting:literal) => {
+        impl $type {
+            /// The value as text.
+            #[must_use]
+            pub fn as_str(&self) -> &str {
+                &self.0
+            }
+        }
+
+        impl AsRef<str> for $type {
+            fn as_ref(&self) -> &str {
+                self.as_str()
+            }
+        }
+
+        impl std::fmt::Display for $type {
+            fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+                formatter.pad(self.as_str())
+            }
+        }
+
+        impl std::fmt::Debug for $type {
+            fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+                std::fmt::Debug::fmt(self.as_str(), formatter)
+            }
+        }
+
+        impl serde::Serialize for $type {
+            fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+                serializer.serialize_str(self.as_str())
+            }
+        }
+
+        $crate::text::deserialize_as_text!($type, $expecting);
+    };
+}
+pub(crate) use string_newtype;
+
 struct TextVisitor<T> {
     expecting: &'static str,
     parsed: PhantomData<T>,

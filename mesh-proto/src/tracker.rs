@@ -111,22 +111,13 @@ impl Tracker {
 
     /// Adds or renews proxies. If a name occurs several times, the last entry applies.
     pub fn track(&mut self, now: Time, sightings: impl IntoIterator<Item = Sighting>) {
-        for Sighting {
-            name,
-            group,
-            generation,
-            ttl,
-        } in sightings
-        {
-            let expiry = now + ttl.unwrap_or(self.ttl);
-            self.tracked.insert(
-                name,
-                Entry {
-                    group,
-                    generation,
-                    expiry,
-                },
-            );
+        for sighting in sightings {
+            let entry = Entry {
+                group: sighting.group,
+                generation: sighting.generation,
+                expiry: now + sighting.ttl.unwrap_or(self.ttl),
+            };
+            self.tracked.insert(sighting.name, entry);
         }
     }
 

@@ -24,7 +24,6 @@ mod address;
 mod invalid;
 
 pub use address::{DEFAULT_PORT, DialAddress, InvalidAddress, split_addresses};
-use invalid::Faults;
 pub use invalid::{Fault, Field, InvalidTunnel};
 
 /// The maximum number of addresses per tunnel.
@@ -86,29 +85,28 @@ impl Draft {
     /// # Errors
     /// Returns all faults at once, including those of each address and label.
     pub fn check(&self) -> Result<Tunnel, InvalidTunnel> {
-        let mut faults = Faults::default();
-        let checked = self.check_fields(&mut faults);
-        check_times(self.created_ms, self.expires_ms, &mut faults);
-        match (checked, faults.is_empty()) {
-            (Some(tunnel), true) => Ok(tunnel),
-            _ => Err(faults.into()),
-        }
+        let mut invalid = InvalidTunnel::empty();
+        let checked = self.check_fields(&mut invalid);
+        check_times(self.created_ms, self.expires_ms, &mut invalid);
+        checked
+            .filter(|_| invalid.faults().is_empty())
+            .ok_or(invalid)
     }
 
     /// Checks all fields except the times. These cannot be checked again for a stored tunnel: after renewals it
     /// may expire years after its creation, and the clocks of proxies differ.
-    fn check_fields(&self, faults: &mut Faults) -> Option<Tunnel> {
+    fn check_fields(&self, invalid: &mut InvalidTunnel) -> Option<Tunnel> {
         let cluster = self
             .cluster
             .parse::<Cluster>()
             .map_err(|error| {
                 let what = format!("\"{}\" is no cluster: {}", error.value, error.rule);
-                faults.push(Field::Cluster, what);
+                invalid.push(Field::Cluster, what);
             })
             .ok();
-        let addresses = check_addresses(&self.addresses, faults);
-        let connections = check_connections(self.connections, faults);
-        check_labels(&self.labels, faults);
+        let addresses = check_addresses(&self.addresses, invalid);
+        let connections = check_connections(self.connections, invalid);
+        check_labels(&self.labels, invalid);
         Some(Tunnel {
             cluster: cluster?,
             addresses,
@@ -224,28 +222,20 @@ impl Tunnel {
     /// cluster than `key`.
     pub fn decode(key: &str, bytes: &[u8], revision: u64) -> Result<Self, InvalidTunnel> {
         let expected = key.strip_prefix(KEY_PREFIX).unwrap_or(key);
-        let stored = read(bytes).map_err(|what| {
-            let mut faults = Faults::default();
-            faults.push(Field::Stored, what);
-            InvalidTunnel::from(faults)
-        })?;
-        let mut faults = Faults::default();
-        let tunnel = match (stored.check_fields(&mut faults), faults.is_empty()) {
-            (Some(tunnel), true) => tunnel,
-            _ => return Err(faults.into()),
-        };
+        let stored = read(bytes).map_err(|what| InvalidTunnel::single(Field::Stored, what))?;
+        let mut invalid = InvalidTunnel::empty();
+        let checked = stored.check_fields(&mut invalid);
+        let tunnel = checked
+            .filter(|_| invalid.faults().is_empty())
+            .ok_or(invalid)?;
         if tunnel.cluster.as_str() != expected {
-            let mut faults = Faults::default();
-            faults.push(
-                Field::Cluster,
-                format!(
-                    "it is \"{}\", but the key is \"{}\"; store it under {}",
-                    tunnel.cluster,
-                    quote(key),
-                    Self::key(&tunnel.cluster)
-                ),
+            let what = format!(
+                "it is \"{}\", but the key is \"{}\"; store it under {}",
+                tunnel.cluster,
+                quote(key),
+                Self::key(&tunnel.cluster)
             );
-            return Err(faults.into());
+            return Err(InvalidTunnel::single(Field::Cluster, what));
         }
         Ok(tunnel.at_revision(revision))
     }
@@ -303,15 +293,15 @@ fn read(bytes: &[u8]) -> Result<Draft, String> {
     })
 }
 
-fn check_addresses(texts: &[String], faults: &mut Faults) -> Vec<DialAddress> {
+fn check_addresses(texts: &[String], invalid: &mut InvalidTunnel) -> Vec<DialAddress> {
     if texts.is_empty() {
-        faults.push(
+        invalid.push(
             Field::Addresses,
             "there is none; name at least one, as in 10.0.0.4:7443".to_owned(),
         );
     }
     if texts.len() > ADDRESSES_MAX {
-        faults.push(
+        invalid.push(
             Field::Addresses,
             format!(
                 "there are {}, over the limit of {ADDRESSES_MAX}; name a load balancer or a DNS name with several records instead",
@@ -325,7 +315,7 @@ fn check_addresses(texts: &[String], faults: &mut Faults) -> Vec<DialAddress> {
         match text.parse::<DialAddress>() {
             // A duplicate is a mistake, and probably another address is missing.
             Ok(address) => match first_at.get(&address) {
-                Some(first) => faults.push(
+                Some(first) => invalid.push(
                     Field::Address(index),
                     format!(
                         "\"{}\" is the same as address {} ({address}); write each once",
@@ -338,7 +328,7 @@ fn check_addresses(texts: &[String], faults: &mut Faults) -> Vec<DialAddress> {
                     addresses.push(address);
                 }
             },
-            Err(error) => faults.push(
+            Err(error) => invalid.push(
                 Field::Address(index),
                 format!("\"{}\" cannot be dialled: {}", error.value, error.rule),
             ),
@@ -347,22 +337,22 @@ fn check_addresses(texts: &[String], faults: &mut Faults) -> Vec<DialAddress> {
     addresses
 }
 
-fn check_connections(connections: u64, faults: &mut Faults) -> u32 {
+fn check_connections(connections: u64, invalid: &mut InvalidTunnel) -> u32 {
     match u32::try_from(connections) {
         Ok(count) if connections <= CONNECTIONS_MAX => count,
         _ => {
             let what = format!(
                 "{connections} is over the limit of {CONNECTIONS_MAX}; 0 is each proxy to every proxy"
             );
-            faults.push(Field::Connections, what);
+            invalid.push(Field::Connections, what);
             0
         }
     }
 }
 
-fn check_labels(labels: &BTreeMap<String, String>, faults: &mut Faults) {
+fn check_labels(labels: &BTreeMap<String, String>, invalid: &mut InvalidTunnel) {
     if labels.len() > LABELS_MAX {
-        faults.push(
+        invalid.push(
             Field::Labels,
             format!(
                 "there are {}, over the limit of {LABELS_MAX}; leave some out",
@@ -376,7 +366,7 @@ fn check_labels(labels: &BTreeMap<String, String>, faults: &mut Faults) {
                 .bytes()
                 .all(|b| matches!(b, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'_' | b'.' | b'/'));
         if !good_key {
-            faults.push(
+            invalid.push(
                 Field::Labels,
                 format!(
                     "\"{}\" is no key; use 1 to {LABEL_KEY_BYTES_MAX} of a-z, 0-9, '-', '_', '.' and '/'",
@@ -385,7 +375,7 @@ fn check_labels(labels: &BTreeMap<String, String>, faults: &mut Faults) {
             );
         }
         if value.len() > LABEL_VALUE_BYTES_MAX || value.chars().any(char::is_control) {
-            faults.push(
+            invalid.push(
                 Field::Labels,
                 format!(
                     "the value of \"{}\" has {} bytes; use at most {LABEL_VALUE_BYTES_MAX}, and no control characters",
@@ -397,13 +387,13 @@ fn check_labels(labels: &BTreeMap<String, String>, faults: &mut Faults) {
     }
 }
 
-fn check_times(created_ms: u64, expires_ms: Option<u64>, faults: &mut Faults) {
+fn check_times(created_ms: u64, expires_ms: Option<u64>, invalid: &mut InvalidTunnel) {
     let Some(expires_ms) = expires_ms else {
         return;
     };
     let ttl = Duration::from_millis(expires_ms.saturating_sub(created_ms));
     if !(TTL_MIN..=TTL_MAX).contains(&ttl) {
-        faults.push(
+        invalid.push(
             Field::Expiry,
             format!(
                 "it would end {} ms after it was created; choose from {} seconds to {} days, or no end",

@@ -59,7 +59,7 @@ impl WhoPattern {
     pub fn exactly(principal: &Principal) -> Self {
         Self {
             kind: principal.kind(),
-            name: Glob(name_of(principal).to_owned()),
+            name: Glob(principal.name().to_owned()),
         }
     }
 
@@ -72,7 +72,7 @@ impl WhoPattern {
     /// Whether the pattern matches the principal.
     #[must_use]
     pub fn matches(&self, principal: &Principal) -> bool {
-        self.kind == principal.kind() && self.name.matches(name_of(principal))
+        self.kind == principal.kind() && self.name.matches(principal.name())
     }
 }
 
@@ -265,15 +265,6 @@ fn check_filled<T, E>(text: &str, parse: impl Fn(&str) -> Result<T, E>) -> Resul
     parse(&text.replace('*', ""))
         .or_else(|_| parse(&text.replace('*', "x.x")))
         .or(first)
-}
-
-fn name_of(principal: &Principal) -> &str {
-    match principal {
-        Principal::User(name) | Principal::Agent(name) => name.as_str(),
-        Principal::Cluster(cluster) => cluster.as_str(),
-        Principal::Token(name) => name.as_str(),
-        Principal::Ingress(listen) => listen,
-    }
 }
 
 fn invalid(text: &str, rule: String) -> InvalidPattern {

@@ -7,7 +7,7 @@ use crate::time::Time;
 
 use super::backoff::{Draw, Growth};
 use super::member::KnownProxy;
-use super::{Action, Connected, LeaseState, Pool, Whom, rendezvous};
+use super::{Action, Connected, Pool, Whom, rendezvous};
 
 impl Pool {
     /// The next dial, if one more connection is wanted and a proxy or address may be dialled.
@@ -24,28 +24,16 @@ impl Pool {
                 None
             }
         };
-        self.leases.insert(lease, LeaseState::Dialling(directed));
+        self.dials.insert(lease, directed);
         Some(Action::Dial { lease, whom })
     }
 
     /// Chooses the destination of the next dial.
     fn choose_destination(&self, now: Time) -> Option<Whom> {
-        let in_progress: Vec<&Option<NodeName>> = self
-            .leases
-            .values()
-            .filter_map(|state| match state {
-                LeaseState::Dialling(directed) => Some(directed),
-                LeaseState::Connected(_) => None,
-            })
-            .collect();
-        if in_progress.len() >= self.limits.parallel_dials_max {
+        if self.dials.len() >= self.limits.parallel_dials_max {
             return None;
         }
-        let is_dialled = |name: &NodeName| {
-            in_progress
-                .iter()
-                .any(|directed| directed.as_ref() == Some(name))
-        };
+        let is_dialled = |name| self.dials.values().flatten().any(|proxy| proxy == name);
         let candidates: Vec<(&NodeName, &KnownProxy)> = self
             .tracker
             .desired()
@@ -59,7 +47,7 @@ impl Pool {
                 .filter(|(name, known)| {
                     known.is_unreachable == is_unreachable
                         && known.backoff.until() <= now
-                        && !is_dialled(name)
+                        && !is_dialled(*name)
                 })
                 .max_by_key(|(name, _)| (rendezvous::score(&self.agent, name), *name))
                 .map(|(name, known)| Whom::Directed {
@@ -69,7 +57,7 @@ impl Pool {
         };
         let configured = || {
             // One at a time: two dials through one load balancer may reach the same proxy.
-            let is_in_progress = in_progress.iter().any(|directed| directed.is_none());
+            let is_in_progress = self.dials.values().any(Option::is_none);
             let waits = self
                 .configured_failures
                 .until()

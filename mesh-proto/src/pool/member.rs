@@ -10,7 +10,7 @@ use crate::tracker::{DEFAULT_TTL, LeaseId, Sighting};
 
 use super::backoff::Backoff;
 use super::ignored::is_address;
-use super::{Ignored, IgnoredCounts, LeaseState, Pool, Reached, rendezvous};
+use super::{Ignored, IgnoredCounts, Pool, Reached, rendezvous};
 
 /// An entry of a proxy's list of members.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -61,6 +61,20 @@ pub(super) struct KnownProxy {
 }
 
 impl KnownProxy {
+    fn new(group: Group, generation: Generation, epoch: u64, expiry: Time) -> Self {
+        Self {
+            group,
+            generation,
+            epoch,
+            addresses: Vec::new(),
+            expiry,
+            state: MemberState::Alive,
+            backoff: Backoff::default(),
+            forgiven_until: Time::ZERO,
+            is_unreachable: false,
+        }
+    }
+
     pub(super) fn is_alive(&self) -> bool {
         self.state == MemberState::Alive
     }
@@ -122,11 +136,8 @@ impl Pool {
             ignored.add(Ignored::Stale, 1);
             return false;
         }
-        match member.state {
-            MemberState::Alive => {}
-            MemberState::Draining | MemberState::Gone => {
-                return self.member_leaves(now, &member);
-            }
+        if member.state != MemberState::Alive {
+            return self.member_leaves(now, &member);
         }
         let is_downgrade = known.is_some_and(|known| {
             known.epoch == member.epoch && known.generation > member.generation
@@ -192,17 +203,7 @@ impl Pool {
         let mut is_new = false;
         let known = self.members.entry(member.name.clone()).or_insert_with(|| {
             is_new = true;
-            KnownProxy {
-                group: member.group.clone(),
-                generation: member.generation,
-                epoch: member.epoch,
-                addresses: Vec::new(),
-                expiry: now,
-                state: MemberState::Alive,
-                backoff: Backoff::default(),
-                forgiven_until: Time::ZERO,
-                is_unreachable: false,
-            }
+            KnownProxy::new(member.group.clone(), member.generation, member.epoch, now)
         });
         let is_back = !known.is_alive();
         let is_restarted = known.epoch != member.epoch;
@@ -239,17 +240,8 @@ impl Pool {
     pub(super) fn record_reached(&mut self, now: Time, reached: &Reached) -> bool {
         let ttl = DEFAULT_TTL.min(self.limits.ttl_max);
         let Some(known) = self.members.get_mut(&reached.proxy) else {
-            let known = KnownProxy {
-                group: reached.group.clone(),
-                generation: reached.generation,
-                epoch: reached.epoch,
-                addresses: Vec::new(),
-                expiry: now + ttl,
-                state: MemberState::Alive,
-                backoff: Backoff::default(),
-                forgiven_until: Time::ZERO,
-                is_unreachable: false,
-            };
+            let group = reached.group.clone();
+            let known = KnownProxy::new(group, reached.generation, reached.epoch, now + ttl);
             self.members.insert(reached.proxy.clone(), known);
             self.track(now, &reached.proxy, ttl);
             self.view_changed = now;
@@ -308,27 +300,19 @@ impl Pool {
 
     /// Removes expired entries.
     pub(super) fn expire(&mut self, now: Time) {
-        let Self {
-            members,
-            tracker,
-            view_changed,
-            ..
-        } = self;
-        members.retain(|name, known| {
+        self.members.retain(|name, known| {
             let is_valid = known.expiry >= now;
             if !is_valid && known.is_alive() {
-                tracker.retire(name.as_str());
-                *view_changed = now;
+                self.tracker.retire(name.as_str());
+                self.view_changed = now;
             }
             is_valid
         });
     }
 
     fn set_draining(&mut self, proxy: &NodeName, draining: bool) {
-        for connection in self.leases.values_mut() {
-            if let LeaseState::Connected(connection) = connection
-                && connection.reached.proxy == *proxy
-            {
+        for connection in self.connections.values_mut() {
+            if connection.reached.proxy == *proxy {
                 connection.draining = draining;
             }
         }

@@ -244,29 +244,17 @@ impl OwnRoutes {
         let mut rows = Vec::new();
         let mut bytes = 0;
         let last = loop {
-            let take_changed = match (unchanged.peek(), changed.peek()) {
-                (Some(now), Some(past)) => past < now,
-                (None, Some(_)) => true,
-                (Some(_), None) => false,
-                (None, None) => break true,
+            // Merge both in ascending order.
+            let earlier = changed.next_if(|past| unchanged.peek().is_none_or(|now| past < now));
+            let Some(row) = earlier.or_else(|| unchanged.next()) else {
+                break true;
             };
-            let row = if take_changed {
-                changed.peek()
-            } else {
-                unchanged.peek()
-            };
-            let Some(row) = row.copied() else { break true };
             bytes += row_bytes(row);
             let is_full = !rows.is_empty() && bytes > self.frame_rows_bytes_max;
             if is_full || rows.len() == ROUTES_ROWS_MAX {
                 break false;
             }
             rows.push(row.clone());
-            if take_changed {
-                changed.next();
-            } else {
-                unchanged.next();
-            }
         };
         Some(RoutesFrame::Rows(RoutesRows {
             rows,

@@ -66,17 +66,14 @@ impl PeerRoutes {
         owner: &NodeName,
         frame: RoutesFrame,
     ) -> Result<Option<RoutesApplied>, RoutesError> {
-        let position = match frame {
-            RoutesFrame::Snapshot(snapshot) => {
-                self.begin_snapshot(owner, &snapshot)?;
-                return Ok(None);
-            }
+        match frame {
+            RoutesFrame::Snapshot(snapshot) => self.begin_snapshot(owner, &snapshot)?,
             RoutesFrame::Rows(rows) => self.apply_rows(owner, rows)?,
-            RoutesFrame::Delta(delta) => Some(self.apply_delta(owner, delta)?),
-        };
-        Ok(position.map(|position| RoutesApplied {
-            epoch: position.epoch,
-            sequence: position.sequence,
+            RoutesFrame::Delta(delta) => self.apply_delta(owner, delta)?,
+        }
+        Ok(self.have(owner).map(|head| RoutesApplied {
+            epoch: head.epoch,
+            sequence: head.sequence,
             ext: Ext::new(),
         }))
     }
@@ -133,11 +130,7 @@ impl PeerRoutes {
         Ok(id)
     }
 
-    fn apply_rows(
-        &mut self,
-        owner: &NodeName,
-        chunk: RoutesRows,
-    ) -> Result<Option<RoutesPosition>, RoutesError> {
+    fn apply_rows(&mut self, owner: &NodeName, chunk: RoutesRows) -> Result<(), RoutesError> {
         let copy = self.copies.get_mut(owner).ok_or(RoutesError::NoSnapshot)?;
         let State::Reading {
             sequence,
@@ -179,8 +172,7 @@ impl PeerRoutes {
         }
         if chunk.last {
             copy.state = State::Complete { sequence };
-            let epoch = copy.epoch;
-            return Ok(Some(RoutesPosition { epoch, sequence }));
+            return Ok(());
         }
         copy.state = State::Reading {
             sequence,
@@ -188,14 +180,10 @@ impl PeerRoutes {
             received,
             after: end.or(after),
         };
-        Ok(None)
+        Ok(())
     }
 
-    fn apply_delta(
-        &mut self,
-        owner: &NodeName,
-        delta: RoutesDelta,
-    ) -> Result<RoutesPosition, RoutesError> {
+    fn apply_delta(&mut self, owner: &NodeName, delta: RoutesDelta) -> Result<(), RoutesError> {
         let from = RoutesPosition {
             epoch: delta.epoch,
             sequence: delta.from,
@@ -217,22 +205,15 @@ impl PeerRoutes {
         }
         check_order(None, &delta.added)?;
         check_order(None, &delta.removed)?;
-        if let Some(held) = delta
-            .added
-            .iter()
-            .find(|row| self.table.contains(copy.id, row))
-        {
+        let exists = |row: &&Row| self.table.contains(copy.id, row);
+        if let Some(row) = delta.added.iter().find(exists) {
             copy.state = State::Incomplete;
-            let agent = held.agent.clone();
+            let agent = row.agent.clone();
             return Err(RoutesError::RowHeld { agent });
         }
-        if let Some(unknown) = delta
-            .removed
-            .iter()
-            .find(|row| !self.table.contains(copy.id, row))
-        {
+        if let Some(row) = delta.removed.iter().find(|row| !exists(row)) {
             copy.state = State::Incomplete;
-            let agent = unknown.agent.clone();
+            let agent = row.agent.clone();
             return Err(RoutesError::RowUnknown { agent });
         }
         // All rows of `removed` exist, so this cannot be negative.
@@ -257,10 +238,7 @@ impl PeerRoutes {
         }
         copy.rows = rows;
         copy.state = State::Complete { sequence: delta.to };
-        Ok(RoutesPosition {
-            epoch: delta.epoch,
-            sequence: delta.to,
-        })
+        Ok(())
     }
 
     /// The proxies that hold the agent, without duplicates.

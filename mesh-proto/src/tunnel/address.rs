@@ -4,9 +4,7 @@ use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::str::FromStr;
 
-use crate::target::{
-    HostName, HostText, canonical, parse_host_name, parse_port, parse_v6, split_host_port,
-};
+use crate::target::{HostName, HostText, parse_host_name, parse_port, parse_v6, split_host_port};
 use crate::text::{quote, serde_as_text};
 
 /// The port of an address that has none: the default port on which a proxy listens.
@@ -19,12 +17,15 @@ const FORMS: &str = "write host:port, v4:port or [v6]:port, as in lb.example.com
 ///
 /// `FromStr` adds [`DEFAULT_PORT`] if the text has no port. `Display` always writes the port.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct DialAddress(Repr);
+pub struct DialAddress {
+    host: Host,
+    port: u16,
+}
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-enum Repr {
-    Ip(SocketAddr),
-    Host(HostName, u16),
+enum Host {
+    Ip(IpAddr),
+    Name(HostName),
 }
 
 /// An address that cannot be dialled.
@@ -41,28 +42,25 @@ impl DialAddress {
     /// The IP address and port; `None` for a host name.
     #[must_use]
     pub fn ip(&self) -> Option<SocketAddr> {
-        match &self.0 {
-            Repr::Ip(address) => Some(*address),
-            Repr::Host(..) => None,
+        match &self.host {
+            Host::Ip(ip) => Some(SocketAddr::new(*ip, self.port)),
+            Host::Name(_) => None,
         }
     }
 
     /// The host name to resolve; `None` for an IP address.
     #[must_use]
     pub fn host(&self) -> Option<&HostName> {
-        match &self.0 {
-            Repr::Ip(_) => None,
-            Repr::Host(host, _) => Some(host),
+        match &self.host {
+            Host::Ip(_) => None,
+            Host::Name(host) => Some(host),
         }
     }
 
     /// The port.
     #[must_use]
     pub fn port(&self) -> u16 {
-        match &self.0 {
-            Repr::Ip(address) => address.port(),
-            Repr::Host(_, port) => *port,
-        }
+        self.port
     }
 }
 
@@ -70,7 +68,7 @@ impl FromStr for DialAddress {
     type Err = InvalidAddress;
 
     fn from_str(text: &str) -> Result<Self, InvalidAddress> {
-        parse(text).map(Self).map_err(|rule| InvalidAddress {
+        parse(text).map_err(|rule| InvalidAddress {
             value: quote(text),
             rule,
         })
@@ -79,9 +77,9 @@ impl FromStr for DialAddress {
 
 impl fmt::Display for DialAddress {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match &self.0 {
-            Repr::Ip(address) => address.fmt(formatter),
-            Repr::Host(host, port) => write!(formatter, "{host}:{port}"),
+        match &self.host {
+            Host::Ip(ip) => SocketAddr::new(*ip, self.port).fmt(formatter),
+            Host::Name(name) => write!(formatter, "{name}:{}", self.port),
         }
     }
 }
@@ -95,7 +93,7 @@ pub fn split_addresses(text: &str) -> Vec<String> {
     text.split(',').map(|part| part.trim().to_owned()).collect()
 }
 
-fn parse(text: &str) -> Result<Repr, String> {
+fn parse(text: &str) -> Result<DialAddress, String> {
     if text.is_empty() {
         return Err(format!("it is empty; {FORMS}"));
     }
@@ -108,38 +106,28 @@ fn parse(text: &str) -> Result<Repr, String> {
     let port = port.map_or(Ok(DEFAULT_PORT), parse_port);
     // Report the errors of both the host and the port.
     let host = match host {
-        HostText::V6(inner) => parse_v6(inner).map(IpAddr::V6).map(Host::Ip),
+        HostText::V6(inner) => parse_v6(inner).and_then(|ip| unicast_host(ip.to_canonical())),
         HostText::Other("" | ".") => Err(format!("the host is missing; {FORMS}")),
         HostText::Other(host) => match host.parse::<Ipv4Addr>() {
-            Ok(address) => Ok(Host::Ip(IpAddr::V4(address))),
+            Ok(address) => unicast_host(address.into()),
             Err(_) => parse_host_name(host).map(Host::Name),
         },
     };
-    let host = host.and_then(|host| match host {
-        Host::Ip(address) => check_unicast(canonical(address)).map(Host::Ip),
-        name @ Host::Name(_) => Ok(name),
-    });
     match (host, port) {
-        (Ok(Host::Ip(address)), Ok(port)) => Ok(Repr::Ip(SocketAddr::from((address, port)))),
-        (Ok(Host::Name(name)), Ok(port)) => Ok(Repr::Host(name, port)),
+        (Ok(host), Ok(port)) => Ok(DialAddress { host, port }),
         (Err(host), Err(port)) => Err(format!("{host}; {port}")),
         (Err(rule), Ok(_)) | (Ok(_), Err(rule)) => Err(rule),
     }
 }
 
-enum Host {
-    Ip(IpAddr),
-    Name(HostName),
-}
-
 /// Rejects addresses that do not belong to a single host.
-fn check_unicast(address: IpAddr) -> Result<IpAddr, String> {
+fn unicast_host(address: IpAddr) -> Result<Host, String> {
     let fault = if address.is_unspecified() {
         "it means all addresses of a host: a server listens on it, and no client can dial it"
     } else if address.is_multicast() || address == IpAddr::V4(Ipv4Addr::BROADCAST) {
         "it is a multicast or broadcast address"
     } else {
-        return Ok(address);
+        return Ok(Host::Ip(address));
     };
     Err(format!("{fault}; write the address of one"))
 }

@@ -46,6 +46,28 @@ impl InvalidTunnel {
     pub fn faults(&self) -> &[Fault] {
         &self.faults
     }
+
+    /// Starts a check. Return it as an error only after a fault was added.
+    pub(super) fn empty() -> Self {
+        Self {
+            faults: Vec::new(),
+            unlisted: 0,
+        }
+    }
+
+    pub(super) fn single(field: Field, what: String) -> Self {
+        let mut error = Self::empty();
+        error.push(field, what);
+        error
+    }
+
+    pub(super) fn push(&mut self, field: Field, what: String) {
+        if self.faults.len() < FAULTS_MAX {
+            self.faults.push(Fault { field, what });
+        } else {
+            self.unlisted += 1;
+        }
+    }
 }
 
 impl fmt::Display for InvalidTunnel {
@@ -76,35 +98,6 @@ impl fmt::Display for Field {
             Self::Connections => formatter.write_str("connection count"),
             Self::Labels => formatter.write_str("labels"),
             Self::Expiry => formatter.write_str("expiry"),
-        }
-    }
-}
-
-#[derive(Default)]
-pub(super) struct Faults {
-    list: Vec<Fault>,
-    unlisted: usize,
-}
-
-impl Faults {
-    pub(super) fn is_empty(&self) -> bool {
-        self.list.is_empty()
-    }
-
-    pub(super) fn push(&mut self, field: Field, what: String) {
-        if self.list.len() < FAULTS_MAX {
-            self.list.push(Fault { field, what });
-        } else {
-            self.unlisted += 1;
-        }
-    }
-}
-
-impl From<Faults> for InvalidTunnel {
-    fn from(faults: Faults) -> Self {
-        Self {
-            faults: faults.list,
-            unlisted: faults.unlisted,
         }
     }
 }
