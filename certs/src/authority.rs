@@ -161,16 +161,8 @@ impl Authority {
     pub fn save(&self, dir: &Path) -> Result<[PathBuf; 2], FileError> {
         let (cert, key) = (dir.join(AUTHORITY_CERT_FILE), dir.join(AUTHORITY_KEY_FILE));
         files::write_new(&[
-            NewFile {
-                path: key.clone(),
-                content: self.key_pem.as_bytes(),
-                access: Access::Private,
-            },
-            NewFile {
-                path: cert.clone(),
-                content: self.ca_pem.as_bytes(),
-                access: Access::Public,
-            },
+            NewFile::new(&key, &self.key_pem, Access::Private),
+            NewFile::new(&cert, &self.ca_pem, Access::Public),
         ])?;
         Ok([cert, key])
     }
@@ -337,16 +329,8 @@ impl Issued {
         let cert = dir.join(format!("{}.pem", self.identity.name));
         let key = dir.join(format!("{}.key", self.identity.name));
         files::write_new(&[
-            NewFile {
-                path: key.clone(),
-                content: self.key_pem.as_bytes(),
-                access: Access::Private,
-            },
-            NewFile {
-                path: cert.clone(),
-                content: self.cert_pem.as_bytes(),
-                access: Access::Public,
-            },
+            NewFile::new(&key, &self.key_pem, Access::Private),
+            NewFile::new(&cert, &self.cert_pem, Access::Public),
         ])?;
         Ok([cert, key])
     }
@@ -383,11 +367,7 @@ impl Signed {
     /// Returns an error if the file exists or cannot be written.
     pub fn save(&self, dir: &Path) -> Result<PathBuf, FileError> {
         let cert = dir.join(format!("{}.pem", self.identity.name));
-        files::write_new(&[NewFile {
-            path: cert.clone(),
-            content: self.cert_pem.as_bytes(),
-            access: Access::Public,
-        }])?;
+        files::write_new(&[NewFile::new(&cert, &self.cert_pem, Access::Public)])?;
         Ok(cert)
     }
 }

@@ -33,16 +33,14 @@ impl Csr {
         ips: &[IpAddr],
         key: KeyKind,
     ) -> Result<Self, CsrError> {
-        let key = key
-            .generate()
-            .map_err(|e| CsrError::Generate { why: e.to_string() })?;
+        let key = key.generate().map_err(LeafError::Rcgen)?;
         let mut params = CertificateParams::default();
         params.distinguished_name = leaf::common_name(identity.name.as_str());
         params.subject_alt_names = leaf::alt_names(&identity, dns, ips)?;
         let csr_pem = params
             .serialize_request(&key)
             .and_then(|csr| csr.pem())
-            .map_err(|e| CsrError::Generate { why: e.to_string() })?;
+            .map_err(LeafError::Rcgen)?;
         Ok(Self {
             identity,
             csr_pem,
@@ -76,16 +74,8 @@ impl Csr {
         let key = dir.join(format!("{}.key", self.identity.name));
         let csr = dir.join(format!("{}.csr", self.identity.name));
         files::write_new(&[
-            NewFile {
-                path: key.clone(),
-                content: self.key_pem.as_bytes(),
-                access: Access::Private,
-            },
-            NewFile {
-                path: csr.clone(),
-                content: self.csr_pem.as_bytes(),
-                access: Access::Public,
-            },
+            NewFile::new(&key, &self.key_pem, Access::Private),
+            NewFile::new(&csr, &self.csr_pem, Access::Public),
         ])?;
         Ok([key, csr])
     }

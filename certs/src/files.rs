@@ -71,6 +71,16 @@ pub struct NewFile<'a> {
     pub access: Access,
 }
 
+impl<'a> NewFile<'a> {
+    pub(crate) fn new(path: &Path, text: &'a str, access: Access) -> Self {
+        Self {
+            path: path.to_owned(),
+            content: text.as_bytes(),
+            access,
+        }
+    }
+}
+
 /// Reads a PEM file of at most [`PEM_BYTES_MAX`], in the form of [`decode_pem`].
 ///
 /// # Errors

@@ -4,7 +4,7 @@ use std::fmt;
 use std::str::FromStr;
 
 use mesh_proto::name::{Cluster, NodeName};
-use rustls_pki_types::CertificateDer;
+use rustls_pki_types::{CertificateDer, DnsName, ServerName};
 use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::GeneralName;
 
@@ -127,15 +127,9 @@ impl FromStr for Identity {
             ));
         };
         let identity = Self {
-            cluster: cluster
-                .parse()
-                .map_err(|e: <Cluster as FromStr>::Err| invalid(e.to_string()))?,
-            kind: kind
-                .parse()
-                .map_err(|e: UnknownKind| invalid(e.to_string()))?,
-            name: name
-                .parse()
-                .map_err(|e: <NodeName as FromStr>::Err| invalid(e.to_string()))?,
+            cluster: Cluster::from_str(cluster).map_err(|e| invalid(e.to_string()))?,
+            kind: Kind::from_str(kind).map_err(|e| invalid(e.to_string()))?,
+            name: NodeName::from_str(name).map_err(|e| invalid(e.to_string()))?,
         };
         // If a parser normalizes a name, the other form must not become a second one of the same identity.
         if identity.to_string() != uri {
@@ -171,6 +165,25 @@ pub enum IdentityError {
         /// The rule that the URI breaks.
         why: String,
     },
+}
+
+/// The DNS name in the certificates of all proxies of a cluster: `proxy.<cluster>`.
+#[must_use]
+pub fn proxy_dns_name(cluster: &Cluster) -> String {
+    cluster.proxy_dns_name()
+}
+
+/// The server name for dialling the proxies of a cluster: `proxy.<cluster>`.
+#[must_use]
+#[expect(
+    clippy::missing_panics_doc,
+    clippy::expect_used,
+    reason = "the validation of clusters ensures that this is a DNS name"
+)]
+pub fn proxy_server_name(cluster: &Cluster) -> ServerName<'static> {
+    ServerName::DnsName(
+        DnsName::try_from(proxy_dns_name(cluster)).expect("`proxy.<cluster>` is a DNS name"),
+    )
 }
 
 /// The URI SAN of an authority's own certificate: `spiffe://<cluster>`.
@@ -210,21 +223,13 @@ pub(crate) fn uris<'a>(
             .map_err(|e| IdentityError::NotACertificate {
                 why: format!("its subject alternative names: {e}"),
             })?;
-    let Some(names) = names else {
-        return Ok(Vec::new());
-    };
-    Ok(names
-        .value
-        .general_names
-        .iter()
-        .filter_map(|name| {
-            if let GeneralName::URI(uri) = name {
-                Some(*uri)
-            } else {
-                None
-            }
-        })
-        .collect())
+    let mut uris = Vec::new();
+    for name in names.iter().flat_map(|names| &names.value.general_names) {
+        if let GeneralName::URI(uri) = name {
+            uris.push(*uri);
+        }
+    }
+    Ok(uris)
 }
 
 /// Truncates an untrusted text for an error.

@@ -10,7 +10,6 @@ use rustls_pki_types::DnsName;
 use time::OffsetDateTime;
 
 use crate::identity::{Identity, Kind};
-use crate::tls::proxy_dns_name;
 use crate::validity::Validity;
 
 /// The maximum number of DNS names and IP addresses of a leaf, besides its identity.
@@ -56,7 +55,7 @@ pub(crate) fn alt_names(
     if count > ALT_NAMES_MAX {
         return Err(AltNameError::TooMany { count }.into());
     }
-    let reserved = proxy_dns_name(&identity.cluster);
+    let reserved = identity.cluster.proxy_dns_name();
     let mut names = Vec::new();
     if identity.kind == Kind::Proxy {
         names.push(reserved.clone());

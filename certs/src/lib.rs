@@ -24,6 +24,7 @@ mod inspect;
 mod keys;
 mod leaf;
 mod provider;
+mod rejection;
 mod text;
 mod tls;
 mod validity;
@@ -37,15 +38,15 @@ pub use credentials::{Credentials, CredentialsError};
 pub use csr::{Csr, CsrError};
 pub use files::{Access, FileError, NewFile, PEM_BYTES_MAX, read_pem, write_new};
 pub use foreign::{ForeignAuthority, ForeignAuthorityError, TrustedClusters};
-pub use identity::{Identity, IdentityError, Kind, UnknownKind};
+pub use identity::{Identity, IdentityError, Kind, UnknownKind, proxy_dns_name, proxy_server_name};
 pub use inspect::{InspectError, Inspection, Subject, inspect_file, inspect_pem};
 pub use keys::KeyKind;
 pub use leaf::AltNameError;
 pub use provider::provider;
 pub use text::{EncodingError, decode_pem, decode_text};
 pub use tls::{
-    TlsError, client_config, client_verifier, foreign_client_config, proxy_dns_name,
-    proxy_server_config, proxy_server_config_trusting, proxy_server_name, system_time,
+    TlsError, client_config, client_verifier, foreign_client_config, proxy_server_config,
+    proxy_server_config_trusting, system_time,
 };
 pub use validity::{
     AUTHORITY_DAYS, BACKDATED_SECS, DAYS_MAX, InvalidValidity, LEAF_DAYS, Validity, format_utc,

@@ -9,13 +9,11 @@ use std::sync::Arc;
 
 use mesh_proto::name::{Cluster, NodeName};
 use rustls::client::Resumption;
-use rustls::crypto::CryptoProvider;
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{NoServerSessionStorage, VerifierBuilderError};
 use rustls::sign::SingleCertAndKey;
 use rustls::time_provider::{DefaultTimeProvider, TimeProvider};
-use rustls::{ClientConfig, RootCertStore, ServerConfig};
-use rustls_pki_types::{DnsName, ServerName};
+use rustls::{ClientConfig, ServerConfig};
 
 use crate::credentials::Credentials;
 use crate::foreign::{ForeignAuthority, TrustedClusters};
@@ -27,7 +25,7 @@ use crate::verifier::{ClientVerifier, ProxyVerifier};
 /// negotiated protocol before it sends anything.
 ///
 /// # Errors
-/// Returns [`TlsError`] if the authority in the credentials cannot verify certificates.
+/// Returns [`TlsError`] if rustls rejects the configuration.
 pub fn proxy_server_config(
     credentials: &Credentials,
     alpn: &[&[u8]],
@@ -40,16 +38,15 @@ pub fn proxy_server_config(
 /// authority of its own cluster. The caller must check the kind and the protocol here, too.
 ///
 /// # Errors
-/// Returns [`TlsError`] if the authority in the credentials cannot verify certificates.
+/// Returns [`TlsError`] if rustls rejects the configuration.
 pub fn proxy_server_config_trusting(
     credentials: &Credentials,
     trusted: Arc<dyn TrustedClusters>,
     alpn: &[&[u8]],
     time: Arc<dyn TimeProvider>,
 ) -> Result<ServerConfig, TlsError> {
-    let provider = provider();
-    let verifier = build_client_verifier(credentials, trusted, &provider)?;
-    let mut config = ServerConfig::builder_with_details(provider, time)
+    let verifier = ClientVerifier::new(credentials, trusted);
+    let mut config = ServerConfig::builder_with_details(provider(), time)
         .with_protocol_versions(&[&rustls::version::TLS13])?
         .with_client_cert_verifier(Arc::new(verifier))
         .with_cert_resolver(resolver(credentials));
@@ -65,44 +62,33 @@ pub fn proxy_server_config_trusting(
 /// those with an identity of this cluster.
 ///
 /// # Errors
-/// Returns [`TlsError`] if the authority in the credentials cannot verify certificates.
+/// None at present: the authority was checked when the credentials were loaded.
 pub fn client_verifier(credentials: &Credentials) -> Result<Arc<dyn ClientCertVerifier>, TlsError> {
-    let verifier = build_client_verifier(credentials, Arc::new(()), &provider())?;
-    Ok(Arc::new(verifier))
-}
-
-fn build_client_verifier(
-    credentials: &Credentials,
-    trusted: Arc<dyn TrustedClusters>,
-    provider: &Arc<CryptoProvider>,
-) -> Result<ClientVerifier, TlsError> {
-    let own = credentials.identity().cluster.clone();
-    let roots = Arc::clone(credentials.authorities());
-    ClientVerifier::new(own, roots, trusted, provider)
+    Ok(Arc::new(ClientVerifier::new(credentials, Arc::new(()))))
 }
 
 /// The client configuration with which an agent, a user or a proxy dials a proxy of its own cluster. With `proxy`, for
-/// a directed dial, the server must have that name. The server name must be [`proxy_server_name`]; all others are
+/// a directed dial, the server must have that name. The server name must be [`crate::proxy_server_name`]; all others are
 /// rejected.
 ///
 /// # Errors
-/// Returns [`TlsError`] if the authority in the credentials cannot verify certificates.
+/// Returns [`TlsError`] if rustls rejects the configuration.
 pub fn client_config(
     credentials: &Credentials,
     alpn: &[u8],
     proxy: Option<&NodeName>,
     time: Arc<dyn TimeProvider>,
 ) -> Result<ClientConfig, TlsError> {
-    let cluster = credentials.identity().cluster.clone();
-    let roots = Arc::clone(credentials.authorities());
-    build_client_config(credentials, cluster, roots, alpn, proxy, time)
+    let cluster = &credentials.identity().cluster;
+    let verifier = ProxyVerifier::new(cluster, proxy, credentials.anchors());
+    build_client_config(credentials, verifier, alpn, time)
 }
 
 /// The client configuration with which a proxy dials a proxy of another cluster. The server is verified only with that
 /// cluster's authority. The server name must be that of the other cluster.
 ///
 /// # Errors
-/// Returns [`TlsError`] if the authority cannot verify certificates, or has expired.
+/// Returns [`TlsError`] if the authority has expired, or if rustls rejects the configuration.
 pub fn foreign_client_config(
     credentials: &Credentials,
     authority: &ForeignAuthority,
@@ -115,22 +101,17 @@ pub fn foreign_client_config(
             .check_time(now)
             .map_err(|_| TlsError::Expired(authority.cluster().clone()))?;
     }
-    let cluster = authority.cluster().clone();
-    let roots = Arc::clone(authority.roots());
-    build_client_config(credentials, cluster, roots, alpn, proxy, time)
+    let verifier = ProxyVerifier::new(authority.cluster(), proxy, authority.anchors());
+    build_client_config(credentials, verifier, alpn, time)
 }
 
 fn build_client_config(
     credentials: &Credentials,
-    cluster: Cluster,
-    roots: Arc<RootCertStore>,
+    verifier: ProxyVerifier,
     alpn: &[u8],
-    proxy: Option<&NodeName>,
     time: Arc<dyn TimeProvider>,
 ) -> Result<ClientConfig, TlsError> {
-    let provider = provider();
-    let verifier = ProxyVerifier::new(cluster, proxy.cloned(), roots, &provider)?;
-    let mut config = ClientConfig::builder_with_details(provider, time)
+    let mut config = ClientConfig::builder_with_details(provider(), time)
         .with_protocol_versions(&[&rustls::version::TLS13])?
         // rustls calls any custom verifier "dangerous". This one performs all standard checks and more.
         .dangerous()
@@ -140,28 +121,6 @@ fn build_client_config(
     config.resumption = Resumption::disabled();
     config.enable_early_data = false;
     Ok(config)
-}
-
-/// The DNS name in the certificates of all proxies of a cluster: `proxy.<cluster>`.
-#[must_use]
-pub fn proxy_dns_name(cluster: &Cluster) -> String {
-    format!("proxy.{cluster}")
-}
-
-/// The server name for dialling the proxies of a cluster: `proxy.<cluster>`.
-#[must_use]
-#[expect(
-    clippy::missing_panics_doc,
-    reason = "the validation of clusters ensures that this is a DNS name"
-)]
-#[expect(
-    clippy::expect_used,
-    reason = "the validation of clusters ensures that this is a DNS name"
-)]
-pub fn proxy_server_name(cluster: &Cluster) -> ServerName<'static> {
-    ServerName::DnsName(
-        DnsName::try_from(proxy_dns_name(cluster)).expect("`proxy.<cluster>` is a DNS name"),
-    )
 }
 
 /// The system's clock, as a rustls time provider.

@@ -4,50 +4,35 @@
 //! cluster. A common store of all known authorities would allow another cluster's authority to issue certificates for
 //! our names.
 
-use std::fmt;
 use std::sync::Arc;
 
 use mesh_proto::name::{Cluster, NodeName};
-use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms, verify_tls13_signature};
-use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::{
-    CertificateError, DigitallySignedStruct, DistinguishedName, Error, OtherError, RootCertStore,
-    SignatureScheme,
-};
+use rustls::{DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 
+use crate::credentials::{Credentials, TrustAnchors};
 use crate::foreign::TrustedClusters;
-use crate::identity::{Identity, IdentityError, Kind};
-use crate::tls::{TlsError, proxy_server_name};
+use crate::identity::{Identity, Kind, proxy_server_name};
+use crate::rejection::Rejection;
 
 /// Verifies the clients of a proxy.
+#[derive(Debug)]
 pub(crate) struct ClientVerifier {
     own: Cluster,
-    authority: Arc<dyn ClientCertVerifier>,
+    anchors: TrustAnchors,
     /// The authorities of other clusters, of which only proxies are accepted.
     trusted: Arc<dyn TrustedClusters>,
-    algorithms: WebPkiSupportedAlgorithms,
 }
 
 impl ClientVerifier {
-    /// Creates a verifier with the authority of the own cluster and those of trusted ones. Each is used only for its
-    /// own cluster.
-    pub(crate) fn new(
-        own: Cluster,
-        roots: Arc<RootCertStore>,
-        trusted: Arc<dyn TrustedClusters>,
-        provider: &Arc<CryptoProvider>,
-    ) -> Result<Self, TlsError> {
-        Ok(Self {
-            own,
-            authority: WebPkiClientVerifier::builder_with_provider(roots, Arc::clone(provider))
-                .build()?,
+    pub(crate) fn new(credentials: &Credentials, trusted: Arc<dyn TrustedClusters>) -> Self {
+        Self {
+            own: credentials.identity().cluster.clone(),
+            anchors: credentials.anchors().clone(),
             trusted,
-            algorithms: provider.signature_verification_algorithms,
-        })
+        }
     }
 }
 
@@ -72,17 +57,14 @@ impl ClientCertVerifier for ClientVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        let identity = Identity::from_certificate(end_entity).map_err(Refused::Identity)?;
+        let identity = Identity::from_certificate(end_entity).map_err(Rejection::Identity)?;
         if identity.cluster == self.own {
-            return self
-                .authority
-                .verify_client_cert(end_entity, intermediates, now)
-                .map_err(unknown_issuer);
+            return self.anchors.verify_client(end_entity, intermediates, now);
         }
         let authority = self
             .trusted
             .authority(&identity.cluster)
-            .ok_or(Refused::UnknownCluster { identity })?;
+            .ok_or(Rejection::UnknownCluster { identity })?;
         let mut chain = vec![end_entity.clone()];
         chain.extend_from_slice(intermediates);
         authority.judge_client(&chain, now)?;
@@ -104,49 +86,34 @@ impl ClientCertVerifier for ClientVerifier {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(message, cert, dss, &self.algorithms)
+        self.anchors
+            .clients
+            .verify_tls13_signature(message, cert, dss)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.algorithms.supported_schemes()
-    }
-}
-
-impl fmt::Debug for ClientVerifier {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("ClientVerifier")
-            .field("cluster", &self.own)
-            .field("trusted", &self.trusted)
-            .finish_non_exhaustive()
+        self.anchors.clients.supported_verify_schemes()
     }
 }
 
 /// Verifies the proxy that a client has reached: it must belong to the dialled cluster and, for a directed dial, have
 /// the dialled name.
+#[derive(Debug)]
 pub(crate) struct ProxyVerifier {
     cluster: Cluster,
     proxy: Option<NodeName>,
     server_name: ServerName<'static>,
-    authority: Arc<WebPkiServerVerifier>,
-    algorithms: WebPkiSupportedAlgorithms,
+    anchors: TrustAnchors,
 }
 
 impl ProxyVerifier {
-    pub(crate) fn new(
-        cluster: Cluster,
-        proxy: Option<NodeName>,
-        roots: Arc<RootCertStore>,
-        provider: &Arc<CryptoProvider>,
-    ) -> Result<Self, TlsError> {
-        let authority =
-            WebPkiServerVerifier::builder_with_provider(roots, Arc::clone(provider)).build()?;
-        Ok(Self {
-            server_name: proxy_server_name(&cluster),
-            cluster,
-            proxy,
-            authority,
-            algorithms: provider.signature_verification_algorithms,
-        })
+    pub(crate) fn new(cluster: &Cluster, proxy: Option<&NodeName>, anchors: &TrustAnchors) -> Self {
+        Self {
+            cluster: cluster.clone(),
+            proxy: proxy.cloned(),
+            server_name: proxy_server_name(cluster),
+            anchors: anchors.clone(),
+        }
     }
 }
 
@@ -156,36 +123,26 @@ impl ServerCertVerifier for ProxyVerifier {
         end_entity: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         server_name: &ServerName<'_>,
-        ocsp_response: &[u8],
+        _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         // This is the name sent as SNI. Another one is a mistake of the caller, and must not extend the set of
         // accepted servers.
         if *server_name != self.server_name {
-            return Err(Refused::ServerName {
-                asked: server_name.to_str().into_owned(),
-            }
-            .into());
+            return Err(Rejection::ServerName(server_name.to_str().into_owned()).into());
         }
-        let identity = Identity::from_certificate(end_entity).map_err(Refused::Identity)?;
+        let identity = Identity::from_certificate(end_entity).map_err(Rejection::Identity)?;
         if identity.cluster != self.cluster {
-            return Err(Refused::UnknownCluster { identity }.into());
+            return Err(Rejection::UnknownCluster { identity }.into());
         }
         let verified = self
-            .authority
-            .verify_server_cert(
-                end_entity,
-                intermediates,
-                &self.server_name,
-                ocsp_response,
-                now,
-            )
-            .map_err(unknown_issuer)?;
+            .anchors
+            .verify_server(end_entity, intermediates, server_name, now)?;
         if identity.kind != Kind::Proxy {
-            return Err(Refused::NotAProxy { identity }.into());
+            return Err(Rejection::NotAProxy { identity }.into());
         }
         match &self.proxy {
-            Some(wanted) if *wanted != identity.name => Err(Refused::AnotherProxy {
+            Some(wanted) if *wanted != identity.name => Err(Rejection::AnotherProxy {
                 wanted: wanted.clone(),
                 identity,
             }
@@ -209,63 +166,14 @@ impl ServerCertVerifier for ProxyVerifier {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(message, cert, dss, &self.algorithms)
+        self.anchors
+            .servers
+            .verify_tls13_signature(message, cert, dss)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.algorithms.supported_schemes()
+        self.anchors.servers.supported_verify_schemes()
     }
-}
-
-impl fmt::Debug for ProxyVerifier {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("ProxyVerifier")
-            .field("cluster", &self.cluster)
-            .field("proxy", &self.proxy)
-            .finish_non_exhaustive()
-    }
-}
-
-/// Why a certificate was rejected, apart from the verification by its authority.
-#[derive(thiserror::Error)]
-pub(crate) enum Refused {
-    #[error(transparent)]
-    Identity(IdentityError),
-    #[error("{identity} belongs to a cluster whose authority is not known here")]
-    UnknownCluster { identity: Identity },
-    #[error("{identity} belongs to another cluster, of which only proxies are accepted")]
-    ForeignKind { identity: Identity },
-    #[error("the server is {identity}, not a proxy")]
-    NotAProxy { identity: Identity },
-    #[error("the server is {identity}, but proxy {wanted} was dialled")]
-    AnotherProxy {
-        wanted: NodeName,
-        identity: Identity,
-    },
-    #[error("server name {asked:?} is not that of the cluster's proxies")]
-    ServerName { asked: String },
-}
-
-/// rustls formats this error only with `Debug`, so it equals `Display`.
-impl fmt::Debug for Refused {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(self, f)
-    }
-}
-
-impl From<Refused> for Error {
-    fn from(refused: Refused) -> Self {
-        Self::InvalidCertificate(CertificateError::Other(OtherError(Arc::new(refused))))
-    }
-}
-
-/// Reports a wrong signature as an unknown issuer. All authorities of the mesh have the same subject, so a certificate
-/// from another authority is matched by name, and only its signature is wrong.
-pub(crate) fn unknown_issuer(error: Error) -> Error {
-    if error == Error::InvalidCertificate(CertificateError::BadSignature) {
-        return Error::InvalidCertificate(CertificateError::UnknownIssuer);
-    }
-    error
 }
 
 fn no_tls12() -> Error {

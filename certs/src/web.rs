@@ -11,6 +11,7 @@ use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 use crate::identity::parse;
 use crate::provider;
 use crate::tls::TlsError;
+use crate::validity::unix_secs;
 
 /// Accepts servers whose certificate is listed here or issued by one of the listed authorities. Listing the certificate
 /// itself is necessary for devices with self-signed certificates.
@@ -89,7 +90,7 @@ fn verify_time_and_name(
     now: UnixTime,
 ) -> Result<(), Error> {
     let parsed = parse(certificate).map_err(|_| CertificateError::BadEncoding)?;
-    let now = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
+    let now = unix_secs(now);
     if now > parsed.validity().not_after.timestamp() {
         return Err(CertificateError::Expired.into());
     }

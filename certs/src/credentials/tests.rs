@@ -1,10 +1,10 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
 
 use std::fs;
-use std::time::Duration;
 
+use super::pem::CERTIFICATES_MAX;
 use super::*;
-use crate::{Authority, Issued, Request, Validity};
+use crate::{Authority, FileError, IdentityError, Issued, Request, Validity};
 
 const DAY: i64 = 86_400;
 

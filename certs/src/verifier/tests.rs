@@ -5,7 +5,7 @@ use std::time::Duration;
 use rcgen::{ExtendedKeyUsagePurpose, SanType};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::time_provider::TimeProvider;
-use rustls::{ClientConfig, ClientConnection, ServerConfig, ServerConnection};
+use rustls::{CertificateError, ClientConfig, ClientConnection, ServerConfig, ServerConnection};
 use rustls_pki_types::PrivateKeyDer;
 
 use super::*;

@@ -138,9 +138,7 @@ fn the_certificate_of_an_authority_is_rejected_as_a_leaf() {
 
 fn proxy_verifier(authority: &Authority) -> ClientVerifier {
     let proxy = credentials(authority, Kind::Proxy, "p1");
-    let own = authority.cluster().clone();
-    let roots = Arc::clone(proxy.authorities());
-    ClientVerifier::new(own, roots, Arc::new(()), &provider()).unwrap()
+    ClientVerifier::new(&proxy, Arc::new(()))
 }
 
 #[test]

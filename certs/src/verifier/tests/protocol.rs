@@ -1,6 +1,7 @@
 //! The TLS protocol: only version 1.3, no resumption and no early data.
 
 use rustls::HandshakeKind;
+use rustls::server::WebPkiClientVerifier;
 
 use super::*;
 
@@ -11,7 +12,7 @@ fn tls12_is_refused_on_both_sides() {
         credentials(&ours, Kind::Proxy, "p1"),
         credentials(&ours, Kind::Agent, "a1"),
     );
-    let roots = || Arc::clone(agent.authorities());
+    let roots = || Arc::clone(&agent.anchors().roots);
 
     let mut old_client = ClientConfig::builder_with_details(provider(), at(NOW))
         .with_protocol_versions(&[&rustls::version::TLS12])

@@ -1,0 +1,112 @@
+//! The authorities of one cluster, and the verification of chains against them.
+
+use std::sync::Arc;
+
+use mesh_proto::name::Cluster;
+use rustls::client::WebPkiServerVerifier;
+use rustls::client::danger::{ServerCertVerified, ServerCertVerifier};
+use rustls::server::WebPkiClientVerifier;
+use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use rustls::{CertificateError, Error, RootCertStore};
+use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
+
+use super::error::CredentialsError;
+use super::pem::Pem;
+use crate::identity::{self, Identity};
+use crate::provider::provider;
+
+/// The contents of a `ca` file. Cloning is cheap.
+#[derive(Debug, Clone)]
+pub(crate) struct TrustAnchors {
+    pub(crate) roots: Arc<RootCertStore>,
+    pub(crate) clients: Arc<dyn ClientCertVerifier>,
+    pub(crate) servers: Arc<WebPkiServerVerifier>,
+    /// When the last of the authorities expires, in Unix seconds.
+    pub(crate) not_after: i64,
+    /// The clusters that the certificates name. Those made by other tools may name none.
+    clusters: Arc<[Cluster]>,
+}
+
+impl TrustAnchors {
+    pub(crate) fn read(ca: Pem<'_>) -> Result<Self, CredentialsError> {
+        let bad = |why: String| CredentialsError::BadAuthority {
+            path: ca.path.to_owned(),
+            why,
+        };
+        let (mut roots, mut clusters, mut not_after) =
+            (RootCertStore::empty(), Vec::new(), i64::MIN);
+        for certificate in ca.certificates()? {
+            let parsed = identity::parse(&certificate).map_err(|e| bad(e.to_string()))?;
+            if !parsed.is_ca() {
+                let owner = Identity::from_parsed(&parsed)
+                    .map_or_else(|_| parsed.subject().to_string(), |i| i.to_string());
+                return Err(bad(format!("it holds the leaf certificate of {owner}")));
+            }
+            clusters.extend(identity::authority_cluster(&parsed));
+            not_after = not_after.max(parsed.validity().not_after.timestamp());
+            roots
+                .add(certificate.clone())
+                .map_err(|e| bad(e.to_string()))?;
+        }
+        let roots = Arc::new(roots);
+        let clients = WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), provider());
+        let servers = WebPkiServerVerifier::builder_with_provider(Arc::clone(&roots), provider());
+        Ok(Self {
+            roots,
+            clients: clients.build().map_err(|e| bad(e.to_string()))?,
+            servers: servers.build().map_err(|e| bad(e.to_string()))?,
+            not_after,
+            clusters: clusters.into(),
+        })
+    }
+
+    /// A cluster other than `expected` that one of the authorities names.
+    pub(crate) fn other_cluster(&self, expected: &Cluster) -> Option<&Cluster> {
+        self.clusters.iter().find(|cluster| *cluster != expected)
+    }
+
+    pub(crate) fn is_same(&self, other: &Self) -> bool {
+        self.roots.roots == other.roots.roots
+    }
+
+    pub(crate) fn shares_key_with(&self, other: &Self) -> bool {
+        self.roots.roots.iter().any(|root| {
+            let mut others = other.roots.roots.iter();
+            others.any(|other| other.subject_public_key_info == root.subject_public_key_info)
+        })
+    }
+
+    /// Verifies the chain of a client. The caller checks its identity.
+    pub(crate) fn verify_client(
+        &self,
+        leaf: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<ClientCertVerified, Error> {
+        self.clients
+            .verify_client_cert(leaf, intermediates, now)
+            .map_err(unknown_issuer)
+    }
+
+    /// Verifies the chain and the DNS name of a server. The caller checks its identity.
+    pub(crate) fn verify_server(
+        &self,
+        leaf: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        self.servers
+            .verify_server_cert(leaf, intermediates, name, &[], now)
+            .map_err(unknown_issuer)
+    }
+}
+
+/// Reports a wrong signature as an unknown issuer. All authorities of the mesh have the same subject, so a certificate
+/// from another authority is matched by name, and only its signature is wrong.
+fn unknown_issuer(error: Error) -> Error {
+    if error == Error::InvalidCertificate(CertificateError::BadSignature) {
+        return Error::InvalidCertificate(CertificateError::UnknownIssuer);
+    }
+    error
+}
