@@ -15,7 +15,7 @@ use redb::{
     Table, TableDefinition, WriteTransaction,
 };
 
-use crate::store::{Entry, Event, Listing, Revision, StoreError, within};
+use crate::store::{ENTRIES_MAX, Entry, Event, Listing, Revision, StoreError, within};
 
 /// The name of this table distinguishes a store from other redb files.
 const META: TableDefinition<'_, &str, u64> = TableDefinition::new(META_NAME);
@@ -41,18 +41,32 @@ const SCANNED_AT_ONCE_MAX: usize = 4096;
 /// The maximum number of entries that expire in one transaction.
 const EXPIRED_AT_ONCE_MAX: usize = 1024;
 
+/// The limits of a file store.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Limits {
-    pub(super) entries_max: u64,
-    pub(super) history_events_max: u64,
-    pub(super) history_bytes_max: u64,
+pub struct RedbLimits {
+    /// The maximum number of entries.
+    pub entries_max: usize,
+    /// The number of past changes that are kept for watches that resume.
+    pub history_events_max: u64,
+    /// The size of the keys and values in these changes, in bytes.
+    pub history_bytes_max: u64,
+}
+
+impl Default for RedbLimits {
+    fn default() -> Self {
+        Self {
+            entries_max: ENTRIES_MAX,
+            history_events_max: 10_000,
+            history_bytes_max: 16 << 20,
+        }
+    }
 }
 
 /// An open database with its path and limits.
 pub(super) struct Data<'a> {
     pub(super) database: &'a Database,
     pub(super) path: &'a Path,
-    pub(super) limits: Limits,
+    pub(super) limits: RedbLimits,
 }
 
 /// Changes for a watch.
@@ -190,7 +204,7 @@ impl Data<'_> {
             }
             if before.is_none() {
                 let count = usize::try_from(self.ok(entries.len())?).unwrap_or(usize::MAX);
-                let max = usize::try_from(self.limits.entries_max).unwrap_or(usize::MAX);
+                let max = self.limits.entries_max;
                 within("a store", "entries", count.saturating_add(1), max)?;
             }
             let mut ends = self.open(tx.open_table(ENDS))?;
@@ -344,7 +358,7 @@ impl Data<'_> {
         let mut bytes = self.meta(meta, "history_bytes")? + history_bytes(row.0, row.2);
         let mut history = self.open(tx.open_table(HISTORY))?;
         self.ok(history.insert(revision, row))?;
-        while self.ok(history.len())? > self.limits.history_events_max
+        while self.ok(history.len())? > self.limits.history_events_max.max(1)
             || bytes > self.limits.history_bytes_max
         {
             let Some((number, gone)) = self.ok(history.pop_first())? else {

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use redb::{Builder, Database, DatabaseError, StorageError};
 
-use super::data::{Data, Limits};
+use super::data::{Data, RedbLimits};
 use super::overlay::Overlay;
 use crate::store::StoreError;
 
@@ -24,22 +24,22 @@ const NEW_SUFFIX: &str = ".new";
 /// A file that is locked by this process.
 pub(super) struct StoreFile {
     path: PathBuf,
-    /// Holds the lock, and outlives the database handle.
     file: File,
+    limits: RedbLimits,
     database: Option<Database>,
 }
 
 impl StoreFile {
     /// Opens the file at `path`, or creates it.
-    pub(super) fn open(path: &Path) -> Result<Self, StoreError> {
+    pub(super) fn open(path: &Path, limits: RedbLimits) -> Result<Self, StoreError> {
         for _ in 0..2 {
             match OpenOptions::new().read(true).write(true).open(path) {
-                Ok(file) => return Self::take(path, file),
+                Ok(file) => return Self::open_existing(path, file, limits),
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 Err(error) => return Err(unusable(path, &error)),
             }
-            if let Some(made) = Self::make(path)? {
-                return Ok(made);
+            if let Some(created) = Self::create(path, limits)? {
+                return Ok(created);
             }
             // Another process has created it meanwhile.
         }
@@ -48,12 +48,12 @@ impl StoreFile {
         })
     }
 
-    /// Returns the database, which is reopened after a failure.
-    pub(super) fn data(&mut self, limits: Limits) -> Result<Data<'_>, StoreError> {
+    /// Returns the database. If it is closed, as after a failure, locks and checks the file first.
+    pub(super) fn data(&mut self) -> Result<Data<'_>, StoreError> {
         let database = match &mut self.database {
             Some(database) => database,
             closed @ None => {
-                // Dropping the previous handle has released the lock.
+                // Closing the database releases the lock.
                 lock(&self.path, &self.file)?;
                 inspect(&self.path, &self.file)?;
                 closed.insert(open_database(&self.path, &self.file)?)
@@ -62,7 +62,7 @@ impl StoreFile {
         Ok(Data {
             database,
             path: &self.path,
-            limits,
+            limits: self.limits,
         })
     }
 
@@ -71,20 +71,24 @@ impl StoreFile {
         self.database = None;
     }
 
-    fn take(path: &Path, file: File) -> Result<Self, StoreError> {
-        lock(path, &file)?;
-        inspect(path, &file)?;
-        let database = open_database(path, &file)?;
-        Ok(Self {
+    fn new(path: &Path, file: File, limits: RedbLimits) -> Self {
+        Self {
             path: path.to_owned(),
             file,
-            database: Some(database),
-        })
+            limits,
+            database: None,
+        }
+    }
+
+    fn open_existing(path: &Path, file: File, limits: RedbLimits) -> Result<Self, StoreError> {
+        let mut store = Self::new(path, file, limits);
+        store.data()?;
+        Ok(store)
     }
 
     /// Creates a store beside `path`, and links it to `path` when it is complete, so that `path`
     /// never is an incomplete store. Returns `None` if `path` exists already.
-    fn make(path: &Path) -> Result<Option<Self>, StoreError> {
+    fn create(path: &Path, limits: RedbLimits) -> Result<Option<Self>, StoreError> {
         let mut new_path = path.as_os_str().to_owned();
         new_path.push(NEW_SUFFIX);
         let new_path = PathBuf::from(new_path);
@@ -99,24 +103,16 @@ impl StoreFile {
             .map_err(failed)?;
         // The lock is held by the process that creates the store. An incomplete file without a lock
         // can be overwritten.
-        lock(path, &file)?;
-        file.set_len(0).map_err(failed)?;
-        let database = open_database(path, &file)?;
-        Data {
-            database: &database,
-            path,
-            limits: Limits {
-                entries_max: 0,
-                history_events_max: 1,
-                history_bytes_max: 0,
-            },
-        }
-        .initialise()?;
-        file.sync_all().map_err(failed)?;
+        let mut store = Self::new(path, file, limits);
+        lock(path, &store.file)?;
+        store.file.set_len(0).map_err(failed)?;
+        store.database = Some(open_database(path, &store.file)?);
+        store.data()?.initialise()?;
+        store.file.sync_all().map_err(failed)?;
         match std::fs::hard_link(&new_path, path) {
             Ok(()) => {}
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
-                drop(database);
+                store.close_database();
                 std::fs::remove_file(&new_path).map_err(failed)?;
                 return Ok(None);
             }
@@ -130,11 +126,16 @@ impl StoreFile {
         File::open(dir)
             .and_then(|dir| dir.sync_all())
             .map_err(failed)?;
-        Ok(Some(Self {
-            path: path.to_owned(),
-            file,
-            database: Some(database),
-        }))
+        Ok(Some(store))
+    }
+}
+
+impl Drop for StoreFile {
+    fn drop(&mut self) {
+        self.close_database();
+        // Closing the file is not enough: a child process that another thread spawns shares the lock
+        // until its `exec`.
+        let _ = self.file.unlock();
     }
 }
 
@@ -188,20 +189,16 @@ fn inspect(path: &Path, file: &File) -> Result<(), StoreError> {
             .set_cache_size(CACHE_BYTES)
             .create_with_backend(overlay)
             .map_err(|error| opening_failed(path, error))?;
-        let whole = database
+        let is_intact = database
             .check_integrity()
             .map_err(|error| opening_failed(path, error))?;
-        if !whole {
+        if !is_intact {
             return Err(corrupt("its checksums do not match"));
         }
         Data {
             database: &database,
             path,
-            limits: Limits {
-                entries_max: 0,
-                history_events_max: 1,
-                history_bytes_max: 0,
-            },
+            limits: RedbLimits::default(),
         }
         .check()
     }))
@@ -246,4 +243,25 @@ pub(super) fn failed(path: &Path, error: &redb::Error) -> StoreError {
 
 fn unusable(path: &Path, error: &io::Error) -> StoreError {
     StoreError::unreachable(format!("cannot open {}: {error}", path.display()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_rejected_file_is_unlocked_although_its_descriptor_is_shared() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("store.redb");
+        std::fs::write(&path, "not a store").unwrap();
+        let file = File::open(&path).unwrap();
+        // As in a child process between `fork` and `exec`.
+        let _inherited = file.try_clone().unwrap();
+        let first = StoreFile::open_existing(&path, file, RedbLimits::default()).err();
+        assert!(
+            matches!(first, Some(StoreError::Foreign { .. })),
+            "{first:?}"
+        );
+        assert_eq!(StoreFile::open(&path, RedbLimits::default()).err(), first);
+    }
 }

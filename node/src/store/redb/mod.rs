@@ -25,7 +25,8 @@ mod data;
 mod file;
 mod overlay;
 
-use data::{Data, Limits};
+use data::Data;
+pub use data::RedbLimits;
 use file::StoreFile;
 
 /// The longest interval between looks at the clock while an entry may expire. The clock may be set meanwhile.
@@ -33,27 +34,6 @@ const CLOCK_POLL_MAX: Duration = Duration::from_secs(30);
 
 /// The delay before expired entries are removed again after a failure.
 const EXPIRY_RETRY: Duration = Duration::from_secs(5);
-
-/// The limits of a file store.
-#[derive(Debug, Clone, Copy)]
-pub struct RedbLimits {
-    /// The maximum number of entries.
-    pub entries_max: usize,
-    /// The number of past changes that are kept for watches that resume.
-    pub history_events_max: u64,
-    /// The size of the keys and values in these changes, in bytes.
-    pub history_bytes_max: u64,
-}
-
-impl Default for RedbLimits {
-    fn default() -> Self {
-        Self {
-            entries_max: super::ENTRIES_MAX,
-            history_events_max: 10_000,
-            history_bytes_max: 16 << 20,
-        }
-    }
-}
 
 /// A store in a file.
 ///
@@ -69,7 +49,6 @@ struct Shared {
     clock: Clock,
     /// The lock is held while the file is in use. `None` after closing.
     file: Arc<Mutex<Option<StoreFile>>>,
-    limits: Limits,
     /// Notified when the store has changed or was closed.
     changes: Changes,
     /// Notified when `next_expiry_ms` has changed.
@@ -103,15 +82,10 @@ impl RedbStore {
         clock: Clock,
         limits: RedbLimits,
     ) -> Result<Self, StoreError> {
-        let limits = Limits {
-            entries_max: limits.entries_max as u64,
-            history_events_max: limits.history_events_max.max(1),
-            history_bytes_max: limits.history_bytes_max,
-        };
         let opened = path.to_owned();
         let (file, next_expiry_ms) = blocking(path, move || {
-            let mut file = StoreFile::open(&opened)?;
-            let next_expiry_ms = file.data(limits)?.next_expiry_ms()?;
+            let mut file = StoreFile::open(&opened, limits)?;
+            let next_expiry_ms = file.data()?.next_expiry_ms()?;
             Ok((file, next_expiry_ms))
         })
         .await?;
@@ -119,7 +93,6 @@ impl RedbStore {
             path: path.to_owned(),
             clock,
             file: Arc::new(Mutex::new(Some(file))),
-            limits,
             changes: Changes::default(),
             deadlines: Changes::default(),
             next_expiry_ms: AtomicU64::new(next_expiry_ms),
@@ -171,7 +144,7 @@ impl Shared {
                 )));
             };
             let outcome = std::panic::catch_unwind(AssertUnwindSafe(|| {
-                let data = file.data(shared.limits)?;
+                let data = file.data()?;
                 let before = data.revision()?;
                 let expired = data.expire_entries(now_ms);
                 let done = expired.and_then(|()| work(&data));
