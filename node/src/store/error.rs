@@ -1,6 +1,6 @@
 //! Errors of stores.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use super::Revision;
 
@@ -96,6 +96,16 @@ impl StoreError {
     #[must_use]
     pub fn is_transient(&self) -> bool {
         matches!(self, Self::Unreachable { .. } | Self::Compacted)
+    }
+
+    pub(super) fn corrupt(path: &Path, what: impl Into<String>) -> Self {
+        let (path, what) = (path.to_owned(), what.into());
+        Self::Corrupt { path, what }
+    }
+
+    pub(super) fn foreign(path: &Path, what: impl Into<String>) -> Self {
+        let (path, what) = (path.to_owned(), what.into());
+        Self::Foreign { path, what }
     }
 
     /// An `Unreachable` error after which the store is certainly unchanged.

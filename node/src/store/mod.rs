@@ -192,10 +192,7 @@ pub async fn open(url: &StoreUrl, clock: Clock) -> Result<Arc<dyn Store>, StoreE
         #[cfg(feature = "etcd")]
         StoreUrl::Etcd(url) => Ok(Arc::new(EtcdStore::open(url).await?)),
         #[cfg(not(feature = "etcd"))]
-        StoreUrl::Etcd(_) => {
-            let _ = clock;
-            Err(StoreError::Unsupported)
-        }
+        StoreUrl::Etcd(_) => Err(StoreError::Unsupported),
     }
 }
 

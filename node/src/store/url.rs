@@ -75,7 +75,8 @@ pub struct TlsFiles {
 }
 
 /// The errors in an invalid store URL. They contain no part of a password.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{}", faults.join("; "))]
 pub struct InvalidStoreUrl {
     faults: Vec<String>,
 }
@@ -93,14 +94,6 @@ impl InvalidStoreUrl {
         }
     }
 }
-
-impl fmt::Display for InvalidStoreUrl {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.faults.join("; "))
-    }
-}
-
-impl std::error::Error for InvalidStoreUrl {}
 
 impl fmt::Debug for Password {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -146,20 +139,18 @@ impl fmt::Display for EtcdUrl {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("etcd://")?;
         if let Some(user) = &self.user {
-            let user = user.replace('/', "\u{0}");
             // A slash would end the authority.
-            write!(f, "{}", escaped(&user).to_string().replace("%00", "%2F"))?;
+            write!(f, "{}", escaped(user).to_string().replace('/', "%2F"))?;
             if matches!(self.password, Password::Text(_)) {
                 f.write_str(":***")?;
             }
             f.write_str("@")?;
         }
         write!(f, "{}{}", self.endpoints.join(","), escaped(&self.prefix))?;
+        let file =
+            |key: &str, path: &PathBuf| format!("{key}={}", escaped(&path.display().to_string()));
         let mut pairs = Vec::new();
         if let Some(tls) = &self.tls {
-            let file = |key: &str, path: &PathBuf| {
-                format!("{key}={}", escaped(&path.display().to_string()))
-            };
             pairs.extend(tls.ca.iter().map(|path| file("ca", path)));
             if let Some((cert, key)) = &tls.identity {
                 pairs.extend([file("cert", cert), file("key", key)]);
@@ -170,10 +161,7 @@ impl fmt::Display for EtcdUrl {
             }
         }
         if let Password::File(path) = &self.password {
-            pairs.push(format!(
-                "password_file={}",
-                escaped(&path.display().to_string())
-            ));
+            pairs.push(file("password_file", path));
         }
         if !pairs.is_empty() {
             write!(f, "?{}", pairs.join("&"))?;
@@ -220,32 +208,22 @@ impl FromStr for StoreUrl {
 
 fn parse_etcd(rest: &str) -> Result<EtcdUrl, InvalidStoreUrl> {
     let mut faults = Vec::new();
-    let (rest, query) = match rest.split_once('?') {
-        Some((rest, query)) => (rest, Some(query)),
-        None => (rest, None),
-    };
-    let (authority, path) = match rest.find('/') {
-        Some(at) => rest.split_at(at),
-        None => (rest, ""),
-    };
+    let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
+    let (authority, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
     // If a password was cut in the middle, its rest must not be shown as a host.
-    let cut = path.contains('@') || query.is_some_and(|query| query.contains('@'));
+    let cut = path.contains('@') || query.contains('@');
     if cut || rest.contains('#') {
         return Err(InvalidStoreUrl::one(
             "there is a '#', or a '@' behind the first '/' or '?'; in a user's name and password write '/' as %2F, '?' as %3F, '#' as %23, '@' as %40, ':' as %3A and '%' as %25",
         ));
     }
-    let (user, hosts) = match authority.rsplit_once('@') {
-        Some((user, hosts)) => (Some(user), hosts),
-        None => (None, authority),
-    };
-    let (user, mut password) = match user {
-        Some(user) => parse_user(user, &mut faults),
-        None => (None, Password::None),
+    let ((user, mut password), hosts) = match authority.rsplit_once('@') {
+        Some((user, hosts)) => (parse_user(user, &mut faults), hosts),
+        None => ((None, Password::None), authority),
     };
     let endpoints = parse_endpoints(hosts, &mut faults);
     let prefix = parse_prefix(path, &mut faults);
-    let query = parse_query(query.unwrap_or_default(), &mut faults);
+    let query = parse_query(query, &mut faults);
     if let Some(path) = query.password_file {
         match (&user, &password) {
             (None, _) => faults.push("password_file is for a user; write etcd://user@…".to_owned()),

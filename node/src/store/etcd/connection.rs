@@ -1,17 +1,18 @@
 //! The connection to one member of the cluster at a time.
 
 use std::fmt;
-use std::future::Future;
 use std::path::Path;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
 use certs::{EncodingError, decode_pem, decode_text};
-use etcd_client::{Certificate, Client, ConnectOptions, Error, Identity, KeyValue, TlsOptions};
-use tokio::sync::Notify;
+use etcd_client::{
+    Certificate, Client, ConnectOptions, Error, GetOptions, GetResponse, Identity, KeyValue,
+    TlsOptions,
+};
 use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 
 use super::failure::{Failure, classify};
 use super::to_revision;
@@ -38,8 +39,7 @@ pub(super) struct Connection {
     url: EtcdUrl,
     options: ConnectOptions,
     current: Mutex<Current>,
-    closed: AtomicBool,
-    closing: Notify,
+    pub(super) closed: CancellationToken,
 }
 
 /// The member that receives requests.
@@ -88,8 +88,7 @@ impl Connection {
             url: url.clone(),
             options,
             current: Mutex::default(),
-            closed: AtomicBool::new(false),
-            closing: Notify::new(),
+            closed: CancellationToken::new(),
         })
     }
 
@@ -113,15 +112,21 @@ impl Connection {
         })
     }
 
-    /// Sends a request that can safely be repeated.
-    pub(super) async fn read<T, F>(
+    /// Reads a key or a range. `key` includes the prefix.
+    pub(super) async fn get(
         &self,
-        work: impl Fn(Client) -> F + Send,
-    ) -> Result<T, StoreError>
-    where
-        F: Future<Output = Result<T, Error>> + Send,
-        T: Send,
-    {
+        key: &[u8],
+        options: &GetOptions,
+    ) -> Result<GetResponse, StoreError> {
+        self.read(|client| async move { client.kv_client().get(key, Some(options.clone())).await })
+            .await
+    }
+
+    /// Sends a request that can safely be repeated.
+    pub(super) async fn read<T, F: Future<Output = Result<T, Error>>>(
+        &self,
+        work: impl Fn(Client) -> F,
+    ) -> Result<T, StoreError> {
         match self.write(work).await {
             Ok(done) => Ok(done.answer),
             Err(StoreError::Unreachable { what, .. }) => Err(StoreError::unreachable(what)),
@@ -131,14 +136,10 @@ impl Connection {
 
     /// Sends a request to one member after the other, until one succeeds or `REQUEST_TIMEOUT` has
     /// passed. Each member is tried once; further rounds follow only if one of them responded.
-    pub(super) async fn write<T, F>(
+    pub(super) async fn write<T, F: Future<Output = Result<T, Error>>>(
         &self,
-        work: impl Fn(Client) -> F + Send,
-    ) -> Result<Done<T>, StoreError>
-    where
-        F: Future<Output = Result<T, Error>> + Send,
-        T: Send,
-    {
+        work: impl Fn(Client) -> F,
+    ) -> Result<Done<T>, StoreError> {
         let deadline = Instant::now() + REQUEST_TIMEOUT;
         let mut maybe_done_before = false;
         let mut any_answers = false;
@@ -170,9 +171,9 @@ impl Connection {
             any_answers |= answers;
             left_in_round -= 1;
             let over = left_in_round == 0 && !any_answers;
-            if over || Instant::now() + BUSY_WAIT >= deadline || self.is_closed() {
+            if over || Instant::now() + BUSY_WAIT >= deadline || self.closed.is_cancelled() {
                 return Err(StoreError::Unreachable {
-                    what: format!("{}: {what}", self.url_of(endpoint)),
+                    what: format!("etcd://{endpoint}{}: {what}", self.url.prefix),
                     maybe_done: maybe_done_before,
                 });
             }
@@ -184,44 +185,26 @@ impl Connection {
         }
     }
 
-    /// Sends an optional request to one member, once. Returns `None` if it failed.
-    pub(super) async fn try_once<T, F>(&self, work: impl Fn(Client) -> F + Send) -> Option<T>
-    where
-        F: Future<Output = Result<T, Error>> + Send,
-        T: Send,
-    {
-        let deadline = Instant::now() + ATTEMPT_TIMEOUT;
-        match self.attempt(deadline, &work).await {
-            Ok(answer) => Some(answer),
-            Err((turn, failure)) => {
-                let endpoint = self.endpoint(turn);
-                tracing::debug!(store = ?self, endpoint, ?failure, "a member of the store did not tidy up");
-                None
-            }
+    /// Sends an optional request to one member, once. A failure is only logged.
+    pub(super) async fn try_once<F: Future<Output = Result<(), Error>>>(
+        &self,
+        work: impl Fn(Client) -> F,
+    ) {
+        if let Err((turn, failure)) = self.attempt(Instant::now() + ATTEMPT_TIMEOUT, work).await {
+            let endpoint = self.endpoint(turn);
+            tracing::debug!(store = ?self, endpoint, ?failure, "a member of the store did not tidy up");
         }
     }
 
     /// Makes one attempt at the current member, until the deadline at the latest. If it fails, the
     /// next member becomes the current one.
-    async fn attempt<T, F>(
+    async fn attempt<T, F: Future<Output = Result<T, Error>>>(
         &self,
         deadline: Instant,
         work: impl Fn(Client) -> F,
-    ) -> Result<T, (usize, Failure)>
-    where
-        F: Future<Output = Result<T, Error>>,
-    {
+    ) -> Result<T, (usize, Failure)> {
         let (turn, client) = self.client(deadline).await?;
-        let until = deadline.min(Instant::now() + ATTEMPT_TIMEOUT);
-        let failure = match tokio::time::timeout_at(until, work(client)).await {
-            Ok(Ok(answer)) => return Ok(answer),
-            Ok(Err(error)) => classify(&error),
-            Err(_) => Failure::timed_out(),
-        };
-        if matches!(failure, Failure::Elsewhere { .. }) {
-            self.give_up(turn);
-        }
-        Err((turn, failure))
+        self.run_on_member(turn, deadline, work(client)).await
     }
 
     /// Returns the client of the current member. Concurrent callers connect in parallel, so that
@@ -232,7 +215,7 @@ impl Connection {
             (current.turn, current.client.clone())
         };
         let was_closed = || Failure::Final(StoreError::unreachable("it was closed"));
-        if self.is_closed() {
+        if self.closed.is_cancelled() {
             return Err((turn, was_closed()));
         }
         if let Some(client) = known {
@@ -245,34 +228,39 @@ impl Connection {
         };
         let endpoint = format!("{scheme}://{}", self.endpoint(turn));
         let connecting = Client::connect([endpoint], Some(self.options.clone()));
+        let mut result = self.run_on_member(turn, deadline, connecting).await;
+        if let Err((_, Failure::Elsewhere { maybe_done, .. })) = &mut result {
+            // Only the password was sent, so nothing was changed.
+            *maybe_done = false;
+        }
+        let client = result?;
+        let mut current = self.current();
+        // `close` cancels the token first, and removes the client afterwards.
+        if self.closed.is_cancelled() {
+            return Err((turn, was_closed()));
+        }
+        if current.turn != turn {
+            return Ok((turn, client));
+        }
+        Ok((turn, current.client.get_or_insert(client).clone()))
+    }
+
+    /// Awaits a call with a timeout, and selects the next member if this one has failed.
+    async fn run_on_member<T>(
+        &self,
+        turn: usize,
+        deadline: Instant,
+        call: impl Future<Output = Result<T, Error>>,
+    ) -> Result<T, (usize, Failure)> {
         let until = deadline.min(Instant::now() + ATTEMPT_TIMEOUT);
-        let failure = match tokio::time::timeout_at(until, connecting).await {
-            Ok(Ok(client)) => {
-                let mut current = self.current();
-                // `close` sets the flag first, and removes the client afterwards.
-                if self.is_closed() {
-                    return Err((turn, was_closed()));
-                }
-                if current.turn != turn {
-                    return Ok((turn, client));
-                }
-                return Ok((turn, current.client.get_or_insert(client).clone()));
-            }
+        let failure = match tokio::time::timeout_at(until, call).await {
+            Ok(Ok(answer)) => return Ok(answer),
             Ok(Err(error)) => classify(&error),
             Err(_) => Failure::timed_out(),
         };
-        // Only the password was sent, so nothing was changed.
-        let failure = match failure {
-            Failure::Elsewhere { what, answers, .. } => {
-                self.give_up(turn);
-                Failure::Elsewhere {
-                    what,
-                    maybe_done: false,
-                    answers,
-                }
-            }
-            other @ Failure::Final(_) => other,
-        };
+        if matches!(failure, Failure::Elsewhere { .. }) {
+            self.give_up(turn);
+        }
         Err((turn, failure))
     }
 
@@ -299,26 +287,8 @@ impl Connection {
         self.url.endpoints.get(index).map_or("", String::as_str)
     }
 
-    fn url_of(&self, endpoint: &str) -> String {
-        format!("etcd://{endpoint}{}", self.url.prefix)
-    }
-
-    pub(super) fn is_closed(&self) -> bool {
-        self.closed.load(Ordering::Acquire)
-    }
-
-    /// Completes when the store is closed.
-    pub(super) async fn until_closed(&self) {
-        let mut closing = std::pin::pin!(self.closing.notified());
-        closing.as_mut().enable();
-        if !self.is_closed() {
-            closing.await;
-        }
-    }
-
     pub(super) fn close(&self) {
-        self.closed.store(true, Ordering::Release);
-        self.closing.notify_waiters();
+        self.closed.cancel();
         self.current().client = None;
     }
 }

@@ -55,11 +55,6 @@ pub(super) fn classify(error: &Error) -> Failure {
         };
     };
     let message = status.message();
-    let denied = || {
-        Failure::Final(StoreError::Denied {
-            what: message.to_owned(),
-        })
-    };
     let elsewhere = |maybe_done, answers| {
         // The cause, such as a refused connection, is at the end of the chain.
         let mut what = message.to_owned();
@@ -80,11 +75,14 @@ pub(super) fn classify(error: &Error) -> Failure {
         OUT_OF_RANGE if message.contains("future revision") => {
             Failure::Final(StoreError::Compacted)
         }
-        INVALID_ARGUMENT if message.contains("request is too large") => denied(),
         // The permissions have changed. A retry gets a new token.
         INVALID_ARGUMENT if message.contains("revision of auth store") => elsewhere(false, true),
         UNAUTHENTICATED if message.contains("invalid auth token") => elsewhere(false, true),
-        INVALID_ARGUMENT | PERMISSION_DENIED | FAILED_PRECONDITION | UNAUTHENTICATED => denied(),
+        INVALID_ARGUMENT | PERMISSION_DENIED | FAILED_PRECONDITION | UNAUTHENTICATED => {
+            Failure::Final(StoreError::Denied {
+                what: message.to_owned(),
+            })
+        }
         // The lease expired before it was used.
         NOT_FOUND if message.contains("lease not found") => Failure::Final(
             StoreError::unreachable("the time to live expired before the write"),

@@ -1,13 +1,12 @@
 //! The engine `etcd://`: an etcd cluster, shared by several proxies.
 
-use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use etcd_client::{
     Compare, CompareOp, DeleteOptions, GetOptions, KeyValue, LeaseTimeToLiveOptions, PutOptions,
-    SortOrder, SortTarget, Txn, TxnOp, TxnOpResponse, TxnResponse,
+    ResponseHeader, SortOrder, SortTarget, Txn, TxnOp, TxnOpResponse, TxnResponse,
 };
 
 use super::{
@@ -35,14 +34,9 @@ const LIST_ATTEMPTS: usize = 4;
 /// lost is repeated, which is safe because it names the revision that it replaces. If no member
 /// responds before the deadline, the result is [`StoreError::Unreachable`], which reports whether
 /// the change may have been made.
+#[derive(Debug)]
 pub struct EtcdStore {
     connection: Arc<Connection>,
-}
-
-impl fmt::Debug for EtcdStore {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("EtcdStore").field(&self.connection).finish()
-    }
 }
 
 impl EtcdStore {
@@ -54,10 +48,6 @@ impl EtcdStore {
         Ok(Self {
             connection: Arc::new(Connection::new(url).await?),
         })
-    }
-
-    fn full_key(&self, key: &str) -> String {
-        self.connection.full_key(key)
     }
 
     async fn txn(&self, txn: Txn) -> Result<Done<TxnResponse>, StoreError> {
@@ -103,7 +93,7 @@ impl EtcdStore {
     }
 
     async fn list_once(&self, prefix: &str) -> Result<Listing, StoreError> {
-        let start = self.full_key(prefix);
+        let start = self.connection.full_key(prefix);
         let end = end_of_prefix(start.as_bytes());
         let mut from = start.into_bytes();
         let mut revision = 0;
@@ -114,17 +104,10 @@ impl EtcdStore {
                 .with_limit(PAGE_ENTRIES)
                 .with_sort(SortTarget::Key, SortOrder::Ascend)
                 .with_revision(revision);
-            let key = from.clone();
-            let work = move |client: etcd_client::Client| {
-                let (key, options) = (key.clone(), options.clone());
-                async move { client.kv_client().get(key, Some(options)).await }
-            };
-            let page = self.connection.read(work).await?;
+            let page = self.connection.get(&from, &options).await?;
             if revision == 0 {
                 // All further pages are read at the revision of the first one.
-                revision = page
-                    .header()
-                    .map_or(0, etcd_client::ResponseHeader::revision);
+                revision = page.header().map_or(0, ResponseHeader::revision);
             }
             entries.extend(page.kvs().iter().filter_map(|kv| self.connection.entry(kv)));
             within("a list", "entries", entries.len(), ENTRIES_MAX)?;
@@ -147,16 +130,11 @@ impl Store for EtcdStore {
     fn get<'a>(&'a self, key: &'a str) -> BoxFuture<'a, Result<Option<Entry>, StoreError>> {
         Box::pin(async move {
             check_key(key)?;
-            let full_key = self.full_key(key);
-            let work = move |client: etcd_client::Client| {
-                let key = full_key.clone();
-                async move { client.kv_client().get(key, None).await }
-            };
-            let answer = self.connection.read(work).await?;
-            Ok(answer
-                .kvs()
-                .first()
-                .and_then(|kv| self.connection.entry(kv)))
+            let full_key = self.connection.full_key(key);
+            let options = GetOptions::new();
+            let answer = self.connection.get(full_key.as_bytes(), &options).await?;
+            let found = answer.kvs().first();
+            Ok(found.and_then(|kv| self.connection.entry(kv)))
         })
     }
 
@@ -169,14 +147,12 @@ impl Store for EtcdStore {
     ) -> BoxFuture<'a, Result<Revision, StoreError>> {
         Box::pin(async move {
             check_put(key, &value, ttl)?;
-            let key = self.full_key(key);
+            let key = self.connection.full_key(key);
             let lease = match ttl {
-                Some(ttl) => Some(self.grant(ttl).await?),
-                None => None,
+                Some(ttl) => self.grant(ttl).await?,
+                None => 0,
             };
-            let options = PutOptions::new()
-                .with_prev_key()
-                .with_lease(lease.unwrap_or(0));
+            let options = PutOptions::new().with_prev_key().with_lease(lease);
             let txn = Txn::new()
                 .when([unchanged(&key, expected)])
                 .and_then([TxnOp::put(key.clone(), value.to_vec(), Some(options))])
@@ -184,19 +160,19 @@ impl Store for EtcdStore {
             let done = self.txn(txn).await?;
             if done.answer.succeeded() {
                 self.revoke_if_unused(lease_before(&done.answer)).await;
-                return Ok(header_revision(&done.answer));
+                return Ok(header_revision(done.answer.header()));
             }
             let current = found(&done.answer);
             // An earlier attempt, whose response was lost, has written the value.
             if let Some(kv) = &current
                 && done.maybe_done_before
                 && kv.value() == value.as_ref()
-                && kv.lease() == lease.unwrap_or(0)
+                && kv.lease() == lease
                 && to_revision(kv.mod_revision()) > expected
             {
                 return Ok(to_revision(kv.mod_revision()));
             }
-            self.revoke_if_unused(lease.unwrap_or(0)).await;
+            self.revoke_if_unused(lease).await;
             Err(conflict(current.as_ref()))
         })
     }
@@ -208,7 +184,7 @@ impl Store for EtcdStore {
     ) -> BoxFuture<'a, Result<Option<Revision>, StoreError>> {
         Box::pin(async move {
             check_key(key)?;
-            let key = self.full_key(key);
+            let key = self.connection.full_key(key);
             let compare = match expected {
                 Some(expected) => unchanged(&key, expected),
                 None => Compare::mod_revision(key.clone(), CompareOp::Greater, 0),
@@ -219,7 +195,7 @@ impl Store for EtcdStore {
                 .and_then([TxnOp::delete(key.clone(), Some(options))])
                 .or_else([TxnOp::get(key, None)]);
             let done = self.txn(txn).await?;
-            let revision = header_revision(&done.answer);
+            let revision = header_revision(done.answer.header());
             if done.answer.succeeded() {
                 self.revoke_if_unused(lease_before(&done.answer)).await;
                 // The key was expected not to exist, and it did not.
@@ -300,12 +276,8 @@ fn conflict(current: Option<&KeyValue>) -> StoreError {
     }
 }
 
-fn header_revision(answer: &TxnResponse) -> Revision {
-    to_revision(
-        answer
-            .header()
-            .map_or(0, etcd_client::ResponseHeader::revision),
-    )
+fn header_revision(header: Option<&ResponseHeader>) -> Revision {
+    to_revision(header.map_or(0, ResponseHeader::revision))
 }
 
 fn to_revision(revision: i64) -> Revision {

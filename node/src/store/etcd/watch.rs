@@ -3,10 +3,10 @@
 use std::fmt;
 use std::sync::Arc;
 
-use etcd_client::{EventType, WatchOptions, WatchResponse, WatchStream};
+use etcd_client::{EventType, GetOptions, WatchOptions, WatchResponse, WatchStream};
 
 use super::connection::Connection;
-use super::{end_of_prefix, to_revision};
+use super::{end_of_prefix, header_revision, to_revision};
 use crate::net::BoxFuture;
 use crate::store::{Event, Revision, StoreError, Watch};
 
@@ -74,17 +74,9 @@ impl EtcdWatch {
             // The member lags behind, or the store was restored from a backup. A read needs the
             // majority, and shows which.
             let key = self.connection.full_key(&self.prefix);
-            let work = move |client: etcd_client::Client| {
-                let key = key.clone();
-                async move { client.kv_client().get(key, None).await }
-            };
-            let answer = self.connection.read(work).await?;
-            if to_revision(
-                answer
-                    .header()
-                    .map_or(0, etcd_client::ResponseHeader::revision),
-            ) < self.after
-            {
+            let options = GetOptions::new();
+            let answer = self.connection.get(key.as_bytes(), &options).await?;
+            if header_revision(answer.header()) < self.after {
                 return Err(StoreError::Compacted);
             }
             self.connection.give_up(stream.turn);
@@ -118,7 +110,7 @@ impl EtcdWatch {
         let turn = self.connection.turn();
         let revision = match &created {
             Some(created) if created.canceled() => return Err(cancelled(created)),
-            Some(created) => revision_of(created),
+            Some(created) => header_revision(created.header()),
             None => return Err(StoreError::unreachable("the watch ended at once")),
         };
         Ok((Stream { turn, stream }, revision))
@@ -146,7 +138,7 @@ impl EtcdWatch {
         }
         if answer.events().is_empty() && !answer.created() {
             // A progress notification: there are no other changes up to this revision.
-            up_to = up_to.max(revision_of(answer));
+            up_to = up_to.max(header_revision(answer.header()));
         }
         self.after = up_to;
         self.is_resumed = false;
@@ -165,7 +157,7 @@ impl Watch for EtcdWatch {
                 let connection = self.connection.clone();
                 let answer = tokio::select! {
                     biased;
-                    () = connection.until_closed() => {
+                    () = connection.closed.cancelled() => {
                         self.stream = None;
                         return Err(StoreError::unreachable("it was closed"));
                     }
@@ -193,14 +185,6 @@ impl Watch for EtcdWatch {
             }
         })
     }
-}
-
-fn revision_of(answer: &WatchResponse) -> Revision {
-    to_revision(
-        answer
-            .header()
-            .map_or(0, etcd_client::ResponseHeader::revision),
-    )
 }
 
 fn cancelled(answer: &WatchResponse) -> StoreError {

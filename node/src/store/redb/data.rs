@@ -216,8 +216,10 @@ impl Data<'_> {
             if expires_ms != 0 {
                 self.ok(ends.insert((expires_ms, key), ()))?;
             }
-            let revision = self.change(tx, key, before.map(|(created, ..)| created), value)?;
+            let mut meta = self.open(tx.open_table(META))?;
+            let revision = self.meta(&meta, "revision")?.saturating_add(1);
             let created = before.map_or(revision, |(created, ..)| created);
+            self.append_history(tx, &mut meta, (key, created, value))?;
             self.ok(entries.insert(key, (created, revision, expires_ms, value)))?;
             Ok(Revision(revision))
         })
@@ -333,19 +335,6 @@ impl Data<'_> {
         self.append_history(tx, &mut meta, (key, 0, &[]))
     }
 
-    /// Adds a write to the history. `created` is when the key was created, if it exists.
-    fn change(
-        &self,
-        tx: &WriteTransaction,
-        key: &str,
-        created: Option<u64>,
-        value: &[u8],
-    ) -> Result<u64, StoreError> {
-        let mut meta = self.open(tx.open_table(META))?;
-        let revision = self.meta(&meta, "revision")?.saturating_add(1);
-        self.append_history(tx, &mut meta, (key, created.unwrap_or(revision), value))
-    }
-
     /// Adds a change to the history, and removes the oldest changes beyond the limits. Returns the
     /// new revision.
     fn append_history(
@@ -421,22 +410,24 @@ impl Data<'_> {
     }
 
     fn failed(&self, error: &redb::Error) -> StoreError {
-        super::file::failed(self.path, error)
+        convert_error(self.path, error)
     }
 
     fn corrupt(&self, what: &str) -> StoreError {
-        StoreError::Corrupt {
-            path: self.path.to_owned(),
-            what: what.to_owned(),
-        }
+        StoreError::corrupt(self.path, what)
     }
 
     fn foreign(&self, what: &str) -> StoreError {
-        StoreError::Foreign {
-            path: self.path.to_owned(),
-            what: what.to_owned(),
-        }
+        StoreError::foreign(self.path, what)
     }
+}
+
+/// Converts an error of redb.
+pub(super) fn convert_error(path: &Path, error: &redb::Error) -> StoreError {
+    if let redb::Error::Corrupted(what) = error {
+        return StoreError::corrupt(path, what);
+    }
+    StoreError::unreachable(format!("{}: {error}", path.display()))
 }
 
 /// The size of a past change, as counted for `history_bytes_max`.

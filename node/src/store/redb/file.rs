@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use redb::{Builder, Database, DatabaseError, StorageError};
 
-use super::data::{Data, RedbLimits};
+use super::data::{Data, RedbLimits, convert_error};
 use super::overlay::Overlay;
 use crate::store::StoreError;
 
@@ -156,15 +156,12 @@ fn open_database(path: &Path, file: &File) -> Result<Database, StoreError> {
     Builder::new()
         .set_cache_size(CACHE_BYTES)
         .create_file(file)
-        .map_err(|error| opening_failed(path, error))
+        .map_err(|error| convert_open_error(path, error))
 }
 
 /// Checks that the file is an undamaged store, without changing it.
 fn inspect(path: &Path, file: &File) -> Result<(), StoreError> {
-    let corrupt = |what: &str| StoreError::Corrupt {
-        path: path.to_owned(),
-        what: what.to_owned(),
-    };
+    let corrupt = |what: &str| StoreError::corrupt(path, what);
     let failed = |error: io::Error| unusable(path, &error);
     let mut start = Vec::new();
     let mut reader = file.try_clone().map_err(failed)?;
@@ -177,10 +174,10 @@ fn inspect(path: &Path, file: &File) -> Result<(), StoreError> {
         return Err(corrupt("it is empty"));
     }
     if start != MAGIC {
-        return Err(StoreError::Foreign {
-            path: path.to_owned(),
-            what: "it does not begin with the header of one".to_owned(),
-        });
+        return Err(StoreError::foreign(
+            path,
+            "it does not begin with the header of one",
+        ));
     }
     let overlay = Overlay::new(file.try_clone().map_err(failed)?).map_err(failed)?;
     // redb may panic on bytes that it has not written itself.
@@ -188,10 +185,10 @@ fn inspect(path: &Path, file: &File) -> Result<(), StoreError> {
         let mut database = Builder::new()
             .set_cache_size(CACHE_BYTES)
             .create_with_backend(overlay)
-            .map_err(|error| opening_failed(path, error))?;
+            .map_err(|error| convert_open_error(path, error))?;
         let is_intact = database
             .check_integrity()
-            .map_err(|error| opening_failed(path, error))?;
+            .map_err(|error| convert_open_error(path, error))?;
         if !is_intact {
             return Err(corrupt("its checksums do not match"));
         }
@@ -205,40 +202,25 @@ fn inspect(path: &Path, file: &File) -> Result<(), StoreError> {
     .unwrap_or_else(|_| Err(corrupt("its pages are inconsistent")))
 }
 
-fn opening_failed(path: &Path, error: DatabaseError) -> StoreError {
+fn convert_open_error(path: &Path, error: DatabaseError) -> StoreError {
     match error {
         DatabaseError::DatabaseAlreadyOpen => StoreError::InUse {
             path: path.to_owned(),
         },
-        DatabaseError::UpgradeRequired(version) => StoreError::Foreign {
-            path: path.to_owned(),
-            what: format!("it is of format {version} of redb"),
-        },
+        DatabaseError::UpgradeRequired(version) => {
+            StoreError::foreign(path, format!("it is of format {version} of redb"))
+        }
         // The file is shorter than its header states.
         DatabaseError::Storage(StorageError::Io(error))
             if error.kind() == io::ErrorKind::UnexpectedEof =>
         {
-            StoreError::Corrupt {
-                path: path.to_owned(),
-                what: "it is truncated".to_owned(),
-            }
+            StoreError::corrupt(path, "it is truncated")
         }
         error @ (DatabaseError::RepairAborted
         | DatabaseError::TransactionInProgress
         | DatabaseError::Storage(_)
-        | _) => failed(path, &error.into()),
+        | _) => convert_error(path, &error.into()),
     }
-}
-
-/// Converts an error of redb.
-pub(super) fn failed(path: &Path, error: &redb::Error) -> StoreError {
-    if let redb::Error::Corrupted(what) = error {
-        return StoreError::Corrupt {
-            path: path.to_owned(),
-            what: what.clone(),
-        };
-    }
-    StoreError::unreachable(format!("{}: {error}", path.display()))
 }
 
 fn unusable(path: &Path, error: &io::Error) -> StoreError {

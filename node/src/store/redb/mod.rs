@@ -118,10 +118,9 @@ async fn blocking<T: Send + 'static>(
     let joined = tokio::task::spawn_blocking(work).await;
     match joined {
         Ok(result) => result,
-        Err(error) if error.is_panic() => Err(StoreError::Corrupt {
-            path: path.to_owned(),
-            what: "reading it caused a panic".to_owned(),
-        }),
+        Err(error) if error.is_panic() => {
+            Err(StoreError::corrupt(path, "reading it caused a panic"))
+        }
         Err(_) => Err(StoreError::unreachable("the node is shutting down")),
     }
 }
