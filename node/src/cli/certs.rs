@@ -4,12 +4,12 @@ mod bundle;
 
 use std::fmt::Write as _;
 use std::net::IpAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use certs::{
     AUTHORITY_CERT_FILE, AUTHORITY_DAYS, AUTHORITY_KEY_FILE, Authority, AuthorityError, Csr,
-    CsrError, DAYS_MAX, Identity, Inspection, KeyKind, Kind, LEAF_DAYS, Request, Subject, Validity,
-    format_utc,
+    CsrError, DAYS_MAX, Identity, Inspection, Issued, KeyKind, Kind, LEAF_DAYS, Request, Subject,
+    Validity, format_utc,
 };
 use clap::{Args, Subcommand, ValueEnum};
 use mesh_proto::name::{Cluster, NodeName};
@@ -67,6 +67,12 @@ struct IssueArgs {
     #[arg(long, default_value = "certs")]
     dir: PathBuf,
     #[command(flatten)]
+    leaf: LeafArgs,
+}
+
+#[derive(Debug, Args)]
+struct LeafArgs {
+    #[command(flatten)]
     names: AltNameArgs,
     /// The validity of the certificate, in days; it never exceeds that of the authority.
     #[arg(long, default_value_t = LEAF_DAYS)]
@@ -74,6 +80,24 @@ struct IssueArgs {
     /// The type of the key.
     #[arg(long, value_enum, default_value_t)]
     key: KeyArg,
+}
+
+impl LeafArgs {
+    /// Issues a certificate with the authority in `dir`.
+    fn issue(
+        self,
+        kind: Kind,
+        name: NodeName,
+        dir: &Path,
+    ) -> Result<(Authority, Issued), CliError> {
+        let mut request = Request::new(kind, name, validity(self.days)?);
+        request.dns = self.names.dns;
+        request.ips = self.names.ips;
+        request.key = self.key.into();
+        let authority = Authority::load(dir).map_err(authority_error)?;
+        let issued = authority.issue(&request).map_err(authority_error)?;
+        Ok((authority, issued))
+    }
 }
 
 #[derive(Debug, Args)]
@@ -202,12 +226,7 @@ fn init(args: &InitArgs) -> Result<String, CliError> {
 
 fn issue(args: IssueArgs) -> Result<String, CliError> {
     let name = node_name(&args.name)?;
-    let mut request = Request::new(args.kind.into(), name, validity(args.days)?);
-    request.dns = args.names.dns;
-    request.ips = args.names.ips;
-    request.key = args.key.into();
-    let authority = Authority::load(&args.dir).map_err(authority_error)?;
-    let issued = authority.issue(&request).map_err(authority_error)?;
+    let (_, issued) = args.leaf.issue(args.kind.into(), name, &args.dir)?;
     let [cert, key] = issued.save(&args.dir).map_err(failed)?;
     let (cert, key, ca) = (
         cert.display(),
@@ -221,10 +240,10 @@ fn issue(args: IssueArgs) -> Result<String, CliError> {
          {AUTHORITY_KEY_FILE} stays here.\n",
         issued.identity,
         format_utc(issued.validity.not_after()),
-        host_label(request.kind),
+        host_label(issued.identity.kind),
         issued.identity.name,
         ca.display(),
-        match request.kind {
+        match issued.identity.kind {
             Kind::Proxy | Kind::Agent =>
                 "[tls] in its config names them as cert, key and ca".to_owned(),
             Kind::User => format!(
@@ -324,20 +343,14 @@ fn as_text(certificate: &Inspection, now: i64) -> String {
         }
         Subject::Stranger(why) => line("kind", &format!("not of this mesh: {why}")),
     }
-    line(
-        "from",
-        &with_remark(
-            &certificate.valid_from(),
-            if now < certificate.not_before {
-                "not valid yet"
-            } else {
-                ""
-            },
-        ),
-    );
+    let (mut from, until) = (certificate.valid_from(), certificate.valid_until());
+    if now < certificate.not_before {
+        from.push_str(" (not valid yet)");
+    }
+    line("from", &from);
     line(
         "until",
-        &with_remark(&certificate.valid_until(), &remaining(certificate, now)),
+        &format!("{until} ({})", remaining(certificate, now)),
     );
     line("uri", &printable(&certificate.uris.join(", ")));
     line("dns", &printable(&certificate.dns.join(", ")));
@@ -398,14 +411,6 @@ fn remaining(certificate: &Inspection, now: i64) -> String {
         0 => "less than a day left".to_owned(),
         1 => "1 day left".to_owned(),
         days => format!("{days} days left"),
-    }
-}
-
-fn with_remark(value: &str, remark: &str) -> String {
-    if remark.is_empty() {
-        value.to_owned()
-    } else {
-        format!("{value} ({remark})")
     }
 }
 

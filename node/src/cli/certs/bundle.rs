@@ -6,10 +6,10 @@ use std::os::fd::AsFd as _;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
-use certs::{Access, Authority, Issued, Kind, LEAF_DAYS, NewFile, Request, format_utc, write_new};
+use certs::{Access, Issued, Kind, NewFile, format_utc, write_new};
 use clap::Args;
 
-use super::{AltNameArgs, KeyArg, authority_error, failed, node_name, validity};
+use super::{LeafArgs, failed, node_name};
 use crate::cli::print::remark;
 use crate::cli::{CliError, identity, program};
 use crate::config::Role;
@@ -32,13 +32,7 @@ pub(super) struct BundleArgs {
     #[arg(long, value_name = "FILE")]
     output: Option<PathBuf>,
     #[command(flatten)]
-    names: AltNameArgs,
-    /// The validity of the certificate, in days; it never exceeds that of the authority.
-    #[arg(long, default_value_t = LEAF_DAYS)]
-    days: u32,
-    /// The type of the key.
-    #[arg(long, value_enum, default_value_t)]
-    key: KeyArg,
+    leaf: LeafArgs,
 }
 
 /// Issues the identity and returns the output.
@@ -62,12 +56,7 @@ pub(super) fn run(args: BundleArgs) -> Result<String, CliError> {
         Role::Proxy => Kind::Proxy,
         Role::Agent => Kind::Agent,
     };
-    let mut request = Request::new(kind, name, validity(args.days)?);
-    request.dns = args.names.dns;
-    request.ips = args.names.ips;
-    request.key = args.key.into();
-    let authority = Authority::load(&args.dir).map_err(authority_error)?;
-    let issued = authority.issue(&request).map_err(authority_error)?;
+    let (authority, issued) = args.leaf.issue(kind, name, &args.dir)?;
 
     let file = args.output.as_deref();
     let next = next(&issued, role, file);
