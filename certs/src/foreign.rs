@@ -38,7 +38,7 @@ impl ForeignAuthority {
     /// being replaced. `path` is used in errors.
     ///
     /// # Errors
-    /// Returns an error if the file is not valid. An expired authority is no error here, but verifies no
+    /// Returns an error if the file is not valid. An expired authority is accepted here, but verifies no
     /// certificate.
     pub fn from_pem(
         cluster: &Cluster,

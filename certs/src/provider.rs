@@ -22,7 +22,7 @@ enum Aes {
 /// The crypto provider of the mesh. It prefers post-quantum key exchange, and the fastest cipher on this processor.
 #[must_use]
 pub fn provider() -> Arc<CryptoProvider> {
-    Arc::new(provider_with(aes_of_this_processor()))
+    Arc::new(provider_with(detect_aes()))
 }
 
 fn provider_with(aes: Aes) -> CryptoProvider {
@@ -50,7 +50,7 @@ fn provider_with(aes: Aes) -> CryptoProvider {
 }
 
 #[cfg(target_arch = "x86_64")]
-fn aes_of_this_processor() -> Aes {
+fn detect_aes() -> Aes {
     if !is_x86_feature_detected!("aes") {
         Aes::Slow
     } else if is_x86_feature_detected!("vaes") && !is_x86_feature_detected!("avx512bw") {
@@ -61,7 +61,7 @@ fn aes_of_this_processor() -> Aes {
 }
 
 #[cfg(target_arch = "aarch64")]
-fn aes_of_this_processor() -> Aes {
+fn detect_aes() -> Aes {
     if std::arch::is_aarch64_feature_detected!("aes") {
         Aes::AwsLc
     } else {
@@ -70,7 +70,7 @@ fn aes_of_this_processor() -> Aes {
 }
 
 #[cfg(not(any(target_arch = "x86_64", target_arch = "aarch64")))]
-fn aes_of_this_processor() -> Aes {
+fn detect_aes() -> Aes {
     Aes::Slow
 }
 

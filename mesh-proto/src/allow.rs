@@ -98,7 +98,7 @@ impl AllowRule {
     }
 
     /// The rule that permits only this address and port.
-    pub(crate) fn of_address(address: SocketAddr) -> Self {
+    pub(crate) fn for_address(address: SocketAddr) -> Self {
         Self(Rule::Net {
             net: address.ip().to_canonical().into(),
             ports: Ports::one(address.port()),
@@ -106,7 +106,7 @@ impl AllowRule {
     }
 
     /// The rule that permits only this name and port.
-    pub(crate) fn of_host(name: HostName, port: u16) -> Self {
+    pub(crate) fn for_host(name: HostName, port: u16) -> Self {
         let pattern = NamePattern { name, below: false };
         Self(Rule::Name {
             pattern,
@@ -115,7 +115,7 @@ impl AllowRule {
     }
 
     /// The rule that permits this Unix socket.
-    pub(crate) fn of_unix(path: UnixPath) -> Self {
+    pub(crate) fn for_unix(path: UnixPath) -> Self {
         Self(Rule::Unix(path))
     }
 }

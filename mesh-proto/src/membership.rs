@@ -103,7 +103,7 @@ pub struct Membership {
     /// When to contact the next dead member, while no member is alive.
     revive_at: Option<Time>,
     /// Until then, own suspicions get more time.
-    distrust_until: Time,
+    lenient_until: Time,
     /// The number of competing claims to this proxy's name and epoch, and when counting began.
     claims: (u32, Time),
     claims_max: u32,
@@ -135,7 +135,7 @@ impl Membership {
             suspicions: BTreeMap::new(),
             connected: BTreeSet::new(),
             revive_at: None,
-            distrust_until: Time::ZERO,
+            lenient_until: Time::ZERO,
             claims: (0, Time::ZERO),
             claims_max: CLAIMS_MIN + more,
             silence: None,
@@ -205,7 +205,7 @@ impl Membership {
         own.check()?;
         let revision = own.revision.checked_add(1);
         own.revision = revision.ok_or(ProfileError::Revisions)?;
-        self.rename(own);
+        self.change_identity(own);
         Ok(())
     }
 
@@ -268,9 +268,9 @@ impl Membership {
         self.incarnation = (0, 0);
         self.claims = (0, self.now);
         // The view of other members is old, and no connection is open yet.
-        self.distrust_until = self.now + 3 * self.settings.suspicion;
+        self.lenient_until = self.now + 3 * self.settings.suspicion;
         self.restart_suspicions();
-        self.rename(own);
+        self.change_identity(own);
     }
 
     /// Announces that this proxy leaves. Other proxies then list it as left. After the output of the
@@ -284,7 +284,7 @@ impl Membership {
             let mut own = Profile::clone(&self.own);
             own.draining = true;
             own.revision = own.revision.saturating_add(1);
-            self.rename(own);
+            self.change_identity(own);
         }
         self.silence = Some(Silence::Left);
         self.engine.leave();
@@ -300,7 +300,7 @@ impl Membership {
         }
         self.own_head = Some(head);
         if self.silence.is_none() {
-            self.engine.spread(&MemberHead {
+            self.engine.broadcast_head(&MemberHead {
                 name: self.own.name.clone(),
                 head,
             });
@@ -328,7 +328,7 @@ impl Membership {
         [
             self.timers.next(),
             self.next_suspicion(),
-            self.next_forgotten(),
+            self.next_removal(),
             self.revive_at,
         ]
         .into_iter()
@@ -349,11 +349,11 @@ impl Membership {
             return;
         }
         let by = late + self.settings.probe_rtt;
-        self.timers.put_off(by);
+        self.timers.postpone(by);
         for suspicion in self.suspicions.values_mut() {
-            suspicion.put_off(by);
+            suspicion.postpone(by);
         }
-        self.distrust_until = self.now + 3 * self.settings.suspicion;
+        self.lenient_until = self.now + 3 * self.settings.suspicion;
     }
 
     fn run_due(&mut self) {
@@ -362,7 +362,7 @@ impl Membership {
             self.process_effects();
         }
         self.expire_suspects();
-        self.forget_old();
+        self.remove_expired();
         if self.revive_at.is_some_and(|at| at <= self.now) {
             self.revive_at = Some(self.now + self.settings.revive_period);
             self.contact_dead_member();
@@ -420,8 +420,8 @@ impl Membership {
         self.revive_at = is_isolated.then_some(self.revive_at.unwrap_or(next));
     }
 
-    fn rename(&mut self, own: Profile) {
-        self.engine.rename(Arc::new(own));
+    fn change_identity(&mut self, own: Profile) {
+        self.engine.change_identity(Arc::new(own));
         self.process_effects();
     }
 
@@ -435,7 +435,7 @@ impl Membership {
             return self.supersede(self.own.epoch);
         };
         own.revision = revision;
-        self.rename(own);
+        self.change_identity(own);
         self.announce_renewal();
         self.process_effects();
     }

@@ -37,9 +37,9 @@ mod action;
 mod backoff;
 mod dial;
 mod ignored;
-mod let_go;
 mod limits;
 mod member;
+mod release;
 mod rendezvous;
 #[cfg(test)]
 mod tests;
@@ -48,23 +48,23 @@ pub use action::{Action, Counts, Reached, Verdict, Whom};
 use backoff::Backoff;
 pub use backoff::Draw;
 pub use ignored::{Ignored, IgnoredCounts, can_be_dialled};
-pub use let_go::LetGo;
 pub use limits::Limits;
 use member::KnownProxy;
 pub use member::{Member, MemberState};
+pub use release::LetGo;
 
 /// A connection. It claims its proxy in the tracker until it is released, or until a connection to a newer
 /// start of the proxy replaces it.
 #[derive(Debug)]
-struct Connected {
+struct PooledConnection {
     reached: Reached,
     since: Time,
     rtt: Duration,
-    through_configured: bool,
+    via_configured_address: bool,
     /// Whether it has been open for at least [`Limits::settle`].
     settled: bool,
     /// Whether the driver was asked to release it.
-    let_go: bool,
+    released: bool,
     /// The spread announced by its proxy.
     spread: Duration,
     /// Whether its proxy is draining, as reported by the proxy itself or by another one.
@@ -83,7 +83,7 @@ pub struct Pool {
     members: BTreeMap<NodeName, KnownProxy>,
     /// Dials in progress: to this proxy, or, through a configured address, to any.
     dials: BTreeMap<LeaseId, Option<NodeName>>,
-    connections: BTreeMap<LeaseId, Connected>,
+    connections: BTreeMap<LeaseId, PooledConnection>,
     addresses: Vec<String>,
     next_address: usize,
     configured_failures: Backoff,
@@ -187,11 +187,11 @@ impl Pool {
         }
         self.retire(now, &name, MemberState::Draining);
         // The replacement is needed well before the drain deadline, whatever other wait applies.
-        let turn = now + draw.up_to(self.spread.min(within / 2));
+        let dial_at = now + draw.up_to(self.spread.min(within / 2));
         if now < self.paced_until {
-            self.paced_until = self.paced_until.min(turn);
+            self.paced_until = self.paced_until.min(dial_at);
         } else {
-            self.paced_until = turn;
+            self.paced_until = dial_at;
         }
     }
 
@@ -206,17 +206,17 @@ impl Pool {
         let Some(directed) = self.dials.remove(&lease) else {
             return Verdict::Duplicate;
         };
-        let has_others = self.held().next().is_some();
+        let has_others = self.in_use().next().is_some();
         let proxy = reached.proxy.clone();
         self.supersede(&reached);
-        let connection = Connected {
+        let connection = PooledConnection {
             draining: self.record_reached(now, &reached),
             reached,
             since: now,
             rtt: Duration::ZERO,
-            through_configured: directed.is_none(),
+            via_configured_address: directed.is_none(),
             settled: false,
-            let_go: false,
+            released: false,
             spread: Duration::ZERO,
         };
         let is_claimed = self.tracker.claim(lease, &[proxy.as_str()]);
@@ -308,7 +308,7 @@ impl Pool {
             self.wanted = want;
             self.view_changed = now;
         }
-        self.poll_let_go(now).or_else(|| self.poll_dial(now))
+        self.poll_release(now).or_else(|| self.poll_dial(now))
     }
 
     /// When to call [`Pool::poll`] next if there is no other input before.
@@ -348,7 +348,7 @@ impl Pool {
             desired: want.max(1),
             connected: match want {
                 // Only the connected proxies are known.
-                0 => self.held().count().min(1),
+                0 => self.in_use().count().min(1),
                 _ => self.tracker.claimed_desired(),
             },
             held: self.connections.len(),
@@ -378,10 +378,10 @@ impl Pool {
     }
 
     /// The connections that have not been released.
-    fn held(&self) -> impl Iterator<Item = (LeaseId, &Connected)> {
+    fn in_use(&self) -> impl Iterator<Item = (LeaseId, &PooledConnection)> {
         self.connections
             .iter()
-            .filter(|(_, connection)| !connection.let_go)
+            .filter(|(_, connection)| !connection.released)
             .map(|(lease, connection)| (*lease, connection))
     }
 
@@ -396,11 +396,11 @@ impl Pool {
     }
 
     /// The connection to the latest start of a proxy, even if it has been released.
-    fn connection_to(&self, proxy: &NodeName) -> Option<&Connected> {
+    fn connection_to(&self, proxy: &NodeName) -> Option<&PooledConnection> {
         self.connections
             .values()
             .filter(|connection| connection.reached.proxy == *proxy)
-            .max_by_key(|connection| (connection.reached.epoch, !connection.let_go))
+            .max_by_key(|connection| (connection.reached.epoch, !connection.released))
     }
 
     /// Releases the claims of connections to earlier starts of the same proxy, which must be dead.
@@ -421,17 +421,17 @@ impl Pool {
                 if let Some(known) = self.members.get_mut(&connection.reached.proxy) {
                     known.backoff.reset();
                 }
-                if connection.through_configured {
+                if connection.via_configured_address {
                     self.configured_failures.reset();
                 }
             }
         }
     }
 
-    fn poll_let_go(&mut self, now: Time) -> Option<Action> {
-        let (lease, why) = self.find_let_go(now)?;
+    fn poll_release(&mut self, now: Time) -> Option<Action> {
+        let (lease, why) = self.find_release(now)?;
         if let Some(connection) = self.connections.get_mut(&lease) {
-            connection.let_go = true;
+            connection.released = true;
         }
         // Only connections in use claim a proxy. If this proxy is wanted again while the last streams end,
         // the pool dials it again.

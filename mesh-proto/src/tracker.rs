@@ -127,13 +127,13 @@ impl Tracker {
         let Some(name) = self.resolve(principals) else {
             return false;
         };
-        let Some(held @ None) = self.leases.get_mut(&lease) else {
+        let Some(claim @ None) = self.leases.get_mut(&lease) else {
             return false;
         };
         if !self.claimed.insert(name.clone()) {
             return false;
         }
-        *held = Some(name);
+        *claim = Some(name);
         true
     }
 

@@ -132,11 +132,11 @@ impl TargetPattern {
     pub fn exactly(target: &Target) -> Self {
         Self(match target {
             Target::Service(name) => TargetRule::Service(Glob(name.to_string())),
-            Target::Address(address) => TargetRule::Rule(AllowRule::of_address(*address)),
+            Target::Address(address) => TargetRule::Rule(AllowRule::for_address(*address)),
             Target::Host { host, port } => {
-                TargetRule::Rule(AllowRule::of_host(host.clone(), *port))
+                TargetRule::Rule(AllowRule::for_host(host.clone(), *port))
             }
-            Target::Unix(path) => TargetRule::Rule(AllowRule::of_unix(path.clone())),
+            Target::Unix(path) => TargetRule::Rule(AllowRule::for_unix(path.clone())),
         })
     }
 

@@ -43,14 +43,14 @@ pub(super) struct Id {
 }
 
 impl Id {
-    pub(super) fn known(profile: Arc<Profile>) -> Self {
+    pub(super) fn with_profile(profile: Arc<Profile>) -> Self {
         Self {
             key: profile.id(),
             profile: Some(profile),
         }
     }
 
-    pub(super) fn named(key: ProfileId) -> Self {
+    pub(super) fn without_profile(key: ProfileId) -> Self {
         Self { key, profile: None }
     }
 }
@@ -69,7 +69,7 @@ impl Identity for Id {
     fn renew(&self) -> Option<Self> {
         let profile = self.profile.as_deref()?;
         let revision = profile.revision.checked_add(1)?;
-        Some(Self::known(Arc::new(Profile {
+        Some(Self::with_profile(Arc::new(Profile {
             revision,
             ..profile.clone()
         })))
@@ -119,7 +119,7 @@ impl Runtime<Id> for &mut Effects {
 }
 
 pub(super) struct Engine {
-    foca: Foca<Id, Bincode, SeededRng, Heads>,
+    foca: Foca<Id, WireCodec, SeededRng, HeadBroadcasts>,
     pub(super) effects: Effects,
     /// The number of errors returned by foca. Each is a bug.
     pub(super) faults: u64,
@@ -147,7 +147,13 @@ impl Engine {
             periodic_gossip: every(settings.gossip_period, FANOUT),
         };
         Self {
-            foca: Foca::with_custom_broadcast(Id::known(own), config, rng, Bincode, Heads),
+            foca: Foca::with_custom_broadcast(
+                Id::with_profile(own),
+                config,
+                rng,
+                WireCodec,
+                HeadBroadcasts,
+            ),
             effects: Effects::default(),
             faults: 0,
         }
@@ -181,15 +187,19 @@ impl Engine {
     }
 
     /// Changes the identity to `own`, which must be later than the current one.
-    pub(super) fn rename(&mut self, own: Arc<Profile>) {
-        let result = self.foca.change_identity(Id::known(own), &mut self.effects);
+    pub(super) fn change_identity(&mut self, own: Arc<Profile>) {
+        let result = self
+            .foca
+            .change_identity(Id::with_profile(own), &mut self.effects);
         self.count_fault(&result);
         // After a change of identity, foca stops probing until the next packet.
         self.apply([]);
     }
 
     pub(super) fn announce(&mut self, to: ProfileId) {
-        let result = self.foca.announce(Id::named(to), &mut self.effects);
+        let result = self
+            .foca
+            .announce(Id::without_profile(to), &mut self.effects);
         self.count_fault(&result);
     }
 
@@ -208,7 +218,7 @@ impl Engine {
         self.count_fault(&result);
     }
 
-    pub(super) fn spread(&mut self, head: &MemberHead) {
+    pub(super) fn broadcast_head(&mut self, head: &MemberHead) {
         let result = encode_part(GOSSIP, head)
             .map_err(|error| foca::Error::Encode(Box::new(error)))
             .and_then(|bytes| self.foca.add_broadcast(&bytes));
@@ -245,7 +255,7 @@ pub(super) fn member(update: MemberUpdate) -> Option<Member<Id>> {
         MemberState::Down => foca::State::Down,
         MemberState::Draining | MemberState::Left | MemberState::Other(_) => return None,
     };
-    let id = Id::known(Arc::new(update.profile));
+    let id = Id::with_profile(Arc::new(update.profile));
     Some(Member::new(id, update.incarnation, state))
 }
 
@@ -259,15 +269,15 @@ pub(super) fn wire_state(state: foca::State) -> MemberState {
 }
 
 /// foca's codec, using the encoding of the wire.
-struct Bincode;
+struct WireCodec;
 
-impl Codec<Id> for Bincode {
+impl Codec<Id> for WireCodec {
     type Error = WireError;
 
     fn encode_header(&mut self, header: &Header<Id>, buf: impl BufMut) -> Result<(), WireError> {
         let (kind, probe, about) = kind(&header.message);
         let message = GossipMessage {
-            from: full(&header.src)?,
+            from: profile_of(&header.src)?,
             incarnation: header.src_incarnation,
             to: header.dst.key.clone(),
             kind,
@@ -283,15 +293,15 @@ impl Codec<Id> for Bincode {
         buf.advance(buf.remaining());
         Ok(Header {
             message: foca_message(&message)?,
-            src: Id::known(Arc::new(message.from)),
+            src: Id::with_profile(Arc::new(message.from)),
             src_incarnation: message.incarnation,
-            dst: Id::named(message.to),
+            dst: Id::without_profile(message.to),
         })
     }
 
     fn encode_member(&mut self, member: &Member<Id>, buf: impl BufMut) -> Result<(), WireError> {
         let update = MemberUpdate {
-            profile: full(member.id())?,
+            profile: profile_of(member.id())?,
             incarnation: member.incarnation(),
             state: wire_state(member.state()),
         };
@@ -299,26 +309,26 @@ impl Codec<Id> for Bincode {
     }
 
     fn decode_member(&mut self, _: impl Buf) -> Result<Member<Id>, WireError> {
-        Err(fault("updates must be passed to foca as values"))
+        Err(malformed("updates must be passed to foca as values"))
     }
 }
 
 fn put(bytes: &[u8], mut buf: impl BufMut) -> Result<(), WireError> {
     if bytes.len() > buf.remaining_mut() {
-        return Err(fault("the datagram is full"));
+        return Err(malformed("the datagram is full"));
     }
     buf.put_slice(bytes);
     Ok(())
 }
 
-fn full(id: &Id) -> Result<Profile, WireError> {
+fn profile_of(id: &Id) -> Result<Profile, WireError> {
     id.profile
         .as_deref()
         .cloned()
-        .ok_or_else(|| fault("the identity has no profile"))
+        .ok_or_else(|| malformed("the identity has no profile"))
 }
 
-fn fault(why: &str) -> WireError {
+fn malformed(why: &str) -> WireError {
     WireError::Malformed {
         kind: GOSSIP,
         why: why.to_owned(),
@@ -359,8 +369,8 @@ fn foca_message(message: &GossipMessage) -> Result<Message<Id>, WireError> {
     let third = || {
         let about = message.about.clone();
         about
-            .map(Id::named)
-            .ok_or_else(|| fault("an indirect probe names no target"))
+            .map(Id::without_profile)
+            .ok_or_else(|| malformed("an indirect probe names no target"))
     };
     Ok(match message.kind {
         GossipKind::Ping => Message::Ping(probe_number),
@@ -386,28 +396,32 @@ fn foca_message(message: &GossipMessage) -> Result<Message<Id>, WireError> {
         GossipKind::Tell => Message::Gossip,
         GossipKind::TellHeads => Message::Broadcast,
         GossipKind::TurnUndead => Message::TurnUndead,
-        GossipKind::Other(_) => return Err(fault("the kind of message is unknown")),
+        GossipKind::Other(_) => return Err(malformed("the kind of message is unknown")),
     })
 }
 
 /// Broadcasts of route heads. Only new heads are passed to foca.
-struct Heads;
+struct HeadBroadcasts;
 
 /// The key of a broadcast: a newer head of a proxy replaces its pending one.
-struct HeadOf(NodeName);
+struct BroadcastKey(NodeName);
 
-impl Invalidates for HeadOf {
+impl Invalidates for BroadcastKey {
     fn invalidates(&self, other: &Self) -> bool {
         self.0 == other.0
     }
 }
 
-impl BroadcastHandler<Id> for Heads {
-    type Key = HeadOf;
+impl BroadcastHandler<Id> for HeadBroadcasts {
+    type Key = BroadcastKey;
     type Error = WireError;
 
-    fn receive_item(&mut self, data: &[u8], _: Option<&Id>) -> Result<Option<HeadOf>, WireError> {
+    fn receive_item(
+        &mut self,
+        data: &[u8],
+        _: Option<&Id>,
+    ) -> Result<Option<BroadcastKey>, WireError> {
         let head: MemberHead = decode_part(GOSSIP, &mut &*data)?;
-        Ok(Some(HeadOf(head.name)))
+        Ok(Some(BroadcastKey(head.name)))
     }
 }

@@ -143,7 +143,7 @@ impl Membership {
         let Some(updates) = self.handle_own_updates(&message, about_self) else {
             return;
         };
-        let sender = Id::known(message.from.clone().into());
+        let sender = Id::with_profile(message.from.clone().into());
         let sender = Member::new(sender, message.incarnation, foca::State::Alive);
         self.engine.apply([sender].into_iter().chain(updates));
         self.process_effects();
@@ -261,7 +261,7 @@ impl Membership {
                     name: name.clone(),
                     head,
                 });
-                self.engine.spread(&MemberHead { name, head });
+                self.engine.broadcast_head(&MemberHead { name, head });
             }
         }
     }

@@ -32,8 +32,8 @@ impl Timers {
             Timer::PeriodicAnnounceDown(_) => Slot::AnnounceDown,
             Timer::ChangeSuspectToDown { .. } | Timer::RemoveDown(_) => return Some(timer),
         };
-        if let Some(place) = self.0.get_mut(slot as usize) {
-            *place = Some((at, timer));
+        if let Some(entry) = self.0.get_mut(slot as usize) {
+            *entry = Some((at, timer));
         }
         None
     }
@@ -45,12 +45,12 @@ impl Timers {
     /// The first timer that is due.
     pub(super) fn pop(&mut self, now: Time) -> Option<Timer<Id>> {
         let due = self.next().filter(|due| *due <= now)?;
-        let mut places = self.0.iter_mut();
-        let place = places.find(|place| place.as_ref().is_some_and(|(at, _)| *at == due))?;
-        place.take().map(|(_, timer)| timer)
+        let mut entries = self.0.iter_mut();
+        let entry = entries.find(|entry| entry.as_ref().is_some_and(|(at, _)| *at == due))?;
+        entry.take().map(|(_, timer)| timer)
     }
 
-    pub(super) fn put_off(&mut self, by: Duration) {
+    pub(super) fn postpone(&mut self, by: Duration) {
         for (at, _) in self.0.iter_mut().flatten() {
             *at = *at + by;
         }

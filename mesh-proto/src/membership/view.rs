@@ -53,7 +53,7 @@ impl Known {
 
     fn member(&self, state: State) -> Member<Id> {
         Member::new(
-            Id::known(Arc::clone(&self.profile)),
+            Id::with_profile(Arc::clone(&self.profile)),
             self.incarnation,
             state,
         )
@@ -75,7 +75,7 @@ pub(super) struct Suspicion {
 }
 
 impl Suspicion {
-    pub(super) fn put_off(&mut self, by: Duration) {
+    pub(super) fn postpone(&mut self, by: Duration) {
         self.deadline = self.deadline + by;
         self.latest = self.latest + by;
     }
@@ -169,11 +169,11 @@ impl Membership {
         {
             self.confirm_suspicion(&member_id.key, incarnation);
         }
-        // `RemoveDown` also reaches this function. `forget_old` removes dead members instead.
+        // `RemoveDown` also reaches this function. `remove_expired` removes dead members instead.
     }
 
     fn confirm_suspicion(&mut self, id: &ProfileId, incarnation: Incarnation) {
-        let factor = if self.now < self.distrust_until { 3 } else { 1 };
+        let factor = if self.now < self.lenient_until { 3 } else { 1 };
         let deadline = self.now + factor * self.settings.suspicion;
         let Some(suspicion) = self.suspicions.get_mut(&id.name) else {
             return;
@@ -263,7 +263,7 @@ impl Membership {
             return Standing::Full;
         }
         self.engine
-            .apply([Member::alive(Id::known(Arc::new(peer)))]);
+            .apply([Member::alive(Id::with_profile(Arc::new(peer)))]);
         self.process_effects();
         self.extend_suspicion(&id);
         Standing::Taken
@@ -310,7 +310,7 @@ impl Membership {
         true
     }
 
-    pub(super) fn forget_old(&mut self) {
+    pub(super) fn remove_expired(&mut self) {
         let remember = self.settings.remember;
         let old = self.view.values().filter(|known| known.is_dead());
         let old = old.filter(|known| known.since + remember <= self.now);
@@ -330,7 +330,7 @@ impl Membership {
         // The member may return at the same position before the next synchronization.
         self.synced.clear();
         self.engine
-            .timer(Timer::RemoveDown(Id::known(known.profile)));
+            .timer(Timer::RemoveDown(Id::with_profile(known.profile)));
         self.out.push_event(Event::Removed(name.clone()));
     }
 
@@ -338,7 +338,7 @@ impl Membership {
         self.suspicions.values().map(|entry| entry.deadline).min()
     }
 
-    pub(super) fn next_forgotten(&self) -> Option<Time> {
+    pub(super) fn next_removal(&self) -> Option<Time> {
         let dead = self.view.values().filter(|known| known.is_dead());
         let next = dead.map(|known| known.since).min()?;
         Some(next + self.settings.remember)

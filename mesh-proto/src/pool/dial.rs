@@ -7,7 +7,7 @@ use crate::time::Time;
 
 use super::backoff::{Draw, Growth};
 use super::member::KnownProxy;
-use super::{Action, Connected, Pool, Whom, rendezvous};
+use super::{Action, Pool, PooledConnection, Whom, rendezvous};
 
 impl Pool {
     /// The next dial, if one more connection is wanted and a proxy or address may be dialled.
@@ -103,7 +103,7 @@ impl Pool {
     pub(super) fn connection_lost(
         &mut self,
         now: Time,
-        connection: &Connected,
+        connection: &PooledConnection,
         draw: &mut dyn Draw,
     ) {
         let growth = self.failures_growth();
@@ -112,7 +112,7 @@ impl Pool {
         if let Some(known) = known {
             known.backoff.fail(now, growth, draw);
         }
-        if !is_known || (connection.through_configured && !connection.settled) {
+        if !is_known || (connection.via_configured_address && !connection.settled) {
             self.configured_failed(now, draw);
         }
         self.pace(now, draw.up_to(self.spread));
@@ -122,7 +122,7 @@ impl Pool {
     /// If another connection is open, the wait begins only after the spread.
     pub(super) fn configured_failed(&mut self, now: Time, draw: &mut dyn Draw) {
         let growth = self.failures_growth();
-        if self.held().next().is_some() {
+        if self.in_use().next().is_some() {
             self.configured_failures
                 .fail(now + self.spread, growth, draw);
         } else {

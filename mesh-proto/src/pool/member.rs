@@ -55,7 +55,7 @@ pub(super) struct KnownProxy {
     pub(super) backoff: Backoff,
     /// Its failures were reset because other proxies reported a change; they are not reset again before this
     /// time.
-    pub(super) forgiven_until: Time,
+    pub(super) next_reset_at: Time,
     /// Whether the last directed dial failed.
     pub(super) is_unreachable: bool,
 }
@@ -70,7 +70,7 @@ impl KnownProxy {
             expiry,
             state: MemberState::Alive,
             backoff: Backoff::default(),
-            forgiven_until: Time::ZERO,
+            next_reset_at: Time::ZERO,
             is_unreachable: false,
         }
     }
@@ -111,8 +111,8 @@ impl Pool {
         if let Some((name, epoch)) = first_change
             && !is_first
         {
-            let turn = rendezvous::turn(&self.agent, &name, epoch, self.spread);
-            self.pace(now, turn);
+            let delay = rendezvous::delay(&self.agent, &name, epoch, self.spread);
+            self.pace(now, delay);
         }
         ignored
     }
@@ -137,7 +137,7 @@ impl Pool {
             return false;
         }
         if member.state != MemberState::Alive {
-            return self.member_leaves(now, &member);
+            return self.apply_leaving_member(now, &member);
         }
         let is_downgrade = known.is_some_and(|known| {
             known.epoch == member.epoch && known.generation > member.generation
@@ -167,10 +167,10 @@ impl Pool {
         if is_sender {
             self.set_draining(&member.name, false);
         }
-        self.member_is_alive(now, member, ignored)
+        self.apply_alive_member(now, member, ignored)
     }
 
-    fn member_leaves(&mut self, now: Time, member: &Member) -> bool {
+    fn apply_leaving_member(&mut self, now: Time, member: &Member) -> bool {
         let was_alive = self
             .members
             .get(&member.name)
@@ -185,7 +185,7 @@ impl Pool {
         was_alive && self.tracker.is_claimed(&[member.name.as_str()])
     }
 
-    fn member_is_alive(
+    fn apply_alive_member(
         &mut self,
         now: Time,
         mut member: Member,
@@ -199,7 +199,7 @@ impl Pool {
         let advertised = member.addresses.len();
         member.addresses.retain(|address| is_address(address));
         ignored.add(Ignored::Address, advertised - member.addresses.len());
-        let forgive_again_after = self.limits.backoff_max;
+        let reset_interval = self.limits.backoff_max;
         let mut is_new = false;
         let known = self.members.entry(member.name.clone()).or_insert_with(|| {
             is_new = true;
@@ -213,13 +213,13 @@ impl Pool {
             || is_restarted
             || known.generation != member.generation
             || known.group != member.group;
-        if (is_restarted || (is_back && has_moved)) && known.forgiven_until <= now {
+        if (is_restarted || (is_back && has_moved)) && known.next_reset_at <= now {
             // The earlier failures no longer apply. Changed addresses alone are not sufficient, because two
             // proxies may permanently report different ones. Repeated restarts are ignored for a while, or
             // the reporting proxy could control how often this one is dialled.
             known.backoff.reset();
             known.is_unreachable = false;
-            known.forgiven_until = now + forgive_again_after;
+            known.next_reset_at = now + reset_interval;
         }
         known.group = member.group;
         known.generation = member.generation;

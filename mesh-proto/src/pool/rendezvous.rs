@@ -23,7 +23,7 @@ pub(super) fn first(agent: &NodeName, count: usize) -> usize {
 
 /// The delay of `agent`, from zero to `bound`, when all agents learn at the same time that `proxy` has started
 /// with `epoch`. Delays are uniform over the agents and independent of [`score`].
-pub(super) fn turn(agent: &NodeName, proxy: &NodeName, epoch: u64, bound: Duration) -> Duration {
+pub(super) fn delay(agent: &NodeName, proxy: &NodeName, epoch: u64, bound: Duration) -> Duration {
     let hash = mix(score(agent, proxy) ^ mix(epoch.wrapping_add(0x9e37_79b9_7f4a_7c15)));
     // 32 bits are precise enough, and the multiplication below cannot overflow.
     let part = u32::try_from(hash >> 32).unwrap_or(u32::MAX);
@@ -114,7 +114,7 @@ mod tests {
         let mut earlier = 0;
         for agent in 0..10_000 {
             let agent = name("agent", agent);
-            let turn_of = |epoch| turn(&agent, &proxy, epoch, bound);
+            let turn_of = |epoch| delay(&agent, &proxy, epoch, bound);
             seconds[usize::try_from(turn_of(1).as_secs()).unwrap()] += 1;
             earlier += usize::from(turn_of(1) < turn_of(2));
         }
@@ -124,9 +124,9 @@ mod tests {
         );
         assert!((4800..5200).contains(&earlier), "{earlier}");
         assert_eq!(
-            turn(&name("a", 1), &proxy, 1, Duration::ZERO),
+            delay(&name("a", 1), &proxy, 1, Duration::ZERO),
             Duration::ZERO
         );
-        assert!(turn(&name("a", 1), &proxy, u64::MAX, Duration::MAX) <= Duration::MAX);
+        assert!(delay(&name("a", 1), &proxy, u64::MAX, Duration::MAX) <= Duration::MAX);
     }
 }

@@ -6,8 +6,8 @@ use std::time::Duration;
 use super::*;
 use crate::name::Generation;
 
-mod let_go;
 mod members;
+mod release;
 
 /// Always draws the bound.
 struct Longest;

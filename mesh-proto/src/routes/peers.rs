@@ -13,7 +13,7 @@ use crate::wire::{
 #[derive(Debug)]
 pub struct PeerRoutes {
     limits: Limits,
-    copies: BTreeMap<NodeName, Copy>,
+    copies: BTreeMap<NodeName, Replica>,
     /// The owner of each id. The id of a removed owner is reused.
     owners: Vec<Option<NodeName>>,
     table: Table,
@@ -21,7 +21,7 @@ pub struct PeerRoutes {
 
 /// The copy of one owner's rows.
 #[derive(Debug)]
-struct Copy {
+struct Replica {
     id: OwnerId,
     /// The highest epoch received.
     epoch: u64,
@@ -94,7 +94,7 @@ impl PeerRoutes {
             Some(copy) => copy,
             None => {
                 let id = self.new_id(owner)?;
-                self.copies.entry(owner.clone()).or_insert(Copy {
+                self.copies.entry(owner.clone()).or_insert(Replica {
                     id,
                     epoch: snapshot.epoch,
                     rows: 0,
@@ -337,7 +337,7 @@ impl PeerRoutes {
     }
 }
 
-impl Copy {
+impl Replica {
     fn check_epoch(&self, came: u64) -> Result<(), RoutesError> {
         if came < self.epoch {
             let known = self.epoch;

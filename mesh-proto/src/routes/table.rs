@@ -17,16 +17,16 @@ pub(super) type OwnerId = u16;
 
 #[derive(Debug, Default)]
 pub(super) struct Table {
-    agents: BTreeMap<AgentName, Claims>,
+    agents: BTreeMap<AgentName, Instances>,
     rows: usize,
 }
 
 /// The proxies that hold an agent, by instance. Never empty in the table. A boxed slice has no spare capacity.
 #[derive(Debug, Default)]
-struct Claims(Box<[Claim]>);
+struct Instances(Box<[InstanceOwners]>);
 
 #[derive(Debug)]
-struct Claim {
+struct InstanceOwners {
     instance: [u8; 16],
     /// In ascending order. Never empty in the table.
     owners: Box<[OwnerId]>,
@@ -45,24 +45,24 @@ impl Table {
     pub(super) fn contains(&self, owner: OwnerId, row: &Row) -> bool {
         self.agents
             .get(&row.agent)
-            .is_some_and(|claims| claims.contains(owner, &row.instance))
+            .is_some_and(|instances| instances.contains(owner, &row.instance))
     }
 
     /// Returns whether the row is new.
     pub(super) fn insert(&mut self, owner: OwnerId, row: Row) -> bool {
-        let claims = self.agents.entry(row.agent).or_default();
-        let new = claims.insert(owner, row.instance);
+        let instances = self.agents.entry(row.agent).or_default();
+        let new = instances.insert(owner, row.instance);
         self.rows += usize::from(new);
         new
     }
 
     /// Returns whether the row existed.
     pub(super) fn remove(&mut self, owner: OwnerId, row: &Row) -> bool {
-        let Some(claims) = self.agents.get_mut(&row.agent) else {
+        let Some(instances) = self.agents.get_mut(&row.agent) else {
             return false;
         };
-        let removed = claims.remove_if(owner, |instance| *instance == row.instance);
-        if claims.0.is_empty() {
+        let removed = instances.remove_if(owner, |instance| *instance == row.instance);
+        if instances.0.is_empty() {
             self.agents.remove(&row.agent);
         }
         self.rows -= removed;
@@ -86,8 +86,8 @@ impl Table {
         let until = until.map(key);
         let mut keep = keep.iter().map(key).peekable();
         let mut swept = 0;
-        let emptied = self.agents.extract_if(range, |agent, claims| {
-            swept += claims.remove_if(owner, |instance| {
+        let emptied = self.agents.extract_if(range, |agent, instances| {
+            swept += instances.remove_if(owner, |instance| {
                 let row = (agent.as_str(), instance);
                 if after.is_some_and(|after| row <= after) || until.is_some_and(|until| row > until)
                 {
@@ -96,7 +96,7 @@ impl Table {
                 while keep.next_if(|kept| *kept < row).is_some() {}
                 keep.peek() != Some(&row)
             });
-            claims.0.is_empty()
+            instances.0.is_empty()
         });
         emptied.for_each(drop);
         self.rows -= swept;
@@ -105,30 +105,36 @@ impl Table {
 
     /// The owners that hold the agent, without duplicates.
     pub(super) fn holders(&self, agent: &str) -> impl Iterator<Item = OwnerId> {
-        let claims = self.agents.get(agent).map_or(&[][..], |claims| &claims.0);
-        claims.iter().enumerate().flat_map(move |(at, claim)| {
-            let before = claims.get(..at).unwrap_or_default();
-            claim
+        let instances = self
+            .agents
+            .get(agent)
+            .map_or(&[][..], |instances| &instances.0);
+        instances.iter().enumerate().flat_map(move |(at, entry)| {
+            let before = instances.get(..at).unwrap_or_default();
+            entry
                 .owners
                 .iter()
                 .copied()
-                .filter(move |owner| !before.iter().any(|claim| claim.has(*owner)))
+                .filter(move |owner| !before.iter().any(|entry| entry.has(*owner)))
         })
     }
 
     /// The instances of the agent and their owners, ordered by instance.
     pub(super) fn instances(&self, agent: &str) -> impl Iterator<Item = (OwnerId, &[u8; 16])> {
-        let claims = self.agents.get(agent).map_or(&[][..], |claims| &claims.0);
-        claims
+        let instances = self
+            .agents
+            .get(agent)
+            .map_or(&[][..], |instances| &instances.0);
+        instances
             .iter()
-            .flat_map(|claim| claim.owners.iter().map(|owner| (*owner, &claim.instance)))
+            .flat_map(|entry| entry.owners.iter().map(|owner| (*owner, &entry.instance)))
     }
 
     /// Agents that only this owner holds, ordered by name. Iterates over all agents.
     pub(super) fn only_at(&self, owner: OwnerId) -> impl Iterator<Item = &AgentName> {
         self.agents
             .iter()
-            .filter(move |(_, claims)| claims.0.iter().all(|claim| *claim.owners == [owner]))
+            .filter(move |(_, instances)| instances.0.iter().all(|entry| *entry.owners == [owner]))
             .map(|(agent, _)| agent)
     }
 
@@ -144,22 +150,22 @@ impl Table {
     }
 }
 
-impl Claims {
+impl Instances {
     fn contains(&self, owner: OwnerId, instance: &[u8; 16]) -> bool {
         self.0
             .iter()
-            .any(|claim| claim.instance == *instance && claim.has(owner))
+            .any(|entry| entry.instance == *instance && entry.has(owner))
     }
 
     fn insert(&mut self, owner: OwnerId, instance: [u8; 16]) -> bool {
         match self
             .0
-            .binary_search_by_key(&&instance, |claim| &claim.instance)
+            .binary_search_by_key(&&instance, |entry| &entry.instance)
         {
-            Ok(at) => self.0.get_mut(at).is_some_and(|claim| claim.insert(owner)),
+            Ok(at) => self.0.get_mut(at).is_some_and(|entry| entry.insert(owner)),
             Err(at) => {
                 let owners: Box<[OwnerId]> = Box::new([owner]);
-                insert_at(&mut self.0, at, Claim { instance, owners });
+                insert_at(&mut self.0, at, InstanceOwners { instance, owners });
                 true
             }
         }
@@ -174,27 +180,27 @@ impl Claims {
     ) -> usize {
         let mut removed = 0;
         let mut emptied = false;
-        for claim in &mut self.0 {
-            if let Ok(at) = claim.owners.binary_search(&owner)
-                && should_remove(&claim.instance)
+        for entry in &mut self.0 {
+            if let Ok(at) = entry.owners.binary_search(&owner)
+                && should_remove(&entry.instance)
             {
-                let mut owners = mem::take(&mut claim.owners).into_vec();
+                let mut owners = mem::take(&mut entry.owners).into_vec();
                 owners.remove(at);
-                claim.owners = owners.into_boxed_slice();
+                entry.owners = owners.into_boxed_slice();
                 removed += 1;
-                emptied |= claim.owners.is_empty();
+                emptied |= entry.owners.is_empty();
             }
         }
         if emptied {
-            let mut claims = mem::take(&mut self.0).into_vec();
-            claims.retain(|claim| !claim.owners.is_empty());
-            self.0 = claims.into_boxed_slice();
+            let mut instances = mem::take(&mut self.0).into_vec();
+            instances.retain(|entry| !entry.owners.is_empty());
+            self.0 = instances.into_boxed_slice();
         }
         removed
     }
 }
 
-impl Claim {
+impl InstanceOwners {
     fn has(&self, owner: OwnerId) -> bool {
         self.owners.binary_search(&owner).is_ok()
     }

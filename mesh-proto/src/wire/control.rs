@@ -98,8 +98,8 @@ pub struct Services {
 const CERTIFICATE_END: u16 = 1;
 
 impl Services {
-    /// Of an agent whose certificate ends at `certificate_end`, in Unix seconds. It may be a newer one than that of the
-    /// connection.
+    /// Lists the services of an agent whose certificate expires at `certificate_end`, in Unix seconds. That
+    /// certificate may be newer than the connection's.
     #[must_use]
     pub fn new(services: Vec<Service>, certificate_end: i64) -> Self {
         Self {

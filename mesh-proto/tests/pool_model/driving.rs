@@ -56,7 +56,7 @@ impl World {
                     Connection {
                         proxy,
                         epoch,
-                        let_go: None,
+                        released: None,
                     },
                 );
                 self.after(self.setup.hello, Event::Hello { agent, lease });
@@ -126,7 +126,7 @@ impl World {
                 .push((self.now, format!("{action:?}")));
             match action {
                 Action::Dial { lease, whom } => self.dial(agent, lease, whom),
-                Action::LetGo { lease, why } => self.let_go(agent, lease, why),
+                Action::LetGo { lease, why } => self.released(agent, lease, why),
             }
         }
         let next = self.agents[agent].pool.next_wake(self.now);
@@ -189,14 +189,14 @@ impl World {
         }
     }
 
-    pub(super) fn let_go(&mut self, agent: usize, lease: LeaseId, why: LetGo) {
+    pub(super) fn released(&mut self, agent: usize, lease: LeaseId, why: LetGo) {
         let seed = self.setup.seed;
         let it = self.agents[agent]
             .connections
             .get_mut(&lease)
             .expect("an open connection");
-        assert_eq!(it.let_go, None, "seed {seed}: released twice");
-        it.let_go = Some(why);
+        assert_eq!(it.released, None, "seed {seed}: released twice");
+        it.released = Some(why);
         assert!(
             !self.agents[agent].serving().is_empty(),
             "seed {seed}: the last connection was released: {why:?}"

@@ -123,13 +123,13 @@ impl Driver {
                     self.dialling.insert(lease);
                 }
                 Some(Action::LetGo { lease, why }) => {
-                    let Some((_, _, let_go)) = self.connected.get_mut(&lease) else {
+                    let Some((_, _, released)) = self.connected.get_mut(&lease) else {
                         return Err(TestCaseError::fail("released an unknown connection"));
                     };
-                    prop_assert!(!*let_go, "released twice");
-                    *let_go = true;
+                    prop_assert!(!*released, "released twice");
+                    *released = true;
                     prop_assert!(
-                        self.connected.values().any(|(_, _, let_go)| !let_go),
+                        self.connected.values().any(|(_, _, released)| !released),
                         "released the last connection: {why:?}"
                     );
                 }
@@ -144,14 +144,14 @@ impl Driver {
         prop_assert_eq!(tracker.inflight(), self.dialling.len());
         prop_assert_eq!(counts.dialling, self.dialling.len());
         prop_assert_eq!(counts.held, self.connected.len());
-        for (lease, (proxy, _, let_go)) in &self.connected {
+        for (lease, (proxy, _, released)) in &self.connected {
             let claimed = tracker.claimed_by(*lease).map(|name| name.to_string());
-            prop_assert_eq!(claimed, (!let_go).then(|| format!("proxy-{proxy}")));
+            prop_assert_eq!(claimed, (!released).then(|| format!("proxy-{proxy}")));
         }
         let serving = self
             .connected
             .values()
-            .filter(|(_, _, let_go)| !let_go)
+            .filter(|(_, _, released)| !released)
             .count();
         prop_assert_eq!(tracker.claimed().count(), serving);
         prop_assert!(

@@ -89,7 +89,7 @@ pub(crate) struct Proxy {
 pub(crate) struct Connection {
     pub(crate) proxy: usize,
     pub(crate) epoch: u64,
-    pub(crate) let_go: Option<LetGo>,
+    pub(crate) released: Option<LetGo>,
 }
 
 pub(crate) struct Agent {
@@ -114,7 +114,7 @@ impl Agent {
         let mut serving: Vec<usize> = self
             .connections
             .values()
-            .filter(|connection| connection.let_go.is_none())
+            .filter(|connection| connection.released.is_none())
             .map(|connection| connection.proxy)
             .collect();
         serving.sort_unstable();

@@ -436,7 +436,7 @@ fn node_name(name: &str) -> Result<NodeName, CliError> {
     Ok(name)
 }
 
-/// `ca.pem` and `ca.key` are the authority's in whatever directory they lie.
+/// `ca.pem` and `ca.key` are reserved for the authority in every directory.
 fn reject_authority_name(name: &NodeName) -> Result<(), CliError> {
     if name.as_str() == "ca" {
         return Err(CliError::Usage(format!(

@@ -203,21 +203,21 @@ fn check_key(key: &str) -> Result<(), StoreError> {
             key: key.chars().take(80).collect(),
         });
     }
-    within("a key", "bytes", key.len(), KEY_BYTES_MAX)
+    check_limit("a key", "bytes", key.len(), KEY_BYTES_MAX)
 }
 
 /// Checks the limits that all stores have for writes.
 fn check_put(key: &str, value: &[u8], ttl: Option<Duration>) -> Result<(), StoreError> {
     check_key(key)?;
-    within("a value", "bytes", value.len(), VALUE_BYTES_MAX)?;
+    check_limit("a value", "bytes", value.len(), VALUE_BYTES_MAX)?;
     let seconds = ttl.map_or(0, |ttl| {
         usize::try_from(ttl.as_secs()).unwrap_or(usize::MAX)
     });
     let seconds_max = usize::try_from(TTL_MAX.as_secs()).unwrap_or(usize::MAX);
-    within("a time to live", "seconds", seconds, seconds_max)
+    check_limit("a time to live", "seconds", seconds, seconds_max)
 }
 
-fn within(
+fn check_limit(
     what: &'static str,
     unit: &'static str,
     size: usize,

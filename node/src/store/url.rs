@@ -254,7 +254,7 @@ fn parse_user(text: &str, faults: &mut Vec<String>) -> (Option<String>, Password
     let decode = |text: &str| {
         let stray = text.contains('@') || (password.is_some() && text.contains(':'));
         let decoded = percent_decode_str(text).decode_utf8().ok()?;
-        let whole = has_whole_escapes(text) && !decoded.chars().any(char::is_control);
+        let whole = has_valid_escapes(text) && !decoded.chars().any(char::is_control);
         (whole && !stray && !decoded.is_empty()).then(|| decoded.into_owned())
     };
     let name = decode(user);
@@ -273,7 +273,7 @@ fn parse_user(text: &str, faults: &mut Vec<String>) -> (Option<String>, Password
 }
 
 /// Returns whether each '%' begins a valid escape.
-fn has_whole_escapes(text: &str) -> bool {
+fn has_valid_escapes(text: &str) -> bool {
     text.split('%')
         .skip(1)
         .all(|rest| rest.len() >= 2 && rest.bytes().take(2).all(|byte| byte.is_ascii_hexdigit()))
@@ -317,7 +317,7 @@ fn parse_prefix(path: &str, faults: &mut Vec<String>) -> String {
     if inner.is_empty() {
         return PREFIX.to_owned();
     }
-    let good = has_whole_escapes(path)
+    let good = has_valid_escapes(path)
         && !inner.chars().any(char::is_control)
         && inner.split('/').all(|part| !part.is_empty());
     if !good || inner.len() > PREFIX_BYTES_MAX {
@@ -345,7 +345,7 @@ fn parse_query(text: &str, faults: &mut Vec<String>) -> Query {
     for pair in text.split('&').filter(|pair| !pair.is_empty()) {
         let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
         let value = match percent_decode_str(value).decode_utf8() {
-            Ok(decoded) if has_whole_escapes(value) => decoded,
+            Ok(decoded) if has_valid_escapes(value) => decoded,
             _ => {
                 faults.push(format!("the value of {} is not well formed", quoted(name)));
                 continue;

@@ -374,20 +374,20 @@ fn dials_after_changes_are_spread() {
         let (mut pool, leases) = connected(None, 2, 2);
         pool.announced(None, None, spread);
         pool.members(at(10), Some(leases[0]), vec![change.clone()]);
-        let turn = rendezvous::turn(&pool.agent, &change.name, change.epoch, spread);
-        assert!(turn > SECOND);
+        let delay = rendezvous::delay(&pool.agent, &change.name, change.epoch, spread);
+        assert!(delay > SECOND);
         assert_eq!(dials(&mut pool, at(10)), [], "{what}");
-        assert_eq!(dials(&mut pool, at(10) + (turn - SECOND)), [], "{what}");
-        assert_eq!(dials(&mut pool, at(10) + turn).len(), 1, "{what}");
+        assert_eq!(dials(&mut pool, at(10) + (delay - SECOND)), [], "{what}");
+        assert_eq!(dials(&mut pool, at(10) + delay).len(), 1, "{what}");
     }
     // Other proxies report that one is gone or draining before its own connection does.
     for change in [gone(0), draining(0)] {
         let (mut pool, leases) = connected(Some(2), 2, 4);
         pool.announced(None, None, spread);
         pool.members(at(10), Some(leases[1]), vec![change]);
-        let turn = rendezvous::turn(&pool.agent, &name(0), 1, spread);
+        let delay = rendezvous::delay(&pool.agent, &name(0), 1, spread);
         assert_eq!(dials(&mut pool, at(10)), []);
-        assert_eq!(dials(&mut pool, at(10) + turn).len(), 1);
+        assert_eq!(dials(&mut pool, at(10) + delay).len(), 1);
     }
 }
 

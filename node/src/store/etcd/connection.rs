@@ -14,7 +14,7 @@ use etcd_client::{
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use super::failure::{Failure, classify};
+use super::failure::{AttemptError, classify};
 use super::to_revision;
 use crate::store::{Entry, EtcdUrl, Password, StoreError, TlsFiles};
 
@@ -35,36 +35,36 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(4);
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// The cluster, and the connection to its current member.
-pub(super) struct Connection {
+pub(super) struct EtcdConnection {
     url: EtcdUrl,
     options: ConnectOptions,
-    current: Mutex<Current>,
+    current: Mutex<CurrentMember>,
     pub(super) closed: CancellationToken,
 }
 
 /// The member that receives requests.
 #[derive(Default)]
-struct Current {
+struct CurrentMember {
     /// The index of the member in the URL, modulo the number of members. Each failure increments it.
-    turn: usize,
+    member: usize,
     client: Option<Client>,
 }
 
 /// The result of a successful request.
-pub(super) struct Done<T> {
-    pub(super) answer: T,
+pub(super) struct Completed<T> {
+    pub(super) response: T,
     /// An earlier attempt may have made the change already.
     pub(super) maybe_done_before: bool,
 }
 
-impl fmt::Debug for Connection {
+impl fmt::Debug for EtcdConnection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         // The options contain the password.
         fmt::Display::fmt(&self.url, f)
     }
 }
 
-impl Connection {
+impl EtcdConnection {
     pub(super) async fn new(url: &EtcdUrl) -> Result<Self, StoreError> {
         let mut options = ConnectOptions::new()
             .with_connect_timeout(CONNECT_TIMEOUT)
@@ -98,14 +98,14 @@ impl Connection {
     }
 
     /// Returns the key without the prefix; `None` if it is outside the prefix or not UTF-8.
-    pub(super) fn own_key(&self, key: &[u8]) -> Option<String> {
+    pub(super) fn relative_key(&self, key: &[u8]) -> Option<String> {
         let key = key.strip_prefix(self.url.prefix.as_bytes())?;
         std::str::from_utf8(key).ok().map(str::to_owned)
     }
 
     pub(super) fn entry(&self, kv: &KeyValue) -> Option<Entry> {
         Some(Entry {
-            key: self.own_key(kv.key())?,
+            key: self.relative_key(kv.key())?,
             value: Bytes::copy_from_slice(kv.value()),
             created: to_revision(kv.create_revision()),
             modified: to_revision(kv.mod_revision()),
@@ -128,7 +128,7 @@ impl Connection {
         work: impl Fn(Client) -> F,
     ) -> Result<T, StoreError> {
         match self.write(work).await {
-            Ok(done) => Ok(done.answer),
+            Ok(done) => Ok(done.response),
             Err(StoreError::Unreachable { what, .. }) => Err(StoreError::unreachable(what)),
             Err(error) => Err(error),
         }
@@ -139,39 +139,40 @@ impl Connection {
     pub(super) async fn write<T, F: Future<Output = Result<T, Error>>>(
         &self,
         work: impl Fn(Client) -> F,
-    ) -> Result<Done<T>, StoreError> {
+    ) -> Result<Completed<T>, StoreError> {
         let deadline = Instant::now() + REQUEST_TIMEOUT;
         let mut maybe_done_before = false;
-        let mut any_answers = false;
+        let mut any_responsive = false;
         // One attempt more than members, because an idle connection may have broken unnoticed.
         let mut left_in_round = self.url.endpoints.len() + 1;
         loop {
-            let (turn, failure) = match self.attempt(deadline, &work).await {
-                Ok(answer) => {
-                    return Ok(Done {
-                        answer,
+            let (member, failure) = match self.attempt(deadline, &work).await {
+                Ok(response) => {
+                    return Ok(Completed {
+                        response,
                         maybe_done_before,
                     });
                 }
                 Err(failed) => failed,
             };
-            let (what, answers) = match failure {
-                Failure::Final(error) => return Err(error),
-                Failure::Elsewhere {
+            let (what, is_responsive) = match failure {
+                AttemptError::Final(error) => return Err(error),
+                AttemptError::TryNext {
                     what,
                     maybe_done,
-                    answers,
+                    is_responsive,
                 } => {
                     maybe_done_before |= maybe_done;
-                    (what, answers)
+                    (what, is_responsive)
                 }
             };
-            let endpoint = self.endpoint(turn);
-            tracing::debug!(store = ?self, endpoint, what, "a member of the store did not do it");
-            any_answers |= answers;
+            let endpoint = self.endpoint(member);
+            tracing::debug!(store = ?self, endpoint, what, "a member of the store failed a request");
+            any_responsive |= is_responsive;
             left_in_round -= 1;
-            let over = left_in_round == 0 && !any_answers;
-            if over || Instant::now() + BUSY_WAIT >= deadline || self.closed.is_cancelled() {
+            let is_exhausted = left_in_round == 0 && !any_responsive;
+            if is_exhausted || Instant::now() + BUSY_WAIT >= deadline || self.closed.is_cancelled()
+            {
                 return Err(StoreError::Unreachable {
                     what: format!("etcd://{endpoint}{}: {what}", self.url.prefix),
                     maybe_done: maybe_done_before,
@@ -179,7 +180,7 @@ impl Connection {
             }
             if left_in_round == 0 {
                 left_in_round = self.url.endpoints.len();
-                any_answers = false;
+                any_responsive = false;
                 tokio::time::sleep(BUSY_WAIT).await;
             }
         }
@@ -190,9 +191,9 @@ impl Connection {
         &self,
         work: impl Fn(Client) -> F,
     ) {
-        if let Err((turn, failure)) = self.attempt(Instant::now() + ATTEMPT_TIMEOUT, work).await {
-            let endpoint = self.endpoint(turn);
-            tracing::debug!(store = ?self, endpoint, ?failure, "a member of the store did not tidy up");
+        if let Err((member, failure)) = self.attempt(Instant::now() + ATTEMPT_TIMEOUT, work).await {
+            let endpoint = self.endpoint(member);
+            tracing::debug!(store = ?self, endpoint, ?failure, "a member of the store failed a cleanup request");
         }
     }
 
@@ -202,34 +203,34 @@ impl Connection {
         &self,
         deadline: Instant,
         work: impl Fn(Client) -> F,
-    ) -> Result<T, (usize, Failure)> {
-        let (turn, client) = self.client(deadline).await?;
-        self.run_on_member(turn, deadline, work(client)).await
+    ) -> Result<T, (usize, AttemptError)> {
+        let (member, client) = self.client(deadline).await?;
+        self.run_on_member(member, deadline, work(client)).await
     }
 
     /// Returns the client of the current member. Concurrent callers connect in parallel, so that
     /// none waits for the attempts of others; the first client is kept.
-    async fn client(&self, deadline: Instant) -> Result<(usize, Client), (usize, Failure)> {
-        let (turn, known) = {
+    async fn client(&self, deadline: Instant) -> Result<(usize, Client), (usize, AttemptError)> {
+        let (member, known) = {
             let current = self.current();
-            (current.turn, current.client.clone())
+            (current.member, current.client.clone())
         };
-        let was_closed = || Failure::Final(StoreError::unreachable("it was closed"));
+        let was_closed = || AttemptError::Final(StoreError::unreachable("it was closed"));
         if self.closed.is_cancelled() {
-            return Err((turn, was_closed()));
+            return Err((member, was_closed()));
         }
         if let Some(client) = known {
-            return Ok((turn, client));
+            return Ok((member, client));
         }
         let scheme = if self.url.tls.is_some() {
             "https"
         } else {
             "http"
         };
-        let endpoint = format!("{scheme}://{}", self.endpoint(turn));
+        let endpoint = format!("{scheme}://{}", self.endpoint(member));
         let connecting = Client::connect([endpoint], Some(self.options.clone()));
-        let mut result = self.run_on_member(turn, deadline, connecting).await;
-        if let Err((_, Failure::Elsewhere { maybe_done, .. })) = &mut result {
+        let mut result = self.run_on_member(member, deadline, connecting).await;
+        if let Err((_, AttemptError::TryNext { maybe_done, .. })) = &mut result {
             // Only the password was sent, so nothing was changed.
             *maybe_done = false;
         }
@@ -237,53 +238,53 @@ impl Connection {
         let mut current = self.current();
         // `close` cancels the token first, and removes the client afterwards.
         if self.closed.is_cancelled() {
-            return Err((turn, was_closed()));
+            return Err((member, was_closed()));
         }
-        if current.turn != turn {
-            return Ok((turn, client));
+        if current.member != member {
+            return Ok((member, client));
         }
-        Ok((turn, current.client.get_or_insert(client).clone()))
+        Ok((member, current.client.get_or_insert(client).clone()))
     }
 
     /// Awaits a call with a timeout, and selects the next member if this one has failed.
     async fn run_on_member<T>(
         &self,
-        turn: usize,
+        member: usize,
         deadline: Instant,
         call: impl Future<Output = Result<T, Error>>,
-    ) -> Result<T, (usize, Failure)> {
+    ) -> Result<T, (usize, AttemptError)> {
         let until = deadline.min(Instant::now() + ATTEMPT_TIMEOUT);
         let failure = match tokio::time::timeout_at(until, call).await {
-            Ok(Ok(answer)) => return Ok(answer),
+            Ok(Ok(response)) => return Ok(response),
             Ok(Err(error)) => classify(&error),
-            Err(_) => Failure::timed_out(),
+            Err(_) => AttemptError::timed_out(),
         };
-        if matches!(failure, Failure::Elsewhere { .. }) {
-            self.give_up(turn);
+        if matches!(failure, AttemptError::TryNext { .. }) {
+            self.select_next_member(member);
         }
-        Err((turn, failure))
+        Err((member, failure))
     }
 
     /// Returns the index of the current member.
-    pub(super) fn turn(&self) -> usize {
-        self.current().turn
+    pub(super) fn member(&self) -> usize {
+        self.current().member
     }
 
     /// Selects the next member, unless another caller has done so.
-    pub(super) fn give_up(&self, turn: usize) {
+    pub(super) fn select_next_member(&self, member: usize) {
         let mut current = self.current();
-        if current.turn == turn {
-            current.turn = turn.wrapping_add(1);
+        if current.member == member {
+            current.member = member.wrapping_add(1);
             current.client = None;
         }
     }
 
-    fn current(&self) -> MutexGuard<'_, Current> {
+    fn current(&self) -> MutexGuard<'_, CurrentMember> {
         self.current.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn endpoint(&self, turn: usize) -> &str {
-        let index = turn % self.url.endpoints.len().max(1);
+    fn endpoint(&self, member: usize) -> &str {
+        let index = member % self.url.endpoints.len().max(1);
         self.url.endpoints.get(index).map_or("", String::as_str)
     }
 

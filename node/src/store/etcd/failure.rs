@@ -9,27 +9,27 @@ use crate::store::StoreError;
 
 /// The consequence of a failed attempt.
 #[derive(Debug)]
-pub(super) enum Failure {
+pub(super) enum AttemptError {
     /// Try another member.
-    Elsewhere {
+    TryNext {
         /// The error of this member.
         what: String,
         /// The change may have been made.
         maybe_done: bool,
         /// The member responds, but cannot serve requests at the moment: the cluster has no leader,
         /// or is busy.
-        answers: bool,
+        is_responsive: bool,
     },
     /// Every member would return the same error.
     Final(StoreError),
 }
 
-impl Failure {
+impl AttemptError {
     pub(super) fn timed_out() -> Self {
-        Self::Elsewhere {
+        Self::TryNext {
             what: "it does not answer".to_owned(),
             maybe_done: true,
-            answers: false,
+            is_responsive: false,
         }
     }
 }
@@ -44,18 +44,18 @@ const OUT_OF_RANGE: i32 = 11;
 const UNAUTHENTICATED: i32 = 16;
 
 /// The prefix of etcd's own messages. All others are from the transport.
-const OF_ETCD: &str = "etcdserver: ";
+const SERVER_PREFIX: &str = "etcdserver: ";
 
-pub(super) fn classify(error: &Error) -> Failure {
+pub(super) fn classify(error: &Error) -> AttemptError {
     let Error::GRpcStatus(status) = error else {
-        return Failure::Elsewhere {
+        return AttemptError::TryNext {
             what: error.to_string(),
             maybe_done: !was_not_sent(error.source()),
-            answers: false,
+            is_responsive: false,
         };
     };
     let message = status.message();
-    let elsewhere = |maybe_done, answers| {
+    let try_next = |maybe_done, is_responsive| {
         // The cause, such as a refused connection, is at the end of the chain.
         let mut what = message.to_owned();
         let mut source = status.source();
@@ -63,36 +63,36 @@ pub(super) fn classify(error: &Error) -> Failure {
             what = error.to_string();
             source = error.source();
         }
-        Failure::Elsewhere {
+        AttemptError::TryNext {
             what,
             maybe_done,
-            answers,
+            is_responsive,
         }
     };
     match i32::from(status.code()) {
-        OUT_OF_RANGE if message.contains("compacted") => Failure::Final(StoreError::Compacted),
+        OUT_OF_RANGE if message.contains("compacted") => AttemptError::Final(StoreError::Compacted),
         // The member lags behind, or the store was restored from a backup.
         OUT_OF_RANGE if message.contains("future revision") => {
-            Failure::Final(StoreError::Compacted)
+            AttemptError::Final(StoreError::Compacted)
         }
         // The permissions have changed. A retry gets a new token.
-        INVALID_ARGUMENT if message.contains("revision of auth store") => elsewhere(false, true),
-        UNAUTHENTICATED if message.contains("invalid auth token") => elsewhere(false, true),
+        INVALID_ARGUMENT if message.contains("revision of auth store") => try_next(false, true),
+        UNAUTHENTICATED if message.contains("invalid auth token") => try_next(false, true),
         INVALID_ARGUMENT | PERMISSION_DENIED | FAILED_PRECONDITION | UNAUTHENTICATED => {
-            Failure::Final(StoreError::Denied {
+            AttemptError::Final(StoreError::Denied {
                 what: message.to_owned(),
             })
         }
         // The lease expired before it was used.
-        NOT_FOUND if message.contains("lease not found") => Failure::Final(
+        NOT_FOUND if message.contains("lease not found") => AttemptError::Final(
             StoreError::unreachable("the time to live expired before the write"),
         ),
         RESOURCE_EXHAUSTED if message.contains("database space exceeded") => {
-            Failure::Final(StoreError::unreachable(message))
+            AttemptError::Final(StoreError::unreachable(message))
         }
-        _ if message.contains("no leader") => elsewhere(false, true),
-        _ if message.starts_with(OF_ETCD) => elsewhere(true, true),
-        _ => elsewhere(!was_not_sent(status.source()), false),
+        _ if message.contains("no leader") => try_next(false, true),
+        _ if message.starts_with(SERVER_PREFIX) => try_next(true, true),
+        _ => try_next(!was_not_sent(status.source()), false),
     }
 }
 

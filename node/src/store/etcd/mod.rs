@@ -10,8 +10,8 @@ use etcd_client::{
 };
 
 use super::{
-    ENTRIES_MAX, Entry, EtcdUrl, Listing, Revision, Store, StoreError, Watch, check_key, check_put,
-    whole_seconds, within,
+    ENTRIES_MAX, Entry, EtcdUrl, Listing, Revision, Store, StoreError, Watch, check_key,
+    check_limit, check_put, whole_seconds,
 };
 use crate::net::BoxFuture;
 
@@ -19,7 +19,7 @@ mod connection;
 mod failure;
 mod watch;
 
-use connection::{Connection, Done, REQUEST_TIMEOUT};
+use connection::{Completed, EtcdConnection, REQUEST_TIMEOUT};
 use watch::EtcdWatch;
 
 /// The number of entries in a page. A page must not exceed gRPC's limit of 4 MiB.
@@ -36,7 +36,7 @@ const LIST_ATTEMPTS: usize = 4;
 /// the change may have been made.
 #[derive(Debug)]
 pub struct EtcdStore {
-    connection: Arc<Connection>,
+    connection: Arc<EtcdConnection>,
 }
 
 impl EtcdStore {
@@ -46,11 +46,11 @@ impl EtcdStore {
     /// If a file cannot be read.
     pub async fn open(url: &EtcdUrl) -> Result<Self, StoreError> {
         Ok(Self {
-            connection: Arc::new(Connection::new(url).await?),
+            connection: Arc::new(EtcdConnection::new(url).await?),
         })
     }
 
-    async fn txn(&self, txn: Txn) -> Result<Done<TxnResponse>, StoreError> {
+    async fn txn(&self, txn: Txn) -> Result<Completed<TxnResponse>, StoreError> {
         let work = move |client: etcd_client::Client| {
             let txn = txn.clone();
             async move { client.kv_client().txn(txn).await }
@@ -110,7 +110,7 @@ impl EtcdStore {
                 revision = page.header().map_or(0, ResponseHeader::revision);
             }
             entries.extend(page.kvs().iter().filter_map(|kv| self.connection.entry(kv)));
-            within("a list", "entries", entries.len(), ENTRIES_MAX)?;
+            check_limit("a list", "entries", entries.len(), ENTRIES_MAX)?;
             match page.kvs().last() {
                 Some(last) if page.more() => {
                     from = last.key().to_vec();
@@ -132,8 +132,8 @@ impl Store for EtcdStore {
             check_key(key)?;
             let full_key = self.connection.full_key(key);
             let options = GetOptions::new();
-            let answer = self.connection.get(full_key.as_bytes(), &options).await?;
-            let found = answer.kvs().first();
+            let response = self.connection.get(full_key.as_bytes(), &options).await?;
+            let found = response.kvs().first();
             Ok(found.and_then(|kv| self.connection.entry(kv)))
         })
     }
@@ -158,11 +158,11 @@ impl Store for EtcdStore {
                 .and_then([TxnOp::put(key.clone(), value.to_vec(), Some(options))])
                 .or_else([TxnOp::get(key, None)]);
             let done = self.txn(txn).await?;
-            if done.answer.succeeded() {
-                self.revoke_if_unused(lease_before(&done.answer)).await;
-                return Ok(header_revision(done.answer.header()));
+            if done.response.succeeded() {
+                self.revoke_if_unused(lease_before(&done.response)).await;
+                return Ok(header_revision(done.response.header()));
             }
-            let current = found(&done.answer);
+            let current = found(&done.response);
             // An earlier attempt, whose response was lost, has written the value.
             if let Some(kv) = &current
                 && done.maybe_done_before
@@ -195,13 +195,13 @@ impl Store for EtcdStore {
                 .and_then([TxnOp::delete(key.clone(), Some(options))])
                 .or_else([TxnOp::get(key, None)]);
             let done = self.txn(txn).await?;
-            let revision = header_revision(done.answer.header());
-            if done.answer.succeeded() {
-                self.revoke_if_unused(lease_before(&done.answer)).await;
+            let revision = header_revision(done.response.header());
+            if done.response.succeeded() {
+                self.revoke_if_unused(lease_before(&done.response)).await;
                 // The key was expected not to exist, and it did not.
                 return Ok((expected != Some(Revision::NONE)).then_some(revision));
             }
-            let current = found(&done.answer);
+            let current = found(&done.response);
             match (expected, &current) {
                 // An earlier attempt, whose response was lost, or another client has deleted it.
                 (_, None) if done.maybe_done_before => Ok(Some(revision)),
@@ -247,8 +247,8 @@ fn unchanged(key: &str, expected: Revision) -> Compare {
 }
 
 /// Returns the entry that a transaction read because its condition was false.
-fn found(answer: &TxnResponse) -> Option<KeyValue> {
-    answer
+fn found(response: &TxnResponse) -> Option<KeyValue> {
+    response
         .op_responses()
         .into_iter()
         .find_map(|response| match response {
@@ -258,8 +258,8 @@ fn found(answer: &TxnResponse) -> Option<KeyValue> {
 }
 
 /// Returns the lease of the replaced or deleted value; 0 if it had none.
-fn lease_before(answer: &TxnResponse) -> i64 {
-    answer
+fn lease_before(response: &TxnResponse) -> i64 {
+    response
         .op_responses()
         .into_iter()
         .find_map(|response| match response {

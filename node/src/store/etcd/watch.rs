@@ -5,13 +5,13 @@ use std::sync::Arc;
 
 use etcd_client::{EventType, GetOptions, WatchOptions, WatchResponse, WatchStream};
 
-use super::connection::Connection;
+use super::connection::EtcdConnection;
 use super::{end_of_prefix, header_revision, to_revision};
 use crate::net::BoxFuture;
 use crate::store::{Event, Revision, StoreError, Watch};
 
 /// The maximum size of a response, in bytes. etcd sends up to 1,000 revisions at once.
-const ANSWER_BYTES_MAX: usize = 96 << 20;
+const RESPONSE_BYTES_MAX: usize = 96 << 20;
 
 /// Reasons with which etcd cancels an unauthorized watch: a missing permission, or no user although
 /// the cluster requires one. An expired token is not included, because a new one helps.
@@ -22,7 +22,7 @@ const BEHIND_ATTEMPTS: usize = 4;
 
 /// A watch that continues at another member if its own fails.
 pub(super) struct EtcdWatch {
-    connection: Arc<Connection>,
+    connection: Arc<EtcdConnection>,
     prefix: String,
     /// All changes up to this revision were returned.
     after: Revision,
@@ -33,7 +33,7 @@ pub(super) struct EtcdWatch {
 
 struct Stream {
     /// The index of the member.
-    turn: usize,
+    member: usize,
     stream: WatchStream,
 }
 
@@ -49,7 +49,7 @@ impl fmt::Debug for EtcdWatch {
 
 impl EtcdWatch {
     pub(super) async fn begin(
-        connection: Arc<Connection>,
+        connection: Arc<EtcdConnection>,
         prefix: &str,
         after: Revision,
     ) -> Result<Self, StoreError> {
@@ -75,11 +75,11 @@ impl EtcdWatch {
             // majority, and shows which.
             let key = self.connection.full_key(&self.prefix);
             let options = GetOptions::new();
-            let answer = self.connection.get(key.as_bytes(), &options).await?;
-            if header_revision(answer.header()) < self.after {
+            let response = self.connection.get(key.as_bytes(), &options).await?;
+            if header_revision(response.header()) < self.after {
                 return Err(StoreError::Compacted);
             }
-            self.connection.give_up(stream.turn);
+            self.connection.select_next_member(stream.member);
         }
         Err(StoreError::unreachable("its members lag behind"))
     }
@@ -97,7 +97,7 @@ impl EtcdWatch {
             async move {
                 let mut client = client
                     .watch_client()
-                    .max_decoding_message_size(ANSWER_BYTES_MAX);
+                    .max_decoding_message_size(RESPONSE_BYTES_MAX);
                 let mut stream = client.watch(key, Some(options)).await?;
                 // The first response confirms the watch, and has the revision of this member.
                 let created = stream.message().await?;
@@ -107,23 +107,23 @@ impl EtcdWatch {
         // Another call may have changed the current member meanwhile. The only effect of a wrong
         // index is that a working connection may be replaced.
         let (stream, created) = self.connection.read(work).await?;
-        let turn = self.connection.turn();
+        let member = self.connection.member();
         let revision = match &created {
             Some(created) if created.canceled() => return Err(cancelled(created)),
             Some(created) => header_revision(created.header()),
             None => return Err(StoreError::unreachable("the watch ended at once")),
         };
-        Ok((Stream { turn, stream }, revision))
+        Ok((Stream { member, stream }, revision))
     }
 
     /// Returns the new events of a response, which may be none.
-    fn events_of(&mut self, answer: &WatchResponse) -> Result<Vec<Event>, StoreError> {
-        if answer.canceled() {
-            return Err(cancelled(answer));
+    fn events_of(&mut self, response: &WatchResponse) -> Result<Vec<Event>, StoreError> {
+        if response.canceled() {
+            return Err(cancelled(response));
         }
         let mut events = Vec::new();
         let mut up_to = self.after;
-        for event in answer.events() {
+        for event in response.events() {
             let Some(kv) = event.kv() else { continue };
             let revision = to_revision(kv.mod_revision());
             up_to = up_to.max(revision);
@@ -131,14 +131,14 @@ impl EtcdWatch {
                 EventType::Put => self.connection.entry(kv).map(Event::Put),
                 EventType::Delete => self
                     .connection
-                    .own_key(kv.key())
+                    .relative_key(kv.key())
                     .map(|key| Event::Delete { key, revision }),
             };
             events.extend(event);
         }
-        if answer.events().is_empty() && !answer.created() {
+        if response.events().is_empty() && !response.created() {
             // A progress notification: there are no other changes up to this revision.
-            up_to = up_to.max(header_revision(answer.header()));
+            up_to = up_to.max(header_revision(response.header()));
         }
         self.after = up_to;
         self.is_resumed = false;
@@ -155,17 +155,17 @@ impl Watch for EtcdWatch {
                     continue;
                 };
                 let connection = self.connection.clone();
-                let answer = tokio::select! {
+                let response = tokio::select! {
                     biased;
                     () = connection.closed.cancelled() => {
                         self.stream = None;
                         return Err(StoreError::unreachable("it was closed"));
                     }
-                    answer = current.stream.message() => answer,
+                    response = current.stream.message() => response,
                 };
-                let turn = current.turn;
-                let broken = match answer {
-                    Ok(Some(answer)) => match self.events_of(&answer) {
+                let member = current.member;
+                let broken = match response {
+                    Ok(Some(response)) => match self.events_of(&response) {
                         Ok(events) if events.is_empty() => continue,
                         Ok(events) => return Ok(events),
                         Err(error @ StoreError::Unreachable { .. }) => error,
@@ -176,7 +176,7 @@ impl Watch for EtcdWatch {
                 };
                 tracing::debug!(store = ?connection, error = %broken, "a watch broke; resuming it at another member");
                 self.stream = None;
-                connection.give_up(turn);
+                connection.select_next_member(member);
                 if std::mem::replace(&mut self.is_resumed, true) {
                     // The second failure in a row: the caller should wait before it retries.
                     self.is_resumed = false;
@@ -187,9 +187,9 @@ impl Watch for EtcdWatch {
     }
 }
 
-fn cancelled(answer: &WatchResponse) -> StoreError {
-    let reason = answer.cancel_reason();
-    if answer.compact_revision() > 0 {
+fn cancelled(response: &WatchResponse) -> StoreError {
+    let reason = response.cancel_reason();
+    if response.compact_revision() > 0 {
         StoreError::Compacted
     } else if DENIED.iter().any(|denied| reason.contains(denied)) {
         let what = reason

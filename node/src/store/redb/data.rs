@@ -15,13 +15,13 @@ use redb::{
     Table, TableDefinition, WriteTransaction,
 };
 
-use crate::store::{ENTRIES_MAX, Entry, Event, Listing, Revision, StoreError, within};
+use crate::store::{ENTRIES_MAX, Entry, Event, Listing, Revision, StoreError, check_limit};
 
 /// The name of this table distinguishes a store from other redb files.
 const META: TableDefinition<'_, &str, u64> = TableDefinition::new(META_NAME);
 const ENTRIES: TableDefinition<'_, &str, EntryRow<'_>> = TableDefinition::new("entries");
 const HISTORY: TableDefinition<'_, u64, HistoryRow<'_>> = TableDefinition::new("history");
-const ENDS: TableDefinition<'_, (u64, &str), ()> = TableDefinition::new("ends");
+const EXPIRIES: TableDefinition<'_, (u64, &str), ()> = TableDefinition::new("ends");
 
 pub(super) const META_NAME: &str = "mesh-store";
 
@@ -63,7 +63,7 @@ impl Default for RedbLimits {
 }
 
 /// An open database with its path and limits.
-pub(super) struct Data<'a> {
+pub(super) struct Tables<'a> {
     pub(super) database: &'a Database,
     pub(super) path: &'a Path,
     pub(super) limits: RedbLimits,
@@ -75,10 +75,10 @@ pub(super) struct Batch {
     /// All changes up to this revision were scanned.
     pub(super) up_to: Revision,
     /// There are no further changes.
-    pub(super) is_all: bool,
+    pub(super) is_last: bool,
 }
 
-impl Data<'_> {
+impl Tables<'_> {
     /// Creates the tables of an empty store.
     pub(super) fn initialise(&self) -> Result<(), StoreError> {
         self.write(|tx| {
@@ -89,7 +89,7 @@ impl Data<'_> {
             self.ok(meta.insert("history_bytes", 0))?;
             self.open(tx.open_table(ENTRIES))?;
             self.open(tx.open_table(HISTORY))?;
-            self.open(tx.open_table(ENDS))?;
+            self.open(tx.open_table(EXPIRIES))?;
             Ok(())
         })
     }
@@ -111,8 +111,8 @@ impl Data<'_> {
         let revision = self.meta(&meta, "revision")?;
         let forgotten = self.meta(&meta, "forgotten")?;
         let entries = self.open(tx.open_table(ENTRIES))?;
-        let ends = self.open(tx.open_table(ENDS))?;
-        let mut with_end = 0;
+        let ends = self.open(tx.open_table(EXPIRIES))?;
+        let mut expiring = 0;
         for row in self.ok(entries.iter())? {
             let (key, row) = self.ok(row)?;
             let (created, modified, expires_ms, _) = row.value();
@@ -120,13 +120,13 @@ impl Data<'_> {
                 return Err(self.corrupt("an entry is newer than the store"));
             }
             if expires_ms != 0 {
-                with_end += 1;
+                expiring += 1;
                 if self.ok(ends.get((expires_ms, key.value())))?.is_none() {
                     return Err(self.corrupt("the expiry of an entry is not in the index"));
                 }
             }
         }
-        if self.ok(ends.len())? != with_end {
+        if self.ok(ends.len())? != expiring {
             return Err(self.corrupt("the index of expiries has an entry that does not exist"));
         }
         let history = self.open(tx.open_table(HISTORY))?;
@@ -155,7 +155,7 @@ impl Data<'_> {
     /// Returns when the next entry expires, in ms since 1970; `u64::MAX` if none does.
     pub(super) fn next_expiry_ms(&self) -> Result<u64, StoreError> {
         let tx = self.begin_read()?;
-        let ends = self.open(tx.open_table(ENDS))?;
+        let ends = self.open(tx.open_table(EXPIRIES))?;
         let first = self.ok(ends.first())?;
         Ok(first.map_or(u64::MAX, |(key, _)| key.value().0))
     }
@@ -205,9 +205,9 @@ impl Data<'_> {
             if before.is_none() {
                 let count = usize::try_from(self.ok(entries.len())?).unwrap_or(usize::MAX);
                 let max = self.limits.entries_max;
-                within("a store", "entries", count.saturating_add(1), max)?;
+                check_limit("a store", "entries", count.saturating_add(1), max)?;
             }
-            let mut ends = self.open(tx.open_table(ENDS))?;
+            let mut ends = self.open(tx.open_table(EXPIRIES))?;
             if let Some((_, _, old_expires_ms @ 1..)) = before {
                 self.ok(ends.remove((old_expires_ms, key)))?;
             }
@@ -246,14 +246,14 @@ impl Data<'_> {
     pub(super) fn expire_entries(&self, now_ms: u64) -> Result<(), StoreError> {
         while self.next_expiry_ms()? <= now_ms {
             self.write(|tx| {
-                let over: Vec<String> = {
-                    let ends = self.open(tx.open_table(ENDS))?;
+                let expired: Vec<String> = {
+                    let ends = self.open(tx.open_table(EXPIRIES))?;
                     self.ok(ends.range(..=(now_ms, "\u{10ffff}")))?
                         .take(EXPIRED_AT_ONCE_MAX)
                         .map(|row| Ok(self.ok(row)?.0.value().1.to_owned()))
                         .collect::<Result<_, StoreError>>()?
                 };
-                for key in over {
+                for key in expired {
                     self.remove(tx, &key)?;
                 }
                 Ok(())
@@ -290,14 +290,14 @@ impl Data<'_> {
         let mut batch = Batch {
             events: Vec::new(),
             up_to: after,
-            is_all: true,
+            is_last: true,
         };
         for (scanned, row) in self
             .ok(history.range(after.0.saturating_add(1)..))?
             .enumerate()
         {
             if batch.events.len() == EVENTS_AT_ONCE_MAX || scanned == SCANNED_AT_ONCE_MAX {
-                batch.is_all = false;
+                batch.is_last = false;
                 break;
             }
             let (number, row) = self.ok(row)?;
@@ -328,7 +328,7 @@ impl Data<'_> {
             }
         };
         if expires_ms != 0 {
-            let mut ends = self.open(tx.open_table(ENDS))?;
+            let mut ends = self.open(tx.open_table(EXPIRIES))?;
             self.ok(ends.remove((expires_ms, key)))?;
         }
         let mut meta = self.open(tx.open_table(META))?;
@@ -350,10 +350,10 @@ impl Data<'_> {
         while self.ok(history.len())? > self.limits.history_events_max.max(1)
             || bytes > self.limits.history_bytes_max
         {
-            let Some((number, gone)) = self.ok(history.pop_first())? else {
+            let Some((number, oldest)) = self.ok(history.pop_first())? else {
                 break;
             };
-            let (key, _, value) = gone.value();
+            let (key, _, value) = oldest.value();
             bytes = bytes.saturating_sub(history_bytes(key, value));
             self.ok(meta.insert("forgotten", number.value()))?;
         }

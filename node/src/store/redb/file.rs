@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use redb::{Builder, Database, DatabaseError, StorageError};
 
-use super::data::{Data, RedbLimits, convert_error};
+use super::data::{RedbLimits, Tables, convert_error};
 use super::overlay::Overlay;
 use crate::store::StoreError;
 
@@ -49,7 +49,7 @@ impl StoreFile {
     }
 
     /// Returns the database. If it is closed, as after a failure, locks and checks the file first.
-    pub(super) fn data(&mut self) -> Result<Data<'_>, StoreError> {
+    pub(super) fn data(&mut self) -> Result<Tables<'_>, StoreError> {
         let database = match &mut self.database {
             Some(database) => database,
             closed @ None => {
@@ -59,7 +59,7 @@ impl StoreFile {
                 closed.insert(open_database(&self.path, &self.file)?)
             }
         };
-        Ok(Data {
+        Ok(Tables {
             database,
             path: &self.path,
             limits: self.limits,
@@ -192,7 +192,7 @@ fn inspect(path: &Path, file: &File) -> Result<(), StoreError> {
         if !is_intact {
             return Err(corrupt("its checksums do not match"));
         }
-        Data {
+        Tables {
             database: &database,
             path,
             limits: RedbLimits::default(),

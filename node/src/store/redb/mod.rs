@@ -25,11 +25,11 @@ mod data;
 mod file;
 mod overlay;
 
-use data::Data;
 pub use data::RedbLimits;
+use data::Tables;
 use file::StoreFile;
 
-/// The longest interval between looks at the clock while an entry may expire. The clock may be set meanwhile.
+/// The longest interval between readings of the clock while an entry may expire. The clock may be set meanwhile.
 const CLOCK_POLL_MAX: Duration = Duration::from_secs(30);
 
 /// The delay before expired entries are removed again after a failure.
@@ -40,11 +40,11 @@ const EXPIRY_RETRY: Duration = Duration::from_secs(5);
 /// Acknowledged changes are on the disk. The file is locked against other processes. Opening it
 /// checks all of it; a damaged or foreign file is not changed.
 pub struct RedbStore {
-    shared: Arc<Shared>,
+    engine: Arc<RedbEngine>,
     _tasks: Tasks,
 }
 
-struct Shared {
+struct RedbEngine {
     path: PathBuf,
     clock: Clock,
     /// The lock is held while the file is in use. `None` after closing.
@@ -59,7 +59,7 @@ struct Shared {
 
 impl fmt::Debug for RedbStore {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("RedbStore").field(&self.shared.path).finish()
+        f.debug_tuple("RedbStore").field(&self.engine.path).finish()
     }
 }
 
@@ -89,7 +89,7 @@ impl RedbStore {
             Ok((file, next_expiry_ms))
         })
         .await?;
-        let shared = Arc::new(Shared {
+        let engine = Arc::new(RedbEngine {
             path: path.to_owned(),
             clock,
             file: Arc::new(Mutex::new(Some(file))),
@@ -98,9 +98,9 @@ impl RedbStore {
             next_expiry_ms: AtomicU64::new(next_expiry_ms),
         });
         let mut tasks = Tasks::new("expiry of the store");
-        tasks.spawn(expire_entries(shared.clone()));
+        tasks.spawn(expire_entries(engine.clone()));
         Ok(Self {
-            shared,
+            engine,
             _tasks: tasks,
         })
     }
@@ -125,21 +125,21 @@ async fn blocking<T: Send + 'static>(
     }
 }
 
-impl Shared {
+impl RedbEngine {
     /// Removes expired entries, and runs `work` on the file. The blocking thread sends the
     /// notifications, because the caller may have been dropped meanwhile.
-    async fn with<T: Send + 'static>(
+    async fn run<T: Send + 'static>(
         self: &Arc<Self>,
-        work: impl FnOnce(&Data<'_>) -> Result<T, StoreError> + Send + 'static,
+        work: impl FnOnce(&Tables<'_>) -> Result<T, StoreError> + Send + 'static,
     ) -> Result<T, StoreError> {
         let now_ms = self.clock.now_ms();
-        let shared = self.clone();
-        let mut held = self.file.clone().lock_owned().await;
+        let engine = self.clone();
+        let mut guard = self.file.clone().lock_owned().await;
         blocking(&self.path, move || {
-            let Some(file) = held.as_mut() else {
+            let Some(file) = guard.as_mut() else {
                 return Err(StoreError::unreachable(format!(
                     "{} was closed",
-                    shared.path.display()
+                    engine.path.display()
                 )));
             };
             let outcome = std::panic::catch_unwind(AssertUnwindSafe(|| {
@@ -168,11 +168,11 @@ impl Shared {
                 file.close_database();
             }
             let (done, changed, next_expiry_ms) = result?;
-            if shared.next_expiry_ms.swap(next_expiry_ms, Ordering::AcqRel) != next_expiry_ms {
-                shared.deadlines.notify();
+            if engine.next_expiry_ms.swap(next_expiry_ms, Ordering::AcqRel) != next_expiry_ms {
+                engine.deadlines.notify();
             }
             if changed {
-                shared.changes.notify();
+                engine.changes.notify();
             }
             done
         })
@@ -181,19 +181,19 @@ impl Shared {
 }
 
 /// Removes entries when they expire.
-async fn expire_entries(shared: Arc<Shared>) {
-    let mut deadlines = shared.deadlines.watch();
+async fn expire_entries(engine: Arc<RedbEngine>) {
+    let mut deadlines = engine.deadlines.watch();
     loop {
         deadlines.mark_unchanged();
-        let next_expiry_ms = shared.next_expiry_ms.load(Ordering::Acquire);
+        let next_expiry_ms = engine.next_expiry_ms.load(Ordering::Acquire);
         if next_expiry_ms == u64::MAX {
             deadlines.changed().await;
             continue;
         }
-        let left = Duration::from_millis(next_expiry_ms.saturating_sub(shared.clock.now_ms()));
+        let left = Duration::from_millis(next_expiry_ms.saturating_sub(engine.clock.now_ms()));
         if left.is_zero() {
-            if let Err(error) = shared.with(|_| Ok(())).await {
-                tracing::warn!(path = %shared.path.display(), %error, "could not remove expired entries from the store; retrying");
+            if let Err(error) = engine.run(|_| Ok(())).await {
+                tracing::warn!(path = %engine.path.display(), %error, "could not remove expired entries from the store; retrying");
                 tokio::time::sleep(EXPIRY_RETRY).await;
             }
             continue;
@@ -211,7 +211,7 @@ impl Store for RedbStore {
         Box::pin(async move {
             check_key(key)?;
             let key = key.to_owned();
-            self.shared.with(move |data| data.get(&key)).await
+            self.engine.run(move |data| data.get(&key)).await
         })
     }
 
@@ -225,11 +225,11 @@ impl Store for RedbStore {
         Box::pin(async move {
             check_put(key, &value, ttl)?;
             let key = key.to_owned();
-            let now_ms = self.shared.clock.now_ms();
+            let now_ms = self.engine.clock.now_ms();
             let expires_ms =
                 ttl.map(|ttl| now_ms.saturating_add(whole_seconds(ttl).saturating_mul(1000)));
-            self.shared
-                .with(move |data| data.put(&key, &value, expected, expires_ms))
+            self.engine
+                .run(move |data| data.put(&key, &value, expected, expires_ms))
                 .await
         })
     }
@@ -242,8 +242,8 @@ impl Store for RedbStore {
         Box::pin(async move {
             check_key(key)?;
             let key = key.to_owned();
-            self.shared
-                .with(move |data| data.delete(&key, expected))
+            self.engine
+                .run(move |data| data.delete(&key, expected))
                 .await
         })
     }
@@ -251,7 +251,7 @@ impl Store for RedbStore {
     fn list<'a>(&'a self, prefix: &'a str) -> BoxFuture<'a, Result<Listing, StoreError>> {
         Box::pin(async move {
             let prefix = prefix.to_owned();
-            self.shared.with(move |data| data.list(&prefix)).await
+            self.engine.run(move |data| data.list(&prefix)).await
         })
     }
 
@@ -261,14 +261,14 @@ impl Store for RedbStore {
         after: Revision,
     ) -> BoxFuture<'a, Result<Box<dyn Watch>, StoreError>> {
         Box::pin(async move {
-            self.shared
-                .with(move |data| data.check_history(after))
+            self.engine
+                .run(move |data| data.check_history(after))
                 .await?;
             let watch: Box<dyn Watch> = Box::new(RedbWatch {
                 prefix: prefix.to_owned(),
                 after,
-                watcher: self.shared.changes.watch(),
-                shared: self.shared.clone(),
+                watcher: self.engine.changes.watch(),
+                engine: self.engine.clone(),
             });
             Ok(watch)
         })
@@ -276,13 +276,13 @@ impl Store for RedbStore {
 
     fn close(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
-            let shared = self.shared.clone();
-            let mut held = shared.file.clone().lock_owned().await;
+            let engine = self.engine.clone();
+            let mut guard = engine.file.clone().lock_owned().await;
             // Closing writes data that makes the next start faster. If it fails, nothing is lost.
-            let _ = blocking(&self.shared.path, move || {
-                *held = None;
-                shared.next_expiry_ms.store(u64::MAX, Ordering::Release);
-                shared.changes.notify();
+            let _ = blocking(&self.engine.path, move || {
+                *guard = None;
+                engine.next_expiry_ms.store(u64::MAX, Ordering::Release);
+                engine.changes.notify();
                 Ok(())
             })
             .await;
@@ -291,7 +291,7 @@ impl Store for RedbStore {
 }
 
 struct RedbWatch {
-    shared: Arc<Shared>,
+    engine: Arc<RedbEngine>,
     prefix: String,
     /// All changes up to this revision were returned.
     after: Revision,
@@ -315,14 +315,14 @@ impl Watch for RedbWatch {
                 self.watcher.mark_unchanged();
                 let (prefix, after) = (self.prefix.clone(), self.after);
                 let batch = self
-                    .shared
-                    .with(move |data| data.changes_after(&prefix, after))
+                    .engine
+                    .run(move |data| data.changes_after(&prefix, after))
                     .await?;
                 self.after = batch.up_to;
                 if !batch.events.is_empty() {
                     return Ok(batch.events);
                 }
-                if batch.is_all {
+                if batch.is_last {
                     self.watcher.changed().await;
                 }
             }

@@ -49,9 +49,11 @@ impl Overlay {
 
     /// Reads from the file at `offset`, with zeros beyond its end.
     fn read_file(&self, state: &State, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        let there = state.file_len.saturating_sub(offset);
-        let there = usize::try_from(there).unwrap_or(usize::MAX).min(out.len());
-        let (from_file, beyond) = out.split_at_mut(there);
+        let available = state.file_len.saturating_sub(offset);
+        let available = usize::try_from(available)
+            .unwrap_or(usize::MAX)
+            .min(out.len());
+        let (from_file, beyond) = out.split_at_mut(available);
         beyond.fill(0);
         self.file.read_exact_at(from_file, offset)
     }
@@ -184,15 +186,15 @@ mod tests {
                         let mut out = vec![7; len];
                         let start = usize::try_from(at).unwrap();
                         match (overlay.read(at, &mut out), model.get(start..start + len)) {
-                            (Ok(()), Some(there)) => prop_assert_eq!(&out, there),
+                            (Ok(()), Some(available)) => prop_assert_eq!(&out, available),
                             (Err(_), None) => {}
-                            (read, there) => panic!("{read:?} {:?}", there.map(<[u8]>::len)),
+                            (read, available) => panic!("{read:?} {:?}", available.map(<[u8]>::len)),
                         }
                     }
                     Step::Write(at, data) => {
                         let start = usize::try_from(at).unwrap();
                         match (overlay.write(at, &data), model.get_mut(start..start + data.len())) {
-                            (Ok(()), Some(there)) => there.copy_from_slice(&data),
+                            (Ok(()), Some(available)) => available.copy_from_slice(&data),
                             (Err(_), None) => {}
                             (wrote, _) => panic!("{wrote:?}"),
                         }

@@ -6,7 +6,7 @@ use crate::name::{Generation, Group};
 use crate::time::Time;
 use crate::tracker::LeaseId;
 
-use super::{Connected, Pool};
+use super::{Pool, PooledConnection};
 
 /// Why a connection is released: the proxy is notified, and the connection closed after its last stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -36,7 +36,7 @@ impl LetGo {
 
 impl Pool {
     /// The next connection to release, if any.
-    pub(super) fn find_let_go(&self, now: Time) -> Option<(LeaseId, LetGo)> {
+    pub(super) fn find_release(&self, now: Time) -> Option<(LeaseId, LetGo)> {
         self.find_stale()
             .or_else(|| self.find_drained())
             .or_else(|| self.find_old())
@@ -47,8 +47,8 @@ impl Pool {
     /// connections.
     pub(super) fn is_superfluous(&self, lease: LeaseId) -> bool {
         let others = self
-            .held()
-            .filter(|(held, _)| *held != lease && self.tracker.claimed_by(*held).is_some())
+            .in_use()
+            .filter(|(other, _)| *other != lease && self.tracker.claimed_by(*other).is_some())
             .count();
         others >= self.tracker.want().max(1)
             && self
@@ -57,13 +57,13 @@ impl Pool {
     }
 
     fn find_stale(&self) -> Option<(LeaseId, LetGo)> {
-        self.held()
+        self.in_use()
             .find(|(lease, _)| self.tracker.claimed_by(*lease).is_none())
             .map(|(lease, _)| (lease, LetGo::Stale))
     }
 
     fn find_drained(&self) -> Option<(LeaseId, LetGo)> {
-        let (lease, _) = self.held().find(|(_, connection)| connection.draining)?;
+        let (lease, _) = self.in_use().find(|(_, connection)| connection.draining)?;
         self.is_replaced().then_some((lease, LetGo::Drained))
     }
 
@@ -71,12 +71,12 @@ impl Pool {
         self.newest_generations()
             .into_iter()
             .find_map(|(group, newest)| {
-                let is_old = |connection: &Connected| {
+                let is_old = |connection: &PooledConnection| {
                     connection.reached.group == *group
                         && connection.reached.generation < newest
                         && !connection.draining
                 };
-                let (lease, _) = self.held().find(|(_, connection)| is_old(connection))?;
+                let (lease, _) = self.in_use().find(|(_, connection)| is_old(connection))?;
                 (self.has_taken_over(group, newest) && self.is_dispensable(lease))
                     .then_some((lease, LetGo::OldGeneration))
             })
@@ -91,7 +91,7 @@ impl Pool {
             return None;
         }
         let desired: BTreeSet<&str> = self.tracker.desired().map(|name| &**name).collect();
-        self.held()
+        self.in_use()
             .filter(|(_, connection)| desired.contains(connection.reached.proxy.as_str()))
             .max_by_key(|(lease, connection)| (connection.rtt, *lease))
             .map(|(lease, _)| (lease, LetGo::Surplus))
@@ -101,7 +101,7 @@ impl Pool {
     fn is_replaced(&self) -> bool {
         let want = self.tracker.want();
         let settled: BTreeSet<&str> = self
-            .held()
+            .in_use()
             .filter(|(_, connection)| connection.settled && !connection.draining)
             .map(|(_, connection)| connection.reached.proxy.as_str())
             .collect();
@@ -113,7 +113,7 @@ impl Pool {
     /// after a loss during a rollout: one new connection then equals the one old connection left, but two are
     /// wanted.
     fn is_dispensable(&self, lease: LeaseId) -> bool {
-        let others = self.held().filter(|(other, connection)| {
+        let others = self.in_use().filter(|(other, connection)| {
             *other != lease && connection.settled && !connection.draining
         });
         others.count() >= self.tracker.want()
@@ -125,7 +125,7 @@ impl Pool {
     /// alone must not serve the whole fleet.
     fn has_taken_over(&self, group: &Group, newest: Generation) -> bool {
         let (mut settled, mut old) = (0usize, 0usize);
-        for (_, connection) in self.held() {
+        for (_, connection) in self.in_use() {
             if connection.reached.group != *group || connection.draining {
                 continue;
             }

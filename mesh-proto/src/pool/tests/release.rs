@@ -175,11 +175,11 @@ fn an_old_generation_is_released_when_enough_new_proxies_have_settled() {
         [],
         "the second one has not settled"
     );
-    let let_go = Action::LetGo {
+    let released = Action::LetGo {
         lease: leases[0],
         why: LetGo::OldGeneration,
     };
-    assert_eq!(poll(&mut pool, at(23)), [let_go]);
+    assert_eq!(poll(&mut pool, at(23)), [released]);
 }
 
 #[test]
@@ -226,15 +226,15 @@ fn a_draining_proxy_is_used_only_as_a_last_resort() {
     let balanced = next_dial(&mut pool, balanced.0);
     keep(&mut pool, balanced.0, balanced.1, reached(2));
     let settled = balanced.0 + Limits::default().settle;
-    let let_go = poll(&mut pool, settled);
+    let released = poll(&mut pool, settled);
     assert!(
         matches!(
-            let_go[..],
+            released[..],
             [Action::LetGo {
                 why: LetGo::Drained,
                 ..
             }]
         ),
-        "{let_go:?}"
+        "{released:?}"
     );
 }
