@@ -228,7 +228,7 @@ impl EtcdConnection {
             "http"
         };
         let endpoint = format!("{scheme}://{}", self.endpoint(member));
-        let connecting = Client::connect([endpoint], Some(self.options.clone()));
+        let connecting = Box::pin(Client::connect([endpoint], Some(self.options.clone())));
         let mut result = self.run_on_member(member, deadline, connecting).await;
         if let Err((_, AttemptError::TryNext { maybe_done, .. })) = &mut result {
             // Only the password was sent, so nothing was changed.
