@@ -34,7 +34,7 @@ use crate::time::Time;
 use crate::tracker::{DEFAULT_TTL, LeaseId, Tracker};
 
 mod action;
-mod backoff;
+mod cooldown;
 mod dial;
 mod ignored;
 mod limits;
@@ -45,8 +45,8 @@ mod rendezvous;
 mod tests;
 
 pub use action::{Action, Counts, Reached, Verdict, Whom};
-use backoff::Backoff;
-pub use backoff::Draw;
+use cooldown::Cooldown;
+pub use cooldown::Draw;
 pub use ignored::{Ignored, IgnoredCounts, can_be_dialled};
 pub use limits::Limits;
 use member::KnownProxy;
@@ -86,8 +86,8 @@ pub struct Pool {
     connections: BTreeMap<LeaseId, PooledConnection>,
     addresses: Vec<String>,
     next_address: usize,
-    configured_failures: Backoff,
-    duplicates: Backoff,
+    configured_failures: Cooldown,
+    duplicates: Cooldown,
     /// The pool dials no proxy before this time.
     paced_until: Time,
     spread: Duration,
@@ -124,8 +124,8 @@ impl Pool {
             connections: BTreeMap::new(),
             addresses,
             next_address,
-            configured_failures: Backoff::default(),
-            duplicates: Backoff::default(),
+            configured_failures: Cooldown::default(),
+            duplicates: Cooldown::default(),
             paced_until: Time::ZERO,
             spread: Duration::ZERO,
             view_changed: Time::ZERO,
@@ -236,7 +236,7 @@ impl Pool {
             return Verdict::Duplicate;
         }
         if let Some(known) = self.members.get_mut(&proxy) {
-            known.backoff.lift();
+            known.cooldown.lift();
             known.is_unreachable &= directed.is_none();
         }
         match directed {
@@ -318,7 +318,7 @@ impl Pool {
             .members
             .values()
             .filter(|known| known.is_alive())
-            .map(|known| known.backoff.until());
+            .map(|known| known.cooldown.until());
         // An entry is valid until its expiry, inclusive.
         let expiries = self
             .members
@@ -358,7 +358,7 @@ impl Pool {
                 .iter()
                 .filter(|(name, known)| {
                     known.is_alive()
-                        && known.backoff.until() > now
+                        && known.cooldown.until() > now
                         && !self.tracker.is_claimed(&[name.as_str()])
                 })
                 .count(),
@@ -419,7 +419,7 @@ impl Pool {
             if !connection.settled && connection.since + self.limits.settle <= now {
                 connection.settled = true;
                 if let Some(known) = self.members.get_mut(&connection.reached.proxy) {
-                    known.backoff.reset();
+                    known.cooldown.reset();
                 }
                 if connection.via_configured_address {
                     self.configured_failures.reset();

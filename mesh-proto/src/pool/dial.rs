@@ -5,7 +5,7 @@ use std::time::Duration;
 use crate::name::NodeName;
 use crate::time::Time;
 
-use super::backoff::{Draw, Growth};
+use super::cooldown::{DelayBounds, Draw};
 use super::member::KnownProxy;
 use super::{Action, Pool, PooledConnection, Whom, rendezvous};
 
@@ -46,7 +46,7 @@ impl Pool {
                 .iter()
                 .filter(|(name, known)| {
                     known.is_unreachable == is_unreachable
-                        && known.backoff.until() <= now
+                        && known.cooldown.until() <= now
                         && !is_dialled(*name)
                 })
                 .max_by_key(|(name, _)| (rendezvous::score(&self.agent, name), *name))
@@ -91,9 +91,9 @@ impl Pool {
 
     /// Starts the wait for a proxy after a failed dial.
     pub(super) fn cool_down(&mut self, now: Time, proxy: &NodeName, draw: &mut dyn Draw) {
-        let growth = self.failures_growth().at_least_twice(self.spread);
+        let delays = self.failure_delays().at_least_twice(self.spread);
         if let Some(known) = self.members.get_mut(proxy) {
-            known.backoff.fail(now, growth, draw);
+            known.cooldown.fail(now, delays, draw);
         }
     }
 
@@ -106,11 +106,11 @@ impl Pool {
         connection: &PooledConnection,
         draw: &mut dyn Draw,
     ) {
-        let growth = self.failures_growth();
+        let delays = self.failure_delays();
         let known = self.members.get_mut(&connection.reached.proxy);
         let is_known = known.is_some();
         if let Some(known) = known {
-            known.backoff.fail(now, growth, draw);
+            known.cooldown.fail(now, delays, draw);
         }
         if !is_known || (connection.via_configured_address && !connection.settled) {
             self.configured_failed(now, draw);
@@ -121,27 +121,27 @@ impl Pool {
     /// Starts the wait for the configured addresses after a failed dial, or after its connection has failed.
     /// If another connection is open, the wait begins only after the spread.
     pub(super) fn configured_failed(&mut self, now: Time, draw: &mut dyn Draw) {
-        let growth = self.failures_growth();
+        let delays = self.failure_delays();
         if self.in_use().next().is_some() {
             self.configured_failures
-                .fail(now + self.spread, growth, draw);
+                .fail(now + self.spread, delays, draw);
         } else {
             self.configured_failures
-                .fail(now, growth.at_least_twice(self.spread), draw);
+                .fail(now, delays.at_least_twice(self.spread), draw);
         }
     }
 
     /// Starts the wait for the configured addresses after a dial that reached no additional proxy.
     pub(super) fn configured_duplicate(&mut self, now: Time, draw: &mut dyn Draw) {
-        let growth = Growth {
+        let delays = DelayBounds {
             first: self.limits.duplicate_first,
             max: self.limits.duplicate_max,
         };
-        self.duplicates.fail(now + self.spread, growth, draw);
+        self.duplicates.fail(now + self.spread, delays, draw);
     }
 
-    fn failures_growth(&self) -> Growth {
-        Growth {
+    fn failure_delays(&self) -> DelayBounds {
+        DelayBounds {
             first: self.limits.backoff_first,
             max: self.limits.backoff_max,
         }

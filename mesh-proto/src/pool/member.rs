@@ -8,7 +8,7 @@ use crate::name::{Generation, Group, NodeName};
 use crate::time::Time;
 use crate::tracker::{DEFAULT_TTL, LeaseId, Sighting};
 
-use super::backoff::Backoff;
+use super::cooldown::Cooldown;
 use super::ignored::is_address;
 use super::{Ignored, IgnoredCounts, Pool, Reached, rendezvous};
 
@@ -52,7 +52,7 @@ pub(super) struct KnownProxy {
     pub(super) addresses: Vec<String>,
     pub(super) expiry: Time,
     pub(super) state: MemberState,
-    pub(super) backoff: Backoff,
+    pub(super) cooldown: Cooldown,
     /// Its failures were reset because other proxies reported a change; they are not reset again before this
     /// time.
     pub(super) next_reset_at: Time,
@@ -69,7 +69,7 @@ impl KnownProxy {
             addresses: Vec::new(),
             expiry,
             state: MemberState::Alive,
-            backoff: Backoff::default(),
+            cooldown: Cooldown::default(),
             next_reset_at: Time::ZERO,
             is_unreachable: false,
         }
@@ -217,7 +217,7 @@ impl Pool {
             // The earlier failures no longer apply. Changed addresses alone are not sufficient, because two
             // proxies may permanently report different ones. Repeated restarts are ignored for a while, or
             // the reporting proxy could control how often this one is dialled.
-            known.backoff.reset();
+            known.cooldown.reset();
             known.is_unreachable = false;
             known.next_reset_at = now + reset_interval;
         }

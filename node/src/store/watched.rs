@@ -5,6 +5,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use mesh_proto::backoff::Backoff;
 use rand::Rng as _;
 use rand::rngs::StdRng;
 use tokio::time::Instant;
@@ -29,7 +30,7 @@ pub struct Watched {
     randomness: StdRng,
     entries: BTreeMap<String, Entry>,
     freshness: Freshness,
-    failures: u32,
+    backoff: Backoff,
     failure_hook: Option<FailureHook>,
     /// When the current watch began.
     watching_since: Option<Instant>,
@@ -112,7 +113,7 @@ impl Watched {
                 since: Instant::now(),
                 error: None,
             },
-            failures: 0,
+            backoff: Backoff::new(WAIT_FIRST, WAIT_MAX),
             failure_hook: None,
             watching_since: None,
         }
@@ -185,14 +186,12 @@ impl Watched {
         // A watch that breaks soon after it began counts as one more failure in a row.
         let watched_for = self.watching_since.take().map(|since| now - since);
         if watched_for.is_some_and(|duration| duration >= WAIT_MAX) {
-            self.failures = 0;
+            self.backoff.reset();
         }
-        self.failures = self.failures.saturating_add(1);
         if let Some(hook) = &self.failure_hook {
             hook(&error);
         }
-        let doublings = (self.failures - 1).min(16);
-        let bound = WAIT_FIRST.saturating_mul(1 << doublings).min(WAIT_MAX);
+        let bound = self.backoff.next_delay();
         let wait = bound.mul_f64(self.randomness.random::<f64>());
         self.step = Step::Wait(now + wait);
         let since = match &self.freshness {
@@ -237,7 +236,7 @@ impl Watched {
             }
             self.entries.insert(entry.key.clone(), entry);
         }
-        // Removals come first, because the number of places may be limited.
+        // Removals come first, because the caller may limit the number of entries.
         let removed = before.into_iter().map(|(key, entry)| Change {
             key,
             before: Some(entry),

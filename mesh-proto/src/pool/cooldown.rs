@@ -1,7 +1,8 @@
-//! Exponential backoff with full jitter.
+//! Waits after failures: exponential backoff with full jitter.
 
 use std::time::Duration;
 
+use crate::backoff::Backoff;
 use crate::time::Time;
 
 /// A source of random durations. The pool has none of its own.
@@ -12,12 +13,12 @@ pub trait Draw {
 
 /// The first and the largest bound of a wait.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Growth {
+pub(super) struct DelayBounds {
     pub(super) first: Duration,
     pub(super) max: Duration,
 }
 
-impl Growth {
+impl DelayBounds {
     /// Raises both bounds to at least twice the spread. If each agent of a fleet draws its waits from zero to
     /// a bound, twice the fleet's size arrives per bound. Twice the spread gives the rate that proxies asked for.
     pub(super) fn at_least_twice(self, spread: Duration) -> Self {
@@ -31,12 +32,12 @@ impl Growth {
 
 /// The wait after failures of a proxy or of the configured addresses.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Backoff {
+pub(super) struct Cooldown {
     failures: u32,
     until: Time,
 }
 
-impl Backoff {
+impl Cooldown {
     /// When the wait ends.
     pub(super) fn until(&self) -> Time {
         self.until
@@ -58,9 +59,8 @@ impl Backoff {
     }
 
     /// Starts a wait after a failure, drawn from zero to a bound that doubles with each failure.
-    pub(super) fn fail(&mut self, now: Time, growth: Growth, draw: &mut dyn Draw) {
-        let doubled = 2u32.saturating_pow(self.failures);
-        let bound = growth.first.saturating_mul(doubled).min(growth.max);
+    pub(super) fn fail(&mut self, now: Time, delays: DelayBounds, draw: &mut dyn Draw) {
+        let bound = Backoff::new(delays.first, delays.max).delay(self.failures);
         self.failures = self.failures.saturating_add(1);
         self.until = now + draw.up_to(bound);
     }
@@ -79,16 +79,16 @@ mod tests {
         }
     }
 
-    const GROWTH: Growth = Growth {
+    const DELAYS: DelayBounds = DelayBounds {
         first: Duration::from_millis(500),
         max: Duration::from_secs(30),
     };
 
-    fn bounds(growth: Growth, count: usize) -> Vec<u128> {
-        let mut backoff = Backoff::default();
+    fn bounds(delays: DelayBounds, count: usize) -> Vec<u128> {
+        let mut cooldown = Cooldown::default();
         std::iter::repeat_with(|| {
-            backoff.fail(Time::ZERO, growth, &mut Longest);
-            backoff.until().elapsed().as_millis()
+            cooldown.fail(Time::ZERO, delays, &mut Longest);
+            cooldown.until().elapsed().as_millis()
         })
         .take(count)
         .collect()
@@ -97,7 +97,7 @@ mod tests {
     #[test]
     fn bounds_double_up_to_the_cap() {
         assert_eq!(
-            bounds(GROWTH, 9),
+            bounds(DELAYS, 9),
             [500, 1000, 2000, 4000, 8000, 16000, 30000, 30000, 30000]
         );
     }
@@ -105,37 +105,37 @@ mod tests {
     #[test]
     fn a_spread_raises_the_bounds() {
         let spread = Duration::from_secs(20);
-        assert_eq!(bounds(GROWTH.at_least_twice(spread), 2), [40000, 40000]);
+        assert_eq!(bounds(DELAYS.at_least_twice(spread), 2), [40000, 40000]);
         assert_eq!(
-            bounds(GROWTH.at_least_twice(Duration::from_secs(1)), 3),
+            bounds(DELAYS.at_least_twice(Duration::from_secs(1)), 3),
             [2000, 4000, 8000]
         );
         assert_eq!(
-            bounds(GROWTH.at_least_twice(Duration::ZERO), 2),
+            bounds(DELAYS.at_least_twice(Duration::ZERO), 2),
             [500, 1000]
         );
-        assert!(bounds(GROWTH.at_least_twice(Duration::MAX), 1)[0] > 1 << 60);
+        assert!(bounds(DELAYS.at_least_twice(Duration::MAX), 1)[0] > 1 << 60);
     }
 
     #[test]
     fn the_count_of_failures_does_not_overflow() {
-        let mut backoff = Backoff {
+        let mut cooldown = Cooldown {
             failures: u32::MAX,
             until: Time::ZERO,
         };
-        backoff.fail(Time::ZERO, GROWTH, &mut Longest);
-        assert_eq!(backoff.until().elapsed(), GROWTH.max);
-        backoff.lift();
-        assert_eq!(backoff.until(), Time::ZERO);
-        backoff.fail(Time::ZERO, GROWTH, &mut Longest);
+        cooldown.fail(Time::ZERO, DELAYS, &mut Longest);
+        assert_eq!(cooldown.until().elapsed(), DELAYS.max);
+        cooldown.lift();
+        assert_eq!(cooldown.until(), Time::ZERO);
+        cooldown.fail(Time::ZERO, DELAYS, &mut Longest);
         assert_eq!(
-            backoff.until().elapsed(),
-            GROWTH.max,
+            cooldown.until().elapsed(),
+            DELAYS.max,
             "a lifted wait forgot the failures"
         );
-        backoff.reset();
-        assert_eq!(backoff.until(), Time::ZERO);
-        backoff.fail(Time::ZERO, GROWTH, &mut Longest);
-        assert_eq!(backoff.until().elapsed(), GROWTH.first);
+        cooldown.reset();
+        assert_eq!(cooldown.until(), Time::ZERO);
+        cooldown.fail(Time::ZERO, DELAYS, &mut Longest);
+        assert_eq!(cooldown.until().elapsed(), DELAYS.first);
     }
 }
