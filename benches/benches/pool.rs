@@ -15,7 +15,9 @@ use std::time::Duration;
 use criterion::{BenchmarkId, Criterion, criterion_group, criterion_main};
 use mesh_proto::NodeName;
 use mesh_proto::name::Generation;
-use mesh_proto::pool::{Action, Draw, Limits, Member, MemberState, Pool, Reached, Verdict, Whom};
+use mesh_proto::pool::{
+    Action, DialDestination, JitterSource, Limits, Member, MemberState, Pool, ReachedProxy, Verdict,
+};
 use mesh_proto::time::Time;
 use mesh_proto::tracker::LeaseId;
 
@@ -29,7 +31,7 @@ const FAILING: usize = 10;
 /// Always draws the bound.
 struct Longest;
 
-impl Draw for Longest {
+impl JitterSource for Longest {
     fn up_to(&mut self, bound: Duration) -> Duration {
         bound
     }
@@ -53,8 +55,8 @@ fn view(proxies: usize) -> Vec<Member> {
         .collect()
 }
 
-fn reached(proxy: NodeName) -> Reached {
-    Reached {
+fn reached(proxy: NodeName) -> ReachedProxy {
+    ReachedProxy {
         proxy,
         epoch: 1,
         group: "blue".parse().unwrap(),
@@ -78,14 +80,14 @@ fn pool(proxies: usize, failing: usize) -> (Pool, LeaseId) {
             continue;
         };
         match whom {
-            Whom::Directed { proxy, .. } if unreachable.contains(&proxy) => {
+            DialDestination::Directed { proxy, .. } if unreachable.contains(&proxy) => {
                 pool.failed(Time::ZERO, lease, &mut Longest);
             }
-            Whom::Directed { proxy, .. } => {
+            DialDestination::Directed { proxy, .. } => {
                 let verdict = pool.connected(Time::ZERO, lease, reached(proxy), &mut Longest);
                 assert_eq!(verdict, Verdict::Keep);
             }
-            Whom::Configured { .. } => {
+            DialDestination::Configured { .. } => {
                 if pool.connected(Time::ZERO, lease, reached(name(0)), &mut Longest)
                     == Verdict::Keep
                 {

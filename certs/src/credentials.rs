@@ -75,7 +75,7 @@ impl Credentials {
     ///
     /// # Errors
     /// Returns the errors of [`Self::load`].
-    pub fn from_pem_of(
+    pub fn from_embedded_pem(
         file: &Path,
         ca: &[u8],
         cert: &[u8],
@@ -86,6 +86,17 @@ impl Credentials {
             Pem::new(file, cert),
             Pem::new(file, key),
         )
+    }
+
+    /// The former name of [`Self::from_embedded_pem`].
+    #[deprecated(note = "use `from_embedded_pem`")]
+    pub fn from_pem_of(
+        file: &Path,
+        ca: &[u8],
+        cert: &[u8],
+        key: &[u8],
+    ) -> Result<Self, CredentialsError> {
+        Self::from_embedded_pem(file, ca, cert, key)
     }
 
     /// Checks that the certificate and the authority are valid at this time.

@@ -103,7 +103,7 @@ impl ForeignAuthority {
     ///
     /// # Errors
     /// Returns the reason if the chain is rejected.
-    pub fn judge_client(
+    pub fn verify_client(
         &self,
         chain: &[CertificateDer<'_>],
         now: UnixTime,
@@ -113,11 +113,21 @@ impl ForeignAuthority {
         Ok(())
     }
 
+    /// The former name of [`Self::verify_client`].
+    #[deprecated(note = "use `verify_client`")]
+    pub fn judge_client(
+        &self,
+        chain: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<(), rustls::Error> {
+        self.verify_client(chain, now)
+    }
+
     /// Verifies a chain, leaf first, of a server that must be a proxy of this cluster.
     ///
     /// # Errors
     /// Returns the reason if the chain is rejected.
-    pub fn judge_server(
+    pub fn verify_server(
         &self,
         chain: &[CertificateDer<'_>],
         now: UnixTime,
@@ -127,6 +137,16 @@ impl ForeignAuthority {
         self.anchors
             .verify_server(leaf, intermediates, &name, now)?;
         Ok(())
+    }
+
+    /// The former name of [`Self::verify_server`].
+    #[deprecated(note = "use `verify_server`")]
+    pub fn judge_server(
+        &self,
+        chain: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<(), rustls::Error> {
+        self.verify_server(chain, now)
     }
 
     pub(crate) fn anchors(&self) -> &TrustAnchors {

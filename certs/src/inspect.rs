@@ -59,7 +59,7 @@ impl Inspection {
     ///
     /// # Errors
     /// Returns [`InspectError::NotACertificate`] if it cannot be parsed.
-    pub fn of(certificate: &CertificateDer<'_>) -> Result<Self, InspectError> {
+    pub fn from_der(certificate: &CertificateDer<'_>) -> Result<Self, InspectError> {
         let unreadable = |why: String| InspectError::NotACertificate { why };
         let parsed = identity::parse(certificate).map_err(|e| unreadable(e.to_string()))?;
         let subject = if parsed.is_ca() {
@@ -96,6 +96,12 @@ impl Inspection {
             key: key_algorithm(&parsed),
             sha256: fingerprint(certificate),
         })
+    }
+
+    /// The former name of [`Self::from_der`].
+    #[deprecated(note = "use `from_der`")]
+    pub fn of(certificate: &CertificateDer<'_>) -> Result<Self, InspectError> {
+        Self::from_der(certificate)
     }
 
     /// [`Self::not_before`] as text, in UTC.
@@ -136,7 +142,7 @@ pub fn inspect_pem(pem: &[u8]) -> Result<Vec<Inspection>, InspectError> {
     let mut inspections = Vec::new();
     for certificate in CertificateDer::pem_slice_iter(pem) {
         let certificate = certificate.map_err(|e| InspectError::NotPem { why: e.to_string() })?;
-        inspections.push(Inspection::of(&certificate)?);
+        inspections.push(Inspection::from_der(&certificate)?);
         if inspections.len() > CERTIFICATES_MAX {
             return Err(InspectError::TooMany);
         }

@@ -67,7 +67,7 @@ impl ClientCertVerifier for ClientVerifier {
             .ok_or(Rejection::UnknownCluster { identity })?;
         let mut chain = vec![end_entity.clone()];
         chain.extend_from_slice(intermediates);
-        authority.judge_client(&chain, now)?;
+        authority.verify_client(&chain, now)?;
         Ok(ClientCertVerified::assertion())
     }
 

@@ -18,11 +18,18 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::str::FromStr;
 
-pub use self::pattern::{AgentPattern, InvalidPattern, TargetPattern, WhoPattern, Whose};
+pub use self::pattern::{AgentPattern, DialScope, InvalidPattern, PrincipalPattern, TargetPattern};
 use crate::name::{AgentRef, Cluster};
 use crate::principal::Principal;
 use crate::target::Target;
 use crate::text::quote;
+
+/// The former name of [`DialScope`].
+#[deprecated(note = "use `DialScope`")]
+pub use self::DialScope as Whose;
+/// The former name of [`PrincipalPattern`].
+#[deprecated(note = "use `PrincipalPattern`")]
+pub type WhoPattern = PrincipalPattern;
 
 /// A permission.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -90,7 +97,7 @@ impl FromStr for Permission {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Grant {
     /// The principals: those that match at least one pattern.
-    pub who: Vec<WhoPattern>,
+    pub who: Vec<PrincipalPattern>,
     /// Their permissions.
     pub may: BTreeSet<Permission>,
     /// The agents whose targets they may dial; `None`: all agents. Restricts only [`Permission::Dial`].
@@ -104,11 +111,11 @@ impl Grant {
         self.who.iter().any(|who| who.matches(principal))
     }
 
-    fn covers_agent(&self, whose: Whose<'_>, own: &Cluster) -> bool {
+    fn covers_agent(&self, scope: DialScope<'_>, own: &Cluster) -> bool {
         let Some(agents) = &self.agents else {
             return true;
         };
-        agents.iter().any(|pattern| pattern.covers(whose, own))
+        agents.iter().any(|pattern| pattern.covers(scope, own))
     }
 
     fn covers_target(&self, target: &Target) -> bool {
@@ -172,7 +179,7 @@ impl Policy {
         let replaced = grants
             .iter()
             .filter(|grant| grant.may.contains(&Permission::Dial))
-            .flat_map(|grant| grant.who.iter().map(WhoPattern::kind))
+            .flat_map(|grant| grant.who.iter().map(PrincipalPattern::kind))
             .collect();
         Self {
             own,
@@ -195,20 +202,20 @@ impl Policy {
         target: &Target,
     ) -> Result<(), Denied> {
         match agent.local_name(&self.own) {
-            Some(name) => self.may_dial_of(principal, Whose::Agent(&name), agent, target),
-            None => self.may_dial_of(principal, Whose::Cluster(agent), agent, target),
+            Some(name) => self.may_dial_in_scope(principal, DialScope::Agent(&name), agent, target),
+            None => self.may_dial_in_scope(principal, DialScope::Cluster(agent), agent, target),
         }
     }
 
-    /// Like [`may_dial`](Self::may_dial), for a name that has been resolved: `whose` is the agent or
+    /// Like [`may_dial`](Self::may_dial), for a name that has been resolved: `scope` is the agent or
     /// cluster to which the written name `agent` refers.
     ///
     /// # Errors
     /// Returns [`Denied`] if the policy does not allow the dial.
-    pub fn may_dial_of(
+    pub fn may_dial_in_scope(
         &self,
         principal: &Principal,
-        whose: Whose<'_>,
+        scope: DialScope<'_>,
         agent: &AgentRef,
         target: &Target,
     ) -> Result<(), Denied> {
@@ -218,7 +225,7 @@ impl Policy {
         let mut has_grant = false;
         for grant in self.grants_with(Permission::Dial, principal) {
             has_grant = true;
-            if grant.covers_agent(whose, &self.own) && grant.covers_target(target) {
+            if grant.covers_agent(scope, &self.own) && grant.covers_target(target) {
                 return Ok(());
             }
         }
@@ -235,13 +242,13 @@ impl Policy {
         } else {
             format!("by default, no {kind} may dial")
         };
-        let agents = vec![AgentPattern::exactly_of(whose)];
+        let agents = vec![AgentPattern::from_scope(scope)];
         let missing = Grant {
-            who: vec![WhoPattern::exactly(principal)],
+            who: vec![PrincipalPattern::exactly(principal)],
             may: BTreeSet::from([Permission::Dial]),
             // A cluster directly below the own one has a name like an agent's: no pattern covers it.
             agents: Some(agents)
-                .filter(|agents| agents.iter().any(|agent| agent.covers(whose, &self.own))),
+                .filter(|agents| agents.iter().any(|agent| agent.covers(scope, &self.own))),
             targets: Some(vec![TargetPattern::exactly(target)]),
         };
         Err(Denied {
@@ -250,6 +257,18 @@ impl Policy {
             ),
             missing,
         })
+    }
+
+    /// The former name of [`Self::may_dial_in_scope`].
+    #[deprecated(note = "use `may_dial_in_scope`")]
+    pub fn may_dial_of(
+        &self,
+        principal: &Principal,
+        scope: DialScope<'_>,
+        agent: &AgentRef,
+        target: &Target,
+    ) -> Result<(), Denied> {
+        self.may_dial_in_scope(principal, scope, agent, target)
     }
 
     /// Whether the principal has this permission at all. [`Policy::may_dial`] checks for which agents

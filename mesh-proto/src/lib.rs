@@ -55,8 +55,8 @@ pub mod wire;
 pub use allow::{AllowList, AllowRule, InvalidAllowRule};
 pub use close::{CloseCode, ResetCode};
 pub use grant::{
-    AgentPattern, Denied, Grant, InvalidPattern, Permission, Policy, TargetPattern,
-    UnknownPermission, WhoPattern,
+    AgentPattern, Denied, Grant, InvalidPattern, Permission, Policy, PrincipalPattern,
+    TargetPattern, UnknownPermission,
 };
 #[allow(deprecated)]
 pub use grant::{May, UnknownMay};
@@ -66,3 +66,7 @@ pub use name::{
 pub use principal::{InvalidPrincipal, Principal};
 pub use refusal::Reason;
 pub use target::{HostName, InvalidTarget, Target, UnixPath};
+
+/// The former name of [`PrincipalPattern`].
+#[deprecated(note = "use `PrincipalPattern`")]
+pub type WhoPattern = PrincipalPattern;

@@ -17,7 +17,7 @@
 //!   same name and a higher revision. Peers never receive a report that the old identity is dead. Packets
 //!   for an earlier revision are accepted.
 //! - A proxy that was **wrongly declared dead** raises its revision and rejoins. The two sides of a
-//!   network split learn of this when they reconnect: see [`Standing::Dead`].
+//!   network split learn of this when they reconnect: see [`PeerAdmission::Dead`].
 //! - The **end of a connection** starts a suspicion at once. Packets and hellos from a suspect extend its
 //!   deadline, up to a limit.
 //! - The **certificate** determines the sender of a packet. Updates about this proxy itself, or about more
@@ -37,7 +37,7 @@
 //! [`next_wake`](Membership::next_wake). Drop a datagram for a proxy without a connection. Most proxies
 //! should be connected to most others: a proxy with few connections is wrongly suspected more often.
 //! A connection belongs to one start of a proxy: after a later start ([`Event::Changed`] with a higher
-//! epoch), notify the peer on the old connection as for [`Standing::Older`].
+//! epoch), notify the peer on the old connection as for [`PeerAdmission::Older`].
 
 mod engine;
 mod outbox;
@@ -52,8 +52,8 @@ use std::fmt;
 use std::sync::Arc;
 
 pub use receive::GossipError;
-pub use types::{Event, Output, Settings, Standing};
-pub use view::Known;
+pub use types::{Event, Output, PeerAdmission, Settings};
+pub use view::KnownMember;
 
 use self::engine::{Engine, Id};
 use self::outbox::Outbox;
@@ -63,6 +63,13 @@ use crate::name::NodeName;
 use crate::rng::SeededRng;
 use crate::time::Time;
 use crate::wire::{MemberHead, Profile, ProfileError, RoutesHead};
+
+/// The former name of [`PeerAdmission`].
+#[deprecated(note = "use `PeerAdmission`")]
+pub use self::PeerAdmission as Standing;
+/// The former name of [`KnownMember`].
+#[deprecated(note = "use `KnownMember`")]
+pub type Known = KnownMember;
 
 /// How many competing claims to its name and epoch a proxy outbids before it yields, within the time for
 /// which dead members are remembered: at least this many, and up to [`CLAIMS_EXTRA`] more depending on its
@@ -93,7 +100,7 @@ pub struct Membership {
     engine: Engine,
     timers: Timers,
     rng: SeededRng,
-    view: BTreeMap<NodeName, Known>,
+    view: BTreeMap<NodeName, KnownMember>,
     /// foca's list at the last synchronization. Most entries are unchanged, and comparing them by position is
     /// faster than looking up their names.
     synced: Vec<foca::Member<Id>>,
@@ -152,13 +159,13 @@ impl Membership {
     }
 
     /// All other proxies, by name.
-    pub fn members(&self) -> impl Iterator<Item = &Known> {
+    pub fn members(&self) -> impl Iterator<Item = &KnownMember> {
         self.view.values()
     }
 
     /// The other proxy of this name.
     #[must_use]
-    pub fn member(&self, name: &NodeName) -> Option<&Known> {
+    pub fn member(&self, name: &NodeName) -> Option<&KnownMember> {
         self.view.get(name)
     }
 
@@ -210,22 +217,30 @@ impl Membership {
     }
 
     /// Handles a new connection to a peer, after the peer's hello.
-    pub fn connected(&mut self, now: Time, peer: Profile) -> Standing {
+    pub fn connected(&mut self, now: Time, peer: Profile) -> PeerAdmission {
         self.tick(now);
         let id = peer.id();
-        let standing = self.update_peer(peer, true);
-        if matches!(standing, Standing::Taken | Standing::Dead { .. }) && self.silence.is_none() {
+        let admission = self.update_peer(peer, true);
+        if matches!(admission, PeerAdmission::Taken | PeerAdmission::Dead { .. })
+            && self.silence.is_none()
+        {
             self.connected.insert(id.name.clone());
             self.engine.announce(id);
             self.process_effects();
         }
-        standing
+        admission
     }
 
     /// Handles a changed profile that a peer has sent on its control stream.
-    pub fn told(&mut self, now: Time, peer: Profile) -> Standing {
+    pub fn profile_changed(&mut self, now: Time, peer: Profile) -> PeerAdmission {
         self.tick(now);
         self.update_peer(peer, false)
+    }
+
+    /// The former name of [`Self::profile_changed`].
+    #[deprecated(note = "use `profile_changed`")]
+    pub fn told(&mut self, now: Time, peer: Profile) -> PeerAdmission {
+        self.profile_changed(now, peer)
     }
 
     /// Handles the end of the last connection to the peer of this name, whatever the cause.
@@ -371,7 +386,7 @@ impl Membership {
 
     /// Contacts a member that was declared dead, while no other member is alive.
     fn contact_dead_member(&mut self) {
-        let all = || self.view.values().map(Known::id);
+        let all = || self.view.values().map(KnownMember::id);
         let connected: Vec<_> = all()
             .filter(|id| self.connected.contains(&id.name))
             .collect();
@@ -446,7 +461,7 @@ impl Membership {
         self.out.push_event(Event::Renewed);
         let dead = self.view.values().filter(|known| known.is_dead());
         let connected = dead.filter(|known| self.connected.contains(&known.profile.name));
-        for id in connected.map(Known::id).collect::<Vec<_>>() {
+        for id in connected.map(KnownMember::id).collect::<Vec<_>>() {
             self.engine.announce(id);
         }
     }

@@ -44,20 +44,33 @@ mod rendezvous;
 #[cfg(test)]
 mod tests;
 
-pub use action::{Action, Counts, Reached, Verdict, Whom};
+pub use action::{Action, Counts, DialDestination, ReachedProxy, Verdict};
 use cooldown::Cooldown;
-pub use cooldown::Draw;
+pub use cooldown::JitterSource;
 pub use ignored::{Ignored, IgnoredCounts, can_be_dialled};
 pub use limits::Limits;
 use member::KnownProxy;
 pub use member::{Member, MemberState};
-pub use release::LetGo;
+pub use release::ReleaseReason;
+
+/// The former name of [`DialDestination`].
+#[deprecated(note = "use `DialDestination`")]
+pub use self::DialDestination as Whom;
+/// The former name of [`JitterSource`].
+#[deprecated(note = "use `JitterSource`")]
+pub use self::JitterSource as Draw;
+/// The former name of [`ReleaseReason`].
+#[deprecated(note = "use `ReleaseReason`")]
+pub use self::ReleaseReason as LetGo;
+/// The former name of [`ReachedProxy`].
+#[deprecated(note = "use `ReachedProxy`")]
+pub type Reached = ReachedProxy;
 
 /// A connection. It claims its proxy in the tracker until it is released, or until a connection to a newer
 /// start of the proxy replaces it.
 #[derive(Debug)]
 struct PooledConnection {
-    reached: Reached,
+    reached: ReachedProxy,
     since: Time,
     rtt: Duration,
     via_configured_address: bool,
@@ -174,7 +187,13 @@ impl Pool {
     }
 
     /// Handles the announcement of a connection's proxy that it will stop `within` this time.
-    pub fn draining(&mut self, now: Time, lease: LeaseId, within: Duration, draw: &mut dyn Draw) {
+    pub fn draining(
+        &mut self,
+        now: Time,
+        lease: LeaseId,
+        within: Duration,
+        jitter: &mut dyn JitterSource,
+    ) {
         let Some(connection) = self.connections.get_mut(&lease) else {
             return;
         };
@@ -187,7 +206,7 @@ impl Pool {
         }
         self.retire(now, &name, MemberState::Draining);
         // The replacement is needed well before the drain deadline, whatever other wait applies.
-        let dial_at = now + draw.up_to(self.spread.min(within / 2));
+        let dial_at = now + jitter.up_to(self.spread.min(within / 2));
         if now < self.paced_until {
             self.paced_until = self.paced_until.min(dial_at);
         } else {
@@ -200,8 +219,8 @@ impl Pool {
         &mut self,
         now: Time,
         lease: LeaseId,
-        reached: Reached,
-        draw: &mut dyn Draw,
+        reached: ReachedProxy,
+        jitter: &mut dyn JitterSource,
     ) -> Verdict {
         let Some(directed) = self.dials.remove(&lease) else {
             return Verdict::Duplicate;
@@ -228,10 +247,10 @@ impl Pool {
             self.connections.remove(&lease);
             match directed {
                 Some(directed) if !self.tracker.is_claimed(&[directed.as_str()]) => {
-                    self.cool_down(now, &directed, draw);
+                    self.cool_down(now, &directed, jitter);
                 }
                 Some(_) => {}
-                None => self.configured_duplicate(now, draw),
+                None => self.configured_duplicate(now, jitter),
             }
             return Verdict::Duplicate;
         }
@@ -240,7 +259,7 @@ impl Pool {
             known.is_unreachable &= directed.is_none();
         }
         match directed {
-            Some(directed) if directed != proxy => self.cool_down(now, &directed, draw),
+            Some(directed) if directed != proxy => self.cool_down(now, &directed, jitter),
             Some(_) => {}
             None => {
                 self.configured_failures.lift();
@@ -251,7 +270,7 @@ impl Pool {
                     }
                 } else if has_others {
                     // The connection is kept, but its proxy is not a desired one.
-                    self.configured_duplicate(now, draw);
+                    self.configured_duplicate(now, jitter);
                 }
             }
         }
@@ -259,18 +278,18 @@ impl Pool {
     }
 
     /// Handles a failed dial.
-    pub fn failed(&mut self, now: Time, lease: LeaseId, draw: &mut dyn Draw) {
-        self.ended(now, lease, draw);
+    pub fn failed(&mut self, now: Time, lease: LeaseId, jitter: &mut dyn JitterSource) {
+        self.ended(now, lease, jitter);
     }
 
     /// Handles the end of a connection, whatever the cause.
-    pub fn closed(&mut self, now: Time, lease: LeaseId, draw: &mut dyn Draw) {
-        self.ended(now, lease, draw);
+    pub fn closed(&mut self, now: Time, lease: LeaseId, jitter: &mut dyn JitterSource) {
+        self.ended(now, lease, jitter);
     }
 
     /// Distinguishes a failed dial from a closed connection by the state of the lease, so that a driver that
     /// confuses them because of a race neither leaks a lease nor skips a wait.
-    fn ended(&mut self, now: Time, lease: LeaseId, draw: &mut dyn Draw) {
+    fn ended(&mut self, now: Time, lease: LeaseId, jitter: &mut dyn JitterSource) {
         self.mark_settled(now);
         let was_claimed = self.tracker.claimed_by(lease).is_some();
         self.tracker.release(lease);
@@ -279,16 +298,16 @@ impl Pool {
                 if let Some(known) = self.members.get_mut(&proxy) {
                     known.is_unreachable = true;
                 }
-                self.cool_down(now, &proxy, draw);
+                self.cool_down(now, &proxy, jitter);
             }
-            Some(None) => self.configured_failed(now, draw),
+            Some(None) => self.configured_failed(now, jitter),
             None => {}
         }
         // A connection without a claim was released, or replaced by a newer start: its end is not a loss.
         if let Some(connection) = self.connections.remove(&lease)
             && was_claimed
         {
-            self.connection_lost(now, &connection, draw);
+            self.connection_lost(now, &connection, jitter);
         }
     }
 
@@ -385,7 +404,7 @@ impl Pool {
             .map(|(lease, connection)| (*lease, connection))
     }
 
-    fn connected_to(&self, lease: LeaseId) -> Option<&Reached> {
+    fn connected_to(&self, lease: LeaseId) -> Option<&ReachedProxy> {
         Some(&self.connections.get(&lease)?.reached)
     }
 
@@ -404,7 +423,7 @@ impl Pool {
     }
 
     /// Releases the claims of connections to earlier starts of the same proxy, which must be dead.
-    fn supersede(&mut self, reached: &Reached) {
+    fn supersede(&mut self, reached: &ReachedProxy) {
         for (lease, connection) in &self.connections {
             if connection.reached.proxy == reached.proxy && connection.reached.epoch < reached.epoch
             {
@@ -436,7 +455,7 @@ impl Pool {
         // Only connections in use claim a proxy. If this proxy is wanted again while the last streams end,
         // the pool dials it again.
         self.tracker.release(lease);
-        if why == LetGo::Surplus {
+        if why == ReleaseReason::Surplus {
             // Close them one by one: the remaining ones may become necessary meanwhile.
             self.view_changed = now;
         }

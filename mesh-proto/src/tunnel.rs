@@ -186,11 +186,18 @@ impl Tunnel {
 
     /// Whether both tunnels are equal except for their times and revisions.
     #[must_use]
-    pub fn wishes_the_same(&self, other: &Self) -> bool {
+    pub fn has_same_spec(&self, other: &Self) -> bool {
         self.cluster == other.cluster
             && self.addresses == other.addresses
             && self.connections == other.connections
             && self.labels == other.labels
+    }
+
+    /// The former name of [`Self::has_same_spec`].
+    #[deprecated(note = "use `has_same_spec`")]
+    #[must_use]
+    pub fn wishes_the_same(&self, other: &Self) -> bool {
+        self.has_same_spec(other)
     }
 
     /// The key of a cluster's tunnel in the store.

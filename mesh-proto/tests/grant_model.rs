@@ -1,6 +1,6 @@
 //! Compares a proxy's policy with a naive model of the documented rules, for random grants.
 
-use mesh_proto::grant::{AgentPattern, TargetPattern, WhoPattern};
+use mesh_proto::grant::{AgentPattern, PrincipalPattern, TargetPattern};
 use mesh_proto::grant::{Grant, Permission, Policy};
 use mesh_proto::{AgentRef, AllowList, AllowRule, Cluster, Principal, Target};
 use proptest::collection::vec;
@@ -283,7 +283,7 @@ proptest! {
     /// Any text is rejected or written as it was parsed.
     #[test]
     fn patterns_survive_a_round_trip_or_are_rejected(text in "\\PC{0,12}|[a-c*.:/0-9-]{0,20}|(user|ingress|service|cluster):[a-c*.:-]{0,8}") {
-        if let Ok(who) = text.parse::<WhoPattern>() {
+        if let Ok(who) = text.parse::<PrincipalPattern>() {
             prop_assert_eq!(who.to_string(), text.as_str());
         }
         if let Ok(agents) = text.parse::<AgentPattern>() {

@@ -130,8 +130,8 @@ impl Trust {
             return Err("its certificate, or the time, is not available".to_owned());
         };
         let verified = match side {
-            Side::Client => authority.judge_client(&chain, now),
-            Side::Server => authority.judge_server(&chain, now),
+            Side::Client => authority.verify_client(&chain, now),
+            Side::Server => authority.verify_server(&chain, now),
         };
         verified.map_err(|error| {
             format!("the authority of the cluster {cluster} that is trusted here now does not vouch for it: {error}")

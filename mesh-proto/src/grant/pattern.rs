@@ -12,7 +12,7 @@ use crate::text::quote;
 /// Matches principals: `user:alice`, `user:*`, `agent:db-*`, `token:ci`, `ingress:127.0.0.1:8123`,
 /// `cluster:b.example.com`. The name may contain one star, which matches any text, also an empty one.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct WhoPattern {
+pub struct PrincipalPattern {
     kind: &'static str,
     name: Glob,
 }
@@ -25,7 +25,7 @@ pub struct AgentPattern(Glob);
 
 /// The agent or cluster to which the name in a dial refers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Whose<'a> {
+pub enum DialScope<'a> {
     /// An agent of the own cluster, with or without the cluster's name.
     Agent(&'a NodeName),
     /// Another cluster, an agent of another cluster, or the proxies of the own cluster.
@@ -53,7 +53,7 @@ pub struct InvalidPattern {
     pub rule: String,
 }
 
-impl WhoPattern {
+impl PrincipalPattern {
     /// The pattern that matches only this principal.
     #[must_use]
     pub fn exactly(principal: &Principal) -> Self {
@@ -81,18 +81,25 @@ impl AgentPattern {
     #[must_use]
     pub fn exactly(agent: &AgentRef, own: &Cluster) -> Self {
         match agent.local_name(own) {
-            Some(name) => Self::exactly_of(Whose::Agent(&name)),
-            None => Self::exactly_of(Whose::Cluster(agent)),
+            Some(name) => Self::from_scope(DialScope::Agent(&name)),
+            None => Self::from_scope(DialScope::Cluster(agent)),
         }
     }
 
     /// The pattern that matches only this agent or cluster.
     #[must_use]
-    pub fn exactly_of(whose: Whose<'_>) -> Self {
-        Self(Glob(match whose {
-            Whose::Agent(name) => name.to_string(),
-            Whose::Cluster(name) => name.to_string(),
+    pub fn from_scope(scope: DialScope<'_>) -> Self {
+        Self(Glob(match scope {
+            DialScope::Agent(name) => name.to_string(),
+            DialScope::Cluster(name) => name.to_string(),
         }))
+    }
+
+    /// The former name of [`Self::from_scope`].
+    #[deprecated(note = "use `from_scope`")]
+    #[must_use]
+    pub fn exactly_of(scope: DialScope<'_>) -> Self {
+        Self::from_scope(scope)
     }
 
     /// Whether the pattern matches the agent, at a proxy of the cluster `own`. An agent of that cluster
@@ -100,8 +107,8 @@ impl AgentPattern {
     #[must_use]
     pub fn matches(&self, agent: &AgentRef, own: &Cluster) -> bool {
         match agent.local_name(own) {
-            Some(name) => self.covers(Whose::Agent(&name), own),
-            None => self.covers(Whose::Cluster(agent), own),
+            Some(name) => self.covers(DialScope::Agent(&name), own),
+            None => self.covers(DialScope::Cluster(agent), own),
         }
     }
 
@@ -109,19 +116,19 @@ impl AgentPattern {
     /// a dot, not counting an appended name of that cluster, covers only agents of that cluster, even if
     /// the name of another cluster looks like one of them.
     #[must_use]
-    pub fn covers(&self, whose: Whose<'_>, own: &Cluster) -> bool {
+    pub fn covers(&self, scope: DialScope<'_>, own: &Cluster) -> bool {
         let text = self.0.0.as_str();
         let without_cluster = text
             .strip_suffix(own.as_str())
             .and_then(|start| start.strip_suffix('.'))
             .unwrap_or(text);
         let only_own = !without_cluster.contains('.');
-        match whose {
-            Whose::Agent(name) if text.contains('.') => {
+        match scope {
+            DialScope::Agent(name) if text.contains('.') => {
                 self.0.matches_in_label(&format!("{name}.{own}"))
             }
-            Whose::Agent(name) => self.0.matches(name.as_str()),
-            Whose::Cluster(name) => !only_own && self.0.matches_in_label(name.as_str()),
+            DialScope::Agent(name) => self.0.matches(name.as_str()),
+            DialScope::Cluster(name) => !only_own && self.0.matches_in_label(name.as_str()),
         }
     }
 }
@@ -152,7 +159,7 @@ impl TargetPattern {
     }
 }
 
-impl FromStr for WhoPattern {
+impl FromStr for PrincipalPattern {
     type Err = InvalidPattern;
 
     fn from_str(text: &str) -> Result<Self, InvalidPattern> {
@@ -201,7 +208,7 @@ impl FromStr for TargetPattern {
     }
 }
 
-impl fmt::Display for WhoPattern {
+impl fmt::Display for PrincipalPattern {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(formatter, "{}:{}", self.kind, self.name.0)
     }

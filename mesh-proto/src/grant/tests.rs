@@ -172,7 +172,7 @@ fn who_patterns_match_principals() {
             &["cluster:example.org", "cluster:b.example.com"],
         ),
     ] {
-        let who: WhoPattern = pattern.parse().unwrap();
+        let who: PrincipalPattern = pattern.parse().unwrap();
         assert_eq!(who.to_string(), pattern);
         for (texts, expected) in [(matching, true), (others, false)] {
             for text in texts {
@@ -303,7 +303,7 @@ fn invalid_patterns_are_rejected_with_the_rule() {
             assert!(error.starts_with("pattern \""), "{error}");
         }
     }
-    assert_errors::<WhoPattern>(&[
+    assert_errors::<PrincipalPattern>(&[
         ("", "it has no colon"),
         ("*", "it has no colon"),
         ("alice", "it has no colon"),
@@ -345,7 +345,7 @@ fn invalid_patterns_are_rejected_with_the_rule() {
 #[test]
 fn a_star_matches_an_empty_text() {
     let longest = "x".repeat(63);
-    let who: WhoPattern = format!("user:{longest}*").parse().unwrap();
+    let who: PrincipalPattern = format!("user:{longest}*").parse().unwrap();
     assert!(who.matches(&format!("user:{longest}").parse().unwrap()));
 }
 
@@ -439,12 +439,12 @@ fn a_cluster_that_looks_like_an_agent_is_none() {
     ] {
         let pattern: AgentPattern = pattern.parse().unwrap();
         assert_eq!(
-            pattern.covers(Whose::Agent(&agent), &own),
+            pattern.covers(DialScope::Agent(&agent), &own),
             covers_agent,
             "{pattern}"
         );
         assert_eq!(
-            pattern.covers(Whose::Cluster(&text), &own),
+            pattern.covers(DialScope::Cluster(&text), &own),
             covers_cluster,
             "{pattern}"
         );
@@ -453,12 +453,12 @@ fn a_cluster_that_looks_like_an_agent_is_none() {
     let policy = policy(vec![grant(&["user:bob"], &[Permission::Dial], &["*"], &[])]);
     let (who, target) = ("user:bob".parse().unwrap(), "10.0.0.1:80".parse().unwrap());
     let denied = policy
-        .may_dial_of(&who, Whose::Cluster(&text), &text, &target)
+        .may_dial_in_scope(&who, DialScope::Cluster(&text), &text, &target)
         .unwrap_err();
     let amended = Policy::new(own, vec![denied.missing]);
     assert!(
         amended
-            .may_dial_of(&who, Whose::Cluster(&text), &text, &target)
+            .may_dial_in_scope(&who, DialScope::Cluster(&text), &text, &target)
             .is_ok()
     );
 }

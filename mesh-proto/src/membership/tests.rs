@@ -44,8 +44,8 @@ fn membership() -> Membership {
     };
     let mut membership = Membership::new(own, 7, settings).unwrap();
     for peer in ["a", "b"] {
-        let standing = membership.connected(at(0), profile(peer, 1, 0));
-        assert_eq!(standing, Standing::Taken);
+        let admission = membership.connected(at(0), profile(peer, 1, 0));
+        assert_eq!(admission, PeerAdmission::Taken);
     }
     let (sent, events) = drain(&mut membership, 0);
     assert_eq!(sent.len(), 2);
@@ -243,8 +243,8 @@ fn the_longest_names_and_addresses_fit_into_a_datagram() {
 
     // Gossip can also report such a proxy.
     let mut one = Membership::new(full('a'), 1, Settings::default()).unwrap();
-    assert_eq!(one.connected(at(0), full('b')), Standing::Taken);
-    assert_eq!(one.connected(at(0), full('c')), Standing::Taken);
+    assert_eq!(one.connected(at(0), full('b')), PeerAdmission::Taken);
+    assert_eq!(one.connected(at(0), full('c')), PeerAdmission::Taken);
     let (sent, _) = drain(&mut one, 200);
     assert!(sent.iter().any(|gossip| !gossip.updates.is_empty()));
 }
@@ -275,8 +275,8 @@ fn profiles_are_bounded() {
         let made = Membership::new(bad.clone(), 1, Settings::default());
         assert_eq!(made.err(), Some(error.clone()));
         let mut membership = membership();
-        let standing = membership.connected(at(1), bad.clone());
-        assert_eq!(standing, Standing::Invalid(error.clone()));
+        let admission = membership.connected(at(1), bad.clone());
+        assert_eq!(admission, PeerAdmission::Invalid(error.clone()));
         let result = membership.update_own(at(1), |own| *own = bad.clone());
         assert_eq!(result, Err(error));
         assert_eq!(membership.own().revision, 0);
@@ -325,8 +325,8 @@ fn members_are_bounded_and_dead_ones_are_replaced() {
     };
     receive_updates(&mut membership, all(MemberState::Alive));
     assert_eq!(membership.members().count(), 4);
-    let standing = membership.connected(at(100), profile("c", 1, 0));
-    assert_eq!(standing, Standing::Full);
+    let admission = membership.connected(at(100), profile("c", 1, 0));
+    assert_eq!(admission, PeerAdmission::Full);
     let mut datagram = Vec::new();
     gossip(profile("c", 1, 0), GossipKind::Ping, Vec::new())
         .encode(&mut datagram)
@@ -338,8 +338,8 @@ fn members_are_bounded_and_dead_ones_are_replaced() {
     receive_updates(&mut membership, vec![dead]);
     assert_eq!(membership.members().count(), 4);
     drain(&mut membership, 100);
-    let standing = membership.connected(at(100), profile("c", 1, 0));
-    assert_eq!(standing, Standing::Taken);
+    let admission = membership.connected(at(100), profile("c", 1, 0));
+    assert_eq!(admission, PeerAdmission::Taken);
     let (_, events) = drain(&mut membership, 100);
     assert_eq!(
         events,
@@ -354,10 +354,13 @@ fn members_are_bounded_and_dead_ones_are_replaced() {
 #[test]
 fn an_earlier_start_of_a_peer_is_notified_of_the_later_one() {
     let mut membership = membership();
-    assert_eq!(membership.told(at(1), profile("a", 3, 0)), Standing::Taken);
+    assert_eq!(
+        membership.profile_changed(at(1), profile("a", 3, 0)),
+        PeerAdmission::Taken
+    );
     assert_eq!(
         membership.connected(at(1), profile("a", 2, 9)),
-        Standing::Older { epoch: 3 }
+        PeerAdmission::Older { epoch: 3 }
     );
     drain(&mut membership, 1);
     let old = gossip(profile("a", 2, 9), GossipKind::Ping, Vec::new());
@@ -404,7 +407,7 @@ fn heads_belong_to_current_starts_and_only_increase() {
     assert_eq!(membership.head(&name("a")), Some(head(1, 3)));
     assert_eq!(membership.head(&name("b")), Some(head(1, 8)));
     // The heads of a new start begin again.
-    membership.told(at(100), profile("b", 2, 0));
+    membership.profile_changed(at(100), profile("b", 2, 0));
     assert_eq!(membership.head(&name("b")), None);
     receive(&mut membership, &gossip_with(None, "b", head(2, 0))).unwrap();
     assert_eq!(membership.head(&name("b")), Some(head(2, 0)));
@@ -453,7 +456,7 @@ fn settings_out_of_range_are_corrected() {
     let mut membership = Membership::new(profile("own", 1, 0), 1, zero).unwrap();
     assert_eq!(
         membership.connected(at(0), profile("a", 1, 0)),
-        Standing::Full
+        PeerAdmission::Full
     );
     drain(&mut membership, 5000);
     let id = ProfileId {

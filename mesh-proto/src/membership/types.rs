@@ -44,7 +44,7 @@ impl Default for Settings {
 
 /// The result of handling a profile that a peer has sent.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Standing {
+pub enum PeerAdmission {
     /// The peer is known with this profile, or a later one.
     Taken,
     /// The peer is listed as dead, or its name is used by another process, at this epoch and revision.

@@ -6,14 +6,14 @@ use std::time::Duration;
 use foca::{Incarnation, Member, State, Timer};
 
 use super::engine::{self, Id};
-use super::{Event, Membership, Standing};
+use super::{Event, Membership, PeerAdmission};
 use crate::name::NodeName;
 use crate::time::Time;
 use crate::wire::{MemberState, MemberUpdate, Profile, ProfileId};
 
 /// Another proxy.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Known {
+pub struct KnownMember {
     /// Its own profile.
     pub profile: Arc<Profile>,
     /// Its state. A draining member is `Draining` even while it is suspected, and `Left` once it is dead.
@@ -24,7 +24,7 @@ pub struct Known {
     swim: State,
 }
 
-impl Known {
+impl KnownMember {
     pub(super) fn id(&self) -> ProfileId {
         self.profile.id()
     }
@@ -44,8 +44,8 @@ impl Known {
 
     /// The answer to a hello that does not match this entry. `ahead` is added to the revision: a revision that
     /// the peer never had shows it that another process uses its name.
-    fn dead(&self, ahead: u32) -> Standing {
-        Standing::Dead {
+    fn dead(&self, ahead: u32) -> PeerAdmission {
+        PeerAdmission::Dead {
             epoch: self.profile.epoch,
             revision: self.profile.revision.saturating_add(ahead),
         }
@@ -117,7 +117,7 @@ impl Membership {
                     is_visible = !same;
                 }
             }
-            let known = Known {
+            let known = KnownMember {
                 profile: Arc::clone(profile),
                 state,
                 since,
@@ -138,7 +138,7 @@ impl Membership {
     }
 
     /// A new suspicion of a member that other proxies suspect.
-    fn reported_suspicion(&self, known: &Known) -> Suspicion {
+    fn reported_suspicion(&self, known: &KnownMember) -> Suspicion {
         Suspicion {
             id: known.id(),
             incarnation: known.incarnation,
@@ -225,23 +225,23 @@ impl Membership {
     }
 
     /// Handles a profile that a peer has sent, in its `hello` or later.
-    pub(super) fn update_peer(&mut self, peer: Profile, hello: bool) -> Standing {
+    pub(super) fn update_peer(&mut self, peer: Profile, hello: bool) -> PeerAdmission {
         if let Err(error) = peer.check() {
-            return Standing::Invalid(error);
+            return PeerAdmission::Invalid(error);
         }
         if peer.name == self.own.name {
             if peer.epoch > self.own.epoch && self.silence.is_none() {
                 self.supersede(peer.epoch);
             }
-            return Standing::SameName;
+            return PeerAdmission::SameName;
         }
         if self.silence.is_some() {
-            return Standing::Taken;
+            return PeerAdmission::Taken;
         }
         let id = peer.id();
         if let Some(known) = self.view.get(&peer.name) {
             if known.profile.epoch > peer.epoch {
-                return Standing::Older {
+                return PeerAdmission::Older {
                     epoch: known.profile.epoch,
                 };
             }
@@ -257,16 +257,16 @@ impl Membership {
                 return known.dead(1);
             }
             if known.id() > id {
-                return Standing::Taken;
+                return PeerAdmission::Taken;
             }
         } else if !self.make_room() {
-            return Standing::Full;
+            return PeerAdmission::Full;
         }
         self.engine
             .apply([Member::alive(Id::with_profile(Arc::new(peer)))]);
         self.process_effects();
         self.extend_suspicion(&id);
-        Standing::Taken
+        PeerAdmission::Taken
     }
 
     /// Declares the suspects dead whose deadlines have passed.

@@ -3,11 +3,11 @@
 use crate::name::{Generation, Group, NodeName};
 use crate::tracker::LeaseId;
 
-use super::LetGo;
+use super::ReleaseReason;
 
 /// The destination of a dial.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Whom {
+pub enum DialDestination {
     /// Any proxy that answers at this configured address. Dial it from a new socket.
     Configured {
         /// The address as written in the config.
@@ -30,20 +30,20 @@ pub enum Action {
         /// The lease of the dial.
         lease: LeaseId,
         /// The destination.
-        whom: Whom,
+        whom: DialDestination,
     },
     /// Release a connection: notify the proxy, and close it when its streams have ended.
     LetGo {
         /// The lease of the connection.
         lease: LeaseId,
         /// The reason.
-        why: LetGo,
+        why: ReleaseReason,
     },
 }
 
 /// The proxy that answered a dial.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Reached {
+pub struct ReachedProxy {
     /// The proxy's name in its certificate.
     pub proxy: NodeName,
     /// The epoch of its start. Later starts of the same name have higher epochs.

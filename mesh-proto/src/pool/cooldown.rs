@@ -6,7 +6,7 @@ use crate::backoff::Backoff;
 use crate::time::Time;
 
 /// A source of random durations. The pool has none of its own.
-pub trait Draw {
+pub trait JitterSource {
     /// Returns a duration from zero to `bound`, uniformly distributed.
     fn up_to(&mut self, bound: Duration) -> Duration;
 }
@@ -59,10 +59,10 @@ impl Cooldown {
     }
 
     /// Starts a wait after a failure, drawn from zero to a bound that doubles with each failure.
-    pub(super) fn fail(&mut self, now: Time, delays: DelayBounds, draw: &mut dyn Draw) {
+    pub(super) fn fail(&mut self, now: Time, delays: DelayBounds, jitter: &mut dyn JitterSource) {
         let bound = Backoff::new(delays.first, delays.max).delay(self.failures);
         self.failures = self.failures.saturating_add(1);
-        self.until = now + draw.up_to(bound);
+        self.until = now + jitter.up_to(bound);
     }
 }
 
@@ -73,7 +73,7 @@ mod tests {
     /// Always draws the bound.
     struct Longest;
 
-    impl Draw for Longest {
+    impl JitterSource for Longest {
         fn up_to(&mut self, bound: Duration) -> Duration {
             bound
         }

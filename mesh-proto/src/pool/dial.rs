@@ -5,9 +5,9 @@ use std::time::Duration;
 use crate::name::NodeName;
 use crate::time::Time;
 
-use super::cooldown::{DelayBounds, Draw};
+use super::cooldown::{DelayBounds, JitterSource};
 use super::member::KnownProxy;
-use super::{Action, Pool, PooledConnection, Whom, rendezvous};
+use super::{Action, DialDestination, Pool, PooledConnection, rendezvous};
 
 impl Pool {
     /// The next dial, if one more connection is wanted and a proxy or address may be dialled.
@@ -18,8 +18,8 @@ impl Pool {
         let whom = self.choose_destination(now)?;
         let lease = self.tracker.acquire(now)?;
         let directed = match &whom {
-            Whom::Directed { proxy, .. } => Some(proxy.clone()),
-            Whom::Configured { .. } => {
+            DialDestination::Directed { proxy, .. } => Some(proxy.clone()),
+            DialDestination::Configured { .. } => {
                 self.next_address = (self.next_address + 1) % self.addresses.len().max(1);
                 None
             }
@@ -29,7 +29,7 @@ impl Pool {
     }
 
     /// Chooses the destination of the next dial.
-    fn choose_destination(&self, now: Time) -> Option<Whom> {
+    fn choose_destination(&self, now: Time) -> Option<DialDestination> {
         if self.dials.len() >= self.limits.parallel_dials_max {
             return None;
         }
@@ -50,7 +50,7 @@ impl Pool {
                         && !is_dialled(*name)
                 })
                 .max_by_key(|(name, _)| (rendezvous::score(&self.agent, name), *name))
-                .map(|(name, known)| Whom::Directed {
+                .map(|(name, known)| DialDestination::Directed {
                     proxy: (*name).clone(),
                     addresses: known.addresses.clone(),
                 })
@@ -63,7 +63,7 @@ impl Pool {
                 .until()
                 .max(self.duplicates.until());
             let address = self.addresses.get(self.next_address)?;
-            (!is_in_progress && now >= waits).then(|| Whom::Configured {
+            (!is_in_progress && now >= waits).then(|| DialDestination::Configured {
                 address: address.clone(),
             })
         };
@@ -90,10 +90,10 @@ impl Pool {
     }
 
     /// Starts the wait for a proxy after a failed dial.
-    pub(super) fn cool_down(&mut self, now: Time, proxy: &NodeName, draw: &mut dyn Draw) {
+    pub(super) fn cool_down(&mut self, now: Time, proxy: &NodeName, jitter: &mut dyn JitterSource) {
         let delays = self.failure_delays().at_least_twice(self.spread);
         if let Some(known) = self.members.get_mut(proxy) {
-            known.cooldown.fail(now, delays, draw);
+            known.cooldown.fail(now, delays, jitter);
         }
     }
 
@@ -104,40 +104,40 @@ impl Pool {
         &mut self,
         now: Time,
         connection: &PooledConnection,
-        draw: &mut dyn Draw,
+        jitter: &mut dyn JitterSource,
     ) {
         let delays = self.failure_delays();
         let known = self.members.get_mut(&connection.reached.proxy);
         let is_known = known.is_some();
         if let Some(known) = known {
-            known.cooldown.fail(now, delays, draw);
+            known.cooldown.fail(now, delays, jitter);
         }
         if !is_known || (connection.via_configured_address && !connection.settled) {
-            self.configured_failed(now, draw);
+            self.configured_failed(now, jitter);
         }
-        self.pace(now, draw.up_to(self.spread));
+        self.pace(now, jitter.up_to(self.spread));
     }
 
     /// Starts the wait for the configured addresses after a failed dial, or after its connection has failed.
     /// If another connection is open, the wait begins only after the spread.
-    pub(super) fn configured_failed(&mut self, now: Time, draw: &mut dyn Draw) {
+    pub(super) fn configured_failed(&mut self, now: Time, jitter: &mut dyn JitterSource) {
         let delays = self.failure_delays();
         if self.in_use().next().is_some() {
             self.configured_failures
-                .fail(now + self.spread, delays, draw);
+                .fail(now + self.spread, delays, jitter);
         } else {
             self.configured_failures
-                .fail(now, delays.at_least_twice(self.spread), draw);
+                .fail(now, delays.at_least_twice(self.spread), jitter);
         }
     }
 
     /// Starts the wait for the configured addresses after a dial that reached no additional proxy.
-    pub(super) fn configured_duplicate(&mut self, now: Time, draw: &mut dyn Draw) {
+    pub(super) fn configured_duplicate(&mut self, now: Time, jitter: &mut dyn JitterSource) {
         let delays = DelayBounds {
             first: self.limits.duplicate_first,
             max: self.limits.duplicate_max,
         };
-        self.duplicates.fail(now + self.spread, delays, draw);
+        self.duplicates.fail(now + self.spread, delays, jitter);
     }
 
     fn failure_delays(&self) -> DelayBounds {

@@ -10,7 +10,7 @@ use crate::tracker::{DEFAULT_TTL, LeaseId, Sighting};
 
 use super::cooldown::Cooldown;
 use super::ignored::is_address;
-use super::{Ignored, IgnoredCounts, Pool, Reached, rendezvous};
+use super::{Ignored, IgnoredCounts, Pool, ReachedProxy, rendezvous};
 
 /// An entry of a proxy's list of members.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -122,7 +122,7 @@ impl Pool {
         &mut self,
         now: Time,
         mut member: Member,
-        sender: Option<&Reached>,
+        sender: Option<&ReachedProxy>,
         ignored: &mut IgnoredCounts,
     ) -> bool {
         let is_sender = sender
@@ -237,7 +237,7 @@ impl Pool {
     /// Records a proxy that has just answered as alive, whatever other proxies have reported, so that no
     /// unnecessary dial is made before its own list arrives. `members_max` does not apply, because the proxy
     /// certainly exists. Returns whether it is known to be draining.
-    pub(super) fn record_reached(&mut self, now: Time, reached: &Reached) -> bool {
+    pub(super) fn record_reached(&mut self, now: Time, reached: &ReachedProxy) -> bool {
         let ttl = DEFAULT_TTL.min(self.limits.ttl_max);
         let Some(known) = self.members.get_mut(&reached.proxy) else {
             let group = reached.group.clone();

@@ -10,7 +10,7 @@ use super::{Pool, PooledConnection};
 
 /// Why a connection is released: the proxy is notified, and the connection closed after its last stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum LetGo {
+pub enum ReleaseReason {
     /// The agent has a connection to a newer start of the same proxy.
     Stale,
     /// Its proxy is draining and has been replaced.
@@ -21,7 +21,7 @@ pub enum LetGo {
     Surplus,
 }
 
-impl LetGo {
+impl ReleaseReason {
     /// The name in logs and metrics, in snake case.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
@@ -36,7 +36,7 @@ impl LetGo {
 
 impl Pool {
     /// The next connection to release, if any.
-    pub(super) fn find_release(&self, now: Time) -> Option<(LeaseId, LetGo)> {
+    pub(super) fn find_release(&self, now: Time) -> Option<(LeaseId, ReleaseReason)> {
         self.find_stale()
             .or_else(|| self.find_drained())
             .or_else(|| self.find_old())
@@ -56,18 +56,19 @@ impl Pool {
                 .is_some_and(|reached| !self.is_desired(&reached.proxy))
     }
 
-    fn find_stale(&self) -> Option<(LeaseId, LetGo)> {
+    fn find_stale(&self) -> Option<(LeaseId, ReleaseReason)> {
         self.in_use()
             .find(|(lease, _)| self.tracker.claimed_by(*lease).is_none())
-            .map(|(lease, _)| (lease, LetGo::Stale))
+            .map(|(lease, _)| (lease, ReleaseReason::Stale))
     }
 
-    fn find_drained(&self) -> Option<(LeaseId, LetGo)> {
+    fn find_drained(&self) -> Option<(LeaseId, ReleaseReason)> {
         let (lease, _) = self.in_use().find(|(_, connection)| connection.draining)?;
-        self.is_replaced().then_some((lease, LetGo::Drained))
+        self.is_replaced()
+            .then_some((lease, ReleaseReason::Drained))
     }
 
-    fn find_old(&self) -> Option<(LeaseId, LetGo)> {
+    fn find_old(&self) -> Option<(LeaseId, ReleaseReason)> {
         self.newest_generations()
             .into_iter()
             .find_map(|(group, newest)| {
@@ -78,11 +79,11 @@ impl Pool {
                 };
                 let (lease, _) = self.in_use().find(|(_, connection)| is_old(connection))?;
                 (self.has_taken_over(group, newest) && self.is_dispensable(lease))
-                    .then_some((lease, LetGo::OldGeneration))
+                    .then_some((lease, ReleaseReason::OldGeneration))
             })
     }
 
-    fn find_surplus(&self, now: Time) -> Option<(LeaseId, LetGo)> {
+    fn find_surplus(&self, now: Time) -> Option<(LeaseId, ReleaseReason)> {
         let want = self.tracker.want();
         if now < self.view_changed + self.limits.stable
             || want == 0
@@ -94,7 +95,7 @@ impl Pool {
         self.in_use()
             .filter(|(_, connection)| desired.contains(connection.reached.proxy.as_str()))
             .max_by_key(|(lease, connection)| (connection.rtt, *lease))
-            .map(|(lease, _)| (lease, LetGo::Surplus))
+            .map(|(lease, _)| (lease, ReleaseReason::Surplus))
     }
 
     /// Whether enough desired proxies are settled that are not draining.

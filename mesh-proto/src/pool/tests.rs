@@ -12,7 +12,7 @@ mod release;
 /// Always draws the bound.
 struct Longest;
 
-impl Draw for Longest {
+impl JitterSource for Longest {
     fn up_to(&mut self, bound: Duration) -> Duration {
         bound
     }
@@ -41,8 +41,8 @@ fn member(index: usize) -> Member {
     }
 }
 
-fn reached(index: usize) -> Reached {
-    Reached {
+fn reached(index: usize) -> ReachedProxy {
+    ReachedProxy {
         proxy: name(index),
         epoch: 1,
         group: "blue".parse().unwrap(),
@@ -102,11 +102,11 @@ fn dials(pool: &mut Pool, now: Time) -> Vec<(LeaseId, Option<usize>)> {
         .map(|action| match action {
             Action::Dial {
                 lease,
-                whom: Whom::Configured { .. },
+                whom: DialDestination::Configured { .. },
             } => (lease, None),
             Action::Dial {
                 lease,
-                whom: Whom::Directed { proxy, .. },
+                whom: DialDestination::Directed { proxy, .. },
             } => (lease, Some(index(proxy))),
             Action::LetGo { .. } => panic!("not a dial: {action:?}"),
         })
@@ -119,7 +119,7 @@ fn whom(pool: &mut Pool, now: Time) -> Vec<Option<usize>> {
     dials(pool, now).into_iter().map(|(_, whom)| whom).collect()
 }
 
-fn keep(pool: &mut Pool, now: Time, lease: LeaseId, reached: Reached) {
+fn keep(pool: &mut Pool, now: Time, lease: LeaseId, reached: ReachedProxy) {
     assert_eq!(
         pool.connected(now, lease, reached, &mut Longest),
         Verdict::Keep
@@ -444,7 +444,7 @@ fn a_new_config_is_applied() {
     let addresses = |actions: &[Action]| -> Vec<String> {
         let address_of = |action: &Action| match action {
             Action::Dial {
-                whom: Whom::Configured { address },
+                whom: DialDestination::Configured { address },
                 ..
             } => Some(address.clone()),
             Action::Dial { .. } | Action::LetGo { .. } => None,

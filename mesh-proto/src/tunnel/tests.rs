@@ -257,8 +257,8 @@ fn stored_times_are_not_checked() {
         let key = Tunnel::key(renewed.cluster());
         let decoded = Tunnel::decode(&key, renewed.encode().as_bytes(), 0);
         assert_eq!(decoded.as_ref(), Ok(&renewed));
-        assert!(renewed.wishes_the_same(&request.check().unwrap()));
+        assert!(renewed.has_same_spec(&request.check().unwrap()));
     }
     let tunnel = draft(&["a"]).check().unwrap();
-    assert!(!tunnel.wishes_the_same(&draft(&["b"]).check().unwrap()));
+    assert!(!tunnel.has_same_spec(&draft(&["b"]).check().unwrap()));
 }

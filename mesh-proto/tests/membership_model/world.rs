@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use mesh_proto::NodeName;
 use mesh_proto::epoch::{LaterStart, Receiver};
-use mesh_proto::membership::{Event, Membership, Output, Settings, Standing};
+use mesh_proto::membership::{Event, Membership, Output, PeerAdmission, Settings};
 use mesh_proto::time::Time;
 use mesh_proto::wire::{MemberState, Profile};
 
@@ -336,27 +336,30 @@ impl World {
         let peers = self.peers(to);
         let is_last = !peers.iter().any(|peer| self.nodes[*peer].name == name);
         let membership = &mut self.nodes[to].membership;
-        let standing = match message {
+        let admission = match message {
             Message::Hello(profile) => membership.connected(now, profile),
-            Message::Changed(profile) => membership.told(now, profile),
+            Message::Changed(profile) => membership.profile_changed(now, profile),
             Message::Dead(epoch, revision) => {
                 membership.taken_for_dead(now, epoch, revision);
-                Standing::Taken
+                PeerAdmission::Taken
             }
             Message::Closed => {
                 if is_last {
                     membership.closed(now, &name);
                 }
-                Standing::Taken
+                PeerAdmission::Taken
             }
         };
-        match standing {
-            Standing::Dead { epoch, revision } if self.sends_deaths => {
+        match admission {
+            PeerAdmission::Dead { epoch, revision } if self.sends_deaths => {
                 self.message(to, from, Message::Dead(epoch, revision));
             }
-            Standing::Older { epoch } => self.message(to, from, Message::Dead(epoch, 0)),
-            Standing::SameName => self.nodes[to].met = Some(now),
-            Standing::Taken | Standing::Dead { .. } | Standing::Full | Standing::Invalid(_) => {}
+            PeerAdmission::Older { epoch } => self.message(to, from, Message::Dead(epoch, 0)),
+            PeerAdmission::SameName => self.nodes[to].met = Some(now),
+            PeerAdmission::Taken
+            | PeerAdmission::Dead { .. }
+            | PeerAdmission::Full
+            | PeerAdmission::Invalid(_) => {}
         }
         self.pump(to);
     }

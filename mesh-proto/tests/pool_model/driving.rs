@@ -1,7 +1,9 @@
 //! The drivers of the pools, and the invariants that are checked after each step.
 
 use mesh_proto::name::Generation;
-use mesh_proto::pool::{Action, LetGo, Member, MemberState, Reached, Verdict, Whom};
+use mesh_proto::pool::{
+    Action, DialDestination, Member, MemberState, ReachedProxy, ReleaseReason, Verdict,
+};
 use mesh_proto::tracker::LeaseId;
 
 use super::{Balancer, Connection, Event, Health, Proxy, World, millis};
@@ -35,7 +37,7 @@ impl World {
         let second = self.now.elapsed().as_secs();
         let target = &mut self.proxies[proxy];
         *target.arrivals.entry(second).or_default() += 1;
-        let reached = Reached {
+        let reached = ReachedProxy {
             proxy: target.name.clone(),
             epoch: target.epoch,
             group: target.group.clone(),
@@ -148,14 +150,14 @@ impl World {
         }
     }
 
-    pub(super) fn dial(&mut self, agent: usize, lease: LeaseId, whom: Whom) {
+    pub(super) fn dial(&mut self, agent: usize, lease: LeaseId, whom: DialDestination) {
         let it = &mut self.agents[agent];
         let proxy = match &whom {
-            Whom::Configured { .. } => {
+            DialDestination::Configured { .. } => {
                 it.dials_configured += 1;
                 None
             }
-            Whom::Directed { proxy, addresses } => {
+            DialDestination::Directed { proxy, addresses } => {
                 assert!(!addresses.is_empty());
                 it.dials_directed += 1;
                 self.proxies.iter().position(|known| known.name == *proxy)
@@ -189,7 +191,7 @@ impl World {
         }
     }
 
-    pub(super) fn released(&mut self, agent: usize, lease: LeaseId, why: LetGo) {
+    pub(super) fn released(&mut self, agent: usize, lease: LeaseId, why: ReleaseReason) {
         let seed = self.setup.seed;
         let it = self.agents[agent]
             .connections

@@ -1,6 +1,6 @@
 //! Random faults. Invariants hold at all times, and the fleet recovers afterwards.
 
-use mesh_proto::pool::{Draw, Limits};
+use mesh_proto::pool::{JitterSource, Limits};
 
 use super::world::{Balancer, Health, Rng, Setup, World, millis, seconds};
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use mesh_proto::name::Generation;
-use mesh_proto::pool::{Action, Limits, Member, MemberState, Pool, Reached, Verdict};
+use mesh_proto::pool::{Action, Limits, Member, MemberState, Pool, ReachedProxy, Verdict};
 use mesh_proto::time::Time;
 use mesh_proto::tracker::LeaseId;
 use proptest::prelude::*;
@@ -175,7 +175,7 @@ impl Driver {
                 let Some(lease) = self.lease(lease) else {
                     return Ok(());
                 };
-                let reached = Reached {
+                let reached = ReachedProxy {
                     proxy: format!("proxy-{proxy}").parse().unwrap(),
                     epoch,
                     group: "blue".parse().unwrap(),

@@ -1,6 +1,6 @@
 //! New generations, canaries, drains and surplus connections.
 
-use mesh_proto::pool::LetGo;
+use mesh_proto::pool::ReleaseReason;
 
 use super::world::{Agent, Balancer, Health, Setup, World, seconds};
 
@@ -264,7 +264,7 @@ fn surplus_closes_slowest_first_only_after_stable() {
         );
     }
     assert_eq!(world.agents[0].serving().len(), 3);
-    assert_eq!(LetGo::Surplus.as_str(), "surplus");
+    assert_eq!(ReleaseReason::Surplus.as_str(), "surplus");
 }
 
 /// Surplus connections are kept while the list of members changes, because they may become necessary.

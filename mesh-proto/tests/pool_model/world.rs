@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use mesh_proto::name::{Group, NodeName};
-use mesh_proto::pool::{Draw, LetGo, Limits, Pool, Whom};
+use mesh_proto::pool::{DialDestination, JitterSource, Limits, Pool, ReleaseReason};
 use mesh_proto::time::Time;
 use mesh_proto::tracker::LeaseId;
 
@@ -42,7 +42,7 @@ impl Rng {
     }
 }
 
-impl Draw for Rng {
+impl JitterSource for Rng {
     fn up_to(&mut self, bound: Duration) -> Duration {
         let nanoseconds = (bound.as_nanos() * u128::from(self.next() >> 32)) >> 32;
         Duration::from_nanos(u64::try_from(nanoseconds).unwrap())
@@ -89,12 +89,12 @@ pub(crate) struct Proxy {
 pub(crate) struct Connection {
     pub(crate) proxy: usize,
     pub(crate) epoch: u64,
-    pub(crate) released: Option<LetGo>,
+    pub(crate) released: Option<ReleaseReason>,
 }
 
 pub(crate) struct Agent {
     pub(crate) pool: Pool,
-    pub(crate) dialling: BTreeMap<LeaseId, Whom>,
+    pub(crate) dialling: BTreeMap<LeaseId, DialDestination>,
     pub(crate) connections: BTreeMap<LeaseId, Connection>,
     pub(crate) dials_directed: usize,
     pub(crate) dials_configured: usize,

@@ -85,7 +85,7 @@ pub fn identity(connection: &Connection) -> Result<Identity, IdentityError> {
 
 /// Returns when the peer's certificate expires, in Unix seconds, or `None` if it cannot be read.
 pub fn not_after(connection: &Connection) -> Option<i64> {
-    let inspection = Inspection::of(&certificate(connection)?).ok()?;
+    let inspection = Inspection::from_der(&certificate(connection)?).ok()?;
     Some(inspection.not_after)
 }
 

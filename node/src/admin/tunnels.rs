@@ -103,7 +103,7 @@ fn change_response(cluster: String, changed: &Changed) -> Json<TunnelChange> {
     let what = match (&changed.before, &changed.after) {
         (_, None) => "deleted",
         (None, Some(_)) => "created",
-        (Some(before), Some(after)) if before.wishes_the_same(after) => "renewed",
+        (Some(before), Some(after)) if before.has_same_spec(after) => "renewed",
         (Some(_), Some(_)) => "changed",
     };
     Json(TunnelChange {

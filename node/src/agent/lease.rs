@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use mesh_proto::name::{Cluster, NodeName};
 use mesh_proto::pool::{
-    Action, Counts, Draw, Ignored, LetGo, Limits, Member, MemberState, Pool, Reached, Verdict,
+    Action, Counts, Ignored, JitterSource, Limits, Member, MemberState, Pool, ReachedProxy,
+    ReleaseReason, Verdict,
 };
 use mesh_proto::time::Time;
 use mesh_proto::tracker::LeaseId;
@@ -43,7 +44,7 @@ struct Inner {
     pool: Pool,
     rng: Jitter,
     /// For each lease, the channel that requests the end of its connection.
-    releases: BTreeMap<LeaseId, watch::Sender<Option<LetGo>>>,
+    releases: BTreeMap<LeaseId, watch::Sender<Option<ReleaseReason>>>,
     failures: Failures,
     /// The full text of the last failed attempt or lost connection.
     last_failure: Option<String>,
@@ -52,7 +53,7 @@ struct Inner {
 #[derive(Debug)]
 struct Jitter(StdRng);
 
-impl Draw for Jitter {
+impl JitterSource for Jitter {
     fn up_to(&mut self, bound: Duration) -> Duration {
         self.0.random_range(Duration::ZERO..=bound)
     }
@@ -92,7 +93,7 @@ impl PoolState {
     }
 
     /// Executes one step of the state machine, and wakes the driver.
-    fn step<T>(&self, step: impl FnOnce(&mut Pool, Time, &mut dyn Draw) -> T) -> T {
+    fn step<T>(&self, step: impl FnOnce(&mut Pool, Time, &mut dyn JitterSource) -> T) -> T {
         let mut inner = self.lock();
         let Inner { pool, rng, .. } = &mut *inner;
         let result = step(pool, self.now(), rng);
@@ -137,7 +138,7 @@ impl PoolState {
     }
 
     /// Requests that the connection of a lease ends in order.
-    pub(super) fn release(&self, id: LeaseId, reason: LetGo) {
+    pub(super) fn release(&self, id: LeaseId, reason: ReleaseReason) {
         if let Some(sender) = self.lock().releases.get(&id) {
             sender.send_replace(Some(reason));
         }
@@ -211,7 +212,7 @@ pub(super) struct Lease {
     id: LeaseId,
     state: Arc<PoolState>,
     /// Set when the pool does not need the connection any more.
-    pub(super) release: watch::Receiver<Option<LetGo>>,
+    pub(super) release: watch::Receiver<Option<ReleaseReason>>,
     connected: bool,
     stale_views: u32,
 }
@@ -233,7 +234,7 @@ impl Drop for Lease {
 impl Lease {
     /// Reports the proxy's hello to the pool. Returns whether to keep the connection.
     pub(super) fn connected(&mut self, hello: &ProxyHello) -> Verdict {
-        let reached = Reached {
+        let reached = ReachedProxy {
             proxy: hello.name.clone(),
             epoch: hello.epoch,
             group: hello.group.clone(),

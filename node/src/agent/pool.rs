@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use mesh_proto::close::CloseCode;
-use mesh_proto::pool::{Action, Verdict, Whom};
+use mesh_proto::pool::{Action, DialDestination, Verdict};
 use tokio::runtime::Handle;
 use tracing::Instrument as _;
 
@@ -51,10 +51,16 @@ pub(super) async fn run(context: Arc<AgentContext>, shards: Vec<Handle>) {
     pool.update_metrics(&context.metrics);
 }
 
-async fn connect_and_serve(context: Arc<AgentContext>, mut lease: Lease, destination: Whom) {
+async fn connect_and_serve(
+    context: Arc<AgentContext>,
+    mut lease: Lease,
+    destination: DialDestination,
+) {
     let (address, proxy, addresses) = match destination {
-        Whom::Configured { address } => (address.clone(), None, vec![address]),
-        Whom::Directed { proxy, addresses } => (proxy.to_string(), Some(proxy), addresses),
+        DialDestination::Configured { address } => (address.clone(), None, vec![address]),
+        DialDestination::Directed { proxy, addresses } => {
+            (proxy.to_string(), Some(proxy), addresses)
+        }
     };
     let mut leaving = context.leaving.subscribe();
     let attempt = tokio::select! {

@@ -5,7 +5,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use mesh_proto::membership::{Event, GossipError, Known, Membership, Output, Settings, Standing};
+use mesh_proto::membership::{
+    Event, GossipError, KnownMember, Membership, Output, PeerAdmission, Settings,
+};
 use mesh_proto::name::NodeName;
 use mesh_proto::time::Time;
 use mesh_proto::wire::{Member, MemberState, Profile, ProfileError, RoutesHead};
@@ -194,13 +196,13 @@ impl Mesh {
     }
 
     /// Handles a new connection to a peer that has sent its hello.
-    pub(super) fn connected(&self, peer: Profile) -> Standing {
+    pub(super) fn connected(&self, peer: Profile) -> PeerAdmission {
         self.step(|core, now| core.connected(now, peer))
     }
 
     /// Handles a change of a peer's profile, received from the peer itself.
-    pub(super) fn profile_changed(&self, peer: Profile) -> Standing {
-        self.step(|core, now| core.told(now, peer))
+    pub(super) fn profile_changed(&self, peer: Profile) -> PeerAdmission {
+        self.step(|core, now| core.profile_changed(now, peer))
     }
 
     /// Handles the end of the last connection to a peer.
@@ -227,7 +229,7 @@ impl Mesh {
     }
 
     /// The other proxies.
-    pub(super) fn members(&self) -> Vec<Known> {
+    pub(super) fn members(&self) -> Vec<KnownMember> {
         self.lock().members().cloned().collect()
     }
 

@@ -5,7 +5,7 @@
 //! | [`url`](StoreUrl) | the URL of a store, as in `store.url` |
 //! | [`redb`](RedbStore) | a file, used by one process |
 //! | `etcd` | an etcd cluster; cargo feature `etcd` |
-//! | [`watched`](Watched) | an up-to-date view of a prefix |
+//! | [`watched`](WatchedPrefix) | an up-to-date view of a prefix |
 //!
 //! # Semantics
 //!
@@ -40,7 +40,11 @@ pub use error::StoreError;
 pub use etcd::EtcdStore;
 pub use redb::{RedbLimits, RedbStore};
 pub use url::{EtcdUrl, InvalidStoreUrl, Password, StoreUrl, TlsFiles};
-pub use watched::{Change, Freshness, Update, Watched};
+pub use watched::{Change, Freshness, Update, WatchedPrefix};
+
+/// The former name of [`WatchedPrefix`].
+#[deprecated(note = "use `WatchedPrefix`")]
+pub type Watched = WatchedPrefix;
 
 /// The maximum length of a key, in bytes, without the prefix that a store adds.
 pub const KEY_BYTES_MAX: usize = 512;

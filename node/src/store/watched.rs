@@ -20,11 +20,11 @@ const WAIT_MAX: Duration = Duration::from_secs(10);
 
 /// The entries below a prefix, as of now or as of the last contact with the store.
 ///
-/// The view has no task: it makes progress while its owner awaits [`Watched::next`], which is
+/// The view has no task: it makes progress while its owner awaits [`WatchedPrefix::next`], which is
 /// cancel safe. While the store cannot be reached, the last known entries stay, without a time
-/// limit, and [`Watched::freshness`] reports since when they are stale. The view lists the prefix
+/// limit, and [`WatchedPrefix::freshness`] reports since when they are stale. The view lists the prefix
 /// again, with exponential backoff and full jitter, and reports the differences as changes.
-pub struct Watched {
+pub struct WatchedPrefix {
     store: Arc<dyn Store>,
     prefix: Arc<str>,
     randomness: StdRng,
@@ -80,16 +80,16 @@ type ListResult = Result<(Listing, Box<dyn Watch>), StoreError>;
 /// A watch, and its latest result. It is returned because the future owns it.
 type WatchResult = (Box<dyn Watch>, Result<Vec<Event>, StoreError>);
 
-/// The pending operation. Each future owns its data, so that dropping [`Watched::next`] loses nothing.
+/// The pending operation. Each future owns its data, so that dropping [`WatchedPrefix::next`] loses nothing.
 enum Step {
     Wait(Instant),
     List(BoxFuture<'static, ListResult>),
     Watch(BoxFuture<'static, WatchResult>),
 }
 
-impl fmt::Debug for Watched {
+impl fmt::Debug for WatchedPrefix {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Watched")
+        f.debug_struct("WatchedPrefix")
             .field("store", &self.store)
             .field("prefix", &self.prefix)
             .field("entries", &self.entries.len())
@@ -98,7 +98,7 @@ impl fmt::Debug for Watched {
     }
 }
 
-impl Watched {
+impl WatchedPrefix {
     /// Creates a view of the keys that begin with `prefix`. It is empty until the store has responded.
     #[must_use]
     pub fn new(store: Arc<dyn Store>, prefix: &str, randomness: StdRng) -> Self {
@@ -138,7 +138,7 @@ impl Watched {
         self
     }
 
-    /// Waits until entries or the freshness change. [`Watched::entries`] and [`Watched::freshness`]
+    /// Waits until entries or the freshness change. [`WatchedPrefix::entries`] and [`WatchedPrefix::freshness`]
     /// then include the returned update. Cancel safe.
     pub async fn next(&mut self) -> Update {
         loop {

@@ -1,4 +1,4 @@
-//! `Watched`, a local copy of entries that follows the store.
+//! `WatchedPrefix`, a local copy of entries that follows the store.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,7 +10,8 @@ use mesh_tests::Result;
 use mesh_tests::probe::PATIENCE;
 use mesh_tests::store::{Outages, virtual_clock};
 use node::store::{
-    Change, Entry, Freshness, RedbLimits, RedbStore, Revision, Store, StoreError, Update, Watched,
+    Change, Entry, Freshness, RedbLimits, RedbStore, Revision, Store, StoreError, Update,
+    WatchedPrefix,
 };
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
@@ -31,7 +32,7 @@ fn generator(seed: u64) -> StdRng {
     StdRng::seed_from_u64(seed)
 }
 
-async fn next(view: &mut Watched) -> Result<Update> {
+async fn next(view: &mut WatchedPrefix) -> Result<Update> {
     tokio::time::timeout(PATIENCE, view.next())
         .await
         .context("no update arrived")
@@ -75,7 +76,7 @@ async fn a_view_follows_the_store<E: Engine>() -> Result {
     for _ in 0..10 {
         change(store, &mut random).await?;
     }
-    let mut view = Watched::new(store.clone(), "t/", generator(2));
+    let mut view = WatchedPrefix::new(store.clone(), "t/", generator(2));
     ensure!(matches!(
         view.freshness(),
         Freshness::Stale { error: None, .. }
@@ -115,7 +116,7 @@ async fn a_view_lists_again_after_compaction<E: Engine>() -> Result {
     let store = engine.store();
     let cut = Outages::new(store.clone());
     let mut random = generator(3);
-    let mut view = Watched::new(cut.clone(), "t/", generator(4));
+    let mut view = WatchedPrefix::new(cut.clone(), "t/", generator(4));
     let mut mirror = BTreeMap::new();
     for _ in 0..3 {
         let held = loop {
@@ -147,7 +148,7 @@ async fn a_view_lists_again_after_compaction<E: Engine>() -> Result {
 struct Site {
     store: Arc<dyn Store>,
     cut: Arc<Outages>,
-    view: Watched,
+    view: WatchedPrefix,
     _dir: TempDir,
 }
 
@@ -158,7 +159,7 @@ async fn site(limits: RedbLimits) -> Result<Site> {
         Arc::new(RedbStore::open_with(&path, virtual_clock(), limits).await?);
     let cut = Outages::new(store.clone());
     Ok(Site {
-        view: Watched::new(cut.clone(), "t/", generator(5)),
+        view: WatchedPrefix::new(cut.clone(), "t/", generator(5)),
         store,
         cut,
         _dir: dir,
@@ -166,7 +167,7 @@ async fn site(limits: RedbLimits) -> Result<Site> {
 }
 
 /// Lets virtual time pass while the test only polls the view.
-async fn idle(view: &mut Watched, time: Duration) -> Vec<Update> {
+async fn idle(view: &mut WatchedPrefix, time: Duration) -> Vec<Update> {
     let mut updates = Vec::new();
     let until = Instant::now() + time;
     while let Ok(update) = tokio::time::timeout_at(until, view.next()).await {

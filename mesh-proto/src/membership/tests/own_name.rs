@@ -56,7 +56,10 @@ fn a_later_start_of_the_own_name_silences_this_one() {
     };
     let notice = |membership: &mut Membership| membership.taken_for_dead(at(100), OWN_EPOCH + 1, 0);
     let hello = |membership: &mut Membership| {
-        assert_eq!(membership.connected(at(100), later()), Standing::SameName);
+        assert_eq!(
+            membership.connected(at(100), later()),
+            PeerAdmission::SameName
+        );
     };
     let addressee = |membership: &mut Membership| {
         let mut gossip = super::gossip(profile("a", 1, 0), GossipKind::Ping, Vec::new());
@@ -131,8 +134,8 @@ fn an_earlier_start_of_the_own_name_changes_nothing() {
         // The sender is corrected.
         assert_eq!((sent.len(), events), (1, Vec::new()));
     }
-    let standing = membership.connected(at(100), profile("own", OWN_EPOCH - 1, 4));
-    assert_eq!(standing, Standing::SameName);
+    let admission = membership.connected(at(100), profile("own", OWN_EPOCH - 1, 4));
+    assert_eq!(admission, PeerAdmission::SameName);
     assert_eq!(*membership.own(), before);
     assert_eq!(membership.members().count(), 2);
 }

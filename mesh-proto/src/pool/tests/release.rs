@@ -13,7 +13,7 @@ fn a_draining_connection_is_released_after_its_replacement_has_settled() {
     assert_eq!(one, Some(1));
     keep(&mut pool, at(26), lease, reached(1));
     assert_eq!(poll(&mut pool, at(28)), [], "not settled yet");
-    let why = LetGo::Drained;
+    let why = ReleaseReason::Drained;
     assert_eq!(
         poll(&mut pool, at(29)),
         [Action::LetGo {
@@ -57,12 +57,12 @@ fn a_newer_start_replaces_the_connection() {
     let (mut pool, leases) = connected(None, 2, 4);
     let in_progress = dials(&mut pool, at(10));
     // The connection to its earlier start is still open.
-    let start = |epoch| Reached {
+    let start = |epoch| ReachedProxy {
         epoch,
         ..reached(1)
     };
     keep(&mut pool, at(10), in_progress[0].0, start(2));
-    let why = LetGo::Stale;
+    let why = ReleaseReason::Stale;
     let lease = leases[1];
     assert!(poll(&mut pool, at(10)).contains(&Action::LetGo { lease, why }));
     // A released connection does not count as the current one.
@@ -86,7 +86,7 @@ fn the_end_of_a_stale_connection_is_not_a_loss() {
         &mut pool,
         at(110),
         lease,
-        Reached {
+        ReachedProxy {
             epoch: 2,
             ..reached(0)
         },
@@ -103,7 +103,7 @@ fn the_end_of_a_stale_connection_is_not_a_loss() {
 fn an_older_start_does_not_replace_a_newer_one() {
     let (mut pool, _) = connected(None, 1, 2);
     let (lease, _) = dials(&mut pool, at(0))[0];
-    let older = Reached {
+    let older = ReachedProxy {
         epoch: 0,
         ..reached(0)
     };
@@ -163,7 +163,7 @@ fn an_old_generation_is_released_when_enough_new_proxies_have_settled() {
     pool.members(at(10), Some(leases[0]), vec![new(2), new(3)]);
     let new_dials = dials(&mut pool, at(10));
     assert_eq!(new_dials.len(), 2);
-    let reached = |index| Reached {
+    let reached = |index| ReachedProxy {
         generation: Generation(2),
         ..reached(index)
     };
@@ -177,7 +177,7 @@ fn an_old_generation_is_released_when_enough_new_proxies_have_settled() {
     );
     let released = Action::LetGo {
         lease: leases[0],
-        why: LetGo::OldGeneration,
+        why: ReleaseReason::OldGeneration,
     };
     assert_eq!(poll(&mut pool, at(23)), [released]);
 }
@@ -185,13 +185,13 @@ fn an_old_generation_is_released_when_enough_new_proxies_have_settled() {
 #[test]
 fn release_reasons_have_names() {
     let all = [
-        LetGo::Stale,
-        LetGo::Drained,
-        LetGo::OldGeneration,
-        LetGo::Surplus,
+        ReleaseReason::Stale,
+        ReleaseReason::Drained,
+        ReleaseReason::OldGeneration,
+        ReleaseReason::Surplus,
     ];
     let names = ["stale", "drained", "old_generation", "surplus"];
-    assert_eq!(all.map(LetGo::as_str), names);
+    assert_eq!(all.map(ReleaseReason::as_str), names);
 }
 
 /// A connection to a draining proxy is kept only if no other one is available.
@@ -231,7 +231,7 @@ fn a_draining_proxy_is_used_only_as_a_last_resort() {
         matches!(
             released[..],
             [Action::LetGo {
-                why: LetGo::Drained,
+                why: ReleaseReason::Drained,
                 ..
             }]
         ),

@@ -5,7 +5,7 @@ use std::fmt::Display;
 use std::str::FromStr;
 
 use mesh_proto::grant::{
-    AgentPattern, Grant, InvalidPattern, Permission, TargetPattern, WhoPattern,
+    AgentPattern, Grant, InvalidPattern, Permission, PrincipalPattern, TargetPattern,
 };
 
 use crate::config::checker::Checker;
@@ -17,7 +17,7 @@ use crate::config::values::{parsed, strings, word};
 section! {
     GrantSection {
         /// The principals that get the rights.
-        who: Vec<WhoPattern> => patterns("a principal pattern").example(r#"["user:alice"]"#).live(),
+        who: Vec<PrincipalPattern> => patterns("a principal pattern").example(r#"["user:alice"]"#).live(),
         /// The rights: any of `read`, `dial`, `tunnel` and `admin`.
         ///
         /// `dial` permits dials. The others apply to the admin API, so only users can use them: `read`

@@ -77,7 +77,7 @@ pub(super) fn load(
         return check.reject(&at, what, "name a certificate and its own key");
     }
     // `load_certificates` has checked that the leaf exists and can be inspected.
-    let not_after = Inspection::of(chain.first()?).ok()?.not_after;
+    let not_after = Inspection::from_der(chain.first()?).ok()?.not_after;
     check.warn_if_expiring(&at_cert, not_after, "renew it");
     Some(IngressTls {
         chain,
@@ -100,7 +100,9 @@ pub(super) fn load_certificates(
         Ok(all) if all.len() > CERTIFICATES_MAX => {
             format!("there are more than {CERTIFICATES_MAX}")
         }
-        Ok(all) if all.iter().any(|one| Inspection::of(one).is_err()) => "one is damaged".into(),
+        Ok(all) if all.iter().any(|one| Inspection::from_der(one).is_err()) => {
+            "one is damaged".into()
+        }
         Ok(all) => return Some(all),
     };
     let what = format!("{} cannot be read as certificates: {why}", path.display());

@@ -80,7 +80,7 @@ fn read(check: &mut Checker<'_>, path: &Path) -> Option<(Credentials, Vec<String
 /// Returns the credentials of `file` if they are valid at `now`, in Unix seconds.
 fn credentials_at(file: &JoinFile, path: &Path, now: i64) -> Result<Credentials, CredentialsError> {
     let [ca, cert, key] = [&file.ca, &file.cert, &file.key].map(String::as_bytes);
-    let credentials = Credentials::from_pem_of(path, ca, cert, key)?;
+    let credentials = Credentials::from_embedded_pem(path, ca, cert, key)?;
     let now = u64::try_from(now).map_err(|_| CredentialsError::NoClock)?;
     credentials.check_time(UnixTime::since_unix_epoch(Duration::from_secs(now)))?;
     Ok(credentials)

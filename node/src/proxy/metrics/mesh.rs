@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use mesh_proto::Generation;
-use mesh_proto::membership::Known;
+use mesh_proto::membership::KnownMember;
 use mesh_proto::name::Group;
 use mesh_proto::wire::{MemberState, Profile};
 use prometheus::{IntGauge, IntGaugeVec, Opts, Registry};
@@ -76,7 +76,7 @@ impl MeshMetrics {
     }
 
     /// Updates the metrics from the members. `seeds`: whether the config names peers.
-    pub(in crate::proxy) fn set(&self, own: &Profile, others: &[Known], seeds: bool) {
+    pub(in crate::proxy) fn set(&self, own: &Profile, others: &[KnownMember], seeds: bool) {
         for state in STATES.map(state_name) {
             let count = others
                 .iter()

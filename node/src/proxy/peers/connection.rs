@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use certs::Kind;
-use mesh_proto::membership::Standing;
+use mesh_proto::membership::PeerAdmission;
 use mesh_proto::name::{AgentName, NodeName};
 use mesh_proto::wire::{PeerChanged, PeerFrame, Profile, TakenForDead};
 use tokio::sync::watch;
@@ -131,19 +131,19 @@ impl Peers {
     fn check_admission(
         &self,
         name: NodeName,
-        admission: Standing,
+        admission: PeerAdmission,
         dead: &watch::Sender<DeadReport>,
     ) -> Result<(), PeerError> {
         match admission {
-            Standing::Taken => Ok(()),
-            Standing::Dead { epoch, revision } => {
+            PeerAdmission::Taken => Ok(()),
+            PeerAdmission::Dead { epoch, revision } => {
                 dead.send_replace(Some((epoch, revision)));
                 Ok(())
             }
-            Standing::Older { epoch } => Err(PeerError::Older { name, epoch }),
-            Standing::Full => Err(PeerError::Full),
-            Standing::Invalid(error) => Err(PeerError::Profile(error)),
-            Standing::SameName => Err(PeerError::SameName(self.settings.name.clone())),
+            PeerAdmission::Older { epoch } => Err(PeerError::Older { name, epoch }),
+            PeerAdmission::Full => Err(PeerError::Full),
+            PeerAdmission::Invalid(error) => Err(PeerError::Profile(error)),
+            PeerAdmission::SameName => Err(PeerError::SameName(self.settings.name.clone())),
         }
     }
 

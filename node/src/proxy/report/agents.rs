@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use mesh_proto::grant::{AgentPattern, Whose};
+use mesh_proto::grant::{AgentPattern, DialScope};
 use mesh_proto::name::{AgentName, NodeName};
 
 use super::{InvalidQuery, Observer};
@@ -84,7 +84,7 @@ impl Observer {
                 && filter
                     .name
                     .as_ref()
-                    .is_none_or(|pattern| pattern.covers(Whose::Agent(name), own))
+                    .is_none_or(|pattern| pattern.covers(DialScope::Agent(name), own))
         };
         let mut names = BTreeSet::new();
         // The last name that was read from the routes of peers, if not all were read.

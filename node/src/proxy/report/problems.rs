@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 
 use mesh_proto::Generation;
-use mesh_proto::membership::Known;
+use mesh_proto::membership::KnownMember;
 use mesh_proto::name::{AgentName, Group, NodeName};
 use mesh_proto::wire::MemberState;
 
@@ -44,7 +44,11 @@ impl Observer {
     }
 
     /// Like [`Self::problems`], for these members and missing agents.
-    pub(super) fn problems_among(&self, members: &[Known], missing: &[NodeName]) -> Vec<Problem> {
+    pub(super) fn problems_among(
+        &self,
+        members: &[KnownMember],
+        missing: &[NodeName],
+    ) -> Vec<Problem> {
         let now = self.env.clock.unix_time();
         let mut problems = Vec::new();
         let is_superseded = self.mesh.start().is_superseded();
@@ -109,7 +113,7 @@ impl Observer {
         })
     }
 
-    fn peer_problems(&self, members: &[Known]) -> Vec<Problem> {
+    fn peer_problems(&self, members: &[KnownMember]) -> Vec<Problem> {
         let mut problems = Vec::new();
         let mut problem = |what: String, remedy: &str| {
             problems.push(Problem {

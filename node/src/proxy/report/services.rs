@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use mesh_proto::grant::{AgentPattern, Whose};
+use mesh_proto::grant::{AgentPattern, DialScope};
 use mesh_proto::name::AgentName;
 
 use super::{InvalidQuery, Observer, parse};
@@ -21,7 +21,7 @@ impl Observer {
         agents.retain(|name| {
             pattern
                 .as_ref()
-                .is_none_or(|pattern| pattern.covers(Whose::Agent(name), own))
+                .is_none_or(|pattern| pattern.covers(DialScope::Agent(name), own))
         });
         let mut offers: BTreeMap<(String, String), BTreeSet<String>> = BTreeMap::new();
         for name in agents {

@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 
-use mesh_proto::grant::{AgentPattern, WhoPattern};
+use mesh_proto::grant::{AgentPattern, PrincipalPattern};
 
 use super::{InvalidQuery, Observer, parse};
 use crate::proxy::streams::{OpenStream, StreamPath};
@@ -23,7 +23,7 @@ impl Observer {
         let own = &self.settings.cluster;
         let agent: Option<AgentPattern> =
             parse(query.agent.as_ref()).map_err(InvalidQuery::Agent)?;
-        let who: Option<WhoPattern> =
+        let who: Option<PrincipalPattern> =
             parse(query.principal.as_ref()).map_err(InvalidQuery::Principal)?;
         let matches = |stream: &OpenStream| {
             let request = &stream.request;

@@ -1,6 +1,6 @@
 //! Resolves the agent name of a dial, and authorizes the dial.
 
-use mesh_proto::grant::Whose;
+use mesh_proto::grant::DialScope;
 use mesh_proto::name::{AgentName, AgentRef, Cluster, NodeName};
 use mesh_proto::principal::Principal;
 use mesh_proto::refusal::Reason;
@@ -91,8 +91,8 @@ impl Router {
             return Err(Refusal::new(Reason::NoAgent, message));
         };
         let owner = match &destination {
-            Destination::Agent(name) => Whose::Agent(name),
-            Destination::Cluster(_) | Destination::Here => Whose::Cluster(&request.agent),
+            Destination::Agent(name) => DialScope::Agent(name),
+            Destination::Cluster(_) | Destination::Here => DialScope::Cluster(&request.agent),
         };
         // For targets of this proxy itself, only `[[trust]]` decides what another cluster may reach.
         let by_trust = matches!(
@@ -102,7 +102,7 @@ impl Router {
         if !by_trust {
             self.settings
                 .policy()
-                .may_dial_of(&request.principal, owner, &request.agent, &request.target)
+                .may_dial_in_scope(&request.principal, owner, &request.agent, &request.target)
                 .map_err(|denied| not_allowed(denied.why))?;
         }
         Ok(destination)

@@ -126,7 +126,7 @@ impl Resources {
                     stored = self.get(&key).await?;
                     // Concurrent requests for the same tunnel do not conflict.
                     let same = stored.as_ref().and_then(|entry| self.tunnel(entry));
-                    if !same.is_some_and(|same| same.wishes_the_same(&requested)) {
+                    if !same.is_some_and(|same| same.has_same_spec(&requested)) {
                         break;
                     }
                 }

@@ -16,7 +16,7 @@ use crate::changes::Changes;
 use crate::clock::WallClock;
 use crate::metrics::MetricsError;
 use crate::report::{Problem, ProblemKind, StoreReport, TunnelReport, Tunnels};
-use crate::store::{Change, Freshness, Revision, Store, StoreError, Update, Watched};
+use crate::store::{Change, Freshness, Revision, Store, StoreError, Update, WatchedPrefix};
 
 /// The maximum number of invalid or failing tunnels among the problems of a proxy.
 const PROBLEMS_MAX: usize = 20;
@@ -118,7 +118,7 @@ impl Resources {
     /// the resources stay as they are.
     pub(in crate::proxy) async fn watch(self: Arc<Self>, randomness: StdRng) {
         let errors = self.errors.clone();
-        let mut watched = Watched::new(self.store.clone(), KEY_PREFIX, randomness)
+        let mut watched = WatchedPrefix::new(self.store.clone(), KEY_PREFIX, randomness)
             .on_failure(move |_| errors.count(Operation::Watch));
         loop {
             let update = watched.next().await;
@@ -165,7 +165,7 @@ impl Resources {
                     .tunnels
                     .insert(tunnel.cluster().clone(), tunnel.clone());
                 // A renewal does not affect the connections.
-                before.is_none_or(|before| !before.wishes_the_same(&tunnel))
+                before.is_none_or(|before| !before.has_same_spec(&tunnel))
             }
             Err(why) => {
                 tracing::warn!(

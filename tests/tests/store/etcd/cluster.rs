@@ -7,7 +7,7 @@ use anyhow::{Context as _, ensure};
 use bytes::Bytes;
 use mesh_tests::Result;
 use mesh_tests::probe::until;
-use node::store::{Event, Freshness, Revision, Store, StoreError, Watched};
+use node::store::{Event, Freshness, Revision, Store, StoreError, WatchedPrefix};
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
 
@@ -103,7 +103,7 @@ async fn members_stop_while_operations_run() -> Result {
             Ok::<_, anyhow::Error>(events)
         })
     };
-    let mut view = Watched::new(watching.clone(), "t/", StdRng::seed_from_u64(2));
+    let mut view = WatchedPrefix::new(watching.clone(), "t/", StdRng::seed_from_u64(2));
     // Waits until further writes and further events have arrived.
     let wait_for_progress = async |what: &str| -> Result {
         let (written, received_before) =
@@ -160,7 +160,7 @@ async fn a_cluster_without_a_majority_is_unreachable() -> Result {
     let mut etcd = Etcd::start(3)?;
     let store = etcd.store("/mesh").await?;
     let revision = store.put("t/a", "1".into(), NONE, None).await?;
-    let mut view = Watched::new(store.clone(), "t/", StdRng::seed_from_u64(3));
+    let mut view = WatchedPrefix::new(store.clone(), "t/", StdRng::seed_from_u64(3));
     view.next().await;
     let known = view.entries().clone();
     // Member 0 keeps running without a majority, so that no connection to it breaks.

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use etcd_client::{Permission, PutOptions, RoleGrantPermissionResponse};
 use mesh_tests::probe::eventually;
 use mesh_tests::{Result, binary};
-use node::store::{Clock, Freshness, Revision, Store, StoreError, StoreUrl, Watched};
+use node::store::{Clock, Freshness, Revision, Store, StoreError, StoreUrl, WatchedPrefix};
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
 use rcgen::{
@@ -262,7 +262,7 @@ async fn store_outage_changes_nothing() -> Result {
     for key in ["t/a", "t/b"] {
         store.put(key, "1".into(), NONE, None).await?;
     }
-    let mut view = Watched::new(store.clone(), "t/", StdRng::seed_from_u64(1));
+    let mut view = WatchedPrefix::new(store.clone(), "t/", StdRng::seed_from_u64(1));
     view.next().await;
     let known = view.entries().clone();
     assert_eq!((known.len(), view.freshness()), (2, &Freshness::UpToDate));
