@@ -109,7 +109,7 @@ impl Authority {
         let der = CertificateDer::from_pem_slice(ca_pem).map_err(|e| {
             unusable(
                 cert_path,
-                format!("it holds no certificate in PEM (BEGIN CERTIFICATE): {e}"),
+                format!("it contains no certificate in PEM (BEGIN CERTIFICATE): {e}"),
             )
         })?;
         let parsed = identity::parse(&der).map_err(|e| unusable(cert_path, e.to_string()))?;
@@ -132,7 +132,7 @@ impl Authority {
         let key = KeyPair::from_pem(key_text).map_err(|e| {
             unusable(
                 key_path,
-                format!("it holds no private key in PEM (BEGIN PRIVATE KEY): {e}"),
+                format!("it contains no private key in PEM (BEGIN PRIVATE KEY): {e}"),
             )
         })?;
         if key.subject_public_key_info() != parsed.public_key().raw {

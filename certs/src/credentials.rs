@@ -250,7 +250,7 @@ impl Credentials {
                 error
             {
                 invalid(format!(
-                    "it is that of a proxy, but lacks the DNS name {}, which clients require",
+                    "it belongs to a proxy, but lacks the DNS name {}, which clients require",
                     self.identity.cluster.proxy_dns_name()
                 ))
             } else {

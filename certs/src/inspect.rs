@@ -170,7 +170,7 @@ pub enum InspectError {
         source: Box<InspectError>,
     },
     /// The text has no certificate in PEM.
-    #[error("holds no certificate in PEM: {why}")]
+    #[error("contains no certificate in PEM: {why}")]
     NotPem {
         /// The reason.
         why: String,
@@ -182,7 +182,7 @@ pub enum InspectError {
         why: String,
     },
     /// There are too many certificates.
-    #[error("holds more than {CERTIFICATES_MAX} certificates")]
+    #[error("contains more than {CERTIFICATES_MAX} certificates")]
     TooMany,
 }
 

@@ -20,7 +20,7 @@ pub(crate) const ALT_NAMES_MAX: usize = 64;
 pub enum AltNameError {
     /// The name is not a valid host name.
     #[error(
-        "{name:?} is no DNS name for a certificate: use labels of a-z, 0-9 and '-', without wildcard, port or trailing dot"
+        "{name:?} is not a valid DNS name for a certificate: use labels of a-z, 0-9 and '-', without wildcard, port or trailing dot"
     )]
     InvalidDns {
         /// The value.
@@ -28,7 +28,7 @@ pub enum AltNameError {
     },
     /// The name is reserved for proxies, because clients use it to verify them.
     #[error(
-        "{name:?} stands for this cluster's proxies; only the certificate of a proxy may have it"
+        "{name:?} is reserved for this cluster's proxies; only the certificate of a proxy may have it"
     )]
     Reserved {
         /// The value.

@@ -309,7 +309,7 @@ fn parse(text: &str) -> Result<Rule, String> {
     let parent = host.strip_prefix("*.");
     if parent.is_none() && host.contains('*') {
         return Err(format!(
-            "a star stands for whole labels at the front, as in *.svc.local; for every address write 0.0.0.0/0:ports and [::]/0:ports; {FORMS}"
+            "a star matches only whole leading labels, as in *.svc.local; for every address write 0.0.0.0/0:ports and [::]/0:ports; {FORMS}"
         ));
     }
     let pattern = NamePattern {
@@ -380,7 +380,7 @@ fn parse_ports(text: &str) -> Result<Ports, String> {
         last: port(last)?,
     };
     if ports.first > ports.last {
-        return Err(format!("the range runs backwards; {PORTS_RULE}"));
+        return Err(format!("the range ends before it starts; {PORTS_RULE}"));
     }
     Ok(ports)
 }

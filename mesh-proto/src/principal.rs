@@ -122,7 +122,7 @@ fn parse(text: &str) -> Result<Principal, String> {
         "cluster" => name.parse().map(Principal::Cluster).map_err(rule),
         "token" => name.parse().map(Principal::Token).map_err(rule),
         "ingress" => check_ingress(name).map(|()| Principal::Ingress(name.to_owned())),
-        _ => Err(format!("there is no such kind; {FORMS}")),
+        _ => Err(format!("the kind is unknown; {FORMS}")),
     }
 }
 
@@ -170,8 +170,8 @@ mod tests {
         for (text, expected) in [
             ("", "it has no colon"),
             ("alice", "it has no colon"),
-            ("root:alice", "there is no such kind"),
-            ("User:alice", "there is no such kind"),
+            ("root:alice", "the kind is unknown"),
+            ("User:alice", "the kind is unknown"),
             ("user:", "a label is empty"),
             ("user:Alice", "'A' is upper case"),
             ("user:alice.example.com", "'.' is not allowed"),

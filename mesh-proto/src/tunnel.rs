@@ -100,7 +100,7 @@ impl Draft {
             .cluster
             .parse::<Cluster>()
             .map_err(|error| {
-                let what = format!("\"{}\" is no cluster: {}", error.value, error.rule);
+                let what = format!("\"{}\" is not a cluster name: {}", error.value, error.rule);
                 invalid.push(Field::Cluster, what);
             })
             .ok();
@@ -349,7 +349,7 @@ fn check_connections(connections: u64, invalid: &mut InvalidTunnel) -> u32 {
         Ok(count) if connections <= CONNECTIONS_MAX => count,
         _ => {
             let what = format!(
-                "{connections} is over the limit of {CONNECTIONS_MAX}; 0 is each proxy to every proxy"
+                "{connections} is over the limit of {CONNECTIONS_MAX}; 0 connects each proxy to every proxy"
             );
             invalid.push(Field::Connections, what);
             0
@@ -376,7 +376,7 @@ fn check_labels(labels: &BTreeMap<String, String>, invalid: &mut InvalidTunnel) 
             invalid.push(
                 Field::Labels,
                 format!(
-                    "\"{}\" is no key; use 1 to {LABEL_KEY_BYTES_MAX} of a-z, 0-9, '-', '_', '.' and '/'",
+                    "\"{}\" is not a valid key; use 1 to {LABEL_KEY_BYTES_MAX} of a-z, 0-9, '-', '_', '.' and '/'",
                     quote(key)
                 ),
             );
@@ -403,7 +403,7 @@ fn check_times(created_ms: u64, expires_ms: Option<u64>, invalid: &mut InvalidTu
         invalid.push(
             Field::Expiry,
             format!(
-                "it would end {} ms after it was created; choose from {} seconds to {} days, or no end",
+                "it would expire {} ms after it was created; choose from {} seconds to {} days, or no expiry",
                 ttl.as_millis(),
                 TTL_MIN.as_secs(),
                 TTL_MAX.as_secs() / 86_400

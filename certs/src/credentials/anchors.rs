@@ -40,7 +40,7 @@ impl TrustAnchors {
             if !parsed.is_ca() {
                 let owner = Identity::from_parsed(&parsed)
                     .map_or_else(|_| parsed.subject().to_string(), |i| i.to_string());
-                return Err(bad(format!("it holds the leaf certificate of {owner}")));
+                return Err(bad(format!("it contains the leaf certificate of {owner}")));
             }
             clusters.extend(identity::authority_cluster(&parsed));
             not_after = not_after.max(parsed.validity().not_after.timestamp());

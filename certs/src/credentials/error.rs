@@ -14,7 +14,7 @@ pub enum CredentialsError {
     #[error(transparent)]
     File(#[from] FileError),
     /// A file is not PEM, or does not contain the expected kind of data.
-    #[error("{}: holds no {expected}{why}", path.display())]
+    #[error("{}: contains no {expected}{why}", path.display())]
     NotPem {
         /// The file.
         path: PathBuf,
@@ -56,7 +56,7 @@ pub enum CredentialsError {
         why: String,
     },
     /// The key does not belong to the certificate.
-    #[error("{}: this key does not fit the certificate in {}: use two files from the same `node certs issue`, or from `csr` and `sign`", key.display(), cert.display())]
+    #[error("{}: this key does not match the certificate in {}: use two files from the same `node certs issue`, or from `csr` and `sign`", key.display(), cert.display())]
     KeyMismatch {
         /// The key's file.
         key: PathBuf,
@@ -96,7 +96,7 @@ pub enum CredentialsError {
         until: String,
     },
     /// The certificate is not valid yet.
-    #[error("{}: valid only from {from}, but this host's clock says {now}: check the clock", path.display())]
+    #[error("{}: valid only from {from}, but this host's clock shows {now}: check the clock", path.display())]
     NotYetValid {
         /// The certificate's file.
         path: PathBuf,

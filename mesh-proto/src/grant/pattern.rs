@@ -237,8 +237,7 @@ impl Glob {
     /// Parses `part` of the pattern `whole`. The caller has checked its characters.
     fn parse(whole: &str, part: &str) -> Result<Self, InvalidPattern> {
         if part.matches('*').count() > 1 {
-            let rule =
-                "it has several stars; one may stand for any text, so write several patterns";
+            let rule = "it has several stars; only one is allowed, so write several patterns";
             return Err(invalid(whole, rule.to_owned()));
         }
         Ok(Self(part.to_owned()))

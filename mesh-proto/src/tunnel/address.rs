@@ -129,5 +129,5 @@ fn unicast_host(address: IpAddr) -> Result<Host, String> {
     } else {
         return Ok(Host::Ip(address));
     };
-    Err(format!("{fault}; write the address of one"))
+    Err(format!("{fault}; write the address of a single host"))
 }

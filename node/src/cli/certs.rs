@@ -142,7 +142,7 @@ struct SignArgs {
 
 #[derive(Debug, Args)]
 struct AltNameArgs {
-    /// A further DNS name; may be repeated. The certificate of a proxy always has proxy.<cluster>.
+    /// An additional DNS name; may be repeated. The certificate of a proxy always has proxy.<cluster>.
     #[arg(long = "dns", value_name = "NAME")]
     dns: Vec<String>,
     /// An IP address; may be repeated.
@@ -214,7 +214,7 @@ fn init(args: &InitArgs) -> Result<String, CliError> {
         "wrote {cert} (authority of {cluster}, valid until {until})\n\
          wrote {key} (its private key)\n\
          next: {program} certs issue proxy proxy-1 --dir {dir}\n\
-         Every node gets a copy of {AUTHORITY_CERT_FILE}; no node gets {AUTHORITY_KEY_FILE}: who has it is the \
+         Every node gets a copy of {AUTHORITY_CERT_FILE}; no node gets {AUTHORITY_KEY_FILE}: its holder controls the \
          cluster. Keep it offline, with a backup.\n",
         cert = cert.display(),
         key = key.display(),
@@ -338,10 +338,10 @@ fn as_text(certificate: &Inspection, now: i64) -> String {
             line("kind", "authority");
             line(
                 "cluster",
-                cluster.as_ref().map_or("(names none)", Cluster::as_str),
+                cluster.as_ref().map_or("(none)", Cluster::as_str),
             );
         }
-        Subject::Stranger(why) => line("kind", &format!("not of this mesh: {why}")),
+        Subject::Stranger(why) => line("kind", &format!("not a mesh identity: {why}")),
     }
     let (mut from, until) = (certificate.valid_from(), certificate.valid_until());
     if now < certificate.not_before {
@@ -450,7 +450,7 @@ fn reject_authority_name(name: &NodeName) -> Result<(), CliError> {
 fn validity(days: u32) -> Result<Validity, CliError> {
     if !(1..=DAYS_MAX).contains(&days) {
         return Err(CliError::Usage(format!(
-            "--days {days}: must be within 1 and {DAYS_MAX}"
+            "--days {days}: must be between 1 and {DAYS_MAX}"
         )));
     }
     Validity::days(days).map_err(failed)

@@ -25,7 +25,7 @@ pub enum StoreError {
     #[error("the store no longer has all changes since that revision; list again")]
     Compacted,
     /// The data of the store is damaged.
-    #[error("the store {path} is damaged: {what}; it was left as it is: restore it from a backup, or move it away to begin with an empty one", path = .path.display())]
+    #[error("the store {path} is damaged: {what}; it was not modified: restore it from a backup, or move it away to begin with an empty one", path = .path.display())]
     Corrupt {
         /// The file.
         path: PathBuf,
@@ -33,7 +33,7 @@ pub enum StoreError {
         what: String,
     },
     /// The file is not a store of this program, or one of a later version.
-    #[error("{path} is not a store of this program: {what}; it was left as it is: choose another path", path = .path.display())]
+    #[error("{path} is not a store of this program: {what}; it was not modified: choose another path", path = .path.display())]
     Foreign {
         /// The file.
         path: PathBuf,
@@ -79,7 +79,7 @@ pub enum StoreError {
         what: String,
     },
     /// This build does not support the engine.
-    #[error("this build knows no etcd: build it with `--features etcd`, or use redb:PATH")]
+    #[error("this build does not support etcd: build it with `--features etcd`, or use redb:PATH")]
     Unsupported,
 }
 

@@ -214,7 +214,7 @@ fn parse_etcd(rest: &str) -> Result<EtcdUrl, InvalidStoreUrl> {
     let cut = path.contains('@') || query.contains('@');
     if cut || rest.contains('#') {
         return Err(InvalidStoreUrl::one(
-            "there is a '#', or a '@' behind the first '/' or '?'; in a user's name and password write '/' as %2F, '?' as %3F, '#' as %23, '@' as %40, ':' as %3A and '%' as %25",
+            "there is a '#', or a '@' after the first '/' or '?'; in a user's name and password write '/' as %2F, '?' as %3F, '#' as %23, '@' as %40, ':' as %3A and '%' as %25",
         ));
     }
     let ((user, mut password), hosts) = match authority.rsplit_once('@') {
@@ -226,7 +226,9 @@ fn parse_etcd(rest: &str) -> Result<EtcdUrl, InvalidStoreUrl> {
     let query = parse_query(query, &mut faults);
     if let Some(path) = query.password_file {
         match (&user, &password) {
-            (None, _) => faults.push("password_file is for a user; write etcd://user@…".to_owned()),
+            (None, _) => {
+                faults.push("password_file requires a user; write etcd://user@…".to_owned());
+            }
             (Some(_), Password::None) => password = Password::File(path),
             (Some(_), _) => {
                 faults.push("there is a password and a password_file; leave one out".to_owned());
@@ -259,13 +261,13 @@ fn parse_user(text: &str, faults: &mut Vec<String>) -> (Option<String>, Password
     };
     let name = decode(user);
     if name.is_none() {
-        faults.push("the user before '@' is empty or not well formed; write user or user:password, with '@' as %40 and ':' as %3A".to_owned());
+        faults.push("the user before '@' is empty or malformed; write user or user:password, with '@' as %40 and ':' as %3A".to_owned());
     }
     let password = match password.map(decode) {
         None => Password::None,
         Some(Some(password)) => Password::Text(password),
         Some(None) => {
-            faults.push("the password is empty or not well formed; write '/' as %2F, '?' as %3F, '#' as %23, '@' as %40, ':' as %3A and '%' as %25".to_owned());
+            faults.push("the password is empty or malformed; write '/' as %2F, '?' as %3F, '#' as %23, '@' as %40, ':' as %3A and '%' as %25".to_owned());
             Password::None
         }
     };
@@ -347,7 +349,7 @@ fn parse_query(text: &str, faults: &mut Vec<String>) -> Query {
         let value = match percent_decode_str(value).decode_utf8() {
             Ok(decoded) if has_valid_escapes(value) => decoded,
             _ => {
-                faults.push(format!("the value of {} is not well formed", quoted(name)));
+                faults.push(format!("the value of {} is malformed", quoted(name)));
                 continue;
             }
         };
@@ -367,7 +369,7 @@ fn parse_query(text: &str, faults: &mut Vec<String>) -> Query {
             ("tls", "true" | "") => on = true,
             ("tls", "false") => off = true,
             ("tls", other) => {
-                faults.push(format!("tls is true or false, not {}", quoted(other)));
+                faults.push(format!("tls must be true or false, not {}", quoted(other)));
             }
             ("ca", path) => tls.ca = Some(path.into()),
             ("cert", path) => cert = Some(PathBuf::from(path)),
@@ -377,12 +379,12 @@ fn parse_query(text: &str, faults: &mut Vec<String>) -> Query {
                 tls.server_name = Some(name.to_owned());
             }
             ("server_name", other) => {
-                faults.push(format!("server_name {} is no host name", quoted(other)));
+                faults.push(format!("server_name {} is not a host name", quoted(other)));
             }
             // The value may be a secret under a misspelt name.
             (other, _) => {
                 faults.push(format!(
-                    "there is no {}; the keys are {KEYS}",
+                    "unknown key {}; the keys are {KEYS}",
                     quoted(other)
                 ));
             }
@@ -392,13 +394,13 @@ fn parse_query(text: &str, faults: &mut Vec<String>) -> Query {
         (Some(cert), Some(key)) => Some((cert, key)),
         (None, None) => None,
         (Some(_), None) | (None, Some(_)) => {
-            faults.push("cert and key come together; one is missing".to_owned());
+            faults.push("cert and key must be set together; one is missing".to_owned());
             None
         }
     };
     let wanted = on || tls != TlsFiles::default();
     if off && wanted {
-        faults.push("tls=false and files for TLS; leave one out".to_owned());
+        faults.push("tls=false conflicts with the other TLS options; leave one out".to_owned());
     }
     query.tls = wanted.then_some(tls);
     query

@@ -222,7 +222,7 @@ fn errors_have_exit_codes() -> Result {
                 "*.example.com",
             ],
             2,
-            "no DNS name",
+            "not a valid DNS name",
         ),
         (
             &[
@@ -236,7 +236,7 @@ fn errors_have_exit_codes() -> Result {
                 "proxy.test.example.com",
             ],
             2,
-            "stands for this cluster's proxies",
+            "is reserved for this cluster's proxies",
         ),
         (
             &[

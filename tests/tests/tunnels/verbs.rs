@@ -339,7 +339,7 @@ fn a_damaged_store_is_a_clear_error() -> Result {
         ensure!(
             error.contains("store.url: ")
                 && error.contains(what)
-                && error.contains("left as it is"),
+                && error.contains("was not modified"),
             "{error}"
         );
         ensure!(std::fs::read(&path)? == bytes, "the file was changed");

@@ -43,7 +43,7 @@ pub(super) fn run(args: BundleArgs) -> Result<String, CliError> {
         (Role::Proxy, []) => Vec::new(),
         (Role::Agent, []) => {
             return Err(CliError::Usage(
-                "an agent needs to know where to dial: add --proxy HOST[:PORT], a proxy or a load balancer before several"
+                "an agent needs an address to dial: add --proxy HOST[:PORT], a proxy or a load balancer in front of several"
                     .into(),
             ));
         }

@@ -207,7 +207,7 @@ fn failures_name_the_file() {
     fs::write(dir.path().join("x.pem"), "x").unwrap();
     let error = certs_in(&dir, "show {dir}/x.pem").unwrap_err();
     assert!(
-        matches!(&error, CliError::Failed(text) if text.contains("x.pem: holds no certificate")),
+        matches!(&error, CliError::Failed(text) if text.contains("x.pem: contains no certificate")),
         "{error}"
     );
 }

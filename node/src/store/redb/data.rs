@@ -105,7 +105,7 @@ impl Tables<'_> {
         let format = self.meta(&meta, "format")?;
         if format != FORMAT {
             return Err(self.foreign(&format!(
-                "it is of format {format}, and this version reads format {FORMAT}"
+                "it has format {format}, and this version reads format {FORMAT}"
             )));
         }
         let revision = self.meta(&meta, "revision")?;

@@ -174,10 +174,7 @@ fn inspect(path: &Path, file: &File) -> Result<(), StoreError> {
         return Err(corrupt("it is empty"));
     }
     if start != MAGIC {
-        return Err(StoreError::foreign(
-            path,
-            "it does not begin with the header of one",
-        ));
+        return Err(StoreError::foreign(path, "it has no redb header"));
     }
     let overlay = Overlay::new(file.try_clone().map_err(failed)?).map_err(failed)?;
     // redb may panic on bytes that it has not written itself.
@@ -208,7 +205,7 @@ fn convert_open_error(path: &Path, error: DatabaseError) -> StoreError {
             path: path.to_owned(),
         },
         DatabaseError::UpgradeRequired(version) => {
-            StoreError::foreign(path, format!("it is of format {version} of redb"))
+            StoreError::foreign(path, format!("it has redb format {version}"))
         }
         // The file is shorter than its header states.
         DatabaseError::Storage(StorageError::Io(error))

@@ -83,13 +83,13 @@ fn all_errors_are_reported_at_once() {
         "\"h:x\" is not host:port",
         "h:2379 is named twice",
         "is not a valid prefix",
-        "tls is true or false",
-        "there is no \"nope\"",
-        "cert and key come together",
+        "tls must be true or false",
+        "unknown key \"nope\"",
+        "cert and key must be set together",
         "\"ca\" is written twice",
         "server_name \"1.2\"",
         "\"key\" has no value",
-        "password_file is for a user",
+        "password_file requires a user",
     ] {
         assert!(error.to_string().contains(part), "{part} in {error}");
     }
