@@ -314,12 +314,7 @@ pub(super) async fn run(driver: GossipDriver) {
         let wake = step(&driver, &mut orphaned);
         let forget_at = orphaned.iter().map(|(_, at)| *at).min();
         let wake = wake.map(|time| mesh.created + time.elapsed());
-        let asleep = async {
-            match [wake, forget_at].into_iter().flatten().min() {
-                Some(at) => tokio::time::sleep_until(at).await,
-                None => std::future::pending().await,
-            }
-        };
+        let asleep = crate::tasks::sleep_until([wake, forget_at].into_iter().flatten().min());
         tokio::select! {
             biased;
             () = driver.cut.cancelled() => break,
