@@ -22,7 +22,7 @@ use node::config::QuicConfig;
 use node::forward;
 use node::metrics::{NodeMetrics, Registry, StreamMeter};
 use node::net::{Network as _, SystemNetwork};
-use node::quic::endpoint::{EndpointParts, Shard, agent_client_config, dialling, listen};
+use node::quic::endpoint::{EndpointParts, Shard, agent_client_config, listen, outgoing};
 use node::quic::keys::EndpointKeys;
 use node::quic::stall::StallBudget;
 use node::quic::transport::admit;
@@ -112,7 +112,7 @@ async fn tunnel() -> SocketAddr {
     .unwrap()
     .endpoint;
     let address = proxy.local_addr().unwrap();
-    let agent = dialling(&parts(&far), address).unwrap().endpoint;
+    let agent = outgoing(&parts(&far), address).unwrap().endpoint;
     let client = agent_client_config(&parts(&far), None).unwrap();
     let dialled = agent
         .connect_with(client, address, "proxy.bench.example.com")

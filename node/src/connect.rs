@@ -58,7 +58,7 @@ pub(crate) struct Connector<'a> {
 impl<'a> Connector<'a> {
     pub(crate) fn new(parts: EndpointParts<'a>, role: ClientRole<'a>, remote: SocketAddr) -> Self {
         Self {
-            config: endpoint::towards(parts.config, parts.network, remote),
+            config: endpoint::config_for_remote(parts.config, parts.network, remote),
             parts,
             role,
             remote,
@@ -67,7 +67,7 @@ impl<'a> Connector<'a> {
 
     /// Creates an endpoint on a new port, so that a load balancer that hashes ports can select another proxy.
     pub(crate) fn bind(&self) -> Result<BoundEndpoint, ConnectError> {
-        Ok(endpoint::dialling(&self.parts(), self.remote)?)
+        Ok(endpoint::outgoing(&self.parts(), self.remote)?)
     }
 
     /// Starts the handshake. If `proxy` is set, accepts only the proxy of that name.

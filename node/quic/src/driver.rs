@@ -28,9 +28,13 @@ mod send;
 mod tail;
 
 pub use connection::{Connecting, Connection};
-pub use endpoint::{Acceptance, Endpoint, Incoming};
+pub use endpoint::{Endpoint, Incoming, ServerConfigs};
 pub use recv::RecvStream;
 pub use send::SendStream;
+
+/// The former name of [`ServerConfigs`].
+#[deprecated(note = "renamed to `ServerConfigs`")]
+pub type Acceptance = ServerConfigs;
 
 #[cfg(test)]
 mod tests;

@@ -11,7 +11,7 @@ use quinn::{AsyncUdpSocket, ClientConfig, ConnectionId, EndpointConfig, Runtime}
 
 pub use crate::connection_id::Shard;
 use crate::connection_id::SignedConnectionIds;
-use crate::driver::{Acceptance, Endpoint};
+use crate::driver::{Endpoint, ServerConfigs};
 use crate::keys::EndpointKeys;
 use crate::random::Random;
 use crate::transport::{Limits, transport};
@@ -45,7 +45,7 @@ const RESET_INTERVAL_MIN: Duration = Duration::from_micros(100);
 pub fn create(
     socket: Arc<dyn AsyncUdpSocket>,
     runtime: Arc<dyn Runtime>,
-    server: Option<Acceptance>,
+    server: Option<ServerConfigs>,
     limits: &Limits,
     keys: &EndpointKeys,
     shard: Shard,
@@ -77,7 +77,7 @@ pub fn server_config(
     tls: rustls::ServerConfig,
     limits: &Limits,
     keys: &EndpointKeys,
-) -> Result<Acceptance, NoInitialCipherSuite> {
+) -> Result<ServerConfigs, NoInitialCipherSuite> {
     let other_hosts = Limits {
         mtu_max: limits.mtu_max.min(MTU_OTHER_HOSTS_MAX),
         ..*limits
@@ -94,7 +94,7 @@ pub fn server_config(
         .migration(true);
     let mut loopback = server.clone();
     loopback.transport_config(Arc::new(transport(limits)));
-    Ok(Acceptance {
+    Ok(ServerConfigs {
         elsewhere: server,
         loopback,
     })

@@ -52,8 +52,14 @@ impl Default for FrameReader {
 impl FrameReader {
     /// Removes the limit on skipped frames. A newer node may send many unknown optional frames over a long-lived
     /// stream, but not before an `Open` or a hello.
-    pub fn converse(&mut self) {
+    pub fn skip_without_limit(&mut self) {
         self.skipped_max = usize::MAX;
+    }
+
+    /// The former name of [`Self::skip_without_limit`].
+    #[deprecated(note = "renamed to `skip_without_limit`")]
+    pub fn converse(&mut self) {
+        self.skip_without_limit();
     }
 
     /// Returns the next frame of a known type. Unknown optional frames are skipped, up to a limit.

@@ -3,7 +3,6 @@
 use certs::{Identity, Inspection, Kind};
 use mesh_proto::name::Cluster;
 use mesh_proto::wire::{ALPN_AGENT, ALPN_PEER, ALPN_USER};
-use quinn::ConnectionError;
 use quinn::crypto::rustls::HandshakeData;
 use rustls_pki_types::CertificateDer;
 
@@ -48,12 +47,6 @@ pub enum IdentityError {
         /// The required kind.
         wanted: Kind,
     },
-}
-
-/// Returns whether a connection ended because one side does not trust the other's certificate: by a TLS alert of
-/// either side (RFC 9001, section 4.8), or by a close after the handshake.
-pub fn is_untrusted(error: &ConnectionError) -> bool {
-    crate::CloseReason::of(error).is_untrusted()
 }
 
 /// Returns the purpose of an established connection.

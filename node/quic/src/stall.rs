@@ -20,7 +20,11 @@ use tokio::sync::Notify;
 use super::driver::RecvStream;
 
 /// Interval between checks of the streams, while they could exceed the budget.
-pub const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+pub const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The former name of [`CHECK_INTERVAL`].
+#[deprecated(note = "renamed to `CHECK_INTERVAL`")]
+pub const LOOK_INTERVAL: Duration = CHECK_INTERVAL;
 
 /// Number of checks without a read after which a holding half counts as stalled.
 const STALLED_CHECKS: u64 = 2;
@@ -151,15 +155,21 @@ impl StallBudget {
     }
 
     /// Enforces the budget while it is polled. Sleeps while the budget cannot be exceeded.
-    pub async fn keep(self: Arc<Self>) {
+    pub async fn enforce(self: Arc<Self>) {
         loop {
             if !self.could_exceed(self.slots().by_id.len()) {
                 self.wake.notified().await;
                 continue;
             }
-            tokio::time::sleep(LOOK_INTERVAL).await;
+            tokio::time::sleep(CHECK_INTERVAL).await;
             self.check();
         }
+    }
+
+    /// The former name of [`Self::enforce`].
+    #[deprecated(note = "renamed to `enforce`")]
+    pub async fn keep(self: Arc<Self>) {
+        self.enforce().await;
     }
 
     fn check(&self) {

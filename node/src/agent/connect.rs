@@ -283,7 +283,7 @@ async fn exchange_hellos(
             hello.name, hello.cluster
         )));
     }
-    control.reader.converse();
+    control.reader.skip_without_limit();
     Ok((control, hello))
 }
 

@@ -174,7 +174,7 @@ impl Agent {
             .cloned()
             .unwrap_or_else(Handle::current);
         let mut background = Tasks::new("buffer budget");
-        background.spawn_on(context.budget.clone().keep(), &first);
+        background.spawn_on(context.budget.clone().enforce(), &first);
         let mut pool = Tasks::new("connection pool");
         pool.spawn_on(pool::run(context.clone(), parts.shards), &first);
         tracing::info!(

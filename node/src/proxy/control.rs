@@ -266,7 +266,7 @@ impl AgentServer {
         }))?);
         answer.extend(self.env.hooks.encode(&self.members(sent_members.clone()))?);
         send.write_all(&answer).await?;
-        reader.converse();
+        reader.skip_without_limit();
         let streams = grants::agent_streams(&self.settings.policy(), &config.common.quic, agent);
         transport::admit(connection, &config.common.quic, streams);
         let control = ControlStream {

@@ -275,7 +275,7 @@ impl Proxy {
     fn spawn_monitors(&mut self, links: Arc<PeerLinks>) {
         let (tasks, cut) = (&mut self.background, &self.lifecycle.cut);
         let (settings, sessions) = (self.settings.clone(), self.directory.sessions.clone());
-        tasks.spawn(self.router.budget.clone().keep());
+        tasks.spawn(self.router.budget.clone().enforce());
         tasks.spawn_until(cut, enforce_trust(settings.clone(), sessions.clone()));
         let (directory, gauge) = (
             self.directory.clone(),

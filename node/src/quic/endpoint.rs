@@ -10,7 +10,7 @@ use mesh_proto::wire::{ALPN_AGENT, ALPN_PEER, ALPN_USER};
 pub use mesh_quic::endpoint::Shard;
 use mesh_quic::{ClientConfig, endpoint};
 
-use super::driver::Acceptance;
+use super::driver::ServerConfigs;
 use super::keys::EndpointKeys;
 use crate::clock::WallClock;
 use crate::config::QuicConfig;
@@ -95,7 +95,7 @@ pub fn server_config(
     parts: &EndpointParts<'_>,
     alpn: &[&[u8]],
     trusted: Arc<dyn TrustedClusters>,
-) -> Result<Acceptance, EndpointError> {
+) -> Result<ServerConfigs, EndpointError> {
     let EndpointParts {
         credentials,
         clock,
@@ -111,7 +111,11 @@ pub fn server_config(
 /// Returns `config` for a connection to `remote`. MTU discovery starts with the largest packet that can leave this
 /// host. On most paths, it would find the same size a few round trips later.
 #[must_use]
-pub fn towards(config: &QuicConfig, network: &dyn Network, remote: SocketAddr) -> QuicConfig {
+pub fn config_for_remote(
+    config: &QuicConfig,
+    network: &dyn Network,
+    remote: SocketAddr,
+) -> QuicConfig {
     QuicConfig {
         mtu_max: endpoint::mtu_max(config.mtu_max, remote, network.datagram_bytes_max(remote)),
         ..config.clone()
@@ -123,7 +127,7 @@ pub fn towards(config: &QuicConfig, network: &dyn Network, remote: SocketAddr) -
 ///
 /// # Errors
 /// [`EndpointError`].
-pub fn dialling(
+pub fn outgoing(
     parts: &EndpointParts<'_>,
     remote: SocketAddr,
 ) -> Result<BoundEndpoint, EndpointError> {
@@ -189,6 +193,22 @@ pub fn user_client_config(parts: &EndpointParts<'_>) -> Result<ClientConfig, End
     client_config(tls, parts.config, parts.random)
 }
 
+/// The former name of [`outgoing`].
+#[deprecated(note = "renamed to `outgoing`")]
+pub fn dialling(
+    parts: &EndpointParts<'_>,
+    remote: SocketAddr,
+) -> Result<BoundEndpoint, EndpointError> {
+    outgoing(parts, remote)
+}
+
+/// The former name of [`config_for_remote`].
+#[deprecated(note = "renamed to `config_for_remote`")]
+#[must_use]
+pub fn towards(config: &QuicConfig, network: &dyn Network, remote: SocketAddr) -> QuicConfig {
+    config_for_remote(config, network, remote)
+}
+
 fn client_config(
     tls: rustls::ClientConfig,
     config: &QuicConfig,
@@ -200,7 +220,7 @@ fn client_config(
 
 fn bind(
     parts: &EndpointParts<'_>,
-    server: Option<Acceptance>,
+    server: Option<ServerConfigs>,
     address: SocketAddr,
     shard: Shard,
 ) -> Result<BoundEndpoint, EndpointError> {
@@ -251,7 +271,7 @@ mod tests {
         };
         let mtu_max = |remote: &str| {
             let remote = remote.parse().expect("an address");
-            towards(&config, &SystemNetwork, remote).mtu_max
+            config_for_remote(&config, &SystemNetwork, remote).mtu_max
         };
         assert_eq!(mtu_max("127.0.0.1:7443"), 32_000);
         assert_eq!(mtu_max("[::ffff:127.0.0.1]:7443"), 32_000);

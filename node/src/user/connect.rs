@@ -97,7 +97,7 @@ async fn establish(
         return Err(ConnectError::Protocol(format!("it is {proxy}")));
     }
     transport::admit(&connection, &context.config.quic, INCOMING_STREAMS_MAX);
-    control.reader.converse();
+    control.reader.skip_without_limit();
     let announces_leaving = matches!(answer, Answer::Opened(_));
     let connection =
         UserConnection::new(endpoint.clone(), connection, proxy.name, announces_leaving);

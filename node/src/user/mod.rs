@@ -245,7 +245,7 @@ impl UserClient {
         endpoint::user_client_config(&context.endpoint_parts())?;
         let mut tasks = Tasks::new("connection of a user");
         tasks.spawn(reconnect::run(context.clone()));
-        tasks.spawn_until(&context.cut, context.budget.clone().keep());
+        tasks.spawn_until(&context.cut, context.budget.clone().enforce());
         Ok(Self { context, tasks })
     }
 

@@ -156,14 +156,14 @@ pub struct Endpoint(pub(super) Arc<EndpointGuard>);
 
 /// Server configurations for accepted connections.
 #[derive(Debug, Clone)]
-pub struct Acceptance {
+pub struct ServerConfigs {
     /// For connections from other hosts.
     pub elsewhere: ServerConfig,
     /// For connections over loopback, which supports larger packets than networks do.
     pub loopback: ServerConfig,
 }
 
-impl Acceptance {
+impl ServerConfigs {
     fn split(this: Option<Self>) -> (Option<Arc<ServerConfig>>, Option<Arc<ServerConfig>>) {
         this.map(|this| (Arc::new(this.elsewhere), Arc::new(this.loopback)))
             .unzip()
@@ -177,14 +177,14 @@ impl Endpoint {
     /// Returns an error if the socket has no local address.
     pub fn new(
         config: EndpointConfig,
-        server: Option<Acceptance>,
+        server: Option<ServerConfigs>,
         socket: Arc<dyn AsyncUdpSocket>,
         runtime: Arc<dyn Runtime>,
     ) -> io::Result<Self> {
         // An unusable socket must fail here, and not later with each connection.
         socket.local_addr()?;
         let finds_mtu = !socket.may_fragment();
-        let (elsewhere, loopback) = Acceptance::split(server);
+        let (elsewhere, loopback) = ServerConfigs::split(server);
         let proto = quinn_proto::Endpoint::new(Arc::new(config), elsewhere, finds_mtu, None);
         let shared = Arc::new(EndpointInner {
             socket,
@@ -267,8 +267,8 @@ impl Endpoint {
     }
 
     /// Replaces the server configuration for new connections. Existing connections keep theirs.
-    pub fn set_server_config(&self, server: Option<Acceptance>) {
-        let (elsewhere, loopback) = Acceptance::split(server);
+    pub fn set_server_config(&self, server: Option<ServerConfigs>) {
+        let (elsewhere, loopback) = ServerConfigs::split(server);
         let mut state = self.shared().lock();
         state.proto.set_server_config(elsewhere);
         state.loopback = loopback;

@@ -206,7 +206,7 @@ impl Peers {
         let PeerFrame::Hello(PeerHello { profile, .. }) = control.next().await? else {
             return Err(PeerError::Protocol("its first message is not a hello"));
         };
-        control.reader.converse();
+        control.reader.skip_without_limit();
         denied::check_connection(&self.settings.config().common, connection)
             .map_err(PeerError::Denied)?;
         let certified = identity::identity(connection)?.name;

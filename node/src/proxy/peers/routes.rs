@@ -142,7 +142,7 @@ impl Peers {
         if let Answer::Refused(refused) = answer {
             return Err(RoutesError::Refused(refused.message));
         }
-        stream.reader.converse();
+        stream.reader.skip_without_limit();
         let mut announcements = routing.announcements.watch();
         let mut behind_since: Option<Instant> = None;
         let mut snapshots = SnapshotLimiter::default();
@@ -266,7 +266,7 @@ async fn read_confirmations(
     mut recv: RecvStream,
 ) -> Result<Infallible, RoutesError> {
     let mut frames = FrameReader::default();
-    frames.converse();
+    frames.skip_without_limit();
     loop {
         let RoutesReaderFrame::Applied(applied) = frames.next(&mut recv).await?;
         reader.cursor().applied(&applied)?;

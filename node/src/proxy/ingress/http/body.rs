@@ -141,7 +141,7 @@ impl Body for ResponseBody {
             }
             Some(Err(error)) => {
                 // If no stream broke, the target itself has ended its response too early.
-                let cause = StreamError::behind(error).map_or("target", StreamError::cause);
+                let cause = StreamError::find_in(error).map_or("target", StreamError::cause);
                 this.access.cut(cause);
                 tracing::debug!(%error, cause, "a response from the target failed");
             }
