@@ -54,6 +54,11 @@ impl<'a, 's> PendingDial<'a, 's> {
         }
     }
 
+    /// See [`EarlyBytes::defer`].
+    pub(crate) fn defer_early_bytes(&mut self, is_deferred: bool) {
+        self.early.defer(is_deferred);
+    }
+
     pub(crate) fn meter(&self) -> &Arc<StreamMeter> {
         self.send.meter()
     }
@@ -83,10 +88,9 @@ impl<'a, 's> PendingDial<'a, 's> {
             .observe(self.connection.rtt().as_secs_f64());
         self.connection.count_packets(self.metrics);
         let recv = TunnelRecv::new(self.recv, self.send.meter().clone(), budget);
-        Ok(TunnelStream {
-            home: Some(self.connection.runtime.clone()),
-            ..TunnelStream::of(self.send, recv)
-        })
+        let mut stream = TunnelStream::of(self.send, recv);
+        stream.home = Some(self.connection.runtime.clone());
+        Ok(stream)
     }
 
     async fn exchange(&mut self, open: &[u8]) -> Result<(), DialFailure> {

@@ -124,6 +124,7 @@ impl From<StreamError> for io::Error {
 ///
 /// Dropping it resets the stream, unless [`AsyncWrite::poll_shutdown`] (or [`TunnelSend::finish`]) has finished it.
 #[derive(Debug)]
+#[non_exhaustive]
 pub struct TunnelStream {
     /// Data to the peer.
     pub send: TunnelSend,

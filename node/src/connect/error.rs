@@ -46,7 +46,7 @@ pub enum ConnectError {
     )]
     ServesNoUsers,
     /// The proxy does not accept connections now.
-    #[error("the proxy is not accepting connections ({0}); it is full or about to leave")]
+    #[error("the proxy is not accepting connections ({0})")]
     Refused(String),
     /// The connection failed.
     #[error("the connection failed: {0}")]

@@ -191,9 +191,9 @@ async fn attempt(
     early: &mut EarlyBytes<'_>,
 ) -> Result<TunnelStream, DialFailure> {
     let deadline = context.config.dial_deadline;
-    early.defer(!connection.is_fresh());
     let until = Instant::now() + deadline;
-    let pending = PendingDial::open(&connection.quic, until, &context.metrics, early).await?;
+    let mut pending = PendingDial::open(&connection.quic, until, &context.metrics, early).await?;
+    pending.defer_early_bytes(!connection.is_fresh());
     let dial = Dial {
         target: request.target.clone(),
         agent: request.agent.clone(),

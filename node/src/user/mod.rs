@@ -52,7 +52,7 @@ use crate::tasks::Tasks;
 
 /// An alias of [`MoveReason`].
 #[deprecated(note = "use `MoveReason`")]
-pub type Why = MoveReason;
+pub use self::event::MoveReason as Why;
 
 /// An alias of [`ConnectFailure`].
 #[deprecated(note = "use `ConnectFailure`")]

@@ -7,7 +7,7 @@ use mesh_proto::name::NodeName;
 
 use super::Peers;
 use super::hello::{PeerError, PeerHandshake};
-use crate::connect::{ClientRole, Connector, race_then_greet, resolve};
+use crate::connect::{ClientRole, ConnectError, Connector, race_then_greet, resolve};
 use crate::quic::keys::EndpointKeys;
 use crate::quic::{Connection, Endpoint, identity};
 
@@ -69,7 +69,10 @@ impl Peers {
         } else {
             connector.bind()?.endpoint
         };
-        let connecting = connector.start(&endpoint, name)?;
+        let connecting = match connector.start(&endpoint, name) {
+            Err(ConnectError::Protocol(why)) => return Err(PeerError::Undialable(why)),
+            other => other?,
+        };
         Ok(connecting.established().await?)
     }
 

@@ -65,6 +65,8 @@ pub(in crate::proxy) enum PeerError {
     Connection(ConnectionError),
     #[error(transparent)]
     Connect(#[from] ConnectError),
+    #[error("cannot be dialled: {0}")]
+    Undialable(String),
     #[error(transparent)]
     Frame(#[from] FrameError),
     #[error(transparent)]
