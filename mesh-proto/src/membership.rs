@@ -405,16 +405,19 @@ impl Membership {
     /// Processes the packets, timers and notifications of the last call to foca.
     fn process_effects(&mut self) {
         loop {
-            let effects = std::mem::take(&mut self.engine.effects);
+            let mut effects = std::mem::take(&mut self.engine.effects);
             if let Some(own) = &self.engine.identity().profile {
                 self.own = Arc::clone(own);
             }
-            for packet in effects.sends {
+            for packet in effects.sends.drain(..) {
                 self.engine.count_fault(&packet);
                 if let Ok(gossip) = packet {
                     self.send_packet(gossip);
                 }
             }
+            // Reuses the buffer, because its entries are large.
+            effects.sends.append(&mut self.engine.effects.sends);
+            self.engine.effects.sends = effects.sends;
             self.sync_view();
             for (timer, after) in effects.timers {
                 if let Some(timer) = self.timers.start(self.now + after, timer) {
