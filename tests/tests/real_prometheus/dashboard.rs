@@ -172,7 +172,7 @@ async fn alerts_are_evaluated(prometheus: &Prometheus, expiring: SocketAddr) -> 
         let firing = expiry_alert["alerts"].as_array().context("no alerts")?;
         ensure!(firing.len() == 1, "{expiry_alert}");
         let summary = firing[0]["annotations"]["summary"].as_str();
-        let expected = format!("A certificate of {expiring} ends in 9d");
+        let expected = format!("A certificate of {expiring} expires in 9d");
         ensure!(
             summary.is_some_and(|summary| summary.starts_with(&expected)),
             "{summary:?}"
