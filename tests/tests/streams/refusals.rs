@@ -271,16 +271,21 @@ async fn leaving_nodes_refuse_as_draining() -> Result {
     .await?;
     let Handled { pair, .. } = handled;
     let dialer = pair.proxy.as_proxy()?.dialer("a1")?;
-    let mut running = dialer.dial(&echo.rule()).await?;
+    let running = std::cell::RefCell::new(dialer.dial(&echo.rule()).await?);
     let mut leaving = tokio::task::JoinSet::new();
     leaving.spawn(pair.agent.stop());
+    // The agent accepts dials while a stream from before its shutdown is open, so each stream replaces the last.
     probe::eventually("the agent leaves", || async {
         match dialer.dial(&echo.rule()).await {
-            Ok(_) => bail!("the agent still serves"),
+            Ok(later) => {
+                running.replace(later);
+                bail!("the agent still serves")
+            }
             Err(error) => Ok(error),
         }
     })
     .await?;
+    let mut running = running.into_inner();
     // While the agent has an open stream, the proxy reports it as draining, not as unknown.
     for _ in 0..20 {
         let (reason, message) = refusal(&dialer, &echo.rule()).await?;
