@@ -212,6 +212,7 @@ pub async fn build_with(config: NodeConfig, parts: Parts) -> Result<Bound, Build
         config_text,
     } = parts;
     let registry = Registry::new();
+    #[cfg(target_os = "linux")]
     registry.register(Box::new(
         prometheus::process_collector::ProcessCollector::for_self(),
     ))?;

@@ -4,6 +4,7 @@
 //!   datagram that the peer receives wakes the sender needlessly.
 //! - A read that fills fewer buffers than it was given has emptied the queue, so no second read is needed.
 
+#[cfg(target_os = "linux")]
 mod steering;
 
 use std::fmt;
@@ -56,12 +57,18 @@ pub fn bind(address: SocketAddr, shards: u16) -> io::Result<UdpBinding> {
         socket.set_only_v6(false)?;
     }
     if shards > 1 {
+        if cfg!(not(target_os = "linux")) {
+            return Err(io::Error::other(
+                "several shards need Linux: set quic.shards = 1",
+            ));
+        }
         socket.set_reuse_port(true)?;
     }
     // Best effort: the kernel reduces the size without an error. The granted size is read below.
     let _ = socket.set_recv_buffer_size(UDP_BUFFER_BYTES);
     let _ = socket.set_send_buffer_size(UDP_BUFFER_BYTES);
     socket.bind(&address.into())?;
+    #[cfg(target_os = "linux")]
     if shards > 1
         && let Err(error) = steering::steer(&socket, shards)
     {
@@ -90,7 +97,7 @@ pub fn datagram_bytes_max(remote: SocketAddr) -> Option<u16> {
     let socket = std::net::UdpSocket::bind(local).ok()?;
     // `connect` sends no packet, but makes the kernel look up the route.
     socket.connect(remote).ok()?;
-    let mtu = nix::sys::socket::getsockopt(&socket, nix::sys::socket::sockopt::IpMtu).ok()?;
+    let mtu = route_mtu(&socket)?;
     let headers = UDP_HEADER_BYTES
         + if remote.is_ipv4() {
             IPV4_HEADER_BYTES
@@ -98,6 +105,16 @@ pub fn datagram_bytes_max(remote: SocketAddr) -> Option<u16> {
             IPV6_HEADER_BYTES
         };
     u16::try_from(mtu.clamp(0, 0xffff) - headers).ok()
+}
+
+#[cfg(target_os = "linux")]
+fn route_mtu(socket: &UdpSocket) -> Option<i32> {
+    nix::sys::socket::getsockopt(socket, nix::sys::socket::sockopt::IpMtu).ok()
+}
+
+#[cfg(not(target_os = "linux"))]
+fn route_mtu(_: &UdpSocket) -> Option<i32> {
+    None
 }
 
 /// The socket of an endpoint.

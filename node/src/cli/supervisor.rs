@@ -4,6 +4,7 @@
 
 use std::ffi::OsStr;
 use std::io;
+#[cfg(target_os = "linux")]
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::net::SocketAddr;
@@ -215,8 +216,9 @@ async fn run_on_each(shards: &[Handle]) {
 /// Connects to the supervisor's socket: a path, or an abstract name that starts with `@`.
 fn connect(path: &OsStr) -> io::Result<UnixDatagram> {
     let address = match path.as_bytes().strip_prefix(b"@") {
+        #[cfg(target_os = "linux")]
         Some(name) => SocketAddr::from_abstract_name(name)?,
-        None => SocketAddr::from_pathname(path)?,
+        _ => SocketAddr::from_pathname(path)?,
     };
     let socket = std::os::unix::net::UnixDatagram::unbound()?;
     socket.connect_addr(&address)?;

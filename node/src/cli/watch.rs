@@ -4,7 +4,10 @@
 //! Kubernetes replace a file or a link. An event only triggers a check; the metadata decides whether a
 //! file has changed.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+#[cfg_attr(not(target_os = "linux"), path = "watch/polling.rs")]
+mod events;
+
+use std::collections::{BTreeSet, VecDeque};
 use std::ffi::OsString;
 use std::fs;
 use std::io;
@@ -13,14 +16,12 @@ use std::path::{Component, Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use futures_util::StreamExt as _;
-use inotify::{EventMask, EventOwned, Inotify, WatchDescriptor, WatchMask, Watches};
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
+use self::events::Watcher;
 use crate::clock::WallClock;
-use crate::tasks::Tasks;
 
 /// The time without events after which a change counts as complete: a certificate and its key are
 /// written one after the other.
@@ -34,12 +35,6 @@ const LINKS_MAX: usize = 40;
 
 /// The most by which the timestamps of files lag behind the clock.
 const TIME_LAG_NANOS: i128 = 20_000_000;
-
-/// The size of the event buffer, in bytes: a dozen events with the longest names.
-const EVENTS_BYTES: usize = 4096;
-
-/// The delay before the next read after an error.
-const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The metadata that identifies a version of a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -160,94 +155,6 @@ impl FileWatch {
             }
         }
     }
-}
-
-/// Watches directories and files with inotify.
-struct Watcher {
-    watches: Watches,
-    watched_paths: BTreeMap<PathBuf, WatchDescriptor>,
-    _listening: Tasks,
-}
-
-impl Watcher {
-    fn new(
-        runtime: &Handle,
-        names: Arc<Mutex<BTreeSet<OsString>>>,
-        activity: Arc<Notify>,
-    ) -> io::Result<Self> {
-        let inotify = Inotify::init()?;
-        let watches = inotify.watches();
-        let mut listening = Tasks::new("watch of files");
-        listening.spawn_on(listen(inotify, names, activity), runtime);
-        Ok(Self {
-            watches,
-            watched_paths: BTreeMap::new(),
-            _listening: listening,
-        })
-    }
-
-    /// Replaces the watched paths.
-    fn watch(&mut self, watched_paths: &BTreeSet<PathBuf>) {
-        // Not MODIFY, because an open log in the same directory would cause an event with each line.
-        // Writers of config files close them.
-        let mask = WatchMask::ATTRIB
-            | WatchMask::CLOSE_WRITE
-            | WatchMask::CREATE
-            | WatchMask::DELETE
-            | WatchMask::DELETE_SELF
-            | WatchMask::MOVE
-            | WatchMask::MOVE_SELF;
-        let mut before = std::mem::take(&mut self.watched_paths);
-        for place in watched_paths {
-            // Add watched paths again, because the directory may have been replaced.
-            match (self.watches.add(place, mask), before.remove(place)) {
-                (Ok(watched), _) => {
-                    self.watched_paths.insert(place.clone(), watched);
-                }
-                (Err(error), Some(_)) => {
-                    tracing::debug!(place = %place.display(), %error, "stopped watching a path");
-                }
-                (Err(error), None) => warn_unwatched(&error),
-            }
-        }
-        for stale in before.into_values() {
-            if !self.watched_paths.values().any(|watched| *watched == stale) {
-                // This fails if the path was removed, which also removes its watch.
-                let _ = self.watches.remove(stale);
-            }
-        }
-    }
-}
-
-/// Notifies `activity` of events that may concern the files.
-async fn listen(inotify: Inotify, names: Arc<Mutex<BTreeSet<OsString>>>, activity: Arc<Notify>) {
-    let mut events = match inotify.into_event_stream([0; EVENTS_BYTES]) {
-        Ok(events) => events,
-        Err(error) => return warn_unwatched(&error),
-    };
-    while let Some(event) = events.next().await {
-        let is_error = event.is_err();
-        // An error may mean lost events.
-        let is_relevant = event.map_or(true, |event| {
-            is_relevant(
-                &event,
-                &names.lock().unwrap_or_else(PoisonError::into_inner),
-            )
-        });
-        if is_relevant {
-            activity.notify_one();
-        }
-        if is_error {
-            tokio::time::sleep(RETRY_DELAY).await;
-        }
-    }
-}
-
-/// Whether one of the files may have changed. Writes to other files in the same directory must not wake
-/// a thread that serves connections.
-fn is_relevant(event: &EventOwned, names: &BTreeSet<OsString>) -> bool {
-    let is_written = event.mask.contains(EventMask::CLOSE_WRITE);
-    !is_written || event.name.as_ref().is_none_or(|name| names.contains(name))
 }
 
 fn warn_unwatched(error: &io::Error) {

@@ -5,7 +5,9 @@ use std::collections::BTreeSet;
 use std::io;
 use std::net::SocketAddr;
 
+#[cfg(target_os = "linux")]
 use procfs::net::TcpState;
+#[cfg(target_os = "linux")]
 use procfs::process::{self, FDTarget};
 
 use super::{Finding, NETWORK};
@@ -109,6 +111,7 @@ fn listeners(node: &NodeConfig) -> Vec<(String, SocketAddr)> {
     listeners
 }
 
+#[cfg(target_os = "linux")]
 fn owner_of_tcp(address: SocketAddr) -> Option<SocketOwner> {
     let (v4, v6) = (procfs::net::tcp(), procfs::net::tcp6());
     let sockets = v4.into_iter().chain(v6).flatten();
@@ -117,6 +120,7 @@ fn owner_of_tcp(address: SocketAddr) -> Option<SocketOwner> {
     Some(owner(found.uid, found.inode))
 }
 
+#[cfg(target_os = "linux")]
 fn owner_of_udp(address: SocketAddr) -> Option<SocketOwner> {
     let (v4, v6) = (procfs::net::udp(), procfs::net::udp6());
     let mut sockets = v4.into_iter().chain(v6).flatten();
@@ -124,12 +128,24 @@ fn owner_of_udp(address: SocketAddr) -> Option<SocketOwner> {
     Some(owner(found.uid, found.inode))
 }
 
+#[cfg(not(target_os = "linux"))]
+fn owner_of_tcp(_: SocketAddr) -> Option<SocketOwner> {
+    None
+}
+
+#[cfg(not(target_os = "linux"))]
+fn owner_of_udp(_: SocketAddr) -> Option<SocketOwner> {
+    None
+}
+
 /// Returns whether a socket at one address prevents listening on the other.
+#[cfg(target_os = "linux")]
 fn overlap(one: SocketAddr, other: SocketAddr) -> bool {
     let is_any = one.ip().is_unspecified() || other.ip().is_unspecified();
     one.port() == other.port() && (is_any || one.ip().to_canonical() == other.ip().to_canonical())
 }
 
+#[cfg(target_os = "linux")]
 fn owner(user_id: u32, inode: u64) -> SocketOwner {
     let processes = process::all_processes().into_iter().flatten().flatten();
     let mut owners = processes.filter(|process| {

@@ -245,6 +245,7 @@ impl Socket for SystemSocket {
             return Box::pin(std::future::ready(()));
         };
         // With this option, the socket is writable only if it has no unsent bytes.
+        #[cfg(target_os = "linux")]
         let _ = SockRef::from(&tcp.stream).set_tcp_notsent_lowat(1);
         Box::pin(tcp.ready(Interest::WRITABLE).map(drop))
     }
