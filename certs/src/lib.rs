@@ -5,6 +5,7 @@
 //! - [`Identity`] is the identity in a certificate: its only URI SAN, `spiffe://<cluster>/<kind>/<name>`.
 //! - [`Credentials`] are a node's chain and key, and its cluster's authority.
 //! - [`proxy_server_config`] and [`client_config`] are the only TLS configurations between nodes.
+//! - [`agent_server_config`] and [`user_to_agent_config`] protect a stream from the proxies that forward it.
 //! - [`inspect_pem`] describes the certificates in a file.
 //! - [`web_server_verifier`] verifies servers that do not belong to the mesh.
 //!
@@ -45,8 +46,8 @@ pub use leaf::AltNameError;
 pub use provider::provider;
 pub use text::{EncodingError, decode_pem, decode_text};
 pub use tls::{
-    TlsError, client_config, client_verifier, foreign_client_config, proxy_server_config,
-    proxy_server_config_trusting, system_time,
+    TlsError, agent_server_config, client_config, client_verifier, foreign_client_config,
+    proxy_server_config, proxy_server_config_trusting, system_time, user_to_agent_config,
 };
 pub use validity::{
     AUTHORITY_DAYS, BACKDATED_SECS, DAYS_MAX, InvalidValidity, LEAF_DAYS, Validity, format_utc,

@@ -24,6 +24,11 @@ pub(crate) enum Rejection {
         wanted: NodeName,
         identity: Identity,
     },
+    #[error("the server is {identity}, but agent {wanted} was dialled")]
+    AnotherAgent {
+        wanted: NodeName,
+        identity: Identity,
+    },
     #[error("server name {0:?} is not that of the cluster's proxies")]
     ServerName(String),
 }

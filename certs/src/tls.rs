@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use mesh_proto::name::{Cluster, NodeName};
 use rustls::client::Resumption;
+use rustls::client::danger::ServerCertVerifier;
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{NoServerSessionStorage, VerifierBuilderError};
 use rustls::sign::SingleCertAndKey;
@@ -18,7 +19,7 @@ use rustls::{ClientConfig, ServerConfig};
 use crate::credentials::Credentials;
 use crate::foreign::{ForeignAuthority, TrustedClusters};
 use crate::provider::provider;
-use crate::verifier::{ClientVerifier, ProxyVerifier};
+use crate::verifier::{AgentVerifier, ClientVerifier, ProxyVerifier};
 
 /// The server configuration of a proxy, for all its ALPN protocols. It accepts all identities of its own cluster. The
 /// caller must check that the kind of identity ([`crate::Identity::from_certificate`] on the peer's leaf) matches the
@@ -105,9 +106,41 @@ pub fn foreign_client_config(
     build_client_config(credentials, verifier, alpn, time)
 }
 
+/// The server configuration of an agent, for TLS inside a stream. It accepts all identities of its own cluster, so the
+/// caller must check the client's.
+///
+/// # Errors
+/// Returns [`TlsError`] if rustls rejects the configuration.
+pub fn agent_server_config(
+    credentials: &Credentials,
+    alpn: &[u8],
+    time: Arc<dyn TimeProvider>,
+) -> Result<ServerConfig, TlsError> {
+    proxy_server_config(credentials, &[alpn], time)
+}
+
+/// The client configuration for [`agent_server_config`]. It accepts only `agent` of the client's own cluster, and ignores
+/// the server name.
+///
+/// # Errors
+/// Returns [`TlsError`] if rustls rejects the configuration.
+pub fn user_to_agent_config(
+    credentials: &Credentials,
+    alpn: &[u8],
+    agent: &NodeName,
+    time: Arc<dyn TimeProvider>,
+) -> Result<ClientConfig, TlsError> {
+    build_client_config(
+        credentials,
+        AgentVerifier::new(credentials, agent),
+        alpn,
+        time,
+    )
+}
+
 fn build_client_config(
     credentials: &Credentials,
-    verifier: ProxyVerifier,
+    verifier: impl ServerCertVerifier + 'static,
     alpn: &[u8],
     time: Arc<dyn TimeProvider>,
 ) -> Result<ClientConfig, TlsError> {

@@ -176,6 +176,65 @@ impl ServerCertVerifier for ProxyVerifier {
     }
 }
 
+/// Verifies an agent that acts as a server. Its certificate permits only client authentication, so it is verified as a
+/// proxy would verify it.
+#[derive(Debug)]
+pub(crate) struct AgentVerifier {
+    agent: NodeName,
+    clients: ClientVerifier,
+}
+
+impl AgentVerifier {
+    pub(crate) fn new(credentials: &Credentials, agent: &NodeName) -> Self {
+        Self {
+            agent: agent.clone(),
+            clients: ClientVerifier::new(credentials, Arc::new(())),
+        }
+    }
+}
+
+impl ServerCertVerifier for AgentVerifier {
+    fn verify_server_cert(
+        &self,
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        _server_name: &ServerName<'_>,
+        _ocsp_response: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        self.clients
+            .verify_client_cert(end_entity, intermediates, now)?;
+        let identity = Identity::from_certificate(end_entity).map_err(Rejection::Identity)?;
+        if identity.kind != Kind::Agent || identity.name != self.agent {
+            let wanted = self.agent.clone();
+            return Err(Rejection::AnotherAgent { wanted, identity }.into());
+        }
+        Ok(ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        _message: &[u8],
+        _cert: &CertificateDer<'_>,
+        _dss: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        Err(no_tls12())
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        cert: &CertificateDer<'_>,
+        dss: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        self.clients.verify_tls13_signature(message, cert, dss)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.clients.supported_verify_schemes()
+    }
+}
+
 fn no_tls12() -> Error {
     Error::General("TLS 1.2 is not supported".to_owned())
 }

@@ -35,11 +35,14 @@ pub mod config;
 mod connect;
 mod connections;
 mod denied;
+#[cfg(target_os = "linux")]
+mod develop;
 mod dial;
 pub mod doctor;
 mod expiry;
 pub mod forward;
 pub mod hooks;
+mod http_client;
 mod live;
 pub mod log;
 pub mod metrics;
@@ -56,6 +59,7 @@ mod trace;
 pub mod trust;
 pub mod user;
 mod web;
+mod workload;
 
 pub use agent::Agent;
 pub use mesh_quic::random;

@@ -115,7 +115,8 @@ fn keys(schema: &Value, prefix: &str, found: &mut BTreeSet<String>) {
 
 /// Collects the keys of a config file in the same form.
 fn written(value: &toml::Value, prefix: &str, found: &mut BTreeSet<String>) {
-    if let Some(table) = value.as_table() {
+    // The names of variables are not keys.
+    if let Some(table) = value.as_table().filter(|_| prefix != ".workload.env") {
         for (name, inner) in table {
             written(inner, &format!("{prefix}.{name}"), found);
         }
@@ -172,7 +173,11 @@ fn examples_have_every_key() {
             ]
             .contains(&key)
     };
-    let of_agent = |key: &str| key.starts_with(".agent.") || key.starts_with(".service.");
+    let of_agent = |key: &str| {
+        [".agent.", ".service.", ".workload."]
+            .iter()
+            .any(|section| key.starts_with(section))
+    };
     for (name, foreign) in [
         (
             "deploy/examples/proxy.toml",

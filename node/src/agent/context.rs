@@ -27,6 +27,9 @@ use crate::quic::keys::EndpointKeys;
 use crate::quic::stall::StallBudget;
 use crate::random::Random;
 
+/// The most streams to the workload API at one time. Each developer session keeps one open.
+const WORKLOAD_STREAMS_MAX: usize = 256;
+
 /// The dependencies of a pool. All tunnels of a proxy have the same.
 #[derive(Debug, Clone)]
 pub(crate) struct PoolParts {
@@ -49,6 +52,9 @@ pub(crate) struct PoolParts {
 pub(crate) struct AgentContext {
     /// It can be replaced while the agent runs, so do not keep a copy.
     pub(super) config: Live<AgentConfig>,
+    pub(super) sessions: Live<crate::config::SessionsConfig>,
+    /// Limits the streams to the workload API.
+    pub(super) workload_streams: tokio::sync::Semaphore,
     pub(super) name: NodeName,
     /// The cluster of the proxies.
     pub(super) cluster: Cluster,
@@ -92,6 +98,8 @@ impl AgentContext {
             connections: ProxyConnections::new(),
             name: config.common.name.clone(),
             config: Live::new(config),
+            sessions: Live::new(Default::default()),
+            workload_streams: tokio::sync::Semaphore::new(WORKLOAD_STREAMS_MAX),
             cluster,
             foreign,
             network: parts.network,

@@ -6,6 +6,7 @@
 //! | `context.rs`, `lease.rs` | the state of the agent, and that of its pool |
 //! | `session.rs` | one connection, and its control stream |
 //! | `serve.rs`, `access.rs` | from a dial to a connected socket; the access log |
+//! | `workload/` | the API for developer sessions |
 //! | `dialer.rs`, `connections.rs` | dials that this agent makes, and the connections for them |
 //! | `leave.rs`, `disconnect.rs`, `failures.rs` | when a leaving agent stops accepting dials; how connections end; limits the log of repeated failures |
 //! | `foreign.rs`, `tunnel.rs` | the same pool in a proxy, for connections to another cluster |
@@ -38,6 +39,7 @@ mod report;
 mod serve;
 mod session;
 pub(crate) mod tunnel;
+mod workload;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -223,6 +225,14 @@ impl Agent {
     /// Returns the source of the agent's status for the admin API.
     pub(crate) fn observer(&self) -> Observer {
         Observer::new(self.context.clone())
+    }
+
+    /// Replaces what the agent offers to developer sessions, as [`crate::config::load`] returns it. Returns the keys that
+    /// have changed.
+    pub fn set_sessions(&self, sessions: crate::config::SessionsConfig) -> Vec<String> {
+        let changed = self.context.sessions.now().changed_keys(&sessions);
+        self.context.sessions.replace(sessions);
+        changed
     }
 
     /// Sets the deadline of the next drain, instead of the config's.

@@ -6,11 +6,13 @@ use std::time::Duration;
 use mesh_proto::close::ResetCode;
 use mesh_proto::refusal::Reason;
 use mesh_proto::wire::{Answer, Dial, Open, Opened, Refused, WireError};
+use tokio::sync::SemaphorePermit;
 use tokio::time::Instant;
 
 use super::AgentContext;
 use super::access::AccessEntry;
 use super::connections::ProxyConnection;
+use super::workload;
 use crate::forward;
 use crate::hooks::DialInfo;
 use crate::metrics::StreamMeter;
@@ -65,19 +67,36 @@ pub(super) async fn stream(
         context.metrics.dialled(connected.as_ref().err());
     }
     access.result = Some(connected.as_ref().map(drop).map_err(Refused::clone));
-    let socket = match connected {
-        Ok(socket) => socket,
+    let destination = match connected {
+        Ok(destination) => destination,
         Err(refused) => return refuse(&mut send, &mut recv, refused).await,
     };
-    // The target is reset unless forwarding ends in order.
-    socket.set_reset_on_close(true);
     if !answer(&mut send, &Answer::Opened(Opened::default())).await {
         return;
     }
     let recv = TunnelRecv::new(recv, meter, &context.budget);
-    if let Err(error) = forward::socket(socket, TunnelStream::of(send, recv)).await {
-        tracing::debug!(target: LOG_TARGET, %error, "a stream failed");
+    match destination {
+        Destination::Socket(socket) => {
+            if let Err(error) = forward::socket(socket, TunnelStream::of(send, recv)).await {
+                tracing::debug!(target: LOG_TARGET, %error, "a stream failed");
+            }
+        }
+        // Boxed, so that other streams do not pay for its state.
+        Destination::Workloads(_permit) => {
+            Box::pin(workload::serve(
+                context.clone(),
+                dial.principal.clone(),
+                TunnelStream::of(send, recv),
+            ))
+            .await;
+        }
     }
+}
+
+/// What a dial has reached.
+enum Destination<'a> {
+    Socket(Box<dyn Socket>),
+    Workloads(SemaphorePermit<'a>),
 }
 
 /// Returns `None` if the stream ends before its request.
@@ -137,7 +156,7 @@ async fn refuse(send: &mut TunnelSend, recv: &mut RecvStream, refused: Refused) 
 }
 
 /// Connects to the target of `dial`, within its deadline.
-async fn connect(context: &AgentContext, dial: &Dial) -> Result<Box<dyn Socket>, Refused> {
+async fn connect<'a>(context: &'a AgentContext, dial: &Dial) -> Result<Destination<'a>, Refused> {
     let deadline = Duration::from_millis(dial.deadline_ms).min(DEADLINE_MAX);
     let until = Instant::now() + deadline;
     let config = context.config();
@@ -161,6 +180,22 @@ async fn connect(context: &AgentContext, dial: &Dial) -> Result<Box<dyn Socket>,
     if let Err(why) = context.hooks.authorize(info).await {
         return Err(Refused::new(Reason::NotAllowed, &why));
     }
+    if workload::is_target(context, &dial.target) {
+        // A leaving agent no longer reloads who may use its workloads.
+        if leave.is_some() {
+            return Err(Refused::new(
+                Reason::Draining,
+                "the agent is about to leave",
+            ));
+        }
+        let permit = context.workload_streams.try_acquire();
+        return permit.map(Destination::Workloads).map_err(|_| {
+            Refused::new(
+                Reason::Overloaded,
+                "the agent serves too many developer sessions; try again later",
+            )
+        });
+    }
     let node = format!("the agent {}", common.name);
     let targets = Targets {
         network: &*context.network,
@@ -179,4 +214,7 @@ async fn connect(context: &AgentContext, dial: &Dial) -> Result<Box<dyn Socket>,
             );
             Err(Refused::new(Reason::Timeout, &message))
         })
+        // The target is reset unless forwarding ends in order.
+        .inspect(|socket| socket.set_reset_on_close(true))
+        .map(Destination::Socket)
 }

@@ -8,17 +8,16 @@ use anyhow::{anyhow, bail};
 use bytes::Bytes;
 use clap::Args;
 use http::{Method, StatusCode, Uri, header};
-use http_body_util::{BodyExt as _, Full};
-use hyper_util::rt::TokioIo;
+use http_body_util::Full;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpStream, UnixStream};
 use tokio::sync::OnceCell;
 
 use super::{CliError, identity};
 use crate::config::input::{Unreadable, read_text_or_pipe};
 use crate::config::secret::{TOKENS_FILE_BYTES_MAX, TokenFault, presented};
+use crate::http_client::exchange;
 use crate::live::Live;
 use crate::report::ApiError;
 use crate::user::{AdminStream, DialError, Event, UserClient, UserConfig, UserParts};
@@ -410,33 +409,6 @@ fn read_tokens(source: &str, path: &Path) -> Result<Vec<String>, CliError> {
         Err(TokenFault { line, what, remedy }) => {
             Err(invalid(&format!("line {line}: {what}"), &remedy))
         }
-    }
-}
-
-/// Sends one request over a new connection.
-///
-/// # Errors
-/// If the connection or the exchange fails.
-pub(super) async fn exchange(
-    stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
-    request: http::Request<Full<Bytes>>,
-) -> anyhow::Result<(StatusCode, Bytes)> {
-    let (mut client, connection) =
-        hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
-    let exchange = async {
-        let response = client.send_request(request).await?;
-        let status = response.status();
-        let body = response.into_body().collect().await?.to_bytes();
-        anyhow::Ok((status, body))
-    };
-    let connection = async {
-        // `send_request` returns the errors of the connection.
-        let _ = connection.await;
-        std::future::pending::<()>().await;
-    };
-    tokio::select! {
-        exchanged = exchange => exchanged,
-        () = connection => bail!("the connection ended"),
     }
 }
 

@@ -11,18 +11,15 @@ use bytes::Bytes;
 use certs::{Authority, Credentials, Kind, Request, Validity};
 use clap::Args;
 use http_body_util::Full;
-use mesh_proto::allow::AllowList;
-use mesh_proto::target::Target;
-use mesh_proto::wire::Protocol;
 use rand::RngCore as _;
 use tokio::net::{TcpListener, TcpStream};
 use tower_http::services::ServeDir;
 
 use super::print::print;
-use super::{CliError, client};
+use super::{CliError, program};
 use crate::agent::Agent;
 use crate::config::{
-    AgentConfig, IngressConfig, IngressKind, LogConfig, ProxyConfig, ServiceConfig,
+    self, IngressConfig, IngressKind, LogConfig, NodeConfig, ProxyConfig, Sources,
 };
 use crate::proxy::{Phase, Proxy};
 
@@ -77,6 +74,8 @@ pub fn run(args: &DemoArgs) -> Result<(), CliError> {
 
 struct Demo {
     files: tempfile::TempDir,
+    /// The identities of the agent and of the user `demo`. The file server does not serve them.
+    identities: tempfile::TempDir,
     file_server: tokio::task::JoinHandle<()>,
     file_addr: SocketAddr,
     proxies: [Proxy; 2],
@@ -97,15 +96,18 @@ impl Demo {
         // The second proxy joins the first. The agent connects only to the first, and is reachable
         // through both.
         let addresses = vec![first.quic_addr().to_string()];
-        let second = start_proxy(
-            issue(Kind::Proxy, "proxy-2")?,
-            port(8124),
-            addresses.clone(),
-        )
-        .await?;
-        let agent = start_agent(issue(Kind::Agent, "foo")?, addresses, file_addr).await?;
+        let second = start_proxy(issue(Kind::Proxy, "proxy-2")?, port(8124), addresses).await?;
+        let identities = tempfile::Builder::new().prefix("mesh-demo-").tempdir()?;
+        std::fs::write(identities.path().join("ca.pem"), authority.ca_pem())?;
+        for (kind, name) in [(Kind::Agent, "foo"), (Kind::User, "demo")] {
+            authority
+                .issue(&Request::new(kind, name.parse()?, validity))?
+                .save(identities.path())?;
+        }
+        let agent = start_agent(identities.path(), first.quic_addr(), file_addr).await?;
         let demo = Self {
             files,
+            identities,
             file_server,
             file_addr,
             proxies: [first, second],
@@ -162,7 +164,15 @@ impl Demo {
              \n\
              \x20 curl -i {refused}\n\
              \n\
+             Open a shell in the agent's network, and there try `curl http://web/hello.txt; echo $GREETING`:\n\
+             \n\
+             \x20 {program} session exec foo/web --proxy {proxy} --identity {identity} -- sh\n\
+             \n\
              Ctrl-C ends it.\n",
+            program =
+                shell_word(&std::env::current_exe().unwrap_or_else(|_| program::name().into())),
+            proxy = first.quic_addr(),
+            identity = shell_word(&self.identities.path().join("demo.pem")),
             first_name = first.name(),
             files = self.file_addr,
             dir = self.files.path().display(),
@@ -253,21 +263,34 @@ async fn start_proxy(
         .map_err(|error| anyhow!("{error}; {PORTS_HINT}"))
 }
 
-async fn start_agent(
-    credentials: Arc<Credentials>,
-    proxies: Vec<String>,
-    files: SocketAddr,
-) -> Result<Agent> {
-    let mut config = AgentConfig::new(credentials, proxies);
-    config.connection_count = Some(1);
-    config.common.drain_deadline = Duration::from_secs(2);
-    config.allow = AllowList(vec![files.to_string().parse()?]);
-    config.services.push(ServiceConfig {
-        name: "files".parse()?,
-        address: Target::Address(files),
-        protocol: Protocol::Http,
-    });
-    Agent::start(config).await.context("cannot start the agent")
+async fn start_agent(identities: &Path, proxy: SocketAddr, files: SocketAddr) -> Result<Agent> {
+    let path = identities.join("foo.toml");
+    let config = format!(
+        r#"role = "agent"
+        tls = {{ ca = "ca.pem", cert = "foo.pem", key = "foo.key" }}
+        agent = {{ proxies = ["{proxy}"], connection_count = 1, drain_deadline = "2s" }}
+        service = [{{ name = "files", address = "{files}", protocol = "http", port = 80, aliases = ["web"] }}]
+        workload = [{{ name = "web", who = ["user:demo"], env = {{ GREETING = "Hello from the workload." }} }}]"#
+    );
+    std::fs::write(&path, config)?;
+    let loaded = config::load(&Sources {
+        file: Some(path),
+        ..Sources::default()
+    })?;
+    let NodeConfig::Agent(config) = loaded.config else {
+        bail!("the config is not an agent's")
+    };
+    let agent = Agent::start(*config)
+        .await
+        .context("cannot start the agent")?;
+    agent.set_sessions(loaded.sessions);
+    Ok(agent)
+}
+
+/// Returns a path as one word of a shell command.
+fn shell_word(path: &Path) -> String {
+    let path = path.to_string_lossy();
+    shlex::try_quote(&path).unwrap_or_default().into_owned()
 }
 
 fn make_files() -> std::io::Result<tempfile::TempDir> {
@@ -315,7 +338,7 @@ async fn get(url: &str) -> Result<(u16, Bytes)> {
         let request = http::Request::get(path)
             .header(http::header::HOST, &authority)
             .body(Full::default())?;
-        let (status, body) = client::exchange(stream, request).await?;
+        let (status, body) = crate::http_client::exchange(stream, request).await?;
         anyhow::Ok((status.as_u16(), body))
     };
     match tokio::time::timeout(REQUEST_DEADLINE, request).await {

@@ -1,6 +1,6 @@
 //! `node forward`: local ports that lead to targets of agents.
 
-mod output;
+pub(super) mod output;
 mod stdio;
 
 use std::collections::BTreeSet;

@@ -22,6 +22,8 @@ mod progress;
 mod reload;
 pub mod run;
 pub mod services;
+#[cfg_attr(not(target_os = "linux"), path = "session/unsupported.rs")]
+mod session;
 pub mod streams;
 mod supervisor;
 mod table;
@@ -102,6 +104,8 @@ enum Verb {
     Tunnel(tunnel::TunnelArgs),
     /// Forward local ports to targets of agents, with a user's identity.
     Forward(forward::ForwardArgs),
+    /// Run a program as though it were beside a remote service: with its names, variables and files.
+    Session(session::SessionArgs),
     /// Print a shell script that completes this command line.
     Completions(completions::CompletionsArgs),
     /// Write man pages, one for each command, to a directory.
@@ -136,6 +140,7 @@ pub fn run(cli: Cli) -> Result<(), CliError> {
         Some(Verb::Debug(args)) => debug::run(&args),
         Some(Verb::Tunnel(args)) => tunnel::run(&args),
         Some(Verb::Forward(args)) => forward::run(&args),
+        Some(Verb::Session(args)) => session::run(&args),
         Some(Verb::Completions(args)) => completions::run(&args),
         Some(Verb::Manual(args)) => manual::run(&args),
         None => run::run(&cli.run),

@@ -73,6 +73,7 @@ pub fn run(args: &RunArgs) -> Result<(), CliError> {
         let mut bound = app::build_with(loaded.config.clone(), parts)
             .await
             .map_err(|error| CliError::Failed(error.to_string()))?;
+if let Some(agent) = bound.agent() { agent.set_sessions(loaded.sessions.clone()); }
         let supervisor = Supervisor::start(bound.readiness(), &runtimes);
         tokio::select! {
             biased;

@@ -58,7 +58,7 @@ pub(crate) fn read_text_or_pipe(path: &Path, bytes_max: u64) -> Result<String, U
 
 /// Reads a file, or returns the problem: "does not exist", "cannot be read: …", "is over the limit of
 /// …".
-fn read_bounded(path: &Path, bytes_max: u64) -> Result<Vec<u8>, String> {
+pub(crate) fn read_bounded(path: &Path, bytes_max: u64) -> Result<Vec<u8>, String> {
     // Opening a pipe blocks until it has a writer, and a device may be endless.
     if !std::fs::metadata(path)
         .map_err(|error| describe(&error))?

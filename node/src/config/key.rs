@@ -38,6 +38,8 @@ pub(super) enum Shape {
     /// A single string counts as a list of one.
     List(Box<Shape>),
     Table(Vec<Key>),
+    /// A table of strings whose keys the user chooses.
+    StringMap,
 }
 
 /// The meaning of an absent key.
@@ -96,7 +98,12 @@ impl Shape {
         match self {
             Self::Table(keys) => keys,
             Self::List(element) => element.keys(),
-            Self::String | Self::Duration | Self::Size | Self::Integer | Self::Boolean => &[],
+            Self::String
+            | Self::Duration
+            | Self::Size
+            | Self::Integer
+            | Self::Boolean
+            | Self::StringMap => &[],
         }
     }
 

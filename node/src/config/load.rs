@@ -10,6 +10,7 @@ use super::errors::ConfigErrors;
 use super::layers::Layers;
 use super::origins::{Origin, Origins};
 use super::role::Role;
+use super::sections::workload::SessionsConfig;
 use super::sections::{self, NodeConfig, ROOT};
 use super::show::InDeclaredOrder;
 use super::{annotate, environment};
@@ -37,6 +38,8 @@ pub struct Sources {
 pub struct Loaded {
     /// The configuration.
     pub config: NodeConfig,
+    /// What an agent offers to developer sessions.
+    pub sessions: SessionsConfig,
     /// Warnings, one line each, with place and key.
     pub warnings: Vec<String>,
     /// Every file that was read and every directory that was listed, without duplicates: the config
@@ -131,13 +134,14 @@ pub(super) fn load_at(sources: &Sources, now: i64) -> Result<Loaded, ConfigError
     let config = sections::read(&mut check);
     let (effective, mut warnings) = check.finish();
     let misspelt = environment::misspelt(&sources.env);
-    let Some(config) = config.filter(|_| report.errors.is_empty()) else {
+    let Some((config, sessions)) = config.filter(|_| report.errors.is_empty()) else {
         // A misspelt variable may be the reason for a missing value.
         return Err(report.into_errors().and(misspelt));
     };
     warnings.extend(misspelt.iter().map(ToString::to_string));
     Ok(Loaded {
         config,
+        sessions,
         warnings,
         files: report.files.into_iter().collect(),
         effective,

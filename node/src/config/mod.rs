@@ -69,3 +69,5 @@ pub use reload::Reloaded;
 pub use role::Role;
 pub use schema::schema;
 pub use secret::TokenTable;
+pub use sections::workload::SessionsConfig;
+pub(crate) use sections::workload::WorkloadConfig;

@@ -134,6 +134,16 @@ impl Converter<'_> {
             (Shape::Table(keys), DeValue::Table(table)) => {
                 ValueKind::Table(self.table(table, keys, key))
             }
+            (Shape::StringMap, DeValue::Table(table)) => {
+                let entries = table.iter().filter_map(|(name, entry)| {
+                    let name = name.get_ref();
+                    Some((
+                        name.to_string(),
+                        self.value(entry, &Shape::String, &full_key(key, name))?,
+                    ))
+                });
+                ValueKind::Table(entries.collect())
+            }
             (Shape::List(element), DeValue::Array(list)) => {
                 let entries = list.iter().enumerate().filter_map(|(index, entry)| {
                     self.value(entry, element, &format!("{key}[{index}]"))
@@ -194,6 +204,7 @@ impl Converter<'_> {
                 ("a list of tables", &format!("write [[{key}]]"))
             }
             Shape::List(_) => ("a list", "write it as in [\"a\", \"b\"]"),
+            Shape::StringMap => ("a whole table", "write { NAME = \"value\" }"),
             Shape::Table(_) if key.contains(['.', '[']) => ("a table", "write { key = value }"),
             Shape::Table(_) => ("a table", &format!("write [{key}]")),
         };

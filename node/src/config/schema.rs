@@ -19,6 +19,9 @@ fn schema_of(shape: &Shape, description: &str) -> Value {
     let mut schema = match shape {
         Shape::String | Shape::Duration | Shape::Size => json!({ "type": "string" }),
         Shape::Integer => json!({ "type": "integer" }),
+        Shape::StringMap => {
+            json!({ "type": "object", "additionalProperties": { "type": "string" } })
+        }
         Shape::Boolean => json!({ "type": "boolean" }),
         Shape::List(element) if matches!(**element, Shape::String) => {
             json!({ "type": ["array", "string"], "items": { "type": "string" } })

@@ -5,7 +5,7 @@ use std::time::Duration;
 use certs::format_utc;
 use futures_util::future::join_all;
 use mesh_proto::target::Target;
-use procfs::process::{LimitValue, Process};
+use nix::sys::resource::{Resource, getrlimit};
 
 use super::{Finding, NETWORK};
 use crate::clock::WallClock;
@@ -84,11 +84,9 @@ pub(super) fn files(common: Option<&CommonConfig>, running: Option<OpenFiles>) -
 
 /// Returns the soft limit of open files of this process.
 fn own_limit() -> Option<u64> {
-    let limits = Process::myself().ok()?.limits().ok()?;
-    Some(match limits.max_open_files.soft_limit {
-        LimitValue::Unlimited => u64::MAX,
-        LimitValue::Value(limit) => limit,
-    })
+    getrlimit(Resource::RLIMIT_NOFILE)
+        .ok()
+        .map(|(soft, _)| soft)
 }
 
 /// Checks the buffer sizes that the kernel grants to UDP sockets.

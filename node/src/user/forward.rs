@@ -49,6 +49,9 @@ fn remedy(error: &io::Error) -> &'static str {
     }
 }
 
+/// A listener and its address.
+type BoundListener = (Box<dyn Listener>, Local);
+
 /// An active forward.
 #[derive(Debug, Clone)]
 pub struct Listening {
@@ -98,8 +101,21 @@ impl Forwarder {
         for spec in specs {
             bound.push((bind(network, &spec.local)?, spec.clone()));
         }
+        Ok(Self::with_listeners(
+            client.dialer(),
+            bound,
+            connections_max,
+        ))
+    }
+
+    /// Starts forwards on listeners that are already bound.
+    pub(crate) fn with_listeners(
+        dialer: UserDialer,
+        bound: Vec<(BoundListener, ForwardSpec)>,
+        connections_max: usize,
+    ) -> Self {
         let context = Arc::new(ForwarderContext {
-            dialer: client.dialer(),
+            dialer,
             connections: Arc::new(Semaphore::new(connections_max)),
             connections_max,
             stop: CancellationToken::new(),
@@ -117,11 +133,11 @@ impl Forwarder {
             tasks.spawn(forward.run(listener));
             listening.push(Listening { local, spec });
         }
-        Ok(Self {
+        Self {
             context,
             listening,
             tasks,
-        })
+        }
     }
 
     /// Returns the forwards, in the requested order.
@@ -160,7 +176,7 @@ impl Drop for Forwarder {
     }
 }
 
-fn bind(network: &dyn Network, local: &Local) -> Result<(Box<dyn Listener>, Local), BindError> {
+fn bind(network: &dyn Network, local: &Local) -> Result<BoundListener, BindError> {
     let failed = |error| BindError {
         local: local.clone(),
         error,

@@ -25,13 +25,13 @@ enum Line {
 }
 
 /// The thread that writes, so that no other thread waits for a reader.
-pub(super) struct Output {
+pub(in crate::cli) struct Output {
     printer: Printer,
     written: Receiver<()>,
 }
 
 impl Output {
-    pub(super) fn start(json: bool) -> Result<Self, CliError> {
+    pub(in crate::cli) fn start(json: bool) -> Result<Self, CliError> {
         let (lines, waiting) = mpsc::sync_channel(LINES_MAX);
         let (done, written) = mpsc::sync_channel(1);
         #[expect(
@@ -56,13 +56,13 @@ impl Output {
         })
     }
 
-    pub(super) fn printer(&self) -> Printer {
+    pub(in crate::cli) fn printer(&self) -> Printer {
         self.printer.clone()
     }
 
     /// Waits up to [`FINISH_GRACE`] until all lines are written. The other printers must have been
     /// dropped.
-    pub(super) fn finish(self) {
+    pub(in crate::cli) fn finish(self) {
         let Self { printer, written } = self;
         drop(printer);
         // If the thread is blocked in a write, it ends with the process.
@@ -82,7 +82,7 @@ fn write(lines: &Receiver<Line>) {
 
 /// Queues events without waiting.
 #[derive(Clone)]
-pub(super) struct Printer {
+pub(in crate::cli) struct Printer {
     json: bool,
     /// Standard error is a terminal, and standard output goes to a program or a file.
     mirrors_progress: bool,
@@ -91,7 +91,7 @@ pub(super) struct Printer {
 
 impl Printer {
     /// Writes `object` for programs, or `text` for people, on standard error if `is_warning`.
-    fn line(&self, is_warning: bool, text: String, object: &Value) {
+    pub(in crate::cli) fn line(&self, is_warning: bool, text: String, object: &Value) {
         let line = match (self.json, is_warning) {
             (true, _) => Line::Out(object.to_string()),
             (false, false) => Line::Out(text),
@@ -146,67 +146,76 @@ impl Printer {
         self.line(cut > 0, text, &json!({"event": "ended", "cut": cut}));
     }
 
-    pub(super) fn event(&self, event: &Event) {
+    pub(in crate::cli) fn event(&self, event: &Event) {
+        let (text, object) = describe(event);
         match event {
-            Event::Connected { proxy, remote } => {
-                let object =
-                    json!({"event": "connected", "proxy": proxy.as_str(), "remote": remote});
-                self.progress(false, format!("connected to {proxy} at {remote}"), &object);
+            Event::Connected { .. } | Event::Moved { .. } => self.progress(false, text, &object),
+            Event::Lost { .. } | Event::Unreachable { .. } => self.progress(true, text, &object),
+            Event::Refused { .. } | Event::AcceptFailed { .. } => self.line(true, text, &object),
+        }
+    }
+}
+
+/// Returns an event as text and as JSON.
+pub(in crate::cli) fn describe(event: &Event) -> (String, Value) {
+    match event {
+        Event::Connected { proxy, remote } => {
+            let object = json!({"event": "connected", "proxy": proxy.as_str(), "remote": remote});
+            (format!("connected to {proxy} at {remote}"), object)
+        }
+        Event::Moved {
+            from,
+            proxy,
+            remote,
+            why,
+        } => {
+            let text = format!("moved to {proxy} at {remote}: {from} {why}");
+            let object = json!({
+                "event": "moved", "from": from.as_str(), "proxy": proxy.as_str(),
+                "remote": remote, "why": why.as_str(),
+            });
+            (text, object)
+        }
+        Event::Lost { proxy, why } => {
+            let text = format!("lost the connection to {proxy}, reconnecting: {why}");
+            let object = json!({"event": "lost", "proxy": proxy.as_str(), "message": why});
+            (text, object)
+        }
+        Event::Unreachable { failures, retry_in } => {
+            let seconds = retry_in.as_secs_f64();
+            let mut text =
+                format!("could not connect to any proxy, trying again in {seconds:.1} s:");
+            let mut objects = Vec::new();
+            for ConnectFailure { at, kind, message } in failures {
+                text += &format!("\n  {at}: {message}");
+                objects.push(json!({"at": at, "reason": kind.as_str(), "message": message}));
             }
-            Event::Moved {
-                from,
-                proxy,
-                remote,
-                why,
-            } => {
-                let text = format!("moved to {proxy} at {remote}: {from} {why}");
-                let object = json!({
-                    "event": "moved", "from": from.as_str(), "proxy": proxy.as_str(),
-                    "remote": remote, "why": why.as_str(),
-                });
-                self.progress(false, text, &object);
+            let object = json!({"event": "unreachable", "retry_in_ms": millis(*retry_in), "failures": objects});
+            (text, object)
+        }
+        Event::Refused {
+            local,
+            remote,
+            reason,
+            message,
+            untold,
+        } => {
+            let mut text = format!("refused: {local} to {remote}: {reason}: {message}");
+            if *untold > 0 {
+                text += &format!(" ({untold} more like this before)");
             }
-            Event::Lost { proxy, why } => {
-                let text = format!("lost the connection to {proxy}, reconnecting: {why}");
-                let object = json!({"event": "lost", "proxy": proxy.as_str(), "message": why});
-                self.progress(true, text, &object);
-            }
-            Event::Unreachable { failures, retry_in } => {
-                let seconds = retry_in.as_secs_f64();
-                let mut text =
-                    format!("could not connect to any proxy, trying again in {seconds:.1} s:");
-                let mut objects = Vec::new();
-                for ConnectFailure { at, kind, message } in failures {
-                    text += &format!("\n  {at}: {message}");
-                    objects.push(json!({"at": at, "reason": kind.as_str(), "message": message}));
-                }
-                let object = json!({"event": "unreachable", "retry_in_ms": millis(*retry_in), "failures": objects});
-                self.progress(true, text, &object);
-            }
-            Event::Refused {
-                local,
-                remote,
-                reason,
-                message,
-                untold,
-            } => {
-                let mut text = format!("refused: {local} to {remote}: {reason}: {message}");
-                if *untold > 0 {
-                    text += &format!(" ({untold} more like this before)");
-                }
-                let object = json!({
-                    "event": "refused", "local": local, "remote": remote, "reason": reason,
-                    "message": message, "untold": untold,
-                });
-                self.line(true, text, &object);
-            }
-            Event::AcceptFailed { local, error } => {
-                let text = format!(
-                    "{local} cannot accept connections, trying again: {error}; is the limit of open files (ulimit -n) reached?"
-                );
-                let object = json!({"event": "accept_failed", "local": local, "message": error});
-                self.line(true, text, &object);
-            }
+            let object = json!({
+                "event": "refused", "local": local, "remote": remote, "reason": reason,
+                "message": message, "untold": untold,
+            });
+            (text, object)
+        }
+        Event::AcceptFailed { local, error } => {
+            let text = format!(
+                "{local} cannot accept connections, trying again: {error}; is the limit of open files (ulimit -n) reached?"
+            );
+            let object = json!({"event": "accept_failed", "local": local, "message": error});
+            (text, object)
         }
     }
 }

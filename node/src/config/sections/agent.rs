@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use certs::Credentials;
 use mesh_proto::allow::{AllowList, AllowRule};
-use mesh_proto::name::ServiceName;
+use mesh_proto::name::{NodeName, ServiceName};
 use mesh_proto::target::Target;
 use mesh_proto::wire::Protocol;
 
@@ -19,7 +19,8 @@ use crate::config::reload::Reloaded;
 use crate::config::role::Role;
 use crate::config::setting::Setting;
 use crate::config::values::{
-    allow_list, dial_addresses, integer, name, parsed, strings, undialable, without_forms, word,
+    allow_list, dial_addresses, integer, name, parsed, string, strings, undialable, without_forms,
+    word,
 };
 
 settings! {
@@ -51,6 +52,10 @@ settings! {
     other_keys {
         /// The time for which streams continue after a signal; they are then cut.
         drain_deadline: Duration => drain_deadline(),
+        /// A label that gives each service the longer names of Kubernetes in developer sessions.
+        ///
+        /// With "shop", the service `db` is also `db.shop`, `db.shop.svc` and `db.shop.svc.cluster.local`.
+        namespace: Option<NodeName> => name("a namespace").optional().example(r#""shop""#).live(),
     }
     other_fields {
         /// The settings that both roles have.
@@ -77,6 +82,15 @@ settings! {
         /// The protocol of the target, which the agent announces to the proxies.
         protocol: Protocol = Protocol::Tcp =>
             word([("tcp", Protocol::Tcp), ("http", Protocol::Http), ("https", Protocol::Https)]).live(),
+    }
+    other_keys {
+        /// The port of the service in developer sessions.
+        ///
+        /// A service at a Unix socket needs it to appear there.
+        port: Option<u16> => integer(1..=65535).optional().if_absent("the port of `address`").example("80").live(),
+        /// Further host names of the service in developer sessions.
+        aliases: Vec<String> =>
+            host_name().list().at_most(32, "remove some").or(Vec::new()).example(r#"["www.internal"]"#).live(),
     }
 }
 
@@ -112,7 +126,11 @@ impl AgentSection {
         common: Option<CommonConfig>,
         services: Vec<ServiceSection>,
     ) -> Option<AgentConfig> {
-        check_unique_names(check, &services);
+        check_unique_names(
+            check,
+            "service",
+            services.iter().map(|service| &service.name),
+        );
         let services: Vec<_> = services.into_iter().map(ServiceSection::build).collect();
         let allow = self.allow.as_mut()?;
         for (index, service) in services.iter().enumerate() {
@@ -142,16 +160,20 @@ impl AgentSection {
     }
 }
 
-fn check_unique_names(check: &mut Checker<'_>, services: &[ServiceSection]) {
+pub(super) fn check_unique_names<'a>(
+    check: &mut Checker<'_>,
+    list: &str,
+    names: impl Iterator<Item = &'a Option<ServiceName>>,
+) {
     let mut indexes = BTreeMap::new();
-    for (index, service) in services.iter().enumerate() {
-        if let Some(name) = &service.name
+    for (index, name) in names.enumerate() {
+        if let Some(name) = name
             && let Some(first) = indexes.insert(name, index)
         {
             check.error(
-                &format!("service[{index}].name"),
-                format!("\"{name}\" is the name of service[{first}] too"),
-                "give every service a name of its own",
+                &format!("{list}[{index}].name"),
+                format!("\"{name}\" is the name of {list}[{first}] too"),
+                format!("give every {list} a name of its own"),
             );
         }
     }
@@ -188,5 +210,18 @@ fn service_address() -> Setting<Target> {
     .and_then(|check, key, target| match target {
         Target::Service(_) => check.reject(key, "is itself a service", FORMS),
         Target::Address(_) | Target::Host { .. } | Target::Unix(_) => Some(target),
+    })
+}
+
+fn host_name() -> Setting<String> {
+    string("host name", |check, key, text| {
+        if crate::workload::is_host_name(text) {
+            return Some(text.to_lowercase());
+        }
+        check.reject(
+            key,
+            format!("{} is not a host name", quoted(text)),
+            "write it without a port or a star, as in \"www.internal\"",
+        )
     })
 }

@@ -76,12 +76,17 @@ impl GrantSection {
 }
 
 /// An empty list is rejected: it would match nothing, while an absent one matches everything.
-fn patterns<T: FromStr<Err = InvalidPattern> + Display + 'static>(
+pub(super) fn patterns<T: FromStr<Err = InvalidPattern> + Display + 'static>(
+    noun: &'static str,
+) -> Setting<Vec<T>> {
+    pattern_list(noun).not_empty()
+}
+
+pub(super) fn pattern_list<T: FromStr<Err = InvalidPattern> + Display + 'static>(
     noun: &'static str,
 ) -> Setting<Vec<T>> {
     let remedy = "use patterns with a star, networks and port ranges, or several grants";
     parsed::<T>(noun, |error| error.rule)
         .list()
         .at_most(256, remedy)
-        .not_empty()
 }

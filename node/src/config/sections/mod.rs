@@ -17,6 +17,7 @@ pub(super) mod quic;
 mod store;
 mod tls;
 pub(super) mod trust;
+pub(super) mod workload;
 
 use std::fmt::Display;
 use std::net::SocketAddr;
@@ -38,6 +39,7 @@ use self::quic::QuicSection;
 use self::store::StoreSection;
 use self::tls::TlsSection;
 use self::trust::TrustSection;
+use self::workload::{SessionsConfig, WorkloadSection};
 use crate::config::checker::Checker;
 use crate::config::declare::{Section as _, section};
 use crate::config::key::Shape;
@@ -95,6 +97,8 @@ section! {
         /// A name for a target of an agent: users request `service:NAME`.
         service: Vec<ServiceSection> =>
             tables(SERVICES_MAX, "split them over several agents").only(Role::Agent),
+        /// What an agent offers to the developers of one service.
+        workload: Vec<WorkloadSection> => tables(1024, "split them over several agents").only(Role::Agent),
         /// A listener of a proxy for users.
         ingress: Vec<IngressSection> => tables(INGRESSES_MAX, "split them over several proxies").only(Role::Proxy),
         /// Rights at a proxy, in addition to the defaults.
@@ -117,7 +121,7 @@ section! {
 }
 
 /// Reads all sections. The result is valid only if no error was reported.
-pub(super) fn read(check: &mut Checker<'_>) -> Option<NodeConfig> {
+pub(super) fn read(check: &mut Checker<'_>) -> Option<(NodeConfig, SessionsConfig)> {
     // The join file comes first, because it sets the role and other keys.
     let join_file = RootSection::join().read(check, "").flatten();
     let joined = join_file.map(|path| join::load(check, path));
@@ -128,6 +132,7 @@ pub(super) fn read(check: &mut Checker<'_>) -> Option<NodeConfig> {
     let common = read_common(check, credentials.clone(), role);
 
     let mut config = None;
+    let mut sessions = SessionsConfig::default();
     let mut listeners = Vec::new();
     if should_read(check, Role::Proxy, role) {
         let proxy = read_proxy(check, common.clone(), credentials.as_deref());
@@ -137,13 +142,15 @@ pub(super) fn read(check: &mut Checker<'_>) -> Option<NodeConfig> {
     }
     if should_read(check, Role::Agent, role) {
         let agent = RootSection::agent().read(check, "")?;
-        let services = RootSection::service().read(check, "");
-        let agent = agent.validate(check, common, services.unwrap_or_default());
+        let services = RootSection::service().read(check, "").unwrap_or_default();
+        let workloads = RootSection::workload().read(check, "").unwrap_or_default();
+        sessions = SessionsConfig::validate(check, &agent, &services, workloads);
+        let agent = agent.validate(check, common, services);
         config = agent.map(|agent| NodeConfig::Agent(Box::new(agent)));
     }
     listeners.extend(["metrics.listen".into(), "admin.listen".into()]);
     check_listeners(check, &listeners);
-    role.and(config)
+    role.and(config).map(|config| (config, sessions))
 }
 
 /// Whether the sections of `owner` are read for a node with `role`. Reports those of the other role,

@@ -1,0 +1,175 @@
+//! Builds the document of a workload from the config and the files that it names.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use mesh_proto::principal::Principal;
+use mesh_proto::target::Target;
+
+use super::env_file;
+use crate::config::input::{read_bounded, read_text};
+use crate::config::{AgentConfig, SessionsConfig, WorkloadConfig};
+use crate::workload::{
+    VALUE_BYTES_MAX, Workload, WorkloadService, is_variable_name, is_variable_value,
+};
+
+/// The most bytes of one source of variables, and of all variables together. Linux usually allows a process 2 MiB.
+const VARIABLES_BYTES_MAX: usize = 1 << 20;
+
+/// The most entries of a directory of variables.
+const DIRECTORY_ENTRIES_MAX: usize = 10_000;
+
+/// Values by name; `None` if a value cannot be that of a variable.
+type Values = BTreeMap<String, Option<String>>;
+
+/// A workload for one user, and the number of secrets in it.
+pub(super) struct Document {
+    pub(super) workload: Workload,
+    pub(super) secrets: usize,
+}
+
+/// Reads the sources of `workload`. An error names the source, and none of its content.
+pub(super) fn read(
+    agent: &AgentConfig,
+    sessions: &SessionsConfig,
+    workload: &WorkloadConfig,
+    user: &Principal,
+) -> Result<Document, String> {
+    let mut values = read_sources(&workload.env_dirs, &workload.env_files)?;
+    let mut secrets = read_sources(&workload.secret_dirs, &workload.secret_files)?;
+    values.extend(secrets.clone());
+    for (name, value) in &workload.env {
+        secrets.remove(name);
+        values.insert(name.clone(), Some(value.clone()));
+    }
+    let gets_secrets = workload.secrets_for.iter().any(|who| who.matches(user));
+    let mut document = Workload {
+        services: services(agent, sessions),
+        files: workload.files.clone(),
+        ..Workload::default()
+    };
+    for (name, value) in values {
+        if secrets.contains_key(&name) && !gets_secrets {
+            // The last line of an unquoted base64 text looks like a name without a value.
+            if value.is_some_and(|value| value.trim_matches('=').is_empty()) {
+                continue;
+            }
+            let reason = format!("needs workload.secrets_for at {}", agent.common.name);
+            document.withheld.insert(name, reason);
+        } else if let Some(value) = value.filter(|value| is_variable_value(value)) {
+            document.variables.insert(name, value);
+        } else {
+            let reason = format!(
+                "is not a readable text of at most {} KiB",
+                VALUE_BYTES_MAX >> 10
+            );
+            document.withheld.insert(name, reason);
+        }
+    }
+    check_size(
+        document
+            .variables
+            .iter()
+            .map(|(name, value)| name.len() + value.len())
+            .sum(),
+    )?;
+    secrets.retain(|name, _| document.variables.contains_key(name));
+    Ok(Document {
+        workload: document,
+        secrets: secrets.len(),
+    })
+}
+
+fn check_size(bytes: usize) -> Result<(), String> {
+    if bytes > VARIABLES_BYTES_MAX {
+        return Err("the variables exceed 1 MiB; move large ones to workload.files".into());
+    }
+    Ok(())
+}
+
+/// Later sources override earlier ones.
+fn read_sources(directories: &[PathBuf], files: &[PathBuf]) -> Result<Values, String> {
+    let mut values = Values::new();
+    for path in directories {
+        values
+            .extend(read_directory(path).map_err(|error| format!("{}: {error}", path.display()))?);
+    }
+    for path in files {
+        values.extend(read_file(path).map_err(|error| format!("{}: {error}", path.display()))?);
+    }
+    Ok(values)
+}
+
+fn read_file(path: &Path) -> Result<Values, String> {
+    let text = read_text(path, VARIABLES_BYTES_MAX as u64).map_err(|error| match error.remedy {
+        Some(remedy) => format!("{}; {remedy}", error.what),
+        None => error.what,
+    })?;
+    let variables = env_file::parse(&text).map_err(|error| error.to_string())?;
+    Ok(variables
+        .into_iter()
+        .map(|(name, value)| (name, Some(value)))
+        .collect())
+}
+
+fn read_directory(path: &Path) -> Result<Values, String> {
+    let (mut values, mut bytes) = (Values::new(), 0);
+    for (index, entry) in fs::read_dir(path)
+        .map_err(|error| error.to_string())?
+        .enumerate()
+    {
+        if index == DIRECTORY_ENTRIES_MAX {
+            return Err(format!("has more than {DIRECTORY_ENTRIES_MAX} entries"));
+        }
+        let entry = entry.map_err(|error| error.to_string())?;
+        let name = entry.file_name().to_string_lossy().into_owned();
+        // This also skips `..data` of Kubernetes, and the backups of editors.
+        if is_variable_name(&name) && entry.path().is_file() {
+            // Not `read_text`, which changes line ends.
+            let content = read_bounded(&entry.path(), VALUE_BYTES_MAX as u64).ok();
+            let value = content
+                .as_deref()
+                .and_then(|bytes| str::from_utf8(bytes).ok())
+                .map(without_editor_marks);
+            bytes += value.as_ref().map_or(0, String::len);
+            check_size(bytes)?;
+            values.insert(name, value);
+        }
+    }
+    Ok(values)
+}
+
+/// Removes the byte-order mark that editors add, and the line end of a single line.
+fn without_editor_marks(text: &str) -> String {
+    let text = text.trim_start_matches('\u{feff}');
+    let mut lines = text.lines();
+    match (lines.next(), lines.next()) {
+        (Some(line), None) => line.to_owned(),
+        _ => text.to_owned(),
+    }
+}
+
+/// Returns the services that have a port, in the order of their names.
+fn services(agent: &AgentConfig, sessions: &SessionsConfig) -> Vec<WorkloadService> {
+    let mut services = Vec::new();
+    for service in &agent.services {
+        let port = sessions
+            .services
+            .get(&service.name)
+            .and_then(|naming| naming.port);
+        let own_port = match &service.address {
+            Target::Address(address) => Some(address.port()),
+            Target::Host { port, .. } => Some(*port),
+            Target::Unix(_) | Target::Service(_) => None,
+        };
+        let Some(port) = port.or(own_port) else {
+            continue;
+        };
+        let name = service.name.clone();
+        let names = sessions.host_names(&name);
+        services.push(WorkloadService { name, port, names });
+    }
+    services.sort_by(|a, b| a.name.cmp(&b.name));
+    services
+}

@@ -1,0 +1,271 @@
+//! Serves the workload API to developer sessions. TLS inside the stream hides secrets from proxies, and proves the
+//! user's identity to the agent.
+
+mod document;
+mod env_file;
+
+use std::convert::Infallible;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use aws_lc_rs::digest;
+use axum::extract::{Path, Query, State};
+use axum::response::sse::{Event, Sse};
+use axum::response::{IntoResponse, Response};
+use axum::routing::get;
+use axum::{Json, Router};
+use certs::{Identity, Kind};
+use futures_util::{StreamExt as _, stream};
+use http::{HeaderMap, StatusCode};
+use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper_util::service::TowerToHyperService;
+use mesh_proto::principal::Principal;
+use mesh_proto::target::Target;
+use serde::Deserialize;
+use tokio::time::timeout;
+use tokio_rustls::TlsAcceptor;
+use tokio_rustls::server::TlsStream;
+
+use self::document::Document;
+use super::AgentContext;
+use crate::config::WorkloadConfig;
+use crate::config::input::read_bounded;
+use crate::denied;
+use crate::quic::TunnelStream;
+use crate::report::ApiError;
+use crate::workload::{ALPN, EVENTS_DURATION, FILE_BYTES_MAX, SERVICE, Workload, WorkloadList};
+
+/// The longest time for one request and its response.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(300);
+
+/// The interval at which the sources of a workload are read while a session follows it.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Returns whether `target` is the workload API of this agent.
+pub(super) fn is_target(agent: &AgentContext, target: &Target) -> bool {
+    matches!(target, Target::Service(name) if name.as_str() == SERVICE)
+        && !agent.sessions.now().workloads.is_empty()
+}
+
+/// Serves one request on a stream that a proxy has dialled on behalf of `user`.
+pub(super) async fn serve(agent: Arc<AgentContext>, user: Principal, stream: TunnelStream) {
+    let handshake_timeout = agent.config().common.quic.handshake_timeout;
+    let accepted = timeout(handshake_timeout, authenticate(&agent, &user, stream)).await;
+    let mut stream = match accepted.unwrap_or_else(|_| Err("the TLS handshake timed out".into())) {
+        Ok(stream) => stream,
+        Err(why) => {
+            tracing::info!(target: "audit", who = %user, action = %"workload-connect", why, "refused");
+            return;
+        }
+    };
+    let routes = Router::new()
+        .route("/v1/workloads", get(list))
+        .route("/v1/workloads/{name}", get(show))
+        .route("/v1/workloads/{name}/events", get(events))
+        .route("/v1/workloads/{name}/file", get(file))
+        .with_state(Developer { agent, user });
+    let exchange = async {
+        hyper::server::conn::http1::Builder::new()
+            .timer(TokioTimer::new())
+            .header_read_timeout(handshake_timeout)
+            .keep_alive(false)
+            .serve_connection(TokioIo::new(&mut stream), TowerToHyperService::new(routes))
+            .await
+            .map_err(std::io::Error::other)?;
+        // Dropping the stream before the session has ended its direction would make the proxy discard the response.
+        tokio::io::copy(stream.get_mut().0, &mut tokio::io::sink()).await
+    };
+    if let Ok(Err(error)) = timeout(REQUEST_TIMEOUT, exchange).await {
+        tracing::debug!(%error, "a request of a developer session failed");
+    }
+}
+
+async fn authenticate(
+    agent: &AgentContext,
+    user: &Principal,
+    stream: TunnelStream,
+) -> Result<TlsStream<TunnelStream>, String> {
+    let config = agent.config();
+    let tls = certs::agent_server_config(&config.common.credentials, ALPN, agent.clock.provider());
+    let acceptor = TlsAcceptor::from(Arc::new(tls.map_err(|error| error.to_string())?));
+    let stream = acceptor
+        .accept(stream)
+        .await
+        .map_err(|error| error.to_string())?;
+    let leaf = stream
+        .get_ref()
+        .1
+        .peer_certificates()
+        .and_then(<[_]>::first);
+    let identity = Identity::from_certificate(leaf.ok_or("no certificate")?)
+        .map_err(|error| error.to_string())?;
+    if identity.kind != Kind::User || *user != Principal::User(identity.name.clone()) {
+        return Err(format!("the certificate is that of {identity}"));
+    }
+    Ok(stream)
+}
+
+/// An error response.
+struct RequestError(StatusCode, String);
+
+impl IntoResponse for RequestError {
+    fn into_response(self) -> Response {
+        (self.0, Json(ApiError { error: self.1 })).into_response()
+    }
+}
+
+/// An authenticated user of the API.
+#[derive(Clone)]
+struct Developer {
+    agent: Arc<AgentContext>,
+    user: Principal,
+}
+
+impl Developer {
+    /// Returns the workloads that the current config permits.
+    fn workloads(&self) -> Result<Vec<WorkloadConfig>, RequestError> {
+        let config = self.agent.config();
+        denied::check_principal(&config.common, &self.user)
+            .map_err(|why| RequestError(StatusCode::FORBIDDEN, why))?;
+        let sessions = self.agent.sessions.now();
+        let all = sessions.workloads.iter();
+        Ok(all
+            .filter(|workload| workload.who.iter().any(|who| who.matches(&self.user)))
+            .cloned()
+            .collect())
+    }
+
+    fn workload(&self, name: &str) -> Result<WorkloadConfig, RequestError> {
+        let found = self
+            .workloads()?
+            .into_iter()
+            .find(|workload| workload.name.as_str() == name);
+        found.ok_or_else(|| {
+            let (agent, user) = (&self.agent.name, &self.user);
+            tracing::info!(target: "audit", who = %user, action = %"workload-env", workload = name, "refused");
+            let message = format!("{agent} offers no workload {name:?} to {user}: check the name, and workload.who at {agent}");
+            RequestError(StatusCode::NOT_FOUND, message)
+        })
+    }
+
+    async fn document(&self, name: &str) -> Result<Document, RequestError> {
+        let (workload, config, user) =
+            (self.workload(name)?, self.agent.config(), self.user.clone());
+        let sessions = self.agent.sessions.now();
+        self.read_files(move || document::read(&config, &sessions, &workload, &user))
+            .await
+    }
+
+    async fn read_files<T: Send + 'static>(
+        &self,
+        read: impl FnOnce() -> Result<T, String> + Send + 'static,
+    ) -> Result<T, RequestError> {
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "a slow file system must not stop the shard"
+        )]
+        let result = tokio::task::spawn_blocking(read).await;
+        result
+            .unwrap_or_else(|error| Err(error.to_string()))
+            .map_err(|why| {
+                let message = format!(
+                    "{} cannot read a source of the workload: {why}",
+                    self.agent.name
+                );
+                RequestError(StatusCode::INTERNAL_SERVER_ERROR, message)
+            })
+    }
+
+    fn audit(&self, name: &str, document: &Document) {
+        let (variables, secrets) = (document.workload.variables.len(), document.secrets);
+        tracing::info!(target: "audit", who = %self.user, action = %"workload-env", workload = %name, variables, secrets, "sent the variables of a workload");
+    }
+
+    /// Waits for a document whose id is not `last_id`; returns its event and id. Returns `None` after an error,
+    /// which the next request reports.
+    async fn next_event(
+        self,
+        name: String,
+        last_id: String,
+    ) -> Option<(Result<Event, Infallible>, String)> {
+        let mut reloads = self.agent.sessions.changes();
+        loop {
+            let document = self.document(&name).await.ok()?;
+            let json = serde_json::to_string(&document.workload).ok()?;
+            let id = data_encoding::HEXLOWER
+                .encode(digest::digest(&digest::SHA256, json.as_bytes()).as_ref());
+            if id != last_id {
+                self.audit(&name, &document);
+                return Some((Ok(Event::default().id(&id).data(json)), id));
+            }
+            let _ = timeout(REFRESH_INTERVAL, reloads.changed()).await;
+        }
+    }
+}
+
+async fn list(State(developer): State<Developer>) -> Result<Json<WorkloadList>, RequestError> {
+    let workloads = developer
+        .workloads()?
+        .into_iter()
+        .map(|workload| workload.name)
+        .collect();
+    Ok(Json(WorkloadList { workloads }))
+}
+
+async fn show(
+    State(developer): State<Developer>,
+    Path(name): Path<String>,
+) -> Result<Json<Workload>, RequestError> {
+    let document = developer.document(&name).await?;
+    developer.audit(&name, &document);
+    Ok(Json(document.workload))
+}
+
+async fn events(
+    State(developer): State<Developer>,
+    Path(name): Path<String>,
+    headers: HeaderMap,
+) -> Result<Response, RequestError> {
+    developer.document(&name).await?;
+    let last_id = headers
+        .get("last-event-id")
+        .and_then(|id| id.to_str().ok())
+        .unwrap_or_default();
+    let mut leaving = developer.agent.leaving.subscribe();
+    let end = timeout(EVENTS_DURATION, async move { leaving.changed().await });
+    let events = stream::unfold(last_id.to_owned(), move |id| {
+        developer.clone().next_event(name.clone(), id)
+    });
+    Ok(Sse::new(events.take_until(end)).into_response())
+}
+
+#[derive(Deserialize)]
+struct FileQuery {
+    path: PathBuf,
+}
+
+async fn file(
+    State(developer): State<Developer>,
+    Path(name): Path<String>,
+    Query(query): Query<FileQuery>,
+) -> Result<Vec<u8>, RequestError> {
+    let listed = developer
+        .workload(&name)?
+        .files
+        .into_iter()
+        .find(|path| *path == query.path);
+    let path = listed.ok_or_else(|| {
+        RequestError(
+            StatusCode::NOT_FOUND,
+            "the path is not in workload.files".into(),
+        )
+    })?;
+    let read = move || {
+        read_bounded(&path, FILE_BYTES_MAX as u64)
+            .map_err(|why| format!("{}: {why}", path.display()))
+    };
+    let content = developer.read_files(read).await?;
+    tracing::info!(target: "audit", who = %developer.user, action = %"workload-file", workload = %name, path = ?query.path, "sent a file of a workload");
+    Ok(content)
+}

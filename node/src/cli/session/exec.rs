@@ -1,0 +1,164 @@
+//! `node session exec`: runs a command in a session.
+
+use std::ffi::OsString;
+use std::io::ErrorKind;
+use std::os::unix::process::ExitStatusExt as _;
+
+use anyhow::{Context as _, Result};
+use clap::Args;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::{Pid, getpgrp, tcgetpgrp};
+use tokio::process::Child;
+
+use super::SessionOptions;
+use super::messages::Messages;
+use super::start::{SessionSignals, StartArgs, with_session};
+use crate::cli::{CliError, output, print_error};
+use crate::develop::control::SessionState;
+use crate::develop::environment::VariableFilter;
+use crate::develop::processes::{self, Launch, SESSION_VARIABLE};
+use crate::develop::undo_journal::lock_starts;
+
+/// Exit codes, as those of `env` and `docker run`.
+const SESSION_FAILED: i32 = 125;
+const CANNOT_EXECUTE: i32 = 126;
+const NOT_FOUND: i32 = 127;
+
+#[derive(Debug, Args)]
+pub(super) struct ExecArgs {
+    #[command(flatten)]
+    start: StartArgs,
+    /// Keep your own value of this variable; may be repeated.
+    #[arg(long, value_name = "NAME", value_delimiter = ',')]
+    keep: Vec<String>,
+    /// Accept a variable that makes programs run code, such as NODE_OPTIONS; may be repeated.
+    #[arg(long, value_name = "NAME", value_delimiter = ',')]
+    accept: Vec<String>,
+    /// The command and its arguments; by default $SHELL.
+    #[arg(last = true, value_name = "CMD")]
+    command: Vec<OsString>,
+}
+
+/// Returns the exit code of the command.
+pub(super) async fn run(args: &ExecArgs, options: &SessionOptions) -> Result<i32> {
+    let _flush = output::start(|_| {})?;
+    let messages = Messages::Stderr { json: options.json };
+    let filter = VariableFilter {
+        keep: args.keep.clone(),
+        accept: args.accept.clone(),
+    };
+    let spawn = |state: &SessionState| {
+        messages.ready(state, &filter);
+        // The summary precedes the output of the command.
+        drop(output::FlushOnDrop);
+        spawn(&args.command, state, &filter)
+    };
+    let starting = lock_starts()?;
+    let running = args.start.workload.running(options).await?;
+    let mut signals = SessionSignals::new()?;
+    let mut child = match running {
+        Some((_, state)) => {
+            drop(starting);
+            spawn(&state)?
+        }
+        None => {
+            with_session(
+                starting,
+                &args.start,
+                options,
+                &messages,
+                &mut signals,
+                async |own, signals| {
+                    let mut child = spawn(&own.session.state)?;
+                    tokio::select! {
+                        closed = own.run(&filter) => closed?,
+                        _ = wait(&mut child, signals) => {}
+                    }
+                    Ok(child)
+                },
+            )
+            .await
+            // The session has ended its commands, but cannot recognize one that has cleared its environment in a container.
+            .map(|mut child| {
+                let _ = child.start_kill();
+                child
+            })?
+        }
+    };
+    wait(&mut child, &mut signals).await
+}
+
+/// Runs the hidden verb `launch`. Returns only if the program cannot be started.
+pub(super) fn launch(launch: &Launch) -> Result<i32> {
+    launch.prepare()?;
+    let error = launch.exec();
+    print_error(&CliError::Failed(format!(
+        "cannot run {}: {error}",
+        launch.program.display()
+    )));
+    Ok(if error.kind() == ErrorKind::NotFound {
+        NOT_FOUND
+    } else {
+        CANNOT_EXECUTE
+    })
+}
+
+/// Ends the process with the code of a command, or of a failed session. Returns only errors of usage.
+pub(super) fn exit(outcome: Result<i32, CliError>) -> Result<(), CliError> {
+    let code = match outcome {
+        Ok(code) => code,
+        Err(error @ CliError::Usage(_)) => return Err(error),
+        Err(error @ CliError::Failed(_)) => {
+            print_error(&error);
+            SESSION_FAILED
+        }
+    };
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "all work has ended, and CliError has only two codes"
+    )]
+    std::process::exit(code)
+}
+
+fn spawn(command: &[OsString], state: &SessionState, filter: &VariableFilter) -> Result<Child> {
+    let shell = std::env::var_os("SHELL")
+        .filter(|shell| !shell.is_empty())
+        .unwrap_or_else(|| "/bin/sh".into());
+    let (program, arguments) = command.split_first().unwrap_or((&shell, &[]));
+    let info = &state.info;
+    processes::child(
+        program,
+        state.init_pid,
+        &filter.apply(&state.workload).variables,
+    )?
+    .args(arguments)
+    .env(SESSION_VARIABLE, &info.id)
+    .env("MESH_WORKLOAD", format!("{}/{}", info.agent, info.workload))
+    // The end of the session gives the command time to exit.
+    .kill_on_drop(false)
+    .spawn()
+    .with_context(|| format!("cannot start {}", program.display()))
+}
+
+/// Forwards signals until the command exits, and returns its exit code.
+async fn wait(child: &mut Child, signals: &mut SessionSignals) -> Result<i32> {
+    loop {
+        let signal = tokio::select! {
+            status = child.wait() => {
+                let status = status?;
+                return Ok(status.code().unwrap_or(128 + status.signal().unwrap_or_default()));
+            }
+            signal = signals.next() => signal,
+        };
+        // The terminal sends these to the command too, and many programs abort at a second Ctrl-C.
+        let is_from_terminal =
+            matches!(signal, Signal::SIGINT | Signal::SIGQUIT) && is_in_foreground();
+        if !is_from_terminal && let Some(pid) = child.id() {
+            let _ = kill(Pid::from_raw(pid.cast_signed()), signal);
+        }
+    }
+}
+
+fn is_in_foreground() -> bool {
+    std::fs::File::open("/dev/tty").is_ok_and(|terminal| tcgetpgrp(terminal) == Ok(getpgrp()))
+}

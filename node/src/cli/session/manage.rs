@@ -1,0 +1,156 @@
+//! `node session list`, `close` and `doctor`: the verbs that need no proxy.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::{Result, bail, ensure};
+use clap::Args;
+use futures_util::future::join_all;
+use serde_json::json;
+use tokio::time::Instant;
+
+use crate::cli::CliError;
+use crate::cli::print::{print, remark, render};
+use crate::cli::table::table;
+use crate::develop::control::{self, ControlRequest, SessionState};
+use crate::develop::isolation::{Mode, Support};
+use crate::develop::undo_journal::recover;
+
+/// The longest wait until a closed session has ended, and the interval of the checks.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
+const CLOSE_POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+#[derive(Debug, Args)]
+pub(super) struct CloseArgs {
+    /// The session, as `node session list` shows it; by default the only one.
+    id: Option<String>,
+    /// Close all your sessions.
+    #[arg(long, conflicts_with = "id")]
+    all: bool,
+}
+
+/// Cleans up after killed sessions, and returns the running ones with their directories.
+pub(super) async fn running() -> Result<Vec<(PathBuf, SessionState)>> {
+    let states = recover(warn).await?.into_iter().map(async |directory| {
+        let state = control::request(&directory, &ControlRequest::Status).await;
+        Some((
+            directory,
+            state.inspect_err(|error| warn(&error.to_string())).ok()??,
+        ))
+    });
+    Ok(join_all(states).await.into_iter().flatten().collect())
+}
+
+pub(super) async fn list(json: bool) -> Result<()> {
+    let sessions: Vec<_> = running()
+        .await?
+        .into_iter()
+        .map(|(_, state)| state.info)
+        .collect();
+    let text = |_: &_| {
+        if sessions.is_empty() {
+            return "no session is running\n".to_owned();
+        }
+        let rows = sessions.iter().map(|info| {
+            let isolation = match info.isolation {
+                Mode::Namespace => "namespace",
+                Mode::Container => "container",
+            };
+            [
+                info.id.clone(),
+                format!("{}/{}", info.agent, info.workload),
+                info.identity.clone(),
+                isolation.into(),
+                info.services.len().to_string(),
+                info.pid.to_string(),
+            ]
+        });
+        table(
+            ["ID", "WORKLOAD", "IDENTITY", "ISOLATION", "SERVICES", "PID"],
+            rows,
+        )
+    };
+    Ok(print(&render(
+        &json!({ "sessions": sessions }),
+        json,
+        text,
+    )?)?)
+}
+
+pub(super) async fn close(args: &CloseArgs, json: bool) -> Result<()> {
+    let id_of = |directory: &PathBuf| {
+        directory
+            .file_name()
+            .unwrap_or_default()
+            .to_string_lossy()
+            .into_owned()
+    };
+    let mut directories = recover(warn).await?;
+    directories.retain(|directory| args.id.as_ref().is_none_or(|id| *id == id_of(directory)));
+    let ids: Vec<_> = directories.iter().map(id_of).collect();
+    if ids.len() > 1 && !args.all {
+        bail!(CliError::Usage(format!(
+            "several sessions are running ({}): name one, or add --all; see `node session list`",
+            ids.join(", ")
+        )));
+    }
+    let requests = directories
+        .iter()
+        .map(|directory| control::request(directory, &ControlRequest::Close));
+    join_all(requests)
+        .await
+        .into_iter()
+        .collect::<Result<Vec<_>>>()?;
+    let started = Instant::now();
+    while let Some(left) = recover(|_| {})
+        .await?
+        .iter()
+        .find(|directory| directories.contains(directory))
+    {
+        ensure!(
+            started.elapsed() < CLOSE_TIMEOUT,
+            "session {} has not ended: see its output",
+            id_of(left)
+        );
+        tokio::time::sleep(CLOSE_POLL_INTERVAL).await;
+    }
+    let text = |_: &_| {
+        if ids.is_empty() {
+            "no such session is running\n".into()
+        } else {
+            format!("closed {}\n", ids.join(", "))
+        }
+    };
+    Ok(print(&render(&json!({ "closed": ids }), json, text)?)?)
+}
+
+pub(super) async fn doctor(json: bool) -> Result<()> {
+    recover(warn).await?;
+    let support = Support::check().await;
+    let text = |support: &Support| {
+        let lines = support
+            .requirements
+            .iter()
+            .map(|requirement| match &requirement.problem {
+                None => format!("ok       {}\n", requirement.name),
+                Some(_) if support.isolation.is_some() => format!(
+                    "absent   {}, which a container does not need\n",
+                    requirement.name
+                ),
+                Some(problem) => format!("missing  {problem}\n"),
+            });
+        lines
+            .chain(
+                support
+                    .isolation
+                    .map(|mode| format!("isolation: {}\n", mode.description())),
+            )
+            .collect()
+    };
+    print(&render(&support, json, text)?)?;
+    support.mode().map(drop)
+}
+
+fn warn(text: &str) {
+    remark(&format!("warning: {text}\n"));
+}

@@ -1,0 +1,166 @@
+//! The messages of a session, as text or JSON. None contains the value of a variable.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use mesh_proto::wire::clean_message;
+use serde_json::{Value, json};
+
+use crate::cli::forward::output::{Printer, describe};
+use crate::cli::output;
+use crate::develop::control::SessionState;
+use crate::develop::environment::VariableFilter;
+use crate::user::Event;
+
+/// The most services that `exec` lists before its command starts.
+const LISTED_MAX: usize = 20;
+
+/// Prints without blocking, so that a stopped terminal does not stop the traffic.
+#[derive(Clone)]
+pub(super) enum Messages {
+    Stdout(Printer),
+    /// Standard output belongs to the command, or to the variables.
+    Stderr {
+        json: bool,
+    },
+}
+
+impl Messages {
+    pub(super) fn ready(&self, state: &SessionState, filter: &VariableFilter) {
+        let info = &state.info;
+        let (mut text, object) = summary("ready", state, filter);
+        let lists_all = matches!(self, Self::Stdout(_));
+        let width = info
+            .services
+            .iter()
+            .map(|service| service.name.as_str().len())
+            .max()
+            .unwrap_or(0);
+        for (index, service) in info.services.iter().enumerate() {
+            if index == LISTED_MAX && !lists_all {
+                text += "\n  … `node session list --json` shows all";
+                break;
+            }
+            let local = if lists_all {
+                format!("on this host {:16} ", service.local)
+            } else {
+                String::new()
+            };
+            text += &format!(
+                "\n  {:width$}  {:18} {local}{}",
+                service.name.as_str(),
+                service.address,
+                service.names.join(", ")
+            );
+        }
+        self.print(
+            false,
+            &format!("{text}\nisolation: {}", info.isolation.description()),
+            &object,
+        );
+    }
+
+    pub(super) fn changed(&self, state: &SessionState, filter: &VariableFilter) {
+        let (text, object) = summary("changed", state, filter);
+        self.print(false, &format!("updated {text}"), &object);
+    }
+
+    pub(super) fn ended(&self, kept: &[PathBuf]) {
+        let text = match kept {
+            [] => "session ended; nothing is left on this host".to_owned(),
+            _ => format!("session ended; these files stay because they were changed: {kept:?}"),
+        };
+        self.print(false, &text, &json!({"event": "ended", "kept": kept}));
+    }
+
+    pub(super) fn warning(&self, text: &str) {
+        self.print(
+            true,
+            &format!("warning: {text}"),
+            &json!({"event": "warning", "message": text}),
+        );
+    }
+
+    pub(super) fn withheld(&self, withheld: &BTreeMap<String, String>) {
+        if !withheld.is_empty() {
+            self.print(
+                true,
+                &withheld_text(withheld),
+                &json!({"event": "withheld", "withheld": withheld}),
+            );
+        }
+    }
+
+    pub(super) fn written(&self, path: &Path, is_updated: bool) {
+        let path = path.to_string_lossy();
+        let future = if is_updated {
+            "the session updates it, and removes it at its end"
+        } else {
+            "no session is running, so it stays until you remove it"
+        };
+        self.print(
+            false,
+            &format!("wrote {path}; {future}"),
+            &json!({"event": "written", "path": path, "updated": is_updated}),
+        );
+    }
+
+    pub(super) fn connection(&self, event: &Event) {
+        match self {
+            Self::Stdout(printer) => printer.event(event),
+            // Only problems interrupt the output of a command.
+            Self::Stderr { json: false }
+                if matches!(event, Event::Connected { .. } | Event::Moved { .. }) => {}
+            Self::Stderr { .. } => {
+                let (text, object) = describe(event);
+                self.print(true, &text, &object);
+            }
+        }
+    }
+
+    fn print(&self, is_problem: bool, text: &str, object: &Value) {
+        match self {
+            Self::Stdout(printer) => printer.line(is_problem, text.to_owned(), object),
+            Self::Stderr { json: true } => output::write(&format!("{object}\n")),
+            Self::Stderr { json: false } => output::write(&format!("{text}\n")),
+        }
+    }
+}
+
+fn summary(event: &str, state: &SessionState, filter: &VariableFilter) -> (String, Value) {
+    let (info, mut environment) = (&state.info, filter.apply(&state.workload));
+    let variables = environment.variables.len();
+    let object = json!({"event": event, "session": info, "variables": variables, "withheld": environment.withheld});
+    let counts = [
+        (info.services.len(), "service"),
+        (variables, "variable"),
+        (info.files.len(), "file"),
+    ];
+    let counts =
+        counts.map(|(count, noun)| format!("{count} {noun}{}", if count == 1 { "" } else { "s" }));
+    let mut lines = vec![format!(
+        "{}/{}: {}",
+        info.agent,
+        info.workload,
+        counts.join(", ")
+    )];
+    environment.withheld.extend(info.withheld_files.clone());
+    if !environment.withheld.is_empty() {
+        lines.push(withheld_text(&environment.withheld));
+    }
+    lines.extend(
+        info.warnings
+            .iter()
+            .map(|warning| format!("warning: {warning}")),
+    );
+    (lines.join("\n"), object)
+}
+
+fn withheld_text(withheld: &BTreeMap<String, String>) -> String {
+    // The agent chose these texts, which must not control the terminal.
+    let entries: Vec<_> = withheld
+        .iter()
+        .map(|(name, reason)| clean_message(&format!("{name} ({reason})")))
+        .collect();
+    format!("withheld: {}", entries.join(", "))
+}

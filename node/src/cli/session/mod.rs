@@ -1,0 +1,119 @@
+//! `node session`: runs programs as though they were beside a remote service.
+
+mod env;
+mod exec;
+mod manage;
+mod messages;
+mod start;
+mod target;
+
+use std::path::PathBuf;
+
+use clap::{Args, Subcommand};
+
+use super::CliError;
+use crate::develop::namespace::init;
+use crate::develop::processes::Launch;
+
+const EXAMPLES: &str = "\
+Examples, with MESH_PROXY and MESH_IDENTITY set:
+  node session exec a1/web -- npm start
+  node session exec 'web-*/web'        (a shell, with the first agent that matches)
+  node session env a1/web --format env .env.mesh";
+
+/// Arguments of `node session`.
+#[derive(Debug, Args)]
+#[command(after_help = EXAMPLES)]
+pub(super) struct SessionArgs {
+    #[command(subcommand)]
+    verb: SessionVerb,
+    #[command(flatten)]
+    options: SessionOptions,
+}
+
+/// The options of all verbs.
+#[derive(Debug, Args)]
+struct SessionOptions {
+    /// A proxy, HOST[:PORT]; may be repeated, or a list with commas.
+    #[arg(
+        long,
+        global = true,
+        value_name = "ADDR",
+        env = "MESH_PROXY",
+        value_delimiter = ','
+    )]
+    proxy: Vec<String>,
+    /// The user's certificate, as alice.pem, next to alice.key and ca.pem.
+    #[arg(long, global = true, value_name = "FILE", env = "MESH_IDENTITY")]
+    identity: Option<PathBuf>,
+    /// Write one JSON object per line, for programs.
+    #[arg(long, global = true)]
+    json: bool,
+}
+
+#[derive(Debug, Subcommand)]
+enum SessionVerb {
+    /// Run a command with the names, variables and files of a workload.
+    ///
+    /// Uses the running session of the workload, or starts one that ends with the command. Exits with the command's
+    /// code; with 125 if the session failed, and with 126 or 127 if the command could not be started.
+    Exec(exec::ExecArgs),
+    /// Start a session for commands in other terminals, until Ctrl-C.
+    Start(start::StartArgs),
+    /// Print the variables of a workload, or write them to a file.
+    Env(env::EnvArgs),
+    /// List your sessions on this host.
+    List,
+    /// End sessions and their commands.
+    Close(manage::CloseArgs),
+    /// Check whether this host can run sessions.
+    Doctor {
+        /// Only print the AppArmor profile that Ubuntu needs.
+        #[arg(long)]
+        apparmor_profile: bool,
+    },
+    /// Internal: maintains the namespaces of a session. Without a directory, only checks that it can create them.
+    #[command(hide = true)]
+    NamespaceInit { directory: Option<PathBuf> },
+    /// Internal: starts a program of a session.
+    #[command(hide = true)]
+    Launch(Launch),
+}
+
+/// Runs a verb. No other thread may exist yet, because the kernel lets only a single one change its user namespace.
+pub(super) fn run(args: &SessionArgs) -> Result<(), CliError> {
+    let options = &args.options;
+    match &args.verb {
+        SessionVerb::Exec(args) => exec::exit(block_on(exec::run(args, options))),
+        SessionVerb::Start(args) => block_on(start::run(args, options)),
+        SessionVerb::Env(args) => block_on(env::run(args, options)),
+        SessionVerb::List => block_on(manage::list(options.json)),
+        SessionVerb::Close(args) => block_on(manage::close(args, options.json)),
+        SessionVerb::Doctor {
+            apparmor_profile: true,
+        } => super::print::print(include_str!("apparmor-profile")),
+        SessionVerb::Doctor { .. } => block_on(manage::doctor(options.json)),
+        SessionVerb::NamespaceInit { directory } => {
+            init::enter().map_err(into_cli_error)?;
+            directory
+                .as_ref()
+                .map_or(Ok(()), |directory| block_on(init::serve(directory)))
+        }
+        SessionVerb::Launch(launch) => exec::exit(exec::launch(launch).map_err(into_cli_error)),
+    }
+}
+
+fn block_on<T>(verb: impl Future<Output = anyhow::Result<T>>) -> Result<T, CliError> {
+    let runtime = super::run::single_threaded()
+        .map_err(|error| CliError::Failed(format!("cannot start: {error}")))?;
+    let outcome = runtime.block_on(verb);
+    // Dropping the runtime would wait for a resolver that does not respond.
+    runtime.shutdown_background();
+    outcome.map_err(into_cli_error)
+}
+
+fn into_cli_error(error: anyhow::Error) -> CliError {
+    error
+        .downcast()
+        .unwrap_or_else(|error| CliError::Failed(format!("{error:#}")))
+}

@@ -1,0 +1,170 @@
+//! `node session start`, and the course of a session, which `exec` shares.
+
+use anyhow::{Result, anyhow, bail};
+use clap::Args;
+use futures_util::StreamExt as _;
+use futures_util::stream::{self, BoxStream, SelectAll};
+use nix::sys::resource::{Resource, getrlimit, setrlimit};
+use nix::sys::signal::Signal;
+use tokio::signal::unix::{SignalKind, signal};
+
+use super::SessionOptions;
+use super::messages::Messages;
+use super::target::{MeshClient, WorkloadRef};
+use crate::cli::forward::output::Output;
+use crate::develop::environment::VariableFilter;
+use crate::develop::isolation::Support;
+use crate::develop::session::{Session, SessionEvent, SessionPlan};
+use crate::develop::undo_journal::lock_starts;
+
+/// The limit of open files that a session requests: it has a listener for each service.
+const OPEN_FILES: u64 = 16_384;
+
+#[derive(Debug, Args)]
+pub(super) struct StartArgs {
+    /// The workload, as a1/web. A star in AGENT matches any text, and selects the first such agent.
+    #[arg(value_name = "AGENT/WORKLOAD")]
+    pub(super) workload: WorkloadRef,
+    /// In a container: keep this port free for your program. Services with the same port get no name.
+    #[arg(long, value_name = "PORT", value_delimiter = ',')]
+    reserve_port: Vec<u16>,
+}
+
+pub(super) async fn run(args: &StartArgs, options: &SessionOptions) -> Result<()> {
+    let starting = lock_starts()?;
+    if let Some((_, state)) = args.workload.running(options).await? {
+        let id = state.info.id;
+        bail!(
+            "session {id} already runs this workload: use `node session exec`, or `node session close {id}`"
+        );
+    }
+    let output = Output::start(options.json)?;
+    let messages = Messages::Stdout(output.printer());
+    let mut signals = SessionSignals::new()?;
+    let outcome = with_session(
+        starting,
+        args,
+        options,
+        &messages,
+        &mut signals,
+        async |session, signals| {
+            let filter = VariableFilter::default();
+            messages.ready(&session.session.state, &filter);
+            tokio::select! {
+                closed = session.run(&filter) => closed,
+                _ = signals.next() => Ok(()),
+            }
+        },
+    )
+    .await;
+    drop(messages);
+    output.finish();
+    outcome
+}
+
+/// A session that this process has started.
+pub(super) struct OwnSession<'a> {
+    pub(super) session: Session,
+    mesh: &'a MeshClient,
+    messages: &'a Messages,
+}
+
+impl OwnSession<'_> {
+    /// Completes when the session is closed, or fails.
+    pub(super) async fn run(&mut self, filter: &VariableFilter) -> Result<()> {
+        let report = |event: SessionEvent<'_>| match event {
+            SessionEvent::Changed(state) => self.messages.changed(state, filter),
+            SessionEvent::Warning(text) => self.messages.warning(&text),
+        };
+        tokio::select! {
+            closed = self.session.run(report) => closed,
+            error = self.mesh.client.gave_up() => Err(error.into()),
+        }
+    }
+}
+
+/// Starts a session, runs `work`, and ends the session.
+pub(super) async fn with_session<T>(
+    starting: std::fs::File,
+    args: &StartArgs,
+    options: &SessionOptions,
+    messages: &Messages,
+    signals: &mut SessionSignals,
+    work: impl AsyncFnOnce(&mut OwnSession<'_>, &mut SessionSignals) -> Result<T>,
+) -> Result<T> {
+    let (soft, hard) = getrlimit(Resource::RLIMIT_NOFILE)?;
+    setrlimit(
+        Resource::RLIMIT_NOFILE,
+        soft.max(OPEN_FILES).min(hard),
+        hard,
+    )?;
+    let mesh = MeshClient::start(options, messages)?;
+    let outcome = Box::pin(async {
+        let session = Session::new(SessionPlan {
+            api: signals.interrupt(mesh.select(&args.workload)).await?,
+            workload: args.workload.name.clone(),
+            mode: Support::check().await.mode()?,
+            reserved_ports: args.reserve_port.clone(),
+            moved: mesh.moved.clone(),
+        })?;
+        // Other commands can find the session now.
+        drop(starting);
+        let mut own = OwnSession {
+            session,
+            mesh: &mesh,
+            messages,
+        };
+        if let Err(error) = signals.interrupt(own.session.start()).await {
+            // The next verb repeats a cleanup that fails.
+            let _ = own.session.end().await;
+            return Err(error);
+        }
+        let outcome = work(&mut own, signals).await;
+        messages.ended(&own.session.end().await?);
+        outcome
+    })
+    .await;
+    mesh.close().await;
+    outcome
+}
+
+/// The signals that end a session, or that `exec` forwards to its command.
+pub(super) struct SessionSignals(SelectAll<BoxStream<'static, Signal>>);
+
+impl SessionSignals {
+    pub(super) fn new() -> Result<Self> {
+        let ignored = procfs::process::Process::myself()?.status()?.sigign;
+        let mut all = SelectAll::new();
+        for kind in [
+            Signal::SIGHUP,
+            Signal::SIGINT,
+            Signal::SIGQUIT,
+            Signal::SIGTERM,
+            Signal::SIGUSR1,
+            Signal::SIGUSR2,
+        ] {
+            // `nohup` must keep its effect.
+            if kind == Signal::SIGHUP && ignored & 1 != 0 {
+                continue;
+            }
+            let mut received = signal(SignalKind::from_raw(kind as i32))?;
+            all.push(
+                stream::poll_fn(move |cx| received.poll_recv(cx))
+                    .map(move |()| kind)
+                    .boxed(),
+            );
+        }
+        Ok(Self(all))
+    }
+
+    pub(super) async fn next(&mut self) -> Signal {
+        self.0.select_next_some().await
+    }
+
+    async fn interrupt<T>(&mut self, work: impl Future<Output = Result<T>>) -> Result<T> {
+        tokio::select! {
+            result = work => result,
+            signal = self.next() => Err(anyhow!("{signal} interrupted the start of the session")),
+        }
+    }
+}

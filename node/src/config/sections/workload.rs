@@ -1,0 +1,223 @@
+//! `[[workload]]`, and the names of services in developer sessions.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use mesh_proto::grant::PrincipalPattern;
+use mesh_proto::name::{NodeName, ServiceName};
+
+use super::agent::{AgentSection, ServiceSection, check_unique_names};
+use super::grant::{pattern_list, patterns};
+use crate::config::checker::Checker;
+use crate::config::declare::settings;
+use crate::config::errors::quoted;
+use crate::config::key::{Shape, full_key};
+use crate::config::setting::Setting;
+use crate::config::values::{name, path, string};
+use crate::workload::{FILES_MAX, SERVICE, is_file_path, is_variable_name, is_variable_value};
+
+settings! {
+    /// What an agent offers to the developers of one service.
+    #[derive(Debug, Clone, PartialEq, Eq)]
+    #[allow(unreachable_pub, reason = "the macro declares public items")]
+    pub struct WorkloadConfig from WorkloadSection;
+
+    required {
+        /// The name in `AGENT/WORKLOAD`, usually that of its service.
+        name: ServiceName => name("a workload name").example(r#""web""#).live(),
+        /// The users who may use the workload.
+        who: Vec<PrincipalPattern> => users(patterns("a user pattern")).example(r#"["user:dev-*"]"#),
+    }
+    optional {
+        /// Variables, which override those of all other sources.
+        ///
+        /// `config show` prints them, so they are not for secrets.
+        env: BTreeMap<String, String> = BTreeMap::new() => variables().example(r#"{ LOG_LEVEL = "info" }"#).live(),
+        /// Files with lines of `NAME=VALUE`, as systemd reads them.
+        env_files: Vec<PathBuf> = Vec::new() => sources(path()).example(r#"["/etc/web/env"]"#),
+        /// Directories with one file for each variable, such as a mounted ConfigMap.
+        env_dirs: Vec<PathBuf> = Vec::new() => sources(path()).example(r#"["/config/web"]"#),
+        /// Like `env_files`, for secrets; all users in `who` see the names.
+        secret_files: Vec<PathBuf> = Vec::new() => sources(path()).example(r#"["/etc/web/secrets"]"#),
+        /// Like `env_dirs`, for secrets.
+        secret_dirs: Vec<PathBuf> = Vec::new() => sources(path()).example(r#"["/secrets/web"]"#),
+        /// The users in `who` who also get the values of secrets.
+        secrets_for: Vec<PrincipalPattern> = Vec::new() => users(pattern_list("a user pattern")).example(r#"["user:alice"]"#),
+        /// Files of at most 16 MiB that commands see at the same path.
+        ///
+        /// All users in `who` can read them.
+        files: Vec<PathBuf> = Vec::new() => sources(absolute_path()).example(r#"["/etc/web/app.yaml"]"#),
+    }
+}
+
+/// What an agent offers to developer sessions; by default nothing. See [`crate::Agent::set_sessions`].
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct SessionsConfig {
+    pub(crate) namespace: Option<NodeName>,
+    /// Only services with a port or an alias.
+    pub(crate) services: BTreeMap<ServiceName, ServiceNaming>,
+    pub(crate) workloads: Vec<WorkloadConfig>,
+}
+
+/// How clients in the agent's network address a service.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct ServiceNaming {
+    pub(crate) port: Option<u16>,
+    pub(crate) aliases: Vec<String>,
+}
+
+impl SessionsConfig {
+    /// The result is valid only if no error was reported.
+    pub(super) fn validate(
+        check: &mut Checker<'_>,
+        agent: &AgentSection,
+        services: &[ServiceSection],
+        workloads: Vec<WorkloadSection>,
+    ) -> Self {
+        check_unique_names(
+            check,
+            "workload",
+            workloads.iter().map(|workload| &workload.name),
+        );
+        let mut config = Self {
+            namespace: agent.namespace.clone().flatten(),
+            ..Self::default()
+        };
+        let mut owners = BTreeMap::new();
+        for (index, service) in services.iter().enumerate() {
+            let Some(name) = &service.name else { continue };
+            if name.as_str() == SERVICE && !workloads.is_empty() {
+                check.error(
+                    &format!("service[{index}].name"),
+                    format!("\"{SERVICE}\" is reserved for developer sessions"),
+                    "choose another name",
+                );
+            }
+            let naming = ServiceNaming {
+                port: service.port.flatten(),
+                aliases: service.aliases.clone().unwrap_or_default(),
+            };
+            if naming != ServiceNaming::default() {
+                config.services.insert(name.clone(), naming);
+            }
+            for host in config.host_names(name) {
+                if let Some(owner) = owners
+                    .insert(host.clone(), name)
+                    .filter(|owner| *owner != name)
+                {
+                    check.error(
+                        &format!("service[{index}]"),
+                        format!("\"{host}\" is a name of the service {owner} too"),
+                        "remove the alias",
+                    );
+                }
+            }
+        }
+        config.workloads = workloads
+            .into_iter()
+            .filter_map(WorkloadSection::build)
+            .collect();
+        config
+    }
+
+    /// Returns all host names of a service.
+    pub(crate) fn host_names(&self, service: &ServiceName) -> Vec<String> {
+        let mut names = vec![service.to_string()];
+        if let Some(namespace) = &self.namespace {
+            names.extend(
+                ["", ".svc", ".svc.cluster.local"]
+                    .map(|suffix| format!("{service}.{namespace}{suffix}")),
+            );
+        }
+        for alias in self
+            .services
+            .get(service)
+            .iter()
+            .flat_map(|naming| &naming.aliases)
+        {
+            if !names.contains(alias) {
+                names.push(alias.clone());
+            }
+        }
+        names
+    }
+
+    /// Returns the keys in which `new` differs.
+    pub(crate) fn changed_keys(&self, new: &Self) -> Vec<String> {
+        let keys = [
+            ("agent.namespace", self.namespace != new.namespace),
+            ("service", self.services != new.services),
+            ("workload", self.workloads != new.workloads),
+        ];
+        keys.into_iter()
+            .filter(|(_, differs)| *differs)
+            .map(|(key, _)| key.into())
+            .collect()
+    }
+}
+
+fn users(patterns: Setting<Vec<PrincipalPattern>>) -> Setting<Vec<PrincipalPattern>> {
+    patterns.live().and_then(|check, key, patterns| {
+        match patterns.iter().find(|pattern| pattern.kind() != "user") {
+            Some(other) => check.reject(
+                key,
+                format!("\"{other}\" matches no user"),
+                "write \"user:NAME\": only users have sessions",
+            ),
+            None => Some(patterns),
+        }
+    })
+}
+
+/// A missing source is only a warning, because it may be mounted after the agent has started.
+fn sources(path: Setting<PathBuf>) -> Setting<Vec<PathBuf>> {
+    let checked = path.and_then(|check, key, path| {
+        if let Err(error) = path.metadata() {
+            check.warn(
+                key,
+                &format!("{}: {error}; sessions fail until it exists", path.display()),
+            );
+        }
+        Some(path)
+    });
+    checked
+        .list()
+        .at_most(FILES_MAX, "split them over several workloads")
+        .live()
+}
+
+fn absolute_path() -> Setting<PathBuf> {
+    string("absolute path", |check, key, text| {
+        if is_file_path(text.as_ref()) {
+            return Some(text.into());
+        }
+        check.reject(
+            key,
+            format!("{} is not the absolute path of a file", quoted(text)),
+            "start it with /, and use no ..",
+        )
+    })
+}
+
+fn variables() -> Setting<BTreeMap<String, String>> {
+    Setting::new(Shape::StringMap, "table of strings", |check, key, _| {
+        let variables: BTreeMap<String, String> =
+            serde_json::from_value(check.written(key)?.clone()).ok()?;
+        for (name, value) in &variables {
+            if !is_variable_name(name) {
+                check.error(
+                    &full_key(key, name),
+                    "is not the name of a variable",
+                    "use letters, digits and underscores, and no digit first",
+                );
+            } else if !is_variable_value(value) {
+                check.error(
+                    &full_key(key, name),
+                    "has a NUL character or more than 127 KiB",
+                    "put the value into one of workload.files",
+                );
+            }
+        }
+        Some(variables)
+    })
+}

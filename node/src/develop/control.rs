@@ -1,0 +1,129 @@
+//! The Unix socket through which other verbs reach a running session. A connection carries one request and one response,
+//! each in JSON and followed by the end of its direction.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File, Permissions};
+use std::io;
+use std::os::fd::AsRawFd as _;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::{UnixListener, UnixStream};
+use tokio::time::timeout;
+
+use super::export::ExportFile;
+use super::isolation::Mode;
+use super::services::LocalService;
+use crate::workload::Workload;
+
+/// The longest wait for a session, which may still be starting.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// The longest wait of a session for a client.
+const CLIENT_TIMEOUT: Duration = Duration::from_secs(5);
+
+const MESSAGE_BYTES_MAX: u64 = 64 << 20;
+
+#[derive(Serialize, Deserialize)]
+pub(crate) enum ControlRequest {
+    Status,
+    /// Writes the file now and after each change, and removes it at the end.
+    Export(ExportFile),
+    Close,
+}
+
+/// The description of a session, without secrets.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct SessionInfo {
+    pub(crate) id: String,
+    pub(crate) pid: u32,
+    pub(crate) agent: String,
+    pub(crate) workload: String,
+    pub(crate) identity: String,
+    /// See [`fingerprint`].
+    pub(crate) certificate: String,
+    pub(crate) cluster: mesh_proto::name::Cluster,
+    pub(crate) isolation: Mode,
+    pub(crate) services: Vec<LocalService>,
+    pub(crate) files: Vec<String>,
+    /// The files that do not appear, each with the reason.
+    pub(crate) withheld_files: BTreeMap<String, String>,
+    pub(crate) warnings: Vec<String>,
+}
+
+/// The response to each request: all that is needed to start a command in the session.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct SessionState {
+    pub(crate) info: SessionInfo,
+    pub(crate) workload: Workload,
+    /// The process whose namespaces commands join.
+    pub(crate) init_pid: Option<u32>,
+}
+
+/// Identifies a user's certificate. Its names do not, because two meshes may use the same.
+pub(crate) fn fingerprint(credentials: &certs::Credentials) -> String {
+    let leaf = credentials.chain().first().map_or(&[][..], |leaf| leaf);
+    super::undo_journal::sha256(leaf).chars().take(16).collect()
+}
+
+/// Sends a request to the session with this directory. Returns `None` if it is ending.
+pub(crate) async fn request(
+    directory: &Path,
+    request: &ControlRequest,
+) -> Result<Option<SessionState>> {
+    let exchange = async {
+        let directory = File::open(directory)?;
+        let mut stream = UnixStream::connect(socket_path(&directory)).await?;
+        write(&mut stream, request).await?;
+        read::<Result<SessionState, String>>(&mut stream).await
+    };
+    let id = directory.file_name().unwrap_or_default().display();
+    let response = timeout(RESPONSE_TIMEOUT, exchange).await.ok();
+    let response = response.with_context(|| {
+        format!("session {id} does not respond: if it was stopped with Ctrl-Z, resume it")
+    })?;
+    response.ok().transpose().map_err(anyhow::Error::msg)
+}
+
+pub(super) fn listen(directory: &Path) -> io::Result<UnixListener> {
+    let directory = File::open(directory)?;
+    let listener = UnixListener::bind(socket_path(&directory))?;
+    fs::set_permissions(socket_path(&directory), Permissions::from_mode(0o600))?;
+    Ok(listener)
+}
+
+/// Serves one connection. Errors concern only its client.
+pub(super) async fn serve(
+    mut stream: UnixStream,
+    handle: impl FnOnce(ControlRequest) -> Result<SessionState>,
+) {
+    let exchange = async {
+        let response = handle(read(&mut stream).await?).map_err(|error| format!("{error:#}"));
+        write(&mut stream, &response).await
+    };
+    let _ = timeout(CLIENT_TIMEOUT, exchange).await;
+}
+
+/// The path of a socket has at most 107 bytes, which the directory's own path may exceed.
+fn socket_path(directory: &File) -> String {
+    format!("/proc/self/fd/{}/control", directory.as_raw_fd())
+}
+
+async fn write(stream: &mut UnixStream, message: &impl Serialize) -> io::Result<()> {
+    stream.write_all(&serde_json::to_vec(message)?).await?;
+    stream.shutdown().await
+}
+
+async fn read<T: DeserializeOwned>(stream: &mut UnixStream) -> io::Result<T> {
+    let mut json = Vec::new();
+    stream
+        .take(MESSAGE_BYTES_MAX)
+        .read_to_end(&mut json)
+        .await?;
+    Ok(serde_json::from_slice(&json)?)
+}

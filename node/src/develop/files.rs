@@ -1,0 +1,88 @@
+//! Decides where the files of a workload may appear. They never cover a path of the developer's machine.
+
+use std::io::{self, ErrorKind, Write as _};
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
+use std::path::{Path, PathBuf};
+
+use nix::unistd::{AccessFlags, Uid, access};
+
+use super::isolation::Mode;
+use crate::workload::is_file_path;
+
+/// Directories of the system's programs and of the kernel.
+const PROTECTED: &[&str] = &[
+    "/usr",
+    "/bin",
+    "/sbin",
+    "/lib",
+    "/lib32",
+    "/lib64",
+    "/dev",
+    "/proc",
+    "/sys",
+    "/etc/profile.d",
+];
+
+/// Returns `path` with its links resolved, or the reason why the file is withheld.
+pub(super) fn place(path: &Path, mode: Mode) -> Result<PathBuf, String> {
+    if !is_file_path(path) {
+        return Err("is not an absolute path".into());
+    }
+    match path.symlink_metadata() {
+        Ok(_) => return Err("exists on this machine".into()),
+        Err(error) if error.kind() == ErrorKind::NotFound => {}
+        Err(error) => return Err(error.to_string()),
+    }
+    let ancestor = existing_ancestor(path);
+    let directory = ancestor
+        .canonicalize()
+        .map_err(|error| format!("{}: {error}", ancestor.display()))?;
+    let resolved = directory.join(path.strip_prefix(ancestor).unwrap_or(path));
+    let home = std::env::home_dir()
+        .map(|home| home.canonicalize().unwrap_or(home))
+        .filter(|home| home != "/");
+    if let Some(protected) = PROTECTED
+        .iter()
+        .map(PathBuf::from)
+        .chain(home)
+        .find(|dir| resolved.starts_with(dir))
+    {
+        return Err(format!("is below {}", protected.display()));
+    }
+    if resolved.to_string_lossy().starts_with("/etc/ld.so") {
+        return Err("configures the dynamic linker".into());
+    }
+    // In a namespace, the directory that receives a file accepts no other new entries.
+    if mode == Mode::Namespace && is_for_writing(&directory) {
+        return Err(format!("your programs write to {}", directory.display()));
+    }
+    Ok(resolved)
+}
+
+/// Returns the longest start of `path` that exists.
+pub(super) fn existing_ancestor(path: &Path) -> &Path {
+    path.ancestors()
+        .find(|ancestor| ancestor.symlink_metadata().is_ok())
+        .unwrap_or(Path::new("/"))
+}
+
+/// Creates a file with mode 0600, and its directories. Fails if the file exists.
+pub(super) fn create(path: &Path, content: &[u8]) -> io::Result<()> {
+    std::fs::create_dir_all(path.parent().unwrap_or(path))?;
+    std::fs::File::options()
+        .write(true)
+        .create_new(true)
+        .mode(0o600)
+        .open(path)?
+        .write_all(content)
+}
+
+fn is_for_writing(directory: &Path) -> bool {
+    if Uid::effective().is_root() {
+        directory
+            .metadata()
+            .is_ok_and(|metadata| metadata.mode() & 0o002 != 0)
+    } else {
+        access(directory, AccessFlags::W_OK).is_ok()
+    }
+}

@@ -1,0 +1,173 @@
+//! A session's block in a hosts file. All bytes outside the block stay as they are.
+
+use std::collections::BTreeSet;
+use std::fs::{self, File, TryLockError};
+use std::io::{self, Write as _};
+use std::os::unix::fs::FileExt as _;
+use std::time::Duration;
+
+pub(super) const PATH: &str = "/etc/hosts";
+
+/// The number of attempts to lock the file, and the pause between them.
+const LOCK_ATTEMPTS: u32 = 500;
+const LOCK_PAUSE: Duration = Duration::from_millis(20);
+
+/// Follows the first marker if the file had no line end before the block.
+const ADDED_LINE_END: &str = " (added a line end)";
+
+/// Returns the bytes to append to `file` for a block with `entries`.
+pub(super) fn block(file: &[u8], id: &str, entries: &str) -> String {
+    if entries.is_empty() {
+        return String::new();
+    }
+    let (line_end, note) = match file.last() {
+        None | Some(b'\n') => ("", ""),
+        Some(_) => ("\n", ADDED_LINE_END),
+    };
+    format!("{line_end}# BEGIN mesh session {id}{note}\n{entries}# END mesh session {id}\n")
+}
+
+/// Returns `file` without the block of a session. Lines that other programs have put into the block stay.
+fn without_block(file: &[u8], id: &str) -> Vec<u8> {
+    let (begin, end) = (
+        format!("# BEGIN mesh session {id}"),
+        format!("# END mesh session {id}"),
+    );
+    let (mut kept, mut is_inside, mut added_line_end_at) = (Vec::new(), false, None);
+    for line in file.split_inclusive(|byte| *byte == b'\n') {
+        if let Some(note) = line.strip_prefix(begin.as_bytes()) {
+            is_inside = true;
+            added_line_end_at = note
+                .starts_with(ADDED_LINE_END.as_bytes())
+                .then_some(kept.len());
+        } else if line.starts_with(end.as_bytes()) {
+            is_inside = false;
+        } else if !(is_inside && line.starts_with(b"127.1.")) {
+            is_inside &= !line.starts_with(b"# BEGIN mesh session");
+            kept.extend_from_slice(line);
+        }
+    }
+    if added_line_end_at == Some(kept.len()) {
+        kept.pop();
+    }
+    kept
+}
+
+/// Follows each entry of a session, and precedes the origin of its services.
+pub(super) const ORIGIN_COMMENT: &str = " # mesh ";
+
+/// The entries of this machine's hosts file outside the block of a session, in lower case.
+#[derive(Default)]
+pub(super) struct OtherEntries {
+    /// The addresses and names that the session cannot use.
+    pub(super) in_use: BTreeSet<String>,
+    /// The names that lead into a session with another agent or identity.
+    pub(super) of_other_origins: BTreeSet<String>,
+}
+
+impl OtherEntries {
+    pub(super) fn read(id: &str, origin: &str) -> Self {
+        let file = without_block(&fs::read(PATH).unwrap_or_default(), id);
+        let mut entries = Self::default();
+        for line in String::from_utf8_lossy(&file)
+            .to_lowercase()
+            .lines()
+            .chain(["localhost"])
+        {
+            let mut words = line
+                .split('#')
+                .next()
+                .unwrap_or_default()
+                .split_whitespace()
+                .map(str::to_owned);
+            entries.in_use.extend(words.next());
+            match line.split_once(ORIGIN_COMMENT) {
+                None => entries.in_use.extend(words),
+                // Both entries lead to the same service, and either session may end first.
+                Some((_, other)) if other == origin => {}
+                Some(_) => entries.of_other_origins.extend(words),
+            }
+        }
+        entries
+    }
+}
+
+/// The hosts file of a container, locked against other sessions. It is a mount point, so it is changed in place.
+pub(super) struct HostsFile(File);
+
+impl HostsFile {
+    pub(super) async fn lock() -> io::Result<Self> {
+        let file = File::options().write(true).open(PATH)?;
+        for _ in 0..LOCK_ATTEMPTS {
+            match file.try_lock() {
+                Ok(()) => return Ok(Self(file)),
+                Err(TryLockError::WouldBlock) => tokio::time::sleep(LOCK_PAUSE).await,
+                Err(TryLockError::Error(error)) => return Err(error),
+            }
+        }
+        Err(io::Error::other("another program holds its lock"))
+    }
+
+    /// Replaces the block of a session; without entries, removes it.
+    pub(super) fn set_block(self, id: &str, entries: &str) -> io::Result<()> {
+        let before = fs::read(PATH)?;
+        let mut content = without_block(&before, id);
+        let block = block(&content, id, entries);
+        if content == before {
+            // Appending cannot lose the edit of a program that does not lock the file.
+            return File::options()
+                .append(true)
+                .open(PATH)?
+                .write_all(block.as_bytes());
+        }
+        content.extend(block.bytes());
+        overwrite(&self.0, &content)
+    }
+}
+
+/// Replaces the content of a file, which is never empty meanwhile.
+pub(super) fn overwrite(file: &File, content: &[u8]) -> io::Result<()> {
+    file.write_all_at(content, 0)?;
+    file.set_len(content.len() as u64)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const ENTRY: &str = "127.1.31.1 db\n";
+
+    #[test]
+    fn removing_a_block_restores_every_byte() {
+        for file in [
+            &b""[..],
+            b"\n",
+            b"::1 a",
+            b"::1 a\r\n",
+            b"# \xff\n127.1.0.1 own\n\n",
+        ] {
+            let changed = [file, block(file, "s1", ENTRY).as_bytes()].concat();
+            assert_eq!(without_block(&changed, "s1"), file);
+            assert_eq!(without_block(&changed, "s2"), changed);
+        }
+    }
+
+    #[test]
+    fn edits_of_other_programs_stay() {
+        let own = block(b"::1 a", "s1", ENTRY);
+        let other = block(b"", "s2", ENTRY);
+        for (edited, kept) in [
+            (format!("{own}::2 b\n"), "::2 b\n"),
+            (own.replace("# END", "::2 b\n# END"), "::2 b\n"),
+            (
+                own.replace("# END mesh session s1\n", &other),
+                other.as_str(),
+            ),
+        ] {
+            assert_eq!(
+                without_block(format!("::1 a{edited}").as_bytes(), "s1"),
+                format!("::1 a\n{kept}").as_bytes()
+            );
+        }
+    }
+}

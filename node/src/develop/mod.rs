@@ -1,0 +1,30 @@
+//! Developer sessions, on the developer's machine: see docs/SESSIONS.md. Only the verbs of `node session` use this
+//! module, and they show each error to the user.
+//!
+//! | file | contents |
+//! |---|---|
+//! | `session.rs` | starts a session, applies changes of its workload, and ends it |
+//! | `api.rs` | the client of an agent's workload API |
+//! | `services.rs`, `listener.rs` | an address and a local listener for each service |
+//! | `hosts.rs` | the session's block in a hosts file |
+//! | `environment.rs`, `export.rs` | which variables a command gets; variables as text and in files |
+//! | `files.rs` | where files of a workload may appear |
+//! | `isolation.rs` | selects the mode, and names missing requirements |
+//! | `namespace/` | the mode "network namespace" |
+//! | `processes.rs` | starts and ends the processes of a session |
+//! | `undo_journal.rs` | the session's directory, and its changes outside the namespaces |
+//! | `control.rs` | the socket through which other verbs reach a running session |
+
+pub(crate) mod api;
+pub(crate) mod control;
+pub(crate) mod environment;
+pub(crate) mod export;
+mod files;
+mod hosts;
+pub(crate) mod isolation;
+mod listener;
+pub(crate) mod namespace;
+pub(crate) mod processes;
+mod services;
+pub(crate) mod session;
+pub(crate) mod undo_journal;

@@ -1,0 +1,194 @@
+//! Gives each service of a workload an address, names, and a local listener that forwards to it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::ErrorKind;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::Arc;
+
+use anyhow::{Context as _, Result, bail};
+use mesh_proto::name::ServiceName;
+use serde::{Deserialize, Serialize};
+use tokio::sync::Notify;
+
+use super::api::WorkloadApi;
+use super::hosts::{ORIGIN_COMMENT, OtherEntries};
+use super::isolation::Mode;
+use super::listener::OwnerListener;
+use crate::net::Listener as _;
+use crate::user::forward::Forwarder;
+use crate::user::spec::{ForwardSpec, Local};
+use crate::workload::{WorkloadService, is_host_name};
+
+/// The most connections to one service at one time.
+const CONNECTIONS_MAX: usize = 1024;
+
+/// A service, as the commands of a session reach it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct LocalService {
+    pub(crate) name: ServiceName,
+    /// The address that its names resolve to, with its usual port.
+    pub(crate) address: SocketAddr,
+    /// The listener, which the developer's programs outside the session can use too.
+    pub(crate) local: SocketAddr,
+    pub(crate) names: Vec<String>,
+}
+
+/// The services of a session.
+pub(super) struct LocalServices {
+    api: WorkloadApi,
+    mode: Mode,
+    reserved_ports: Vec<u16>,
+    /// Notified when a listener has rejected a connection.
+    pub(super) rejected: Arc<Notify>,
+    /// An address is never given to another service, because programs cache it.
+    addresses: BTreeMap<ServiceName, Ipv4Addr>,
+    /// The listener and its forwarder for each service and port.
+    forwarders: BTreeMap<(ServiceName, u16), (SocketAddr, Forwarder)>,
+}
+
+impl LocalServices {
+    pub(super) fn new(api: WorkloadApi, mode: Mode, reserved_ports: Vec<u16>) -> Self {
+        Self {
+            api,
+            mode,
+            reserved_ports,
+            rejected: Arc::default(),
+            addresses: BTreeMap::new(),
+            forwarders: BTreeMap::new(),
+        }
+    }
+
+    /// Opens and closes listeners to match `wanted`. Returns the services, and warnings.
+    pub(super) fn update(
+        &mut self,
+        wanted: &[WorkloadService],
+        hosts: OtherEntries,
+    ) -> Result<(Vec<LocalService>, Vec<String>)> {
+        let OtherEntries {
+            mut in_use,
+            of_other_origins,
+        } = hosts;
+        let mut names = wanted.iter().flat_map(|service| &service.names);
+        if let Some(name) = names.find(|name| of_other_origins.contains(*name)) {
+            bail!(
+                "the name {name} leads into a session with another agent or identity: close or leave that one first"
+            );
+        }
+        let keys: BTreeSet<_> = wanted
+            .iter()
+            .map(|service| (service.name.clone(), service.port))
+            .collect();
+        self.forwarders.retain(|key, _| keys.contains(key));
+        let taken: BTreeSet<Ipv4Addr> = in_use
+            .iter()
+            .filter_map(|word| word.parse().ok())
+            .chain(self.addresses.values().copied())
+            .collect();
+        let mut free = addresses().filter(|address| !taken.contains(address));
+        let (mut services, mut warnings) = (Vec::new(), Vec::new());
+        for service in wanted {
+            let name = service.name.clone();
+            let (address, local) = match self.listen(service, &mut free) {
+                Ok(addresses) => addresses,
+                Err(error) => {
+                    warnings.push(format!(
+                        "service {name} has no name in this session: {error:#}"
+                    ));
+                    continue;
+                }
+            };
+            let valid = service.names.iter().filter(|name| is_host_name(name));
+            let (names, known): (Vec<_>, Vec<_>) = valid
+                .map(|name| name.to_lowercase())
+                .partition(|name| in_use.insert(name.clone()));
+            if !known.is_empty() {
+                warnings.push(format!(
+                    "service {name} does not get names that /etc/hosts already has: {}",
+                    known.join(", ")
+                ));
+            }
+            services.push(LocalService {
+                name,
+                address,
+                local,
+                names,
+            });
+        }
+        Ok((services, warnings))
+    }
+
+    /// Returns the address of a service, and that of its listener.
+    fn listen(
+        &mut self,
+        service: &WorkloadService,
+        free: &mut impl Iterator<Item = Ipv4Addr>,
+    ) -> Result<(SocketAddr, SocketAddr)> {
+        let (name, port) = (&service.name, service.port);
+        let ip = self
+            .addresses
+            .get(name)
+            .copied()
+            .or_else(|| free.next())
+            .context("no address is left; restart the session")?;
+        self.addresses.insert(name.clone(), ip);
+        let address = SocketAddr::from((ip, port));
+        if let Some((local, _)) = self.forwarders.get(&(name.clone(), port)) {
+            return Ok((address, *local));
+        }
+        let bound = match self.mode {
+            Mode::Namespace => {
+                OwnerListener::bind((Ipv4Addr::LOCALHOST, 0).into(), self.rejected.clone())
+            }
+            Mode::Container if self.reserved_ports.contains(&port) => {
+                Err(ErrorKind::AddrInUse.into())
+            }
+            Mode::Container => OwnerListener::bind(address, self.rejected.clone()),
+        };
+        let listener = match bound {
+            Err(error) if error.kind() == ErrorKind::AddrInUse => {
+                bail!("your program needs port {port}")
+            }
+            other => other.context("cannot listen")?,
+        };
+        let local = listener.local_addr()?;
+        let spec = ForwardSpec {
+            local: Local::Tcp(local),
+            request: self.api.dial_request(name.clone())?,
+        };
+        let bound = vec![((Box::new(listener) as _, Local::Tcp(local)), spec)];
+        let forwarder = Forwarder::with_listeners(self.api.dialer.clone(), bound, CONNECTIONS_MAX);
+        self.forwarders
+            .insert((name.clone(), port), (local, forwarder));
+        Ok((address, local))
+    }
+
+    /// Closes the listeners, and waits at most `grace` for open connections.
+    pub(super) async fn shutdown(self, grace: std::time::Duration) {
+        let forwarders = self.forwarders.into_values();
+        futures_util::future::join_all(forwarders.map(|(_, forwarder)| forwarder.shutdown(grace)))
+            .await;
+    }
+}
+
+/// Returns the lines for a hosts file. Each has one name, because musl limits the length of lines.
+pub(super) fn hosts_entries(services: &[LocalService], origin: &str) -> String {
+    let mut entries = String::new();
+    for service in services {
+        let ip = service.address.ip();
+        entries.extend(
+            service
+                .names
+                .iter()
+                .map(|name| format!("{ip} {name}{ORIGIN_COMMENT}{origin}\n")),
+        );
+        if service.names.is_empty() {
+            // Keeps other sessions from using the address.
+            entries += &format!("{ip} {}.invalid\n", service.name);
+        }
+    }
+    entries
+}
+
+fn addresses() -> impl Iterator<Item = Ipv4Addr> {
+    (31..=255).flat_map(|third| (1..=254).map(move |fourth| Ipv4Addr::new(127, 1, third, fourth)))
+}

@@ -1,0 +1,299 @@
+//! Starts a session, applies changes of its workload, and ends it.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use mesh_proto::name::ServiceName;
+use tokio::net::UnixListener;
+use tokio::sync::{Notify, mpsc};
+use tokio::time::Instant;
+
+use super::api::WorkloadApi;
+use super::control::{self, ControlRequest, SessionInfo, SessionState};
+use super::export::ExportFile;
+use super::files;
+use super::hosts::{HostsFile, OtherEntries};
+use super::isolation::{Mode, sudo_user};
+use super::namespace::Namespaces;
+use super::services::{LocalServices, hosts_entries};
+use super::undo_journal::{Change, SessionDir, sha256};
+use crate::tasks::{Tasks, or_pending, sleep_until};
+use crate::throttle::Throttle;
+use crate::workload::Workload;
+
+/// The pause before a new stream of events, after one that ended in order and after an error.
+const FOLLOW_PAUSE: Duration = Duration::from_millis(200);
+const RETRY_PAUSE: Duration = Duration::from_secs(2);
+
+/// The time in which the last bytes of a command can reach their services.
+const FLUSH_GRACE: Duration = Duration::from_secs(2);
+
+const REJECTED: &str =
+    "rejected a connection of another user, or one that was closed before its user was known";
+
+/// The least time between two warnings of rejected connections.
+const REJECTIONS_INTERVAL: Duration = Duration::from_secs(30);
+
+/// The most files of variables of one session.
+const EXPORTS_MAX: usize = 64;
+
+pub(crate) struct SessionPlan {
+    pub(crate) api: WorkloadApi,
+    pub(crate) workload: ServiceName,
+    pub(crate) mode: Mode,
+    /// Ports that stay free in a container.
+    pub(crate) reserved_ports: Vec<u16>,
+    /// Notified when the user's client has moved to another proxy.
+    pub(crate) moved: Arc<Notify>,
+}
+
+/// An event to show to the developer.
+pub(crate) enum SessionEvent<'a> {
+    Changed(&'a SessionState),
+    Warning(String),
+}
+
+/// A session. Call [`Session::end`] in every case, also if its start has failed or was cancelled.
+pub(crate) struct Session {
+    pub(crate) state: SessionState,
+    api: WorkloadApi,
+    workload: ServiceName,
+    directory: SessionDir,
+    control: UnixListener,
+    services: LocalServices,
+    namespaces: Option<Namespaces>,
+    exports: BTreeMap<PathBuf, ExportFile>,
+    updates: mpsc::Receiver<Result<Workload>>,
+    follower: Tasks,
+}
+
+impl Session {
+    pub(crate) fn new(plan: SessionPlan) -> Result<Self> {
+        let SessionPlan {
+            api,
+            workload,
+            mode,
+            reserved_ports,
+            moved,
+        } = plan;
+        let directory = SessionDir::create()?;
+        let (sender, updates) = mpsc::channel(1);
+        let mut follower = Tasks::new("events of a workload");
+        follower.spawn(follow(api.clone(), workload.clone(), moved, sender));
+        let info = SessionInfo {
+            id: directory.id.clone(),
+            pid: std::process::id(),
+            agent: api.agent.to_string(),
+            workload: workload.to_string(),
+            identity: api.credentials.identity().to_string(),
+            cluster: api.credentials.identity().cluster.clone(),
+            certificate: control::fingerprint(&api.credentials),
+            isolation: mode,
+            services: Vec::new(),
+            files: Vec::new(),
+            withheld_files: BTreeMap::new(),
+            warnings: Vec::new(),
+        };
+        Ok(Self {
+            state: SessionState {
+                info,
+                workload: Workload::default(),
+                init_pid: None,
+            },
+            control: control::listen(&directory.path)
+                .context("cannot create the socket of the session")?,
+            services: LocalServices::new(api.clone(), mode, reserved_ports),
+            namespaces: None,
+            exports: BTreeMap::new(),
+            api,
+            workload,
+            directory,
+            updates,
+            follower,
+        })
+    }
+
+    /// Fetches the workload, and makes its files and services available.
+    pub(crate) async fn start(&mut self) -> Result<()> {
+        self.state.workload = self
+            .updates
+            .recv()
+            .await
+            .context("cannot fetch the workload")??;
+        match self.state.info.isolation {
+            Mode::Namespace => {
+                self.state.init_pid = self
+                    .namespaces
+                    .insert(Namespaces::create(&self.directory).await?)
+                    .init_pid();
+            }
+            Mode::Container => self.directory.record(&Change::HostsBlock)?,
+        }
+        for path in self.state.workload.files.clone() {
+            let name = path.display().to_string();
+            match files::place(&path, self.state.info.isolation) {
+                Ok(place) => {
+                    let content = self.api.file(&self.workload, &path).await?;
+                    self.add_file(&place, &content)
+                        .await
+                        .with_context(|| format!("cannot create {path:?}"))?;
+                    self.state.info.files.push(name);
+                }
+                Err(reason) => drop(self.state.info.withheld_files.insert(name, reason)),
+            }
+        }
+        self.update_services().await
+    }
+
+    /// Applies changes and serves other verbs, until one of them closes the session.
+    pub(crate) async fn run(&mut self, report: impl Fn(SessionEvent<'_>)) -> Result<()> {
+        let mut is_closed = false;
+        let mut retry_at = None;
+        let mut rejections = Throttle::every(REJECTIONS_INTERVAL);
+        let failed = |error| {
+            report(SessionEvent::Warning(format!(
+                "cannot update the session: {error:#}"
+            )));
+        };
+        while !is_closed {
+            tokio::select! {
+                error = or_pending(self.namespaces.as_mut().map(Namespaces::failure)) => return Err(error),
+                Some(update) = self.updates.recv() => match update {
+                    Ok(workload) => {
+                        self.state.workload = workload;
+                        self.apply(&mut retry_at, &report).await.unwrap_or_else(failed);
+                    }
+                    Err(error) => failed(error),
+                },
+                // The first failure was reported.
+                () = sleep_until(retry_at) => drop(self.apply(&mut retry_at, &report).await),
+                () = self.services.rejected.notified() => if rejections.should_report(()) {
+                    report(SessionEvent::Warning(REJECTED.into()));
+                },
+                accepted = self.control.accept() => match accepted {
+                    Ok((stream, _)) => control::serve(stream, |request| self.handle(request, &mut is_closed)).await,
+                    Err(_) => tokio::time::sleep(RETRY_PAUSE).await,
+                },
+            }
+        }
+        Ok(())
+    }
+
+    /// Ends the commands and undoes all changes. Returns the files that stay because the developer changed them.
+    pub(crate) async fn end(mut self) -> Result<Vec<PathBuf>> {
+        drop(self.control);
+        self.follower.shutdown(Duration::ZERO).await;
+        // Commands may need their services while they shut down.
+        super::processes::end_commands(&self.directory.id, self.state.info.isolation).await;
+        self.services.shutdown(FLUSH_GRACE).await;
+        if let Some(namespaces) = self.namespaces {
+            namespaces.end().await;
+        }
+        self.directory.undo().await
+    }
+
+    fn handle(&mut self, request: ControlRequest, is_closed: &mut bool) -> Result<SessionState> {
+        match request {
+            ControlRequest::Status => {}
+            ControlRequest::Close => *is_closed = true,
+            ControlRequest::Export(file) => {
+                if !self.exports.contains_key(&file.path) {
+                    ensure!(
+                        self.exports.len() < EXPORTS_MAX,
+                        "a session writes at most {EXPORTS_MAX} files: reuse one"
+                    );
+                    self.directory
+                        .record(&Change::VariablesFile(file.path.clone()))?;
+                }
+                file.write(&self.state.workload)?;
+                self.exports.insert(file.path.clone(), file);
+            }
+        }
+        Ok(self.state.clone())
+    }
+
+    /// Applies the current workload. After a failure, sets the time of the next attempt.
+    async fn apply(
+        &mut self,
+        retry_at: &mut Option<Instant>,
+        report: &impl Fn(SessionEvent<'_>),
+    ) -> Result<()> {
+        let mut outcome = self.update_services().await;
+        for file in self.exports.values() {
+            outcome = outcome.and(file.write(&self.state.workload));
+        }
+        *retry_at = outcome.is_err().then(|| Instant::now() + RETRY_PAUSE);
+        outcome.map(|()| report(SessionEvent::Changed(&self.state)))
+    }
+
+    async fn update_services(&mut self) -> Result<()> {
+        let SessionState { info, workload, .. } = &mut self.state;
+        let id = &self.directory.id;
+        let origin = format!("{} {}", info.agent, info.certificate);
+        let mut update = || {
+            (info.services, info.warnings) = self
+                .services
+                .update(&workload.services, OtherEntries::read(id, &origin))?;
+            anyhow::Ok(hosts_entries(&info.services, &origin))
+        };
+        if let Some(namespaces) = &mut self.namespaces {
+            let entries = update()?;
+            return namespaces.set_services(&info.services, entries).await;
+        }
+        // Locked first, so that two sessions do not choose the same addresses.
+        let file = HostsFile::lock().await.context("cannot lock /etc/hosts")?;
+        file.set_block(id, &update()?)
+            .context("cannot change /etc/hosts")
+    }
+
+    async fn add_file(&mut self, path: &Path, content: &[u8]) -> Result<()> {
+        if let Some(namespaces) = &mut self.namespaces {
+            return namespaces.add_file(path, content).await;
+        }
+        let missing: Vec<_> = path
+            .ancestors()
+            .skip(1)
+            .take_while(|directory| !directory.exists())
+            .collect();
+        for directory in missing.into_iter().rev() {
+            self.directory
+                .record(&Change::Directory(directory.into()))?;
+        }
+        self.directory.record(&Change::File {
+            path: path.into(),
+            sha256: sha256(content),
+        })?;
+        files::create(path, content)?;
+        Ok(std::os::unix::fs::lchown(path, sudo_user(), None)?)
+    }
+}
+
+/// Sends each version of the workload to `updates`, and each new error.
+async fn follow(
+    api: WorkloadApi,
+    workload: ServiceName,
+    moved: Arc<Notify>,
+    updates: mpsc::Sender<Result<Workload>>,
+) {
+    let mut last_id = String::new();
+    // A single failure is usual when a proxy is lost.
+    let mut failures = Throttle::once().occurrences_min(2);
+    loop {
+        let result = tokio::select! {
+            result = api.follow(&workload, &mut last_id, &updates) => result,
+            () = moved.notified() => Ok(()),
+        };
+        let Err(error) = result else {
+            failures.reset();
+            tokio::time::sleep(FOLLOW_PAUSE).await;
+            continue;
+        };
+        if last_id.is_empty() || failures.should_report(()) {
+            let _ = updates.send(Err(error)).await;
+        }
+        tokio::time::sleep(RETRY_PAUSE).await;
+    }
+}
