@@ -10,6 +10,7 @@ mod bad_mesh;
 mod clusters;
 mod command_line;
 mod cost;
+mod develop;
 mod explore;
 mod grants;
 mod hazards;

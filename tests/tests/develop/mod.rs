@@ -1,0 +1,8 @@
+//! Developer sessions with the real binary and real programs, as an ordinary user on a host of the test's own.
+
+mod container;
+mod environment;
+mod lifecycle;
+mod names;
+mod rights;
+mod support;
