@@ -11,9 +11,11 @@ spec:
   selector: { app.kubernetes.io/name: mesh, app.kubernetes.io/component: proxy }
   ports:
     - { name: quic, port: 7443, targetPort: quic, protocol: UDP }
+    - { name: websocket, port: 7443, targetPort: websocket }
     - { name: metrics, port: 7481, targetPort: metrics }
 ---
-# For agents outside this cluster.
+# For agents outside this cluster. UDP and TCP in one LoadBalancer need Kubernetes 1.26 and a provider that
+# supports it; otherwise use two Services that share one address.
 apiVersion: v1
 kind: Service
 metadata:
@@ -25,6 +27,7 @@ spec:
   selector: { app.kubernetes.io/name: mesh, app.kubernetes.io/component: proxy }
   ports:
     - { name: quic, port: 7443, targetPort: quic, protocol: UDP }
+    - { name: websocket, port: 7443, targetPort: websocket }
 ---
 # Users in this cluster: http://users.mesh:8123/client/…
 apiVersion: v1
@@ -48,6 +51,7 @@ spec:
     # Agents and other proxies, which authenticate with certificates.
     - ports:
         - { port: quic, protocol: UDP }
+        - { port: websocket }
     # Users: pods of this cluster, which authenticate with a token.
     - from:
         - namespaceSelector: {}

@@ -83,6 +83,7 @@ spec:
             - { name: MESH__QUIC__ADVERTISE, value: "$(POD_IP):7443" }
           ports:
             - { name: quic, containerPort: 7443, protocol: UDP }
+            - { name: websocket, containerPort: 7443 }
             - { name: http, containerPort: 8123 }
             - { name: metrics, containerPort: 7481 }
           readinessProbe:

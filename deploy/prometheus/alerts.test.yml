@@ -316,3 +316,19 @@ tests:
         exp_samples:
           - labels: 'ALERTS{alertname="MeshCertificatesRefused", alertstate="firing", instance="bad", reason="expired", severity="warning"}'
             value: 1
+
+  - name: more than a fifth of the connections of a job use WebSocket
+    interval: 1m
+    input_series:
+      - { series: 'mesh_transport_connections{job="bad", instance="p1", transport="udp"}', values: 79x70 }
+      - { series: 'mesh_transport_connections{job="bad", instance="p1", transport="websocket"}', values: 21x70 }
+      - { series: 'mesh_transport_connections{job="good", instance="p2", transport="udp"}', values: 80x70 }
+      - { series: 'mesh_transport_connections{job="good", instance="p3", transport="websocket"}', values: 20x70 }
+      - { series: 'mesh_transport_connections{job="idle", instance="p4", transport="websocket"}', values: 0x70 }
+    promql_expr_test:
+      - { expr: 'ALERTS{alertstate="firing"}', eval_time: 59m, exp_samples: [] }
+      - expr: ALERTS
+        eval_time: 61m
+        exp_samples:
+          - labels: 'ALERTS{alertname="MeshAgentsOnWebSocket", alertstate="firing", job="bad", severity="info"}'
+            value: 1

@@ -1,5 +1,6 @@
 # Alerts of a mesh. `critical`: users are affected, or soon will be. `warning`: investigate
-# on the next working day. docs/ALERTS.md has the meaning and remedy of each alert.
+# on the next working day. `info`: no action is urgent.
+# docs/ALERTS.md has the meaning and remedy of each alert.
 # alerts.test.yml beside this file shows when each fires: `promtool test rules alerts.test.yml`.
 
 groups:
@@ -49,6 +50,18 @@ groups:
             Two machines share one identity. Dials go to whichever has connected last, which may be the
             wrong one.
           remedy: List them with `node status` at the proxy; docs/ALERTS.md#meshagentscloned
+
+      - alert: MeshAgentsOnWebSocket
+        expr: >-
+          sum by (job) (mesh_transport_connections{transport="websocket"})
+          / sum by (job) (mesh_transport_connections) > 0.2
+        for: 1h
+        labels:
+          severity: info
+        annotations:
+          summary: '{{ $value | humanizePercentage }} of the connections of {{ $labels.job }} use WebSocket.'
+          description: UDP is probably blocked. Over WebSocket, a lost packet delays all streams of a connection.
+          remedy: List the agents with `node agents`, and allow UDP to the proxies; docs/ALERTS.md#meshagentsonwebsocket
 
   - name: mesh-proxies
     rules:

@@ -182,6 +182,26 @@ fn manifests_are_valid_and_consistent() -> Result {
     Ok(())
 }
 
+/// Nodes dial the same address on both transports, so each list of ports has both or neither.
+#[test]
+fn websocket_is_open_wherever_udp_is() -> Result {
+    let manifests = Manifests::read()?;
+    for name in ["proxies", "agents"] {
+        let service: Service = manifests.get("Service", name)?;
+        let ports = service.spec.and_then(|spec| spec.ports);
+        let ports = ports.iter().flatten().filter(|port| port.port == 7443);
+        let protocols = ports.map(|port| port.protocol.as_deref().unwrap_or("TCP"));
+        ensure!(protocols.eq(["UDP", "TCP"]), "the Service {name}");
+    }
+    let policy: Value = manifests.get("NetworkPolicy", "proxy")?;
+    let ports = &policy["spec"]["ingress"][0]["ports"];
+    ensure!(
+        ports[0]["port"] == "quic" && ports[1]["port"] == "websocket",
+        "{ports}"
+    );
+    Ok(())
+}
+
 /// The Secrets that the manual's commands create, stored as files by a fake `kubectl`.
 fn secrets() -> Result<TempDir> {
     const KUBECTL: &str = "#!/bin/sh\n\
