@@ -65,16 +65,25 @@ fn build() -> Result<PathBuf> {
     Ok(profile.join("node"))
 }
 
+/// Returns the command `node ARGS` in `dir`, without the log filter and the HTTP proxy of this environment.
+///
+/// # Errors
+/// As [`path`].
+pub fn command(dir: &Path, args: &[&str]) -> Result<Command> {
+    let mut command = Command::new(path()?);
+    command.args(args).current_dir(dir).env_remove("RUST_LOG");
+    for name in programs::PROXY_VARIABLES {
+        command.env_remove(name);
+    }
+    Ok(command)
+}
+
 /// Runs the binary until it exits.
 ///
 /// # Errors
 /// If it cannot be started.
 pub fn run(dir: &Path, args: &[&str]) -> Result<Output> {
-    Ok(Command::new(path()?)
-        .args(args)
-        .current_dir(dir)
-        .env_remove("RUST_LOG")
-        .output()?)
+    Ok(command(dir, args)?.output()?)
 }
 
 /// Runs the binary until it exits successfully, and returns its standard output.
@@ -138,9 +147,7 @@ impl Process {
     /// # Errors
     /// If it cannot be started.
     pub fn start(dir: &Path, args: &[&str]) -> Result<Self> {
-        let mut command = Command::new(path()?);
-        command.args(args).current_dir(dir).env_remove("RUST_LOG");
-        Self::spawn(command)
+        Self::spawn(command(dir, args)?)
     }
 
     /// Starts `node ARGS` in `dir` and a network namespace.
@@ -148,9 +155,7 @@ impl Process {
     /// # Errors
     /// If it cannot be started.
     pub fn start_in(namespace: &Namespace, dir: &Path, args: &[&str]) -> Result<Self> {
-        let mut command = Command::new(path()?);
-        command.args(args).current_dir(dir).env_remove("RUST_LOG");
-        Self::spawn(namespace.moved(&command))
+        Self::spawn(namespace.moved(&command(dir, args)?))
     }
 
     /// Starts any program, without input.

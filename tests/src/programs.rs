@@ -27,8 +27,8 @@ pub const RUN_PATIENCE: Duration = Duration::from_secs(300);
 /// The time for a daemon to exit after SIGTERM, before it is killed.
 const TERM_PATIENCE: Duration = Duration::from_secs(5);
 
-/// Variables that would change the behaviour of a program in a test, such as proxies and trusted certificates.
-const MISLEADING: [&str; 13] = [
+/// Variables that select an HTTP proxy.
+pub(crate) const PROXY_VARIABLES: [&str; 7] = [
     "http_proxy",
     "https_proxy",
     "HTTPS_PROXY",
@@ -36,6 +36,10 @@ const MISLEADING: [&str; 13] = [
     "ALL_PROXY",
     "no_proxy",
     "NO_PROXY",
+];
+
+/// Other variables that would change the behaviour of a program in a test, such as trusted certificates.
+const MISLEADING: [&str; 6] = [
     "CURL_CA_BUNDLE",
     "CURL_HOME",
     "SSL_CERT_FILE",
@@ -65,7 +69,7 @@ pub fn find(program: &str) -> Result<PathBuf> {
 pub fn command(program: &str) -> Result<Command> {
     let mut command = Command::new(find(program)?);
     command.env("LC_ALL", "C");
-    for name in MISLEADING {
+    for name in PROXY_VARIABLES.into_iter().chain(MISLEADING) {
         command.env_remove(name);
     }
     Ok(command)
@@ -288,6 +292,14 @@ impl Daemon {
         let mut process = Process::spawn(command)?;
         process.wait_for_log(ready)?;
         Ok(Self { process, name })
+    }
+
+    /// Waits until the output contains `text` at least `times` times.
+    ///
+    /// # Errors
+    /// As [`Process::wait_for_logs`].
+    pub fn wait_for_logs(&mut self, text: &str, times: usize) -> Result {
+        self.process.wait_for_logs(text, times)
     }
 
     /// Returns the output so far.

@@ -35,4 +35,5 @@ mod store;
 mod streams;
 mod trust;
 mod tunnels;
+mod websocket;
 mod wire;

@@ -4,7 +4,6 @@ use std::fs;
 use std::io::ErrorKind;
 use std::os::unix::net::UnixDatagram;
 use std::path::Path;
-use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{bail, ensure};
@@ -44,10 +43,8 @@ impl Supervisor {
             "role = \"{role}\"\n[tls]\nca = \"ca.pem\"\ncert = \"{name}.pem\"\nkey = \"{name}.key\"\n{config}"
         );
         fs::write(self.path().join("node.toml"), config)?;
-        let mut command = Command::new(binary::path()?);
+        let mut command = binary::command(self.path(), &["--config", "node.toml"])?;
         command
-            .current_dir(self.path())
-            .args(["--config", "node.toml"])
             .env("NOTIFY_SOCKET", self.path().join("notify"))
             .env("WATCHDOG_USEC", watchdog.as_micros().to_string());
         Process::spawn(command)

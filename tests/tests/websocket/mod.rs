@@ -1,0 +1,11 @@
+//! QUIC over WebSocket: with real firewalls, HTTP proxies and load balancers, which need root, and in the simulator.
+
+mod balancers;
+mod firewall;
+mod http_proxy;
+mod inspection;
+mod listener;
+mod ports;
+mod simulated;
+mod support;
+mod unauthenticated;
