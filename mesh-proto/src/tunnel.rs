@@ -23,7 +23,9 @@ use crate::text::quote;
 mod address;
 mod invalid;
 
-pub use address::{DEFAULT_PORT, DialAddress, InvalidAddress, split_addresses};
+pub use address::{
+    DEFAULT_PORT, DialAddress, DialUrl, InvalidAddress, mask_password, split_addresses,
+};
 pub use invalid::{Fault, Field, InvalidTunnel};
 
 /// The maximum number of addresses per tunnel.

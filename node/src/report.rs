@@ -11,6 +11,7 @@ mod streams;
 
 use std::collections::BTreeMap;
 
+use mesh_proto::transport_selection::PacketTransport;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -115,6 +116,12 @@ pub struct AgentStatus {
     pub held: usize,
     /// The number of connections that are being established.
     pub dialling: usize,
+    /// The number of the connections in `proxies` that use WebSocket.
+    #[serde(default)]
+    pub websocket_connections: usize,
+    /// Whether proxies answer over WebSocket, but not over UDP.
+    #[serde(default)]
+    pub udp_blocked: bool,
     /// The number of open streams.
     pub streams: i64,
     /// The agent's connections, sorted by the name of the proxy.
@@ -191,6 +198,9 @@ pub struct Peer {
 pub struct PeerConnection {
     /// The address of the peer.
     pub remote: String,
+    /// `udp` or `websocket`.
+    #[serde(default = "udp")]
+    pub transport: String,
     /// The time since the connection was established.
     pub age_seconds: f64,
     /// The round-trip time.
@@ -272,6 +282,9 @@ pub struct SessionReport {
     pub id: u64,
     /// The address of the agent.
     pub remote: String,
+    /// `udp` or `websocket`.
+    #[serde(default = "udp")]
+    pub transport: String,
     /// The agent's version.
     pub version: String,
     /// For a session of another cluster, the name of the connected proxy there.
@@ -366,7 +379,7 @@ pub struct TunnelReport {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct TunnelRequest {
-    /// The addresses at which proxies dial the other cluster: `host`, `host:port`, `v4:port` or `[v6]:port`.
+    /// The addresses at which proxies dial the other cluster: `host`, `host:port`, `v4:port`, `[v6]:port` or a URL.
     pub addresses: Vec<String>,
     /// The number of connections of each proxy. 0, the default, means one to each proxy of the other cluster.
     #[serde(default)]
@@ -416,3 +429,8 @@ pub struct StoredTunnel {
 /// Alias of [`StoredTunnel`].
 #[deprecated(note = "use `StoredTunnel`")]
 pub type TunnelForm = StoredTunnel;
+
+/// The transport of nodes that do not report one.
+fn udp() -> String {
+    PacketTransport::Udp.as_str().into()
+}

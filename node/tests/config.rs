@@ -141,7 +141,7 @@ pub(crate) fn proxy(loaded: Loaded) -> ProxyConfig {
     }
 }
 
-const PROXY: &str =
+pub(crate) const PROXY: &str =
     "role = \"proxy\"\n[tls]\nca = \"ca.pem\"\ncert = \"proxy-1.pem\"\nkey = \"proxy-1.key\"\n";
 
 fn fixtures(kind: &str) -> Vec<PathBuf> {

@@ -167,6 +167,7 @@ fn examples_have_every_key() {
                 ".quic.listen",
                 ".quic.advertise",
                 ".quic.peer_advertise",
+                ".quic.websocket_listen",
                 ".quic.connections_max",
                 ".quic.connections_per_identity",
                 ".quic.handshakes_per_second",

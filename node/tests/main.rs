@@ -5,3 +5,4 @@
 mod config;
 mod documents;
 mod saved;
+mod transport;

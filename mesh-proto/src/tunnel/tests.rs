@@ -28,9 +28,25 @@ fn addresses_are_normalized() {
         ("[2001:db8::7]", "[2001:db8::7]:7443"),
         ("[::ffff:10.0.0.4]:2023", "10.0.0.4:2023"),
         ("[::1]:007", "[::1]:7"),
+        ("HTTPS://LB.example.com:443/", "https://lb.example.com"),
+        ("http://[::1]:443/A/b/", "http://[::1]:443/A/b"),
     ] {
         assert_eq!(canonical(written), spelled, "{written}");
         assert_eq!(canonical(spelled), spelled);
+    }
+}
+
+#[test]
+fn urls_have_the_port_of_their_scheme() {
+    for (text, authority, url) in [
+        ("a", "a:7443", None),
+        ("https://a", "a:443", Some((true, ""))),
+        ("http://[::1]/b/", "[::1]:80", Some((false, "/b"))),
+    ] {
+        let tunnel = draft(&[text]).check().unwrap();
+        let address = &tunnel.addresses()[0];
+        assert_eq!(address.authority(), authority);
+        assert_eq!(address.url().map(|url| (url.is_tls(), url.prefix())), url);
     }
 }
 
@@ -62,14 +78,18 @@ fn invalid_addresses_are_rejected() {
         ("bücher.example:1", "xn--"),
         ("unix:/run/x", "not the address of a proxy"),
         ("service:web", "not the address of a proxy"),
-        ("http://a.example.com", "several colons"),
+        ("wss://a", "neither https nor http"),
+        ("https:///a", "the host is missing"),
+        ("https://me:secret@a", "https://me:***@a"),
+        ("https://a/?b", "no user name, query or fragment"),
+        ("https://a#b", "no user name, query or fragment"),
+        ("https://a/b\r\nc", "not allowed in the path"),
+        (&format!("https://a/{}", "b".repeat(255)), "over the limit"),
+        ("http://0.0.0.0", "all addresses of a host"),
         ("https:", "a port is a number"),
     ] {
         let shown = written.parse::<DialAddress>().unwrap_err().to_string();
-        // `http:` has only one colon, so its error is about the port.
-        let matches =
-            shown.contains(expected) || (written.starts_with("http:") && shown.contains("port"));
-        assert!(matches, "{written}: {shown}");
+        assert!(shown.contains(expected), "{written}: {shown}");
     }
     let both = "a_b..c:0".parse::<DialAddress>().unwrap_err().rule;
     assert!(

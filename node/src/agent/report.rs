@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use mesh_proto::transport_selection::PacketTransport;
+
 use super::AgentContext;
 use crate::problems::expiring_certificates;
 use crate::report::{AgentStatus, ConfiguredService, Problem, ProblemKind, Status, Traffic};
@@ -51,6 +53,11 @@ impl Observer {
                 connected: counts.connected,
                 held: counts.held,
                 dialling: counts.dialling,
+                websocket_connections: connections
+                    .iter()
+                    .filter(|proxy| proxy.quic.transport() == PacketTransport::WebSocket)
+                    .count(),
+                udp_blocked: context.transports.is_udp_blocked(),
                 streams: context.node_metrics.streams_open(),
                 proxies: connections.iter().map(|proxy| proxy.report()).collect(),
                 services: config
@@ -80,7 +87,7 @@ impl Observer {
                     "connected to {} of {} proxies{why}",
                     counts.connected, counts.desired
                 ),
-                remedy: "the agent continues to try; check that the proxies run and that UDP reaches them, and read the log".into(),
+                remedy: "the agent continues to try; check that the proxies run and that UDP or TCP reaches them, and read the log".into(),
             });
         }
         let ends = context.node_metrics.certificate_ends();

@@ -169,7 +169,7 @@ fn text(Agents { agents, .. }: &Agents) -> String {
 fn connected_text(agents: &[&Agent]) -> String {
     let rows = agents.iter().map(|agent| {
         let sessions = || agent.holders.iter().flat_map(|holder| &holder.sessions);
-        let newest = sessions().next();
+        let newest = sessions().min_by_key(|session| session.leaving);
         let streams: usize = sessions().map(|session| session.streams).sum();
         let proxies: Vec<&str> = agent
             .holders
@@ -203,6 +203,7 @@ fn connected_text(agents: &[&Agent]) -> String {
             or_dash(newest.map(|session| millis(session.rtt_seconds))),
             or_dash(newest.map(|_| streams.to_string())),
             or_dash(newest.map(|session| session.version.clone())),
+            or_dash(newest.map(|session| &session.transport)),
             or_dash((!services.is_empty()).then(|| services.join(","))),
             or_dash(
                 certificate.map(|certificate| match certificate.left_seconds {
@@ -215,8 +216,18 @@ fn connected_text(agents: &[&Agent]) -> String {
     });
     toned_table(
         [
-            "NAME", "STATE", "PROXIES", "AT", "FOR", "REMOTE", "RTT", "STREAMS", "VERSION",
-            "SERVICES", "EXPIRES",
+            "NAME",
+            "STATE",
+            "PROXIES",
+            "AT",
+            "FOR",
+            "REMOTE",
+            "RTT",
+            "STREAMS",
+            "VERSION",
+            "TRANSPORT",
+            "SERVICES",
+            "EXPIRES",
         ],
         rows,
     )

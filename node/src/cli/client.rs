@@ -14,13 +14,15 @@ use serde::de::DeserializeOwned;
 use tokio::net::{TcpStream, UnixStream};
 use tokio::sync::OnceCell;
 
+use super::connection::{self, Notice};
+use super::print::remark;
 use super::{CliError, identity};
 use crate::config::input::{Unreadable, read_text_or_pipe};
 use crate::config::secret::{TOKENS_FILE_BYTES_MAX, TokenFault, presented};
 use crate::http_client::exchange;
 use crate::live::Live;
 use crate::report::ApiError;
-use crate::user::{AdminStream, DialError, Event, UserClient, UserConfig, UserParts};
+use crate::user::{AdminStream, DialError, Event, StartError, UserClient, UserConfig};
 
 /// The time limit for a response of a node.
 const RESPONSE_DEADLINE: Duration = Duration::from_secs(30);
@@ -36,7 +38,7 @@ pub struct AdminArgs {
     /// (admin.auth), whose first token is used. [env: MESH_TOKEN_FILE=]
     #[arg(long, value_name = "FILE", conflicts_with_all = ["proxy", "identity"])]
     token_file: Option<PathBuf>,
-    /// Or a proxy, HOST[:PORT], over QUIC with the identity of a user, whose grants apply.
+    /// Or a proxy, HOST[:PORT] or a URL, over QUIC with the identity of a user, whose grants apply.
     /// [env: MESH_PROXY=, if --admin and MESH_ADMIN are not set]
     #[arg(long, value_name = "ADDR", value_delimiter = ',')]
     proxy: Vec<String>,
@@ -113,7 +115,7 @@ struct RemoteProxy {
 
 impl RemoteProxy {
     async fn stream(&self) -> anyhow::Result<AdminStream> {
-        let start = async || UserClient::start(self.config.clone(), self.parts());
+        let start = async || self.start();
         let client = self.client.get_or_try_init(start).await;
         // The messages of these errors already include their causes.
         let client = client.map_err(|error| anyhow!("{error}"))?;
@@ -126,19 +128,18 @@ impl RemoteProxy {
         }
     }
 
-    fn parts(&self) -> UserParts {
+    fn start(&self) -> Result<UserClient, StartError> {
         let latest = self.failures.clone();
-        UserParts {
-            on_event: Arc::new(move |event| {
-                if let Event::Unreachable { failures, .. } = event {
-                    let texts = failures
-                        .iter()
-                        .map(|failure| format!("{}: {}", failure.at, failure.message));
-                    latest.replace(texts.collect());
-                }
-            }),
-            ..UserParts::default()
-        }
+        connection::start(self.config.clone(), move |notice| match notice {
+            Notice::Event(Event::Unreachable { failures, .. }, _) => {
+                let texts = failures
+                    .iter()
+                    .map(|failure| format!("{}: {}", failure.at, failure.message));
+                latest.replace(texts.collect());
+            }
+            Notice::Warning(warning) => remark(&format!("warning: {warning}\n")),
+            Notice::Event(..) | Notice::ReturnedToUdp { .. } => {}
+        })
     }
 }
 
@@ -356,7 +357,7 @@ impl AdminClient {
             reason,
             remedy: match &self.endpoint {
                 Endpoint::Proxy(_) => {
-                    "check that it runs, that UDP reaches it, and that it accepts this identity"
+                    "check that it runs, that UDP or TCP reaches it, and that it accepts this identity"
                 }
                 Endpoint::Tcp(_) | Endpoint::Unix(_) => {
                     "check that it runs with an [admin] section, and name its listener with --admin or MESH_ADMIN"

@@ -70,18 +70,23 @@ impl SourceArgs {
             file: self.config.clone(),
             join: self.join.clone(),
             allow: self.allow.clone(),
-            // Keys are ASCII and TOML is UTF-8, so other variables cannot be part of the configuration.
-            env: std::env::vars_os()
-                .filter_map(|(name, value)| {
-                    Some((
-                        name.into_string().ok()?,
-                        value.to_string_lossy().into_owned(),
-                    ))
-                })
-                .collect(),
+            env: variables(),
             set: self.set.clone(),
         }
     }
+}
+
+/// The environment of this process.
+pub(super) fn variables() -> Vec<(String, String)> {
+    // Keys are ASCII and TOML is UTF-8, so other variables cannot be part of the configuration.
+    std::env::vars_os()
+        .filter_map(|(name, value)| {
+            Some((
+                name.into_string().ok()?,
+                value.to_string_lossy().into_owned(),
+            ))
+        })
+        .collect()
 }
 
 /// Runs `node config`.

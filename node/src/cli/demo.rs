@@ -17,7 +17,7 @@ use tower_http::services::ServeDir;
 
 use super::print::print;
 use super::{CliError, program};
-use crate::agent::Agent;
+use crate::agent::{Agent, AgentParts};
 use crate::config::{
     self, IngressConfig, IngressKind, LogConfig, NodeConfig, ProxyConfig, Sources,
 };
@@ -280,11 +280,9 @@ async fn start_agent(identities: &Path, proxy: SocketAddr, files: SocketAddr) ->
     let NodeConfig::Agent(config) = loaded.config else {
         bail!("the config is not an agent's")
     };
-    let agent = Agent::start(*config)
+    Agent::start_extended(*config, loaded.extensions, AgentParts::new())
         .await
-        .context("cannot start the agent")?;
-    agent.set_sessions(loaded.sessions);
-    Ok(agent)
+        .context("cannot start the agent")
 }
 
 /// Returns a path as one word of a shell command.

@@ -5,19 +5,19 @@ mod stdio;
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
 
 use self::output::Output;
 use super::CliError;
+use super::connection::{self, Notice};
 use super::identity::{identity, proxies};
 use super::run::{Signals, single_threaded};
 use crate::net::SystemNetwork;
 use crate::user::forward::Forwarder;
 use crate::user::spec::{self, ForwardSpec, Local};
-use crate::user::{OnEvent, StartError, UserClient, UserConfig, UserParts};
+use crate::user::{StartError, UserClient, UserConfig};
 
 /// The time that open connections have after the first signal.
 const GRACE: Duration = Duration::from_secs(10);
@@ -40,7 +40,7 @@ pub struct ForwardArgs {
     /// requires.
     #[arg(long, value_name = "AGENT/TARGET", conflicts_with_all = ["forwards", "json"])]
     stdio: Option<String>,
-    /// A proxy, HOST[:PORT]; may be repeated, or a list with commas. All addresses of all names are
+    /// A proxy, HOST[:PORT] or a URL; may be repeated, or a list with commas. All addresses of all names are
     /// candidates: one is used, and another one if it is lost.
     #[arg(long, value_name = "ADDR", env = "MESH_PROXY", value_delimiter = ',')]
     proxy: Vec<String>,
@@ -103,12 +103,11 @@ pub fn run(args: &ForwardArgs) -> Result<(), CliError> {
     outcome
 }
 
-fn start_client(config: UserConfig, on_event: OnEvent) -> Result<UserClient, CliError> {
-    let parts = UserParts {
-        on_event,
-        ..UserParts::default()
-    };
-    UserClient::start(config, parts).map_err(|error| match error {
+fn start_client(
+    config: UserConfig,
+    report: impl Fn(&Notice<'_>) + Clone + Send + Sync + 'static,
+) -> Result<UserClient, CliError> {
+    connection::start(config, report).map_err(|error| match error {
         StartError::NotAUser(_) | StartError::NoProxy => CliError::Usage(error.to_string()),
         StartError::Endpoint(_) | StartError::Metrics(_) => CliError::Failed(error.to_string()),
     })
@@ -123,7 +122,7 @@ async fn serve(
     let mut signals = Signals::new()?;
     let proxies = config.proxies.clone();
     let printer = output.printer();
-    let client = start_client(config, Arc::new(move |event| printer.event(event)))?;
+    let client = start_client(config, move |notice| printer.notice(notice))?;
     let forwarder = Forwarder::start(&client, &SystemNetwork, forwards, connections_max)
         .map_err(|error| CliError::Failed(error.to_string()))?;
     let printer = output.printer();

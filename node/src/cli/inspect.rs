@@ -250,6 +250,19 @@ fn status_text(status: &Status) -> String {
             "connected to {} of {} proxies, {} connections, {} dials in progress, streams {}",
             agent.connected, agent.desired, agent.held, agent.dialling, agent.streams
         );
+        if agent.websocket_connections > 0 {
+            let why = if agent.udp_blocked {
+                ", no answer over UDP"
+            } else {
+                ""
+            };
+            let _ = writeln!(
+                text,
+                "transport: websocket for {} of {} connections{why}",
+                agent.websocket_connections,
+                agent.proxies.len()
+            );
+        }
         for proxy in &agent.proxies {
             let _ = writeln!(
                 text,
@@ -283,6 +296,7 @@ fn peers_text(peers: &[Peer]) -> String {
             or_dash(connection.map(|connection| span(connection.age_seconds))),
             or_dash(connection.map(|connection| millis(connection.rtt_seconds))),
             or_dash(peer.routes),
+            or_dash(connection.map(|connection| &connection.transport)),
             or_dash(error.map(|error| format!("{} ({} ago)", error.what, span(error.ago_seconds)))),
         ];
         (Tone::from_state(&peer.state), row)
@@ -299,6 +313,7 @@ fn peers_text(peers: &[Peer]) -> String {
             "AGE",
             "RTT",
             "AGENTS",
+            "TRANSPORT",
             "LAST ERROR",
         ],
         rows,

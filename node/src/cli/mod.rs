@@ -5,6 +5,7 @@ pub mod certs;
 pub mod client;
 pub mod completions;
 pub mod config;
+mod connection;
 pub mod debug;
 pub mod demo;
 pub mod doctor;

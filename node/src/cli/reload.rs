@@ -186,14 +186,8 @@ impl Reloader {
             Err(_) => BTreeSet::new(),
         };
         let text = loaded.as_ref().map(text).unwrap_or_default();
-        let sessions = loaded.as_ref().ok().map(|loaded| loaded.sessions.clone());
-        match bound.reload(loaded.map(|loaded| loaded.config)) {
-            Ok(mut reloaded) => {
-                if let Some((agent, sessions)) = bound.agent().zip(sessions) {
-                    let mut keys = agent.set_sessions(sessions);
-                    keys.retain(|key| !reloaded.changed.contains(key));
-                    reloaded.changed.extend(keys);
-                }
+        match bound.reload_extended(loaded.map(|loaded| (loaded.config, loaded.extensions))) {
+            Ok(reloaded) => {
                 bound.set_config_text(match &reloaded.needs_restart[..] {
                     [] => text,
                     keys => format!("# not before a restart: {}\n{text}", keys.join(", ")),

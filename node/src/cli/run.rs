@@ -70,10 +70,9 @@ pub fn run(args: &RunArgs) -> Result<(), CliError> {
             config_text: reload::text(loaded),
             ..Parts::current()
         };
-        let mut bound = app::build_with(loaded.config.clone(), parts)
+        let mut bound = app::build_extended(loaded.config.clone(), loaded.extensions.clone(), parts)
             .await
             .map_err(|error| CliError::Failed(error.to_string()))?;
-if let Some(agent) = bound.agent() { agent.set_sessions(loaded.sessions.clone()); }
         let supervisor = Supervisor::start(bound.readiness(), &runtimes);
         tokio::select! {
             biased;

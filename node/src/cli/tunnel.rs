@@ -50,7 +50,7 @@ struct UpsertArgs {
     /// The other cluster.
     #[arg(value_name = "CLUSTER")]
     cluster: String,
-    /// The addresses of its proxies: HOST[:PORT], with commas between several. The default port is
+    /// The addresses of its proxies: HOST[:PORT] or a URL, with commas between several. The default port is
     /// 7443.
     #[arg(value_name = "ADDR,ADDR…", required = true)]
     addresses: Vec<String>,

@@ -20,7 +20,7 @@ const VERSION: i64 = 1;
 #[derive(Serialize)]
 pub struct JoinFile {
     version: i64,
-    /// The proxies that an agent dials, or the peers of a proxy: `host:port` each.
+    /// The proxies that an agent dials, or the peers of a proxy: `host:port` or a URL each.
     pub proxies: Vec<String>,
     /// The certificate of the node, PEM, followed by any intermediates.
     pub cert: String,

@@ -7,13 +7,13 @@ use serde_json::{Value, json};
 
 use super::checker::Checker;
 use super::errors::ConfigErrors;
+use super::extensions::Extensions;
 use super::layers::Layers;
 use super::origins::{Origin, Origins};
 use super::role::Role;
-use super::sections::workload::SessionsConfig;
 use super::sections::{self, NodeConfig, ROOT};
 use super::show::InDeclaredOrder;
-use super::{annotate, environment};
+use super::{annotate, environment, http_proxy};
 
 /// The sources of a configuration. Each can be absent, but not all of them.
 #[derive(Debug, Clone, Default)]
@@ -26,8 +26,8 @@ pub struct Sources {
     pub allow: Vec<String>,
     /// `--config`: a TOML file of at most 1 MiB. Paths in it are relative to its directory.
     pub file: Option<PathBuf>,
-    /// The environment; variables without the prefix `MESH__` are ignored. Paths in them are relative
-    /// to the working directory.
+    /// The environment: variables with the prefix `MESH__`, and those that name an HTTP proxy. Paths in
+    /// them are relative to the working directory.
     pub env: Vec<(String, String)>,
     /// `--set KEY=VALUE`, in order. Paths in them are relative to the working directory.
     pub set: Vec<(String, String)>,
@@ -38,8 +38,8 @@ pub struct Sources {
 pub struct Loaded {
     /// The configuration.
     pub config: NodeConfig,
-    /// What an agent offers to developer sessions.
-    pub sessions: SessionsConfig,
+    /// The settings that `config` has no fields for.
+    pub extensions: Extensions,
     /// Warnings, one line each, with place and key.
     pub warnings: Vec<String>,
     /// Every file that was read and every directory that was listed, without duplicates: the config
@@ -84,6 +84,11 @@ impl Loaded {
     fn origin(&self, key: &str) -> Origin {
         if let Some(origin) = self.origins.written(key) {
             return origin;
+        }
+        if let (http_proxy::KEY, Some(proxy)) = (key, &self.extensions.transport.http_proxy) {
+            return Origin::Environment {
+                variable: proxy.origin().to_owned(),
+            };
         }
         let joined = self.effective["join"].is_string();
         match key {
@@ -131,17 +136,23 @@ pub(super) fn load_at(sources: &Sources, now: i64) -> Result<Loaded, ConfigError
     let (values, origins, mut report) = layers.merge();
 
     let mut check = Checker::new(values, &origins, &mut report, now);
-    let config = sections::read(&mut check);
+    let mut config = sections::read(&mut check);
+    let ignored_variable = config.as_mut().and_then(|(_, extensions)| {
+        extensions
+            .transport
+            .apply_variables(&mut check, &sources.env)
+    });
     let (effective, mut warnings) = check.finish();
     let misspelt = environment::misspelt(&sources.env);
-    let Some((config, sessions)) = config.filter(|_| report.errors.is_empty()) else {
+    let Some((config, extensions)) = config.filter(|_| report.errors.is_empty()) else {
         // A misspelt variable may be the reason for a missing value.
         return Err(report.into_errors().and(misspelt));
     };
     warnings.extend(misspelt.iter().map(ToString::to_string));
+    warnings.extend(ignored_variable);
     Ok(Loaded {
         config,
-        sessions,
+        extensions,
         warnings,
         files: report.files.into_iter().collect(),
         effective,

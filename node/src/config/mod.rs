@@ -15,6 +15,7 @@
 //! |---|---|
 //! | `sections` | **the declaration of every key**, and the rules between keys |
 //! | [`model`] | the structs that the sections declare, which the rest of the crate uses |
+//! | `extensions`, `http_proxy` | the settings beside these structs |
 //! | `declare`, `setting`, `values`, `key` | the parts of a declaration |
 //! | `load` | loads the sources into a configuration |
 //! | `layers`, `include`, `environment`, `origins` | merges the layers, and keeps the origin of each value |
@@ -35,7 +36,9 @@ mod checker;
 mod declare;
 mod environment;
 mod errors;
+mod extensions;
 mod filter;
+mod http_proxy;
 mod include;
 pub(crate) mod input;
 pub mod join;
@@ -61,7 +64,9 @@ mod values;
 mod tests;
 
 pub use errors::{ConfigError, ConfigErrors, Place};
+pub use extensions::Extensions;
 pub use filter::{InvalidFilter, log_filter};
+pub use http_proxy::{HttpProxy, InvalidHttpProxy};
 pub use load::{Loaded, Sources, load};
 pub use model::*;
 pub use origins::Origin;
@@ -69,5 +74,6 @@ pub use reload::Reloaded;
 pub use role::Role;
 pub use schema::schema;
 pub use secret::TokenTable;
+pub use sections::transport::{TransportMode, TransportSettings, WebSocketListen};
 pub use sections::workload::SessionsConfig;
 pub(crate) use sections::workload::WorkloadConfig;

@@ -10,7 +10,7 @@ use std::time::Duration;
 use mesh_proto::allow::{AllowList, AllowRule};
 use mesh_proto::name::InvalidName;
 use mesh_proto::target::Target;
-use mesh_proto::tunnel::DialAddress;
+use mesh_proto::tunnel::{DialAddress, mask_password};
 use serde_json::Value;
 
 use super::checker::Checker;
@@ -218,19 +218,55 @@ pub(super) fn is_loopback(address: SocketAddr) -> bool {
     address.ip().to_canonical().is_loopback()
 }
 
-/// An address to dial, `host:port`.
+/// An address to dial: `host:port`, or a URL.
 pub(super) fn dial_address() -> Setting<String> {
     string("dial address", parse_dial_address).shown(String::clone)
 }
 
+/// An address that gossip sends to other nodes, `host:port`.
+pub(super) fn advertised_address() -> Setting<String> {
+    string("host:port", |check, key, text| {
+        if !text.contains("://") {
+            return parse_dial_address(check, key, text);
+        }
+        let what = format!("{} is a URL", quoted(&mask_password(text)));
+        check.reject(
+            key,
+            what,
+            "write host:port, because earlier versions cannot dial URLs",
+        )
+    })
+    .shown(String::clone)
+}
+
+/// Whether the text is a valid URL of a proxy.
+pub(super) fn is_url(text: &str) -> bool {
+    text.parse::<DialAddress>()
+        .is_ok_and(|address| address.url().is_some())
+}
+
 /// At most `max` addresses to dial.
 pub(super) fn dial_addresses(max: usize) -> Setting<Vec<String>> {
+    address_list(dial_address(), max)
+}
+
+/// At most `max` addresses of one kind.
+pub(super) fn address_list(address: Setting<String>, max: usize) -> Setting<Vec<String>> {
     let remedy = "name a load balancer or a DNS name with several records instead";
-    dial_address().list().at_most(max, remedy)
+    address.list().at_most(max, remedy)
 }
 
 /// An address that no client can dial is only a warning, because the node may have others.
 pub(super) fn parse_dial_address(check: &mut Checker<'_>, key: &str, text: &str) -> Option<String> {
+    if text.contains("://") {
+        return match text.parse::<DialAddress>() {
+            Ok(url) => Some(url.to_string()),
+            Err(error) => {
+                let what = format!("{} cannot be dialled", quoted(&mask_password(text)));
+                check.reject(key, what, error.rule)
+            }
+        };
+    }
     let why = match text.parse::<Target>() {
         Ok(Target::Address(_) | Target::Host { .. }) => {
             if let Some(why) = undialable(text) {

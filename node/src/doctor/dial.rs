@@ -2,20 +2,29 @@
 
 use std::io;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use mesh_proto::close::CloseCode;
 use mesh_proto::name::NodeName;
+use mesh_proto::transport_selection::PacketTransport;
 use mesh_proto::wire::{Answer, Open, OpenControl};
+use prometheus::Registry;
 use tokio::net::UdpSocket;
+use tokio::time::Instant;
 
 use super::{Finding, NETWORK};
 use crate::clock::WallClock;
-use crate::config::{CommonConfig, QuicConfig};
-use crate::connect::{ClientRole, ConnectError, Connector, FrameStream};
+use crate::config::{CommonConfig, Extensions, QuicConfig, TransportMode};
+use crate::connect::{
+    ClientRole, ConnectError, Connector, Dialled, FrameStream, HandshakeError, Remote, Transports,
+};
+use crate::live::Live;
+use crate::metrics::{MetricsError, NodeMetrics};
+use crate::net::SystemNetwork;
 use crate::quic::endpoint::EndpointParts;
 use crate::quic::keys::EndpointKeys;
-use crate::quic::{CloseReason, Connection, ConnectionError, Endpoint, frames, identity};
+use crate::quic::{CloseReason, Connection, ConnectionError, frames, identity};
 use crate::random::Random;
 
 /// Upper limit for the configured handshake timeout, because a user waits for the result.
@@ -32,6 +41,8 @@ const KEEPALIVE: Duration = Duration::from_millis(50);
 pub(super) struct Prober {
     pub(super) common: CommonConfig,
     pub(super) role: ClientRole<'static>,
+    pub(super) mode: TransportMode,
+    pub(super) transports: Arc<Transports>,
     quic: QuicConfig,
     random: Random,
     clock: WallClock,
@@ -39,20 +50,54 @@ pub(super) struct Prober {
 }
 
 /// A connection that the proxy accepted.
-#[derive(Debug)]
 pub(super) struct AcceptedConnection {
-    pub(super) endpoint: Endpoint,
-    pub(super) connection: Connection,
+    dialled: Dialled,
+    /// The time until the proxy accepted it.
+    pub(super) took: Duration,
     /// The name in its certificate.
     pub(super) proxy: NodeName,
     /// How far the proxy's clock is ahead of this host's, in milliseconds. `None` if the proxy did not send its time.
     pub(super) clock_ahead_ms: Option<i64>,
 }
 
-impl Prober {
-    pub(super) fn new(common: &CommonConfig, role: ClientRole<'static>) -> Self {
-        let random = Random::system();
+/// A failed dial over one transport.
+pub(super) struct DialFailure {
+    /// The finding if no other transport was tried.
+    pub(super) finding: Finding,
+    /// A short reason, if no proxy has answered.
+    pub(super) unreachable: Option<String>,
+}
+
+impl From<Finding> for DialFailure {
+    fn from(finding: Finding) -> Self {
         Self {
+            finding,
+            unreachable: None,
+        }
+    }
+}
+
+impl From<DialFailure> for Finding {
+    fn from(failure: DialFailure) -> Self {
+        failure.finding
+    }
+}
+
+impl Prober {
+    pub(super) fn new(
+        common: &CommonConfig,
+        extensions: &Extensions,
+        role: ClientRole<'static>,
+    ) -> Result<Self, MetricsError> {
+        let random = Random::system();
+        Ok(Self {
+            mode: extensions.transport.mode,
+            transports: Transports::new(
+                Arc::new(Live::new(extensions.clone())),
+                Arc::new(SystemNetwork),
+                random.clone(),
+                NodeMetrics::new(&Registry::new())?,
+            ),
             common: common.clone(),
             role,
             quic: QuicConfig {
@@ -62,31 +107,42 @@ impl Prober {
             clock: WallClock::system(),
             keys: EndpointKeys::random(&mut random.generator()),
             random,
-        }
+        })
     }
 
     /// Connects from a new port. A failure that is likely to be temporary is a warning.
-    pub(super) async fn dial(&self, remote: SocketAddr) -> Result<AcceptedConnection, Finding> {
+    pub(super) async fn dial(
+        &self,
+        remote: &Remote,
+        transport: PacketTransport,
+    ) -> Result<AcceptedConnection, DialFailure> {
         let timeout = self.common.quic.handshake_timeout.min(HANDSHAKE_MAX);
-        let no_answer = async {
-            tokio::time::sleep(timeout).await;
-            failure(
-                format!("no answer from {remote} within {timeout:?}"),
-                format!(
-                    "check that a proxy runs there and listens on that port (quic.listen), and that each firewall in between allows UDP port {} in both directions; a working TCP connection proves nothing",
-                    remote.port()
-                ),
-            )
+        let connect = tokio::time::timeout(timeout, Box::pin(self.connect(remote, transport)));
+        let no_answer = format!("no answer within {timeout:?}");
+        let Some(address) = remote.udp().filter(|_| transport == PacketTransport::Udp) else {
+            return connect
+                .await
+                .map_err(|_| websocket_failure(remote, no_answer))?;
         };
         tokio::select! {
             biased;
-            dialled = self.connect(remote) => dialled,
-            error = icmp_error(remote) => Err(network_failure(remote, &error)),
-            no_answer = no_answer => Err(no_answer),
+            dialled = connect => dialled.map_err(|_| DialFailure {
+                finding: udp_timeout(address, timeout),
+                unreachable: Some(no_answer),
+            })?,
+            error = icmp_error(address) => {
+                let finding = network_failure(address, &error);
+                Err(DialFailure { unreachable: Some(finding.found.clone()), finding })
+            }
         }
     }
 
-    async fn connect(&self, remote: SocketAddr) -> Result<AcceptedConnection, Finding> {
+    async fn connect(
+        &self,
+        remote: &Remote,
+        transport: PacketTransport,
+    ) -> Result<AcceptedConnection, DialFailure> {
+        let started = Instant::now();
         let local_failure = |error: ConnectError| {
             let remedy = "check the limits of this host and the restrictions of this process";
             failure(format!("cannot dial {remote}: {error}"), remedy)
@@ -99,28 +155,39 @@ impl Prober {
             config: &self.quic,
             keys: &self.keys,
         };
-        let mut connector = Connector::new(parts, self.role, remote);
-        // The check measures the path, so it does not rely on the MTU of the local route.
-        connector.config.mtu_max = self.quic.mtu_max;
-        let endpoint = connector.bind().map_err(local_failure)?.endpoint;
-        let connecting = connector.start(&endpoint, None).map_err(local_failure)?;
-        let established = connecting.established().await;
-        let connection = established.map_err(|error| connection_failure(remote, &error))?;
-        let proxy = identity::identity(&connection)
+        let mut connector = Connector::new(&self.transports, parts, self.role, remote.clone());
+        let dialled = if transport == PacketTransport::Udp {
+            // The check measures the path, so it does not rely on the MTU of the local route.
+            connector.config.mtu_max = self.quic.mtu_max;
+            connector.over_udp().await
+        } else {
+            connector.over_websocket().await
+        };
+        let dialled = dialled.map_err(|error| match error {
+            HandshakeError::Closed(error) => connection_failure(remote, &error).into(),
+            HandshakeError::Connect(error) => DialFailure {
+                unreachable: Some(error.to_string()),
+                finding: local_failure(error),
+            },
+            HandshakeError::WebSocket(error) => websocket_failure(remote, error.to_string()),
+        })?;
+        let connection = &dialled.connection;
+        let proxy = identity::identity(connection)
             .map_err(|error| local_failure(ConnectError::protocol(error)))?
             .name;
         // The handshake completes here before the proxy has verified this node's certificate.
-        let clock = match tokio::time::timeout(ANSWER_MAX, request_answer(&connection)).await {
+        let clock = match tokio::time::timeout(ANSWER_MAX, request_answer(connection)).await {
             Ok(Some(clock)) => clock,
             Ok(None) => {
                 let end = tokio::time::timeout(ANSWER_MAX, connection.closed()).await;
-                return Err(match end {
+                let finding = match end {
                     Ok(error) => connection_failure(remote, &error),
                     Err(_) => failure(
                         format!("{proxy} at {remote} violates the protocol"),
                         "check that it runs a similar version",
                     ),
-                });
+                };
+                return Err(finding.into());
             }
             Err(_) => None,
         };
@@ -131,8 +198,8 @@ impl Prober {
             signed(theirs).saturating_sub(signed(then))
         });
         Ok(AcceptedConnection {
-            endpoint,
-            connection,
+            dialled,
+            took: started.elapsed(),
             proxy,
             clock_ahead_ms,
         })
@@ -140,11 +207,19 @@ impl Prober {
 }
 
 impl AcceptedConnection {
+    pub(super) fn connection(&self) -> &Connection {
+        &self.dialled.connection
+    }
+
     /// Closes the connection and waits until the close was sent.
     pub(super) async fn close(self) {
-        self.connection
+        self.connection()
             .close(CloseCode::Done.code().into(), b"it was checked");
-        let _ = tokio::time::timeout(Duration::from_millis(200), self.endpoint.wait_idle()).await;
+        let _ = tokio::time::timeout(
+            Duration::from_millis(200),
+            self.dialled.endpoint.wait_idle(),
+        )
+        .await;
     }
 }
 
@@ -180,6 +255,28 @@ async fn icmp_error(remote: SocketAddr) -> io::Error {
     }
 }
 
+fn udp_timeout(remote: SocketAddr, timeout: Duration) -> Finding {
+    failure(
+        format!("no answer from {remote} within {timeout:?}"),
+        format!(
+            "check that a proxy runs there and listens on that port (quic.listen), and that each firewall in between allows UDP port {} in both directions",
+            remote.port()
+        ),
+    )
+}
+
+fn websocket_failure(remote: &Remote, why: String) -> DialFailure {
+    let found = format!("{remote} does not answer (WebSocket: {why})");
+    let remedy = format!(
+        "start the proxy, or open TCP port {}; a load balancer in between must forward WebSocket upgrades",
+        remote.port()
+    );
+    DialFailure {
+        finding: failure(found, remedy),
+        unreachable: Some(why),
+    }
+}
+
 fn network_failure(remote: SocketAddr, error: &io::Error) -> Finding {
     if error.kind() == io::ErrorKind::ConnectionRefused {
         return failure(
@@ -201,7 +298,7 @@ fn network_failure(remote: SocketAddr, error: &io::Error) -> Finding {
 }
 
 /// Explains why a connection ended before the proxy accepted it.
-fn connection_failure(remote: SocketAddr, error: &ConnectionError) -> Finding {
+fn connection_failure(remote: &Remote, error: &ConnectionError) -> Finding {
     const COMPARE: &str = "compare `node certs show` of ca.pem and of the certificates on both hosts: they need the same cluster and authority (sha256), and must not be expired; compare the clocks too";
     let reason = CloseReason::of(error);
     let (found, remedy) = if matches!(reason, CloseReason::Aborted(Some(_))) {

@@ -9,6 +9,7 @@
 //! | `names.rs` | resolution of the names in the config |
 //! | `ports.rs` | the TCP ports in the config |
 //! | `path.rs` | the path to one address: handshake, clock, packet size, load balancer |
+//! | `transport.rs` | UDP and WebSocket to one address, and TCP BBR |
 //! | `dial.rs` | test connections |
 
 mod dial;
@@ -16,6 +17,7 @@ mod host;
 mod names;
 mod path;
 mod ports;
+mod transport;
 
 use futures_util::StreamExt as _;
 use futures_util::stream;
@@ -24,7 +26,7 @@ use serde::{Deserialize, Serialize};
 use self::dial::Prober;
 pub use self::host::OpenFiles;
 use crate::clock::WallClock;
-use crate::config::{ConfigErrors, Loaded, NodeConfig};
+use crate::config::{ConfigErrors, Extensions, Loaded, NodeConfig, WebSocketListen};
 use crate::connect::ClientRole;
 use crate::net::SystemNetwork;
 
@@ -45,8 +47,8 @@ pub struct Examination {
 /// The result of one check.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Finding {
-    /// `config`, `certificate`, `files`, `buffers`, `name`, `service`, `listen`, `port`, `proxy`, `clock`, `packets`
-    /// or `balancer`.
+    /// `config`, `certificate`, `files`, `buffers`, `name`, `service`, `listen`, `port`, `proxy`, `clock`, `packets`,
+    /// `transport` or `balancer`.
     pub check: String,
     /// How serious the finding is.
     pub state: Health,
@@ -157,9 +159,14 @@ pub async fn examine(
     findings.extend(node.and_then(|node| host::certificate(node.common(), clock)));
     findings.push(host::files(node.map(NodeConfig::common), running));
     findings.push(host::buffers());
-    if let Some(node) = node {
-        findings.extend(names::check(node).await);
-        findings.extend(check_paths(node).await);
+    if let Some(Ok(Loaded {
+        config: node,
+        extensions,
+        ..
+    })) = config
+    {
+        findings.extend(names::check(node, &extensions.transport).await);
+        findings.extend(check_paths(node, extensions).await);
         if let NodeConfig::Agent(agent) = node {
             findings.extend(host::services(agent).await);
         }
@@ -168,12 +175,21 @@ pub async fn examine(
 }
 
 /// Checks the node's own listeners and the paths to all proxies in the config.
-async fn check_paths(node: &NodeConfig) -> Vec<Finding> {
+async fn check_paths(node: &NodeConfig, extensions: &Extensions) -> Vec<Finding> {
     let (role, addresses) = match node {
         NodeConfig::Agent(agent) => (ClientRole::Agent, &agent.proxies),
         NodeConfig::Proxy(proxy) => (ClientRole::Peer, &proxy.peers),
     };
-    let prober = &Prober::new(node.common(), role);
+    let prober = &match Prober::new(node.common(), extensions, role) {
+        Ok(prober) => prober,
+        Err(error) => {
+            return vec![Finding::error(
+                "proxy",
+                error.to_string(),
+                "report this as a bug",
+            )];
+        }
+    };
     let mut findings = Vec::new();
     let mut is_running = false;
     if let NodeConfig::Proxy(proxy) = node {
@@ -181,13 +197,24 @@ async fn check_paths(node: &NodeConfig) -> Vec<Finding> {
         is_running = own.is_running;
         findings.extend(own.findings);
     }
-    findings.extend(ports::check(node, is_running));
-    let checks: Vec<Vec<Finding>> = stream::iter(addresses)
+    let websocket_listen = extensions.transport.websocket_listen;
+    findings.extend(ports::check(node, websocket_listen, is_running));
+    let checks: Vec<Vec<path::CheckedPath>> = stream::iter(addresses)
         .map(|address| path::check_address(prober, address))
         .buffered(CONCURRENCY)
         .collect()
         .await;
-    findings.extend(checks.into_iter().flatten());
+    let uses_websocket = checks.iter().flatten().any(|path| path.uses_websocket);
+    findings.extend(checks.into_iter().flatten().flat_map(|path| path.findings));
+    if uses_websocket {
+        findings.extend(transport::congestion_control());
+    } else if matches!(node, NodeConfig::Proxy(_)) && websocket_listen != WebSocketListen::Off {
+        // Only advice, because all agents of this proxy may use UDP.
+        findings.extend(transport::congestion_control().map(|finding| Finding {
+            state: Health::Ok,
+            ..finding
+        }));
+    }
     findings
 }
 

@@ -7,9 +7,10 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use futures_util::stream;
 use mesh_proto::target::Target;
+use mesh_proto::tunnel::DialAddress;
 
-use super::{CONCURRENCY, Finding, NETWORK};
-use crate::config::NodeConfig;
+use super::{CONCURRENCY, Finding, Health, NETWORK};
+use crate::config::{HttpProxy, NodeConfig, TransportMode, TransportSettings};
 use crate::net::resolve_address;
 use crate::store::StoreUrl;
 
@@ -17,12 +18,35 @@ use crate::store::StoreUrl;
 const DEADLINE: Duration = Duration::from_secs(5);
 
 /// Resolves each name once, even if several keys have it.
-pub(super) async fn check(node: &NodeConfig) -> Vec<Finding> {
+pub(super) async fn check(node: &NodeConfig, transport: &TransportSettings) -> Vec<Finding> {
     stream::iter(names(node))
-        .map(|(address, key)| async move { check_name(&address, key).await })
+        .map(|(address, key)| async move {
+let finding = check_name(&address, key).await;
+match http_proxy(transport, &address, key) {
+Some(proxy) if finding.state == Health::Error => {
+let found = format!("{address} ({key}) is left to the HTTP proxy {}, because this host cannot resolve it", proxy.address());
+Finding::ok("name", found)
+}
+Some(_) | None => finding,
+}
+})
         .buffered(CONCURRENCY)
         .collect()
         .await
+}
+
+/// Returns the HTTP proxy through which the node can dial the address at `key`.
+fn http_proxy<'a>(
+    transport: &'a TransportSettings,
+    address: &str,
+    key: &str,
+) -> Option<&'a HttpProxy> {
+    let may_use =
+        matches!(key, "agent.proxies" | "proxy.peers") && transport.mode != TransportMode::Udp;
+    transport
+        .http_proxy
+        .as_ref()
+        .filter(|proxy| may_use && proxy.applies_to(address))
 }
 
 async fn check_name(address: &str, key: &str) -> Finding {
@@ -56,8 +80,12 @@ fn failed(address: &str, key: &str, why: &str) -> Finding {
 fn names(node: &NodeConfig) -> BTreeMap<String, &'static str> {
     let mut names = BTreeMap::new();
     let mut add = |address: &str, key| {
+        let address = match address.parse::<DialAddress>() {
+            Ok(url) if url.url().is_some() => url.authority(),
+            Ok(_) | Err(_) => address.to_owned(),
+        };
         if address.parse::<SocketAddr>().is_err() {
-            names.entry(address.to_owned()).or_insert(key);
+            names.entry(address).or_insert(key);
         }
     };
     match node {

@@ -6,12 +6,13 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use mesh_proto::name::NodeName;
+use mesh_proto::transport_selection::PacketTransport;
 use tokio::time::Instant;
 
 use super::dial::{AcceptedConnection, Prober};
-use super::{Finding, Health, NETWORK};
+use super::{Finding, Health, NETWORK, transport};
 use crate::config::ProxyConfig;
-use crate::connect::{self, ClientRole};
+use crate::connect::{AddressUse, ClientRole, Remote};
 use crate::net::{Network as _, resolve_address};
 
 /// Maximum number of addresses dialed for one name.
@@ -36,16 +37,26 @@ const PACKET_MIN: u16 = 1200;
 /// Above this difference, nodes may disagree on the validity of certificates, and logs are hard to compare.
 const CLOCKS_APART_MS: u64 = 5_000;
 
+/// The findings about the path to one proxy or load balancer.
+pub(super) struct CheckedPath {
+    pub(super) findings: Vec<Finding>,
+    /// Whether the node would connect over WebSocket.
+    pub(super) uses_websocket: bool,
+}
+
 /// Checks all proxies at one address of the config. Names that cannot be resolved are reported by `names.rs`.
-pub(super) async fn check_address(prober: &Prober, address: &str) -> Vec<Finding> {
-    let remotes = connect::resolve(&NETWORK, address, Duration::from_secs(5)).await;
+pub(super) async fn check_address(prober: &Prober, address: &str) -> Vec<CheckedPath> {
+    let remotes = prober
+        .transports
+        .resolve(address, AddressUse::Configured, Duration::from_secs(5))
+        .await;
     let checks = remotes
         .unwrap_or_default()
         .into_iter()
-        .filter(|remote| !is_own_address(prober, *remote))
+        .filter(|remote| !remote.udp().is_some_and(|udp| is_own_address(prober, udp)))
         .take(ADDRESSES_MAX)
         .map(|remote| check_remote(prober, remote));
-    join_all(checks).await.into_iter().flatten().collect()
+    join_all(checks).await
 }
 
 /// Returns whether `remote` is this proxy itself, because proxies that share a config list themselves as peers.
@@ -57,30 +68,47 @@ fn is_own_address(prober: &Prober, remote: SocketAddr) -> bool {
         && (remote.ip() == listen.ip() || (listen.ip().is_unspecified() && is_of_host()))
 }
 
-async fn check_remote(prober: &Prober, remote: SocketAddr) -> Vec<Finding> {
-    let started = Instant::now();
-    let accepted = match prober.dial(remote).await {
-        Ok(accepted) => accepted,
-        Err(error) => return vec![error],
+async fn check_remote(prober: &Prober, remote: Remote) -> CheckedPath {
+    let (accepted, transports) = match transport::check(prober, &remote).await {
+        Ok(answered) => answered,
+        Err(error) => {
+            return CheckedPath {
+                findings: vec![error],
+                uses_websocket: false,
+            };
+        }
     };
-    let took = started.elapsed();
+    let transport = accepted.connection().transport();
+    let uses_websocket = transport == PacketTransport::WebSocket;
     let mut findings = vec![Finding::ok(
         "proxy",
         format!(
             "{} answers at {remote} and accepts this node; round trip {:.1}ms, connected within {:.0}ms",
             accepted.proxy,
-            accepted.connection.rtt().as_secs_f64() * 1000.0,
-            took.as_secs_f64() * 1000.0
+            accepted.connection().rtt().as_secs_f64() * 1000.0,
+            accepted.took.as_secs_f64() * 1000.0
         ),
     )];
+    findings.push(transports);
     findings.extend(clock(&accepted));
     let mtu_max = prober.common.quic.mtu_max;
-    let more = join_all((0..MORE_DIALS).map(|_| proxy_name_at(prober, remote)));
-    let (packet, others) = tokio::join!(largest_packet(&accepted, mtu_max), more);
-    findings.push(packets(remote, packet, mtu_max));
-    findings.push(balancer(remote, &accepted, &others));
+    let more = join_all((0..MORE_DIALS).map(|_| proxy_name_at(prober, &remote, transport)));
+    let packet_size = async {
+        let address = remote.udp().filter(|_| !uses_websocket)?;
+        Some(packets(
+            address,
+            largest_packet(&accepted, mtu_max).await,
+            mtu_max,
+        ))
+    };
+    let (packet_size, others) = tokio::join!(packet_size, more);
+    findings.extend(packet_size);
+    findings.push(balancer(&remote, &accepted, &others));
     accepted.close().await;
-    findings
+    CheckedPath {
+        findings,
+        uses_websocket,
+    }
 }
 
 /// Compares the clocks of this host and the proxy.
@@ -103,8 +131,12 @@ fn clock(accepted: &AcceptedConnection) -> Option<Finding> {
 }
 
 /// Dials from a new port and returns the name of the proxy that answers.
-async fn proxy_name_at(prober: &Prober, remote: SocketAddr) -> Result<NodeName, Finding> {
-    let accepted = prober.dial(remote).await?;
+async fn proxy_name_at(
+    prober: &Prober,
+    remote: &Remote,
+    transport: PacketTransport,
+) -> Result<NodeName, Finding> {
+    let accepted = prober.dial(remote, transport).await?;
     let proxy = accepted.proxy.clone();
     accepted.close().await;
     Ok(proxy)
@@ -112,7 +144,7 @@ async fn proxy_name_at(prober: &Prober, remote: SocketAddr) -> Result<NodeName, 
 
 /// Waits for the end of MTU discovery and returns the largest UDP payload that arrives, in bytes.
 async fn largest_packet(accepted: &AcceptedConnection, mtu_max: u16) -> u16 {
-    let connection = &accepted.connection;
+    let connection = accepted.connection();
     let until = Instant::now() + MTU_SEARCH_MAX;
     let quiet = MTU_SEARCH_QUIET + connection.rtt() * 6;
     let mtu_state = || {
@@ -151,12 +183,12 @@ fn packets(remote: SocketAddr, largest: u16, mtu_max: u16) -> Finding {
 
 /// Checks that a connection stays with one proxy, and reports which proxies further dials reach.
 fn balancer(
-    remote: SocketAddr,
+    remote: &Remote,
     accepted: &AcceptedConnection,
     others: &[Result<NodeName, Finding>],
 ) -> Finding {
     const KEEP: &str = "a load balancer must keep a client's address and port with one proxy for as long as packets arrive: see \"Behind a load balancer\" in docs/PROXIES.md";
-    if let Some(error) = accepted.connection.close_reason() {
+    if let Some(error) = accepted.connection().close_reason() {
         let found = format!(
             "the connection to {} at {remote} was lost: {error}",
             accepted.proxy
@@ -234,7 +266,7 @@ pub(super) async fn check_self(prober: &Prober, proxy: &ProxyConfig) -> OwnProxy
         });
     }
     let own = &proxy.common.name;
-    let answer = proxy_name_at(prober, local).await;
+    let answer = proxy_name_at(prober, &local.into(), PacketTransport::Udp).await;
     let is_running = match &answer {
         Ok(name) => name == own,
         Err(error) => error.state == Health::Warning,
@@ -276,7 +308,7 @@ pub(super) async fn check_self(prober: &Prober, proxy: &ProxyConfig) -> OwnProxy
             continue;
         };
         for remote in remotes {
-            findings.push(match proxy_name_at(prober, remote).await {
+            findings.push(match proxy_name_at(prober, &remote.into(), PacketTransport::Udp).await {
                 Ok(name) => Finding::ok("listen", format!("{name} answers at {remote} ({key})")),
                 // Many NATs do not forward connections from inside to their external address.
                 Err(error) => Finding::warning(

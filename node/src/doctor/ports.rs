@@ -10,8 +10,10 @@ use procfs::net::TcpState;
 #[cfg(target_os = "linux")]
 use procfs::process::{self, FDTarget};
 
-use super::{Finding, NETWORK};
-use crate::config::{AdminListen, NodeConfig};
+use super::{Finding, Health, NETWORK};
+use crate::config::{
+    AdminListen, IngressAuth, IngressKind, NodeConfig, ProxyConfig, WebSocketListen,
+};
 use crate::net::Network as _;
 
 /// The owner of a socket, as far as this user can see it.
@@ -34,43 +36,93 @@ impl SocketOwner {
 }
 
 /// Checks each port. `is_running`: a proxy of this config answers at its `quic.listen`.
-pub(super) fn check(node: &NodeConfig, is_running: bool) -> Vec<Finding> {
+pub(super) fn check(
+    node: &NodeConfig,
+    websocket: WebSocketListen,
+    is_running: bool,
+) -> Vec<Finding> {
     let own = match node {
         NodeConfig::Proxy(proxy) if is_running => owner_of_udp(proxy.common.quic.listen),
         NodeConfig::Proxy(_) | NodeConfig::Agent(_) => None,
     };
-    listeners(node)
-        .into_iter()
-        .filter(|(_, address)| address.port() != 0)
-        .map(|(key, address)| match NETWORK.listen(address) {
-            Ok(_) => Finding::ok("port", format!("TCP {address} ({key}) is free")),
-            Err(error) if error.kind() == io::ErrorKind::AddrInUse => {
-                let owner = owner_of_tcp(address);
-                let is_own = match (node, &own, &owner) {
-                    // A running agent can only be recognized by its program name.
-                    (NodeConfig::Agent(_), _, Some(owner)) => is_node(owner),
-                    (_, Some(own), Some(owner)) => owner.has_same_owner(own),
-                    // The system hides the owners of sockets.
-                    (_, _, None) => is_running,
-                    (NodeConfig::Proxy(_), None, Some(_)) => false,
-                };
-                if is_own {
-                    let found = format!("the running node has TCP {address} ({key})");
-                    Finding::ok("port", found)
-                } else {
-                    in_use(&key, address, owner.as_ref())
-                }
+    let check_port = |key: &str, address: SocketAddr| match NETWORK.listen(address) {
+        Ok(_) => Finding::ok("port", format!("TCP {address} ({key}) is free")),
+        Err(error) if error.kind() == io::ErrorKind::AddrInUse => {
+            let owner = owner_of_tcp(address);
+            let is_own = match (node, &own, &owner) {
+                // A running agent can only be recognized by its program name.
+                (NodeConfig::Agent(_), _, Some(owner)) => is_node(owner),
+                (_, Some(own), Some(owner)) => owner.has_same_owner(own),
+                // The system hides the owners of sockets.
+                (_, _, None) => is_running,
+                (NodeConfig::Proxy(_), None, Some(_)) => false,
+            };
+            if is_own {
+                let found = format!("the running node has TCP {address} ({key})");
+                Finding::ok("port", found)
+            } else {
+                in_use(key, address, owner.as_ref())
             }
-            Err(error) => Finding::error(
-                "port",
-                format!("cannot listen on TCP {address} ({key}): {error}"),
-                match error.kind() == io::ErrorKind::PermissionDenied {
-                    true => format!("run this as the user of the node; ports below 1024 need privileges: choose another port in {key} or grant them"),
-                    false => format!("correct {key}: it must be an address of this host"),
-                },
-            ),
-        })
-        .collect()
+        }
+        Err(error) => Finding::error(
+            "port",
+            format!("cannot listen on TCP {address} ({key}): {error}"),
+            match error.kind() == io::ErrorKind::PermissionDenied {
+                true => format!(
+                    "run this as the user of the node; ports below 1024 need privileges: choose another port in {key} or grant them"
+                ),
+                false => format!("correct {key}: it must be an address of this host"),
+            },
+        ),
+    };
+    let mut listeners = listeners(node);
+    listeners.retain(|(_, address)| address.port() != 0);
+    let mut findings: Vec<_> = listeners
+        .iter()
+        .map(|(key, address)| check_port(key, *address))
+        .collect();
+    if let NodeConfig::Proxy(proxy) = node {
+        findings.extend(websocket_port(proxy, websocket, &listeners, check_port));
+    }
+    findings
+}
+
+/// Checks the port of the WebSocket listener. `others` are the other listeners of the proxy.
+fn websocket_port(
+    proxy: &ProxyConfig,
+    listen: WebSocketListen,
+    others: &[(String, SocketAddr)],
+    check_port: impl Fn(&str, SocketAddr) -> Finding,
+) -> Option<Finding> {
+    const KEY: &str = "quic.websocket_listen";
+    let address = match listen {
+        WebSocketListen::Off => None,
+        WebSocketListen::SameAsQuic => Some(proxy.common.quic.listen),
+        WebSocketListen::Address(address) => Some(address),
+    }
+    .filter(|address| address.port() != 0)?;
+    let is_shared = proxy.ingresses.iter().any(|ingress| {
+        ingress.listen == address
+            && matches!(ingress.kind, IngressKind::Http { .. })
+            && !matches!(ingress.auth, IngressAuth::ClientCa(_))
+    });
+    let mut finding = match others.iter().find(|(_, other)| overlap(address, *other)) {
+        Some((key, _)) if is_shared => Finding::ok(
+            "port",
+            format!("TCP {address} ({KEY}) is shared with {key}"),
+        ),
+        Some((key, _)) => Finding::error(
+            "port",
+            format!("{key} has TCP {address} ({KEY})"),
+            format!("set {KEY} to a free address or \"off\""),
+        ),
+        None => check_port(KEY, address),
+    };
+    if listen == WebSocketListen::SameAsQuic && finding.state == Health::Error {
+        finding.state = Health::Warning;
+        finding.found += ": the proxy starts without a WebSocket listener";
+    }
+    Some(finding)
 }
 
 fn in_use(key: &str, address: SocketAddr, owner: Option<&SocketOwner>) -> Finding {
@@ -139,7 +191,6 @@ fn owner_of_udp(_: SocketAddr) -> Option<SocketOwner> {
 }
 
 /// Returns whether a socket at one address prevents listening on the other.
-#[cfg(target_os = "linux")]
 fn overlap(one: SocketAddr, other: SocketAddr) -> bool {
     let is_any = one.ip().is_unspecified() || other.ip().is_unspecified();
     one.port() == other.port() && (is_any || one.ip().to_canonical() == other.ip().to_canonical())

@@ -225,6 +225,7 @@ impl Observer {
 fn connection(link: &PeerLink) -> PeerConnection {
     PeerConnection {
         remote: link.connection.remote_address().to_string(),
+        transport: link.connection.transport().as_str().into(),
         age_seconds: link.since.elapsed().as_secs_f64(),
         rtt_seconds: link.connection.rtt().as_secs_f64(),
         streams: link.connection.streams.len(),
@@ -236,6 +237,7 @@ fn report(session: &Session, now: i64) -> SessionReport {
     SessionReport {
         id: session.id,
         remote: session.connection.remote_address().to_string(),
+        transport: session.transport().as_str().into(),
         version: session.version.clone(),
         proxy: session.proxy.as_ref().map(ToString::to_string),
         age_seconds: session.since.elapsed().as_secs_f64(),

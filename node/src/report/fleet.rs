@@ -22,6 +22,9 @@ pub struct FleetAgent {
     pub desired: Option<usize>,
     /// The number of these proxies that are connected.
     pub connected: usize,
+    /// `udp` or `websocket`, if the agent is connected to the reporting proxy.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub transport: Option<String>,
     /// When the agent connected to the reporting proxy, or when it was lost, in seconds since the start of this
     /// proxy.
     #[serde(skip_serializing_if = "Option::is_none", default)]

@@ -7,7 +7,7 @@ use std::str::FromStr;
 
 use mesh_proto::name::{AgentRef, InvalidName};
 use mesh_proto::target::{InvalidTarget, Target, UnixPath};
-use mesh_proto::tunnel::DialAddress;
+use mesh_proto::tunnel::{DialAddress, mask_password};
 
 use super::dial::Request;
 
@@ -243,6 +243,7 @@ fn parse_port(text: &str) -> Result<u16, String> {
 }
 
 /// Parses the address of a proxy, `host[:port]`. Returns it as `host:port`, with the default port if it has none.
+/// An `https://` or `http://` URL is returned in its canonical form.
 ///
 /// # Errors
 /// Returns an [`InvalidSpec`] if the text does not have this form.
@@ -254,9 +255,10 @@ pub fn proxy_address(text: &str) -> Result<String, InvalidSpec> {
         ));
     }
     if text.contains("://") {
-        return Err(invalid(
-            "a proxy is named by host:port, not by a URL: leave the scheme out".into(),
-        ));
+        return match text.parse::<DialAddress>() {
+            Ok(url) => Ok(url.to_string()),
+            Err(error) => Err(InvalidSpec::new(&mask_password(text), error.rule)),
+        };
     }
     match Target::default_port(text, PROXY_PORT) {
         Ok(Target::Address(address)) => match address.to_string().parse::<DialAddress>() {
@@ -265,7 +267,7 @@ pub fn proxy_address(text: &str) -> Result<String, InvalidSpec> {
         },
         Ok(target @ Target::Host { .. }) => Ok(target.to_string()),
         Ok(Target::Unix(_) | Target::Service(_)) => Err(invalid(
-            "a proxy is reached by UDP: write host:port, as proxy.example.com:7443".into(),
+            "a proxy is reached by UDP or TCP: write host:port, as proxy.example.com:7443".into(),
         )),
         Err(error) => Err(invalid(error.rule)),
     }

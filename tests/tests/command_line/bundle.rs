@@ -13,6 +13,7 @@ use crate::command_line::support::{Site, exits, mode};
 #[tokio::test]
 async fn the_bundle_has_everything_but_secrets() -> Result {
     const TOKEN: &str = "a-token-that-nobody-may-read";
+    const PASSWORD: &str = "of-the-http-proxy";
     const PASSED: &str = "of-the-query";
     let site = Site::new()?;
     let web = web::start().await?;
@@ -23,7 +24,11 @@ async fn the_bundle_has_everything_but_secrets() -> Result {
          [store]\nurl = \"redb:{}\"\n",
         site.path().join("store.redb").display()
     );
-    let mut proxy = site.start("proxy", &site.proxy_config("0s", "10s", &more))?;
+    let quic = format!("[quic]\nhttp_proxy = 'http://me:{PASSWORD}@{}'", web.addr);
+    let config = site
+        .proxy_config("0s", "10s", &more)
+        .replace("[quic]", &quic);
+    let mut proxy = site.start("proxy", &config)?;
     proxy.wait_for_log("proxy started")?;
     let _agent = site.start("agent", &site.agent_config(""))?;
     proxy.wait_for_log("agent connected")?;
@@ -57,6 +62,7 @@ async fn the_bundle_has_everything_but_secrets() -> Result {
     for (name, has) in [
         ("status.json", "\"state\": \"serving\""),
         ("config.toml", "[[ingress]]"),
+        ("config.toml", "http://me:***@"),
         ("metrics.txt", "mesh_build_info"),
         ("peers.json", "[]"),
         ("agents.json", "\"name\": \"a1\""),
@@ -72,7 +78,7 @@ async fn the_bundle_has_everything_but_secrets() -> Result {
         ensure!(text.contains(has), "{name}: {text}");
     }
 
-    let mut secrets = vec![TOKEN.to_owned(), PASSED.to_owned()];
+    let mut secrets = vec![TOKEN.to_owned(), PASSED.to_owned(), PASSWORD.to_owned()];
     for key in ["ca.key", "proxy-1.key", "a1.key"] {
         let pem = std::fs::read_to_string(site.path().join(key))?;
         let lines = pem.lines().filter(|line| !line.starts_with('-'));

@@ -1,7 +1,5 @@
 //! `node config`, `--set` and environment variables.
 
-use std::process::Command;
-
 use anyhow::{Context as _, ensure};
 use mesh_tests::programs::{command, run};
 use mesh_tests::{Result, binary};
@@ -71,10 +69,8 @@ fn layers_override_each_other() -> Result {
         site.proxy_config("1s", "20s", ""),
     )?;
     let show = |env: &[(&str, &str)], args: &[&str]| {
-        let mut command = Command::new(binary::path()?);
-        command
-            .current_dir(site.path())
-            .args(["config", "show", "--config", "node.toml"]);
+        let mut command = binary::command(site.path(), &[])?;
+        command.args(["config", "show", "--config", "node.toml"]);
         let output = command.args(args).envs(env.iter().copied()).output()?;
         checked(&output, 0)
     };
@@ -147,10 +143,8 @@ fn layers_override_each_other() -> Result {
     ensure!(values(&again) == values(&file), "{again}\nis not\n{file}");
 
     // Errors name the variable or flag that they come from.
-    let mut command = Command::new(binary::path()?);
-    command
-        .current_dir(site.path())
-        .env("MESH__QUIC__KEEPALIVE", "often");
+    let mut command = binary::command(site.path(), &[])?;
+    command.env("MESH__QUIC__KEEPALIVE", "often");
     command.args([
         "config",
         "check",
@@ -182,9 +176,8 @@ fn config_show_prints_origins() -> Result {
         "\n[log]\nlevel = \"debug\"\n",
     )?;
     let show = |more: &[&str]| {
-        let mut command = Command::new(binary::path()?);
+        let mut command = binary::command(site.path(), &[])?;
         command
-            .current_dir(site.path())
             .env("MESH__PROXY__GENERATION", "7")
             .args(["config", "show", "--config", "node.toml"])
             .args(["--role", "proxy", "--set", "quic.shards=2"])

@@ -9,7 +9,7 @@ use node::doctor::{Examination, Finding, Health};
 use crate::command_line::support::{CLUSTER, Site, exits};
 
 /// Runs `node doctor` with this config.
-fn examine(site: &Site, config: &str, healthy: bool) -> Result<Examination> {
+pub(super) fn examine(site: &Site, config: &str, healthy: bool) -> Result<Examination> {
     std::fs::write(site.path().join("examined.toml"), config)?;
     let args = ["doctor", "--json", "--config", "examined.toml"];
     let (stdout, stderr) = exits(site.path(), &args, if healthy { 0 } else { 1 })?;
@@ -19,7 +19,7 @@ fn examine(site: &Site, config: &str, healthy: bool) -> Result<Examination> {
 }
 
 /// Returns the findings of one check.
-fn of<'a>(examination: &'a Examination, check: &str) -> Vec<&'a Finding> {
+pub(super) fn of<'a>(examination: &'a Examination, check: &str) -> Vec<&'a Finding> {
     let findings = examination.findings.iter();
     findings.filter(|finding| finding.check == check).collect()
 }
@@ -57,6 +57,7 @@ async fn good_host_has_no_errors() -> Result {
     for (check, text) in [
         ("certificate", "a1"),
         ("proxy", "proxy-1 answers at 127.0.0.1"),
+        ("transport", "answers over UDP and WebSocket"),
         ("clock", "proxy-1"),
         ("packets", "carries"),
         ("balancer", "led to proxy-1 each"),
@@ -199,7 +200,7 @@ async fn ports_in_use_by_other_programs_are_found() -> Result {
     let stopped = examine(&site, &config, true)?;
     let ports = of(&stopped, "port");
     ensure!(
-        ports.len() == 3 && ports.iter().all(|port| port.found.ends_with("is free")),
+        ports.len() == 4 && ports.iter().all(|port| port.found.ends_with("is free")),
         "{stopped:?}"
     );
 
@@ -209,7 +210,7 @@ async fn ports_in_use_by_other_programs_are_found() -> Result {
     ensure!(running.warnings == 0, "{running:?}");
     let ports = of(&running, "port");
     let is_own = |port: &&Finding| port.found.starts_with("the running node has TCP");
-    ensure!(ports.len() == 3 && ports.iter().all(is_own), "{running:?}");
+    ensure!(ports.len() == 4 && ports.iter().all(is_own), "{running:?}");
 
     // A new ingress in the config uses a port of this test process.
     let other = std::net::TcpListener::bind("127.0.0.1:0")?;

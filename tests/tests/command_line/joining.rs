@@ -4,7 +4,6 @@
 use std::fs::{self, File, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
-use std::process::Command;
 
 use anyhow::ensure;
 use mesh_tests::binary::{self, Process};
@@ -15,8 +14,7 @@ use crate::command_line::support::{CLUSTER, Site, checked, exits, mode};
 
 /// Runs `node certs bundle agent NAME` with standard output redirected to a file.
 fn bundle(site: &Site, name: &str, file: &Path) -> Result<String> {
-    let output = Command::new(binary::path()?)
-        .current_dir(site.path())
+    let output = binary::command(site.path(), &[])?
         .args(["certs", "bundle", "agent", name, "--dir", "."])
         .args(["--proxy", &site.quic.to_string()])
         .stdout(File::create(file)?)
@@ -140,7 +138,7 @@ fn a_bundle_is_kept_private() -> Result {
     for (args, code, why) in [
         (&["agent", "far", "--dir", "."][..], 2, "--proxy"),
         (
-            &["agent", "far", "--dir", ".", "--proxy", "http://x"],
+            &["agent", "far", "--dir", ".", "--proxy", "quic://x"],
             2,
             "--proxy",
         ),
@@ -205,8 +203,7 @@ fn invalid_join_files_are_rejected() -> Result {
         ensure!(!reported.contains("BEGIN"), "{reported}");
     }
     // Containers can use an environment variable instead.
-    let output = Command::new(binary::path()?)
-        .current_dir(site.path())
+    let output = binary::command(site.path(), &[])?
         .env("MESH__JOIN", "far.join")
         .args(["config", "show", "--allow", "127.0.0.1:22"])
         .output()?;

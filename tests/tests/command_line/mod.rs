@@ -16,6 +16,7 @@
 //! | `health` | `/healthz`, `/readyz` and `/metrics`, and access to them |
 //! | `logs` | the log's content and behaviour |
 //! | `tokens` | the token file of a client |
+//! | `transport` | UDP and WebSocket in the output of commands |
 //! | `support` | sites with config files |
 
 mod bundle;
@@ -33,3 +34,4 @@ mod startup;
 mod state;
 mod support;
 mod tokens;
+mod transport;

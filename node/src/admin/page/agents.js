@@ -29,7 +29,7 @@ export function countAgents(fleet) {
 /** Whether an agent matches the filter and all words of the search. */
 function matches(agent, kind, words) {
   if (view.which === "trouble" && kind === "connected") return false;
-  return words.every((word) => agent.name.includes(word) || kind.startsWith(word) || agent.proxies.some((proxy) => proxy.includes(word)) || (agent.reason ?? "").includes(word));
+  return words.every((word) => agent.name.includes(word) || kind.startsWith(word) || agent.transport === word || agent.proxies.some((proxy) => proxy.includes(word)) || (agent.reason ?? "").includes(word));
 }
 
 function found() {
@@ -57,7 +57,7 @@ function linesOf(agent) {
   for (const holder of agent.holders) {
     if (!holder.sessions?.length) lines.push(`${holder.proxy}: ${holder.reachable ? "reached in one hop" : "cannot be reached from here now"}`);
     for (const session of holder.sessions ?? []) {
-      lines.push(`${holder.proxy}: from ${session.remote}, for ${time(session.age_seconds)}, ${rtt(session.rtt_seconds)}, version ${session.version}${session.certificate ? `, certificate until ${session.certificate.expires.slice(0, 10)}` : ""}`);
+      lines.push(`${holder.proxy}: from ${session.remote} over ${session.transport}, for ${time(session.age_seconds)}, ${rtt(session.rtt_seconds)}, version ${session.version}${session.certificate ? `, certificate until ${session.certificate.expires.slice(0, 10)}` : ""}`);
     }
   }
   if (agent.services.length) lines.push(`Services: ${agent.services.map(({ name, protocol }) => `${name} (${protocol})`).join(", ")}`);
@@ -99,7 +99,8 @@ function updateRow(tr, { agent, kind }) {
   setText(tr.children[2], why ?? agent.proxies.join(", "));
   updateAttribute(tr.children[2], "class", why ? "quiet" : null);
   const { uptime_seconds: uptime } = view.fleet.status;
-  setText(tr.children[3], agent.since == null ? "" : time(uptime - agent.since));
+  setText(tr.children[3], agent.transport ?? "");
+  setText(tr.children[4], agent.since == null ? "" : time(uptime - agent.since));
 }
 
 /** Shows the current page of the agents that match the search. */
@@ -117,7 +118,7 @@ export function showAgents(fleet) {
       if (!item.open) return createRow(item.agent.name);
       const lines = element("ul");
       details(view.open, lines);
-      return element("tr", { class: "details" }, element("td", { colspan: "4" }, lines));
+      return element("tr", { class: "details" }, element("td", { colspan: "5" }, lines));
     },
     (tr, item) => {
       if (!item.open) updateRow(tr, item);

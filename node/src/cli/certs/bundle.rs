@@ -21,7 +21,7 @@ pub(super) struct BundleArgs {
     role: Role,
     /// The name: one DNS label.
     name: String,
-    /// HOST[:PORT] of a proxy, or of a load balancer for several: agents dial it, proxies join it. May
+    /// HOST[:PORT] or URL of a proxy, or of a load balancer for several: agents dial it, proxies join it. May
     /// be repeated; the default port is 7443.
     #[arg(long = "proxy", value_name = "HOST[:PORT]", value_delimiter = ',')]
     proxies: Vec<String>,

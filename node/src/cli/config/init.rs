@@ -25,7 +25,7 @@ pub(super) struct InitArgs {
     /// The name of the node, as in its certificate.
     #[arg(long, conflicts_with = "join")]
     name: Option<NodeName>,
-    /// HOST[:PORT] of a proxy, or of a load balancer for several: agents dial it, proxies join it. May be
+    /// HOST[:PORT] or URL of a proxy, or of a load balancer for several: agents dial it, proxies join it. May be
     /// repeated; the default port is 7443.
     #[arg(long = "proxy", value_name = "HOST[:PORT]", value_delimiter = ',')]
     proxies: Vec<String>,

@@ -5,8 +5,10 @@ use std::sync::mpsc::{self, Receiver, SyncSender};
 use std::thread;
 use std::time::Duration;
 
+use mesh_proto::transport_selection::PacketTransport;
 use serde_json::{Value, json};
 
+use crate::cli::connection::Notice;
 use crate::cli::{CliError, as_typed};
 use crate::user::forward::Listening;
 use crate::user::spec::Local;
@@ -146,22 +148,52 @@ impl Printer {
         self.line(cut > 0, text, &json!({"event": "ended", "cut": cut}));
     }
 
-    pub(in crate::cli) fn event(&self, event: &Event) {
-        let (text, object) = describe(event);
-        match event {
-            Event::Connected { .. } | Event::Moved { .. } => self.progress(false, text, &object),
-            Event::Lost { .. } | Event::Unreachable { .. } => self.progress(true, text, &object),
-            Event::Refused { .. } | Event::AcceptFailed { .. } => self.line(true, text, &object),
+    pub(in crate::cli) fn notice(&self, notice: &Notice<'_>) {
+        let (text, object) = describe(notice);
+        match notice {
+            Notice::Event(Event::Refused { .. } | Event::AcceptFailed { .. }, _)
+            | Notice::Warning(_) => self.line(true, text, &object),
+            Notice::Event(..) | Notice::ReturnedToUdp { .. } => {
+                self.progress(!notice.is_success(), text, &object);
+            }
         }
     }
 }
 
-/// Returns an event as text and as JSON.
-pub(in crate::cli) fn describe(event: &Event) -> (String, Value) {
+/// Returns a notice as text and as JSON.
+pub(in crate::cli) fn describe(notice: &Notice<'_>) -> (String, Value) {
+    match notice {
+        Notice::Event(event, transport) => describe_event(event, *transport),
+        Notice::ReturnedToUdp { proxy, remote } => {
+            let object = json!({
+                "event": "moved", "from": proxy, "proxy": proxy, "remote": remote,
+                "why": "udp_works", "transport": PacketTransport::Udp.as_str(),
+            });
+            (
+                format!("moved to {proxy} at {remote}: UDP works again"),
+                object,
+            )
+        }
+        Notice::Warning(message) => (
+            format!("warning: {message}"),
+            json!({"event": "warning", "message": message}),
+        ),
+    }
+}
+
+fn describe_event(event: &Event, transport: PacketTransport) -> (String, Value) {
+    let over = if transport == PacketTransport::WebSocket {
+        " over WebSocket"
+    } else {
+        ""
+    };
     match event {
         Event::Connected { proxy, remote } => {
-            let object = json!({"event": "connected", "proxy": proxy.as_str(), "remote": remote});
-            (format!("connected to {proxy} at {remote}"), object)
+            let object = json!({
+                "event": "connected", "proxy": proxy.as_str(), "remote": remote,
+                "transport": transport.as_str(),
+            });
+            (format!("connected to {proxy} at {remote}{over}"), object)
         }
         Event::Moved {
             from,
@@ -169,10 +201,10 @@ pub(in crate::cli) fn describe(event: &Event) -> (String, Value) {
             remote,
             why,
         } => {
-            let text = format!("moved to {proxy} at {remote}: {from} {why}");
+            let text = format!("moved to {proxy} at {remote}{over}: {from} {why}");
             let object = json!({
                 "event": "moved", "from": from.as_str(), "proxy": proxy.as_str(),
-                "remote": remote, "why": why.as_str(),
+                "remote": remote, "why": why.as_str(), "transport": transport.as_str(),
             });
             (text, object)
         }

@@ -5,7 +5,6 @@ use std::fs::File as StdFile;
 use std::io;
 use std::os::fd::{AsFd as _, OwnedFd};
 use std::pin::{Pin, pin};
-use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -15,6 +14,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use super::{Output, start_client};
 use crate::cli::CliError;
+use crate::cli::connection::Notice;
 use crate::forward;
 use crate::user::{Event, Request, UserClient, UserConfig};
 
@@ -34,15 +34,15 @@ pub(super) async fn run(
 ) -> Result<(), CliError> {
     let (input, mut signals) = (take_standard_io()?, Signals::new()?);
     let printer = output.printer();
-    let client = start_client(
-        config,
-        Arc::new(move |event| {
-            // Without errors, only ssh writes to the terminal.
-            if !matches!(event, Event::Connected { .. }) {
-                printer.event(event);
-            }
-        }),
-    )?;
+    let client = start_client(config, move |notice| {
+        // Without errors, only ssh writes to the terminal.
+        if !matches!(
+            notice,
+            Notice::Event(Event::Connected { .. }, _) | Notice::ReturnedToUdp { .. }
+        ) {
+            printer.notice(notice);
+        }
+    })?;
     let outcome = {
         let mut work = pin!(connect(&client, request, input));
         tokio::select! {

@@ -6,11 +6,11 @@ use std::path::{Path, PathBuf};
 use mesh_proto::wire::clean_message;
 use serde_json::{Value, json};
 
+use crate::cli::connection::Notice;
 use crate::cli::forward::output::{Printer, describe};
 use crate::cli::output;
 use crate::develop::control::SessionState;
 use crate::develop::environment::VariableFilter;
-use crate::user::Event;
 
 /// The most services that `exec` lists before its command starts.
 const LISTED_MAX: usize = 20;
@@ -105,14 +105,13 @@ impl Messages {
         );
     }
 
-    pub(super) fn connection(&self, event: &Event) {
+    pub(super) fn connection(&self, notice: &Notice<'_>) {
         match self {
-            Self::Stdout(printer) => printer.event(event),
+            Self::Stdout(printer) => printer.notice(notice),
             // Only problems interrupt the output of a command.
-            Self::Stderr { json: false }
-                if matches!(event, Event::Connected { .. } | Event::Moved { .. }) => {}
+            Self::Stderr { json: false } if notice.is_success() => {}
             Self::Stderr { .. } => {
-                let (text, object) = describe(event);
+                let (text, object) = describe(notice);
                 self.print(true, &text, &object);
             }
         }

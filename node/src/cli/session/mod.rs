@@ -34,7 +34,7 @@ pub(super) struct SessionArgs {
 /// The options of all verbs.
 #[derive(Debug, Args)]
 struct SessionOptions {
-    /// A proxy, HOST[:PORT]; may be repeated, or a list with commas.
+    /// A proxy, HOST[:PORT] or a URL; may be repeated, or a list with commas.
     #[arg(
         long,
         global = true,

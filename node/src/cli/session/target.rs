@@ -15,12 +15,12 @@ use tokio::sync::Notify;
 use super::messages::Messages;
 use super::{SessionOptions, manage};
 use crate::cli::client::with_query;
-use crate::cli::{CliError, identity};
+use crate::cli::{CliError, connection, identity};
 use crate::develop::api::WorkloadApi;
 use crate::develop::control::{SessionState, fingerprint};
 use crate::http_client;
 use crate::report::{Agents, ApiError, Services};
-use crate::user::{Event, UserClient, UserConfig, UserParts};
+use crate::user::{UserClient, UserConfig};
 
 /// The most agents that are suggested for a workload.
 const SUGGESTIONS_MAX: usize = 16;
@@ -106,19 +106,12 @@ impl MeshClient {
         let config = UserConfig::new(credentials.clone(), identity::proxies(&options.proxy)?);
         let moved = Arc::new(Notify::new());
         let (notify, messages) = (moved.clone(), messages.clone());
-        let on_event = Arc::new(move |event: &Event| {
-            if matches!(event, Event::Moved { .. }) {
+        let client = connection::start(config, move |notice| {
+            if notice.is_move() {
                 notify.notify_waiters();
             }
-            messages.connection(event);
-        });
-        let client = UserClient::start(
-            config,
-            UserParts {
-                on_event,
-                ..UserParts::default()
-            },
-        )?;
+            messages.connection(notice);
+        })?;
         Ok(Self {
             client,
             moved,

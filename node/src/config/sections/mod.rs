@@ -16,6 +16,7 @@ pub(super) mod proxy;
 pub(super) mod quic;
 mod store;
 mod tls;
+pub(super) mod transport;
 pub(super) mod trust;
 pub(super) mod workload;
 
@@ -35,13 +36,15 @@ use self::grant::GrantSection;
 use self::ingress::IngressSection;
 use self::log::{LogConfig, LogSection};
 use self::proxy::{ProxyConfig, ProxySection};
-use self::quic::QuicSection;
+use self::quic::{QuicConfig, QuicSection};
 use self::store::StoreSection;
 use self::tls::TlsSection;
+use self::transport::TransportSettings;
 use self::trust::TrustSection;
 use self::workload::{SessionsConfig, WorkloadSection};
 use crate::config::checker::Checker;
 use crate::config::declare::{Section as _, section};
+use crate::config::extensions::Extensions;
 use crate::config::key::Shape;
 use crate::config::role::Role;
 use crate::config::values::{name, path, table, tables, word};
@@ -121,7 +124,7 @@ section! {
 }
 
 /// Reads all sections. The result is valid only if no error was reported.
-pub(super) fn read(check: &mut Checker<'_>) -> Option<(NodeConfig, SessionsConfig)> {
+pub(super) fn read(check: &mut Checker<'_>) -> Option<(NodeConfig, Extensions)> {
     // The join file comes first, because it sets the role and other keys.
     let join_file = RootSection::join().read(check, "").flatten();
     let joined = join_file.map(|path| join::load(check, path));
@@ -129,7 +132,10 @@ pub(super) fn read(check: &mut Checker<'_>) -> Option<(NodeConfig, SessionsConfi
     let credentials = joined
         .unwrap_or_else(|| tls::load(check))
         .and_then(|loaded| loaded.for_role(check, role));
-    let common = read_common(check, credentials.clone(), role);
+    let quic = RootSection::quic().read(check, "")?;
+    let transport = TransportSettings::from_section(&quic);
+    let quic = quic.validate(check, role);
+    let common = read_common(check, credentials.clone(), quic);
 
     let mut config = None;
     let mut sessions = SessionsConfig::default();
@@ -137,11 +143,13 @@ pub(super) fn read(check: &mut Checker<'_>) -> Option<(NodeConfig, SessionsConfi
     if should_read(check, Role::Proxy, role) {
         let proxy = read_proxy(check, common.clone(), credentials.as_deref());
         config = proxy.map(|proxy| NodeConfig::Proxy(Box::new(proxy)));
+        transport.check_urls(check, "proxy.peers");
         let count = check.list_len("ingress").min(INGRESSES_MAX);
         listeners.extend((0..count).map(|index| format!("ingress[{index}].listen")));
     }
     if should_read(check, Role::Agent, role) {
         let agent = RootSection::agent().read(check, "")?;
+        transport.check_urls(check, "agent.proxies");
         let services = RootSection::service().read(check, "").unwrap_or_default();
         let workloads = RootSection::workload().read(check, "").unwrap_or_default();
         sessions = SessionsConfig::validate(check, &agent, &services, workloads);
@@ -150,7 +158,18 @@ pub(super) fn read(check: &mut Checker<'_>) -> Option<(NodeConfig, SessionsConfi
     }
     listeners.extend(["metrics.listen".into(), "admin.listen".into()]);
     check_listeners(check, &listeners);
-    role.and(config).map(|config| (config, sessions))
+    if role == Some(Role::Proxy) {
+        transport.check_listener(check, &listeners);
+    }
+    role.and(config).map(|config| {
+        (
+            config,
+            Extensions {
+                sessions,
+                transport,
+            },
+        )
+    })
 }
 
 /// Whether the sections of `owner` are read for a node with `role`. Reports those of the other role,
@@ -179,11 +198,10 @@ fn should_read(check: &mut Checker<'_>, owner: Role, role: Option<Role>) -> bool
 fn read_common(
     check: &mut Checker<'_>,
     credentials: Option<Arc<Credentials>>,
-    role: Option<Role>,
+    quic: Option<QuicConfig>,
 ) -> Option<CommonConfig> {
     let name = RootSection::name().read(check, "");
     let cluster = RootSection::cluster().read(check, "");
-    let quic = RootSection::quic().read(check, "")?.validate(check, role);
     let log = RootSection::log().read(check, "");
     let metrics = RootSection::metrics().read(check, "");
     let admin = RootSection::admin().read(check, "");
@@ -266,10 +284,7 @@ fn check_certified<T: PartialEq + Display>(
 
 /// Reports conflicts between the TCP addresses at `keys`.
 fn check_listeners(check: &mut Checker<'_>, keys: &[String]) {
-    let listeners: Vec<(&String, SocketAddr)> = keys
-        .iter()
-        .filter_map(|key| Some((key, check.written(key)?.as_str()?.parse().ok()?)))
-        .collect();
+    let listeners = written_listeners(check, keys);
     for (index, (key, address)) in listeners.iter().enumerate() {
         let mut earlier = listeners.iter().take(index);
         if let Some((other_key, other)) = earlier.find(|(_, other)| overlap(*address, *other)) {
@@ -277,6 +292,13 @@ fn check_listeners(check: &mut Checker<'_>, keys: &[String]) {
             check.error(key, what, "choose another port for one of them");
         }
     }
+}
+
+/// Returns the valid TCP addresses at `keys`, each with its key.
+fn written_listeners<'k>(check: &Checker<'_>, keys: &'k [String]) -> Vec<(&'k String, SocketAddr)> {
+    keys.iter()
+        .filter_map(|key| Some((key, check.written(key)?.as_str()?.parse().ok()?)))
+        .collect()
 }
 
 /// Whether two addresses conflict. Port 0 is any free port.

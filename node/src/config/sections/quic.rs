@@ -6,13 +6,15 @@ use std::time::Duration;
 use mesh_proto::wire::PROFILE_ADDRESSES_BYTES_MAX;
 use serde_json::Value;
 
+use super::transport::{TransportMode, WebSocketListen, http_proxy_or_off, listen_address_or_off};
 use crate::config::checker::Checker;
 use crate::config::declare::{Section as _, settings};
+use crate::config::http_proxy::HttpProxy;
 use crate::config::key::full_key;
 use crate::config::role::Role;
 use crate::config::units::{format_duration, format_size};
 use crate::config::values::{
-    GIB, KIB, MIB, dial_address, dial_addresses, duration, integer, listen_address, millis,
+    GIB, KIB, MIB, address_list, advertised_address, duration, integer, listen_address, millis,
     seconds, size, word,
 };
 
@@ -31,10 +33,13 @@ settings! {
         /// Behind a load balancer, write the proxy's own address, not the balancer's. Together with
         /// `peer_advertise` they may have 200 bytes.
         advertise: Vec<String> = Vec::new() =>
-            dial_addresses(16).if_absent("`listen`, if that is one address").only(Role::Proxy).live(),
+            address_list(advertised_address(), 16)
+                .if_absent("`listen`, if that is one address")
+                .only(Role::Proxy)
+                .live(),
         /// The address at which other proxies dial this one, if it differs.
         peer_advertise: Option<String> = None =>
-            dial_address().optional().if_absent("`advertise`").only(Role::Proxy).live(),
+            advertised_address().optional().if_absent("`advertise`").only(Role::Proxy).live(),
         /// The most bytes that a node buffers for one stream whose reader is slow.
         ///
         /// This is the flow-control window of a stream.
@@ -93,6 +98,31 @@ settings! {
                 .live_for_new_connections(),
         /// The number of QUIC endpoints, each on a thread of its own.
         shards: u16 = 1 => integer(1..=64),
+    }
+    other_keys {
+        /// The transport of outgoing connections.
+        ///
+        /// `auto` is UDP, and WebSocket where UDP fails.
+        transport: TransportMode =>
+            word([("auto", TransportMode::Auto), ("udp", TransportMode::Udp), ("websocket", TransportMode::WebSocket)])
+                .or(TransportMode::Auto)
+                .live_for_new_connections(),
+        /// The TCP address for WebSocket connections of nodes, or `"off"`.
+        ///
+        /// An `http` ingress with the same address shares its port.
+        websocket_listen: WebSocketListen => listen_address_or_off()
+            .if_absent("the address of `listen`")
+            .or(WebSocketListen::SameAsQuic)
+            .example(r#""0.0.0.0:7443""#)
+            .only(Role::Proxy),
+        /// The HTTP proxy for outgoing WebSocket connections, or `"off"`.
+        ///
+        /// Write `"http://host:port"` or `"http://user@host:port?password_file=FILE"`.
+        http_proxy: Option<HttpProxy> => http_proxy_or_off()
+            .if_absent("`HTTPS_PROXY`, else `ALL_PROXY`")
+            .or(None)
+            .example(r#""http://10.0.0.2:3128""#)
+            .live_for_new_connections(),
     }
 }
 

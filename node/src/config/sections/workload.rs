@@ -50,7 +50,7 @@ settings! {
     }
 }
 
-/// What an agent offers to developer sessions; by default nothing. See [`crate::Agent::set_sessions`].
+/// What an agent offers to developer sessions; by default nothing.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct SessionsConfig {
     pub(crate) namespace: Option<NodeName>,

@@ -36,6 +36,7 @@ impl Fleet {
                 proxies: Vec::new(),
                 desired: None,
                 connected: 0,
+                transport: None,
                 since: None,
                 reason: None,
                 why: None,
@@ -64,6 +65,9 @@ impl Observer {
             if agent.proxies.is_empty() {
                 agent.proxies.push(own.to_string());
                 agent.since = Some(self.second_of(session.since));
+            }
+            if !session.is_leaving() || agent.transport.is_none() {
+                agent.transport = Some(session.transport().as_str().into());
             }
             if !session.is_leaving() {
                 agent.state = AgentState::Connected;
@@ -128,6 +132,7 @@ impl Observer {
                 proxies: Vec::new(),
                 desired: None,
                 connected: 0,
+                transport: None,
                 since: end.as_ref().map(|end| self.second_of(end.at)),
                 reason: end.as_ref().map(|end| end.cause.as_str().to_owned()),
                 why: end.as_ref().map(why),

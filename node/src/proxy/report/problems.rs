@@ -129,7 +129,7 @@ impl Observer {
             });
             problem(
                 format!("no peer is connected, and proxy.peers names some{why}"),
-                "check that they run, and that UDP reaches them both ways; `node peers` has more",
+                "check that they run, and that UDP or TCP reaches them both ways; `node peers` has more",
             );
         }
         for known in members {
@@ -150,7 +150,7 @@ impl Observer {
                             "the proxy {peer} is {} for others, and not connected to this one{why}",
                             state_name(known.state)
                         ),
-                        "check that UDP passes between the two both ways, and what each advertises (quic.advertise, quic.peer_advertise)",
+                        "check that UDP or TCP passes between the two both ways, and what each advertises (quic.advertise, quic.peer_advertise)",
                     );
                 }
                 MemberState::Suspect

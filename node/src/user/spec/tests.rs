@@ -175,6 +175,7 @@ fn proxy_addresses_are_parsed() {
         ("proxy.example.com:7443", "proxy.example.com:7443"),
         ("proxy.example.com", "proxy.example.com:7443"),
         ("192.0.2.1:1", "192.0.2.1:1"),
+        ("https://Proxy/nodes/", "https://proxy/nodes"),
         ("[2001:db8::1]", "[2001:db8::1]:7443"),
         ("[2001:db8::1]:9", "[2001:db8::1]:9"),
     ] {
@@ -182,7 +183,8 @@ fn proxy_addresses_are_parsed() {
     }
     for (text, remedy) in [
         ("", "write host:port"),
-        ("https://proxy.example.com", "leave the scheme out"),
+        ("quic://proxy.example.com", "neither https nor http"),
+        ("https://me:secret@proxy", "`https://me:***@proxy`"),
         ("2001:db8::1", "in brackets"),
         ("proxy:0", "1 to 65535"),
         ("proxy:http", "1 to 65535"),

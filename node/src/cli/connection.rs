@@ -1,0 +1,66 @@
+//! The connection of a verb to a proxy, over the transport that works.
+
+use std::sync::Arc;
+
+use mesh_proto::transport_selection::PacketTransport;
+
+use super::config::variables;
+use crate::config::TransportSettings;
+use crate::live::Live;
+use crate::user::{Event, StartError, TransportEvent, UserClient, UserConfig, UserParts};
+
+/// What a verb reports about its connection.
+pub(super) enum Notice<'a> {
+    /// An event, with the transport of the latest connection.
+    Event(&'a Event, PacketTransport),
+    ReturnedToUdp {
+        proxy: &'a str,
+        remote: String,
+    },
+    Warning(&'a str),
+}
+
+impl Notice<'_> {
+    /// Whether new streams use another connection, while the previous one is still open.
+    pub(super) fn is_move(&self) -> bool {
+        matches!(
+            self,
+            Self::Event(Event::Moved { .. }, _) | Self::ReturnedToUdp { .. }
+        )
+    }
+
+    /// Whether a new connection is in use.
+    pub(super) fn is_success(&self) -> bool {
+        self.is_move() || matches!(self, Self::Event(Event::Connected { .. }, _))
+    }
+}
+
+/// Starts a client that uses the HTTP proxy of this process's environment.
+pub(super) fn start(
+    config: UserConfig,
+    report: impl Fn(&Notice<'_>) + Clone + Send + Sync + 'static,
+) -> Result<UserClient, StartError> {
+    let (settings, warning) = TransportSettings::from_variables(&variables());
+    if let Some(warning) = warning {
+        report(&Notice::Warning(&warning));
+    }
+    let selected = Arc::new(Live::new(PacketTransport::Udp));
+    let on_event = Arc::new({
+        let (selected, report) = (selected.clone(), report.clone());
+        move |event: &Event| report(&Notice::Event(event, *selected.now()))
+    });
+    let on_transport = Arc::new(move |event: &TransportEvent| match event {
+        TransportEvent::Selected(transport) => {
+            selected.replace(*transport);
+        }
+        TransportEvent::ReturnedToUdp { proxy, remote } => report(&Notice::ReturnedToUdp {
+            proxy: proxy.as_str(),
+            remote: remote.to_string(),
+        }),
+    });
+    let parts = UserParts {
+        on_event,
+        ..UserParts::default()
+    };
+    UserClient::start_extended(config, settings, parts, on_transport)
+}
