@@ -37,6 +37,9 @@ pub(crate) struct CompareArgs {
     /// Measures only these loads.
     #[arg(long, value_enum, value_delimiter = ',', value_name = "LOAD,…")]
     loads: Vec<Load>,
+    /// Measures only this subject, by its name in the tables, such as "node, WebSocket". Can be repeated.
+    #[arg(long, value_name = "NAME")]
+    subject: Vec<String>,
     /// Also measures another tunnel, given by its binary: rathole=PATH, frp=PATH/frps or frp-quic=PATH/frps; or another
     /// build of `node`: node=PATH.
     #[arg(long, value_name = "NAME=PATH")]
@@ -75,6 +78,10 @@ enum Load {
 }
 
 impl CompareArgs {
+    fn wants_subject(&self, name: &str) -> bool {
+        self.subject.is_empty() || self.subject.iter().any(|wanted| wanted == name)
+    }
+
     fn wants(&self, load: Load) -> bool {
         self.loads.is_empty() || self.loads.contains(&load)
     }
@@ -121,8 +128,10 @@ async fn measure(args: &CompareArgs, machine: Machine) -> anyhow::Result<Report>
         Box::new(Relay::Quic),
         Box::new(Node::mtu_1500(&args.set)),
         Box::new(Node::new(&args.set)),
+        Box::new(Node::websocket(&args.set)),
     ];
     subjects.extend(args.peer.iter().map(|peer| peer.subject(&args.set)));
+    subjects.retain(|subject| args.wants_subject(subject.name()));
     let mut bench = Bench {
         report: Report::new(machine, &baseline, args.quick, &args.set),
         service,
@@ -138,6 +147,13 @@ async fn measure(args: &CompareArgs, machine: Machine) -> anyhow::Result<Report>
     }
     if args.wants(Load::Link) {
         bench.link(args).await?;
+    }
+    for name in &args.subject {
+        if !bench.report.subjects(|_| true).contains(&name.as_str()) {
+            bench.report.note(format!(
+                "--subject {name:?} was not measured: write a name from the tables of these loads."
+            ));
+        }
     }
     bench.report.seconds = started.elapsed().as_secs_f64();
     Ok(bench.report)

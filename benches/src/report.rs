@@ -101,7 +101,7 @@ impl Report {
     }
 
     /// The subjects that have values for the selected loads, in the order of measurement.
-    fn subjects(&self, is_selected: impl Fn(&str) -> bool) -> Vec<&str> {
+    pub(crate) fn subjects(&self, is_selected: impl Fn(&str) -> bool) -> Vec<&str> {
         let mut subjects = Vec::new();
         for sample in &self.samples {
             if is_selected(&sample.load) && !subjects.contains(&sample.subject.as_str()) {

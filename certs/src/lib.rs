@@ -28,6 +28,7 @@ mod provider;
 mod rejection;
 mod text;
 mod tls;
+mod unauthenticated;
 mod validity;
 mod verifier;
 mod web;
@@ -49,6 +50,7 @@ pub use tls::{
     TlsError, agent_server_config, client_config, client_verifier, foreign_client_config,
     proxy_server_config, proxy_server_config_trusting, system_time, user_to_agent_config,
 };
+pub use unauthenticated::{unauthenticated_client_config, unauthenticated_server_config};
 pub use validity::{
     AUTHORITY_DAYS, BACKDATED_SECS, DAYS_MAX, InvalidValidity, LEAF_DAYS, Validity, format_utc,
 };

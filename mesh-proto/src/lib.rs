@@ -28,6 +28,7 @@
 //! | [`routes`] | which proxy holds which agent: a proxy's own rows, and copies of its peers' rows |
 //! | [`time`] | points in time, which all state machines take as arguments |
 //! | [`tracker`] | leases: whether an agent should dial one more proxy |
+//! | [`transport_selection`] | the choice between UDP and WebSocket, and the return to UDP |
 //! | [`tunnel`] | tunnel resources: fields, checks, the stored form |
 //! | [`wire`] | frames, their limits and their encoding |
 
@@ -49,6 +50,7 @@ pub mod target;
 mod text;
 pub mod time;
 pub mod tracker;
+pub mod transport_selection;
 pub mod tunnel;
 pub mod wire;
 

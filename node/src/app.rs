@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 use crate::admin::{self, AdminError, DrainControl, Readiness};
 use crate::agent::{self, Agent, AgentParts};
 use crate::clock::WallClock;
-use crate::config::{ConfigErrors, IngressAuth, NodeConfig, Reloaded};
+use crate::config::{ConfigErrors, Extensions, IngressAuth, NodeConfig, Reloaded};
 use crate::hooks::Hooks;
 use crate::live::Live;
 use crate::log::Log;
@@ -202,6 +202,18 @@ pub async fn build(config: NodeConfig) -> Result<Bound, BuildError> {
 /// # Errors
 /// Returns a [`BuildError`] if the node cannot start.
 pub async fn build_with(config: NodeConfig, parts: Parts) -> Result<Bound, BuildError> {
+    build_extended(config, Extensions::default(), parts).await
+}
+
+/// Like [`build_with`], with the settings that are not part of `config`: [`crate::config::Loaded::extensions`].
+///
+/// # Errors
+/// Returns a [`BuildError`] if the node cannot start.
+pub async fn build_extended(
+    config: NodeConfig,
+    extensions: Extensions,
+    parts: Parts,
+) -> Result<Bound, BuildError> {
     let Parts {
         runtimes,
         network,
@@ -229,7 +241,7 @@ pub async fn build_with(config: NodeConfig, parts: Parts) -> Result<Bound, Build
                 hooks,
                 shards: runtimes.shards,
             };
-            let proxy = Proxy::start_with(*config, parts).await?;
+            let proxy = Proxy::start_extended(*config, extensions, parts).await?;
             let readiness = Readiness::Proxy(proxy.readiness(), proxy.starts());
             let node = admin::Node::Proxy(proxy.observer());
             (Role::Proxy(Box::new(proxy)), readiness, node)
@@ -243,7 +255,7 @@ pub async fn build_with(config: NodeConfig, parts: Parts) -> Result<Bound, Build
                 hooks,
                 shards: runtimes.shards,
             };
-            let agent = Agent::start_with(*config, parts).await?;
+            let agent = Agent::start_extended(*config, extensions, parts).await?;
             let readiness = Readiness::Agent(agent.connected());
             let node = admin::Node::Agent(agent.observer());
             (Role::Agent(Box::new(agent)), readiness, node)
@@ -374,7 +386,27 @@ impl Bound {
         &mut self,
         loaded: Result<NodeConfig, ConfigErrors>,
     ) -> Result<Reloaded, ReloadError> {
-        let result = self.apply_reload(loaded);
+        self.reload_and_record(loaded.map(|config| (config, None)))
+    }
+
+    /// Like [`Bound::reload`], and also replaces the extensions.
+    ///
+    /// # Errors
+    /// As [`Bound::reload`].
+    pub fn reload_extended(
+        &mut self,
+        loaded: Result<(NodeConfig, Extensions), ConfigErrors>,
+    ) -> Result<Reloaded, ReloadError> {
+        self.reload_and_record(loaded.map(|(config, extensions)| (config, Some(extensions))))
+    }
+
+    fn reload_and_record(
+        &mut self,
+        loaded: Result<(NodeConfig, Option<Extensions>), ConfigErrors>,
+    ) -> Result<Reloaded, ReloadError> {
+        let result = loaded
+            .map_err(ReloadError::Config)
+            .and_then(|(config, extensions)| self.apply_reload(config, extensions));
         let rejection = result.as_ref().map(|_| ()).map_err(ReloadError::rejection);
         self.revoker().reloaded(rejection);
         result
@@ -395,9 +427,9 @@ impl Bound {
 
     fn apply_reload(
         &mut self,
-        loaded: Result<NodeConfig, ConfigErrors>,
+        config: NodeConfig,
+        extensions: Option<Extensions>,
     ) -> Result<Reloaded, ReloadError> {
-        let config = loaded.map_err(ReloadError::Config)?;
         let is = config.common().credentials.identity();
         let was = match &self.role {
             Role::Proxy(proxy) => proxy.identity(),
@@ -416,8 +448,8 @@ impl Bound {
         });
         let log_filter = config.common().log.filter.clone();
         let mut reloaded = match (&mut self.role, config) {
-            (Role::Proxy(proxy), NodeConfig::Proxy(config)) => proxy.reload(*config)?,
-            (Role::Agent(agent), NodeConfig::Agent(config)) => agent.reload(*config),
+            (Role::Proxy(proxy), NodeConfig::Proxy(config)) => proxy.reload(*config, extensions)?,
+            (Role::Agent(agent), NodeConfig::Agent(config)) => agent.reload(*config, extensions),
             (Role::Proxy(_), NodeConfig::Agent(_)) | (Role::Agent(_), NodeConfig::Proxy(_)) => {
                 return Err(ReloadError::Role);
             }

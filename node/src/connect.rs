@@ -2,16 +2,19 @@
 //!
 //! | step | interface |
 //! |---|---|
-//! | find addresses, and try them | [`resolve`], [`race_then_greet`] |
-//! | create the socket that carries the packets | [`Connector::bind`] |
-//! | shake hands | [`Connector::start`] |
+//! | find addresses, and try them | [`Transports::resolve`], [`race_then_greet`] |
+//! | shake hands, over UDP or WebSocket | [`Connector::connect`] |
 //! | open the control stream | [`FrameStream::request`] |
+//! | record the result, and leave WebSocket again | [`Transports::accepted`], [`Transports::return_to_udp`] |
 //! | handle a failure | [`Connector::classify`], [`close`] |
 
 mod error;
+mod handshake;
+mod remote;
+mod transports;
+mod websocket;
 
-use std::io;
-use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use certs::ForeignAuthority;
@@ -21,15 +24,19 @@ use mesh_proto::name::NodeName;
 use mesh_proto::wire::{Answer, Frame};
 use rustls::AlertDescription;
 
+pub(crate) use self::error::HandshakeError;
 pub use self::error::{ConnectError, ConnectErrorKind};
+pub(crate) use self::handshake::Dialled;
+pub(crate) use self::remote::{AddressUse, Remote};
+pub(crate) use self::transports::{TransportGuard, Transports, log_return};
+pub(crate) use self::websocket::WebSocketError;
 use crate::config::QuicConfig;
 use crate::net::race::{Alternating, Race};
-use crate::net::{Network, resolve_address};
-use crate::quic::driver::Connecting;
-use crate::quic::endpoint::{self, BoundEndpoint, EndpointParts};
+use crate::quic::endpoint::{self, EndpointError, EndpointParts};
 use crate::quic::frames::{FrameError, FrameReader};
 use crate::quic::{
-    CloseReason, Connection, ConnectionError, Endpoint, ReadError, RecvStream, SendStream,
+    ClientConfig, CloseReason, Connection, ConnectionError, Endpoint, ReadError, RecvStream,
+    SendStream,
 };
 
 /// How long closing connections may notify their peers before the sockets close.
@@ -50,41 +57,44 @@ pub(crate) enum ClientRole<'a> {
 pub(crate) struct Connector<'a> {
     parts: EndpointParts<'a>,
     role: ClientRole<'a>,
-    pub(crate) remote: SocketAddr,
+    transports: &'a Arc<Transports>,
+    pub(crate) remote: Remote,
+    /// If set, only the proxy of this name is accepted.
+    pub(crate) proxy: Option<&'a NodeName>,
+    /// The endpoint from which UDP is dialled. Without it, each handshake has a new port, so that a load balancer that
+    /// hashes ports can select another proxy.
+    pub(crate) listener: Option<&'a Endpoint>,
     /// The node's config, with the packet size limited to that of the route to `remote`.
     pub(crate) config: QuicConfig,
 }
 
 impl<'a> Connector<'a> {
-    pub(crate) fn new(parts: EndpointParts<'a>, role: ClientRole<'a>, remote: SocketAddr) -> Self {
+    pub(crate) fn new(
+        transports: &'a Arc<Transports>,
+        parts: EndpointParts<'a>,
+        role: ClientRole<'a>,
+        remote: Remote,
+    ) -> Self {
+        let config = match remote.udp() {
+            Some(address) => endpoint::config_for_remote(parts.config, parts.network, address),
+            None => parts.config.clone(),
+        };
         Self {
-            config: endpoint::config_for_remote(parts.config, parts.network, remote),
             parts,
             role,
+            transports,
             remote,
+            proxy: None,
+            listener: None,
+            config,
         }
     }
 
-    /// Creates an endpoint on a new port, so that a load balancer that hashes ports can select another proxy.
-    pub(crate) fn bind(&self) -> Result<BoundEndpoint, ConnectError> {
-        Ok(endpoint::outgoing(&self.parts(), self.remote)?)
-    }
-
-    /// Starts the handshake. If `proxy` is set, accepts only the proxy of that name.
-    ///
-    /// The handshake completes here before the proxy has verified this side's certificate. If the first stream fails,
-    /// the cause is therefore in [`Connection::close_reason`].
-    pub(crate) fn start(
-        &self,
-        endpoint: &Endpoint,
-        proxy: Option<&NodeName>,
-    ) -> Result<Connecting, ConnectError> {
-        let parts = self.parts();
-        let mut cluster = &parts.credentials.identity().cluster;
-        let client = match self.role {
+    fn client_config(&self) -> Result<ClientConfig, EndpointError> {
+        let (parts, proxy) = (self.parts(), self.proxy);
+        match self.role {
             ClientRole::Agent => endpoint::agent_client_config(&parts, proxy),
             ClientRole::Tunnel(authority) => {
-                cluster = authority.cluster();
                 endpoint::tunnel_client_config(&parts, authority, proxy)
             }
             ClientRole::Peer => endpoint::peer_client_config(
@@ -95,10 +105,16 @@ impl<'a> Connector<'a> {
                 parts.clock,
             ),
             ClientRole::User => endpoint::user_client_config(&parts),
-        }?;
-        endpoint
-            .connect_with(client, self.remote, &cluster.proxy_dns_name())
-            .map_err(ConnectError::protocol)
+        }
+    }
+
+    fn server_name(&self) -> String {
+        match self.role {
+            ClientRole::Tunnel(authority) => authority.cluster().proxy_dns_name(),
+            ClientRole::Agent | ClientRole::Peer | ClientRole::User => {
+                self.parts.credentials.identity().cluster.proxy_dns_name()
+            }
+        }
     }
 
     /// Explains why the connection ended before the proxy had accepted it.
@@ -164,28 +180,13 @@ impl FrameStream {
     }
 }
 
-/// Resolves `host:port` within `timeout`.
-pub(crate) async fn resolve(
-    network: &dyn Network,
-    address: &str,
-    timeout: Duration,
-) -> Result<Vec<SocketAddr>, ConnectError> {
-    tokio::time::timeout(timeout, resolve_address(network, address))
-        .await
-        .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
-        .map_err(|error| ConnectError::Resolve {
-            address: address.to_owned(),
-            error,
-        })
-}
-
 /// Returns the first connection for which `handshake` and `greet` succeed, or else the last error; `None` if `names`
 /// yields no address.
 ///
 /// Only handshakes run in parallel, because two addresses may belong to one proxy, which must not receive two hellos.
 pub(crate) async fn race_then_greet<C, T, E, H, G>(
-    mut names: impl Stream<Item = Result<Vec<SocketAddr>, E>> + Unpin,
-    handshake: impl Fn(SocketAddr) -> H,
+    mut names: impl Stream<Item = Result<Vec<Remote>, E>> + Unpin,
+    handshake: impl Fn(Remote) -> H,
     greet: impl Fn(C) -> G,
 ) -> Result<T, Option<E>>
 where
@@ -205,7 +206,7 @@ where
     }
 }
 
-/// Closes the connection of an endpoint from [`Connector::bind`], unless it has ended, and waits until the proxy is
+/// Closes the connection of an endpoint that only dials, unless it has ended, and waits until the proxy is
 /// notified. Otherwise, the proxy would keep the connection until its timeout.
 pub(crate) async fn close(endpoint: &Endpoint, code: CloseCode, reason: &str) {
     endpoint.close(code.code().into(), reason.as_bytes());
@@ -232,7 +233,7 @@ mod tests {
         ] {
             let addresses = ports
                 .iter()
-                .map(|port| SocketAddr::from(([127, 0, 0, 1], *port)));
+                .map(|port| Remote::from(std::net::SocketAddr::from(([127, 0, 0, 1], *port))));
             let result = race_then_greet(
                 stream::iter([Ok(addresses.collect())]),
                 |remote| fails_at(1, remote.port()),

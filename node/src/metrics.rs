@@ -14,6 +14,7 @@ use std::collections::BTreeMap;
 use std::ops::Deref;
 
 use certs::Credentials;
+use mesh_proto::transport_selection::PacketTransport;
 use mesh_quic::meter::StreamMetrics;
 pub use mesh_quic::meter::{OnEnd, StreamMeter, StreamTotals};
 pub use prometheus::Registry;
@@ -131,9 +132,20 @@ pub struct NodeMetrics {
     last_reload_success: IntGauge,
     /// Size of the UDP receive buffer that the kernel granted, in bytes.
     pub udp_rcvbuf_bytes: IntGauge,
+    transport_connections: IntGaugeVec,
+    pub(crate) websocket_reconnects: IntCounter,
 }
 
 impl NodeMetrics {
+    /// Counts an open connection while the guard exists.
+    pub(crate) fn count_connection(&self, connection: &mesh_quic::Connection) -> GaugeGuard {
+        GaugeGuard::new(
+            &self
+                .transport_connections
+                .with_label_values(&[connection.transport().as_str()]),
+        )
+    }
+
     /// Creates the metrics and registers them.
     ///
     /// # Errors
@@ -146,6 +158,19 @@ impl NodeMetrics {
             "reason",
             ["stalled", "drain_deadline"],
         )?;
+        let transport_connections = registered(
+            registry,
+            IntGaugeVec::new(
+                Opts::new(
+                    "mesh_transport_connections",
+                    "Open QUIC connections, by transport.",
+                ),
+                &["transport"],
+            )?,
+        )?;
+        for transport in PacketTransport::ALL {
+            transport_connections.with_label_values(&[transport.as_str()]);
+        }
         let build = registered(
             registry,
             IntGaugeVec::new(
@@ -207,6 +232,12 @@ impl NodeMetrics {
                 registry,
                 "mesh_drain_deadline_timestamp_seconds",
                 "Unix time of the deadline of the current drain; 0 if the node is not draining.",
+            )?,
+            transport_connections,
+            websocket_reconnects: counter(
+                registry,
+                "mesh_websocket_reconnects_total",
+                "TCP connections that this node replaced under an open QUIC connection.",
             )?,
             udp_rcvbuf_bytes: gauge(
                 registry,

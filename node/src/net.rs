@@ -4,8 +4,10 @@
 //! simulator implements its own, so that a whole fleet runs in virtual time.
 
 pub(crate) mod race;
+pub(crate) mod rewound;
 mod socket;
 mod system;
+pub(crate) mod tls;
 
 use std::fmt;
 use std::future::Future;
@@ -47,6 +49,9 @@ pub trait Socket: AsyncRead + AsyncWrite + Send + Unpin + fmt::Debug {
     fn sent(&self) -> BoxFuture<'static, ()> {
         Box::pin(std::future::ready(()))
     }
+
+    /// Prepares the socket for carrying QUIC packets. The default does nothing.
+    fn tune_for_quic(&self) {}
 
     /// Moves the socket to the caller's runtime.
     ///

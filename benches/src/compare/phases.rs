@@ -17,7 +17,7 @@ use crate::process::resident_bytes;
 use crate::report::Report;
 use crate::service::Service;
 use crate::subjects::agents::Fleet;
-use crate::subjects::node::Node;
+use crate::subjects::node::{Node, WEBSOCKET};
 use crate::subjects::relay::Relay;
 use crate::subjects::{Place, Running, Subject};
 
@@ -63,7 +63,7 @@ impl Bench {
         subjects: &[Box<dyn Subject>],
     ) -> anyhow::Result<()> {
         let loads = [Load::Bulk, Load::Latency, Load::Connections, Load::Stalled];
-        if !loads.iter().any(|load| args.wants(*load)) {
+        if subjects.is_empty() || !loads.iter().any(|load| args.wants(*load)) {
             return Ok(());
         }
         let place = self.loopback();
@@ -213,8 +213,10 @@ impl Bench {
                 Box::new(Relay::Plain),
                 Box::new(Relay::Tls),
                 Box::new(Node::new(&args.set).streams_max(streams * 2)),
+                Box::new(Node::websocket(&args.set).streams_max(streams * 2)),
             ];
             subjects.extend(args.peer.iter().map(|peer| peer.subject(&args.set)));
+            subjects.retain(|subject| args.wants_subject(subject.name()));
             for subject in subjects {
                 let mut running = Running::start(&*subject, &self.loopback()).await?;
                 let measured = idle::memory(running.entry(), running.pids(), streams).await;
@@ -233,20 +235,26 @@ impl Bench {
     /// Measures the memory of an idle agent and of its connection at the proxy.
     pub(crate) async fn idle_agents(&mut self, args: &CompareArgs) -> anyhow::Result<()> {
         let count = args.agents.unwrap_or(self.times.idle_agents);
-        let mut fleet = Fleet::start().await?;
-        let before = resident_bytes(fleet.proxy.id())?;
-        let time = fleet.connect(count).await?;
-        tokio::time::sleep(Duration::from_secs(1)).await;
-        let near = resident_bytes(fleet.proxy.id())?.saturating_sub(before);
-        let far = resident_bytes(fleet.agents()?)?;
-        let each = |bytes: u64| bytes as f64 / 1024.0 / count as f64;
-        let values = [
-            ("near_kib", each(near)),
-            ("far_kib", each(far)),
-            ("seconds", time.as_secs_f64()),
-        ];
-        self.report
-            .add(0, "node", &format!("agents {count}"), &values);
+        for (name, is_websocket) in [("node", false), (WEBSOCKET, true)] {
+            if !args.wants_subject(name) {
+                continue;
+            }
+            let mut fleet = Fleet::start().await?;
+            fleet.is_websocket = is_websocket;
+            let before = resident_bytes(fleet.proxy.id())?;
+            let time = fleet.connect(count).await?;
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            let near = resident_bytes(fleet.proxy.id())?.saturating_sub(before);
+            let far = resident_bytes(fleet.agents()?)?;
+            let each = |bytes: u64| bytes as f64 / 1024.0 / count as f64;
+            let values = [
+                ("near_kib", each(near)),
+                ("far_kib", each(far)),
+                ("seconds", time.as_secs_f64()),
+            ];
+            self.report
+                .add(0, name, &format!("agents {count}"), &values);
+        }
         Ok(())
     }
 
@@ -278,12 +286,19 @@ impl Bench {
             subjects.push((Box::new(other), name, "cubic"));
         }
         if is_whole {
+            // The nodes select BBR for their sockets themselves.
+            subjects.push((
+                Box::new(Node::websocket(&args.set)),
+                WEBSOCKET.into(),
+                "cubic",
+            ));
             for peer in &args.peer {
                 let subject = peer.subject(&args.set);
                 let name = subject.name().to_owned();
                 subjects.push((subject, name, "cubic"));
             }
         }
+        subjects.retain(|(_, name, _)| args.wants_subject(name));
         for percent in self.times.loss_percents.iter().copied() {
             let config = LinkConfig {
                 loss: f64::from(percent) / 100.0,

@@ -11,7 +11,8 @@ use anyhow::{Context as _, bail};
 use certs::{Authority, Credentials, Kind, Request, Validity};
 use clap::Args;
 use node::Agent;
-use node::config::AgentConfig;
+use node::agent::AgentParts;
+use node::config::{AgentConfig, Extensions, TransportMode};
 
 use super::Place;
 use super::node::{PROXY_TLS, binary, certificates};
@@ -33,6 +34,8 @@ pub(crate) struct AgentsArgs {
     count: usize,
     #[arg(long)]
     proxy: SocketAddr,
+    #[arg(long)]
+    websocket: bool,
 }
 
 /// Runs the agents until the process is killed. The working directory must contain their authority.
@@ -41,6 +44,10 @@ pub(crate) fn serve(args: &AgentsArgs) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
+    let mut extensions = Extensions::default();
+    if args.websocket {
+        extensions.transport.mode = TransportMode::WebSocket;
+    }
     runtime.block_on(async {
         let mut agents = Vec::new();
         while agents.len() < args.count {
@@ -48,7 +55,9 @@ pub(crate) fn serve(args: &AgentsArgs) -> anyhow::Result<()> {
             for number in first..args.count.min(first + AT_ONCE) {
                 let credentials = credentials(&authority, &format!("idle-{number}"))?;
                 let proxies = vec![args.proxy.to_string()];
-                agents.push(Agent::start(AgentConfig::new(Arc::new(credentials), proxies)).await?);
+                let config = AgentConfig::new(Arc::new(credentials), proxies);
+                let agent = Agent::start_extended(config, extensions.clone(), AgentParts::new());
+                agents.push(agent.await?);
             }
             for agent in &agents[first..] {
                 agent
@@ -77,6 +86,8 @@ pub(crate) fn credentials(authority: &Authority, name: &str) -> anyhow::Result<C
 #[derive(Debug)]
 pub(crate) struct Fleet {
     pub(crate) proxy: Process,
+    /// Whether the agents connect over WebSocket.
+    pub(crate) is_websocket: bool,
     quic: SocketAddr,
     agents: Option<Process>,
     // Declared last, so that it is dropped after the processes that write to it.
@@ -111,6 +122,7 @@ impl Fleet {
         proxy.logged("proxy started", PATIENCE).await?;
         Ok(Self {
             proxy,
+            is_websocket: false,
             quic,
             agents: None,
             dir,
@@ -122,7 +134,8 @@ impl Fleet {
         let mut command = Command::new(std::env::current_exe()?);
         command
             .args(["agents", "--count", &count.to_string()])
-            .args(["--proxy", &self.quic.to_string()]);
+            .args(["--proxy", &self.quic.to_string()])
+            .args(self.is_websocket.then_some("--websocket"));
         let started = Instant::now();
         let patience = PATIENCE * u32::try_from(count.div_ceil(1_000))?;
         let agents = self

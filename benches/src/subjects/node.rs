@@ -13,6 +13,9 @@ use super::{Place, Subject, Tunnel};
 use crate::link::udp::UdpLink;
 use crate::process::{Process, run};
 
+/// The name of the subject that uses the WebSocket transport.
+pub(crate) const WEBSOCKET: &str = "node, WebSocket";
+
 /// The maximum UDP payload for packets of 1500 bytes, also with IPv6 headers.
 const MTU_1500: u16 = 1452;
 
@@ -46,6 +49,13 @@ impl Node {
     pub(crate) fn mtu_1500(settings: &[String]) -> Self {
         let mut node = Self::new(settings).called("node, MTU 1500");
         let _ = writeln!(node.quic, "mtu_max = {MTU_1500}");
+        node
+    }
+
+    /// With QUIC's packets in a WebSocket.
+    pub(crate) fn websocket(settings: &[String]) -> Self {
+        let mut node = Self::new(settings).called(WEBSOCKET);
+        node.quic.push_str("transport = \"websocket\"\n");
         node
     }
 

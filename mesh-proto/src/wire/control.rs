@@ -120,7 +120,8 @@ impl Services {
 /// An agent whose process stops sends this twice. The first one is [`Leaving::accepting_dials`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Leaving {
-    /// The time until the agent closes the connection, even if streams are open, in milliseconds.
+    /// The time until the agent closes the connection, even if streams are open, in milliseconds. `u64::MAX` means no
+    /// deadline.
     pub deadline_ms: u64,
     /// Entries of later versions.
     #[serde(with = "ext")]

@@ -17,6 +17,7 @@
 //! | `peer.rs` | the control stream between proxies: [`PeerFrame`] |
 //! | `routes.rs` | routes between proxies: [`RoutesFrame`] and [`RoutesReaderFrame`] |
 //! | `gossip.rs` | datagrams between proxies: [`Gossip`], [`Profile`], [`RoutesHead`] |
+//! | `websocket.rs` | QUIC packets in WebSocket messages |
 //! | `control.rs` | the control stream between agent and proxy: [`AgentFrame`] and [`ProxyFrame`] |
 
 pub(crate) mod codec;
@@ -30,6 +31,7 @@ pub mod members;
 pub mod peer;
 pub mod routes;
 pub mod stream;
+pub mod websocket;
 
 pub use control::{
     AgentFrame, AgentHello, Connections, Draining, Leaving, Protocol, ProxyFrame, ProxyHello,

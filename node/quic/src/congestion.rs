@@ -80,6 +80,38 @@ pub(super) fn lift_window(controller: &dyn Controller) {
     }
 }
 
+/// The controller for a transport that has its own congestion control.
+#[derive(Clone)]
+pub(super) struct Unlimited;
+
+impl ControllerFactory for Unlimited {
+    fn build(self: Arc<Self>, _: Instant, _: u16) -> Box<dyn Controller> {
+        Box::new(Self)
+    }
+}
+
+impl Controller for Unlimited {
+    fn on_congestion_event(&mut self, _: Instant, _: Instant, _: bool, _: u64) {}
+
+    fn on_mtu_update(&mut self, _: u16) {}
+
+    fn window(&self) -> u64 {
+        UNLIMITED_WINDOW
+    }
+
+    fn initial_window(&self) -> u64 {
+        UNLIMITED_WINDOW
+    }
+
+    fn clone_box(&self) -> Box<dyn Controller> {
+        Box::new(Self)
+    }
+
+    fn into_any(self: Box<Self>) -> Box<dyn Any> {
+        self
+    }
+}
+
 struct GovernorConfig {
     inner: Arc<dyn ControllerFactory + Send + Sync>,
     is_tolerant: bool,

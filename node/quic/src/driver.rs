@@ -27,10 +27,17 @@ mod room;
 mod send;
 mod tail;
 
+pub(crate) use connection::WeakConnection;
 pub use connection::{Connecting, Connection};
 pub use endpoint::{Endpoint, Incoming, ServerConfigs};
 pub use recv::RecvStream;
 pub use send::SendStream;
+
+/// A socket returns this from `poll_recv` when its packets take a new path. Those in flight may be lost.
+pub(crate) const PATH_REPLACED: std::io::ErrorKind = std::io::ErrorKind::Interrupted;
+
+/// A socket returns this from `poll_recv` when it can no longer reach its only peer.
+pub(crate) const PATH_ENDED: std::io::ErrorKind = std::io::ErrorKind::ConnectionAborted;
 
 /// The former name of [`ServerConfigs`].
 #[deprecated(note = "renamed to `ServerConfigs`")]

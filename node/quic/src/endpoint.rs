@@ -51,6 +51,20 @@ pub fn create(
     shard: Shard,
     random: &Random,
 ) -> io::Result<Endpoint> {
+    Endpoint::new(
+        config(limits.mtu_max, keys, shard, random),
+        server,
+        socket,
+        runtime,
+    )
+}
+
+pub(crate) fn config(
+    mtu_max: u16,
+    keys: &EndpointKeys,
+    shard: Shard,
+    random: &Random,
+) -> EndpointConfig {
     let reset_key = aws_lc_rs::hmac::Key::new(aws_lc_rs::hmac::HMAC_SHA256, &keys.reset);
     let mut endpoint = EndpointConfig::new(Arc::new(reset_key));
     let (connection_id_key, ids_random) = (keys.connection_id, random.clone());
@@ -65,8 +79,8 @@ pub fn create(
     endpoint.min_reset_interval(RESET_INTERVAL_MIN);
     // MTU discovery does not exceed the limit that the receiver announces here. The value is in range because of the
     // bounds in the config (1,200 to 65,000).
-    let _ = endpoint.max_udp_payload_size(limits.mtu_max);
-    Endpoint::new(endpoint, server, socket, runtime)
+    let _ = endpoint.max_udp_payload_size(mtu_max);
+    endpoint
 }
 
 /// Returns the configuration for accepted connections.

@@ -13,8 +13,8 @@
 //!
 //! # Other transports
 //!
-//! Only [`udp`] uses the operating system's sockets. Another transport for QUIC packets is a module beside it that
-//! implements [`PacketSocket`]. The simulator of the tests does this with a network in memory.
+//! Only [`udp`] uses the operating system's sockets. [`websocket`] implements [`PacketSocket`] over a byte stream,
+//! and the simulator of the tests over a network in memory.
 //!
 //! # Logs
 //!
@@ -35,6 +35,7 @@ pub mod stall;
 pub mod stream;
 pub mod transport;
 pub mod udp;
+pub mod websocket;
 
 pub use close::CloseReason;
 pub use driver::{Connection, Endpoint, Incoming, RecvStream, SendStream};

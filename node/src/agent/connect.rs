@@ -1,6 +1,5 @@
 //! One attempt to connect: resolves addresses, dials them, and exchanges hellos with the proxy.
 
-use std::net::SocketAddr;
 use std::time::Duration;
 
 use futures_util::stream::FuturesUnordered;
@@ -16,11 +15,13 @@ use tokio::time::{Instant, timeout_at};
 use super::AgentContext;
 use super::failures::FailureKind;
 use crate::config::ServiceConfig;
-use crate::connect::{self, ClientRole, ConnectError, ConnectErrorKind, Connector, FrameStream};
+use crate::connect::{
+    self, AddressUse, ClientRole, ConnectError, ConnectErrorKind, Connector, Dialled, FrameStream,
+    HandshakeError, Remote,
+};
 use crate::denied;
-use crate::metrics::gauge_value;
 use crate::quic::endpoint::EndpointParts;
-use crate::quic::{CloseReason, Connection, ConnectionError, Endpoint, identity};
+use crate::quic::{CloseReason, Connection, ConnectionError, identity};
 
 /// The most addresses of one name that one attempt tries.
 const ADDRESSES_MAX: usize = 16;
@@ -31,8 +32,7 @@ const ATTEMPT_TIMEOUTS: u32 = 4;
 
 /// A connection whose hello has arrived from the proxy.
 pub(super) struct NewSession {
-    pub(super) endpoint: Endpoint,
-    pub(super) connection: Connection,
+    pub(super) dialled: Dialled,
     pub(super) control: FrameStream,
     pub(super) hello: ProxyHello,
     /// The services that were announced to the proxy.
@@ -59,10 +59,12 @@ impl FailedAttempt {
     }
 
     /// Adds the address, and the config keys that an agent's operator can check.
-    fn at(remote: SocketAddr, error: &ConnectError) -> Self {
+    fn at(connector: &Connector<'_>, error: &ConnectError) -> Self {
+        let remote = &connector.remote;
         let message = if let ConnectError::Timeout { timeout } = error {
+            let ((transports, protocols), port) = (connector.tried(), remote.port());
             format!(
-                "nothing answered at {remote} within quic.handshake_timeout ({timeout:?}); check that the proxy runs and that UDP reaches it"
+                "no answer from {remote} over {transports} within quic.handshake_timeout ({timeout:?}): check that the proxy runs and that port {port} is open for {protocols}"
             )
         } else if error.kind() == ConnectErrorKind::Untrusted {
             format!(
@@ -75,8 +77,8 @@ impl FailedAttempt {
     }
 
     fn closed(connector: &Connector<'_>, error: ConnectionError) -> Self {
-        let (remote, reason) = (connector.remote, CloseReason::of(&error));
-        let mut failed = Self::at(remote, &connector.classify(error));
+        let (remote, reason) = (&connector.remote, CloseReason::of(&error));
+        let mut failed = Self::at(connector, &connector.classify(error));
         if let CloseReason::Aborted(Some(alert)) = reason {
             failed.cause = format!("{remote}: sent the TLS alert {alert:?}");
         } else if let CloseReason::AbortedByPeer(Some(alert)) = reason {
@@ -91,6 +93,7 @@ pub(super) async fn connect(
     context: &AgentContext,
     addresses: &[String],
     proxy: Option<&NodeName>,
+    usage: AddressUse,
 ) -> Result<NewSession, FailedAttempt> {
     let config = context.config();
     let parts = EndpointParts {
@@ -117,12 +120,13 @@ pub(super) async fn connect(
     let end = Instant::now() + timeout * ATTEMPT_TIMEOUTS;
     let names: FuturesUnordered<_> = addresses
         .iter()
-        .map(|address| resolve(context, address, timeout))
+        .map(|address| resolve(context, address, usage, timeout))
         .collect();
     let handshake = |remote| {
-        let connector = Connector::new(parts, role, remote);
+        let mut connector = Connector::new(&context.transports, parts, role, remote);
+        connector.proxy = proxy;
         let until = end.min(Instant::now() + timeout);
-        Box::pin(PendingSession::establish(context, connector, proxy, until))
+        Box::pin(PendingSession::establish(context, connector, until))
     };
     let no_address =
         || FailedAttempt::new(ConnectErrorKind::Failed, "it advertises no address".into());
@@ -135,10 +139,13 @@ pub(super) async fn connect(
 async fn resolve(
     context: &AgentContext,
     address: &str,
+    usage: AddressUse,
     timeout: Duration,
-) -> Result<Vec<SocketAddr>, FailedAttempt> {
+) -> Result<Vec<Remote>, FailedAttempt> {
     let failed = |message| FailedAttempt::new(ConnectErrorKind::ResolveFailed, message);
-    let resolved = connect::resolve(&*context.network, address, timeout)
+    let resolved = context
+        .transports
+        .resolve(address, usage, timeout)
         .await
         .map_err(|error| {
             failed(format!(
@@ -155,9 +162,9 @@ async fn resolve(
 }
 
 /// Selects the addresses to try from those that a name resolves to.
-fn choose(context: &AgentContext, address: &str, resolved: &[SocketAddr]) -> Vec<SocketAddr> {
-    let is_usable = |remote: &SocketAddr| can_be_dialled(*remote);
-    let mut remotes: Vec<_> = resolved.iter().copied().filter(is_usable).collect();
+fn choose(context: &AgentContext, address: &str, resolved: &[Remote]) -> Vec<Remote> {
+    let is_usable = |remote: &&Remote| remote.address.is_none_or(can_be_dialled);
+    let mut remotes: Vec<_> = resolved.iter().filter(is_usable).cloned().collect();
     if remotes.len() > ADDRESSES_MAX {
         if context
             .pool
@@ -179,8 +186,7 @@ fn choose(context: &AgentContext, address: &str, resolved: &[SocketAddr]) -> Vec
 /// A connection to a proxy that has not sent its hello yet.
 struct PendingSession<'a> {
     connector: Connector<'a>,
-    endpoint: Endpoint,
-    connection: Connection,
+    dialled: Dialled,
     /// The deadline for the hello.
     until: Instant,
 }
@@ -189,51 +195,43 @@ impl<'a> PendingSession<'a> {
     async fn establish(
         context: &AgentContext,
         connector: Connector<'a>,
-        proxy: Option<&NodeName>,
         until: Instant,
     ) -> Result<Self, FailedAttempt> {
-        let remote = connector.remote;
-        let failed = |error| FailedAttempt::at(remote, &error);
         if Instant::now() >= until {
-            return Err(failed(connector.timed_out()));
+            return Err(FailedAttempt::at(&connector, &connector.timed_out()));
         }
-        let bound = connector.bind().map_err(failed)?;
-        let buffer_bytes = gauge_value(bound.receive_buffer_bytes);
-        context.node_metrics.udp_rcvbuf_bytes.set(buffer_bytes);
-        let endpoint = bound.endpoint;
-        let connecting = connector.start(&endpoint, proxy).map_err(failed)?;
-        let failed = match timeout_at(until, connecting.established()).await {
-            Ok(Ok(connection)) => {
-                let Err(why) = denied::check_connection(&context.config().common, &connection)
-                else {
-                    return Ok(Self {
-                        connector,
-                        endpoint,
-                        connection,
-                        until,
-                    });
-                };
-                connection.close(CloseCode::Untrusted.code().into(), why.as_bytes());
-                let message = format!("rejected the proxy at {remote}: {why}");
-                FailedAttempt::new(ConnectErrorKind::Untrusted, message)
-            }
-            Ok(Err(error)) => FailedAttempt::closed(&connector, error),
-            Err(_) => failed(connector.timed_out()),
-        };
-        connect::close(&endpoint, CloseCode::Done, "").await;
-        Err(failed)
+        let remote = &connector.remote;
+        let dialled = connector
+            .connect(until)
+            .await
+            .map_err(|error| match error {
+                HandshakeError::Closed(error) => FailedAttempt::closed(&connector, error),
+                HandshakeError::Connect(error) => FailedAttempt::at(&connector, &error),
+                HandshakeError::WebSocket(error) => {
+                    FailedAttempt::new(error.kind(), format!("{remote}: {}", error.explain()))
+                }
+            })?;
+        if let Err(why) = denied::check_connection(&context.config().common, &dialled.connection) {
+            connect::close(&dialled.endpoint, CloseCode::Untrusted, &why).await;
+            let message = format!("rejected the proxy at {remote}: {why}");
+            return Err(FailedAttempt::new(ConnectErrorKind::Untrusted, message));
+        }
+        Ok(Self {
+            connector,
+            dialled,
+            until,
+        })
     }
 
     async fn greet(self, context: &AgentContext) -> Result<NewSession, FailedAttempt> {
-        let (connection, remote) = (self.connection, self.connector.remote);
+        let (connection, remote) = (&self.dialled.connection, &self.connector.remote);
         let services = announced_services(&context.config().services);
         let exchanged =
-            timeout_at(self.until, exchange_hellos(context, &connection, &services)).await;
+            timeout_at(self.until, exchange_hellos(context, connection, &services)).await;
         let failed = match (exchanged, connection.close_reason()) {
             (Ok(Ok((control, hello))), _) => {
                 return Ok(NewSession {
-                    endpoint: self.endpoint,
-                    connection,
+                    dialled: self.dialled,
                     control,
                     hello,
                     services,
@@ -246,7 +244,7 @@ impl<'a> PendingSession<'a> {
                 } else {
                     connection.close(CloseCode::Done.code().into(), b"refused");
                 }
-                FailedAttempt::at(remote, &error)
+                FailedAttempt::at(&self.connector, &error)
             }
             (Err(_), _) => {
                 let message = format!(
@@ -256,7 +254,10 @@ impl<'a> PendingSession<'a> {
                 FailedAttempt::new(ConnectErrorKind::Timeout, message)
             }
         };
-        connect::close(&self.endpoint, CloseCode::Done, "").await;
+        if failed.kind == ConnectErrorKind::Timeout {
+            context.transports.stalled(connection);
+        }
+        connect::close(&self.dialled.endpoint, CloseCode::Done, "").await;
         Err(failed)
     }
 }

@@ -17,7 +17,8 @@ use super::lease::PoolState;
 use super::leave::Leave;
 use super::metrics::AgentMetrics;
 use crate::clock::WallClock;
-use crate::config::AgentConfig;
+use crate::config::{AgentConfig, Extensions};
+use crate::connect::Transports;
 use crate::hooks::Hooks;
 use crate::live::Live;
 use crate::metrics::NodeMetrics;
@@ -33,6 +34,7 @@ const WORKLOAD_STREAMS_MAX: usize = 256;
 /// The dependencies of a pool. All tunnels of a proxy have the same.
 #[derive(Debug, Clone)]
 pub(crate) struct PoolParts {
+    pub(crate) extensions: Arc<Live<Extensions>>,
     pub(crate) network: Arc<dyn Network>,
     pub(crate) random: Random,
     pub(crate) clock: WallClock,
@@ -52,7 +54,8 @@ pub(crate) struct PoolParts {
 pub(crate) struct AgentContext {
     /// It can be replaced while the agent runs, so do not keep a copy.
     pub(super) config: Live<AgentConfig>,
-    pub(super) sessions: Live<crate::config::SessionsConfig>,
+    pub(super) extensions: Arc<Live<Extensions>>,
+    pub(super) transports: Arc<Transports>,
     /// Limits the streams to the workload API.
     pub(super) workload_streams: tokio::sync::Semaphore,
     pub(super) name: NodeName,
@@ -98,7 +101,13 @@ impl AgentContext {
             connections: ProxyConnections::new(),
             name: config.common.name.clone(),
             config: Live::new(config),
-            sessions: Live::new(Default::default()),
+            transports: Transports::new(
+                parts.extensions.clone(),
+                parts.network.clone(),
+                parts.random.clone(),
+                parts.node_metrics.clone(),
+            ),
+            extensions: parts.extensions,
             workload_streams: tokio::sync::Semaphore::new(WORKLOAD_STREAMS_MAX),
             cluster,
             foreign,

@@ -11,8 +11,8 @@ const LAST_DIALS_BEFORE: Duration = Duration::from_secs(1);
 /// The notification that a leaving agent sends to its proxies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Leave {
-    /// When the remaining streams are cut.
-    pub(crate) until: Instant,
+    /// When the remaining streams are cut; `None` if they may continue without a limit.
+    pub(crate) until: Option<Instant>,
     /// The agent still accepts dials. Proxies only dial it if no other process of its name is connected.
     pub(crate) accepts_dials: bool,
 }
@@ -21,7 +21,7 @@ impl Leave {
     /// Leaves without accepting further dials.
     pub(crate) fn at_once(until: Instant) -> Self {
         Self {
-            until,
+            until: Some(until),
             accepts_dials: false,
         }
     }
@@ -32,7 +32,9 @@ impl Leave {
     }
 
     pub(super) fn frame(self, now: Instant) -> Leaving {
-        let left = self.until.saturating_duration_since(now);
+        let left = self
+            .until
+            .map_or(Duration::MAX, |until| until.saturating_duration_since(now));
         let deadline_ms = u64::try_from(left.as_millis()).unwrap_or(u64::MAX);
         if self.accepts_dials {
             return Leaving::accepting_dials(deadline_ms);
@@ -73,7 +75,7 @@ mod tests {
     fn proxies_are_notified_once_of_each_step() {
         let until = Instant::now();
         let accepting = Leave {
-            until,
+            until: Some(until),
             accepts_dials: true,
         };
         let at_once = Leave::at_once(until);

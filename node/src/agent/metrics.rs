@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use mesh_proto::pool::{Counts, Ignored, IgnoredCounts};
 use mesh_proto::refusal::Reason;
+use mesh_proto::transport_selection::PacketTransport;
 use mesh_proto::wire::Refused;
 use prometheus::{Gauge, Histogram, IntCounterVec, IntGauge, Registry};
 
@@ -84,6 +85,7 @@ pub struct AgentMetrics {
     /// The time from a proxy's request to the connection with the target, or to the refusal.
     pub(super) dial_duration: Histogram,
     own_dials: IntCounterVec,
+    transport_changes: IntCounterVec,
 }
 
 /// The result of a dial of this agent while it is connected to no proxy.
@@ -165,6 +167,13 @@ impl AgentMetrics {
                 "From the request of a dial to the connection with its target, or to the refusal.",
                 NETWORK_SECONDS,
             )?,
+            transport_changes: metrics::counter_vec(
+                registry,
+                "mesh_agent_transport_changes_total",
+                "Connections to a proxy that changed the transport, by the new one.",
+                "to",
+                PacketTransport::ALL.map(PacketTransport::as_str),
+            )?,
             own_dials: metrics::counter_vec(
                 registry,
                 "mesh_agent_own_dials_total",
@@ -194,6 +203,12 @@ impl AgentMetrics {
     /// Counts the result of a dial of this agent.
     pub(super) fn own_dial(&self, result: &str) {
         self.own_dials.with_label_values(&[result]).inc();
+    }
+
+    pub(super) fn transport_change(&self, to: PacketTransport) {
+        self.transport_changes
+            .with_label_values(&[to.as_str()])
+            .inc();
     }
 
     pub(super) fn disconnect(&self, reason: DisconnectReason) {

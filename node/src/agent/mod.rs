@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `pool.rs`, `connect.rs` | maintains the connections that `mesh_proto::pool` requests; one attempt to connect |
 //! | `context.rs`, `lease.rs` | the state of the agent, and that of its pool |
-//! | `session.rs` | one connection, and its control stream |
+//! | `session.rs`, `udp_return.rs` | one connection, and its control stream; its return from WebSocket to UDP |
 //! | `serve.rs`, `access.rs` | from a dial to a connected socket; the access log |
 //! | `workload/` | the API for developer sessions |
 //! | `dialer.rs`, `connections.rs` | dials that this agent makes, and the connections for them |
@@ -39,6 +39,7 @@ mod report;
 mod serve;
 mod session;
 pub(crate) mod tunnel;
+mod udp_return;
 mod workload;
 
 use std::sync::Arc;
@@ -59,9 +60,10 @@ use self::leave::{Leave, accepts_dials_for};
 use self::metrics::AgentMetrics;
 pub(crate) use self::report::Observer;
 use crate::clock::WallClock;
-use crate::config::{AgentConfig, Reloaded};
+use crate::config::{AgentConfig, Extensions, Reloaded};
 use crate::connect::CLOSE_GRACE;
 use crate::hooks::Hooks;
+use crate::live::Live;
 use crate::metrics::{MetricsError, NodeMetrics, shards};
 use crate::net::{Network, SystemNetwork};
 use crate::quic::keys::EndpointKeys;
@@ -142,11 +144,23 @@ impl Agent {
     ///
     /// # Errors
     /// Returns a [`StartError`] if the agent cannot start.
+    pub async fn start_with(config: AgentConfig, parts: AgentParts) -> Result<Self, StartError> {
+        Self::start_extended(config, Extensions::default(), parts).await
+    }
+
+    /// Like [`Agent::start_with`], with the settings that are not part of `config`.
+    ///
+    /// # Errors
+    /// Returns a [`StartError`] if the agent cannot start.
     #[expect(
         clippy::unused_async,
         reason = "like Proxy::start_with; a later version may wait for something"
     )]
-    pub async fn start_with(config: AgentConfig, parts: AgentParts) -> Result<Self, StartError> {
+    pub async fn start_extended(
+        config: AgentConfig,
+        extensions: Extensions,
+        parts: AgentParts,
+    ) -> Result<Self, StartError> {
         let node_metrics = NodeMetrics::new(&parts.registry)?;
         node_metrics.identify(&parts.registry, &config.common.credentials)?;
         shards::register(&parts.registry, &parts.shards)?;
@@ -154,6 +168,7 @@ impl Agent {
         let metrics = AgentMetrics::new(&parts.registry)?;
         let quic = &config.common.quic;
         let pool_parts = PoolParts {
+            extensions: Arc::new(Live::new(extensions)),
             network: parts.network,
             hooks: parts.hooks,
             instance: parts.random.bytes(),
@@ -199,9 +214,11 @@ impl Agent {
 
     /// Applies the parts of a new config of the same identity that a running agent can change. Open connections
     /// continue, except those to proxies that the new config does not trust.
-    pub(crate) fn reload(&self, new: AgentConfig) -> Reloaded {
+    pub(crate) fn reload(&self, new: AgentConfig, extensions: Option<Extensions>) -> Reloaded {
         let context = &self.context;
-        let (config, reloaded) = context.config().apply_reload(new);
+        let (config, mut reloaded) = context.config().apply_reload(new);
+        let extensions =
+            extensions.map(|new| context.extensions.now().apply_reload(new, &mut reloaded));
         context
             .node_metrics
             .set_credentials(&config.common.credentials);
@@ -209,6 +226,9 @@ impl Agent {
             .pool
             .configure(config.proxies.clone(), config.connection_count);
         context.config.replace(config);
+        if let Some(extensions) = extensions {
+            context.extensions.replace(extensions);
+        }
         reloaded
     }
 
@@ -225,14 +245,6 @@ impl Agent {
     /// Returns the source of the agent's status for the admin API.
     pub(crate) fn observer(&self) -> Observer {
         Observer::new(self.context.clone())
-    }
-
-    /// Replaces what the agent offers to developer sessions, as [`crate::config::load`] returns it. Returns the keys that
-    /// have changed.
-    pub fn set_sessions(&self, sessions: crate::config::SessionsConfig) -> Vec<String> {
-        let changed = self.context.sessions.now().changed_keys(&sessions);
-        self.context.sessions.replace(sessions);
-        changed
     }
 
     /// Sets the deadline of the next drain, instead of the config's.
@@ -263,7 +275,7 @@ impl Agent {
         let until_unix = self.context.clock.unix_seconds() + deadline.as_secs();
         self.context.node_metrics.set_draining(until_unix);
         let leave = Leave {
-            until,
+            until: Some(until),
             accepts_dials: true,
         };
         self.context.leaving.send_replace(Some(leave));

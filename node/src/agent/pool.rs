@@ -12,7 +12,7 @@ use super::failures::FailureKind;
 use super::lease::Lease;
 use super::metrics::ConnectResult;
 use super::{AgentContext, session};
-use crate::connect::close;
+use crate::connect::{AddressUse, close};
 use crate::hooks::Connected;
 use crate::tasks::{Tasks, sleep_until};
 
@@ -62,20 +62,25 @@ async fn connect_and_serve(
             (proxy.to_string(), Some(proxy), addresses)
         }
     };
+    let usage = if proxy.is_some() {
+        AddressUse::Advertised
+    } else {
+        AddressUse::Configured
+    };
     let mut leaving = context.leaving.subscribe();
     let attempt = tokio::select! {
         biased;
         // A leaving agent opens no connections.
         _ = leaving.wait_for(Option::is_some) => return,
         () = context.cut.cancelled() => return,
-        attempt = connect(&context, &addresses, proxy.as_ref()) => attempt,
+        attempt = connect(&context, &addresses, proxy.as_ref(), usage) => attempt,
     };
     match attempt {
         Ok(connected) => match lease.connected(&connected.hello) {
             Verdict::Keep => {
                 announce(&context, &connected);
                 let span = tracing::info_span!("conn", proxy = %connected.hello.name);
-                session::run(&context, connected, &mut lease, &address)
+                session::run(&context, connected, lease, &address, addresses)
                     .instrument(span)
                     .await;
             }
@@ -83,7 +88,7 @@ async fn connect_and_serve(
                 context.metrics.connect(ConnectResult::Duplicate);
                 tracing::debug!(address, proxy = %connected.hello.name, "reached a proxy that is connected already");
                 close(
-                    &connected.endpoint,
+                    &connected.dialled.endpoint,
                     CloseCode::Superseded,
                     "connected already",
                 )
@@ -105,11 +110,13 @@ async fn connect_and_serve(
 /// Counts and logs a new connection, and calls the hook.
 fn announce(context: &AgentContext, connected: &NewSession) {
     let hello = &connected.hello;
-    let remote = connected.connection.remote_address();
+    let connection = &connected.dialled.connection;
+    let remote = connection.remote_address();
     context.metrics.connect(ConnectResult::Ok);
     tracing::info!(
         cluster = %hello.cluster, proxy = %hello.name, group = %hello.group, generation = %hello.generation,
-        epoch = hello.epoch, %remote, version = hello.version, "connected to a proxy"
+        epoch = hello.epoch, %remote, version = hello.version, transport = connection.transport().as_str(),
+        "connected to a proxy"
     );
     context.hooks.connected(&Connected {
         agent: context.name.clone(),

@@ -4,7 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mesh_proto::close::CloseCode;
+use mesh_proto::transport_selection::PacketTransport;
 use mesh_proto::wire::{AgentFrame, Connections, ProxyFrame, Service, Services};
+use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::connect::{NewSession, announced_services};
@@ -13,6 +15,7 @@ use super::disconnect::DisconnectReason;
 use super::failures::FailureKind;
 use super::lease::Lease;
 use super::leave::Leave;
+use super::udp_return::UdpReturn;
 use super::{AgentContext, serve};
 use crate::changes::Watcher;
 use crate::connect::{CLOSE_GRACE, FrameStream};
@@ -29,17 +32,52 @@ const REPORT_DELAY: Duration = Duration::from_secs(1);
 
 /// Serves the connection until it ends, or until the agent has left it, because the agent shuts down or the pool
 /// released the connection. `address` is the configured address or the name that was dialled.
+///
+/// A connection over WebSocket tries UDP at the `dialled` addresses, too. Once that works, both connections are served.
 pub(super) async fn run(
     context: &Arc<AgentContext>,
     new: NewSession,
-    lease: &mut Lease,
+    lease: Lease,
     address: &str,
+    dialled: Vec<String>,
 ) {
+    let (sender, successor) = oneshot::channel();
+    let is_websocket = new.dialled.connection.transport() == PacketTransport::WebSocket;
+    let udp_return =
+        is_websocket.then(|| UdpReturn::new(context.clone(), &new.hello, dialled, sender));
+    let over_udp = async {
+        if let Ok((new, lease)) = successor.await {
+            Box::pin(run_connection(context, new, lease, address, None)).await;
+        }
+    };
+    tokio::join!(
+        run_connection(context, new, lease, address, udp_return),
+        over_udp
+    );
+}
+
+async fn run_connection(
+    context: &Arc<AgentContext>,
+    new: NewSession,
+    lease: Lease,
+    address: &str,
+    udp_return: Option<UdpReturn>,
+) {
+    let transport = context.transports.accepted(&new.hello.name, &new.dialled);
+    if transport.has_changed {
+        context
+            .metrics
+            .transport_change(new.dialled.connection.transport());
+    }
+    let mut lease = Some(lease);
     let mut streams = Tasks::new("stream of a dial");
     let mut session = Session {
         context,
-        lease,
-        connection: context.connections.insert(new.hello.name, new.connection),
+        lease: &mut lease,
+        udp_return,
+        connection: context
+            .connections
+            .insert(new.hello.name, new.dialled.connection),
         control: new.control,
         services: new.services,
         sent_leave: None,
@@ -48,15 +86,18 @@ pub(super) async fn run(
     };
     let result = session.serve(&mut streams, address).await;
     session.close(result).await;
+    drop(transport);
     // The streams have failed with the connection, and their tasks reset the sockets.
     streams.shutdown(CLOSE_GRACE).await;
-    let _ = tokio::time::timeout(CLOSE_GRACE, new.endpoint.wait_idle()).await;
+    let _ = tokio::time::timeout(CLOSE_GRACE, new.dialled.endpoint.wait_idle()).await;
 }
 
 /// A registered connection. Dropping it removes the connection, and counts its end.
 struct Session<'a> {
     context: &'a Arc<AgentContext>,
-    lease: &'a mut Lease,
+    /// `None` after a connection over UDP has replaced this one.
+    lease: &'a mut Option<Lease>,
+    udp_return: Option<UdpReturn>,
     connection: Arc<ProxyConnection>,
     control: FrameStream,
     /// The services that were announced last.
@@ -109,11 +150,19 @@ impl Session<'_> {
                     }
                     ProxyFrame::Members(members) => {
                         quic.count_packets(&context.node_metrics);
-                        self.lease.members(&context.metrics, proxy, members, quic.rtt());
+                        if let Some(udp_return) = &self.udp_return {
+                            udp_return.members(&members);
+                        }
+                        if let Some(lease) = self.lease {
+                            lease.members(&context.metrics, proxy, members, quic.rtt());
+                        }
                     }
                     ProxyFrame::Draining(draining) => {
                         connection.set_draining();
-                        self.lease.draining(Duration::from_millis(draining.deadline_ms));
+                        self.udp_return = None;
+                        if let Some(lease) = self.lease {
+                            lease.draining(Duration::from_millis(draining.deadline_ms));
+                        }
                         tracing::info!(%proxy, deadline_ms = draining.deadline_ms, "the proxy is about to leave");
                     }
                     ProxyFrame::Hello(_) => return Err(ControlError::SecondHello),
@@ -122,7 +171,9 @@ impl Session<'_> {
                     let (send, recv) = stream.map_err(|_| ControlError::Broken)?;
                     quic.count_packets(&context.node_metrics);
                     if let Some(foreign) = foreign {
-                        let task = foreign.handler.serve(proxy, self.sent_leave.is_some(), send, recv);
+                        // A replaced connection still serves the dials that were in flight.
+                        let is_leaving = self.sent_leave.is_some() && self.lease.is_some();
+                        let task = foreign.handler.serve(proxy, is_leaving, send, recv);
                         streams.spawn_until(&context.cut, task);
                     } else {
                         let task = serve::stream(context.clone(), connection.clone(), send, recv);
@@ -141,16 +192,28 @@ impl Session<'_> {
                 () = config_changes.changed() => self.apply_config(true).await?,
                 () = or_pending(trust_changes.as_mut().map(Watcher::changed)) => self.enforce_trust(),
                 _ = leaving.changed(), if self.sent_leave.is_none_or(|leave| leave.accepts_dials) => {}
-                Ok(()) = self.lease.release.changed(), if self.sent_leave.is_none() => {}
-                () = sleep_until(self.sent_leave.map(|leave| leave.until)) => return Ok(()),
+                new = or_pending(self.udp_return.as_mut().map(|udp| &mut udp.connected)) => {
+                    if let Some((udp_return, lease)) = self.udp_return.take().zip(self.lease.take()) {
+                        udp_return.hand_over(new, lease);
+                    }
+                }
+                Ok(()) = or_pending(self.lease.as_mut().map(|lease| lease.release.changed())), if self.sent_leave.is_none() => {}
+                () = sleep_until(self.sent_leave.and_then(|leave| leave.until)) => return Ok(()),
             }
         }
     }
 
-    /// Sends `Leaving` if the agent shuts down or the pool has released the connection, once for each step.
+    /// Sends `Leaving` if the agent shuts down, or the connection was released or replaced, once for each step.
     async fn announce_leave(&mut self, agent_leaves: Option<Leave>) -> Result<(), ControlError> {
-        let release = *self.lease.release.borrow_and_update();
+        let release = self
+            .lease
+            .as_mut()
+            .and_then(|lease| *lease.release.borrow_and_update());
         let leave = match (agent_leaves, release) {
+            _ if self.lease.is_none() => Leave {
+                until: None,
+                accepts_dials: false,
+            },
             (Some(leave), _) => Leave {
                 // A draining proxy waits until its agents have left.
                 accepts_dials: leave.accepts_dials && !self.connection.is_draining(),
@@ -167,6 +230,7 @@ impl Session<'_> {
             return Ok(());
         }
         self.sent_leave = Some(leave);
+        self.udp_return = None;
         self.connection.quic.streams.close();
         self.send(&AgentFrame::Leaving(leave.frame(Instant::now())))
             .await
@@ -237,7 +301,9 @@ impl Session<'_> {
             DisconnectReason::of(&reason)
         };
         let (cluster, proxy) = (&context.cluster, &self.connection.proxy);
-        if self.disconnect == DisconnectReason::Left {
+        if self.lease.is_none() {
+            tracing::info!(%cluster, %proxy, %reason, "the replaced connection over WebSocket has ended");
+        } else if self.disconnect == DisconnectReason::Left {
             tracing::info!(%cluster, %proxy, %reason, "left the proxy");
         } else if self.disconnect == DisconnectReason::ProxyLeft {
             tracing::info!(%cluster, %proxy, %reason, "the proxy has left");

@@ -6,6 +6,7 @@ use std::{fmt, io};
 use certs::Identity;
 use mesh_proto::close::CloseCode;
 
+use super::WebSocketError;
 use crate::quic::endpoint::EndpointError;
 use crate::quic::{CloseReason, ConnectionError};
 
@@ -24,7 +25,7 @@ pub enum ConnectError {
     },
     /// There was no response.
     #[error(
-        "nothing answered within {timeout:?}; check that a proxy listens there, and that UDP reaches it"
+        "nothing answered within {timeout:?}; check that a proxy listens there, and that UDP or TCP reaches it"
     )]
     Timeout {
         /// The duration of the wait.
@@ -118,6 +119,55 @@ impl ConnectError {
 
     pub(crate) fn protocol(error: impl fmt::Display) -> Self {
         Self::Protocol(error.to_string())
+    }
+}
+
+/// Why a handshake failed.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum HandshakeError {
+    /// The connection ended; [`super::Connector::classify`] explains the reason.
+    #[error(transparent)]
+    Closed(ConnectionError),
+    #[error(transparent)]
+    Connect(#[from] ConnectError),
+    #[error(transparent)]
+    WebSocket(#[from] WebSocketError),
+}
+
+impl HandshakeError {
+    /// Returns whether the error has a more specific cause than an unreachable port.
+    pub(super) fn is_answer(&self) -> bool {
+        match self {
+            Self::Closed(error) => CloseReason::of(error) != CloseReason::TimedOut,
+            Self::Connect(_) | Self::WebSocket(WebSocketError::Io(_)) => false,
+            Self::WebSocket(_) => true,
+        }
+    }
+}
+
+impl From<EndpointError> for HandshakeError {
+    fn from(error: EndpointError) -> Self {
+        Self::Connect(error.into())
+    }
+}
+
+impl WebSocketError {
+    pub(crate) fn kind(&self) -> ConnectErrorKind {
+        if matches!(self, Self::Status(http::StatusCode::SERVICE_UNAVAILABLE)) {
+            ConnectErrorKind::Refused
+        } else {
+            ConnectErrorKind::Failed
+        }
+    }
+
+    /// Returns the error with a remedy.
+    pub(crate) fn explain(&self) -> String {
+        if let Self::Io(error) = self {
+            return format!(
+                "cannot open a WebSocket ({error}): check that the proxy runs and that its TCP port is open"
+            );
+        }
+        self.to_string()
     }
 }
 

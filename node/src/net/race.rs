@@ -10,13 +10,24 @@ use futures_util::FutureExt as _;
 use futures_util::stream::{FuturesUnordered, Stream, StreamExt as _};
 use tokio::time::Instant;
 
+/// An address that can take part in a race.
+pub(crate) trait Address: Clone + Ord {
+    fn is_ipv4(&self) -> bool;
+}
+
+impl Address for SocketAddr {
+    fn is_ipv4(&self) -> bool {
+        Self::is_ipv4(self)
+    }
+}
+
 /// The addresses of a race that were not tried yet.
-pub(crate) trait Addresses {
+pub(crate) trait Addresses<A> {
     /// Adds the addresses of one name.
-    fn add(&mut self, addresses: Vec<SocketAddr>);
+    fn add(&mut self, addresses: Vec<A>);
 
     /// Removes and returns the address to try next.
-    fn next(&mut self) -> Option<SocketAddr>;
+    fn next(&mut self) -> Option<A>;
 
     /// Returns whether an address is left.
     fn has_next(&self) -> bool;
@@ -24,12 +35,18 @@ pub(crate) trait Addresses {
 
 /// Addresses in the resolver's order, alternating between IPv4 and IPv6 (RFC 8305, section 4), because often one of
 /// the two families does not work.
-#[derive(Debug, Default)]
-pub(crate) struct Alternating(VecDeque<SocketAddr>);
+#[derive(Debug)]
+pub(crate) struct Alternating<A>(VecDeque<A>);
 
-impl Addresses for Alternating {
-    fn add(&mut self, addresses: Vec<SocketAddr>) {
-        let first_is_ipv4 = addresses.first().is_some_and(SocketAddr::is_ipv4);
+impl<A> Default for Alternating<A> {
+    fn default() -> Self {
+        Self(VecDeque::new())
+    }
+}
+
+impl<A: Address> Addresses<A> for Alternating<A> {
+    fn add(&mut self, addresses: Vec<A>) {
+        let first_is_ipv4 = addresses.first().is_some_and(A::is_ipv4);
         let (first, second): (Vec<_>, Vec<_>) = addresses
             .into_iter()
             .partition(|address| address.is_ipv4() == first_is_ipv4);
@@ -43,7 +60,7 @@ impl Addresses for Alternating {
         }
     }
 
-    fn next(&mut self) -> Option<SocketAddr> {
+    fn next(&mut self) -> Option<A> {
         self.0.pop_front()
     }
 
@@ -77,11 +94,11 @@ impl Race {
 
     /// Returns the result of the first attempt that succeeds, or all failures. `names` yields the addresses of each
     /// name when it is resolved. The other attempts are dropped, and their addresses are added to `addresses` again.
-    pub(crate) async fn run<T, E, F: Future<Output = Result<T, E>>>(
+    pub(crate) async fn run<A: Address, T, E, F: Future<Output = Result<T, E>>>(
         self,
-        addresses: &mut impl Addresses,
-        mut names: impl Stream<Item = Result<Vec<SocketAddr>, E>> + Unpin,
-        mut attempt: impl FnMut(SocketAddr) -> F,
+        addresses: &mut impl Addresses<A>,
+        mut names: impl Stream<Item = Result<Vec<A>, E>> + Unpin,
+        mut attempt: impl FnMut(A) -> F,
     ) -> Result<T, Vec<E>> {
         let mut attempts = FuturesUnordered::new();
         let mut in_progress = Vec::new();
@@ -100,9 +117,9 @@ impl Race {
                 && has_room
                 && let Some(address) = addresses.next()
             {
-                let outcome = attempt(address);
+                let outcome = attempt(address.clone());
+                in_progress.push(address.clone());
                 attempts.push(async move { (address, outcome.await) });
-                in_progress.push(address);
                 next_at = Instant::now() + self.stagger;
                 continue;
             }
@@ -161,7 +178,7 @@ mod tests {
             (&[], &[]),
         ] {
             let resolved = addresses(resolved);
-            let mut queue = Alternating::default();
+            let mut queue = Alternating::<SocketAddr>::default();
             queue.add(resolved.clone());
             let taken: Vec<_> = std::iter::from_fn(|| queue.next()).collect();
             let expected: Vec<_> = order.iter().map(|index| resolved[*index]).collect();
@@ -185,7 +202,7 @@ mod tests {
             (&[(false, 10), (false, 10)], None),
             (&[], None),
         ] {
-            let mut queue = Alternating::default();
+            let mut queue = Alternating::<SocketAddr>::default();
             let ports = 0..u16::try_from(outcomes.len()).expect("a few");
             queue.add(ports.map(|port| ([10, 0, 0, 1], port).into()).collect());
             let tried = RefCell::new(Vec::new());
@@ -221,7 +238,7 @@ mod tests {
         let started = Instant::now();
         let won = Race::QUIC
             .run(
-                &mut Alternating::default(),
+                &mut Alternating::<SocketAddr>::default(),
                 Box::pin(names),
                 |address| async move { Ok(address) },
             )

@@ -250,6 +250,17 @@ impl Socket for SystemSocket {
         Box::pin(tcp.ready(Interest::WRITABLE).map(drop))
     }
 
+    #[cfg(target_os = "linux")]
+    fn tune_for_quic(&self) {
+        if let Self::Tcp(tcp) = self {
+            let socket = SockRef::from(&tcp.stream);
+            // Data waits in QUIC's streams instead of the kernel, where a small request could not overtake it.
+            let _ = socket.set_tcp_notsent_lowat(16 << 10);
+            // BBR keeps its rate when packets are lost at random. `node doctor` warns if the host does not allow it.
+            let _ = socket.set_tcp_congestion(b"bbr");
+        }
+    }
+
     fn rehome(self: Box<Self>) -> io::Result<Box<dyn Socket>> {
         let moved = match *self {
             Self::Tcp(tcp) => Self::Tcp(tcp.rehome()?),

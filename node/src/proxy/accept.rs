@@ -1,9 +1,13 @@
 //! Accepts QUIC connections: limits their rate and number, and authenticates the clients.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use certs::Identity;
 use mesh_proto::close::CloseCode;
+use mesh_proto::transport_selection::PacketTransport;
+use tokio::sync::OwnedSemaphorePermit;
 use tracing::field::{Empty, display};
 use tracing::{Instrument as _, Span};
 
@@ -16,9 +20,10 @@ use super::peers::Peers;
 use super::settings::ProxySettings;
 use super::users::UserServer;
 use crate::denied;
-use crate::metrics::GaugeGuard;
+use crate::metrics::{GaugeGuard, NodeMetrics};
+use crate::quic::driver::Connecting;
 use crate::quic::identity::{self, Purpose};
-use crate::quic::{CloseReason, Connection, ConnectionError, Incoming};
+use crate::quic::{CloseReason, Connection, ConnectionError};
 use crate::tasks::Tasks;
 
 /// Passes each authenticated connection to the server for its protocol.
@@ -27,10 +32,18 @@ pub(super) struct QuicAcceptor {
     pub(super) settings: Arc<ProxySettings>,
     pub(super) lifecycle: Arc<Lifecycle>,
     pub(super) metrics: Arc<ProxyMetrics>,
-    pub(super) admission: Admission,
+    pub(super) node_metrics: NodeMetrics,
+    pub(super) admission: Arc<Admission>,
     pub(super) agents: AgentServer,
     pub(super) users: Arc<UserServer>,
     pub(super) peers: Arc<Peers>,
+}
+
+/// A connection whose client has a valid certificate that is not denied.
+pub(super) struct AuthenticatedClient {
+    pub(super) connection: Connection,
+    purpose: Purpose,
+    identity: Identity,
 }
 
 impl QuicAcceptor {
@@ -52,35 +65,48 @@ impl QuicAcceptor {
                 incoming.retry();
                 continue;
             }
-            let permit = admission.try_connect();
-            if permit.is_none() {
-                tracing::warn!(
-                    remote = %incoming.remote_address(), connections_max = admission.connections_max,
-                    "refused a connection: quic.connections_max is reached"
-                );
-            }
-            if permit.is_none() || self.lifecycle.phase() == Phase::Draining {
-                self.metrics.refused(HandshakeRefusal::Overloaded);
+            let remote = incoming.remote_address();
+            let Some(slot) = self.admit(remote) else {
                 incoming.refuse();
                 continue;
-            }
+            };
             // Not awaited here, because one slow handshake would delay the others.
             let acceptor = self.clone();
-            let counted = GaugeGuard::new(&self.metrics.connections);
-            let span = span(&incoming);
             let served = async move {
-                acceptor.serve(incoming).await;
-                drop((permit, counted));
+                if let Some(client) = acceptor.authenticate(incoming.accept(), remote).await {
+                    acceptor.serve(client).await;
+                }
+                drop(slot);
             };
-            tasks.spawn(served.instrument(span));
+            tasks.spawn(served.instrument(span(remote, PacketTransport::Udp)));
         }
         tasks.join_all().await;
     }
 
-    async fn serve(&self, incoming: Incoming) {
-        let remote = incoming.remote_address();
+    /// Counts a connection while the result exists. Returns `None` if the proxy is full or drains.
+    pub(super) fn admit(&self, remote: SocketAddr) -> Option<(OwnedSemaphorePermit, GaugeGuard)> {
+        let permit = self.admission.try_connect();
+        if permit.is_none() {
+            tracing::warn!(
+                %remote, connections_max = self.admission.connections_max,
+                "refused a connection: quic.connections_max is reached"
+            );
+        }
+        let Some(permit) = permit.filter(|_| self.lifecycle.phase() != Phase::Draining) else {
+            self.metrics.refused(HandshakeRefusal::Overloaded);
+            return None;
+        };
+        Some((permit, GaugeGuard::new(&self.metrics.connections)))
+    }
+
+    /// Completes the handshake. Logs and counts a failure.
+    pub(super) async fn authenticate(
+        &self,
+        connecting: Result<Connecting, ConnectionError>,
+        remote: SocketAddr,
+    ) -> Option<AuthenticatedClient> {
         let timeout = self.settings.handshake_timeout();
-        let (connection, purpose) = match handshake(incoming, timeout).await {
+        let (connection, purpose) = match handshake(connecting, timeout).await {
             Ok(connected) => connected,
             Err(HandshakeFailure { refusal, why }) => {
                 self.metrics.refused(refusal);
@@ -106,7 +132,7 @@ impl QuicAcceptor {
                         tracing::info!(%remote, reason = refusal.as_str(), why, "refused a connection");
                     }
                 }
-                return;
+                return None;
             }
         };
         let own = &self.settings.cluster;
@@ -122,15 +148,31 @@ impl QuicAcceptor {
                     CloseCode::WrongKind.code().into(),
                     error.to_string().as_bytes(),
                 );
-                return;
+                return None;
             }
         };
         if let Err(why) = denied::check(&self.settings.config().common, &identity) {
             self.metrics.refused(HandshakeRefusal::Denied);
             tracing::warn!(%remote, reason = HandshakeRefusal::Denied.as_str(), why, "refused a connection");
             connection.close(CloseCode::Untrusted.code().into(), why.as_bytes());
-            return;
+            return None;
         }
+        Some(AuthenticatedClient {
+            connection,
+            purpose,
+            identity,
+        })
+    }
+
+    /// Serves a connection until it ends.
+    pub(super) async fn serve(&self, client: AuthenticatedClient) {
+        let AuthenticatedClient {
+            connection,
+            purpose,
+            identity,
+        } = client;
+        let (remote, own) = (connection.remote_address(), &self.settings.cluster);
+        let _counted = self.node_metrics.count_connection(&connection);
         let span = Span::current();
         if identity.cluster != *own {
             span.record("cluster", display(&identity.cluster));
@@ -159,10 +201,12 @@ impl QuicAcceptor {
 }
 
 /// The span of a connection. The handshake adds the identity, so that each log line has it.
-fn span(incoming: &Incoming) -> Span {
+pub(super) fn span(remote: SocketAddr, transport: PacketTransport) -> Span {
     tracing::info_span!(
         "conn",
-        remote = %incoming.remote_address(),
+        %remote,
+        transport = transport.as_str(),
+        claimed_remote = Empty,
         agent = Empty,
         cluster = Empty,
         user = Empty,
@@ -176,14 +220,14 @@ struct HandshakeFailure {
 }
 
 async fn handshake(
-    incoming: Incoming,
+    connecting: Result<Connecting, ConnectionError>,
     timeout: Duration,
 ) -> Result<(Connection, Purpose), HandshakeFailure> {
     let protocol_failure = |error: ConnectionError| HandshakeFailure {
         refusal: classify(&error),
         why: error.to_string(),
     };
-    let connecting = incoming.accept().map_err(protocol_failure)?;
+    let connecting = connecting.map_err(protocol_failure)?;
     // Not `into_0rtt`: before the client's Finished, it is not authenticated, and nothing may be sent to it.
     let connection = tokio::time::timeout(timeout, connecting.established())
         .await

@@ -1,6 +1,7 @@
 //! Limits the rate of handshakes and the number of QUIC connections.
 
 use std::collections::HashMap;
+use std::num::NonZeroU32;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use certs::Identity;
@@ -30,10 +31,31 @@ type HandshakeLimiter = RateLimiter<
     governor::middleware::NoOpMiddleware<std::time::Instant>,
 >;
 
+/// Limits the handshakes of one transport.
+#[derive(Debug)]
+pub(super) struct HandshakeRate(HandshakeLimiter);
+
+impl HandshakeRate {
+    pub(super) fn new(per_second: u32) -> Self {
+        let per_second = NonZeroU32::new(per_second).unwrap_or(NonZeroU32::MIN);
+        Self(RateLimiter::direct_with_clock(
+            Quota::per_second(per_second),
+            TokioClock,
+        ))
+    }
+
+    /// Waits until the rate allows a handshake, and counts it.
+    pub(super) async fn wait(&self) {
+        while let Err(denied) = self.0.check() {
+            tokio::time::sleep_until(denied.earliest_possible().into()).await;
+        }
+    }
+}
+
 /// The limits of the listener, shared by all shards.
 #[derive(Debug)]
 pub(super) struct Admission {
-    rate: HandshakeLimiter,
+    rate: HandshakeRate,
     pub(super) connections_max: usize,
     live: Arc<Semaphore>,
     pub(super) per_identity_max: usize,
@@ -48,11 +70,9 @@ pub(super) struct IdentitySlot<'a> {
 
 impl Admission {
     pub(super) fn new(config: &QuicConfig) -> Self {
-        let per_second = std::num::NonZeroU32::new(config.handshakes_per_second)
-            .unwrap_or(std::num::NonZeroU32::MIN);
         let connections_max = config.connections_max as usize;
         Self {
-            rate: RateLimiter::direct_with_clock(Quota::per_second(per_second), TokioClock),
+            rate: HandshakeRate::new(config.handshakes_per_second),
             connections_max,
             live: Arc::new(Semaphore::new(connections_max)),
             per_identity_max: config.connections_per_identity as usize,
@@ -62,7 +82,11 @@ impl Admission {
 
     /// Counts a handshake. Returns `false` above `quic.handshakes_per_second`.
     pub(super) fn allows_handshake(&self) -> bool {
-        self.rate.check().is_ok()
+        self.rate.0.check().is_ok()
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        self.live.available_permits() == 0
     }
 
     /// Counts a connection while the permit exists. Returns `None` at the limit.

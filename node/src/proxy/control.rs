@@ -326,7 +326,9 @@ impl AgentServer {
                         session.set_connections(connections.desired, connections.connected);
                     }
                     Ok(AgentFrame::Leaving(leaving)) => {
-                        if !session.is_leaving() {
+                        if leaving.deadline_ms == u64::MAX {
+                            tracing::info!(agent = %session.agent, session = session.id, "the agent has replaced a connection; its streams continue");
+                        } else if !session.is_leaving() {
                             tracing::info!(agent = %session.agent, session = session.id, deadline_ms = leaving.deadline_ms, "agent leaves");
                         }
                         let accepts_dials = leaving.accepts_dials();

@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use mesh_proto::name::NodeName;
+use mesh_proto::transport_selection::PacketTransport;
 use prometheus::IntGauge;
 use tokio::time::Instant;
 
@@ -29,11 +30,17 @@ pub(super) struct PeerLink {
     pub(super) epoch: u64,
     pub(super) connection: TrackedConnection,
     pub(super) since: Instant,
-    /// Whether the proxy with the lower name has dialled it. Of two connections between the same two starts, both
+    /// Whether the proxy with the lower name has dialled it. Of two connections of one transport and the same two starts, both
     /// sides keep that one without further messages.
     by_lower_name: bool,
     /// A sequence number. Of connections of the same rank otherwise, the newest is kept.
     number: u64,
+}
+
+impl PeerLink {
+    pub(super) fn is_udp(&self) -> bool {
+        self.connection.transport() == PacketTransport::Udp
+    }
 }
 
 /// All connections to peers.
@@ -185,7 +192,7 @@ fn best(links: &[Arc<PeerLink>]) -> Option<Arc<PeerLink>> {
     links
         .iter()
         .filter(|link| link.connection.is_open())
-        .max_by_key(|link| (link.epoch, link.by_lower_name, link.number))
+        .max_by_key(|link| (link.epoch, link.is_udp(), link.by_lower_name, link.number))
         .cloned()
 }
 

@@ -44,6 +44,7 @@ pub struct ProxyMetrics {
     handshakes_refused: IntCounterVec,
     /// Handshakes answered with Retry.
     pub handshakes_retried: IntCounter,
+    websocket_requests: IntCounterVec,
     /// Sessions of agents that had a second process under the same name.
     pub clones: IntCounter,
     /// Such sessions that have one now.
@@ -149,7 +150,49 @@ fn results() -> impl Iterator<Item = &'static str> {
     reasons.chain(["ok"])
 }
 
+/// The result of a TCP connection of a node.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum WebSocketResult {
+    Opened,
+    Resumed,
+    Unknown,
+    Refused,
+    Timeout,
+    Protocol,
+    Evicted,
+}
+
+impl WebSocketResult {
+    const ALL: [Self; 7] = [
+        Self::Opened,
+        Self::Resumed,
+        Self::Unknown,
+        Self::Refused,
+        Self::Timeout,
+        Self::Protocol,
+        Self::Evicted,
+    ];
+
+    pub(super) fn as_str(self) -> &'static str {
+        match self {
+            Self::Opened => "opened",
+            Self::Resumed => "resumed",
+            Self::Unknown => "unknown",
+            Self::Refused => "refused",
+            Self::Timeout => "timeout",
+            Self::Protocol => "protocol",
+            Self::Evicted => "evicted",
+        }
+    }
+}
+
 impl ProxyMetrics {
+    pub(super) fn websocket_request(&self, result: WebSocketResult) {
+        self.websocket_requests
+            .with_label_values(&[result.as_str()])
+            .inc();
+    }
+
     /// Creates and registers the metrics.
     ///
     /// # Errors
@@ -269,6 +312,13 @@ impl ProxyMetrics {
                 "Refused QUIC connections, by reason.",
                 "reason",
                 HandshakeRefusal::ALL.map(HandshakeRefusal::as_str),
+            )?,
+            websocket_requests: metrics::counter_vec(
+                registry,
+                "mesh_websocket_requests_total",
+                "TCP connections of nodes, by result.",
+                "result",
+                WebSocketResult::ALL.map(WebSocketResult::as_str),
             )?,
             handshakes_retried: metrics::counter(
                 registry,

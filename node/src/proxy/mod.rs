@@ -19,6 +19,7 @@
 //! | servers and tasks | contents |
 //! |---|---|
 //! | `accept.rs`, `admission.rs` | authenticates and limits QUIC connections |
+//! | `websocket.rs` | accepts QUIC connections over TCP |
 //! | `control.rs`, `grants.rs`, `check.rs` | agents: the control stream; their own dials; `node doctor` |
 //! | `users.rs`, `administer.rs` | users with a certificate; their requests to the admin API |
 //! | `peers/`, `tunnels/` | other proxies; other clusters |
@@ -71,6 +72,7 @@ mod streams;
 mod trusted;
 pub mod tunnels;
 mod users;
+mod websocket;
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -105,7 +107,8 @@ pub use self::start::{ProxyParts, StartError};
 pub use self::stream::{DirectStream, Stream};
 use self::tunnels::Tunnels;
 use self::users::UserServer;
-use crate::config::{ProxyConfig, Reloaded, TrustConfig};
+use self::websocket::WebSocketServer;
+use crate::config::{Extensions, ProxyConfig, Reloaded, TrustConfig};
 use crate::connect::CLOSE_GRACE;
 use crate::quic::endpoint;
 use crate::quic::keys::EndpointKeys;
@@ -138,6 +141,7 @@ pub struct Proxy {
     /// The start of the drain, which begins with the notice.
     drain_since: Option<Instant>,
     endpoints: Vec<crate::quic::Endpoint>,
+    websocket: Arc<WebSocketServer>,
     connections: Tasks,
     background: Tasks,
     tunnels: Arc<Tunnels>,
@@ -215,9 +219,18 @@ impl Proxy {
     /// # Errors
     /// When the certificates cannot be used, a new ingress cannot listen, or the profile of the proxy is too large
     /// for gossip.
-    pub(crate) fn reload(&mut self, new: ProxyConfig) -> Result<Reloaded, StartError> {
+    pub(crate) fn reload(
+        &mut self,
+        new: ProxyConfig,
+        extensions: Option<Extensions>,
+    ) -> Result<Reloaded, StartError> {
         let before = self.settings.config();
-        let (config, reloaded) = before.apply_reload(new);
+        let (config, mut reloaded) = before.apply_reload(new);
+        let running = self.settings.extensions.now();
+        let extensions = match extensions {
+            Some(new) => running.apply_reload(new, &mut reloaded),
+            None => Extensions::clone(&running),
+        };
         // Every step that can fail comes first, so that an error changes nothing.
         let server = endpoint::server_config(
             &self.env.endpoint_parts(&config.common, &self.keys),
@@ -238,6 +251,8 @@ impl Proxy {
         for endpoint in &self.endpoints {
             endpoint.set_server_config(Some(server.clone()));
         }
+        self.websocket.set_server_config(&server, quic);
+        self.settings.extensions.replace(extensions);
         self.ingresses.replace(ingresses);
         self.set_expected_agents(config.expected_agents.clone());
         let notifies_agents = before.agent_connection_count != config.agent_connection_count
@@ -385,9 +400,7 @@ impl Proxy {
         self.lifecycle.cut.cancel();
         self.ingresses.tasks.shutdown(CLOSE_GRACE).await;
         self.tunnel_tasks.shutdown(CLOSE_GRACE * 2).await;
-        for endpoint in &self.endpoints {
-            endpoint.close(CloseCode::Draining.code().into(), b"the proxy has left");
-        }
+        self.close_connections(CloseCode::Draining, b"the proxy has left");
         self.connections.shutdown(CLOSE_GRACE).await;
         for endpoint in &self.endpoints {
             let _ = tokio::time::timeout(CLOSE_GRACE, endpoint.wait_idle()).await;
@@ -398,6 +411,13 @@ impl Proxy {
         }
         tracing::info!(streams_cut, "drained");
         DrainReport { streams_cut }
+    }
+
+    fn close_connections(&self, code: CloseCode, reason: &[u8]) {
+        for endpoint in &self.endpoints {
+            endpoint.close(code.code().into(), reason);
+        }
+        self.websocket.close(code, reason);
     }
 
     /// Completes when all agents have left this draining proxy, or when no other proxy serves to which they could
@@ -419,8 +439,6 @@ impl Proxy {
 impl Drop for Proxy {
     fn drop(&mut self) {
         self.lifecycle.cut.cancel();
-        for endpoint in &self.endpoints {
-            endpoint.close(CloseCode::Done.code().into(), b"the proxy was dropped");
-        }
+        self.close_connections(CloseCode::Done, b"the proxy was dropped");
     }
 }

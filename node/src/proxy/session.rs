@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock, RwLockReadGuard};
 use certs::Identity;
 use mesh_proto::close::CloseCode;
 use mesh_proto::name::{AgentName, NodeName};
+use mesh_proto::transport_selection::PacketTransport;
 use mesh_proto::wire::Service;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -54,6 +55,12 @@ pub struct Session {
 }
 
 impl Session {
+    /// What carries the packets of the connection.
+    #[must_use]
+    pub fn transport(&self) -> PacketTransport {
+        self.connection.transport()
+    }
+
     /// The open streams of dials.
     #[must_use]
     pub fn streams(&self) -> usize {

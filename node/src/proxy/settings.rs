@@ -9,7 +9,7 @@ use mesh_proto::principal::Principal;
 
 use crate::changes::Watcher;
 use crate::clock::WallClock;
-use crate::config::{ProxyConfig, TrustConfig};
+use crate::config::{Extensions, ProxyConfig, TrustConfig};
 use crate::denied;
 use crate::live::Live;
 use crate::metrics::NodeMetrics;
@@ -23,6 +23,7 @@ pub(crate) struct ProxySettings {
     pub(super) cluster: Cluster,
     pub(super) trust: Arc<Trust>,
     pub(super) last_reload: LastReload,
+    pub(super) extensions: Arc<Live<Extensions>>,
     config: Live<ProxyConfig>,
     policy: Live<Policy>,
     clock: WallClock,
@@ -30,7 +31,12 @@ pub(crate) struct ProxySettings {
 }
 
 impl ProxySettings {
-    pub(super) fn new(config: ProxyConfig, clock: WallClock, node_metrics: NodeMetrics) -> Self {
+    pub(super) fn new(
+        config: ProxyConfig,
+        extensions: Extensions,
+        clock: WallClock,
+        node_metrics: NodeMetrics,
+    ) -> Self {
         node_metrics.reloaded(true, clock.unix_seconds());
         export_expiry(&node_metrics, &config.trust);
         Self {
@@ -40,6 +46,7 @@ impl ProxySettings {
             last_reload: LastReload::new(),
             policy: Live::new(policy(&config)),
             config: Live::new(config),
+            extensions: Arc::new(Live::new(extensions)),
             clock,
             node_metrics,
         }

@@ -26,11 +26,13 @@ use super::settings::ProxySettings;
 use super::trusted::{enforce_denials, enforce_trust};
 use super::tunnels::{Resources, TunnelContext, Tunnels};
 use super::users::UserServer;
+use super::websocket::WebSocketServer;
 use super::{ALPNS, Observer, Proxy, epoch};
 use crate::agent::metrics::AgentMetrics;
 use crate::agent::tunnel::PoolParts;
 use crate::clock::WallClock;
-use crate::config::ProxyConfig;
+use crate::config::{Extensions, ProxyConfig, WebSocketListen};
+use crate::connect::Transports;
 use crate::hooks::Hooks;
 use crate::live::Live;
 use crate::metrics::{MetricsError, NodeMetrics, gauge_value, shards};
@@ -121,6 +123,18 @@ impl Proxy {
     /// # Errors
     /// [`StartError`].
     pub async fn start_with(config: ProxyConfig, parts: ProxyParts) -> Result<Self, StartError> {
+        Self::start_extended(config, Extensions::default(), parts).await
+    }
+
+    /// Like [`Proxy::start_with`], with the settings that are not part of `config`.
+    ///
+    /// # Errors
+    /// [`StartError`].
+    pub async fn start_extended(
+        config: ProxyConfig,
+        extensions: Extensions,
+        parts: ProxyParts,
+    ) -> Result<Self, StartError> {
         let mut rng = parts.random.generator();
         let mut state_dir = match &config.state_dir {
             Some(path) => Some(StateDir::open(path, &mut rng)?),
@@ -141,6 +155,7 @@ impl Proxy {
         let resources = resources(&config, &parts).await?;
         let settings = Arc::new(ProxySettings::new(
             config,
+            extensions,
             env.clock.clone(),
             env.node_metrics.clone(),
         ));
@@ -171,7 +186,22 @@ impl Proxy {
             .first()
             .cloned()
             .unwrap_or_else(Handle::current);
+        let admission = Arc::new(Admission::new(&config.common.quic));
+        let server = endpoint::server_config(
+            &env.endpoint_parts(&config.common, &keys),
+            &ALPNS,
+            settings.trust.clone(),
+        )?;
+        let (websocket, from_ingress) = WebSocketServer::new(
+            env.clone(),
+            settings.clone(),
+            lifecycle.clone(),
+            admission.clone(),
+            &server,
+            quic_addr,
+        )?;
         let context = IngressContext {
+            websocket: websocket.clone(),
             env: env.clone(),
             settings: settings.clone(),
             lifecycle: lifecycle.clone(),
@@ -180,7 +210,12 @@ impl Proxy {
         };
         let mut ingresses = Ingresses::new(context, first.clone());
         // All ingresses are bound before any is served, so that a port in use leaves nothing running.
-        ingresses.replace(ingresses.prepare(&config)?);
+        let prepared = ingresses.prepare(&config)?;
+        // All listeners and tasks except the acceptors run on the first shard.
+        let _entered = first.enter();
+        let is_shared = prepared.iter().any(|ingress| ingress.accepts_nodes());
+        let listener = if is_shared { None } else { websocket.bind()? };
+        ingresses.replace(prepared);
 
         let mut proxy = Self {
             users: Arc::new(UserServer {
@@ -214,14 +249,20 @@ impl Proxy {
             drain_deadline: None,
             drain_since: None,
             endpoints,
+            websocket: websocket.clone(),
             connections: Tasks::new("quic listener"),
             background: Tasks::new("background work of a proxy"),
             tunnels: Arc::new(Tunnels::new()),
             tunnel_tasks: Tasks::new("tunnels"),
         };
-        // All tasks except the acceptors run on the first shard.
-        let _entered = first.enter();
-        let peers = proxy.spawn_acceptors(&links, &parts.shards);
+        let acceptor = proxy.spawn_acceptors(&links, admission, &parts.shards);
+        let peers = acceptor.peers.clone();
+        proxy.connections.spawn(websocket.run(
+            acceptor,
+            listener,
+            from_ingress,
+            parts.shards.clone(),
+        ));
         proxy.spawn_monitors(links);
         proxy.spawn_tunnels(&parts.shards)?;
         proxy.spawn_mesh(peers);
@@ -238,14 +279,20 @@ impl Proxy {
         Ok(proxy)
     }
 
-    /// Accepts QUIC connections on each shard. Returns the server for peers.
-    fn spawn_acceptors(&mut self, links: &Arc<PeerLinks>, shards: &[Handle]) -> Arc<Peers> {
+    /// Accepts QUIC connections on each shard.
+    fn spawn_acceptors(
+        &mut self,
+        links: &Arc<PeerLinks>,
+        admission: Arc<Admission>,
+        shards: &[Handle],
+    ) -> Arc<QuicAcceptor> {
         let acceptor = Arc::new(QuicAcceptor {
             settings: self.settings.clone(),
             lifecycle: self.lifecycle.clone(),
             users: self.users.clone(),
             metrics: self.env.metrics.clone(),
-            admission: Admission::new(&self.settings.config().common.quic),
+            node_metrics: self.env.node_metrics.clone(),
+            admission,
             agents: AgentServer {
                 env: self.env.clone(),
                 settings: self.settings.clone(),
@@ -255,6 +302,12 @@ impl Proxy {
                 router: self.router.clone(),
             },
             peers: Arc::new(Peers {
+                transports: Transports::new(
+                    self.settings.extensions.clone(),
+                    self.env.network.clone(),
+                    self.env.random.clone(),
+                    self.env.node_metrics.clone(),
+                ),
                 env: self.env.clone(),
                 settings: self.settings.clone(),
                 lifecycle: self.lifecycle.clone(),
@@ -268,7 +321,7 @@ impl Proxy {
             self.connections
                 .spawn_on(acceptor.clone().run(endpoint.clone()), shard);
         }
-        acceptor.peers.clone()
+        acceptor
     }
 
     /// Watches for stalled streams, revoked trust and missing agents.
@@ -292,6 +345,7 @@ impl Proxy {
             lifecycle: self.lifecycle.clone(),
             router: self.router.clone(),
             parts: PoolParts {
+                extensions: self.settings.extensions.clone(),
                 network: env.network.clone(),
                 random: env.random.clone(),
                 clock: env.clock.clone(),
@@ -373,8 +427,33 @@ fn profile(config: &ProxyConfig, epoch: u64) -> Profile {
     }
 }
 
-/// Binds an endpoint for each shard, all on one address.
+/// Binds the endpoints. If the system chooses the port, tries to get one that is free for TCP too.
 fn listen(
+    env: &Environment,
+    settings: &ProxySettings,
+    keys: &EndpointKeys,
+    shards: &[Handle],
+) -> Result<(SocketAddr, Vec<Endpoint>), StartError> {
+    const ATTEMPTS_MAX: usize = 16;
+    let needs_both = settings.config().common.quic.listen.port() == 0
+        && settings.extensions.now().transport.websocket_listen == WebSocketListen::SameAsQuic;
+    let is_in_use = |address| {
+        env.network
+            .listen(address)
+            .is_err_and(|error| error.kind() == std::io::ErrorKind::AddrInUse)
+    };
+    let mut bound = bind_shards(env, settings, keys, shards)?;
+    for _ in 1..ATTEMPTS_MAX {
+        if !needs_both || !is_in_use(bound.0) {
+            break;
+        }
+        bound = bind_shards(env, settings, keys, shards)?;
+    }
+    Ok(bound)
+}
+
+/// Binds an endpoint for each shard, all on one address.
+fn bind_shards(
     env: &Environment,
     settings: &ProxySettings,
     keys: &EndpointKeys,

@@ -116,7 +116,12 @@ impl UserServer {
         let Some((mut send, _recv)) = inbound.opened().await else {
             return;
         };
-        self.lifecycle.wait_for(Phase::is_leaving).await;
+        tokio::select! {
+            biased;
+            // Otherwise this task would keep the slot of a closed connection until the proxy ends.
+            _ = send.stopped() => return,
+            () = self.lifecycle.wait_for(Phase::is_leaving) => {}
+        }
         let notice = self
             .lifecycle
             .draining_frame(self.settings.config().common.drain_deadline);

@@ -1,9 +1,8 @@
 //! Selects the next address to try: the least recently tried one.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
 
-use crate::net::race::Addresses;
+use crate::net::race::{Address, Addresses};
 
 /// The most addresses that one round tries.
 pub(super) const CANDIDATES_MAX: usize = 32;
@@ -13,18 +12,29 @@ pub(super) const CANDIDATES_MAX: usize = 32;
 const REMEMBERED_MAX: usize = 4 * CANDIDATES_MAX;
 
 /// Returns each address of a round once, and stores when it was tried.
-#[derive(Debug, Default)]
-pub(super) struct Candidates {
+#[derive(Debug)]
+pub(super) struct Candidates<A> {
     /// The number of the last try.
     tries: u64,
-    tried: BTreeMap<SocketAddr, u64>,
+    tried: BTreeMap<A, u64>,
     /// The addresses of this round, each with its position in the order in which they were added.
-    round: BTreeMap<SocketAddr, usize>,
+    round: BTreeMap<A, usize>,
     /// The addresses of this round that were not tried yet.
-    waiting: Vec<SocketAddr>,
+    waiting: Vec<A>,
 }
 
-impl Candidates {
+impl<A> Default for Candidates<A> {
+    fn default() -> Self {
+        Self {
+            tries: 0,
+            tried: BTreeMap::new(),
+            round: BTreeMap::new(),
+            waiting: Vec::new(),
+        }
+    }
+}
+
+impl<A: Address> Candidates<A> {
     /// Begins a round without candidates.
     pub(super) fn begin(&mut self) {
         self.round.clear();
@@ -32,18 +42,18 @@ impl Candidates {
     }
 
     /// Records that a connection to this address was in use until now, so that the address is tried last.
-    pub(super) fn mark_used(&mut self, address: SocketAddr) {
+    pub(super) fn mark_used(&mut self, address: A) {
         self.tries += 1;
         self.tried.insert(address, self.tries);
     }
 }
 
-impl Addresses for Candidates {
+impl<A: Address> Addresses<A> for Candidates<A> {
     /// Adds addresses to this round. Their order is the order of preference among addresses that were never tried.
-    fn add(&mut self, addresses: Vec<SocketAddr>) {
+    fn add(&mut self, addresses: Vec<A>) {
         for address in addresses {
             if self.round.len() < CANDIDATES_MAX && !self.round.contains_key(&address) {
-                self.round.insert(address, self.round.len());
+                self.round.insert(address.clone(), self.round.len());
                 self.waiting.push(address);
             }
         }
@@ -55,22 +65,22 @@ impl Addresses for Candidates {
 
     /// Returns the next address to try, and counts it as tried. Addresses that were never tried come first, in the
     /// order in which they were added; the others follow in the order of their last try.
-    fn next(&mut self) -> Option<SocketAddr> {
+    fn next(&mut self) -> Option<A> {
         let (index, address) = self
             .waiting
             .iter()
-            .copied()
+            .cloned()
             .enumerate()
             .min_by_key(|(_, address)| (self.tried.get(address), self.round.get(address)))?;
         self.waiting.swap_remove(index);
         self.tries += 1;
-        self.tried.insert(address, self.tries);
+        self.tried.insert(address.clone(), self.tries);
         if self.tried.len() > REMEMBERED_MAX
             && let Some(oldest) = self
                 .tried
                 .iter()
                 .min_by_key(|(_, tried)| **tried)
-                .map(|(address, _)| *address)
+                .map(|(address, _)| address.clone())
         {
             self.tried.remove(&oldest);
         }
@@ -80,9 +90,11 @@ impl Addresses for Candidates {
 
 #[cfg(test)]
 mod tests {
+
     #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
 
     use std::collections::BTreeSet;
+    use std::net::SocketAddr;
 
     use proptest::prelude::*;
 
@@ -92,7 +104,7 @@ mod tests {
         SocketAddr::from(([192, 0, 2, 1], number))
     }
 
-    fn all(candidates: &mut Candidates) -> Vec<u16> {
+    fn all(candidates: &mut Candidates<SocketAddr>) -> Vec<u16> {
         std::iter::from_fn(|| candidates.next())
             .map(|address| address.port())
             .collect()

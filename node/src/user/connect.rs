@@ -1,20 +1,22 @@
 //! One round of attempts to connect: tries the candidates, a short delay apart, until a proxy has accepted this user.
 
-use std::net::SocketAddr;
-
 use certs::Kind;
 use futures_util::stream::FuturesUnordered;
 use mesh_proto::close::CloseCode;
 use mesh_proto::refusal::Reason;
 use mesh_proto::wire::{Answer, Open, OpenControl};
+use tokio::time::{Instant, timeout_at};
 
 use super::ClientContext;
 use super::candidates::Candidates;
 use super::connection::UserConnection;
 use super::event::ConnectFailure;
-use crate::connect::{self, ClientRole, ConnectError, Connector, FrameStream};
+use crate::connect::{
+    self, AddressUse, ClientRole, ConnectError, ConnectErrorKind, Connector, Dialled, FrameStream,
+    HandshakeError, Remote,
+};
 use crate::net::race::Race;
-use crate::quic::{Endpoint, frames, identity, transport};
+use crate::quic::{frames, identity, transport};
 
 /// The most streams that a proxy may open to a user. Proxies open none.
 const INCOMING_STREAMS_MAX: u32 = 1;
@@ -26,7 +28,8 @@ pub(super) type Accepted = (UserConnection, FrameStream);
 /// sockets.
 pub(super) async fn round(
     context: &ClientContext,
-    candidates: &mut Candidates,
+    candidates: &mut Candidates<Remote>,
+    usage: AddressUse,
 ) -> Result<Accepted, Vec<ConnectFailure>> {
     candidates.begin();
     let config = &context.config;
@@ -34,15 +37,14 @@ pub(super) async fn round(
         .proxies
         .iter()
         .map(|address| async move {
-            connect::resolve(&*context.network, address, config.quic.handshake_timeout)
+            context
+                .transports
+                .resolve(address, usage, config.quic.handshake_timeout)
                 .await
                 .map_err(|error| failure(address.clone(), &error))
         })
         .collect();
-    let attempt = |remote: SocketAddr| async move {
-        let result = Box::pin(attempt(context, remote)).await;
-        result.map_err(|error| failure(remote.to_string(), &error))
-    };
+    let attempt = |remote| Box::pin(attempt(context, remote));
     Race::QUIC.run(candidates, names, attempt).await
 }
 
@@ -54,31 +56,50 @@ fn failure(at: String, error: &ConnectError) -> ConnectFailure {
     }
 }
 
-async fn attempt(context: &ClientContext, remote: SocketAddr) -> Result<Accepted, ConnectError> {
-    let connector = Connector::new(context.endpoint_parts(), ClientRole::User, remote);
-    let endpoint = connector.bind()?.endpoint;
-    let timeout = context.config.quic.handshake_timeout;
-    let result = tokio::time::timeout(timeout, establish(context, &connector, &endpoint))
-        .await
-        .unwrap_or_else(|_| Err(connector.timed_out()));
-    if result.is_err() {
-        connect::close(&endpoint, CloseCode::Done, "").await;
+async fn attempt(context: &ClientContext, remote: Remote) -> Result<Accepted, ConnectFailure> {
+    let at = remote.to_string();
+    let connector = Connector::new(
+        &context.transports,
+        context.endpoint_parts(),
+        ClientRole::User,
+        remote,
+    );
+    let until = Instant::now() + context.config.quic.handshake_timeout;
+    let dialled = match connector.connect(until).await {
+        Ok(dialled) => dialled,
+        Err(HandshakeError::Closed(error)) => return Err(failure(at, &connector.classify(error))),
+        Err(HandshakeError::Connect(error)) => return Err(failure(at, &error)),
+        Err(HandshakeError::WebSocket(error)) => {
+            return Err(ConnectFailure {
+                at,
+                kind: error.kind(),
+                message: error.explain(),
+            });
+        }
+    };
+    let error = match timeout_at(until, establish(context, &connector, &dialled)).await {
+        Ok(Ok(accepted)) => return Ok(accepted),
+        Ok(Err(error)) => error,
+        Err(_) => connector.timed_out(),
+    };
+    if error.kind() == ConnectErrorKind::Timeout {
+        context.transports.stalled(&dialled.connection);
     }
-    result
+    connect::close(&dialled.endpoint, CloseCode::Done, "").await;
+    Err(failure(at, &error))
 }
 
-/// Shakes hands and opens the control stream. Users send no hello, but any answer proves that the proxy has accepted
+/// Opens the control stream. Users send no hello, but any answer proves that the proxy has accepted
 /// the certificate. Older proxies answer that they do not support the stream.
 async fn establish(
     context: &ClientContext,
     connector: &Connector<'_>,
-    endpoint: &Endpoint,
+    dialled: &Dialled,
 ) -> Result<Accepted, ConnectError> {
-    let established = connector.start(endpoint, None)?.established().await;
-    let connection = established.map_err(|error| connector.classify(error))?;
+    let connection = &dialled.connection;
     let open = Open::Control(OpenControl::default());
     let open = frames::encode(&open).map_err(ConnectError::protocol)?;
-    let answered = FrameStream::request(&connection, &open).await;
+    let answered = FrameStream::request(connection, &open).await;
     let (mut control, answer) = answered.map_err(|error| match connection.close_reason() {
         Some(reason) => connector.classify(reason),
         None => ConnectError::protocol(error),
@@ -91,15 +112,19 @@ async fn establish(
             return Err(ConnectError::Refused(format!("{reason}: {message}")));
         }
     }
-    let proxy = identity::identity(&connection).map_err(ConnectError::protocol)?;
+    let proxy = identity::identity(connection).map_err(ConnectError::protocol)?;
     // The certificate verifier has already checked this; a second check costs nothing.
     if proxy.kind != Kind::Proxy {
         return Err(ConnectError::Protocol(format!("it is {proxy}")));
     }
-    transport::admit(&connection, &context.config.quic, INCOMING_STREAMS_MAX);
+    transport::admit(connection, &context.config.quic, INCOMING_STREAMS_MAX);
     control.reader.skip_without_limit();
     let announces_leaving = matches!(answer, Answer::Opened(_));
-    let connection =
-        UserConnection::new(endpoint.clone(), connection, proxy.name, announces_leaving);
+    let connection = UserConnection::new(
+        dialled.clone(),
+        connector.remote.clone(),
+        proxy.name,
+        announces_leaving,
+    );
     Ok((connection, control))
 }

@@ -10,9 +10,8 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::event::MoveReason;
-use crate::connect;
+use crate::connect::{self, Dialled, Remote};
 use crate::connections::TrackedConnection;
-use crate::quic::{Connection, Endpoint};
 
 /// A connection counts as alive if the proxy has answered within this time.
 const FRESH_FOR: Duration = Duration::from_secs(2);
@@ -25,24 +24,26 @@ pub(super) struct UserConnection {
     pub(super) remote: SocketAddr,
     /// The proxy announces on the control stream that it is about to leave. Older proxies only refuse dials.
     pub(super) announces_leaving: bool,
-    endpoint: Endpoint,
+    pub(super) dialled: Dialled,
+    pub(super) candidate: Remote,
     leave: watch::Sender<Option<MoveReason>>,
     answered_at: Mutex<Instant>,
 }
 
 impl UserConnection {
     pub(super) fn new(
-        endpoint: Endpoint,
-        connection: Connection,
+        dialled: Dialled,
+        candidate: Remote,
         proxy: NodeName,
         announces_leaving: bool,
     ) -> Self {
         Self {
-            remote: connection.remote_address(),
-            quic: TrackedConnection::new(connection),
+            remote: dialled.connection.remote_address(),
+            quic: TrackedConnection::new(dialled.connection.clone()),
             proxy,
             announces_leaving,
-            endpoint,
+            dialled,
+            candidate,
             leave: watch::Sender::new(None),
             answered_at: Mutex::new(Instant::now()),
         }
@@ -82,7 +83,7 @@ impl UserConnection {
 
     /// Closes the connection, and waits until the proxy is notified.
     pub(super) async fn close(&self) {
-        connect::close(&self.endpoint, CloseCode::Done, "no longer needed").await;
+        connect::close(&self.dialled.endpoint, CloseCode::Done, "no longer needed").await;
     }
 
     fn answered_at(&self) -> MutexGuard<'_, Instant> {

@@ -6,11 +6,30 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mesh_proto::name::NodeName;
+use mesh_proto::transport_selection::PacketTransport;
 
 use crate::connect::ConnectErrorKind;
 
 /// Called for each event. It runs on the client's task and must not block.
 pub type OnEvent = Arc<dyn Fn(&Event) + Send + Sync>;
+
+/// Called for each [`TransportEvent`]. It runs on the client's task and must not block.
+pub type OnTransport = Arc<dyn Fn(&TransportEvent) + Send + Sync>;
+
+/// An event about the transport of the client's connection.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub enum TransportEvent {
+    /// The transport of the connection in the [`Event::Connected`] or [`Event::Moved`] that follows.
+    Selected(PacketTransport),
+    /// New streams use UDP again. Open streams continue over WebSocket.
+    ReturnedToUdp {
+        /// The proxy's name in its certificate.
+        proxy: NodeName,
+        /// The proxy's address.
+        remote: SocketAddr,
+    },
+}
 
 /// An event that is worth showing to a user at a terminal.
 #[derive(Debug, Clone)]

@@ -37,11 +37,12 @@ use tokio_util::sync::CancellationToken;
 pub use self::administer::AdminStream;
 use self::connection::UserConnection;
 pub use self::dial::{DialError, Request};
-pub use self::event::{ConnectFailure, Event, MoveReason, OnEvent};
+pub use self::event::{ConnectFailure, Event, MoveReason, OnEvent, OnTransport, TransportEvent};
 use crate::clock::WallClock;
-use crate::config::QuicConfig;
-use crate::connect::CLOSE_GRACE;
+use crate::config::{Extensions, QuicConfig, TransportSettings};
+use crate::connect::{CLOSE_GRACE, Transports};
 pub use crate::connect::{ConnectError, ConnectErrorKind};
+use crate::live::Live;
 use crate::metrics::{MetricsError, NodeMetrics};
 use crate::net::{Network, SystemNetwork};
 use crate::quic::endpoint::{self, EndpointError, EndpointParts};
@@ -63,7 +64,7 @@ pub type Failure = ConnectFailure;
 pub struct UserConfig {
     /// The user's identity, and the trusted authority.
     pub credentials: Arc<Credentials>,
-    /// The proxies to try, each as `host:port`. If a name has several addresses, each of them is tried.
+    /// The proxies to try, each as `host:port` or a URL. If a name has several addresses, each of them is tried.
     pub proxies: Vec<String>,
     /// Limits and timers.
     pub quic: QuicConfig,
@@ -169,6 +170,8 @@ struct ClientContext {
     random: Random,
     clock: WallClock,
     on_event: OnEvent,
+    on_transport: OnTransport,
+    transports: Arc<Transports>,
     keys: EndpointKeys,
     metrics: NodeMetrics,
     budget: Arc<StallBudget>,
@@ -216,6 +219,24 @@ impl UserClient {
     /// # Errors
     /// Returns a [`StartError`] if the configuration is invalid.
     pub fn start(config: UserConfig, parts: UserParts) -> Result<Self, StartError> {
+        Self::start_extended(
+            config,
+            TransportSettings::default(),
+            parts,
+            Arc::new(|_| {}),
+        )
+    }
+
+    /// Like [`UserClient::start`], with settings and events for the transport.
+    ///
+    /// # Errors
+    /// Returns a [`StartError`] if the configuration is invalid.
+    pub fn start_extended(
+        config: UserConfig,
+        transport: TransportSettings,
+        parts: UserParts,
+        on_transport: OnTransport,
+    ) -> Result<Self, StartError> {
         let identity = config.credentials.identity();
         if identity.kind != Kind::User {
             return Err(StartError::NotAUser(identity.clone()));
@@ -225,7 +246,18 @@ impl UserClient {
         }
         let metrics = NodeMetrics::new(&Registry::new())?;
         let quic = &config.quic;
+        let extensions = Arc::new(Live::new(Extensions {
+            transport,
+            ..Extensions::default()
+        }));
         let context = Arc::new(ClientContext {
+            transports: Transports::new(
+                extensions,
+                parts.network.clone(),
+                parts.random.clone(),
+                metrics.clone(),
+            ),
+            on_transport,
             network: parts.network,
             on_event: parts.on_event,
             keys: EndpointKeys::random(&mut parts.random.generator()),

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use mesh_proto::backoff::Backoff;
 use mesh_proto::close::CloseCode;
+use mesh_proto::transport_selection::PacketTransport;
 use mesh_proto::wire::ProxyFrame;
 use rand::Rng as _;
 use rand::rngs::StdRng;
@@ -15,9 +16,9 @@ use tokio::time::Instant;
 use super::candidates::Candidates;
 use super::connect::{self, Accepted};
 use super::connection::UserConnection;
-use super::event::{ConnectFailure, Event, MoveReason};
+use super::event::{ConnectFailure, Event, MoveReason, TransportEvent};
 use super::{ClientContext, ClientState, GaveUp};
-use crate::connect::{CLOSE_GRACE, ConnectErrorKind, FrameStream};
+use crate::connect::{AddressUse, CLOSE_GRACE, ConnectErrorKind, FrameStream, Remote};
 use crate::quic::ConnectionError;
 use crate::tasks::Tasks;
 use crate::throttle::Throttle;
@@ -64,7 +65,7 @@ pub(super) async fn run(context: Arc<ClientContext>) {
 
 struct Reconnector {
     context: Arc<ClientContext>,
-    candidates: Candidates,
+    candidates: Candidates<Remote>,
     backoff: Backoff,
     rng: StdRng,
     was_connected: bool,
@@ -76,12 +77,34 @@ struct Reconnector {
 
 impl Reconnector {
     async fn maintain(&mut self) -> GaveUp {
-        loop {
-            let (connection, mut control) = match self.connect().await {
+        let context = self.context.clone();
+        let mut returned = None;
+        'connections: loop {
+            let accepted = match returned.take() {
+                Some(accepted) => Ok(accepted),
+                None => self.connect().await,
+            };
+            let (connection, mut control) = match accepted {
                 Ok((connection, control)) => (Arc::new(connection), control),
                 Err(gave_up) => return gave_up,
             };
+            let _transport = context
+                .transports
+                .accepted(&connection.proxy, &connection.dialled);
             self.adopt(&connection);
+            let is_websocket = connection.quic.transport() == PacketTransport::WebSocket;
+            let mut over_udp = pin!(context.transports.return_to_udp(
+                &connection.proxy,
+                || async {
+                    connect::round(
+                        &context,
+                        &mut Candidates::default(),
+                        AddressUse::ReturnToUdp,
+                    )
+                    .await
+                    .ok()
+                }
+            ));
             let since = Instant::now();
             let left = loop {
                 tokio::select! {
@@ -89,16 +112,22 @@ impl Reconnector {
                     error = connection.quic.closed() => break Err(error),
                     why = connection.leave_requested() => break Ok(why),
                     () = draining(&mut control) => connection.leave(MoveReason::Draining),
+                    accepted = &mut over_udp, if is_websocket => {
+                        // Counts as a return for this proxy, even if another one has answered.
+                        drop(context.transports.accepted(&connection.proxy, &accepted.0.dialled));
+                        returned = Some(accepted);
+                        continue 'connections;
+                    }
                     () = self.tasks.reap() => {}
                 }
             };
-            self.candidates.mark_used(connection.remote);
+            self.candidates.mark_used(connection.candidate.clone());
             if since.elapsed() >= SETTLED_AFTER {
                 self.backoff.reset();
             }
             match left {
                 // The connection stays in use until there is another one.
-                Ok(why) => self.current = Some((connection, Some(why))),
+                Ok(why) => self.current = Some((connection.clone(), Some(why))),
                 Err(error) => {
                     self.current = None;
                     lost(&self.context, &connection, &error);
@@ -116,7 +145,7 @@ impl Reconnector {
             if let Err(error) = self.check_time() {
                 return Err(GaveUp::Expired(error));
             }
-            let round = connect::round(&self.context, &mut self.candidates);
+            let round = connect::round(&self.context, &mut self.candidates, AddressUse::Configured);
             let outcome = watch_current(&self.context, &mut self.current, round).await;
             let failures = match outcome {
                 Ok(accepted) => return Ok(accepted),
@@ -141,18 +170,28 @@ impl Reconnector {
     fn adopt(&mut self, connection: &Arc<UserConnection>) {
         let previous = self.current.replace((connection.clone(), None));
         let (proxy, remote) = (connection.proxy.clone(), connection.remote);
-        let event = match &previous {
-            Some((previous, why)) if previous.quic.is_open() => Event::Moved {
+        let report = |event| {
+            (self.context.on_transport)(&TransportEvent::Selected(connection.quic.transport()));
+            self.context.report(&event);
+        };
+        match previous
+            .as_ref()
+            .filter(|(previous, _)| previous.quic.is_open())
+        {
+            Some((previous, Some(why))) => report(Event::Moved {
                 from: previous.proxy.clone(),
                 proxy,
                 remote,
-                why: why.unwrap_or(MoveReason::Silent),
-            },
-            Some(_) | None => Event::Connected { proxy, remote },
-        };
+                why: *why,
+            }),
+            // Only a return to UDP replaces a connection that works.
+            Some((_, None)) => {
+                (self.context.on_transport)(&TransportEvent::ReturnedToUdp { proxy, remote });
+            }
+            None => report(Event::Connected { proxy, remote }),
+        }
         self.was_connected = true;
         self.unreachable.reset();
-        self.context.report(&event);
         self.context
             .state
             .send_replace(ClientState::Connected(connection.clone()));

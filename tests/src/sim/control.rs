@@ -137,6 +137,32 @@ impl SimNet {
         });
     }
 
+    /// Drops UDP in both directions until [`SimNet::allow_udp`], as a firewall does. TCP is not affected.
+    pub fn drop_udp(&self, a: impl Into<HostId>, b: impl Into<HostId>) {
+        let (a, b) = (a.into(), b.into());
+        self.with(|state| state.udp_drops.extend([(a, b), (b, a)]));
+    }
+
+    /// Reverts [`SimNet::drop_udp`].
+    pub fn allow_udp(&self, a: impl Into<HostId>, b: impl Into<HostId>) {
+        let (a, b) = (a.into(), b.into());
+        self.with(|state| {
+            state.udp_drops.remove(&(a, b));
+            state.udp_drops.remove(&(b, a));
+        });
+    }
+
+    /// Resets both sides of the TCP connections from `client` to `server`. Segments in transit are lost.
+    pub fn reset_tcp(&self, client: impl Into<HostId>, server: impl Into<HostId>) {
+        self.with(|state| state.reset_tcp((client.into(), server.into())));
+    }
+
+    /// Drops all further segments of the open TCP connections from `client` to `server`, as a firewall does that has
+    /// lost its state. New connections work.
+    pub fn silence_tcp(&self, client: impl Into<HostId>, server: impl Into<HostId>) {
+        self.with(|state| state.silence_tcp((client.into(), server.into())));
+    }
+
     // ---- hosts
 
     /// Kills a host. Its sockets disappear without notifying their peers, and packets to it are lost.

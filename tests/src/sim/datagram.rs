@@ -133,7 +133,7 @@ impl State {
             Err(action) => return self.record(Transport::Udp, sent, bytes, action),
         };
         let link = (host, route.to_host);
-        if self.is_cut(link) {
+        if self.drops_udp(link) {
             return self.record(Transport::Udp, sent, bytes, Action::Cut);
         }
         let now = self.now();
@@ -158,9 +158,13 @@ impl State {
         }
     }
 
+    fn drops_udp(&self, link: (HostId, HostId)) -> bool {
+        self.is_cut(link) || self.udp_drops.contains(&link)
+    }
+
     pub(super) fn arrive(&mut self, datagram: Datagram) {
         let (sent, bytes) = (datagram.sent, datagram.payload.len());
-        if self.is_cut((datagram.from_host, datagram.to_host)) {
+        if self.drops_udp((datagram.from_host, datagram.to_host)) {
             return self.record(Transport::Udp, sent, bytes, Action::Cut);
         }
         let host = &mut self.hosts[datagram.to_host.0];

@@ -22,12 +22,13 @@
 //! |---|---|
 //! | `run.rs` | the runtime with virtual time, and the seed |
 //! | `world.rs` | nodes: start, kill, restart, freeze; waiting for a condition |
+//! | `world/plans.rs` | the settings of a node before it starts |
 //! | `world/traffic.rs` | services, connections, dials |
 //! | `control.rs` | the methods with which a scenario controls the network |
 //! | `network.rs` | the network interface for nodes |
 //! | `state.rs` | hosts, routes, and packets in transit |
 //! | `link.rs` | latency, loss, reordering, bandwidth |
-//! | `datagram.rs`, `tcp.rs`, `tcp/connect.rs` | UDP and TCP |
+//! | `datagram.rs`, `tcp.rs`, `tcp/` | UDP and TCP |
 //! | `nat.rs`, `balancer.rs`, `dns.rs` | NATs, load balancers, DNS |
 //! | `clock.rs` | wall clocks, which may be wrong |
 //! | `services.rs` | targets for agents |

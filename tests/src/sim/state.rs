@@ -159,6 +159,8 @@ pub(super) struct State {
     pub(super) links: BTreeMap<(HostId, HostId), Link>,
     link_states: BTreeMap<(HostId, HostId), LinkState>,
     pub(super) cuts: BTreeSet<(HostId, HostId)>,
+    /// The links that drop UDP and deliver TCP.
+    pub(super) udp_drops: BTreeSet<(HostId, HostId)>,
     events: BinaryHeap<Event>,
     /// Whether the next event has changed, so that the driver must update its timer.
     pub(super) head_changed: bool,
@@ -186,6 +188,7 @@ impl State {
             links: BTreeMap::new(),
             link_states: BTreeMap::new(),
             cuts: BTreeSet::new(),
+            udp_drops: BTreeSet::new(),
             events: BinaryHeap::new(),
             head_changed: false,
             udp: BTreeMap::new(),

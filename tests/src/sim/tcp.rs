@@ -5,6 +5,7 @@
 //! until the sender gives up.
 
 mod connect;
+mod faults;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -65,6 +66,8 @@ struct Listening {
 #[derive(Debug)]
 struct Connection {
     ends: [End; 2],
+    /// Whether the network drops all segments of this connection.
+    is_silenced: bool,
     listen_address: ListenAddress,
 }
 
@@ -310,7 +313,7 @@ impl State {
         };
         let now = self.now();
         loop {
-            let open = self.is_open(link);
+            let open = self.delivers(id, link);
             let Some(connection) = self.tcp.connections.get_mut(&id) else {
                 return;
             };
@@ -411,7 +414,7 @@ impl State {
         let Some(link) = self.link_of(id, 1 - side) else {
             return;
         };
-        if !self.is_open(link) {
+        if !self.delivers(id, link) {
             // A reset is a single packet, which is not sent again.
             return self.forget_if_done(id);
         }

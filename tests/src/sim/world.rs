@@ -1,5 +1,6 @@
 //! The simulated world of a scenario: a network with its nodes.
 
+mod plans;
 mod traffic;
 
 use std::fmt::Write as _;
@@ -9,10 +10,9 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use certs::Kind;
-use mesh_proto::allow::AllowList;
 use node::app::{self, Bound, Parts, Runtimes};
 use node::clock::WallClock;
-use node::config::{AgentConfig, NodeConfig, ProxyConfig};
+use node::config::{AgentConfig, Extensions, NodeConfig, ProxyConfig};
 use node::hooks::Hooks;
 use node::random::Random;
 use prometheus::process_collector::ProcessCollector;
@@ -20,10 +20,11 @@ use tempfile::TempDir;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
+pub use self::plans::{AgentPlan, ProxyPlan};
 use super::balancer::mix;
 use super::clock::Clock;
 use super::network::SimNet;
-use super::state::{HostId, NatId};
+use super::state::HostId;
 use crate::Result;
 use crate::pki::Pki;
 use crate::probe::Metrics;
@@ -31,7 +32,7 @@ use crate::probe::Metrics;
 /// The cluster of every simulated fleet.
 const CLUSTER: &str = "sim.example.com";
 
-/// The UDP port of simulated proxies.
+/// The UDP and TCP port of simulated proxies.
 const QUIC_PORT: u16 = 7443;
 
 /// The maximum time to wait for a condition, in virtual time.
@@ -76,44 +77,11 @@ impl From<&NodeId> for HostId {
 struct Node {
     name: String,
     config: NodeConfig,
+    extensions: Extensions,
     hooks: Hooks,
     clock: Arc<Clock>,
     starts: u64,
     bound: Option<Bound>,
-}
-
-/// The config of a proxy before it starts.
-#[derive(Debug)]
-pub struct ProxyPlan {
-    /// The config, with a separate state directory.
-    pub config: ProxyConfig,
-    /// The hooks.
-    pub hooks: Hooks,
-}
-
-/// The config of an agent before it starts.
-#[derive(Debug)]
-pub struct AgentPlan {
-    /// The config, with the addresses of all proxies of the world.
-    pub config: AgentConfig,
-    /// The hooks.
-    pub hooks: Hooks,
-    /// The NAT in front of the agent.
-    pub behind: Option<NatId>,
-}
-
-impl AgentPlan {
-    /// Adds rules to the agent's allow list.
-    ///
-    /// # Errors
-    /// If a rule is invalid.
-    pub fn allow(&mut self, rules: &[String]) -> Result {
-        let AllowList(allowed) = &mut self.config.allow;
-        for rule in rules {
-            allowed.push(rule.parse()?);
-        }
-        Ok(())
-    }
 }
 
 /// A simulated network with its nodes.
@@ -255,6 +223,7 @@ impl World {
                 .collect();
             let mut plan = ProxyPlan {
                 config,
+                extensions: Extensions::default(),
                 hooks: Hooks::default(),
             };
             change(index, &mut plan)?;
@@ -266,7 +235,9 @@ impl World {
                 std::fs::write(dir.join("epoch"), format!("{EPOCH}\n"))?;
             }
             let config = NodeConfig::Proxy(Box::new(plan.config));
-            let node = self.start(name, host, config, plan.hooks).await?;
+            let node = self
+                .start(name, host, config, plan.extensions, plan.hooks)
+                .await?;
             self.proxies.push(node);
             started.push(node);
         }
@@ -310,6 +281,7 @@ impl World {
             config.common.quic.streams_max = AGENT_STREAMS;
             let mut plan = AgentPlan {
                 config,
+                extensions: Extensions::default(),
                 hooks: Hooks::default(),
                 behind: None,
             };
@@ -319,7 +291,10 @@ impl World {
                 None => self.net.add_host(&name),
             };
             let config = NodeConfig::Agent(Box::new(plan.config));
-            started.push(self.start(name, host, config, plan.hooks).await?);
+            started.push(
+                self.start(name, host, config, plan.extensions, plan.hooks)
+                    .await?,
+            );
         }
         Ok(started)
     }
@@ -329,12 +304,14 @@ impl World {
         name: String,
         host: HostId,
         config: NodeConfig,
+        extensions: Extensions,
         hooks: Hooks,
     ) -> Result<NodeId> {
         let index = self.nodes.len();
         self.nodes.push(Node {
             name,
             config,
+            extensions,
             hooks,
             clock: Arc::new(Clock::new(self.started)),
             starts: 0,
@@ -358,7 +335,12 @@ impl World {
             log: None,
             config_text: String::new(),
         };
-        let bound = Box::pin(app::build_with(node.config.clone(), parts)).await;
+        let bound = Box::pin(app::build_extended(
+            node.config.clone(),
+            node.extensions.clone(),
+            parts,
+        ))
+        .await;
         let bound = bound.with_context(|| format!("cannot start {}", node.name))?;
         // These metrics are those of the test process. Reading /proc for each node would be the slowest part of
         // gathering its metrics.
@@ -410,6 +392,11 @@ impl World {
         &mut self.nodes[node.index].config
     }
 
+    /// Returns the extensions for the next restart or reload of a node.
+    pub fn extensions(&mut self, node: NodeId) -> &mut Extensions {
+        &mut self.nodes[node.index].extensions
+    }
+
     /// Reloads a running node with the config of [`World::config`].
     ///
     /// # Errors
@@ -417,7 +404,7 @@ impl World {
     pub fn reload(&mut self, node: NodeId) -> Result {
         let node = &mut self.nodes[node.index];
         let bound = node.bound.as_mut().context("the node is not running")?;
-        bound.reload(Ok(node.config.clone()))?;
+        bound.reload_extended(Ok((node.config.clone(), node.extensions.clone())))?;
         Ok(())
     }
 

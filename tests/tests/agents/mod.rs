@@ -7,4 +7,4 @@ mod idle;
 mod leases;
 mod losses;
 mod rollouts;
-mod support;
+pub(crate) mod support;

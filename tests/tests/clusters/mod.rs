@@ -20,5 +20,5 @@ mod identities;
 mod itself;
 mod moves;
 mod stored;
-mod support;
+pub(crate) mod support;
 mod tunnels;

@@ -56,12 +56,12 @@ fn usage_errors_name_the_part_and_the_remedy() -> Result {
         (
             vec![
                 "--proxy",
-                "https://x",
+                "quic://x",
                 "--identity",
                 "certs/alice.pem",
                 "1:a1/x:1",
             ],
-            vec!["--proxy", "leave the scheme out"],
+            vec!["--proxy", "neither https nor http"],
         ),
         (
             vec!["--proxy", "x", "--identity", "certs/nobody.pem", "1:a1/x:1"],

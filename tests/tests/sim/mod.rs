@@ -8,5 +8,5 @@ mod network;
 mod reuse;
 mod sockets;
 mod traffic;
-mod users;
+pub(crate) mod users;
 mod users_leaving;

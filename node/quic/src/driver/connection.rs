@@ -4,11 +4,12 @@ use std::any::Any;
 use std::collections::HashMap;
 use std::fmt;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::task::Waker;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use mesh_proto::transport_selection::PacketTransport;
 use mesh_proto::wire::clean_message;
 use quinn::{ConnectionError, ConnectionStats, Dir, Runtime, SendDatagramError, StreamId, VarInt};
 use quinn_proto::{ConnectionHandle, Event, StreamEvent};
@@ -31,6 +32,7 @@ pub(super) struct ConnectionInner {
     queued: Queued,
     queue: Arc<Queue>,
     runtime: Arc<dyn Runtime>,
+    transport: PacketTransport,
     /// Notified when the peer opens a stream.
     incoming: Notify,
     /// Notified when the peer allows more streams.
@@ -76,6 +78,7 @@ impl ConnectionInner {
         proto: quinn_proto::Connection,
         queue: Arc<Queue>,
         runtime: Arc<dyn Runtime>,
+        transport: PacketTransport,
     ) -> Arc<Self> {
         Arc::new(Self {
             state: Mutex::new(State {
@@ -98,6 +101,7 @@ impl ConnectionInner {
             queued: Queued::default(),
             queue,
             runtime,
+            transport,
             incoming: Notify::new(),
             allowed: Notify::new(),
             datagrams: Notify::new(),
@@ -249,7 +253,29 @@ impl Drop for ConnectionGuard {
 #[derive(Debug, Clone)]
 pub struct Connection(Arc<ConnectionGuard>);
 
+/// A handle that does not keep its connection open.
+#[derive(Debug)]
+pub(crate) struct WeakConnection(Weak<ConnectionInner>);
+
+impl WeakConnection {
+    pub(crate) fn is_open(&self) -> bool {
+        self.0
+            .upgrade()
+            .is_some_and(|connection| connection.lock().ended.is_none())
+    }
+}
+
 impl Connection {
+    /// Returns what carries the packets.
+    #[must_use]
+    pub fn transport(&self) -> PacketTransport {
+        self.shared().transport
+    }
+
+    pub(crate) fn downgrade(&self) -> WeakConnection {
+        WeakConnection(Arc::downgrade(self.shared()))
+    }
+
     pub(super) fn shared(&self) -> &Arc<ConnectionInner> {
         &self.0.0
     }

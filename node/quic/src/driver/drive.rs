@@ -19,6 +19,7 @@ use quinn_proto::{DatagramEvent, EcnCodepoint, EndpointEvent, Transmit, Transpor
 
 use super::connection::{ConnectionInner, State};
 use super::endpoint::{EndpointGuard, EndpointInner};
+use super::{PATH_ENDED, PATH_REPLACED};
 use crate::congestion;
 
 const LOG_TARGET: &str = "node::quic::driver::drive";
@@ -314,6 +315,10 @@ impl Driver {
             Poll::Ready(Ok(received)) => received,
             // Caused by an ICMP message, which anyone can forge.
             Poll::Ready(Err(error)) if error.kind() == io::ErrorKind::ConnectionReset => 0,
+            Poll::Ready(Err(error)) if error.kind() == PATH_REPLACED => {
+                self.shared.ping_all();
+                0
+            }
             Poll::Ready(Err(error)) => return Err(error),
         };
         // There may be more packets, so this task must be woken in any case.
@@ -434,6 +439,10 @@ impl Future for Driver {
         let driver = self.get_mut();
         let turned = BUFFERS.with_borrow_mut(|buffers| driver.turn(cx, buffers));
         if let Err(error) = turned {
+            if error.kind() == PATH_ENDED {
+                driver.shared.fail_all(&ConnectionError::Reset);
+                return Poll::Ready(());
+            }
             tracing::error!(
                 target: LOG_TARGET,
                 %error,

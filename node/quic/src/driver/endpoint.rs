@@ -7,6 +7,7 @@ use std::net::{SocketAddr, SocketAddrV6};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use bytes::Bytes;
+use mesh_proto::transport_selection::PacketTransport;
 use quinn::ConnectionError;
 use quinn::{
     AsyncUdpSocket, ClientConfig, ConnectError, EndpointConfig, Runtime, ServerConfig, VarInt,
@@ -23,6 +24,7 @@ pub(super) struct EndpointInner {
     pub(super) socket: Arc<dyn AsyncUdpSocket>,
     pub(super) runtime: Arc<dyn Runtime>,
     pub(super) queue: Arc<Queue>,
+    transport: PacketTransport,
     state: Mutex<State>,
     /// Notified when a connection arrives, and when the endpoint closes.
     pub(super) incoming: Notify,
@@ -95,6 +97,15 @@ impl EndpointInner {
         }
     }
 
+    /// Sends a packet on each connection. Its acknowledgement reveals lost packets sooner than the probe timer, which
+    /// has backed off during an outage.
+    pub(super) fn ping_all(&self) {
+        for connection in self.lock().connections.all() {
+            connection.lock().proto.ping();
+            connection.wake_driver();
+        }
+    }
+
     /// Ends all connections, because the endpoint's task was dropped.
     pub(super) fn fail_all(&self, why: &ConnectionError) {
         let connections = {
@@ -121,8 +132,13 @@ impl EndpointInner {
         handle: ConnectionHandle,
         proto: quinn_proto::Connection,
     ) -> Connecting {
-        let connection =
-            ConnectionInner::new(handle, proto, self.queue.clone(), self.runtime.clone());
+        let connection = ConnectionInner::new(
+            handle,
+            proto,
+            self.queue.clone(),
+            self.runtime.clone(),
+            self.transport,
+        );
         state.connections.insert(handle, connection.clone());
         if let Some((code, reason)) = &state.closed {
             connection.close(*code, reason.clone());
@@ -181,6 +197,16 @@ impl Endpoint {
         socket: Arc<dyn AsyncUdpSocket>,
         runtime: Arc<dyn Runtime>,
     ) -> io::Result<Self> {
+        Self::over(PacketTransport::Udp, config, server, socket, runtime)
+    }
+
+    pub(crate) fn over(
+        transport: PacketTransport,
+        config: EndpointConfig,
+        server: Option<ServerConfigs>,
+        socket: Arc<dyn AsyncUdpSocket>,
+        runtime: Arc<dyn Runtime>,
+    ) -> io::Result<Self> {
         // An unusable socket must fail here, and not later with each connection.
         socket.local_addr()?;
         let finds_mtu = !socket.may_fragment();
@@ -190,6 +216,7 @@ impl Endpoint {
             socket,
             runtime,
             queue: Arc::default(),
+            transport,
             state: Mutex::new(State {
                 proto,
                 loopback,

@@ -45,7 +45,7 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
 /// Returns whether `target` is the workload API of this agent.
 pub(super) fn is_target(agent: &AgentContext, target: &Target) -> bool {
     matches!(target, Target::Service(name) if name.as_str() == SERVICE)
-        && !agent.sessions.now().workloads.is_empty()
+        && !agent.extensions.now().sessions.workloads.is_empty()
 }
 
 /// Serves one request on a stream that a proxy has dialled on behalf of `user`.
@@ -128,8 +128,8 @@ impl Developer {
         let config = self.agent.config();
         denied::check_principal(&config.common, &self.user)
             .map_err(|why| RequestError(StatusCode::FORBIDDEN, why))?;
-        let sessions = self.agent.sessions.now();
-        let all = sessions.workloads.iter();
+        let extensions = self.agent.extensions.now();
+        let all = extensions.sessions.workloads.iter();
         Ok(all
             .filter(|workload| workload.who.iter().any(|who| who.matches(&self.user)))
             .cloned()
@@ -152,8 +152,8 @@ impl Developer {
     async fn document(&self, name: &str) -> Result<Document, RequestError> {
         let (workload, config, user) =
             (self.workload(name)?, self.agent.config(), self.user.clone());
-        let sessions = self.agent.sessions.now();
-        self.read_files(move || document::read(&config, &sessions, &workload, &user))
+        let extensions = self.agent.extensions.now();
+        self.read_files(move || document::read(&config, &extensions.sessions, &workload, &user))
             .await
     }
 
@@ -189,7 +189,7 @@ impl Developer {
         name: String,
         last_id: String,
     ) -> Option<(Result<Event, Infallible>, String)> {
-        let mut reloads = self.agent.sessions.changes();
+        let mut reloads = self.agent.extensions.changes();
         loop {
             let document = self.document(&name).await.ok()?;
             let json = serde_json::to_string(&document.workload).ok()?;

@@ -25,8 +25,9 @@ use super::environment::Environment;
 use super::lifecycle::Lifecycle;
 use super::router::Router;
 use super::settings::ProxySettings;
+use super::websocket::WebSocketServer;
 use super::{Phase, Stream};
-use crate::config::{IngressConfig, IngressKind};
+use crate::config::{IngressAuth, IngressConfig, IngressKind};
 use crate::forward::{self, ForwardError};
 use crate::live::Live;
 use crate::metrics::GaugeGuard;
@@ -34,7 +35,7 @@ use crate::net::{Listener, Socket};
 use crate::tasks::Tasks;
 
 /// The delay after a failed accept. The usual cause is a lack of file descriptors.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+pub(super) const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// Why an ingress could not start.
 #[derive(Debug, thiserror::Error)]
@@ -97,6 +98,7 @@ pub(super) struct IngressContext {
     pub(super) settings: Arc<ProxySettings>,
     pub(super) lifecycle: Arc<Lifecycle>,
     pub(super) router: Arc<Router>,
+    pub(super) websocket: Arc<WebSocketServer>,
     /// The number of shards.
     pub(super) shards: usize,
 }
@@ -118,6 +120,14 @@ impl Ingress {
     /// Returns the current settings.
     fn settings(&self) -> Arc<IngressSettings> {
         self.settings.now()
+    }
+
+    /// Returns whether nodes open their WebSockets on this port.
+    fn accepts_nodes(&self) -> bool {
+        let config = &self.settings().config;
+        self.context.websocket.address == Some(self.address)
+            && matches!(config.kind, IngressKind::Http { .. })
+            && !matches!(config.auth, IngressAuth::ClientCa(_))
     }
 
     /// Completes when the proxy drains, or when the ingress is removed from the config.

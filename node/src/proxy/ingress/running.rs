@@ -71,6 +71,7 @@ impl Ingresses {
     pub(in crate::proxy) fn replace(&mut self, prepared: Vec<PreparedIngress>) {
         let env = &self.context.env;
         let stays = |old| prepared.iter().any(|new| Arc::ptr_eq(&new.ingress, old));
+        let accepted_nodes = self.running.iter().any(|ingress| ingress.accepts_nodes());
         self.tasks.reap_ended();
         for ingress in self.running.iter().filter(|ingress| !stays(ingress)) {
             ingress.removed.cancel();
@@ -97,6 +98,11 @@ impl Ingresses {
             }
             self.running.push(ingress);
         }
+        if accepted_nodes && !self.running.iter().any(|ingress| ingress.accepts_nodes()) {
+            tracing::warn!(
+                "no WebSocket listener: no ingress accepts nodes at quic.websocket_listen any more; restart the proxy to listen there"
+            );
+        }
         let addresses = self.running.iter().map(|ingress| ingress.address).collect();
         self.addresses.replace(addresses);
     }
@@ -106,6 +112,12 @@ impl Ingresses {
 pub(in crate::proxy) struct PreparedIngress {
     ingress: Arc<Ingress>,
     action: Action,
+}
+
+impl PreparedIngress {
+    pub(in crate::proxy) fn accepts_nodes(&self) -> bool {
+        self.ingress.accepts_nodes()
+    }
 }
 
 enum Action {

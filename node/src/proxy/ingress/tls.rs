@@ -1,9 +1,6 @@
 //! TLS between users and an ingress.
 
-use std::net::SocketAddr;
-use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
 use std::time::Duration;
 use std::{fmt, io};
 
@@ -15,13 +12,11 @@ use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::time_provider::TimeProvider;
 use rustls::{RootCertStore, ServerConfig};
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio_rustls::TlsAcceptor;
-use tokio_rustls::server::TlsStream;
+use tokio_rustls::{TlsAcceptor, TlsStream};
 
 use crate::clock::WallClock;
 use crate::config::{CommonConfig, IngressAuth, IngressConfig};
-use crate::net::{BoxFuture, Socket};
+use crate::net::Socket;
 
 /// The time from the accepted connection to the end of the handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -127,7 +122,7 @@ impl Acceptor {
         })??;
         let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
         let principal = self.users.as_ref().and_then(|users| users.principal(chain));
-        Ok((Box::new(TlsSocket(stream)), principal))
+        Ok((Box::new(TlsStream::from(stream)), principal))
     }
 }
 
@@ -152,72 +147,5 @@ impl Users {
             .verify_client_cert(leaf, intermediates, now)
             .ok()?;
         Some(Principal::User(identity.name))
-    }
-}
-
-/// A user's socket with TLS.
-#[derive(Debug)]
-struct TlsSocket(TlsStream<Box<dyn Socket>>);
-
-impl Socket for TlsSocket {
-    fn set_reset_on_close(&self, reset: bool) {
-        self.0.get_ref().0.set_reset_on_close(reset);
-    }
-
-    fn peer_addr(&self) -> Option<SocketAddr> {
-        self.0.get_ref().0.peer_addr()
-    }
-
-    fn broken(&self) -> BoxFuture<'static, ()> {
-        self.0.get_ref().0.broken()
-    }
-
-    fn sent(&self) -> BoxFuture<'static, ()> {
-        self.0.get_ref().0.sent()
-    }
-
-    fn rehome(self: Box<Self>) -> io::Result<Box<dyn Socket>> {
-        // The TLS session cannot be separated from its socket, which works from any runtime.
-        Ok(self)
-    }
-}
-
-impl AsyncRead for TlsSocket {
-    fn poll_read(
-        self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        buf: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.get_mut().0).poll_read(cx, buf)
-    }
-}
-
-impl AsyncWrite for TlsSocket {
-    fn poll_write(
-        self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        buf: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.get_mut().0).poll_write(cx, buf)
-    }
-
-    fn poll_write_vectored(
-        self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        bufs: &[io::IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.get_mut().0).poll_write_vectored(cx, bufs)
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        self.0.is_write_vectored()
-    }
-
-    fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.get_mut().0).poll_flush(cx)
-    }
-
-    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.get_mut().0).poll_shutdown(cx)
     }
 }

@@ -9,7 +9,7 @@ use mesh_proto::wire::{
 };
 
 use super::Peers;
-use crate::connect::{ConnectError, FrameStream};
+use crate::connect::{ConnectError, FrameStream, HandshakeError};
 use crate::denied;
 use crate::proxy::check;
 use crate::quic::frames::{FrameError, FrameReader};
@@ -129,6 +129,18 @@ impl From<ConnectionError> for PeerError {
             Self::Untrusted(error)
         } else {
             Self::Connection(error)
+        }
+    }
+}
+
+impl From<HandshakeError> for PeerError {
+    fn from(error: HandshakeError) -> Self {
+        match error {
+            HandshakeError::Closed(error) => error.into(),
+            HandshakeError::Connect(ConnectError::Timeout { timeout }) => Self::Timeout(timeout),
+            HandshakeError::Connect(ConnectError::Protocol(why)) => Self::Undialable(why),
+            HandshakeError::Connect(error) => error.into(),
+            HandshakeError::WebSocket(error) => Self::Undialable(error.explain()),
         }
     }
 }

@@ -1,7 +1,6 @@
 //! Maintains a connection to each peer, from the config and from gossip.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,19 +10,18 @@ use mesh_proto::wire::{MemberState, Profile};
 use rand::Rng as _;
 use rand::rngs::StdRng;
 use tokio::time::Instant;
-use tracing::Instrument as _;
 
 use super::Peers;
 use super::dial::DialEndpoints;
-use super::hello::{PeerError, PeerHandshake};
-use crate::connect::ConnectError;
+use super::hello::PeerError;
+use crate::connect::{AddressUse, Remote};
 use crate::proxy::mesh::is_active;
 use crate::quic::Endpoint;
 use crate::quic::keys::EndpointKeys;
 use crate::tasks::{Tasks, sleep_until};
 use crate::throttle::Throttle;
 
-const LOG_TARGET: &str = "node::proxy::peers::keep";
+pub(super) const LOG_TARGET: &str = "node::proxy::peers::keep";
 
 /// The upper bound of the first wait after a failed connection attempt.
 const BACKOFF_FIRST: Duration = Duration::from_millis(500);
@@ -122,9 +120,15 @@ impl Peers {
                 continue;
             };
             let address = addresses.swap_remove(at);
-            match self.dial(&source, &address, None).await {
-                Ok(hellos) => {
-                    self.serve_dialled(hellos).await;
+            let is_configured = at < self.settings.config().peers.len();
+            let usage = if is_configured {
+                AddressUse::Configured
+            } else {
+                AddressUse::Advertised
+            };
+            match self.dial(&source, &address, usage, None).await {
+                Ok(peer) => {
+                    self.serve_dialled(&source, &address, peer).await;
                 }
                 Err(error) => {
                     tracing::debug!(target: LOG_TARGET, address, %error, "a peer cannot be reached");
@@ -180,10 +184,13 @@ impl Peers {
                 attempts.backoff.next_delay();
             }
             for address in &addresses {
-                match self.dial(&source, address, Some(&name)).await {
-                    Ok(hellos) => {
+                match self
+                    .dial(&source, address, AddressUse::Advertised, Some(&name))
+                    .await
+                {
+                    Ok(peer) => {
                         attempts.succeeded();
-                        let error = self.serve_dialled(hellos).await;
+                        let error = self.serve_dialled(&source, address, peer).await;
                         attempts.failed(address, &error);
                         break;
                     }
@@ -193,22 +200,13 @@ impl Peers {
         }
     }
 
-    /// Serves a connection that this proxy has dialled. Each log line has the peer's address and name.
-    async fn serve_dialled(self: &Arc<Self>, hellos: PeerHandshake) -> PeerError {
-        let (connection, peer) = (hellos.connection.clone(), &hellos.peer);
-        let span = tracing::info_span!(target: LOG_TARGET, "conn", remote = %connection.remote_address(), proxy = %peer.name);
-        let error = self.serve_link(hellos, true).instrument(span).await;
-        self.close(&connection, &error);
-        error
-    }
-
     /// Dials an address of the config until the proxy there is connected, and again from time to time, because the
     /// name may resolve to further addresses. Behind the address of a load balancer, each dial from a new port may
     /// reach another proxy.
     async fn maintain_seed(self: Arc<Self>, source: Arc<DialEndpoints>, address: String) {
         let mut attempts = RetryState::new(&self, address.clone());
         let mut tasks = Tasks::new("connection to a peer");
-        let mut known: BTreeMap<SocketAddr, NodeName> = BTreeMap::new();
+        let mut known: BTreeMap<Remote, NodeName> = BTreeMap::new();
         let mut interval = Backoff::new(SEED_INTERVAL_FIRST, SEED_INTERVAL);
         let mut again = false;
         while self.wait_until_active().await {
@@ -256,7 +254,7 @@ impl Peers {
     }
 
     /// Whether a proxy advertises this address. It then leads to that proxy only, and not to a load balancer.
-    fn is_advertised(&self, address: &str, remote: SocketAddr) -> bool {
+    fn is_advertised(&self, address: &str, remote: &Remote) -> bool {
         let remote = remote.to_string();
         let members = self.mesh.members();
         let own = self.mesh.own();
@@ -270,18 +268,17 @@ impl Peers {
     /// Connects to all proxies behind a configured address that are not connected yet.
     async fn dial_seed(
         self: &Arc<Self>,
-        source: &DialEndpoints,
+        source: &Arc<DialEndpoints>,
         address: &str,
-        known: &mut BTreeMap<SocketAddr, NodeName>,
+        known: &mut BTreeMap<Remote, NodeName>,
         tasks: &mut Tasks,
         fresh: bool,
     ) -> Result<SeedResult, PeerError> {
-        let resolved = crate::net::resolve_address(&*self.env.network, address)
-            .await
-            .map_err(|error| ConnectError::Resolve {
-                address: address.to_owned(),
-                error,
-            })?;
+        let timeout = self.settings.handshake_timeout();
+        let resolved = self
+            .transports
+            .resolve(address, AddressUse::Configured, timeout)
+            .await?;
         let mut result = Err(PeerError::NoAddress(address.to_owned()));
         for remote in resolved {
             let own = &self.settings.name;
@@ -289,24 +286,22 @@ impl Peers {
                 && (name == own || self.links.best(name).is_some())
             {
                 result = result.or(Ok(SeedResult::Known));
-                if self.is_advertised(address, remote) {
+                if self.is_advertised(address, &remote) {
                     continue;
                 }
             }
-            let timeout = self.settings.handshake_timeout();
-            let dialled = tokio::time::timeout(timeout, self.connect(source, remote, fresh))
-                .await
-                .unwrap_or(Err(PeerError::Timeout(timeout)));
+            let dialled = self.connect(source, remote.clone(), fresh).await;
             if known.len() >= KNOWN_MAX {
                 known.clear();
             }
             match dialled {
-                Ok(hellos) => {
-                    known.insert(remote, hellos.peer.name.clone());
+                Ok(peer) => {
+                    known.insert(remote, peer.hellos.peer.name.clone());
                     result = Ok(SeedResult::New);
-                    let peers = self.clone();
+                    let (peers, source, address) =
+                        (self.clone(), source.clone(), address.to_owned());
                     tasks.spawn(async move {
-                        peers.serve_dialled(hellos).await;
+                        peers.serve_dialled(&source, &address, peer).await;
                     });
                 }
                 Err(PeerError::Itself) => {

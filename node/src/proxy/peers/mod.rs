@@ -12,6 +12,7 @@
 //!
 //! The proxy with the lower name dials, and the other one only if no connection arrives within a second. If both have
 //! dialled, the connection of the lower name is kept; the other one gets no new streams, and is closed when it is idle.
+//! A connection over UDP replaces one over WebSocket in the same way.
 //!
 //! Gossip is sent in datagrams, which can be lost. A proxy therefore also sends changes of its own profile on the control
 //! stream, and the end of a connection starts a suspicion at once.
@@ -38,6 +39,7 @@ use super::links::PeerLinks;
 use super::mesh::Mesh;
 use super::router::Router;
 use super::settings::ProxySettings;
+use crate::connect::Transports;
 use crate::quic::Connection;
 
 /// Opens and serves the connections to peers.
@@ -50,6 +52,7 @@ pub(super) struct Peers {
     pub(super) mesh: Arc<Mesh>,
     pub(super) links: Arc<PeerLinks>,
     pub(super) router: Arc<Router>,
+    pub(super) transports: Arc<Transports>,
 }
 
 impl Peers {

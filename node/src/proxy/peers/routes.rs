@@ -102,9 +102,16 @@ impl Peers {
                     () = links.changed() => continue,
                 }
             }
+            // A replaced connection stays open for its streams, and must not apply the same changes again.
+            let replaced = async {
+                while !self.links.is_superfluous(&link) {
+                    links.changed().await;
+                }
+            };
             let error = tokio::select! {
                 biased;
                 _ = link.connection.closed() => return,
+                () = replaced => continue,
                 Err(error) = self.read_routes(&routing, &link) => error,
             };
             if matches!(

@@ -120,6 +120,7 @@ impl State {
             id,
             Connection {
                 ends,
+                is_silenced: false,
                 listen_address,
             },
         );

@@ -451,6 +451,10 @@ impl Socket for UserIo {
         self.socket.sent()
     }
 
+    fn tune_for_quic(&self) {
+        self.socket.tune_for_quic();
+    }
+
     fn rehome(self: Box<Self>) -> io::Result<Box<dyn Socket>> {
         // The timers and pending messages belong to the runtime that created them.
         Ok(self)

@@ -22,10 +22,11 @@ use super::hosts::{self, Hosts};
 use super::path::{self, PathError, Scheme, UserPath};
 use super::pool::PoolKey;
 use super::respond::ErrorResponse;
-use super::upgrade::Upgrade;
+use super::upgrade::{AfterHttp, Upgrade};
 use super::upstream::{ReservedConnections, SendError};
 use crate::config::IngressAuth;
 use crate::proxy::ingress::auth;
+use crate::proxy::websocket;
 
 /// W3C Trace Context. The header of a user is forwarded unchanged. If there is none, the proxy does
 /// not add one, because the target would take it for a trace that must not be recorded.
@@ -41,7 +42,7 @@ pub(super) struct UserConnection {
     /// Connections to targets that the user has authenticated (NTLM, Negotiate).
     reserved: ReservedConnections,
     /// An accepted upgrade, which begins when hyper has finished with the connection.
-    upgrade: Mutex<Option<Upgrade>>,
+    upgrade: Mutex<Option<AfterHttp>>,
 }
 
 impl UserConnection {
@@ -60,14 +61,14 @@ impl UserConnection {
     }
 
     /// Returns the upgrade that the last request requested, if the target accepted it.
-    pub(super) fn take_upgrade(&self) -> Option<Upgrade> {
+    pub(super) fn take_upgrade(&self) -> Option<AfterHttp> {
         self.upgrade
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
             .take()
     }
 
-    fn set_upgrade(&self, upgrade: Upgrade) {
+    fn set_upgrade(&self, upgrade: AfterHttp) {
         *self.upgrade.lock().unwrap_or_else(PoisonError::into_inner) = Some(upgrade);
     }
 }
@@ -80,6 +81,26 @@ struct Admitted {
 }
 
 impl Server {
+    /// Returns the response if the request is that of a node for a WebSocket. QUIC authenticates the node.
+    pub(super) fn answer_node(
+        &self,
+        connection: &UserConnection,
+        request: &mut Request<Incoming>,
+    ) -> Option<Response<String>> {
+        if !websocket::is_from_node(request) || !self.ingress.accepts_nodes() {
+            return None;
+        }
+        let (response, accepted) = self
+            .ingress
+            .context
+            .websocket
+            .answer(request, connection.peer?);
+        if let Some(accepted) = accepted {
+            connection.set_upgrade(AfterHttp::Node(accepted));
+        }
+        Some(response)
+    }
+
     /// Returns the response to a request, which is an error response if the exchange fails.
     pub(super) async fn answer(
         &self,
@@ -256,11 +277,11 @@ fn finish(
             return Err(ErrorResponse::new(Reason::Unsupported, why));
         };
         let target = hyper::upgrade::on(&mut response);
-        connection.set_upgrade(Upgrade {
+        connection.set_upgrade(AfterHttp::Target(Upgrade {
             user,
             target,
             access: access.clone(),
-        });
+        }));
     }
     if headers::has_unknown_coding(response.headers()) {
         let why = format!(

@@ -44,6 +44,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use http_body_util::Either;
 use hyper::server::conn::{http1, http2};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
@@ -53,6 +54,7 @@ use tokio::sync::broadcast::error::RecvError;
 use self::connection::{ConnectionState, HEAD_TIMEOUT, UserIo};
 use self::exchange::UserConnection;
 use self::executor::TrackedExecutor;
+use self::upgrade::AfterHttp;
 use self::upstream::Upstream;
 use super::{Ingress, IngressError, ServeConnection};
 use crate::config::IngressKind;
@@ -128,8 +130,12 @@ impl Server {
                 self.log_failure(&user, &error);
             }
         }
-        if let Some(upgrade) = user.take_upgrade() {
-            upgrade.forward(&user.state).await;
+        match user.take_upgrade() {
+            Some(AfterHttp::Target(upgrade)) => upgrade.forward(&user.state).await,
+            Some(AfterHttp::Node(request)) => {
+                upgrade::hand_over(request, &user.state, &self.ingress.context.websocket).await;
+            }
+            None => {}
         }
     }
 
@@ -167,15 +173,20 @@ impl Server {
         user: &Arc<UserConnection>,
     ) -> impl hyper::service::Service<
         http::Request<hyper::body::Incoming>,
-        Response = http::Response<body::ResponseBody>,
+        Response = http::Response<Either<body::ResponseBody, String>>,
         Error = Infallible,
         Future: Send + 'static,
     > + Send
     + 'static {
         let (server, user) = (self.clone(), user.clone());
-        service_fn(move |request| {
+        service_fn(move |mut request| {
             let (server, user) = (server.clone(), user.clone());
-            Box::pin(async move { Ok(server.answer(&user, request).await) })
+            Box::pin(async move {
+                Ok(match server.answer_node(&user, &mut request) {
+                    Some(response) => response.map(Either::Right),
+                    None => server.answer(&user, request).await.map(Either::Left),
+                })
+            })
         })
     }
 

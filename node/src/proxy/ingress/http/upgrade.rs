@@ -4,6 +4,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use tokio_rustls::client::TlsStream;
@@ -14,6 +15,30 @@ use super::target_io::{Transport, UpstreamIo};
 use crate::forward;
 use crate::net::Socket;
 use crate::proxy::Stream;
+use crate::proxy::websocket::{AcceptedRequest, WebSocketServer};
+
+/// What follows HTTP on a connection.
+#[derive(Debug)]
+pub(super) enum AfterHttp {
+    Target(Upgrade),
+    Node(AcceptedRequest),
+}
+
+/// Passes the connection of a node to the server for WebSockets.
+pub(super) async fn hand_over(
+    mut request: AcceptedRequest,
+    state: &ConnectionState,
+    server: &WebSocketServer,
+) {
+    if let Ok(upgraded) = (&mut request.upgrade).await
+        && let Ok(parts) = upgraded.downcast::<TokioIo<UserIo>>()
+    {
+        state.upgraded();
+        let mut socket = parts.io.into_inner();
+        socket.after_upgrade(Bytes::copy_from_slice(&parts.read_buf), Bytes::new());
+        server.adopt(request, Box::new(socket)).await;
+    }
+}
 
 /// An upgrade that the user requested and the target accepted.
 #[derive(Debug)]

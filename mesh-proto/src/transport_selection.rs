@@ -1,0 +1,252 @@
+//! The choice between UDP and WebSocket: which one an attempt starts with, and when a connection returns to UDP.
+//!
+//! A crashed or slow proxy is no evidence about the network. UDP therefore counts as blocked only after a proxy has
+//! answered over WebSocket and not over UDP.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use crate::backoff::Backoff;
+use crate::name::NodeName;
+use crate::pool::JitterSource;
+use crate::time::Time;
+
+/// How long the preferred transport is tried alone, unless UDP is known to work or to be blocked.
+const HEAD_START: Duration = Duration::from_secs(2);
+
+/// How long UDP counts as working after its last connection has ended in order.
+const WORKING_FOR: Duration = Duration::from_mins(10);
+
+/// The waits between attempts to return to UDP.
+const RETURN: Backoff = Backoff::new(Duration::from_mins(1), Duration::from_mins(30));
+
+/// The waits after returns that did not last. They allow at most ten returns in [`STABLE_AFTER`].
+const HOLD_DOWN: Backoff = Backoff::new(Duration::from_mins(10), Duration::from_hours(6));
+
+/// A return that has lasted this long resets the hold-down.
+const STABLE_AFTER: Duration = Duration::from_hours(24);
+
+/// The most proxies with a schedule. Beyond that, the schedule that was due first is removed.
+const SCHEDULES_MAX: usize = 1024;
+
+/// What carries the packets of a QUIC connection.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum PacketTransport {
+    /// UDP datagrams.
+    Udp,
+    /// The messages of a WebSocket.
+    WebSocket,
+}
+
+impl PacketTransport {
+    /// All transports.
+    pub const ALL: [Self; 2] = [Self::Udp, Self::WebSocket];
+
+    /// Returns the name in logs, metrics and the admin API.
+    #[must_use]
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Udp => "udp",
+            Self::WebSocket => "websocket",
+        }
+    }
+}
+
+/// What is known about UDP on the path to the proxies.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum UdpState {
+    /// There is no recent evidence.
+    #[default]
+    Unknown,
+    /// A proxy has answered over UDP.
+    Working,
+    /// A proxy has answered over WebSocket, and not over UDP.
+    Blocked,
+}
+
+/// The order of the transports in one attempt.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct AttemptPlan {
+    /// The transport that starts at once.
+    pub first: PacketTransport,
+    /// The delay of the other transport.
+    pub head_start: Duration,
+}
+
+/// The state of UDP, and a schedule for the return to UDP for each proxy.
+#[derive(Debug, Default)]
+pub struct TransportSelector {
+    state: UdpState,
+    udp_connections: usize,
+    udp_closed_at: Time,
+    is_udp_stalled: bool,
+    schedules: BTreeMap<NodeName, Schedule>,
+}
+
+#[derive(Debug)]
+struct Schedule {
+    /// The transport of the newest connection.
+    transport: PacketTransport,
+    due: Time,
+    waits: Backoff,
+    hold_downs: Backoff,
+    held_until: Time,
+    returned_at: Option<Time>,
+}
+
+impl TransportSelector {
+    /// Returns the state of UDP.
+    #[must_use]
+    pub fn state(&self, now: Time) -> UdpState {
+        let is_stale = self.udp_connections == 0 && now - self.udp_closed_at >= WORKING_FOR;
+        if self.state == UdpState::Working && is_stale {
+            return UdpState::Unknown;
+        }
+        self.state
+    }
+
+    /// Plans an attempt that may take `timeout`. `proxy` is `None` if the address may lead to any proxy.
+    #[must_use]
+    pub fn plan(&self, now: Time, proxy: Option<&NodeName>, timeout: Duration) -> AttemptPlan {
+        let is_held = |schedule: &Schedule| now < schedule.held_until;
+        let is_held = match proxy {
+            Some(proxy) => self.schedules.get(proxy).is_some_and(is_held),
+            None => self.schedules.values().any(is_held),
+        };
+        let short = HEAD_START.min(timeout / 2);
+        let (first, head_start) = match self.state(now) {
+            _ if is_held || self.is_udp_stalled => (PacketTransport::WebSocket, short),
+            UdpState::Unknown => (PacketTransport::Udp, short),
+            UdpState::Working => (PacketTransport::Udp, timeout / 2),
+            UdpState::Blocked => (PacketTransport::Udp, Duration::ZERO),
+        };
+        AttemptPlan { first, head_start }
+    }
+
+    /// A handshake over UDP was not followed by a hello. Some firewalls drop a flow once they have classified it.
+    pub fn udp_stalled(&mut self, now: Time) {
+        self.is_udp_stalled = self.state(now) != UdpState::Working;
+    }
+
+    /// Returns whether [`Self::udp_stalled`] is the latest evidence about UDP.
+    #[must_use]
+    pub fn is_udp_stalled(&self) -> bool {
+        self.is_udp_stalled
+    }
+
+    /// A proxy has answered over WebSocket and not over UDP. Returns whether this changes the state.
+    pub fn udp_blocked(&mut self) -> bool {
+        std::mem::replace(&mut self.state, UdpState::Blocked) != UdpState::Blocked
+    }
+
+    /// A proxy has accepted a connection over UDP. Returns whether the previous one used WebSocket.
+    pub fn udp_opened(&mut self, now: Time, proxy: &NodeName) -> bool {
+        self.state = UdpState::Working;
+        self.is_udp_stalled = false;
+        self.udp_connections += 1;
+        for schedule in self.schedules.values_mut() {
+            schedule.advance(now);
+        }
+        let schedule = self.schedule(proxy);
+        let has_returned = schedule.transport == PacketTransport::WebSocket;
+        if has_returned {
+            schedule.returned_at = Some(now);
+        }
+        schedule.transport = PacketTransport::Udp;
+        schedule.held_until = now;
+        schedule.due = now;
+        has_returned
+    }
+
+    /// A connection of [`Self::udp_opened`] has ended.
+    pub fn udp_closed(&mut self, now: Time, timed_out: bool) {
+        self.udp_connections = self.udp_connections.saturating_sub(1);
+        self.udp_closed_at = now;
+        if timed_out && self.udp_connections == 0 && self.state == UdpState::Working {
+            self.state = UdpState::Unknown;
+        }
+    }
+
+    /// New streams to a proxy use WebSocket. Returns whether they used UDP before.
+    pub fn websocket_in_use(
+        &mut self,
+        now: Time,
+        proxy: &NodeName,
+        jitter: &mut dyn JitterSource,
+    ) -> bool {
+        let is_known = self.schedules.contains_key(proxy);
+        let schedule = self.schedule(proxy);
+        if schedule.transport == PacketTransport::WebSocket {
+            return false;
+        }
+        schedule.transport = PacketTransport::WebSocket;
+        schedule.waits.reset();
+        if schedule
+            .returned_at
+            .is_some_and(|at| now - at < STABLE_AFTER)
+        {
+            let wait = schedule.hold_downs.next_delay();
+            schedule.held_until = now + wait + jitter.up_to(wait / 5);
+            schedule.due = schedule.held_until;
+        } else {
+            schedule.hold_downs.reset();
+            schedule.postpone(now, jitter);
+        }
+        is_known
+    }
+
+    /// A TCP connection to `proxy` was replaced, so the host may be in another network now.
+    pub fn tcp_replaced(&mut self, now: Time, proxy: &NodeName) {
+        if let Some(schedule) = self.schedules.get_mut(proxy) {
+            schedule.advance(now);
+        }
+    }
+
+    /// Returns when UDP should be tried next for `proxy`.
+    #[must_use]
+    pub fn return_due(&self, proxy: &NodeName) -> Time {
+        self.schedules
+            .get(proxy)
+            .map_or(Time::ZERO, |schedule| schedule.due)
+    }
+
+    /// An attempt to return starts. Schedules the next one, in case it fails.
+    pub fn return_started(&mut self, now: Time, proxy: &NodeName, jitter: &mut dyn JitterSource) {
+        self.schedule(proxy).postpone(now, jitter);
+    }
+
+    fn schedule(&mut self, proxy: &NodeName) -> &mut Schedule {
+        if self.schedules.len() >= SCHEDULES_MAX && !self.schedules.contains_key(proxy) {
+            let oldest = self
+                .schedules
+                .iter()
+                .min_by_key(|(_, schedule)| schedule.due);
+            if let Some(oldest) = oldest.map(|(name, _)| name.clone()) {
+                self.schedules.remove(&oldest);
+            }
+        }
+        self.schedules.entry(proxy.clone()).or_insert(Schedule {
+            transport: PacketTransport::Udp,
+            due: Time::ZERO,
+            waits: RETURN,
+            hold_downs: HOLD_DOWN,
+            held_until: Time::ZERO,
+            returned_at: None,
+        })
+    }
+}
+
+impl Schedule {
+    /// Makes the next attempt due as soon as the hold-down allows.
+    fn advance(&mut self, now: Time) {
+        self.due = self.due.min(now.max(self.held_until));
+    }
+
+    fn postpone(&mut self, now: Time, jitter: &mut dyn JitterSource) {
+        let wait = self.waits.next_delay();
+        self.due = now + wait * 4 / 5 + jitter.up_to(wait * 2 / 5);
+    }
+}
+
+#[cfg(test)]
+mod tests;

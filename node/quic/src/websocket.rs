@@ -1,0 +1,173 @@
+//! QUIC over a WebSocket, for networks that block UDP.
+//!
+//! Each WebSocket has an endpoint of its own with one connection, so that its back-pressure affects no other
+//! connection. TCP recovers losses and finds the rate. QUIC has no congestion window here: it builds packets only when
+//! the WebSocket accepts them, so that small requests overtake bulk data.
+//!
+//! The connection outlives its WebSocket: see [`WebSocketEndpoint::redial_with`] and [`WebSocketEndpoint::replace`].
+
+mod socket;
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use mesh_proto::transport_selection::PacketTransport;
+use mesh_proto::wire::websocket::MESSAGE_BYTES_MAX;
+use quinn::{ClientConfig, Runtime, TransportConfig};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio_tungstenite::WebSocketStream;
+pub use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
+pub use tokio_tungstenite::tungstenite::protocol::Role;
+use tokio_tungstenite::tungstenite::protocol::WebSocketConfig;
+
+use self::socket::{Redial, WebSocketTransport};
+use crate::driver::{Connecting, ServerConfigs};
+use crate::endpoint::{self, Shard};
+use crate::keys::EndpointKeys;
+use crate::random::Random;
+use crate::transport::{self, Limits};
+use crate::{Connection, ConnectionError, Endpoint, congestion};
+
+/// The size of packets, in bytes. Four fill a message and a TLS record. With larger ones, the padded first packets
+/// exceed TCP's initial window.
+const PACKET_BYTES: u16 = 4000;
+
+/// The initial read buffer, in bytes. It grows to the size of a message on connections that carry bulk data.
+const READ_BUFFER_BYTES: usize = 8 << 10;
+
+trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
+
+/// An open WebSocket.
+pub struct WebSocket(Box<WebSocketStream<Box<dyn Io>>>);
+
+impl WebSocket {
+    /// Wraps a connection whose HTTP upgrade is complete. `read` has the bytes that were read beyond the head.
+    pub async fn new(
+        io: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
+        read: Vec<u8>,
+        role: Role,
+    ) -> Self {
+        let config = WebSocketConfig::default()
+            .read_buffer_size(READ_BUFFER_BYTES)
+            .write_buffer_size(0)
+            // One message, and answers to pings.
+            .max_write_buffer_size(MESSAGE_BYTES_MAX + 1024)
+            .max_message_size(Some(MESSAGE_BYTES_MAX))
+            .max_frame_size(Some(MESSAGE_BYTES_MAX));
+        let io: Box<dyn Io> = Box::new(io);
+        Self(Box::new(
+            WebSocketStream::from_partially_read(io, read, role, Some(config)).await,
+        ))
+    }
+}
+
+/// An endpoint for one connection over a WebSocket. At first, the connection ends with the WebSocket.
+#[derive(Debug, Clone)]
+pub struct WebSocketEndpoint {
+    /// The endpoint.
+    pub endpoint: Endpoint,
+    socket: Arc<WebSocketTransport>,
+}
+
+impl WebSocketEndpoint {
+    /// Creates an endpoint whose only peer is `remote`. With `server`, from [`server_config`], it accepts.
+    ///
+    /// # Errors
+    /// As [`Endpoint::new`].
+    pub fn new(
+        websocket: WebSocket,
+        remote: SocketAddr,
+        server: Option<ServerConfigs>,
+        runtime: Arc<dyn Runtime>,
+        random: &Random,
+    ) -> io::Result<Self> {
+        // With the node's keys, this endpoint would sign stateless resets for the connections of its other endpoints
+        // (RFC 9000, section 21.11).
+        let keys = EndpointKeys::random(&mut random.generator());
+        let config = endpoint::config(PACKET_BYTES, &keys, Shard::ALONE, random);
+        let socket = Arc::new(WebSocketTransport::new(websocket, remote, server.is_some()));
+        let endpoint = Endpoint::over(
+            PacketTransport::WebSocket,
+            config,
+            server,
+            socket.clone(),
+            runtime,
+        )?;
+        Ok(Self { endpoint, socket })
+    }
+
+    /// Accepts the first incoming connection, and no further one. Returns `None` if the WebSocket ends before it.
+    pub async fn accept(&self) -> Option<Result<Connecting, ConnectionError>> {
+        let connecting = self.endpoint.accept().await?.accept();
+        self.endpoint.set_server_config(None);
+        Some(connecting)
+    }
+
+    /// Closes the WebSocket at once, unless the connection is authenticated and may still have to send its close.
+    pub fn disconnect(&self) {
+        self.endpoint.close(0u32.into(), b"");
+        self.socket.drop_unless_kept();
+    }
+
+    /// Lets an authenticated `connection` wait for [`Self::replace`] when its WebSocket breaks.
+    pub fn await_replacements(&self, connection: &Connection) {
+        self.socket.keep_alive(connection, None);
+    }
+
+    /// Calls `dial` when the WebSocket of `connection` breaks, or delivers nothing for `silence`. If `dial` returns
+    /// `None`, the connection ends as after a stateless reset.
+    pub fn redial_with(
+        &self,
+        connection: &Connection,
+        silence: Duration,
+        dial: impl Fn() -> BoxFuture<'static, Option<WebSocket>> + Send + 'static,
+    ) {
+        self.socket
+            .keep_alive(connection, Some(Redial::new(silence, Box::new(dial))));
+    }
+
+    /// Continues the connection on another WebSocket, and closes the previous one.
+    pub fn replace(&self, websocket: WebSocket) {
+        self.socket.replace(websocket);
+    }
+}
+
+/// Adapts the configuration of an outgoing connection to a WebSocket.
+#[must_use]
+pub fn client_config(mut client: ClientConfig, limits: &Limits) -> ClientConfig {
+    client.transport_config(transport(limits));
+    client
+}
+
+/// Adapts the configuration of accepted connections to WebSockets.
+#[must_use]
+pub fn server_config(server: &ServerConfigs, limits: &Limits) -> ServerConfigs {
+    let mut server = server.elsewhere.clone();
+    server
+        .transport_config(transport(limits))
+        .max_incoming(1)
+        .incoming_buffer_size(MESSAGE_BYTES_MAX as u64)
+        .migration(false);
+    ServerConfigs {
+        loopback: server.clone(),
+        elsewhere: server,
+    }
+}
+
+fn transport(limits: &Limits) -> Arc<TransportConfig> {
+    let mut transport = transport::transport(limits);
+    transport
+        .congestion_controller_factory(Arc::new(congestion::Unlimited))
+        // Not shortened by the keepalive, because a silent TCP connection is replaced only after half of this time.
+        .max_idle_timeout(limits.idle_timeout.try_into().ok())
+        .mtu_discovery_config(None)
+        .initial_mtu(PACKET_BYTES)
+        // Otherwise quinn takes a broken TCP connection for an MTU black hole, and stays at 1,200 bytes.
+        .min_mtu(PACKET_BYTES);
+    Arc::new(transport)
+}

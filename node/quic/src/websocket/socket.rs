@@ -1,0 +1,284 @@
+//! The packet socket over the newest WebSocket of a connection. It has no task and no queue: the endpoint's task polls
+//! the WebSocket, and the dial that replaces it.
+
+use std::fmt;
+use std::io::{self, IoSliceMut};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::pin::Pin;
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::task::{Context, Poll, Waker, ready};
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use futures_util::{SinkExt as _, StreamExt as _};
+use mesh_proto::wire::websocket::{MESSAGE_BYTES_MAX, PacketBatch};
+use quinn::udp::{RecvMeta, Transmit};
+use quinn::{AsyncUdpSocket, UdpPoller};
+use tokio::time::{Instant, Sleep};
+use tokio_tungstenite::tungstenite::Message;
+
+use super::{PACKET_BYTES, WebSocket};
+use crate::Connection;
+use crate::driver::{PATH_ENDED, PATH_REPLACED, WeakConnection};
+
+/// The most messages of a client before it is authenticated. A handshake needs about five.
+const UNAUTHENTICATED_MESSAGES_MAX: u32 = 64;
+
+pub(super) struct WebSocketTransport {
+    remote: SocketAddr,
+    /// Set once the connection may outlive its WebSocket.
+    connection: OnceLock<WeakConnection>,
+    /// Locked after the connection.
+    state: Mutex<State>,
+}
+
+struct State {
+    /// `None` after it has broken.
+    websocket: Option<WebSocket>,
+    /// The TCP socket has not accepted all of the last message.
+    is_flushing: bool,
+    /// The endpoint's task was not notified of the current WebSocket yet.
+    is_replaced: bool,
+    redial: Option<Redial>,
+    /// Set while the client is not authenticated.
+    messages_left: Option<u32>,
+    /// Wakes the endpoint's task.
+    driver: Waker,
+}
+
+impl WebSocketTransport {
+    pub(super) fn new(websocket: WebSocket, remote: SocketAddr, is_server: bool) -> Self {
+        Self {
+            remote,
+            connection: OnceLock::new(),
+            state: Mutex::new(State {
+                websocket: Some(websocket),
+                is_flushing: false,
+                is_replaced: false,
+                redial: None,
+                messages_left: is_server.then_some(UNAUTHENTICATED_MESSAGES_MAX),
+                driver: Waker::noop().clone(),
+            }),
+        }
+    }
+
+    pub(super) fn keep_alive(&self, connection: &Connection, redial: Option<Redial>) {
+        self.connection.get_or_init(|| connection.downgrade());
+        let mut state = self.lock();
+        state.redial = redial;
+        state.messages_left = None;
+        state.driver.wake_by_ref();
+    }
+
+    pub(super) fn replace(&self, websocket: WebSocket) {
+        self.lock().set(Some(websocket));
+    }
+
+    pub(super) fn drop_unless_kept(&self) {
+        if self.connection.get().is_none() {
+            self.lock().set(None);
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl State {
+    fn set(&mut self, websocket: Option<WebSocket>) {
+        self.is_replaced = websocket.is_some();
+        self.is_flushing = false;
+        self.websocket = websocket;
+        self.driver.wake_by_ref();
+    }
+
+    /// Writes the rest of the last message. Returns whether the WebSocket accepts the next one.
+    fn flush(&mut self) -> bool {
+        if let Some(websocket) = self.websocket.as_mut().filter(|_| self.is_flushing) {
+            match websocket
+                .0
+                .poll_flush_unpin(&mut Context::from_waker(&self.driver))
+            {
+                Poll::Ready(Ok(())) => self.is_flushing = false,
+                Poll::Ready(Err(_)) => self.set(None),
+                Poll::Pending => {}
+            }
+        }
+        self.websocket.is_some() && !self.is_flushing
+    }
+
+    /// Returns the next message if one has arrived.
+    fn receive(&mut self, cx: &mut Context<'_>) -> Option<Message> {
+        match self.websocket.as_mut()?.0.poll_next_unpin(cx) {
+            Poll::Pending => None,
+            Poll::Ready(None | Some(Err(_) | Ok(Message::Close(_)))) => {
+                self.set(None);
+                None
+            }
+            Poll::Ready(Some(Ok(message))) => Some(message),
+        }
+    }
+}
+
+impl AsyncUdpSocket for WebSocketTransport {
+    fn create_io_poller(self: Arc<Self>) -> Pin<Box<dyn UdpPoller>> {
+        Box::pin(FlushPoller(self))
+    }
+
+    fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
+        let packets = transmit.contents;
+        let packet_bytes = u16::try_from(transmit.segment_size.unwrap_or(packets.len()))
+            .map_err(io::Error::other)?;
+        let mut state = self.lock();
+        let (true, Some(websocket)) = (state.flush(), &mut state.websocket) else {
+            return Err(io::ErrorKind::WouldBlock.into());
+        };
+        let message = Message::binary(
+            PacketBatch {
+                packet_bytes,
+                packets,
+            }
+            .encode(),
+        );
+        match websocket.0.start_send_unpin(message) {
+            Ok(()) => state.is_flushing = true,
+            // QUIC repeats the packets on the next WebSocket.
+            Err(_) => state.set(None),
+        }
+        state.flush();
+        Ok(())
+    }
+
+    fn poll_recv(
+        &self,
+        cx: &mut Context<'_>,
+        buffers: &mut [IoSliceMut<'_>],
+        metas: &mut [RecvMeta],
+    ) -> Poll<io::Result<usize>> {
+        let is_kept = self.connection.get().is_some_and(WeakConnection::is_open);
+        let state = &mut *self.lock();
+        state.driver.clone_from(cx.waker());
+        if state.is_flushing && state.flush() {
+            // The connection may wait for this.
+            cx.waker().wake_by_ref();
+        }
+        let is_broken = state.websocket.is_none();
+        if is_broken && !is_kept {
+            return Poll::Ready(Err(PATH_ENDED.into()));
+        }
+        if let Some(redial) = state.redial.as_mut().filter(|_| is_kept)
+            && let Poll::Ready(next) = redial.poll(cx, is_broken)
+        {
+            state.set(Some(next.ok_or(PATH_ENDED)?));
+        }
+        if std::mem::take(&mut state.is_replaced) {
+            return Poll::Ready(Err(PATH_REPLACED.into()));
+        }
+        let mut received = 0;
+        for (buffer, meta) in buffers.iter_mut().zip(metas) {
+            let Some(message) = state.receive(cx) else {
+                break;
+            };
+            received += 1;
+            if let Some(left) = &mut state.messages_left {
+                *left = left.checked_sub(1).ok_or(PATH_ENDED)?;
+            }
+            // A skipped message counts as an empty one, so that the task yields between them.
+            *meta = RecvMeta {
+                addr: self.remote,
+                ..RecvMeta::default()
+            };
+            if let Message::Binary(message) = message
+                && let Some(batch) = PacketBatch::decode(&message)
+                && let Some(buffer) = buffer.get_mut(..batch.packets.len())
+            {
+                buffer.copy_from_slice(batch.packets);
+                (meta.len, meta.stride) = (buffer.len(), batch.packet_bytes.into());
+                if let Some(redial) = &mut state.redial {
+                    redial.received_at = Instant::now();
+                }
+            }
+        }
+        if received == 0 {
+            Poll::Pending
+        } else {
+            Poll::Ready(Ok(received))
+        }
+    }
+
+    fn local_addr(&self) -> io::Result<SocketAddr> {
+        Ok(match self.remote {
+            SocketAddr::V4(_) => (Ipv4Addr::UNSPECIFIED, 0).into(),
+            SocketAddr::V6(_) => (Ipv6Addr::UNSPECIFIED, 0).into(),
+        })
+    }
+
+    fn max_transmit_segments(&self) -> usize {
+        MESSAGE_BYTES_MAX / usize::from(PACKET_BYTES)
+    }
+}
+
+impl fmt::Debug for WebSocketTransport {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("WebSocketTransport")
+            .field("remote", &self.remote)
+            .finish_non_exhaustive()
+    }
+}
+
+#[derive(Debug)]
+struct FlushPoller(Arc<WebSocketTransport>);
+
+impl UdpPoller for FlushPoller {
+    fn poll_writable(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let mut state = self.0.lock();
+        state.driver.clone_from(cx.waker());
+        if state.flush() {
+            Poll::Ready(Ok(()))
+        } else {
+            Poll::Pending
+        }
+    }
+}
+
+type Dialling = BoxFuture<'static, Option<WebSocket>>;
+
+/// Replaces the dialer's WebSocket. A silent one stays in use until the next one is open.
+pub(super) struct Redial {
+    dial: Box<dyn Fn() -> Dialling + Send>,
+    dialling: Option<Dialling>,
+    silence: Duration,
+    received_at: Instant,
+    /// Reset when it fires, and not for each message.
+    timer: Pin<Box<Sleep>>,
+}
+
+impl Redial {
+    pub(super) fn new(silence: Duration, dial: Box<dyn Fn() -> Dialling + Send>) -> Self {
+        Self {
+            dial,
+            dialling: None,
+            silence,
+            received_at: Instant::now(),
+            timer: Box::pin(tokio::time::sleep(silence)),
+        }
+    }
+
+    fn poll(&mut self, cx: &mut Context<'_>, is_broken: bool) -> Poll<Option<WebSocket>> {
+        while !is_broken && self.received_at.elapsed() < self.silence {
+            self.dialling = None;
+            ready!(self.timer.as_mut().poll(cx));
+            self.timer.as_mut().reset(self.received_at + self.silence);
+        }
+        let next = ready!(
+            self.dialling
+                .get_or_insert_with(&self.dial)
+                .as_mut()
+                .poll(cx)
+        );
+        self.dialling = None;
+        self.received_at = Instant::now();
+        Poll::Ready(next)
+    }
+}

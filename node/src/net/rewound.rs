@@ -1,0 +1,99 @@
+//! A socket whose first bytes were inspected.
+
+use std::io;
+use std::net::SocketAddr;
+use std::pin::Pin;
+use std::task::{Context, Poll};
+
+use bytes::Bytes;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+
+use super::{BoxFuture, Socket};
+
+/// Returns bytes that were already read, and then those of the socket.
+#[derive(Debug)]
+pub(crate) struct Rewound {
+    read: Bytes,
+    socket: Box<dyn Socket>,
+}
+
+impl Rewound {
+    pub(crate) fn new(read: impl Into<Bytes>, socket: Box<dyn Socket>) -> Self {
+        Self {
+            read: read.into(),
+            socket,
+        }
+    }
+}
+
+impl Socket for Rewound {
+    fn set_reset_on_close(&self, reset: bool) {
+        self.socket.set_reset_on_close(reset);
+    }
+
+    fn peer_addr(&self) -> Option<SocketAddr> {
+        self.socket.peer_addr()
+    }
+
+    fn broken(&self) -> BoxFuture<'static, ()> {
+        self.socket.broken()
+    }
+
+    fn sent(&self) -> BoxFuture<'static, ()> {
+        self.socket.sent()
+    }
+
+    fn tune_for_quic(&self) {
+        self.socket.tune_for_quic();
+    }
+
+    fn rehome(mut self: Box<Self>) -> io::Result<Box<dyn Socket>> {
+        self.socket = self.socket.rehome()?;
+        Ok(self)
+    }
+}
+
+impl AsyncRead for Rewound {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        if self.read.is_empty() {
+            return Pin::new(&mut self.socket).poll_read(cx, buf);
+        }
+        let bytes = self.read.len().min(buf.remaining());
+        buf.put_slice(&self.read.split_to(bytes));
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl AsyncWrite for Rewound {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.socket).poll_write(cx, buf)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bufs: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.socket).poll_write_vectored(cx, bufs)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.socket.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.socket).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.socket).poll_shutdown(cx)
+    }
+}

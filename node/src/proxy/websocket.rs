@@ -1,0 +1,223 @@
+//! Accepts nodes whose QUIC packets travel in a WebSocket: on a TCP port of its own, or on that of an ingress.
+//!
+//! The WebSocket authenticates no client. It gives access to one QUIC handshake, as the UDP port does.
+
+mod connection;
+mod pending;
+mod request;
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use mesh_proto::close::CloseCode;
+use mesh_proto::transport_selection::PacketTransport;
+use mesh_quic::websocket::{WebSocketEndpoint, server_config};
+use nix::sys::resource::{Resource, getrlimit};
+use tokio::runtime::Handle;
+use tokio::sync::mpsc;
+use tracing::Instrument as _;
+
+use self::pending::PendingConnections;
+use self::request::ConnectionToken;
+pub(super) use self::request::{AcceptedRequest, is_from_node};
+use super::accept::{self, QuicAcceptor};
+use super::admission::Admission;
+use super::environment::Environment;
+use super::ingress::ACCEPT_PAUSE;
+use super::lifecycle::Lifecycle;
+use super::metrics::WebSocketResult;
+use super::settings::ProxySettings;
+use crate::config::{QuicConfig, WebSocketListen};
+use crate::live::Live;
+use crate::net::{Listener, Socket};
+use crate::quic::driver::ServerConfigs;
+use crate::quic::endpoint::EndpointError;
+use crate::tasks::{Tasks, or_pending};
+
+/// The most TCP connections whose client is not authenticated. They also get at most a quarter of the open files.
+const PENDING_MAX: usize = 1024;
+
+/// A TCP connection of a node.
+#[derive(Debug)]
+pub(super) struct NodeSocket {
+    socket: Box<dyn Socket>,
+    remote: SocketAddr,
+    /// Set if an ingress has answered the request.
+    request: Option<AcceptedRequest>,
+}
+
+#[derive(Debug)]
+pub(super) struct WebSocketServer {
+    env: Arc<Environment>,
+    settings: Arc<ProxySettings>,
+    lifecycle: Arc<Lifecycle>,
+    admission: Arc<Admission>,
+    /// The TCP address for nodes; `None` if the proxy accepts no WebSockets.
+    pub(super) address: Option<SocketAddr>,
+    tls: Arc<rustls::ServerConfig>,
+    quic: Live<ServerConfigs>,
+    /// The endpoints of authenticated connections.
+    endpoints: Mutex<BTreeMap<ConnectionToken, WebSocketEndpoint>>,
+    from_ingress: mpsc::Sender<NodeSocket>,
+}
+
+impl WebSocketServer {
+    /// Creates the server, and the receiver for [`Self::run`]. `quic` and `quic_addr` are those of the UDP endpoint.
+    pub(super) fn new(
+        env: Arc<Environment>,
+        settings: Arc<ProxySettings>,
+        lifecycle: Arc<Lifecycle>,
+        admission: Arc<Admission>,
+        quic: &ServerConfigs,
+        quic_addr: SocketAddr,
+    ) -> Result<(Arc<Self>, mpsc::Receiver<NodeSocket>), EndpointError> {
+        let (from_ingress, receiver) = mpsc::channel(1);
+        let server = Self {
+            address: match settings.extensions.now().transport.websocket_listen {
+                WebSocketListen::SameAsQuic => Some(quic_addr),
+                WebSocketListen::Address(address) => Some(address),
+                WebSocketListen::Off => None,
+            },
+            tls: Arc::new(certs::unauthenticated_server_config()?),
+            quic: Live::new(server_config(
+                quic,
+                &(&settings.config().common.quic).into(),
+            )),
+            endpoints: Mutex::default(),
+            env,
+            settings,
+            lifecycle,
+            admission,
+            from_ingress,
+        };
+        Ok((Arc::new(server), receiver))
+    }
+
+    /// Binds the TCP port. A conflict at the default address is only a warning, because configs that use this port for
+    /// something else must keep working.
+    pub(super) fn bind(&self) -> Result<Option<Box<dyn Listener>>, EndpointError> {
+        let Some(address) = self.address else {
+            return Ok(None);
+        };
+        let error = match self.env.network.listen(address) {
+            Ok(listener) => return Ok(Some(listener)),
+            Err(error) => error,
+        };
+        if self.settings.extensions.now().transport.websocket_listen != WebSocketListen::SameAsQuic
+        {
+            return Err(EndpointError::websocket_bind(address, error));
+        }
+        let why = if error.kind() == std::io::ErrorKind::AddrInUse {
+            "is in use".to_owned()
+        } else {
+            format!("cannot be bound ({error})")
+        };
+        tracing::warn!(
+            "no WebSocket listener: tcp {address} {why}; set quic.websocket_listen to a free address or \"off\""
+        );
+        Ok(None)
+    }
+
+    /// Replaces the configuration of new QUIC connections.
+    pub(super) fn set_server_config(&self, server: &ServerConfigs, config: &QuicConfig) {
+        self.quic.replace(server_config(server, &config.into()));
+    }
+
+    /// Takes over a connection from an ingress, after the response to `request`.
+    pub(super) async fn adopt(&self, request: AcceptedRequest, socket: Box<dyn Socket>) {
+        let node = NodeSocket {
+            socket,
+            remote: request.remote,
+            request: Some(request),
+        };
+        // Fails only when the proxy ends.
+        let _ = self.from_ingress.send(node).await;
+    }
+
+    /// Closes all QUIC connections.
+    pub(super) fn close(&self, code: CloseCode, reason: &[u8]) {
+        for carrier in self.endpoints().values() {
+            carrier.endpoint.close(code.code().into(), reason);
+        }
+    }
+
+    /// Assigns connections to the shards in turn, until the proxy ends. It continues during a drain, because open
+    /// connections may have to replace their WebSocket.
+    pub(super) async fn run(
+        self: Arc<Self>,
+        acceptor: Arc<QuicAcceptor>,
+        listener: Option<Box<dyn Listener>>,
+        mut from_ingress: mpsc::Receiver<NodeSocket>,
+        shards: Vec<Handle>,
+    ) {
+        let files = getrlimit(Resource::RLIMIT_NOFILE)
+            .ok()
+            .and_then(|(soft, _)| usize::try_from(soft).ok());
+        let rate = self.settings.config().common.quic.handshakes_per_second;
+        let pending =
+            PendingConnections::new(PENDING_MAX.min(files.unwrap_or(usize::MAX) / 4), rate);
+        let mut tasks = Tasks::new("WebSocket connection");
+        let mut shards = shards.iter().cycle();
+        loop {
+            let node = tokio::select! {
+                biased;
+                () = self.lifecycle.cut.cancelled() => break,
+                () = tasks.reap() => continue,
+                Some(node) = from_ingress.recv() => node,
+                node = or_pending(listener.as_deref().map(next_socket)) => node,
+            };
+            let (span, guard) = (
+                accept::span(node.remote, PacketTransport::WebSocket),
+                pending.insert(node.remote.ip()),
+            );
+            if let Some(shard) = shards.next() {
+                tasks.spawn_on(
+                    self.clone()
+                        .serve(acceptor.clone(), node, guard)
+                        .instrument(span),
+                    shard,
+                );
+            }
+            // Lets an evicted connection close its socket before the next one is accepted.
+            tokio::task::yield_now().await;
+        }
+        drop((listener, from_ingress));
+        tasks.join_all().await;
+    }
+
+    fn count(&self, result: WebSocketResult) {
+        self.env.metrics.websocket_request(result);
+    }
+
+    fn reject(&self, result: WebSocketResult, remote: SocketAddr, claimed_remote: Option<&str>) {
+        self.count(result);
+        tracing::debug!(%remote, claimed_remote, result = result.as_str(), "rejected a WebSocket request");
+    }
+
+    fn endpoints(&self) -> MutexGuard<'_, BTreeMap<ConnectionToken, WebSocketEndpoint>> {
+        self.endpoints
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+async fn next_socket(listener: &dyn Listener) -> NodeSocket {
+    loop {
+        match listener.accept().await {
+            Ok(socket) => {
+                if let Some(remote) = socket.peer_addr() {
+                    return NodeSocket {
+                        socket,
+                        remote,
+                        request: None,
+                    };
+                }
+            }
+            Err(error) => {
+                tracing::warn!(%error, "cannot accept a TCP connection of a node; is the limit of open files (ulimit -n) reached?");
+                tokio::time::sleep(ACCEPT_PAUSE).await;
+            }
+        }
+    }
+}

@@ -1,0 +1,36 @@
+//! Breaks single TCP connections while their link works.
+
+use std::io;
+
+use super::{CLIENT, SERVER};
+use crate::sim::state::{HostId, SocketId, State};
+
+impl State {
+    pub(in crate::sim) fn reset_tcp(&mut self, link: (HostId, HostId)) {
+        for id in self.connections_over(link) {
+            self.fail(id, CLIENT, io::ErrorKind::ConnectionReset);
+            self.fail(id, SERVER, io::ErrorKind::ConnectionReset);
+        }
+    }
+
+    pub(in crate::sim) fn silence_tcp(&mut self, link: (HostId, HostId)) {
+        for id in self.connections_over(link) {
+            if let Some(connection) = self.tcp.connections.get_mut(&id) {
+                connection.is_silenced = true;
+            }
+        }
+    }
+
+    /// Whether the link currently delivers the segments of this connection.
+    pub(super) fn delivers(&self, id: SocketId, link: (HostId, HostId)) -> bool {
+        let connection = self.tcp.connections.get(&id);
+        self.is_open(link) && connection.is_some_and(|connection| !connection.is_silenced)
+    }
+
+    /// Returns the connections from the first host to the second one.
+    fn connections_over(&self, link: (HostId, HostId)) -> Vec<SocketId> {
+        let ids = self.tcp.connections.keys().copied();
+        ids.filter(|id| self.link_of(*id, CLIENT) == Some(link))
+            .collect()
+    }
+}

@@ -1,0 +1,12 @@
+//! The WebSocket transport in virtual time.
+//!
+//! | module | subject |
+//! |---|---|
+//! | `selection` | the choice between UDP and WebSocket |
+//! | `returns` | the return to UDP of agents, users, peers and tunnels |
+//! | `reconnects` | replaced TCP connections, restarted and draining proxies |
+
+mod reconnects;
+mod returns;
+mod selection;
+mod support;
