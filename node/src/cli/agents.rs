@@ -203,7 +203,6 @@ fn connected_text(agents: &[&Agent]) -> String {
             or_dash(newest.map(|session| millis(session.rtt_seconds))),
             or_dash(newest.map(|_| streams.to_string())),
             or_dash(newest.map(|session| session.version.clone())),
-            or_dash(newest.map(|session| &session.transport)),
             or_dash((!services.is_empty()).then(|| services.join(","))),
             or_dash(
                 certificate.map(|certificate| match certificate.left_seconds {
@@ -211,6 +210,7 @@ fn connected_text(agents: &[&Agent]) -> String {
                     left => span(left),
                 }),
             ),
+            or_dash(newest.map(|session| &session.transport)),
         ];
         (tone, row)
     });
@@ -225,9 +225,9 @@ fn connected_text(agents: &[&Agent]) -> String {
             "RTT",
             "STREAMS",
             "VERSION",
-            "TRANSPORT",
             "SERVICES",
             "EXPIRES",
+            "TRANSPORT",
         ],
         rows,
     )

@@ -54,9 +54,9 @@ fn commands_accept_urls_and_show_the_transport() -> Result {
     let agents = run(&format!("agents --admin http://{admin}"))?;
     let rows: Vec<&str> = agents.lines().collect();
     ensure!(
-        rows[0].contains(" TRANSPORT ")
-            && rows[1].contains(" udp ")
-            && rows[2].contains(" websocket "),
+        rows[0].contains(" TRANSPORT")
+            && rows[1].ends_with(" udp")
+            && rows[2].ends_with(" websocket"),
         "{agents}"
     );
 
