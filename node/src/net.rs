@@ -38,6 +38,11 @@ pub trait Socket: AsyncRead + AsyncWrite + Send + Unpin + fmt::Debug {
     /// Returns the peer's address, or `None` if it has no network address.
     fn peer_addr(&self) -> Option<SocketAddr>;
 
+    /// Returns the local address, or `None` if it is not known. The default returns `None`.
+    fn local_addr(&self) -> Option<SocketAddr> {
+        None
+    }
+
     /// Completes when the connection fails, for callers that neither read nor write at the moment. The default never
     /// completes.
     fn broken(&self) -> BoxFuture<'static, ()> {

@@ -15,6 +15,7 @@ use super::{BoxFuture, Socket};
 pub(crate) struct Rewound {
     read: Bytes,
     socket: Box<dyn Socket>,
+    addresses: Option<(SocketAddr, SocketAddr)>,
 }
 
 impl Rewound {
@@ -22,7 +23,13 @@ impl Rewound {
         Self {
             read: read.into(),
             socket,
+            addresses: None,
         }
+    }
+
+    /// Overrides the peer's address and the local address, unless `addresses` is `None`.
+    pub(crate) fn with_addresses(self, addresses: Option<(SocketAddr, SocketAddr)>) -> Self {
+        Self { addresses, ..self }
     }
 }
 
@@ -32,7 +39,15 @@ impl Socket for Rewound {
     }
 
     fn peer_addr(&self) -> Option<SocketAddr> {
-        self.socket.peer_addr()
+        self.addresses
+            .map(|(peer, _)| peer)
+            .or_else(|| self.socket.peer_addr())
+    }
+
+    fn local_addr(&self) -> Option<SocketAddr> {
+        self.addresses
+            .map(|(_, local)| local)
+            .or_else(|| self.socket.local_addr())
     }
 
     fn broken(&self) -> BoxFuture<'static, ()> {

@@ -225,6 +225,13 @@ impl Socket for SystemSocket {
         }
     }
 
+    fn local_addr(&self) -> Option<SocketAddr> {
+        match self {
+            Self::Tcp(tcp) => tcp.stream.local_addr().ok(),
+            Self::Unix(_) => None,
+        }
+    }
+
     fn broken(&self) -> BoxFuture<'static, ()> {
         let Self::Tcp(tcp) = self else {
             // A Unix socket has no failure other than its end.

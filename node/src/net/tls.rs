@@ -19,6 +19,10 @@ impl Socket for TlsStream<Box<dyn Socket>> {
         self.get_ref().0.peer_addr()
     }
 
+    fn local_addr(&self) -> Option<SocketAddr> {
+        self.get_ref().0.local_addr()
+    }
+
     fn broken(&self) -> BoxFuture<'static, ()> {
         self.get_ref().0.broken()
     }

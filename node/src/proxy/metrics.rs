@@ -1,6 +1,7 @@
 //! The metrics of a proxy.
 
 mod mesh;
+mod sites;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -13,6 +14,8 @@ use prometheus::{
 };
 
 use self::mesh::MeshMetrics;
+pub(super) use self::sites::ProxyHeaderResult;
+use self::sites::SiteMetrics;
 use super::disconnect::DisconnectReason;
 use crate::config::QuicConfig;
 use crate::metrics::{self, MetricsError, NETWORK_SECONDS};
@@ -49,6 +52,7 @@ pub struct ProxyMetrics {
     pub clones: IntCounter,
     /// Such sessions that have one now.
     pub(super) cloned: IntGauge,
+    sites: SiteMetrics,
     pub(super) mesh: MeshMetrics,
     /// Rejected gossip packets.
     pub gossip_refused: IntCounter,
@@ -219,12 +223,12 @@ impl ProxyMetrics {
                 Opts::new(
                     "mesh_ingress_requests_total",
                     "HTTP requests by status code, or by class where the code is rare; connections of a \
-                     tcp ingress as `ok` or as the refusal's status.",
+                     tcp ingress or a passthrough site as `ok` or as the refusal's status.",
                 ),
                 &["kind", "code"],
             )?,
         )?;
-        for kind in ["http", "tcp"] {
+        for kind in ["http", "sites", "tcp"] {
             for code in CODES {
                 requests.with_label_values(&[kind, code]);
             }
@@ -251,6 +255,7 @@ impl ProxyMetrics {
         )?
         .set(quic.connections_max.into());
         Ok(Self {
+            sites: SiteMetrics::new(registry)?,
             mesh: MeshMetrics::new(registry)?,
             connections: metrics::gauge(
                 registry,
@@ -373,15 +378,15 @@ impl ProxyMetrics {
             .inc();
     }
 
-    /// Counts a request of the `http` ingress.
-    pub(super) fn http_request(&self, status: u16) {
+    /// Counts an HTTP request of an ingress of this kind.
+    pub(super) fn http_request(&self, kind: &str, status: u16) {
         let code = status.to_string();
         let code = if CODES.contains(&code.as_str()) {
             code
         } else {
             format!("{}xx", (status / 100).clamp(1, 5))
         };
-        self.requests.with_label_values(&["http", &code]).inc();
+        self.requests.with_label_values(&[kind, &code]).inc();
     }
 
     /// Counts a connection of an ingress that dials once for each connection.

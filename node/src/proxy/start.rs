@@ -210,7 +210,7 @@ impl Proxy {
         };
         let mut ingresses = Ingresses::new(context, first.clone());
         // All ingresses are bound before any is served, so that a port in use leaves nothing running.
-        let prepared = ingresses.prepare(&config)?;
+        let prepared = ingresses.prepare(&config, &settings.extensions.now())?;
         // All listeners and tasks except the acceptors run on the first shard.
         let _entered = first.enter();
         let is_shared = prepared.iter().any(|ingress| ingress.accepts_nodes());

@@ -448,6 +448,10 @@ impl Socket for SimSocket {
         self.net.with(|state| state.peer(self.id, self.side))
     }
 
+    fn local_addr(&self) -> Option<SocketAddr> {
+        self.net.with(|state| state.local(self.id, self.side))
+    }
+
     fn rehome(self: Box<Self>) -> io::Result<Box<dyn Socket>> {
         Ok(self)
     }

@@ -473,6 +473,11 @@ impl State {
         }
     }
 
+    pub(super) fn local(&self, id: SocketId, side: usize) -> Option<SocketAddr> {
+        let end = &self.tcp.connections.get(&id)?.ends[side];
+        (end.local.port() != 0).then_some(end.local)
+    }
+
     pub(super) fn peer(&self, id: SocketId, side: usize) -> Option<SocketAddr> {
         let end = &self.tcp.connections.get(&id)?.ends[side];
         (end.peer.port() != 0).then_some(end.peer)

@@ -3,17 +3,22 @@
 //! A kind of ingress is a module that implements `ServeConnection`, and one line in `prepare`.
 
 mod auth;
+mod certificates;
+mod client_hello;
 mod http;
+mod proxy_protocol;
 mod running;
+mod sites;
 mod tcp;
 mod tls;
 
 use std::io;
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use mesh_proto::principal::Principal;
+use mesh_proto::site::SiteTable;
 use prometheus::IntGauge;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
@@ -21,18 +26,20 @@ use tokio_util::sync::CancellationToken;
 
 pub(super) use self::running::Ingresses;
 use self::running::{ConfigEntry, PreparedIngress};
+use self::tls::ClientTls;
 use super::environment::Environment;
 use super::lifecycle::Lifecycle;
 use super::router::Router;
 use super::settings::ProxySettings;
 use super::websocket::WebSocketServer;
 use super::{Phase, Stream};
-use crate::config::{IngressAuth, IngressConfig, IngressKind};
+use crate::config::{IngressProtocol, IngressSpec, Site};
 use crate::forward::{self, ForwardError};
 use crate::live::Live;
 use crate::metrics::GaugeGuard;
 use crate::net::{Listener, Socket};
 use crate::tasks::Tasks;
+use crate::throttle::Throttle;
 
 /// The delay after a failed accept. The usual cause is a lack of file descriptors.
 pub(super) const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
@@ -62,9 +69,10 @@ pub enum IngressError {
 
 /// Prepares an ingress with the server for its kind.
 fn prepare(entry: &ConfigEntry<'_>) -> Result<PreparedIngress, IngressError> {
-    match entry.config.kind {
-        IngressKind::Http { .. } => entry.prepare::<http::Server>(),
-        IngressKind::Tcp { .. } => entry.prepare::<tcp::Server>(),
+    match entry.config.protocol {
+        IngressProtocol::Http => entry.prepare::<http::Server>(),
+        IngressProtocol::Sites { .. } => entry.prepare::<sites::Server>(),
+        IngressProtocol::Tcp(_) => entry.prepare::<tcp::Server>(),
     }
 }
 
@@ -114,6 +122,8 @@ struct Ingress {
     anonymous: Principal,
     /// Cancelled when the ingress is removed from the config.
     removed: CancellationToken,
+    /// Limits the warnings about PROXY headers.
+    header_warnings: Mutex<Throttle>,
 }
 
 impl Ingress {
@@ -125,9 +135,7 @@ impl Ingress {
     /// Returns whether nodes open their WebSockets on this port.
     fn accepts_nodes(&self) -> bool {
         let config = &self.settings().config;
-        self.context.websocket.address == Some(self.address)
-            && matches!(config.kind, IngressKind::Http { .. })
-            && !matches!(config.auth, IngressAuth::ClientCa(_))
+        self.context.websocket.address == Some(self.address) && config.can_accept_nodes()
     }
 
     /// Completes when the proxy drains, or when the ingress is removed from the config.
@@ -138,15 +146,16 @@ impl Ingress {
         }
     }
 
-    /// Performs the TLS handshake if the ingress has TLS. Returns the identity in a user's certificate.
+    /// Performs the TLS handshake if the ingress has TLS.
     async fn accept_tls(
         &self,
         socket: Box<dyn Socket>,
-    ) -> io::Result<(Box<dyn Socket>, Option<Principal>)> {
-        match &self.settings().tls {
+    ) -> io::Result<(Box<dyn Socket>, ClientTls)> {
+        let settings = self.settings();
+        match &settings.tls {
             // Boxed, so that the task does not keep the handshake's memory.
-            Some(tls) => Box::pin(tls.accept(socket)).await,
-            None => Ok((socket, None)),
+            Some(tls) => Box::pin(tls.accept(socket, &settings.config.auth)).await,
+            None => Ok((socket, ClientTls::default())),
         }
     }
 
@@ -188,7 +197,9 @@ impl Ingress {
 /// The settings of an ingress.
 #[derive(Debug)]
 struct IngressSettings {
-    config: IngressConfig,
+    config: IngressSpec,
+    /// The sites of the proxy. Only the kind `sites` serves them.
+    sites: Arc<SiteTable<Site>>,
     tls: Option<tls::Acceptor>,
 }
 
@@ -223,10 +234,13 @@ async fn serve<S: ServeConnection>(
         };
         match accepted {
             (Ok(permit), Ok(socket)) => {
-                let server = server.clone();
+                let (ingress, server) = (ingress.clone(), server.clone());
                 let counted = GaugeGuard::new(&connections);
                 tasks.spawn_until(cut, async move {
-                    server.serve(socket).await;
+                    let socket = ingress.accept_proxy_header(socket).await;
+                    if let Some(socket) = socket {
+                        server.serve(socket).await;
+                    }
                     drop((permit, counted));
                 });
             }

@@ -1,18 +1,23 @@
 //! The ingresses of a running proxy, which follow its config.
 
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use mesh_proto::principal::Principal;
+use mesh_proto::site::SiteTable;
 use prometheus::IntGauge;
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 
-use super::{Ingress, IngressContext, IngressError, IngressSettings, ServeConnection, serve, tls};
-use crate::config::{CommonConfig, IngressConfig, ProxyConfig};
+use super::{
+    Ingress, IngressContext, IngressError, IngressSettings, ServeConnection, proxy_protocol, serve,
+    tls,
+};
+use crate::config::{CommonConfig, Extensions, IngressSpec, ProxyConfig, Site, SiteScheme};
 use crate::live::Live;
 use crate::net::BoxFuture;
 use crate::tasks::Tasks;
+use crate::throttle::Throttle;
 
 /// The ingresses of a proxy, and their tasks.
 #[derive(Debug)]
@@ -47,11 +52,12 @@ impl Ingresses {
     pub(in crate::proxy) fn prepare(
         &self,
         config: &ProxyConfig,
+        extensions: &Extensions,
     ) -> Result<Vec<PreparedIngress>, IngressError> {
         let _entered = self.runtime.enter();
         let mut running: Vec<_> = self.running.iter().map(Some).collect();
         let mut prepared = Vec::new();
-        for (index, ingress) in config.ingresses.iter().enumerate() {
+        for (index, ingress) in extensions.ingresses(config).iter().enumerate() {
             let same = running.iter_mut().find_map(|running| {
                 running.take_if(|running| running.settings().config.listen == ingress.listen)
             });
@@ -60,6 +66,7 @@ impl Ingresses {
                 common: &config.common,
                 index,
                 config: ingress,
+                sites: &extensions.sites,
                 running: same,
             })?);
         }
@@ -79,6 +86,12 @@ impl Ingresses {
             env.node_metrics
                 .forget_certificate(&certificate(ingress.address));
         }
+        let extensions = self.context.settings.extensions.now();
+        let sites = extensions
+            .sites
+            .iter()
+            .filter(|site| !matches!(site.scheme, SiteScheme::Passthrough));
+        env.metrics.set_sites(sites.map(|site| site.label.as_str()));
         self.running.clear();
         for PreparedIngress { ingress, action } in prepared {
             match action {
@@ -92,8 +105,9 @@ impl Ingresses {
                 }
             }
             let name = certificate(ingress.address);
-            match &ingress.settings().config.tls {
-                Some(tls) => env.node_metrics.set_cert_expiry(&name, tls.not_after),
+            let certificates = &ingress.settings().config.certificates;
+            match certificates.iter().map(|tls| tls.not_after).min() {
+                Some(earliest) => env.node_metrics.set_cert_expiry(&name, earliest),
                 None => env.node_metrics.forget_certificate(&name),
             }
             self.running.push(ingress);
@@ -132,7 +146,8 @@ pub(super) struct ConfigEntry<'a> {
     context: &'a Arc<IngressContext>,
     common: &'a CommonConfig,
     index: usize,
-    pub(super) config: &'a IngressConfig,
+    pub(super) config: &'a IngressSpec,
+    sites: &'a Arc<SiteTable<Site>>,
     /// The running ingress with the same address.
     running: Option<&'a Arc<Ingress>>,
 }
@@ -141,9 +156,15 @@ impl ConfigEntry<'_> {
     /// Loads the TLS settings. For a new ingress, also binds a TCP listener that `S` will serve.
     pub(super) fn prepare<S: ServeConnection>(&self) -> Result<PreparedIngress, IngressError> {
         let (env, address) = (&self.context.env, self.config.listen);
+        let serves_sites = self.config.serves_sites();
+        let site_auths = self
+            .sites
+            .iter()
+            .filter_map(|site| site.auth.as_ref().filter(|_| serves_sites));
         let settings = IngressSettings {
             config: self.config.clone(),
-            tls: tls::acceptor(self.config, S::ALPN, self.common, &env.clock)
+            sites: self.sites.clone(),
+            tls: tls::acceptor(self.config, site_auths, S::ALPN, self.common, &env.clock)
                 .map_err(|why| IngressError::Tls { address, why })?,
         };
         if let Some(running) = self.running {
@@ -165,6 +186,7 @@ impl ConfigEntry<'_> {
             address,
             anonymous: Principal::Ingress(address.to_string()),
             removed: CancellationToken::new(),
+            header_warnings: Mutex::new(Throttle::every(proxy_protocol::WARNING_INTERVAL)),
         });
         let server = Arc::new(S::new(ingress.clone())?);
         Ok(PreparedIngress {

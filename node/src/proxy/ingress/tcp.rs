@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
-use super::{Ingress, IngressError, ServeConnection};
-use crate::config::IngressKind;
+use mesh_proto::principal::Principal;
+
+use super::{Ingress, IngressError, ServeConnection, proxy_protocol};
+use crate::config::{Backend, IngressProtocol};
 use crate::dial::EarlyBytes;
 use crate::net::Socket;
-use crate::proxy::router::DialScope;
 
 pub(super) struct Server {
     ingress: Arc<Ingress>,
@@ -18,47 +19,77 @@ impl ServeConnection for Server {
     }
 
     async fn serve(self: Arc<Self>, socket: Box<dyn Socket>) {
-        let context = &self.ingress.context;
         let peer = socket.peer_addr();
-        // A reload can change the agent and the target, but not the kind.
-        let IngressKind::Tcp { agent, target } = self.ingress.settings().config.kind.clone() else {
+        // A reload can change the backend, but not the kind.
+        let IngressProtocol::Tcp(backend) = self.ingress.settings().config.protocol.clone() else {
             return;
         };
-        let (mut socket, identity) = match self.ingress.accept_tls(socket).await {
-            Ok(accepted) => accepted,
+        match self.ingress.accept_tls(socket).await {
+            Ok((socket, client)) => {
+                forward_to(
+                    &self.ingress,
+                    "tcp",
+                    &backend,
+                    socket,
+                    client.identity.as_ref(),
+                )
+                .await;
+            }
             Err(error) => {
                 tracing::info!(listen = %self.ingress.address, ?peer, %error, "TLS with a user failed");
-                return;
             }
-        };
-        // If an error occurs before the tunnel is open, the user receives a reset. An orderly end
-        // would look like an empty response.
-        socket.set_reset_on_close(true);
-        let principal = self.ingress.principal(identity.as_ref());
-        let request = context.router.request(agent, target, principal, None);
-        let trace = request.trace.id();
-        let early = EarlyBytes::of(&mut *socket);
-        let dialled = context
-            .router
-            .dial(&request, DialScope::Mesh, Some(early))
-            .await;
-        let refused = dialled.as_ref().err().map(|error| error.reason);
-        context.env.metrics.ingress_dial("tcp", refused);
-        match dialled {
-            Ok(tunnel) => {
-                tokio::select! {
-                    biased;
-                    forwarded = self.ingress.forward(socket, tunnel) => if let Err(error) = forwarded {
-                        tracing::debug!(listen = %self.ingress.address, peer = ?peer, %trace, %error, "a connection failed");
-                    },
-                    why = context.settings.denied(identity.as_ref()) => {
-                        tracing::warn!(listen = %self.ingress.address, ?peer, why, "ended a connection of a user");
-                    }
+        }
+    }
+}
+
+/// Dials the backend, and forwards the connection to its end. `kind` is the ingress's label in the metrics.
+pub(super) async fn forward_to(
+    ingress: &Ingress,
+    kind: &str,
+    backend: &Backend,
+    mut socket: Box<dyn Socket>,
+    identity: Option<&Principal>,
+) {
+    let (context, peer) = (&ingress.context, socket.peer_addr());
+    // If an error occurs before the tunnel is open, the user receives a reset. An orderly end
+    // would look like an empty response.
+    socket.set_reset_on_close(true);
+    let header = backend.send_proxy.map(|version| {
+        let local = socket.local_addr().unwrap_or(ingress.address);
+        proxy_protocol::encode(version, peer.map(|peer| (peer, local)))
+    });
+    let early = match header {
+        None => EarlyBytes::of(&mut *socket),
+        Some(Ok(header)) => EarlyBytes::of(&mut *socket).with_header(header),
+        Some(Err(error)) => {
+            tracing::warn!(listen = %ingress.address, ?peer, %error, "cannot encode a PROXY header");
+            return;
+        }
+    };
+    let (principal, client) = (
+        ingress.principal(identity),
+        peer.map(|peer| peer.ip().to_canonical()),
+    );
+    let dialled = context
+        .router
+        .dial_backend(backend, principal, client, early)
+        .await;
+    let refused = dialled.as_ref().err().map(|error| error.reason);
+    context.env.metrics.ingress_dial(kind, refused);
+    match dialled {
+        Ok((tunnel, trace)) => {
+            tokio::select! {
+                biased;
+                forwarded = ingress.forward(socket, tunnel) => if let Err(error) = forwarded {
+                    tracing::debug!(listen = %ingress.address, ?peer, trace = %trace.id(), %error, "a connection failed");
+                },
+                why = context.settings.denied(identity) => {
+                    tracing::warn!(listen = %ingress.address, ?peer, why, "ended a connection of a user");
                 }
             }
-            Err(error) => {
-                tracing::info!(listen = %self.ingress.address, peer = ?peer, %trace, %error, "refused a connection");
-            }
+        }
+        Err(error) => {
+            tracing::info!(listen = %ingress.address, ?peer, trace = %error.trace.id(), %error, "refused a connection");
         }
     }
 }

@@ -1,5 +1,6 @@
 //! TLS between users and an ingress.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io};
@@ -14,25 +15,36 @@ use rustls::time_provider::TimeProvider;
 use rustls::{RootCertStore, ServerConfig};
 use tokio_rustls::{TlsAcceptor, TlsStream};
 
+use super::certificates::CertificateResolver;
 use crate::clock::WallClock;
-use crate::config::{CommonConfig, IngressAuth, IngressConfig};
+use crate::config::{CommonConfig, IngressAuth, IngressSpec};
 use crate::net::Socket;
 
 /// The time from the accepted connection to the end of the handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// The result of a client's handshake. The default is that of a client without a certificate, or without TLS.
+#[derive(Debug, Clone, Default)]
+pub(super) struct ClientTls {
+    /// Set if the client's certificate is one of a user of this proxy's cluster.
+    pub(super) identity: Option<Principal>,
+    /// The authorities against which the client was verified.
+    pub(super) client_ca: Option<Arc<[CertificateDer<'static>]>>,
+}
+
 /// Accepts TLS connections.
-#[derive(Clone)]
 pub(super) struct Acceptor {
-    acceptor: TlsAcceptor,
-    /// Identifies users of this cluster by their certificates; `None` without `client_ca`.
-    users: Option<Arc<Users>>,
+    /// Requests no client certificate.
+    anonymous: TlsAcceptor,
+    /// One for each distinct `client_ca` of the ingress and its sites.
+    by_client_ca: HashMap<Arc<[CertificateDer<'static>]>, TlsAcceptor>,
+    users: Users,
 }
 
 impl fmt::Debug for Acceptor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Acceptor")
-            .field("client_ca", &self.users.is_some())
+            .field("client_cas", &self.by_client_ca.len())
             .finish_non_exhaustive()
     }
 }
@@ -42,50 +54,60 @@ impl fmt::Debug for Acceptor {
 ///
 /// # Errors
 /// If the certificate, the key or the authorities cannot be used.
-pub(super) fn acceptor(
-    config: &IngressConfig,
+pub(super) fn acceptor<'a>(
+    config: &'a IngressSpec,
+    site_auths: impl Iterator<Item = &'a IngressAuth>,
     alpn: &[&[u8]],
     common: &CommonConfig,
     clock: &WallClock,
 ) -> Result<Option<Acceptor>, String> {
-    let Some(tls) = &config.tls else {
+    if config.certificates.is_empty() {
         return Ok(None);
-    };
+    }
     let time = clock.provider();
     let builder = ServerConfig::builder_with_details(certs::provider(), time.clone())
         .with_safe_default_protocol_versions()
         .map_err(|error| error.to_string())?;
-    let (builder, users) = match &config.auth {
-        IngressAuth::ClientCa(authorities) => {
-            let verifier = client_verifier(authorities)?;
-            let users = Users {
-                cluster: common.cluster.clone(),
-                verifier: certs::client_verifier(&common.credentials)
-                    .map_err(|error| error.to_string())?,
-                time,
-            };
-            (
-                builder.with_client_cert_verifier(verifier),
-                Some(Arc::new(users)),
-            )
-        }
-        IngressAuth::Open | IngressAuth::Tokens(_) => (builder.with_no_client_auth(), None),
-    };
-    let mut server = builder
-        .with_single_cert(tls.chain.clone(), tls.key.clone_key())
+    let resolver = CertificateResolver::new(&config.certificates)
+        .map(Arc::new)
         .map_err(|error| format!("the certificate and the key cannot be used: {error}"))?;
-    server.alpn_protocols = alpn.iter().map(|protocol| protocol.to_vec()).collect();
-    // Early data can be replayed.
-    server.max_early_data_size = 0;
-    if users.is_some() {
-        // A resumed session would use the cached certificate without verifying it again.
-        server.session_storage = Arc::new(NoServerSessionStorage {});
-        server.send_tls13_tickets = 0;
+    let with_verifier = |verifier: Arc<dyn ClientCertVerifier>| {
+        let verifies_clients = verifier.offer_client_auth();
+        let mut server = builder
+            .clone()
+            .with_client_cert_verifier(verifier)
+            .with_cert_resolver(resolver.clone());
+        server.alpn_protocols = alpn.iter().map(|protocol| protocol.to_vec()).collect();
+        // Early data can be replayed.
+        server.max_early_data_size = 0;
+        if verifies_clients {
+            // A resumed session would use the cached certificate without verifying it again.
+            server.session_storage = Arc::new(NoServerSessionStorage {});
+            server.send_tls13_tickets = 0;
+        }
+        TlsAcceptor::from(Arc::new(server))
+    };
+    let mut acceptor = Acceptor {
+        anonymous: with_verifier(WebPkiClientVerifier::no_client_auth()),
+        by_client_ca: HashMap::new(),
+        users: Users {
+            cluster: common.cluster.clone(),
+            verifier: certs::client_verifier(&common.credentials)
+                .map_err(|error| error.to_string())?,
+            time,
+        },
+    };
+    for auth in site_auths.chain([&config.auth]) {
+        if let IngressAuth::ClientCa(authorities) = auth
+            && !acceptor.by_client_ca.contains_key(&authorities[..])
+        {
+            let verifying = with_verifier(client_verifier(authorities)?);
+            acceptor
+                .by_client_ca
+                .insert(authorities[..].into(), verifying);
+        }
     }
-    Ok(Some(Acceptor {
-        acceptor: TlsAcceptor::from(Arc::new(server)),
-        users,
-    }))
+    Ok(Some(acceptor))
 }
 
 /// Returns a verifier that requires a certificate from one of these authorities.
@@ -104,25 +126,39 @@ fn client_verifier(
 }
 
 impl Acceptor {
-    /// Performs the handshake, for at most [`HANDSHAKE_TIMEOUT`]. Returns the principal if the
-    /// client's certificate is one of a user of this proxy's cluster.
+    /// Performs the handshake, for at most [`HANDSHAKE_TIMEOUT`]. `auth` is that of the ingress or of one of its sites.
     ///
     /// # Errors
     /// If the handshake fails or times out.
     pub(super) async fn accept(
         &self,
         socket: Box<dyn Socket>,
-    ) -> Result<(Box<dyn Socket>, Option<Principal>), io::Error> {
+        auth: &IngressAuth,
+    ) -> io::Result<(Box<dyn Socket>, ClientTls)> {
+        let (client_ca, acceptor) = match auth {
+            IngressAuth::ClientCa(authorities) => self
+                .by_client_ca
+                .get_key_value(&authorities[..])
+                .map(|(client_ca, acceptor)| (Some(client_ca.clone()), acceptor))
+                .ok_or_else(|| io::Error::other("auth.client_ca is not loaded"))?,
+            IngressAuth::Open | IngressAuth::Tokens(_) => (None, &self.anonymous),
+        };
         // A reset could discard the alert that reports the cause.
         socket.set_reset_on_close(false);
-        let handshake = tokio::time::timeout(HANDSHAKE_TIMEOUT, self.acceptor.accept(socket));
+        let handshake = tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(socket));
         let stream = handshake.await.map_err(|_| {
             let why = format!("the TLS handshake was not complete within {HANDSHAKE_TIMEOUT:?}");
             io::Error::new(io::ErrorKind::TimedOut, why)
         })??;
         let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
-        let principal = self.users.as_ref().and_then(|users| users.principal(chain));
-        Ok((Box::new(TlsStream::from(stream)), principal))
+        let identity = self.users.principal(chain);
+        Ok((
+            Box::new(TlsStream::from(stream)),
+            ClientTls {
+                identity,
+                client_ca,
+            },
+        ))
     }
 }
 

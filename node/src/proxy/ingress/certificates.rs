@@ -1,0 +1,64 @@
+//! Selects the certificate of an ingress by the TLS server name. The resolver of rustls has no wildcards.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use certs::Inspection;
+use rustls::server::{ClientHello, ResolvesServerCert};
+use rustls::sign::CertifiedKey;
+
+use super::client_hello::server_name;
+use crate::config::IngressTls;
+
+/// Prefers an exact name to a wildcard, and then the order of the config.
+#[derive(Debug, Default)]
+pub(super) struct CertificateResolver {
+    /// The keys are the DNS names of the certificates, in lower case.
+    by_name: BTreeMap<String, Vec<Arc<CertifiedKey>>>,
+    /// The certificate for all other names.
+    first: Option<Arc<CertifiedKey>>,
+}
+
+impl CertificateResolver {
+    pub(super) fn new(certificates: &[IngressTls]) -> Result<Self, rustls::Error> {
+        let mut resolver = Self::default();
+        for tls in certificates {
+            let certified = Arc::new(CertifiedKey::from_der(
+                tls.chain.clone(),
+                tls.key.clone_key(),
+                &certs::provider(),
+            )?);
+            let leaf = Inspection::from_der(certified.end_entity_cert()?);
+            for name in leaf.map(|leaf| leaf.dns).unwrap_or_default() {
+                resolver
+                    .by_name
+                    .entry(name.to_ascii_lowercase())
+                    .or_default()
+                    .push(certified.clone());
+            }
+            resolver.first.get_or_insert(certified);
+        }
+        Ok(resolver)
+    }
+
+    fn matching(&self, hello: &ClientHello<'_>) -> Option<&Arc<CertifiedKey>> {
+        let name = server_name(hello)?;
+        // In a certificate, a wildcard covers exactly one label.
+        let wildcard = name
+            .split_once('.')
+            .and_then(|(_, parent)| self.by_name.get(&format!("*.{parent}")));
+        let mut candidates = self.by_name.get(name).into_iter().chain(wildcard).flatten();
+        candidates.find(|certified| {
+            certified
+                .key
+                .choose_scheme(hello.signature_schemes())
+                .is_some()
+        })
+    }
+}
+
+impl ResolvesServerCert for CertificateResolver {
+    fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        self.matching(&hello).or(self.first.as_ref()).cloned()
+    }
+}

@@ -1,0 +1,131 @@
+//! A port that serves sites by host name. The TLS server name decides whether a connection is decrypted, and which
+//! client certificates it needs. Requests are served by `http`.
+
+use std::io;
+use std::sync::Arc;
+
+use super::client_hello::{self, Opening};
+use super::tls::ClientTls;
+use super::{Ingress, IngressError, ServeConnection, http, tcp};
+use crate::config::{Backend, IngressAuth, SiteScheme};
+use crate::net::Socket;
+use crate::net::rewound::Rewound;
+
+/// Serves a `sites` ingress.
+pub(super) struct Server {
+    ingress: Arc<Ingress>,
+    http: Arc<http::Server>,
+}
+
+enum SiteConnection {
+    Http(Box<dyn Socket>, ClientTls),
+    Passthrough(Box<dyn Socket>, Backend),
+}
+
+impl Server {
+    /// Returns `None` if the client sent nothing, or if the ingress is leaving.
+    async fn accept(&self, mut socket: Box<dyn Socket>) -> io::Result<Option<SiteConnection>> {
+        let (opening, read) = tokio::select! {
+            biased;
+            read = client_hello::read(&mut socket) => read.inspect_err(|_| socket.set_reset_on_close(true))?,
+            () = self.ingress.leaving() => return Ok(None),
+        };
+        let socket = Box::new(Rewound::new(read, socket));
+        match opening {
+            Opening::Silent => Ok(None),
+            Opening::Plain => {
+                // On an ingress with TLS, this fails and sends an alert.
+                let (socket, client) = self.ingress.accept_tls(socket).await?;
+                Ok(Some(SiteConnection::Http(socket, client)))
+            }
+            Opening::Tls(name) => self.accept_named(socket, name).await.map(Some),
+        }
+    }
+
+    async fn accept_named(
+        &self,
+        socket: Box<dyn Socket>,
+        name: Option<String>,
+    ) -> io::Result<SiteConnection> {
+        let settings = self.ingress.settings();
+        // Clients send no name if they dial an IP address. The site `*` must not take such nodes.
+        let may_be_node = name.is_none() && self.ingress.accepts_nodes();
+        // An ingress that redirects needs neither `auth` nor `open`, so it must not reach any target.
+        let redirects = !settings.config.serves_sites();
+        let name = name.unwrap_or_else(|| self.ingress.address.ip().to_string());
+        let found = settings
+            .sites
+            .lookup(&name)
+            .filter(|_| !may_be_node && !redirects);
+        // All sites of one name need the same handshake.
+        let site = found.as_ref().and_then(|found| found.sites().next());
+        let auth = site
+            .and_then(|site| site.auth.as_ref())
+            .unwrap_or(&settings.config.auth);
+        let why = if let Some(site) =
+            site.filter(|site| matches!(site.scheme, SiteScheme::Passthrough))
+        {
+            match (
+                auth,
+                found.as_ref().and_then(|found| site.backend(found.covered)),
+            ) {
+                (IngressAuth::Open, Some(backend)) => {
+                    return Ok(SiteConnection::Passthrough(socket, backend));
+                }
+                (_, None) => format!("no site for {name}"),
+                (_, Some(_)) => {
+                    format!("the ingress's auth cannot be checked for the passthrough site {name}")
+                }
+            }
+        } else if let Some(tls) = &settings.tls {
+            let (socket, client) = tls.accept(socket, auth).await?;
+            return Ok(SiteConnection::Http(socket, client));
+        } else {
+            format!("the ingress has no tls, and serves no passthrough site for {name}")
+        };
+        socket.set_reset_on_close(true);
+        Err(io::Error::other(why))
+    }
+}
+
+impl ServeConnection for Server {
+    const ALPN: &[&[u8]] = http::Server::ALPN;
+
+    fn new(ingress: Arc<Ingress>) -> Result<Self, IngressError> {
+        let http = Arc::new(http::Server::new(ingress.clone())?);
+        Ok(Self { ingress, http })
+    }
+
+    async fn serve(self: Arc<Self>, socket: Box<dyn Socket>) {
+        let peer = socket.peer_addr();
+        // Boxed, so that the task does not keep the handshake's memory.
+        let accepted = Box::pin(self.accept(socket)).await;
+        match accepted {
+            Ok(Some(SiteConnection::Http(socket, client))) => {
+                self.http.clone().serve_accepted(socket, client).await;
+            }
+            Ok(Some(SiteConnection::Passthrough(socket, backend))) => {
+                Box::pin(tcp::forward_to(
+                    &self.ingress,
+                    "sites",
+                    &backend,
+                    socket,
+                    None,
+                ))
+                .await;
+            }
+            Ok(None) => {}
+            Err(error) => {
+                tracing::info!(listen = %self.ingress.address, ?peer, %error, "TLS with a user failed");
+            }
+        }
+    }
+
+    async fn background(self: Arc<Self>) {
+        self.http.clone().background().await;
+    }
+
+    async fn finish(self: Arc<Self>) {
+        self.http.clone().finish().await;
+    }
+}
