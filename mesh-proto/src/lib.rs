@@ -26,6 +26,7 @@
 //! | [`close`] | codes for resetting streams and closing connections |
 //! | [`epoch`] | epochs, which order the starts of a proxy |
 //! | [`routes`] | which proxy holds which agent: a proxy's own rows, and copies of its peers' rows |
+//! | [`site`] | the table that finds a site by host name and path |
 //! | [`time`] | points in time, which all state machines take as arguments |
 //! | [`tracker`] | leases: whether an agent should dial one more proxy |
 //! | [`transport_selection`] | the choice between UDP and WebSocket, and the return to UDP |
@@ -46,6 +47,7 @@ pub mod principal;
 pub mod refusal;
 mod rng;
 pub mod routes;
+pub mod site;
 pub mod target;
 mod text;
 pub mod time;

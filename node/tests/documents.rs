@@ -160,9 +160,16 @@ fn examples_have_every_key() {
     }
     // Keys that only one of the roles has.
     let of_proxy = |key: &str| {
-        [".proxy.", ".ingress.", ".grant.", ".store.", ".trust."]
-            .iter()
-            .any(|section| key.starts_with(section))
+        [
+            ".proxy.",
+            ".ingress.",
+            ".site.",
+            ".grant.",
+            ".store.",
+            ".trust.",
+        ]
+        .iter()
+        .any(|section| key.starts_with(section))
             || [
                 ".quic.listen",
                 ".quic.advertise",

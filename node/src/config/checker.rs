@@ -9,7 +9,7 @@ use serde_json::{Map, Value};
 
 use super::errors::{Place, Report, located, quoted};
 use super::input::{self, Unreadable};
-use super::origins::Origins;
+use super::origins::{Origin, Origins};
 use crate::expiry;
 
 /// The largest file with one entry per line, in bytes: some 30,000 identities.
@@ -62,6 +62,11 @@ impl<'a> Checker<'a> {
 
     pub(super) fn is_set(&self, key: &str) -> bool {
         self.written(key).is_some()
+    }
+
+    /// The place of `key`, for an error at another key.
+    pub(super) fn origin(&self, key: &str) -> Origin {
+        self.origins.written(key).unwrap_or(Origin::Default)
     }
 
     /// Selects the key at which a conflict between two keys is reported.
@@ -121,11 +126,12 @@ impl<'a> Checker<'a> {
     /// Reports that `key` is not set, unless another error explains its absence. Returns `None`.
     pub(super) fn missing<T>(&mut self, key: &str, remedy: &str) -> Option<T> {
         let (_, shown) = self.origins.find(key);
-        let is_explained = self.report.invalid_keys.iter().any(|invalid| {
-            shown
-                .strip_prefix(invalid.as_str())
-                .is_some_and(|rest| rest.is_empty() || rest.starts_with(['.', '[']))
-        });
+        let outer = shown
+            .match_indices(['.', '['])
+            .map(|(end, _)| &shown[..end]);
+        let is_explained = outer
+            .chain([shown.as_str()])
+            .any(|key| self.report.invalid_keys.contains(key));
         if !self.report.incomplete && !is_explained {
             self.error(key, "is not set", remedy);
         }

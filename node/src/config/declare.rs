@@ -83,6 +83,7 @@ macro_rules! settings {
 
         impl $section {
             /// Builds the config if all of its values are valid.
+            #[allow(dead_code, reason = "an ingress is read into another struct")]
             pub(super) fn build(self, $($($field: $field_type,)*)?) -> Option<$config> {
                 Some($config {
                     $($($req: self.$req?,)*)?

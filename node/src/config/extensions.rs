@@ -1,11 +1,21 @@
 //! Settings that are not fields of a [`NodeConfig`](super::NodeConfig).
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use mesh_proto::ServiceName;
+use mesh_proto::site::SiteTable;
+
 use super::reload::Reloaded;
 use super::sections::transport::TransportSettings;
 use super::sections::workload::SessionsConfig;
+use super::{HealthCheck, IngressSpec, ProxyConfig, Site};
 
 /// Further settings of a node. Unlike the other config structs, this one can get new fields without
 /// breaking the code that builds it.
+///
+/// [`load`](super::load()) also stores sites, health checks, and the ingresses that an
+/// [`IngressConfig`](super::IngressConfig) cannot express here.
 #[derive(Debug, Clone, Default)]
 #[non_exhaustive]
 pub struct Extensions {
@@ -13,13 +23,51 @@ pub struct Extensions {
     pub sessions: SessionsConfig,
     /// How QUIC packets travel between nodes.
     pub transport: TransportSettings,
+    /// The sites of a proxy.
+    pub(crate) sites: Arc<SiteTable<Site>>,
+    /// The health checks of an agent's services.
+    pub(crate) checks: BTreeMap<ServiceName, HealthCheck>,
+    /// The ingresses that are not in [`ProxyConfig::ingresses`], by their position among all.
+    pub(crate) extended_ingresses: BTreeMap<usize, IngressSpec>,
 }
 
 impl Extensions {
-    /// Returns these settings with the changes of `new` that a running node can apply.
+    /// Returns all ingresses of a proxy, in the order of the config.
+    pub(crate) fn ingresses(&self, config: &ProxyConfig) -> Vec<IngressSpec> {
+        let mut all: Vec<_> = config
+            .ingresses
+            .iter()
+            .cloned()
+            .map(IngressSpec::from)
+            .collect();
+        for (position, ingress) in &self.extended_ingresses {
+            all.insert(all.len().min(*position), ingress.clone());
+        }
+        all
+    }
+
+    /// Replaces all ingresses of a proxy. Each is stored whole in one place, so that a program that drops the
+    /// extensions never runs an ingress without some of its restrictions.
+    pub(crate) fn set_ingresses(&mut self, config: &mut ProxyConfig, all: Vec<IngressSpec>) {
+        config.ingresses.clear();
+        self.extended_ingresses.clear();
+        for (position, ingress) in all.into_iter().enumerate() {
+            if let Some(public) = ingress.to_config() {
+                config.ingresses.push(public);
+            } else {
+                self.extended_ingresses.insert(position, ingress);
+            }
+        }
+    }
+
+    /// Returns these settings with the changes of `new` that a running node can apply. Ingresses are
+    /// compared by [`ProxyConfig::apply_reload_extended`].
     pub(crate) fn apply_reload(&self, mut new: Self, report: &mut Reloaded) -> Self {
         self.transport.reload(&mut new.transport, report);
-        for key in self.sessions.changed_keys(&new.sessions) {
+        let mut changed = self.sessions.changed_keys(&new.sessions);
+        changed.extend((self.checks != new.checks).then(|| "service".to_owned()));
+        changed.extend((self.sites != new.sites).then(|| "site".to_owned()));
+        for key in changed {
             if !report.changed.contains(&key) {
                 report.changed.push(key);
             }

@@ -4,8 +4,8 @@ use std::path::{Path, PathBuf};
 
 use super::input;
 
-/// The most files of one directory.
-const FILES_MAX: usize = 256;
+/// The most files of one directory: one for each site.
+const FILES_MAX: usize = 4096;
 
 /// Returns the files of one entry of `include`: the file itself, or the files of a directory whose
 /// names end in `.toml`, sorted by name. An error is the problem and its remedy.

@@ -37,6 +37,8 @@ pub(super) enum Shape {
     Boolean,
     /// A single string counts as a list of one.
     List(Box<Shape>),
+    /// A table, or a list of such tables.
+    OneOrMore(Box<Shape>),
     Table(Vec<Key>),
     /// A table of strings whose keys the user chooses.
     StringMap,
@@ -97,7 +99,7 @@ impl Shape {
     pub(super) fn keys(&self) -> &[Key] {
         match self {
             Self::Table(keys) => keys,
-            Self::List(element) => element.keys(),
+            Self::List(element) | Self::OneOrMore(element) => element.keys(),
             Self::String
             | Self::Duration
             | Self::Size

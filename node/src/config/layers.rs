@@ -1,6 +1,5 @@
 //! The layers of a configuration, lowest first, and how they are merged.
 
-use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -40,8 +39,8 @@ impl Source for Layer {
 #[derive(Debug, Default)]
 pub(super) struct Layers {
     layers: Vec<Layer>,
-    /// The lists of tables in the files that were read, by name.
-    lists: BTreeMap<String, Vec<Value>>,
+    /// The lists of tables in the files that were read, by name. They become one layer above the files.
+    lists: Map<String, Value>,
     origins: Origins,
     report: Report,
 }
@@ -68,6 +67,7 @@ impl Layers {
                 }
             }
         }
+        self.layers.push(Layer(std::mem::take(&mut self.lists)));
     }
 
     /// Adds one file. Returns the entries of its `include`, each with its place.
@@ -100,9 +100,14 @@ impl Layers {
             } else if let ValueKind::Array(list) = &mut value.kind {
                 // Merging replaces lists. Services, ingresses and the like are appended to those of
                 // earlier files, so that each can have a file of its own.
-                let all = self.lists.entry(name.clone()).or_default();
-                all.append(list);
-                list.clone_from(all);
+                let mut entries = std::mem::take(list);
+                let all = self
+                    .lists
+                    .entry(name.clone())
+                    .or_insert_with(|| value.clone());
+                if let ValueKind::Array(all) = &mut all.kind {
+                    all.append(&mut entries);
+                }
             }
         }
         self.layers.push(Layer(layer));

@@ -89,10 +89,11 @@ impl Converter<'_> {
         let (mut key, mut shape) = (String::new(), &*ROOT);
         for step in steps {
             (key, shape) = match (step, shape) {
-                (Step::Key(name), Shape::Table(keys)) => {
-                    (full_key(&key, name), self.find(keys, &key, name, 0)?)
-                }
-                (Step::Index(index), Shape::List(element)) => {
+                (Step::Key(name), Shape::Table(_) | Shape::OneOrMore(_)) => (
+                    full_key(&key, name),
+                    self.find(shape.keys(), &key, name, 0)?,
+                ),
+                (Step::Index(index), Shape::List(element) | Shape::OneOrMore(element)) => {
                     (format!("{key}[{index}]"), &**element)
                 }
                 (Step::Key(_), _) => {
@@ -131,8 +132,8 @@ impl Converter<'_> {
                     Err(_) => return self.wrong_type(found, shape, key, offset),
                 }
             }
-            (Shape::Table(keys), DeValue::Table(table)) => {
-                ValueKind::Table(self.table(table, keys, key))
+            (Shape::Table(_) | Shape::OneOrMore(_), DeValue::Table(table)) => {
+                ValueKind::Table(self.table(table, shape.keys(), key))
             }
             (Shape::StringMap, DeValue::Table(table)) => {
                 let entries = table.iter().filter_map(|(name, entry)| {
@@ -144,7 +145,7 @@ impl Converter<'_> {
                 });
                 ValueKind::Table(entries.collect())
             }
-            (Shape::List(element), DeValue::Array(list)) => {
+            (Shape::List(element) | Shape::OneOrMore(element), DeValue::Array(list)) => {
                 let entries = list.iter().enumerate().filter_map(|(index, entry)| {
                     self.value(entry, element, &format!("{key}[{index}]"))
                 });
@@ -204,6 +205,7 @@ impl Converter<'_> {
                 ("a list of tables", &format!("write [[{key}]]"))
             }
             Shape::List(_) => ("a list", "write it as in [\"a\", \"b\"]"),
+            Shape::OneOrMore(table) => return self.wrong_type(found, table, key, offset),
             Shape::StringMap => ("a whole table", "write { NAME = \"value\" }"),
             Shape::Table(_) if key.contains(['.', '[']) => ("a table", "write { key = value }"),
             Shape::Table(_) => ("a table", &format!("write [{key}]")),

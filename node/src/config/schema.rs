@@ -29,6 +29,12 @@ fn schema_of(shape: &Shape, description: &str) -> Value {
         Shape::List(element) => {
             json!({ "type": "array", "items": schema_of(element, description) })
         }
+        Shape::OneOrMore(table) => {
+            let mut schema = schema_of(table, description);
+            schema["items"] = schema.clone();
+            schema["type"] = json!(["object", "array"]);
+            schema
+        }
         Shape::Table(keys) => {
             let properties: Map<String, Value> = keys
                 .iter()

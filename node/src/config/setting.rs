@@ -175,6 +175,31 @@ impl<T: 'static> Setting<T> {
         self.map(Some).or(None)
     }
 
+    /// One such table, or a list of 1 to `max`.
+    pub(super) fn one_or_more(self, max: usize, remedy: &'static str) -> Setting<Vec<T>> {
+        let shape = Shape::OneOrMore(Box::new(self.key.shape));
+        let accepts = format!("{}, or a list of 1 to {max}", self.key.accepts);
+        Setting::new(shape, accepts, move |check, key, declared| {
+            let keys = match check.written(key)?.as_array().map(Vec::len) {
+                None => vec![key.to_owned()],
+                Some(0) => return check.reject(key, "is empty", "add an entry, or remove the key"),
+                Some(count) if count > max => {
+                    return check.reject(
+                        key,
+                        format!("has {count} entries, over the limit of {max}"),
+                        remedy,
+                    );
+                }
+                Some(count) => (0..count).map(|index| format!("{key}[{index}]")).collect(),
+            };
+            let entries: Vec<Option<T>> = keys
+                .iter()
+                .map(|key| (self.parse)(check, key, declared))
+                .collect();
+            entries.into_iter().collect()
+        })
+    }
+
     /// A list of such values. `config show` omits an empty one.
     pub(super) fn list(self) -> Setting<Vec<T>> {
         let shape = Shape::List(Box::new(self.key.shape));

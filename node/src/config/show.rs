@@ -17,9 +17,10 @@ impl Serialize for InDeclaredOrder<'_> {
                     Some((key.name, Self(&key.shape, value)))
                 }))
             }
-            (Shape::List(element), Value::Array(list)) => {
+            (Shape::List(element) | Shape::OneOrMore(element), Value::Array(list)) => {
                 serializer.collect_seq(list.iter().map(|value| Self(element, value)))
             }
+            (Shape::OneOrMore(table), value) => Self(table, value).serialize(serializer),
             (_, value) => value.serialize(serializer),
         }
     }

@@ -1,12 +1,13 @@
 //! The types of values that several sections use, each as a [`Setting`].
 
 use std::fmt::Display;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
 
+use ipnet::IpNet;
 use mesh_proto::allow::{AllowList, AllowRule};
 use mesh_proto::name::InvalidName;
 use mesh_proto::target::Target;
@@ -50,6 +51,11 @@ pub(super) fn boolean() -> Setting<bool> {
         check.written(key)?.as_bool()
     })
     .shown(|value| *value)
+}
+
+/// A boolean that is `false` by default, and then omitted by `config show`.
+pub(super) fn flag() -> Setting<bool> {
+    boolean().or(false).shown(|value| value.then_some(true))
 }
 
 /// An integer within `bounds`, which must fit `T`.
@@ -294,6 +300,31 @@ pub(super) fn undialable(text: &str) -> Option<String> {
 /// forms list their own.
 pub(super) fn without_forms(rule: &str) -> &str {
     rule.split("; write ").next().unwrap_or(rule)
+}
+
+/// The networks of peers that may report the address of a client.
+pub(super) fn peer_networks() -> Setting<Vec<IpNet>> {
+    string("network", parse_peer_network)
+        .shown(IpNet::to_string)
+        .list()
+        .at_most(64, "use larger networks")
+}
+
+fn parse_peer_network(check: &mut Checker<'_>, key: &str, text: &str) -> Option<IpNet> {
+    let remedy = match text.parse::<IpAddr>().map(IpNet::from).or_else(|_| text.parse::<IpNet>()) {
+        Err(_) => "write an IP address or a network without a port, as in \"10.0.0.0/24\" or \"fd00::/64\"".to_owned(),
+        Ok(network) if network.addr() != network.addr().to_canonical() => "write it as IPv4".to_owned(),
+        Ok(network) if network != network.trunc() => {
+            format!("write \"{}\", or \"{}\" for one host", network.trunc(), network.addr())
+        }
+        Ok(network) => {
+            if network.prefix_len() == 0 {
+                check.warn(key, &format!("{text:?} lets every client claim any address: name the network of the load balancer"));
+            }
+            return Some(network);
+        }
+    };
+    check.reject(key, format!("{} is not a network", quoted(text)), remedy)
 }
 
 /// A list of allow rules.

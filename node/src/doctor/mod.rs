@@ -198,7 +198,7 @@ async fn check_paths(node: &NodeConfig, extensions: &Extensions) -> Vec<Finding>
         findings.extend(own.findings);
     }
     let websocket_listen = extensions.transport.websocket_listen;
-    findings.extend(ports::check(node, websocket_listen, is_running));
+    findings.extend(ports::check(node, extensions, is_running));
     let checks: Vec<Vec<path::CheckedPath>> = stream::iter(addresses)
         .map(|address| path::check_address(prober, address))
         .buffered(CONCURRENCY)

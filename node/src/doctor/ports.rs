@@ -11,9 +11,7 @@ use procfs::net::TcpState;
 use procfs::process::{self, FDTarget};
 
 use super::{Finding, Health, NETWORK};
-use crate::config::{
-    AdminListen, IngressAuth, IngressKind, NodeConfig, ProxyConfig, WebSocketListen,
-};
+use crate::config::{AdminListen, Extensions, NodeConfig, ProxyConfig, WebSocketListen};
 use crate::net::Network as _;
 
 /// The owner of a socket, as far as this user can see it.
@@ -36,11 +34,7 @@ impl SocketOwner {
 }
 
 /// Checks each port. `is_running`: a proxy of this config answers at its `quic.listen`.
-pub(super) fn check(
-    node: &NodeConfig,
-    websocket: WebSocketListen,
-    is_running: bool,
-) -> Vec<Finding> {
+pub(super) fn check(node: &NodeConfig, extensions: &Extensions, is_running: bool) -> Vec<Finding> {
     let own = match node {
         NodeConfig::Proxy(proxy) if is_running => owner_of_udp(proxy.common.quic.listen),
         NodeConfig::Proxy(_) | NodeConfig::Agent(_) => None,
@@ -75,14 +69,14 @@ pub(super) fn check(
             },
         ),
     };
-    let mut listeners = listeners(node);
+    let mut listeners = listeners(node, extensions);
     listeners.retain(|(_, address)| address.port() != 0);
     let mut findings: Vec<_> = listeners
         .iter()
         .map(|(key, address)| check_port(key, *address))
         .collect();
     if let NodeConfig::Proxy(proxy) = node {
-        findings.extend(websocket_port(proxy, websocket, &listeners, check_port));
+        findings.extend(websocket_port(proxy, extensions, &listeners, check_port));
     }
     findings
 }
@@ -90,22 +84,22 @@ pub(super) fn check(
 /// Checks the port of the WebSocket listener. `others` are the other listeners of the proxy.
 fn websocket_port(
     proxy: &ProxyConfig,
-    listen: WebSocketListen,
+    extensions: &Extensions,
     others: &[(String, SocketAddr)],
     check_port: impl Fn(&str, SocketAddr) -> Finding,
 ) -> Option<Finding> {
     const KEY: &str = "quic.websocket_listen";
+    let listen = extensions.transport.websocket_listen;
     let address = match listen {
         WebSocketListen::Off => None,
         WebSocketListen::SameAsQuic => Some(proxy.common.quic.listen),
         WebSocketListen::Address(address) => Some(address),
     }
     .filter(|address| address.port() != 0)?;
-    let is_shared = proxy.ingresses.iter().any(|ingress| {
-        ingress.listen == address
-            && matches!(ingress.kind, IngressKind::Http { .. })
-            && !matches!(ingress.auth, IngressAuth::ClientCa(_))
-    });
+    let is_shared = extensions
+        .ingresses(proxy)
+        .iter()
+        .any(|ingress| ingress.listen == address && ingress.can_accept_nodes());
     let mut finding = match others.iter().find(|(_, other)| overlap(address, *other)) {
         Some((key, _)) if is_shared => Finding::ok(
             "port",
@@ -145,11 +139,11 @@ fn in_use(key: &str, address: SocketAddr, owner: Option<&SocketOwner>) -> Findin
 }
 
 /// Returns the TCP listeners of a config, each with its key.
-fn listeners(node: &NodeConfig) -> Vec<(String, SocketAddr)> {
+fn listeners(node: &NodeConfig, extensions: &Extensions) -> Vec<(String, SocketAddr)> {
     let common = node.common();
     let mut listeners = Vec::new();
     if let NodeConfig::Proxy(proxy) = node {
-        let ingresses = proxy.ingresses.iter().enumerate();
+        let ingresses = extensions.ingresses(proxy).into_iter().enumerate();
         listeners.extend(
             ingresses.map(|(index, ingress)| (format!("ingress[{index}].listen"), ingress.listen)),
         );

@@ -225,19 +225,17 @@ impl Proxy {
         extensions: Option<Extensions>,
     ) -> Result<Reloaded, StartError> {
         let before = self.settings.config();
-        let (config, mut reloaded) = before.apply_reload(new);
         let running = self.settings.extensions.now();
-        let extensions = match extensions {
-            Some(new) => running.apply_reload(new, &mut reloaded),
-            None => Extensions::clone(&running),
-        };
+        let extensions = extensions.unwrap_or_else(|| Extensions::clone(&running));
+        let (config, extensions, reloaded) =
+            before.apply_reload_extended(&running, new, extensions);
         // Every step that can fail comes first, so that an error changes nothing.
         let server = endpoint::server_config(
             &self.env.endpoint_parts(&config.common, &self.keys),
             &ALPNS,
             self.settings.trust.clone(),
         )?;
-        let ingresses = self.ingresses.prepare(&config)?;
+        let ingresses = self.ingresses.prepare(&config, &extensions)?;
         let quic = &config.common.quic;
         let old_quic = &before.common.quic;
         if (&quic.advertise, &quic.peer_advertise)

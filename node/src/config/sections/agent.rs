@@ -11,6 +11,7 @@ use mesh_proto::target::Target;
 use mesh_proto::wire::Protocol;
 
 use super::common::{CommonConfig, drain_deadline};
+use super::health::{HealthCheck, health_check};
 use crate::config::checker::Checker;
 use crate::config::declare::settings;
 use crate::config::errors::quoted;
@@ -91,6 +92,10 @@ settings! {
         /// Further host names of the service in developer sessions.
         aliases: Vec<String> =>
             host_name().list().at_most(32, "remove some").or(Vec::new()).example(r#"["www.internal"]"#).live(),
+        /// The health check: a path that must answer with 2xx, or `"tcp"` to connect only.
+        ///
+        /// Among the agents of a pattern, proxies skip one whose check fails while that of another passes.
+        check: Option<HealthCheck> => health_check().optional().example(r#""/healthz""#).live(),
     }
 }
 

@@ -1,13 +1,20 @@
-//! The authentication of ingresses and of the admin listener.
+//! The authentication of ingresses, sites and the admin listener.
 
+use std::collections::BTreeMap;
 use std::mem::discriminant;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use super::ingress_tls::load_certificates;
 use crate::config::checker::Checker;
+use crate::config::declare::section;
 use crate::config::key::{Effect, full_key};
 use crate::config::reload::Reloaded;
 use crate::config::secret::{TOKENS_FILE_BYTES_MAX, TokenTable, quoted_lines};
+use crate::config::values::path;
+
+pub(super) const AUTH_FORMS: &str =
+    "auth = { tokens_file = \"…\" } or auth = { client_ca = \"…\" }";
 
 /// The authentication of an ingress or the admin listener.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -30,6 +37,71 @@ impl IngressAuth {
             Effect::Restart
         };
         report.compare(full_key(table, "auth"), effect, self, new);
+    }
+}
+
+section! {
+    IngressAuthSection {
+        /// A file with lines `name:token`; not for `tcp`.
+        tokens_file: Option<PathBuf> => path().optional().live(),
+        /// The authorities of client certificates; needs `tls`.
+        client_ca: Option<PathBuf> => path().optional().live_for_new_connections(),
+    }
+}
+
+/// The file that an `auth` table names.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum AuthFile {
+    Tokens(PathBuf),
+    ClientCa(PathBuf),
+}
+
+impl IngressAuthSection {
+    /// Checks that the ingress or site at `table` has exactly one method.
+    pub(super) fn into_file(
+        self,
+        check: &mut Checker<'_>,
+        table: &str,
+        is_open: bool,
+    ) -> Option<AuthFile> {
+        let key = |name: &str| format!("{table}.{name}");
+        if is_open {
+            return check.reject(&key("open"), "contradicts auth", "remove one of the two");
+        }
+        match (self.tokens_file?, self.client_ca?) {
+            (Some(_), Some(_)) => {
+                let what = "names both tokens_file and client_ca";
+                check.reject(&key("auth"), what, "remove one of the two")
+            }
+            (None, None) => check.missing(&key("auth.tokens_file"), &format!("write {AUTH_FORMS}")),
+            (Some(path), None) => Some(AuthFile::Tokens(path)),
+            (None, Some(path)) => Some(AuthFile::ClientCa(path)),
+        }
+    }
+}
+
+/// Reads each file once, because thousands of sites may name the same one.
+#[derive(Default)]
+pub(super) struct AuthFiles(BTreeMap<AuthFile, Option<IngressAuth>>);
+
+impl AuthFiles {
+    /// Errors are reported at the first `table` that names the file.
+    pub(super) fn load(
+        &mut self,
+        check: &mut Checker<'_>,
+        table: &str,
+        file: AuthFile,
+    ) -> Option<IngressAuth> {
+        let auth = self.0.entry(file).or_insert_with_key(|file| match file {
+            AuthFile::Tokens(path) => {
+                load_tokens(check, &format!("{table}.auth.tokens_file"), path)
+            }
+            AuthFile::ClientCa(path) => {
+                load_certificates(check, &format!("{table}.auth.client_ca"), path)
+                    .map(IngressAuth::ClientCa)
+            }
+        });
+        auth.clone()
     }
 }
 

@@ -1,21 +1,18 @@
 //! `[[ingress]]`: the keys that listeners of all kinds have.
 
 use std::net::{IpAddr, SocketAddr};
-use std::path::PathBuf;
 
 use mesh_proto::target::HostName;
 
-use super::auth::{IngressAuth, load_tokens};
+use super::auth::{AUTH_FORMS, AuthFile, IngressAuth, IngressAuthSection, load_tokens};
 use super::ingress_kind::{IngressKind, KindSection, KindSpec};
+use super::ingress_spec::{IngressProtocol, IngressSpec};
 use super::ingress_tls::{self, IngressTls, load_certificates};
 use crate::config::checker::Checker;
-use crate::config::declare::{Section, section, settings};
+use crate::config::declare::{Section, settings};
 use crate::config::errors::quoted;
-use crate::config::key::{Effect, Key, full_key};
-use crate::config::reload::Reloaded;
-use crate::config::values::{boolean, integer, is_loopback, listen_address, path, string, table};
-
-const AUTH_FORMS: &str = "auth = { tokens_file = \"…\" } or auth = { client_ca = \"…\" }";
+use crate::config::key::{Key, full_key};
+use crate::config::values::{flag, integer, is_loopback, listen_address, string, table};
 
 settings! {
     /// A listener for users on a proxy.
@@ -41,11 +38,15 @@ settings! {
     }
     other_keys {
         /// Accept every client; required without `auth` on an address that other hosts can reach.
-        open: bool => boolean().or(false).shown(|open| open.then_some(true)),
+        open: bool => flag(),
         /// The certificate for TLS; without it, the ingress is plain.
         ///
-        /// With TLS, an `http` ingress also speaks HTTP/2.
-        tls: Option<IngressTls> => table().and_then(ingress_tls::load).optional(),
+        /// With TLS, `http` and `sites` also speak HTTP/2. Only `sites` accepts a list: the server name (SNI)
+        /// selects the certificate, and other names get the first one.
+        tls: Vec<IngressTls> => table()
+            .and_then(ingress_tls::load)
+            .one_or_more(256, "use certificates with several names")
+            .or(Vec::new()),
         /// The authentication of users: either `tokens_file` or `client_ca`.
         auth: Option<IngressAuthSection> => table().optional(),
     }
@@ -59,33 +60,12 @@ settings! {
     }
 }
 
-section! {
-    IngressAuthSection {
-        /// A file with lines `name:token`; only for `http`.
-        tokens_file: Option<PathBuf> => path().optional().live(),
-        /// The authorities of client certificates; needs `tls`.
-        client_ca: Option<PathBuf> => path().optional().live_for_new_connections(),
-    }
-}
-
 impl IngressConfig {
     /// Configures a plain ingress at `listen` without authentication, for embedding and tests: set
     /// `auth` before listening on an address that other hosts can reach.
     #[must_use]
     pub fn new(listen: SocketAddr, kind: IngressKind) -> Self {
         Self::with_defaults(listen, None, IngressAuth::Open, kind)
-    }
-
-    fn reload(&self, new: &mut Self, table: &str, report: &mut Reloaded) {
-        // A certificate can be renewed, but TLS cannot be enabled or disabled.
-        let effect = match (&self.tls, &new.tls) {
-            (Some(_), Some(_)) => Effect::NewConnections,
-            _ => Effect::Restart,
-        };
-        report.compare(full_key(table, "tls"), effect, &self.tls, &mut new.tls);
-        self.auth.reload(&mut new.auth, table, report);
-        self.reload_keys(new, table, report);
-        self.kind.reload(&mut new.kind, table, report);
     }
 }
 
@@ -112,18 +92,43 @@ impl Section for IngressSection {
 }
 
 impl IngressSection {
-    pub(super) fn validate(
-        mut self,
-        check: &mut Checker<'_>,
-        table: &str,
-    ) -> Option<IngressConfig> {
+    pub(super) fn validate(mut self, check: &mut Checker<'_>, table: &str) -> Option<IngressSpec> {
         let auth = match self.listener.auth.take()? {
             Some(auth) => self.load_auth(check, table, auth),
             None => self.permit_open(check, table),
         };
-        let kind = self.kind?.read_keys(check, table)?;
-        let tls = self.listener.tls.take()?;
-        self.listener.build(tls, auth?, kind)
+        let kind = self.kind?;
+        let tls_key = full_key(table, "tls");
+        if !kind.has_sites && check.written(&tls_key).is_some_and(|tls| tls.is_array()) {
+            let what = "is a list, which only kind \"sites\" accepts";
+            check.error(
+                &tls_key,
+                what,
+                "write one certificate, tls = { cert = \"…\", key = \"…\" }",
+            );
+        }
+        let protocol = kind.read_keys(check, table);
+        if protocol == Some(IngressProtocol::Sites { redirect: true }) && !self.is_plain() {
+            check.error(
+                &full_key(table, "redirect"),
+                "cannot be used with tls",
+                "use it on the ingress for port 80",
+            );
+        }
+        let upstream_ca = kind.read_or_default(KindSection::upstream_ca(), check, table);
+        let trusted_proxies = kind.read_or_default(KindSection::trusted_proxies(), check, table);
+        let accept_proxy = kind.read_or_default(KindSection::accept_proxy(), check, table);
+        Some(IngressSpec {
+            listen: self.listener.listen?,
+            connections_max: self.listener.connections_max?,
+            hosts: self.listener.hosts?,
+            certificates: self.listener.tls?,
+            auth: auth?,
+            upstream_ca: upstream_ca?,
+            trusted_proxies: trusted_proxies?,
+            accept_proxy: accept_proxy?,
+            protocol: protocol?,
+        })
     }
 
     /// Requires `open` for an ingress without `auth` that other hosts can reach.
@@ -132,6 +137,10 @@ impl IngressSection {
             return Some(IngressAuth::Open);
         };
         if !self.listener.open? {
+            if self.kind.is_some_and(|kind| kind.has_sites) {
+                // Each site then needs `auth` or `open` of its own.
+                return Some(IngressAuth::Open);
+            }
             let forms = match self.kind {
                 Some(kind) if !kind.carries_tokens => "auth = { client_ca = \"…\" } with tls",
                 Some(_) | None => AUTH_FORMS,
@@ -155,16 +164,8 @@ impl IngressSection {
         auth: IngressAuthSection,
     ) -> Option<IngressAuth> {
         let key = |name: &str| format!("{table}.{name}");
-        if self.listener.open? {
-            return check.reject(&key("open"), "contradicts auth", "remove one of the two");
-        }
-        match (auth.tokens_file?, auth.client_ca?) {
-            (Some(_), Some(_)) => {
-                let what = "names both tokens_file and client_ca";
-                check.reject(&key("auth"), what, "remove one of the two")
-            }
-            (None, None) => check.missing(&key("auth.tokens_file"), &format!("write {AUTH_FORMS}")),
-            (Some(path), None) => {
+        match auth.into_file(check, table, self.listener.open?)? {
+            AuthFile::Tokens(path) => {
                 let key = key("auth.tokens_file");
                 if let Some(KindSpec { name, .. }) = self.kind.filter(|kind| !kind.carries_tokens) {
                     let what =
@@ -182,7 +183,7 @@ impl IngressSection {
                 }
                 Some(tokens)
             }
-            (None, Some(path)) => {
+            AuthFile::ClientCa(path) => {
                 let key = key("auth.client_ca");
                 let authorities = load_certificates(check, &key, &path);
                 if self.is_plain() {
@@ -201,43 +202,8 @@ impl IngressSection {
     }
 
     fn is_plain(&self) -> bool {
-        self.listener.tls == Some(None)
+        self.listener.tls.as_ref().is_some_and(Vec::is_empty)
     }
-}
-
-/// Adds, changes and removes ingresses, which are identified by their address. A change between a
-/// specific address and all addresses on the same port needs a restart, because the port is free only
-/// after the previous listener is closed.
-pub(super) fn reload(running: &[IngressConfig], new: &mut [IngressConfig], report: &mut Reloaded) {
-    let mut unmatched: Vec<&IngressConfig> = running.iter().collect();
-    let mut take = |matches: &dyn Fn(SocketAddr) -> bool| {
-        let index = unmatched.iter().position(|old| matches(old.listen))?;
-        Some(unmatched.remove(index))
-    };
-    let same: Vec<_> = new
-        .iter()
-        .map(|new| take(&|listen| listen == new.listen))
-        .collect();
-    for (index, (new, same)) in new.iter_mut().zip(same).enumerate() {
-        let table = format!("ingress[{index}]");
-        if let Some(running) = same {
-            running.reload(new, &table, report);
-        } else if let Some(running) = take(&|listen| share_a_port(listen, new.listen)) {
-            report.needs_restart.push(full_key(&table, "listen"));
-            new.clone_from(running);
-        } else {
-            report.changed.push(table);
-        }
-    }
-    for IngressConfig { listen, .. } in unmatched {
-        report.changed.push(format!("ingress (without {listen})"));
-    }
-}
-
-/// Whether two different addresses conflict because one of them covers all addresses of the same port.
-fn share_a_port(one: SocketAddr, other: SocketAddr) -> bool {
-    let is_any = one.ip().is_unspecified() || other.ip().is_unspecified();
-    is_any && one.port() == other.port() && one.port() != 0
 }
 
 /// Returns a host name in lower case, or an IP address without brackets.

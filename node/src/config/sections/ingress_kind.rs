@@ -1,18 +1,23 @@
-//! The kinds of ingresses. A new kind is a variant of [`IngressKind`], an entry of [`KINDS`], and its
+//! The kinds of ingresses. A new kind is a variant of [`IngressProtocol`], an entry of [`KINDS`], and its
 //! keys in [`KindSection`].
 
-use mesh_proto::name::{AgentRef, Cluster};
+use std::collections::BTreeSet;
+
+use ipnet::IpNet;
+use mesh_proto::name::AgentRef;
 use mesh_proto::target::Target;
 use rustls::pki_types::CertificateDer;
 
+use super::backend::{
+    AgentSelector, Backend, ProxyVersion, SEND_PROXY_REMEDY, parse_agents, proxy_version,
+};
+use super::ingress_spec::IngressProtocol;
 use super::ingress_tls::load_certificates;
-use super::trust::TrustConfig;
 use crate::config::checker::Checker;
 use crate::config::declare::section;
 use crate::config::key::full_key;
-use crate::config::reload::Reloaded;
 use crate::config::setting::Setting;
-use crate::config::values::{alternatives, find_word, name, parsed, path, string};
+use crate::config::values::{alternatives, find_word, flag, parsed, path, peer_networks, string};
 
 /// The protocol of an ingress.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -37,36 +42,52 @@ pub(super) struct KindSpec {
     pub(super) name: &'static str,
     /// Whether the protocol can carry a token.
     pub(super) carries_tokens: bool,
+    /// Whether it selects a `[[site]]` and a certificate by host name.
+    pub(super) has_sites: bool,
     /// Its keys among those that not every kind has.
     keys: &'static [&'static str],
     /// The remedy for a key of another kind.
     other_key_remedy: &'static str,
-    read: fn(&mut Checker<'_>, &str) -> Option<IngressKind>,
+    read: fn(&mut Checker<'_>, &str) -> Option<IngressProtocol>,
 }
 
 const KINDS: &[KindSpec] = &[
     KindSpec {
         name: "http",
         carries_tokens: true,
-        keys: &["hosts", "upstream_ca"],
+        has_sites: false,
+        keys: &["hosts", "upstream_ca", "trusted_proxies"],
         other_key_remedy: "remove it: a user's request names agent and target",
+        read: |_, _| Some(IngressProtocol::Http),
+    },
+    KindSpec {
+        name: "sites",
+        carries_tokens: true,
+        has_sites: true,
+        keys: &["upstream_ca", "redirect", "trusted_proxies", "accept_proxy"],
+        other_key_remedy: "remove it: each [[site]] has its own name and destination",
         read: |check, table| {
-            let upstream_ca = KindSection::upstream_ca().read(check, table)?;
-            Some(IngressKind::Http { upstream_ca })
+            let redirect = KindSection::redirect().read(check, table)?;
+            Some(IngressProtocol::Sites { redirect })
         },
     },
     KindSpec {
         name: "tcp",
         carries_tokens: false,
-        keys: &["agent", "target"],
+        has_sites: false,
+        keys: &["agent", "target", "sticky", "accept_proxy", "send_proxy"],
         other_key_remedy: "remove it: the proxy does not inspect the bytes",
         read: |check, table| {
-            let agent = KindSection::agent().read(check, table);
+            let agents = KindSection::agent().read(check, table);
             let target = KindSection::target().read(check, table);
-            Some(IngressKind::Tcp {
-                agent: agent?,
+            let sticky = KindSection::sticky().read(check, table);
+            let send_proxy = KindSection::send_proxy().read(check, table);
+            Some(IngressProtocol::Tcp(Backend {
+                agents: agents?,
                 target: target?,
-            })
+                sticky: sticky?,
+                send_proxy: send_proxy?,
+            }))
         },
     },
 ];
@@ -77,10 +98,10 @@ const PLANNED: &[&str] = &["connect", "socks5"];
 section! {
     KindSection {
         /// The protocol of the listener.
-        kind: &'static KindSpec => kind().example(r#""http""#).hint(r#"or kind = "tcp""#),
+        kind: &'static KindSpec => kind().example(r#""http""#).hint(r#"or "sites" or "tcp""#),
         /// The authorities of `https` targets, or their self-signed certificates.
         ///
-        /// Only for `http`.
+        /// Only for `http` and `sites`.
         upstream_ca: Option<Vec<CertificateDer<'static>>> => path()
             .and_then(|check, key, path| load_certificates(check, key, &path))
             .optional()
@@ -88,80 +109,86 @@ section! {
         /// The agent that this port leads to.
         ///
         /// Only for `tcp`. Write `a1` or `a1.example.com`, and `db.b.example.com` in another cluster. The
-        /// name of this or another cluster means its proxies themselves.
-        agent: AgentRef => name("an agent").example(r#""a1""#).live_for_new_connections(),
+        /// name of this or another cluster means its proxies themselves. A pattern such as `web-*` selects among
+        /// agents of this cluster.
+        agent: AgentSelector => string("agent or pattern", parse_agents).example(r#""a1""#).live_for_new_connections(),
         /// The target that the agent connects this port to.
         ///
         /// Only for `tcp`. Examples: `127.0.0.1:22`, `db.local:5432`, `unix:/run/db.sock`, `service:db`.
         target: Target => parsed::<Target>("a target", |error| error.rule)
             .example(r#""127.0.0.1:5432""#)
             .live_for_new_connections(),
+        /// Lead one client address always to the same agent of a pattern.
+        ///
+        /// Only for `tcp`.
+        sticky: bool => flag().live_for_new_connections(),
+        /// The PROXY header that the target receives first.
+        ///
+        /// Only for `tcp`.
+        send_proxy: Option<ProxyVersion> => proxy_version().live_for_new_connections(),
+        /// The load balancers whose connections begin with a PROXY header.
+        ///
+        /// Only for `tcp` and `sites`.
+        accept_proxy: Vec<IpNet> =>
+            peer_networks().or(Vec::new()).example(r#"["10.0.0.0/24"]"#).live_for_new_connections(),
+        /// The HTTP proxies in front whose forwarded fields are used.
+        ///
+        /// Only for `http` and `sites`. The fields of other peers are removed, except on an `http` ingress
+        /// without this key.
+        trusted_proxies: Option<Vec<IpNet>> =>
+            peer_networks().shown_if_empty().optional().example(r#"["10.0.0.0/24"]"#).live(),
+        /// Answer each request with a redirect to `https://`.
+        ///
+        /// Only for `sites` without `tls`. It needs neither `auth` nor `open`.
+        redirect: bool => flag().live(),
     }
 }
 
 impl KindSpec {
-    /// Reads the keys of this kind in `table`, and reports those of other kinds.
-    pub(super) fn read_keys(&self, check: &mut Checker<'_>, table: &str) -> Option<IngressKind> {
-        for other in KINDS {
-            for name in other.keys.iter().filter(|name| !self.keys.contains(name)) {
-                let key = full_key(table, name);
-                if check.is_set(&key) {
-                    let (other, own) = (other.name, self.name);
-                    let what =
-                        format!("is for kind {other:?}, and this ingress is of kind {own:?}");
-                    check.error(&key, what, self.other_key_remedy);
-                }
+    /// Reads the keys that only this kind has in `table`, and reports those of other kinds.
+    pub(super) fn read_keys(
+        &self,
+        check: &mut Checker<'_>,
+        table: &str,
+    ) -> Option<IngressProtocol> {
+        let all: BTreeSet<&str> = KINDS.iter().flat_map(|kind| kind.keys).copied().collect();
+        for name in all {
+            let key = full_key(table, name);
+            if !self.keys.contains(&name) && check.is_set(&key) {
+                let (what, remedy) = self.foreign_key_error(name);
+                check.error(&key, what, remedy);
             }
         }
         (self.read)(check, table)
     }
-}
 
-impl IngressKind {
-    /// Reports the keys in which `new` differs, and reverts those that need a restart.
-    pub(super) fn reload(&self, new: &mut Self, table: &str, report: &mut Reloaded) {
-        match (self, new) {
-            (Self::Http { upstream_ca }, Self::Http { upstream_ca: new }) => {
-                KindSection::upstream_ca().reload(upstream_ca, new, table, report);
-            }
-            (
-                Self::Tcp { agent, target },
-                Self::Tcp {
-                    agent: new_agent,
-                    target: new_target,
-                },
-            ) => {
-                KindSection::agent().reload(agent, new_agent, table, report);
-                KindSection::target().reload(target, new_target, table, report);
-            }
-            (_, new) => KindSection::kind().reload(self, new, table, report),
+    /// Reads a key of several kinds if this kind is one of them.
+    pub(super) fn read_or_default<T: Default + 'static>(
+        &self,
+        setting: Setting<T>,
+        check: &mut Checker<'_>,
+        table: &str,
+    ) -> Option<T> {
+        if self.keys.contains(&setting.key.name) {
+            setting.read(check, table)
+        } else {
+            Some(T::default())
         }
     }
 
-    /// Checks that a port leads to this cluster or to a trusted one.
-    pub(super) fn check_cluster(
-        &self,
-        check: &mut Checker<'_>,
-        table: &str,
-        own: &Cluster,
-        trust: &[TrustConfig],
-    ) {
-        let Self::Tcp { agent, .. } = self else {
-            return;
+    fn foreign_key_error(&self, name: &str) -> (String, &'static str) {
+        let own = self.name;
+        let remedy = match name {
+            "send_proxy" => return (format!("is not for kind {own:?}"), SEND_PROXY_REMEDY),
+            "accept_proxy" | "redirect" => "remove it, or change the kind",
+            _ => self.other_key_remedy,
         };
-        let is_trusted = |cluster: &Cluster| trust.iter().any(|trust| trust.cluster == *cluster);
-        let is_known = agent.is_cluster(own)
-            || agent.local_name(own).is_some()
-            || agent.cluster_in(is_trusted).is_some();
-        if !is_known {
-            check.error(
-                &full_key(table, "agent"),
-                format!(
-                    "\"{agent}\" is not an agent of this cluster, {own}, nor of one in a [[trust]]"
-                ),
-                "correct it, or add a [[trust]] for the cluster",
-            );
-        }
+        let owners = KINDS.iter().filter(|kind| kind.keys.contains(&name));
+        let owners = alternatives(&owners.map(|kind| kind.name).collect::<Vec<_>>());
+        (
+            format!("is for kind {owners}, and this ingress is of kind {own:?}"),
+            remedy,
+        )
     }
 }
 

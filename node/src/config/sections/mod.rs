@@ -4,16 +4,21 @@
 pub(super) mod admin;
 pub(super) mod agent;
 pub(super) mod auth;
+pub(super) mod backend;
 pub(super) mod common;
 mod denied;
 mod grant;
+pub(super) mod health;
 pub(super) mod ingress;
 pub(super) mod ingress_kind;
+pub(super) mod ingress_spec;
 pub(super) mod ingress_tls;
 mod join;
 pub(super) mod log;
 pub(super) mod proxy;
 pub(super) mod quic;
+pub(super) mod site;
+mod site_table;
 mod store;
 mod tls;
 pub(super) mod transport;
@@ -31,12 +36,15 @@ use mesh_proto::wire::SERVICES_MAX;
 
 use self::admin::{AdminConfig, MetricsConfig, MetricsSection};
 use self::agent::{AgentConfig, AgentSection, ServiceSection};
+use self::backend::KnownClusters;
 use self::common::CommonConfig;
 use self::grant::GrantSection;
 use self::ingress::IngressSection;
+use self::ingress_spec::IngressProtocol;
 use self::log::{LogConfig, LogSection};
 use self::proxy::{ProxyConfig, ProxySection};
 use self::quic::{QuicConfig, QuicSection};
+use self::site::SiteSection;
 use self::store::StoreSection;
 use self::tls::TlsSection;
 use self::transport::TransportSettings;
@@ -104,6 +112,11 @@ section! {
         workload: Vec<WorkloadSection> => tables(1024, "split them over several agents").only(Role::Agent),
         /// A listener of a proxy for users.
         ingress: Vec<IngressSection> => tables(INGRESSES_MAX, "split them over several proxies").only(Role::Proxy),
+        /// A service that the `sites` ingresses of a proxy publish under a host name.
+        site: Vec<SiteSection> => table()
+            .list()
+            .at_most(4096, "cover several with one name that begins with \"*.\"")
+            .only(Role::Proxy),
         /// Rights at a proxy, in addition to the defaults.
         // The limit exists because each dial is compared with all grants.
         grant: Vec<GrantSection> =>
@@ -138,10 +151,15 @@ pub(super) fn read(check: &mut Checker<'_>) -> Option<(NodeConfig, Extensions)> 
     let common = read_common(check, credentials.clone(), quic);
 
     let mut config = None;
-    let mut sessions = SessionsConfig::default();
+    let mut extensions = Extensions::default();
     let mut listeners = Vec::new();
     if should_read(check, Role::Proxy, role) {
-        let proxy = read_proxy(check, common.clone(), credentials.as_deref());
+        let proxy = read_proxy(
+            check,
+            common.clone(),
+            credentials.as_deref(),
+            &mut extensions,
+        );
         config = proxy.map(|proxy| NodeConfig::Proxy(Box::new(proxy)));
         transport.check_urls(check, "proxy.peers");
         let count = check.list_len("ingress").min(INGRESSES_MAX);
@@ -152,7 +170,11 @@ pub(super) fn read(check: &mut Checker<'_>) -> Option<(NodeConfig, Extensions)> 
         transport.check_urls(check, "agent.proxies");
         let services = RootSection::service().read(check, "").unwrap_or_default();
         let workloads = RootSection::workload().read(check, "").unwrap_or_default();
-        sessions = SessionsConfig::validate(check, &agent, &services, workloads);
+        extensions.checks = services
+            .iter()
+            .filter_map(|service| service.name.clone().zip(service.check.clone()?))
+            .collect();
+        extensions.sessions = SessionsConfig::validate(check, &agent, &services, workloads);
         let agent = agent.validate(check, common, services);
         config = agent.map(|agent| NodeConfig::Agent(Box::new(agent)));
     }
@@ -161,15 +183,8 @@ pub(super) fn read(check: &mut Checker<'_>) -> Option<(NodeConfig, Extensions)> 
     if role == Some(Role::Proxy) {
         transport.check_listener(check, &listeners);
     }
-    role.and(config).map(|config| {
-        (
-            config,
-            Extensions {
-                sessions,
-                transport,
-            },
-        )
-    })
+    extensions.transport = transport;
+    role.and(config).map(|config| (config, extensions))
 }
 
 /// Whether the sections of `owner` are read for a node with `role`. Reports those of the other role,
@@ -225,6 +240,7 @@ fn read_proxy(
     check: &mut Checker<'_>,
     common: Option<CommonConfig>,
     own: Option<&Credentials>,
+    extensions: &mut Extensions,
 ) -> Option<ProxyConfig> {
     check.set_if_absent("proxy.group", proxy::DEFAULT_GROUP);
     let proxy = RootSection::proxy().read(check, "")?;
@@ -237,19 +253,27 @@ fn read_proxy(
     let grants = validate_each("grant", grants, |table, grant| grant.validate(check, table));
     let trust = RootSection::trust().read(check, "");
     let trust = trust.and_then(|entries| trust::validate(check, entries, own));
+    let clusters = own.zip(trust.as_deref()).map(|(own, trust)| KnownClusters {
+        own: &own.identity().cluster,
+        trust,
+    });
     let ingresses = RootSection::ingress().read(check, "");
     let ingresses = validate_each("ingress", ingresses, |table, ingress| {
         let ingress = ingress.validate(check, table)?;
-        ingress
-            .kind
-            .check_cluster(check, table, &own?.identity().cluster, trust.as_ref()?);
+        if let IngressProtocol::Tcp(backend) = &ingress.protocol {
+            clusters?.check_agents(check, table, &backend.agents);
+        }
         Some(ingress)
     });
+    let sites = RootSection::site().read(check, "")?;
+    extensions.sites = site_table::validate(check, sites, ingresses.as_deref(), clusters);
     let common = CommonConfig {
         drain_deadline: proxy.drain_deadline?,
         ..common?
     };
-    proxy.build(common, ingresses?, grants?, store?, trust?)
+    let mut config = proxy.build(common, Vec::new(), grants?, store?, trust?)?;
+    extensions.set_ingresses(&mut config, ingresses?);
+    Some(config)
 }
 
 /// Validates every table of `list`, also after an error; `validate` gets the full key of the table.

@@ -12,10 +12,12 @@ use mesh_proto::grant::Grant;
 use mesh_proto::name::{Generation, Group, NodeName};
 
 use super::common::{CommonConfig, drain_deadline};
-use super::ingress::{self, IngressConfig};
+use super::ingress::IngressConfig;
 use super::trust::{self, TrustConfig};
+use super::{ingress_spec, site_table};
 use crate::config::checker::Checker;
 use crate::config::declare::settings;
+use crate::config::extensions::Extensions;
 use crate::config::key::Effect;
 use crate::config::reload::Reloaded;
 use crate::config::role::Role;
@@ -101,7 +103,7 @@ settings! {
     other_fields {
         /// The settings that both roles have.
         common: CommonConfig,
-        /// The listeners for users.
+        /// The listeners for users. Those with settings that [`IngressConfig`] lacks are in [`Extensions`].
         ingresses: Vec<IngressConfig>,
         /// Grants, in addition to the defaults of [`mesh_proto::grant`].
         grants: Vec<Grant>,
@@ -123,12 +125,34 @@ impl ProxyConfig {
 
     /// Returns this config with the changes of `new` that a running proxy can apply. `new` has the same
     /// identity.
-    pub(crate) fn apply_reload(&self, mut new: Self) -> (Self, Reloaded) {
+    pub(crate) fn apply_reload(&self, new: Self) -> (Self, Reloaded) {
+        let (config, _, report) =
+            self.apply_reload_extended(&Extensions::default(), new, Extensions::default());
+        (config, report)
+    }
+
+    /// Like [`Self::apply_reload`], with the extensions of both configs.
+    pub(crate) fn apply_reload_extended(
+        &self,
+        extensions: &Extensions,
+        mut new: Self,
+        mut new_extensions: Extensions,
+    ) -> (Self, Extensions, Reloaded) {
         let mut report = Reloaded::default();
         self.common
             .reload(&mut new.common, Role::Proxy, &mut report);
         self.reload_keys(&mut new, "proxy", &mut report);
-        ingress::reload(&self.ingresses, &mut new.ingresses, &mut report);
+        let written = new_extensions.ingresses(&new);
+        let mut applied = written.clone();
+        ingress_spec::reload(&extensions.ingresses(self), &mut applied, &mut report);
+        site_table::suspend_unprotected(
+            &extensions.sites,
+            &mut new_extensions.sites,
+            &written,
+            &applied,
+            &mut report,
+        );
+        new_extensions.set_ingresses(&mut new, applied);
         report.compare(
             "grant".into(),
             Effect::AtOnce,
@@ -142,7 +166,8 @@ impl ProxyConfig {
             &mut new.store,
         );
         trust::report_changes(&self.trust, &new.trust, &mut report);
-        (new, report)
+        let extensions = extensions.apply_reload(new_extensions, &mut report);
+        (new, extensions, report)
     }
 }
 

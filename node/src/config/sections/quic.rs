@@ -109,7 +109,7 @@ settings! {
                 .live_for_new_connections(),
         /// The TCP address for WebSocket connections of nodes, or `"off"`.
         ///
-        /// An `http` ingress with the same address shares its port.
+        /// An `http` or `sites` ingress with the same address shares its port.
         websocket_listen: WebSocketListen => listen_address_or_off()
             .if_absent("the address of `listen`")
             .or(WebSocketListen::SameAsQuic)

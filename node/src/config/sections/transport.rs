@@ -140,7 +140,7 @@ impl TransportSettings {
             let table = key.trim_end_matches(".listen");
             let kind = check.written(&format!("{table}.kind"));
             let taken = format!("{address} is taken by {key} ({other})");
-            let (what, remedy) = if kind.is_none_or(|kind| kind != "http") {
+            let (what, remedy) = if kind.is_none_or(|kind| kind != "http" && kind != "sites") {
                 (taken, ANOTHER)
             } else if check.is_set(&format!("{table}.auth.client_ca")) {
                 (

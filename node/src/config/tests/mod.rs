@@ -5,6 +5,7 @@
 
 mod documents;
 mod settings;
+mod sites;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -109,6 +110,10 @@ fn mangled() -> impl Strategy<Value = String> {
             "proxy.allow = 1",
             "ingress = 5",
             "[ingress.tls]",
+            "[[ingress.tls]]",
+            "[[site]]",
+            "kind = \"sites\"",
+            "agent = \"{}\"",
             "a.b.c = { d = [1, { e = 2 }] }",
             "x = 0x",
             "y = \"\"\"",

@@ -1,0 +1,229 @@
+//! The model of an ingress that a running proxy uses, and its reload.
+
+use std::mem::discriminant;
+use std::net::SocketAddr;
+
+use ipnet::IpNet;
+use rustls::pki_types::CertificateDer;
+
+use super::auth::IngressAuth;
+use super::backend::{AgentSelector, Backend};
+use super::ingress::{IngressConfig, ListenerSection};
+use super::ingress_kind::{IngressKind, KindSection};
+use super::ingress_tls::IngressTls;
+use crate::config::key::{Effect, full_key};
+use crate::config::reload::Reloaded;
+
+/// All settings of an ingress. [`IngressConfig`] can express only some of them.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct IngressSpec {
+    pub(crate) listen: SocketAddr,
+    pub(crate) connections_max: u32,
+    pub(crate) hosts: Vec<String>,
+    /// Empty for a plain ingress. The first one serves the names that no other covers.
+    pub(crate) certificates: Vec<IngressTls>,
+    /// On a `sites` ingress, a reload can also change the method, so each request must be checked.
+    pub(crate) auth: IngressAuth,
+    /// The authorities of `https` targets; `None`: the system's.
+    pub(crate) upstream_ca: Option<Vec<CertificateDer<'static>>>,
+    /// The peers whose forwarded fields are used; `None` if the key is absent.
+    pub(crate) trusted_proxies: Option<Vec<IpNet>>,
+    /// The peers whose connections begin with a PROXY header.
+    pub(crate) accept_proxy: Vec<IpNet>,
+    pub(crate) protocol: IngressProtocol,
+}
+
+/// What an ingress serves.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum IngressProtocol {
+    Http,
+    /// With `redirect`, it needs no authentication and must reach no target.
+    Sites {
+        redirect: bool,
+    },
+    Tcp(Backend),
+}
+
+impl From<IngressConfig> for IngressSpec {
+    fn from(config: IngressConfig) -> Self {
+        let (protocol, upstream_ca) = match config.kind {
+            IngressKind::Http { upstream_ca } => (IngressProtocol::Http, upstream_ca),
+            IngressKind::Tcp { agent, target } => {
+                let backend = Backend {
+                    agents: AgentSelector::One(agent),
+                    target,
+                    sticky: false,
+                    send_proxy: None,
+                };
+                (IngressProtocol::Tcp(backend), None)
+            }
+        };
+        Self {
+            listen: config.listen,
+            connections_max: config.connections_max,
+            hosts: config.hosts,
+            certificates: Vec::from_iter(config.tls),
+            auth: config.auth,
+            upstream_ca,
+            trusted_proxies: None,
+            accept_proxy: Vec::new(),
+            protocol,
+        }
+    }
+}
+
+impl IngressSpec {
+    /// Whether nodes can open their WebSockets on this port.
+    pub(crate) fn can_accept_nodes(&self) -> bool {
+        !matches!(self.protocol, IngressProtocol::Tcp(_))
+            && !matches!(self.auth, IngressAuth::ClientCa(_))
+    }
+
+    /// Whether clients reach the targets of sites through this ingress.
+    pub(crate) fn serves_sites(&self) -> bool {
+        self.protocol == IngressProtocol::Sites { redirect: false }
+    }
+
+    /// Returns the public form, unless it would lose a setting.
+    pub(in crate::config) fn to_config(&self) -> Option<IngressConfig> {
+        let kind = match &self.protocol {
+            IngressProtocol::Http => IngressKind::Http {
+                upstream_ca: self.upstream_ca.clone(),
+            },
+            IngressProtocol::Tcp(Backend {
+                agents: AgentSelector::One(agent),
+                target,
+                ..
+            }) => IngressKind::Tcp {
+                agent: agent.clone(),
+                target: target.clone(),
+            },
+            IngressProtocol::Tcp(_) | IngressProtocol::Sites { .. } => return None,
+        };
+        let config = IngressConfig {
+            listen: self.listen,
+            hosts: self.hosts.clone(),
+            connections_max: self.connections_max,
+            tls: self.certificates.first().cloned(),
+            auth: self.auth.clone(),
+            kind,
+        };
+        (Self::from(config.clone()) == *self).then_some(config)
+    }
+
+    /// Reports the keys in which `new` differs, and reverts those that need a restart.
+    fn reload(&self, new: &mut Self, table: &str, report: &mut Reloaded) {
+        let same_kind = discriminant(&self.protocol) == discriminant(&new.protocol);
+        // A certificate can be renewed, but TLS cannot be enabled or disabled.
+        let keeps_tls = self.certificates.is_empty() == new.certificates.is_empty();
+        let effect = if keeps_tls {
+            Effect::NewConnections
+        } else {
+            Effect::Restart
+        };
+        report.compare(
+            full_key(table, "tls"),
+            effect,
+            &self.certificates,
+            &mut new.certificates,
+        );
+        if same_kind && keeps_tls && matches!(self.protocol, IngressProtocol::Sites { .. }) {
+            // Sites change at once, and rely on the authentication that was written with them.
+            report.compare(
+                full_key(table, "auth"),
+                Effect::AtOnce,
+                &self.auth,
+                &mut new.auth,
+            );
+        } else {
+            self.auth.reload(&mut new.auth, table, report);
+        }
+        if !same_kind {
+            report.needs_restart.push(full_key(table, "kind"));
+            *new = Self {
+                connections_max: new.connections_max,
+                certificates: new.certificates.clone(),
+                auth: new.auth.clone(),
+                ..self.clone()
+            };
+        }
+        ListenerSection::hosts().reload(&self.hosts, &mut new.hosts, table, report);
+        ListenerSection::connections_max().reload(
+            &self.connections_max,
+            &mut new.connections_max,
+            table,
+            report,
+        );
+        KindSection::upstream_ca().reload(&self.upstream_ca, &mut new.upstream_ca, table, report);
+        KindSection::trusted_proxies().reload(
+            &self.trusted_proxies,
+            &mut new.trusted_proxies,
+            table,
+            report,
+        );
+        KindSection::accept_proxy().reload(
+            &self.accept_proxy,
+            &mut new.accept_proxy,
+            table,
+            report,
+        );
+        match (&self.protocol, &mut new.protocol) {
+            (IngressProtocol::Tcp(old), IngressProtocol::Tcp(new)) => {
+                KindSection::agent().reload(&old.agents, &mut new.agents, table, report);
+                KindSection::target().reload(&old.target, &mut new.target, table, report);
+                KindSection::sticky().reload(&old.sticky, &mut new.sticky, table, report);
+                KindSection::send_proxy().reload(
+                    &old.send_proxy,
+                    &mut new.send_proxy,
+                    table,
+                    report,
+                );
+            }
+            (IngressProtocol::Sites { redirect }, IngressProtocol::Sites { redirect: new }) => {
+                // `redirect` excludes `tls`, so they change together.
+                report.compare(full_key(table, "redirect"), effect, redirect, new);
+            }
+            _ => {}
+        }
+    }
+
+    /// Whether both ingresses give the same clients access to the same things.
+    pub(super) fn has_same_access(&self, other: &Self) -> bool {
+        self.listen == other.listen && self.auth == other.auth && self.protocol == other.protocol
+    }
+}
+
+/// Adds, changes and removes ingresses, which are identified by their address. A change between a
+/// specific address and all addresses on the same port needs a restart, because the port is free only
+/// after the previous listener is closed.
+pub(super) fn reload(running: &[IngressSpec], new: &mut [IngressSpec], report: &mut Reloaded) {
+    let mut unmatched: Vec<&IngressSpec> = running.iter().collect();
+    let mut take = |matches: &dyn Fn(SocketAddr) -> bool| {
+        let index = unmatched.iter().position(|old| matches(old.listen))?;
+        Some(unmatched.remove(index))
+    };
+    let same: Vec<_> = new
+        .iter()
+        .map(|new| take(&|listen| listen == new.listen))
+        .collect();
+    for (index, (new, same)) in new.iter_mut().zip(same).enumerate() {
+        let table = format!("ingress[{index}]");
+        if let Some(running) = same {
+            running.reload(new, &table, report);
+        } else if let Some(running) = take(&|listen| share_a_port(listen, new.listen)) {
+            report.needs_restart.push(full_key(&table, "listen"));
+            new.clone_from(running);
+        } else {
+            report.changed.push(table);
+        }
+    }
+    for IngressSpec { listen, .. } in unmatched {
+        report.changed.push(format!("ingress (without {listen})"));
+    }
+}
+
+/// Whether two different addresses conflict because one of them covers all addresses of the same port.
+fn share_a_port(one: SocketAddr, other: SocketAddr) -> bool {
+    let is_any = one.ip().is_unspecified() || other.ip().is_unspecified();
+    is_any && one.port() == other.port() && one.port() != 0
+}

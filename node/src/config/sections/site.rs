@@ -1,0 +1,324 @@
+//! `[[site]]`: the keys of one site.
+
+use http::HeaderValue;
+use mesh_proto::{HostName, NodeName, Target};
+
+use super::auth::{AuthFiles, IngressAuth, IngressAuthSection};
+use super::backend::{
+    AgentSelector, Backend, KnownClusters, ProxyVersion, SEND_PROXY_REMEDY, parse_agents,
+    proxy_version,
+};
+use crate::config::checker::Checker;
+use crate::config::declare::section;
+use crate::config::errors::quoted;
+use crate::config::key::full_key;
+use crate::config::values::{flag, string, table, word};
+
+/// In `agent` and `target`: the label that the `*.` of the name covers.
+const PLACEHOLDER: &str = "{}";
+
+/// The longest `path` and `target_path`.
+const PATH_BYTES_MAX: usize = 1024;
+
+/// The characters of these paths besides letters and digits. Servers disagree about the meaning of others.
+const PATH_PUNCTUATION: &str = "/-._~@:+=,";
+
+/// A service that is published under a host name.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Site {
+    /// `shop.example.com`, `*.example.com` or `*`, in lower case.
+    pub(crate) name: String,
+    /// The name and the path, as in `shop.example.com/`.
+    pub(crate) label: String,
+    /// `/`, or segments without a final slash and without percent-encoding.
+    pub(crate) path: String,
+    /// Of the same form; `None` if the path is unchanged.
+    pub(crate) target_path: Option<String>,
+    pub(crate) scheme: SiteScheme,
+    pub(crate) target_host: Option<HeaderValue>,
+    /// `None`: that of the ingress.
+    pub(crate) auth: Option<IngressAuth>,
+    /// The site is not served, because it relies on settings of an ingress that need a restart.
+    pub(super) awaits_restart: bool,
+    agents: Templated<AgentSelector>,
+    target: Templated<Target>,
+    sticky: bool,
+    send_proxy: Option<ProxyVersion>,
+}
+
+/// How an ingress connects to the target of a site.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum SiteScheme {
+    Http,
+    Https,
+    /// TLS is forwarded without being decrypted.
+    Passthrough,
+}
+
+/// A value, or its text with [`PLACEHOLDER`] in it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Templated<T> {
+    Fixed(T),
+    Template(String),
+}
+
+section! {
+    SiteSection {
+        /// The host name of the site.
+        ///
+        /// `*.apps.example.com` covers the names below at any depth, and `*` every other name.
+        name: String => string("host name", parse_name).shown(String::clone).example(r#""shop.example.com""#).live(),
+        /// The prefix of the paths that the site serves, in whole segments.
+        path: String => string("URL path", parse_path).shown(String::clone).or("/".into()).live(),
+        /// The agent that this site leads to, or a pattern for several.
+        ///
+        /// `"{}"` is the label that the `*.` of `name` covers.
+        agent: Templated<AgentSelector> => string("agent, pattern or \"{}\"", parse_site_agents).example(r#""a1""#).live(),
+        /// The target that the agent connects this site to.
+        ///
+        /// The name of a service may contain `{}`, as in `service:{}`.
+        target: Templated<Target> => string("target", parse_target).example(r#""service:web""#).live(),
+        /// The protocol of the target.
+        ///
+        /// `passthrough` forwards TLS without decrypting it.
+        scheme: SiteScheme =>
+            word([("http", SiteScheme::Http), ("https", SiteScheme::Https), ("passthrough", SiteScheme::Passthrough)])
+                .or(SiteScheme::Http)
+                .live(),
+        /// The replacement of `path` in requests to the target.
+        target_path: Option<String> =>
+            string("URL path", parse_path).shown(String::clone).optional().if_absent("as `path`").example(r#""/app""#).live(),
+        /// The `Host` that the target receives.
+        target_host: Option<HeaderValue> => string("host, optional port", parse_target_host)
+            .optional()
+            .if_absent("the client's")
+            .example(r#""localhost:3000""#)
+            .live(),
+        /// Accept every client, whatever the `auth` of the ingress is.
+        open: bool => flag().live(),
+        /// The authentication of users: either `tokens_file` or `client_ca`.
+        auth: Option<IngressAuthSection> => table().optional().if_absent("that of the ingress").live(),
+        /// Lead one client address always to the same agent of a pattern.
+        sticky: bool => flag().live(),
+        /// The PROXY header that the target receives first.
+        ///
+        /// Only for `passthrough`.
+        send_proxy: Option<ProxyVersion> => proxy_version().live_for_new_connections(),
+    }
+}
+
+impl Site {
+    /// Returns the destination for a host of which the `*.` of the name covers `covered`, or `None` if the
+    /// site does not serve that host.
+    pub(crate) fn backend(&self, covered: &str) -> Option<Backend> {
+        if self.awaits_restart {
+            return None;
+        }
+        Some(Backend {
+            agents: self.agents.fill(covered)?,
+            target: self.target.fill(covered)?,
+            sticky: self.sticky,
+            send_proxy: self.send_proxy,
+        })
+    }
+
+    /// Whether the site publishes the port of each `node share` under the name of its agent.
+    pub(crate) fn is_for_shares(&self) -> bool {
+        !self.awaits_restart
+            && matches!(self.agents, Templated::Template(_))
+            && matches!(&self.target, Templated::Fixed(Target::Service(name)) if name.as_str() == "share")
+    }
+
+    /// Describes the destination, as in `service:web of a1`.
+    pub(super) fn destination(&self) -> String {
+        format!("{} of {}", self.target.text(), self.agents.text())
+    }
+}
+
+impl<T: Clone + std::str::FromStr + ToString> Templated<T> {
+    fn fill(&self, covered: &str) -> Option<T> {
+        match self {
+            Self::Fixed(value) => Some(value.clone()),
+            Self::Template(text) => {
+                // The client chooses this text, which must not become a pattern or another cluster.
+                let label: NodeName = covered.parse().ok()?;
+                text.replace(PLACEHOLDER, label.as_str()).parse().ok()
+            }
+        }
+    }
+
+    fn text(&self) -> String {
+        match self {
+            Self::Fixed(value) => value.to_string(),
+            Self::Template(text) => text.clone(),
+        }
+    }
+}
+
+impl SiteSection {
+    /// The result is valid only if no error was reported.
+    pub(super) fn validate(
+        self,
+        check: &mut Checker<'_>,
+        table: &str,
+        clusters: Option<KnownClusters<'_>>,
+        files: &mut AuthFiles,
+    ) -> Option<Site> {
+        self.check_scheme(check, table);
+        self.check_placeholders(check, table);
+        if let (Some(Templated::Fixed(agents)), Some(clusters)) = (&self.agent, clusters) {
+            clusters.check_agents(check, table, agents);
+        }
+        let auth = match self.auth? {
+            Some(auth) => {
+                let file = auth.into_file(check, table, self.open?)?;
+                Some(files.load(check, table, file)?)
+            }
+            None => self.open?.then_some(IngressAuth::Open),
+        };
+        let (name, path) = (self.name?, self.path?);
+        let target_path = self.target_path?.filter(|target_path| *target_path != path);
+        if target_path.is_some() {
+            check.warn(&full_key(table, "target_path"), "links in pages and Digest login fail when the path changes: give the service a host name of its own");
+        }
+        Some(Site {
+            label: format!("{name}{path}"),
+            name,
+            path,
+            target_path,
+            scheme: self.scheme?,
+            target_host: self.target_host?,
+            auth,
+            awaits_restart: false,
+            agents: self.agent?,
+            target: self.target?,
+            sticky: self.sticky?,
+            send_proxy: self.send_proxy?,
+        })
+    }
+
+    fn check_scheme(&self, check: &mut Checker<'_>, table: &str) {
+        let (names, what, remedy): (&[&str], _, _) = match self.scheme {
+            Some(SiteScheme::Passthrough) => (
+                &["path", "target_path", "target_host", "auth"],
+                "cannot be used with scheme = \"passthrough\", because TLS is not decrypted",
+                "remove it",
+            ),
+            Some(SiteScheme::Http | SiteScheme::Https) => (
+                &["send_proxy"],
+                "is only for scheme = \"passthrough\"",
+                SEND_PROXY_REMEDY,
+            ),
+            None => return,
+        };
+        for name in names {
+            let key = full_key(table, name);
+            // `config show` writes the default path.
+            if check
+                .written(&key)
+                .is_some_and(|value| *name != "path" || value != "/")
+            {
+                check.error(&key, what, remedy);
+            }
+        }
+    }
+
+    fn check_placeholders(&self, check: &mut Checker<'_>, table: &str) {
+        const WHAT: &str = "\"{}\" needs a name that begins with \"*.\"";
+        if self.name.as_ref().is_none_or(|name| name.starts_with("*.")) {
+            return;
+        }
+        if let Some(Templated::Template(_)) = self.agent {
+            check.error(&full_key(table, "agent"), WHAT, "name one agent");
+        }
+        if let Some(Templated::Template(_)) = self.target {
+            check.error(&full_key(table, "target"), WHAT, "name one service");
+        }
+    }
+}
+
+fn parse_name(check: &mut Checker<'_>, key: &str, text: &str) -> Option<String> {
+    if text == "*" {
+        return Some(text.to_owned());
+    }
+    let (star, host) = text
+        .strip_prefix("*.")
+        .map_or(("", text), |host| ("*.", host));
+    if let Ok(host) = host.parse::<HostName>() {
+        return Some(format!("{star}{host}"));
+    }
+    let remedy = if text.is_ascii() {
+        "write a DNS name without scheme, port and path, as in \"shop.example.com\", \"*.example.com\" or \"*\""
+    } else {
+        "write an international name in its xn-- form"
+    };
+    check.reject(
+        key,
+        format!("{} is not the name of a site", quoted(text)),
+        remedy,
+    )
+}
+
+fn parse_path(check: &mut Checker<'_>, key: &str, text: &str) -> Option<String> {
+    let remedy = if !text.starts_with('/') {
+        "begin it with a slash, as in \"/app\"".to_owned()
+    } else if text.len() > PATH_BYTES_MAX {
+        format!("use at most {PATH_BYTES_MAX} bytes")
+    } else if !text
+        .chars()
+        .all(|c| c.is_ascii_alphanumeric() || PATH_PUNCTUATION.contains(c))
+    {
+        format!("use only a-z, A-Z, 0-9 and {PATH_PUNCTUATION:?}; it covers all paths below it")
+    } else if text.contains("//") || text.split('/').any(|segment| matches!(segment, "." | "..")) {
+        "remove the segments that are empty, \".\" or \"..\"".to_owned()
+    } else {
+        return Some(format!("/{}", text.trim_matches('/')));
+    };
+    check.reject(
+        key,
+        format!("{} is not a path prefix", quoted(text)),
+        remedy,
+    )
+}
+
+fn parse_site_agents(
+    check: &mut Checker<'_>,
+    key: &str,
+    text: &str,
+) -> Option<Templated<AgentSelector>> {
+    if text == PLACEHOLDER {
+        Some(Templated::Template(text.to_owned()))
+    } else if text.contains(PLACEHOLDER) {
+        check.reject(
+            key,
+            format!("{} is not an agent", quoted(text)),
+            "write \"{}\" alone",
+        )
+    } else {
+        parse_agents(check, key, text).map(Templated::Fixed)
+    }
+}
+
+fn parse_target(check: &mut Checker<'_>, key: &str, text: &str) -> Option<Templated<Target>> {
+    let is_template = text.contains(PLACEHOLDER);
+    let remedy = match text.replace(PLACEHOLDER, "x").parse::<Target>() {
+        _ if is_template && !text.starts_with("service:") => {
+            "use {} only in the name of a service, as in \"service:{}\"".to_owned()
+        }
+        Ok(_) if is_template => return Some(Templated::Template(text.to_owned())),
+        Ok(target) => return Some(Templated::Fixed(target)),
+        Err(error) => error.rule,
+    };
+    check.reject(key, format!("{} is not a target", quoted(text)), remedy)
+}
+
+fn parse_target_host(check: &mut Checker<'_>, key: &str, text: &str) -> Option<HeaderValue> {
+    let is_host = Target::default_port(text, 80).is_ok_and(|target| target.port().is_some());
+    HeaderValue::from_str(text)
+        .ok()
+        .filter(|_| is_host)
+        .or_else(|| {
+            let remedy = "write host, host:port or [v6]:port, as in \"localhost:3000\"";
+            check.reject(key, format!("{} is not a host", quoted(text)), remedy)
+        })
+}

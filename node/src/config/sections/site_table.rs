@@ -1,0 +1,215 @@
+//! The rules between sites and with their ingresses, at a load and at a reload.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use mesh_proto::site::SiteTable;
+
+use super::auth::{AUTH_FORMS, AuthFiles, IngressAuth};
+use super::backend::KnownClusters;
+use super::ingress_spec::IngressSpec;
+use super::site::{Site, SiteScheme, SiteSection};
+use crate::config::checker::Checker;
+use crate::config::key::full_key;
+use crate::config::reload::Reloaded;
+use crate::config::values::is_loopback;
+
+/// An ingress that serves the sites.
+struct SitesIngress<'a> {
+    spec: &'a IngressSpec,
+    /// Whether it has `open = true`.
+    is_open: bool,
+}
+
+/// Builds the table. `ingresses` is `None` if one of them is invalid. The result is valid only if no error
+/// was reported.
+pub(super) fn validate(
+    check: &mut Checker<'_>,
+    sections: Vec<SiteSection>,
+    ingresses: Option<&[IngressSpec]>,
+    clusters: Option<KnownClusters<'_>>,
+) -> Arc<SiteTable<Site>> {
+    let serving: Vec<_> = (0..)
+        .zip(ingresses.unwrap_or_default())
+        .filter(|(_, spec)| spec.serves_sites())
+        .map(|(index, spec)| SitesIngress {
+            spec,
+            is_open: check
+                .written(&format!("ingress[{index}].open"))
+                .is_some_and(|open| open == true),
+        })
+        .collect();
+    if serving.is_empty() && !sections.is_empty() {
+        check.warn("site[0]", "no ingress serves the sites: add an [[ingress]] with kind = \"sites\" and without redirect");
+    }
+    let mut files = AuthFiles::default();
+    let mut sites = Vec::new();
+    for (index, section) in sections.into_iter().enumerate() {
+        let table = format!("site[{index}]");
+        if let Some(site) = section.validate(check, &table, clusters, &mut files) {
+            check_access(check, &table, &site, &serving);
+            sites.push((table, site));
+        }
+    }
+    check_shared_names(check, &sites, &serving);
+    table_of(sites.into_iter().map(|(_, site)| site))
+}
+
+/// Suspends the added and changed sites that rely on the protection of their ingresses, if an ingress keeps
+/// its previous address or authentication until a restart. `applied` is the result of reloading `written`.
+pub(super) fn suspend_unprotected(
+    running: &SiteTable<Site>,
+    new: &mut Arc<SiteTable<Site>>,
+    written: &[IngressSpec],
+    applied: &[IngressSpec],
+    report: &mut Reloaded,
+) {
+    let mut ingresses = applied.iter().zip(written);
+    if ingresses
+        .all(|(applied, written)| !applied.serves_sites() || applied.has_same_access(written))
+    {
+        return;
+    }
+    let running: BTreeMap<_, _> = running.iter().map(|site| (&site.label, site)).collect();
+    // A suspended site stays in the table, so that its requests do not reach a less specific one.
+    *new = table_of(new.iter().cloned().map(|mut site| {
+        site.awaits_restart |= site.auth.is_none() && running.get(&site.label) != Some(&&site);
+        site
+    }));
+    if new.iter().any(|site| site.awaits_restart) {
+        report.needs_restart.push("site".into());
+    }
+}
+
+fn table_of(sites: impl Iterator<Item = Site>) -> Arc<SiteTable<Site>> {
+    let mut table = SiteTable::default();
+    for site in sites {
+        let (name, path) = (site.name.clone(), site.path.clone());
+        table.insert(&name, &path, site);
+    }
+    Arc::new(table)
+}
+
+/// Checks that the ingresses can authenticate the clients of a site, or that it is open on purpose.
+fn check_access(check: &mut Checker<'_>, table: &str, site: &Site, ingresses: &[SitesIngress<'_>]) {
+    let mut plain = ingresses
+        .iter()
+        .map(|ingress| ingress.spec)
+        .filter(|spec| spec.certificates.is_empty());
+    match &site.auth {
+        None => check_inherited_access(check, table, site, ingresses),
+        Some(IngressAuth::Tokens(_)) => {
+            if let Some(IngressSpec { listen, .. }) = plain.find(|spec| !is_loopback(spec.listen)) {
+                check.warn(
+                    &format!("{table}.auth.tokens_file"),
+                    &format!("tokens cross the network to {listen} in the clear: add tls or redirect to that ingress"),
+                );
+            }
+        }
+        Some(IngressAuth::ClientCa(_)) => {
+            if !ingresses.is_empty() && plain.count() == ingresses.len() {
+                check.error(
+                    &format!("{table}.auth.client_ca"),
+                    "needs tls: a client presents its certificate during the TLS handshake",
+                    "add tls = { cert = \"…\", key = \"…\" } to the ingress",
+                );
+            }
+        }
+        Some(IngressAuth::Open) => {}
+    }
+}
+
+fn check_inherited_access(
+    check: &mut Checker<'_>,
+    table: &str,
+    site: &Site,
+    ingresses: &[SitesIngress<'_>],
+) {
+    const WRITE_OPEN: &str = "write open = true if any client may use this site";
+    let is_passthrough = site.scheme == SiteScheme::Passthrough;
+    let open_key = full_key(table, "open");
+    let denies_open = check.is_set(&open_key);
+    for SitesIngress { spec, is_open } in ingresses {
+        let (listen, has_auth) = (spec.listen, spec.auth != IngressAuth::Open);
+        if has_auth && is_passthrough {
+            let what = "the ingress's auth cannot be checked for \"passthrough\"";
+            return check.error(&full_key(table, "scheme"), what, WRITE_OPEN);
+        }
+        if *is_open && denies_open {
+            let what =
+                format!("does not protect the site, because the ingress at {listen} is open");
+            return check.error(&open_key, what, "add auth to the site, or remove this key");
+        }
+        if !has_auth && !is_open && !is_loopback(listen) {
+            let what = format!(
+                "{} can be reached from other hosts at {listen}, and has no authentication",
+                site.label
+            );
+            let remedy = if is_passthrough {
+                WRITE_OPEN.to_owned()
+            } else {
+                format!(
+                    "add {AUTH_FORMS}, or open = true to accept every client, here or in the ingress"
+                )
+            };
+            return check.error(&full_key(table, "name"), what, remedy);
+        }
+    }
+}
+
+/// Compares each site with the first one of its name. Each site comes with the key of its table.
+fn check_shared_names(
+    check: &mut Checker<'_>,
+    sites: &[(String, Site)],
+    ingresses: &[SitesIngress<'_>],
+) {
+    let (mut by_label, mut by_name) = (BTreeMap::new(), BTreeMap::new());
+    for (table, site) in sites {
+        let same_label = *by_label.entry(&site.label).or_insert(table);
+        let (first_table, first) = *by_name.entry(&site.name).or_insert((table, site));
+        if first_table == table {
+            continue;
+        }
+        let key = full_key(table, "name");
+        if same_label != table {
+            let place = check.origin(&full_key(same_label, "name"));
+            check.error(
+                &key,
+                format!("{} is already defined at {place}", site.label),
+                "remove one of the two",
+            );
+        } else if let Some(setting) = handshake_difference(first, site, ingresses) {
+            let place = check.origin(&full_key(first_table, "name"));
+            let what = format!(
+                "differs in {setting} from {} at {place}, but the TLS handshake comes before the path",
+                first.label
+            );
+            check.error(&key, what, "use two host names");
+        } else if first.destination() != site.destination() {
+            let other = first.destination();
+            check.warn(&full_key(table, "path"), &format!("shares an origin with {other}, so their pages can read each other: use two host names unless they are one application"));
+        }
+    }
+}
+
+/// Returns the setting because of which two sites need different TLS handshakes.
+fn handshake_difference(
+    one: &Site,
+    other: &Site,
+    ingresses: &[SitesIngress<'_>],
+) -> Option<&'static str> {
+    if [one.scheme, other.scheme].contains(&SiteScheme::Passthrough) {
+        return Some("scheme");
+    }
+    let differs = ingresses.iter().any(|ingress| {
+        let [one, other] =
+            [one, other].map(
+                |site| match site.auth.as_ref().unwrap_or(&ingress.spec.auth) {
+                    IngressAuth::ClientCa(authorities) => Some(authorities),
+                    IngressAuth::Open | IngressAuth::Tokens(_) => None,
+                },
+            );
+        one != other
+    });
+    differs.then_some("client_ca")
+}

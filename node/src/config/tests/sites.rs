@@ -1,0 +1,282 @@
+//! Sites and ingresses as a running proxy gets them, after a load and after a reload.
+
+use std::fs;
+
+use certs::{Authority, Kind, Request, Validity};
+use tempfile::TempDir;
+
+use crate::config::{
+    ConfigErrors, Extensions, HealthCheck, IngressAuth, Loaded, NodeConfig, ProxyConfig, Reloaded,
+    Sources, load,
+};
+
+const TLS: &str = "tls = { cert = 'proxy.pem', key = 'proxy.key' }";
+const TOKENS: &str = "auth = { tokens_file = 'tokens.txt' }";
+
+/// A directory with certificates and tokens.
+struct Files(TempDir);
+
+impl Files {
+    fn new() -> Self {
+        let dir = TempDir::new().unwrap();
+        let days = Validity::days(90).unwrap();
+        let authority = Authority::create("example.com".parse().unwrap(), &days).unwrap();
+        authority.save(dir.path()).unwrap();
+        for (kind, name) in [(Kind::Proxy, "proxy"), (Kind::Agent, "agent")] {
+            let request = Request::new(kind, name.parse().unwrap(), days);
+            authority.issue(&request).unwrap().save(dir.path()).unwrap();
+        }
+        let files = Self(dir);
+        files.write("tokens.txt", "ci:0123456789abcdef");
+        files
+    }
+
+    fn write(&self, name: &str, text: &str) {
+        fs::write(self.0.path().join(name), text).unwrap();
+    }
+
+    fn load(&self, role: &str, text: &str, set: &[(&str, &str)]) -> Result<Loaded, ConfigErrors> {
+        let tls = format!("[tls]\nca = 'ca.pem'\ncert = '{role}.pem'\nkey = '{role}.key'");
+        self.write("node.toml", &format!("role = '{role}'\n{text}\n{tls}"));
+        load(&Sources {
+            file: Some(self.0.path().join("node.toml")),
+            set: set
+                .iter()
+                .map(|&(key, value)| (key.into(), value.into()))
+                .collect(),
+            ..Sources::default()
+        })
+    }
+
+    fn proxy(&self, tables: &[String]) -> Running {
+        let loaded = self.load("proxy", &tables.concat(), &[]).unwrap();
+        let NodeConfig::Proxy(config) = loaded.config else {
+            panic!("an agent")
+        };
+        Running {
+            config: *config,
+            extensions: loaded.extensions,
+        }
+    }
+}
+
+struct Running {
+    config: ProxyConfig,
+    extensions: Extensions,
+}
+
+impl Running {
+    fn reload(&mut self, new: Self) -> Reloaded {
+        let (config, extensions, report) =
+            self.config
+                .apply_reload_extended(&self.extensions, new.config, new.extensions);
+        *self = Self { config, extensions };
+        report
+    }
+
+    fn destination(&self, host: &str, path: &str) -> Option<String> {
+        let name = self.extensions.sites.lookup(host)?;
+        let backend = name.for_path(path)?.backend(name.covered)?;
+        Some(format!("{}/{}", backend.agents, backend.target))
+    }
+}
+
+fn ingress(kind: &str, listen: &str, keys: &str) -> String {
+    format!("[[ingress]]\nkind = '{kind}'\nlisten = '{listen}'\n{keys}\n")
+}
+
+fn site(name: &str, keys: &str) -> String {
+    format!("[[site]]\nname = '{name}'\nagent = 'a1'\ntarget = 'service:web'\n{keys}\n")
+}
+
+#[test]
+fn placeholders_cover_one_label() {
+    let proxy = Files::new().proxy(&["site = [
+        { name = '*.Share.Test.', agent = '{}', target = 'service:share' },
+        { name = '*.apps.test', path = '/v1/', agent = 'web-*', target = 'service:app-{}' },
+    ]"
+    .into()]);
+    for (host, expected) in [
+        ("a1.share.test", Some("a1/service:share")),
+        ("db.apps.test", Some("web-*/service:app-db")),
+        ("example.com.share.test", None),
+        ("*.share.test", None),
+        ("a.b.apps.test", None),
+    ] {
+        assert_eq!(
+            proxy.destination(host, "/v1").as_deref(),
+            expected,
+            "{host}"
+        );
+    }
+    let shares = proxy
+        .extensions
+        .sites
+        .iter()
+        .filter(|site| site.is_for_shares());
+    assert!(shares.map(|site| &site.label).eq(["*.share.test/"]));
+}
+
+#[test]
+fn ingresses_move_to_the_extensions_and_back() {
+    let files = Files::new();
+    let config = |kind, keys: &str| {
+        files.proxy(&[
+            ingress("sites", "127.0.0.1:1", ""),
+            ingress(kind, "127.0.0.1:2", keys),
+            ingress("http", "127.0.0.1:3", ""),
+        ])
+    };
+    let tcp = "target = 'service:db'\nagent = 'a1'";
+    for (kind, plain, key, extended) in [
+        ("http", "", "trusted_proxies", "trusted_proxies = []".into()),
+        ("tcp", tcp, "agent", tcp.replace("a1", "a*")),
+        ("tcp", tcp, "sticky", format!("{tcp}\nsticky = true")),
+        (
+            "tcp",
+            tcp,
+            "send_proxy",
+            format!("{tcp}\nsend_proxy = 'v1'"),
+        ),
+        (
+            "tcp",
+            tcp,
+            "accept_proxy",
+            format!("{tcp}\naccept_proxy = '::1'"),
+        ),
+    ] {
+        let mut proxy = config(kind, plain);
+        for (keys, public) in [(extended.as_str(), 1), (plain, 2)] {
+            let report = proxy.reload(config(kind, keys));
+            assert_eq!(report.changed, [format!("ingress[1].{key}")]);
+            assert_eq!(proxy.config.ingresses.len(), public, "{keys}");
+            let all = proxy.extensions.ingresses(&proxy.config);
+            assert!(all.iter().map(|it| it.listen.port()).eq([1, 2, 3]));
+            assert_eq!(proxy.reload(config(kind, keys)), Reloaded::default());
+        }
+    }
+}
+
+#[test]
+fn auth_moves_from_a_site_to_its_ingress_at_once() {
+    let files = Files::new();
+    let config = |of_ingress, of_site| {
+        files.proxy(&[
+            ingress("sites", "0.0.0.0:1", of_ingress),
+            site("a.test", of_site),
+        ])
+    };
+    let mut proxy = config("", TOKENS);
+    files.write("tokens.txt", "ci:fedcba9876543210");
+    assert_eq!(proxy.reload(config("", TOKENS)).changed, ["site"]);
+
+    let report = proxy.reload(config(TOKENS, ""));
+    assert_eq!(report.changed, ["ingress[0].auth", "site"]);
+    assert!(report.needs_restart.is_empty());
+    let all = proxy.extensions.ingresses(&proxy.config);
+    assert!(matches!(all[0].auth, IngressAuth::Tokens(_)));
+}
+
+#[test]
+fn sites_wait_for_the_restart_that_protects_them() {
+    let files = Files::new();
+    let open = ingress("sites", "0.0.0.0:1", "open = true");
+    for protected in [
+        ingress("sites", "127.0.0.1:1", ""),
+        ingress("sites", "0.0.0.0:1", &format!("{TLS}\n{TOKENS}")),
+        ingress("http", "0.0.0.0:1", "open = true"),
+    ] {
+        let mut proxy = files.proxy(&[open.clone(), site("a.test", ""), site("c.test", "")]);
+        let mut tables = [
+            protected,
+            site("a.test", ""),
+            site("a.test", "path = '/private'"),
+            site("b.test", TOKENS),
+            site("c.test", "").replace("web", "private"),
+        ];
+        for _ in 0..2 {
+            let report = proxy.reload(files.proxy(&tables));
+            assert_eq!(report.needs_restart.last().unwrap(), "site");
+            assert_eq!(proxy.destination("a.test", "/private"), None);
+            assert_eq!(proxy.destination("c.test", "/"), None);
+            assert!(proxy.destination("a.test", "/").is_some());
+            assert!(proxy.destination("b.test", "/").is_some());
+        }
+        tables[0].clone_from(&open);
+        assert!(proxy.reload(files.proxy(&tables)).needs_restart.is_empty());
+        assert!(proxy.destination("a.test", "/private").is_some());
+    }
+}
+
+#[test]
+fn redirect_changes_together_with_tls() {
+    let files = Files::new();
+    let config = |keys| files.proxy(&[ingress("sites", "0.0.0.0:1", keys)]);
+    let mut proxy = config("redirect = true");
+    let report = proxy.reload(config(TLS));
+    assert_eq!(
+        report.needs_restart,
+        ["ingress[0].tls", "ingress[0].redirect"]
+    );
+    assert_eq!(proxy.reload(config("")).changed, ["ingress[0].redirect"]);
+}
+
+#[test]
+fn each_site_can_have_a_file_up_to_the_limit() {
+    let files = Files::new();
+    fs::create_dir(files.0.path().join("conf.d")).unwrap();
+    for n in 0..4096 {
+        files.write(
+            &format!("conf.d/{n}.toml"),
+            &site(&format!("s{n}.test"), ""),
+        );
+    }
+    let include = "include = 'conf.d'\n".to_owned();
+    let loaded = files.load("proxy", &include, &[]).unwrap();
+    assert_eq!(loaded.extensions.sites.iter().count(), 4096);
+    let errors = files
+        .load("proxy", &(include + &site("*", "")), &[])
+        .unwrap_err();
+    assert!(
+        errors.to_string().contains("site: has 4097 entries"),
+        "{errors}"
+    );
+}
+
+#[test]
+fn flags_set_one_certificate_or_one_of_a_list() {
+    let files = Files::new();
+    let path = files.0.path().join("proxy.key");
+    for (tls, key) in [
+        ("tls = { cert = 'proxy.pem' }", "ingress[0].tls.key"),
+        ("tls = [{ cert = 'proxy.pem' }]", "ingress[0].tls[0].key"),
+    ] {
+        let text = ingress("sites", "127.0.0.1:1", tls);
+        let errors = files.load("proxy", &text, &[]).unwrap_err();
+        assert_eq!(errors.iter().next().unwrap().key, key);
+        files
+            .load("proxy", &text, &[(key, path.to_str().unwrap())])
+            .unwrap();
+    }
+}
+
+#[test]
+fn health_checks_are_validated_and_reloaded() {
+    let files = Files::new();
+    let text = "agent.proxies = 'p1:7443'\nservice = [{ name = 'web', address = '127.0.0.1:80' }]";
+    let with = |check| {
+        files
+            .load("agent", text, &[("service[0].check", check)])
+            .map(|loaded| loaded.extensions)
+    };
+    let running = with("tcp").unwrap();
+    assert_eq!(running.checks["web"], HealthCheck::Tcp);
+    let mut report = Reloaded::default();
+    let applied = running.apply_reload(with("/up?db=1").unwrap(), &mut report);
+    assert_eq!(applied.checks["web"], HealthCheck::Http("/up?db=1".into()));
+    assert_eq!(report.changed, ["service"]);
+    for invalid in ["", "healthz", "/a b", "/a\r\nHost: b", "/a#b"] {
+        let errors = with(invalid).unwrap_err().to_string();
+        assert!(errors.contains("is not a health check"), "{errors}");
+    }
+}
