@@ -3,6 +3,7 @@
 
 mod kinds;
 mod routes;
+mod sites;
 
 use std::fmt::Debug;
 

@@ -102,6 +102,7 @@ struct Machines {
     quic: SocketAddr,
     http: SocketAddr,
     tcp: SocketAddr,
+    sites: SocketAddr,
     admin: SocketAddr,
     web: SocketAddr,
 }
@@ -118,6 +119,7 @@ impl Machines {
             quic: free_port()?,
             http: free_port()?,
             tcp: free_port()?,
+            sites: free_port()?,
             admin: free_port()?,
             web: free_port()?,
             dir,
@@ -173,7 +175,8 @@ impl Machines {
             // The proxy's QUIC address: public, and as it listens.
             ("203.0.113.10:7443", self.quic.to_string()),
             ("0.0.0.0:7443", self.quic.to_string()),
-            // The two ingresses.
+            // The ingresses.
+            ("8126", port(self.sites)),
             ("8123", port(self.http)),
             ("2222", port(self.tcp)),
             ("7480", port(self.admin)),
@@ -288,7 +291,7 @@ async fn readme_example_with_two_machines() -> Result {
             other => bail!("unsupported block language `{other}`"),
         }
     }
-    assert_eq!((files, nodes.len(), servers.len(), users), (1, 2, 1, 3));
+    assert_eq!((files, nodes.len(), servers.len(), users), (1, 2, 1, 4));
     for mut node in nodes.into_iter().rev() {
         node.signal("TERM")?;
         assert!(node.wait()?.success(), "{}", node.log());
@@ -320,7 +323,7 @@ async fn demo_matches_readme() -> Result {
     // Another demo on this machine may use the ports for a while.
     let dir = tempfile::tempdir()?;
     let start = || async {
-        for port in 8123..=8125 {
+        for port in 8123..=8126 {
             TcpListener::bind(("127.0.0.1", port)).with_context(|| format!("port {port}"))?;
         }
         let mut demo = Process::start(dir.path(), &["demo"])?;
@@ -346,10 +349,11 @@ async fn demo_matches_readme() -> Result {
         "the demo's commands differ from the README's"
     );
     let run_curl = |line: &str| run(command("sh")?.current_dir(dir.path()).args(["-c", line]));
-    let [index, hello, large, unknown_agent] = printed[..] else {
+    let [site, index, hello, large, unknown_agent] = printed[..] else {
         bail!("{printed:?}")
     };
     let index = run_curl(index)?.must()?.text();
+    assert_eq!(run_curl(site)?.must()?.text(), index);
     assert!(
         index.contains("This page is served by a file server"),
         "{index}"
@@ -377,6 +381,24 @@ async fn demo_matches_readme() -> Result {
         "{unknown_agent}"
     );
 
+    // The printed command shares a port, here that of the file server.
+    let line = shown
+        .lines()
+        .find(|line| line.contains(" share 3000 "))
+        .context("no share")?;
+    let mut shell = command("sh")?;
+    shell.args(["-c", &format!("exec {}", line.replace(" 3000 ", " 8125 "))]);
+    let mut share = Process::spawn(shell)?;
+    share.wait_for_log("http://laptop.localhost:8126 leads to 127.0.0.1:8125")?;
+    assert_eq!(
+        run_curl("curl http://laptop.localhost:8126/")?
+            .must()?
+            .text(),
+        index
+    );
+    share.signal("INT")?;
+    assert!(share.wait()?.success(), "{}", share.log());
+
     demo.signal("INT")?;
     let status = demo.wait()?;
     assert!(status.success(), "{status}: {}", demo.log());
@@ -401,7 +423,7 @@ async fn demo_check_succeeds() -> Result {
         output.lines().all(|line| line.starts_with("ok    ")),
         "{output}"
     );
-    assert_eq!(output.lines().count(), 9, "{output}");
+    assert_eq!(output.lines().count(), 10, "{output}");
     Ok(())
 }
 

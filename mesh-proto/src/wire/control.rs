@@ -53,6 +53,25 @@ pub struct AgentHello {
     pub ext: Ext,
 }
 
+/// The tag in an [`AgentHello`] of a share. Its value is empty.
+const SHARE: u16 = 1;
+
+impl AgentHello {
+    /// Marks the agent as a share. The proxy refuses it if another process of its name is connected, and otherwise
+    /// sends it [`Members::share_urls`].
+    #[must_use]
+    pub fn for_share(mut self) -> Self {
+        self.ext.push((SHARE, Vec::new()));
+        self
+    }
+
+    /// Whether the agent is a share.
+    #[must_use]
+    pub fn is_share(&self) -> bool {
+        self.ext.contains(&(SHARE, Vec::new()))
+    }
+}
+
 /// One service that an agent offers.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Service {
@@ -97,6 +116,9 @@ pub struct Services {
 /// The tag of a [`Services`] with the end of the agent's certificate: Unix seconds, eight bytes.
 const CERTIFICATE_END: u16 = 1;
 
+/// The tag of a [`Services`] with the names of the services that fail their health check.
+const FAILING: u16 = 2;
+
 impl Services {
     /// Lists the services of an agent whose certificate expires at `certificate_end`, in Unix seconds. That
     /// certificate may be newer than the connection's.
@@ -112,6 +134,24 @@ impl Services {
     #[must_use]
     pub fn certificate_end(&self) -> Option<i64> {
         ext::get_array(&self.ext, CERTIFICATE_END).map(i64::from_be_bytes)
+    }
+
+    /// Adds the names of the services that fail their health check.
+    #[must_use]
+    pub fn with_failing(mut self, failing: &[ServiceName]) -> Self {
+        ext::set_words(
+            &mut self.ext,
+            FAILING,
+            failing.iter().map(ServiceName::as_str),
+        );
+        self
+    }
+
+    /// The services that fail their health check: at most [`SERVICES_MAX`]. Invalid names are skipped.
+    #[must_use]
+    pub fn failing(&self) -> Vec<ServiceName> {
+        let names = ext::get_words(&self.ext, FAILING).take(SERVICES_MAX);
+        names.filter_map(|name| name.parse().ok()).collect()
     }
 }
 

@@ -17,6 +17,21 @@ pub(super) fn get_array<const N: usize>(ext: &Ext, tag: u16) -> Option<[u8; N]> 
     get(ext, tag)?.try_into().ok()
 }
 
+/// The words of a value that is a text with spaces between them. A value that is not UTF-8 has none.
+pub(super) fn get_words(ext: &Ext, tag: u16) -> impl Iterator<Item = &str> {
+    let text = get(ext, tag).and_then(|value| std::str::from_utf8(value).ok());
+    text.unwrap_or_default().split_terminator(' ')
+}
+
+/// Replaces the entry with this tag by the words, with spaces between them. Without words, there is no entry.
+pub(super) fn set_words<'a>(ext: &mut Ext, tag: u16, words: impl Iterator<Item = &'a str>) {
+    ext.retain(|entry| entry.0 != tag);
+    let text = words.collect::<Vec<_>>().join(" ");
+    if !text.is_empty() {
+        ext.push((tag, text.into_bytes()));
+    }
+}
+
 pub(super) fn serialize<S: Serializer>(ext: &Ext, serializer: S) -> Result<S::Ok, S::Error> {
     let entries = ext.iter().map(|(tag, value)| ExtEntry(*tag, value));
     list::serialize(&entries.collect::<Vec<_>>(), serializer)

@@ -39,6 +39,12 @@ pub const SERVICES_MAX: usize = 1024;
 /// The maximum number of proxies in one list of members.
 pub const MEMBERS_MAX: usize = 1024;
 
+/// The maximum number of URLs of a share in one list of members.
+pub const SHARE_URLS_MAX: usize = 16;
+
+/// The maximum length of such a URL, in bytes.
+pub const SHARE_URL_BYTES_MAX: usize = 256;
+
 /// The maximum number of rows in one list of a routes frame.
 pub const ROUTES_ROWS_MAX: usize = 4096;
 

@@ -4,7 +4,9 @@
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::frame::Ext;
-use super::limits::{ADDRESS_BYTES_MAX, ADDRESSES_MAX, MEMBERS_MAX};
+use super::limits::{
+    ADDRESS_BYTES_MAX, ADDRESSES_MAX, MEMBERS_MAX, SHARE_URL_BYTES_MAX, SHARE_URLS_MAX,
+};
 use super::{ext, list};
 use crate::name::{Generation, Group, NodeName};
 
@@ -21,6 +23,34 @@ pub struct Members {
     /// Entries of later versions.
     #[serde(with = "ext")]
     pub ext: Ext,
+}
+
+/// The tag of a [`Members`] with the URLs of the receiver's share.
+const SHARE_URLS: u16 = 1;
+
+impl Members {
+    /// Adds the URLs of the receiver's share: the first [`SHARE_URLS_MAX`] of those that are at most
+    /// [`SHARE_URL_BYTES_MAX`] printable ASCII characters.
+    #[must_use]
+    pub fn with_share_urls(mut self, urls: &[String]) -> Self {
+        let urls = valid_urls(urls.iter().map(String::as_str));
+        ext::set_words(&mut self.ext, SHARE_URLS, urls);
+        self
+    }
+
+    /// The URLs at which the sender serves the receiver's share, within the same limits.
+    #[must_use]
+    pub fn share_urls(&self) -> Vec<String> {
+        valid_urls(ext::get_words(&self.ext, SHARE_URLS))
+            .map(str::to_owned)
+            .collect()
+    }
+}
+
+fn valid_urls<'a>(urls: impl Iterator<Item = &'a str>) -> impl Iterator<Item = &'a str> {
+    urls.filter(|url| (1..=SHARE_URL_BYTES_MAX).contains(&url.len()))
+        .filter(|url| url.bytes().all(|byte| byte.is_ascii_graphic()))
+        .take(SHARE_URLS_MAX)
 }
 
 /// A proxy in a list of members.

@@ -6,6 +6,7 @@ use futures_util::stream::FuturesUnordered;
 use mesh_proto::close::CloseCode;
 use mesh_proto::name::NodeName;
 use mesh_proto::pool::can_be_dialled;
+use mesh_proto::refusal::Reason;
 use mesh_proto::wire::{
     AgentFrame, AgentHello, Answer, Open, OpenControl, ProxyFrame, ProxyHello, Service, WireError,
 };
@@ -237,7 +238,13 @@ impl<'a> PendingSession<'a> {
                     services,
                 });
             }
-            (Ok(Err(_)), Some(reason)) => FailedAttempt::closed(&self.connector, reason),
+            (Ok(Err(_)), Some(reason)) => {
+                // The close can overtake the refusal of the hello.
+                if CloseReason::of(&reason) == CloseReason::Peer(Some(CloseCode::Superseded)) {
+                    context.share.name_in_use();
+                }
+                FailedAttempt::closed(&self.connector, reason)
+            }
             (Ok(Err(error)), None) => {
                 if let ConnectError::Protocol(why) = &error {
                     connection.close(CloseCode::ProtocolError.code().into(), why.as_bytes());
@@ -271,6 +278,9 @@ async fn exchange_hellos(
     let answered = FrameStream::request(connection, &hello).await;
     let (mut control, answer) = answered.map_err(ConnectError::protocol)?;
     if let Answer::Refused(refused) = answer {
+        if refused.reason == Reason::NotAllowed {
+            context.share.name_in_use();
+        }
         let why = format!("{}: {}", refused.reason, refused.message);
         return Err(ConnectError::Refused(why));
     }
@@ -292,12 +302,16 @@ fn hello_bytes(context: &AgentContext, services: Vec<Service>) -> Result<Vec<u8>
     let mut bytes = context
         .hooks
         .encode(&Open::Control(OpenControl::default()))?;
-    bytes.extend(context.hooks.encode(&AgentFrame::Hello(AgentHello {
+    let mut hello = AgentHello {
         instance: context.instance,
         version: env!("CARGO_PKG_VERSION").into(),
         services,
         ext: Vec::new(),
-    }))?);
+    };
+    if context.share.is_enabled() {
+        hello = hello.for_share();
+    }
+    bytes.extend(context.hooks.encode(&AgentFrame::Hello(hello))?);
     Ok(bytes)
 }
 

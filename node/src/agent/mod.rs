@@ -6,6 +6,8 @@
 //! | `context.rs`, `lease.rs` | the state of the agent, and that of its pool |
 //! | `session.rs`, `udp_return.rs` | one connection, and its control stream; its return from WebSocket to UDP |
 //! | `serve.rs`, `access.rs` | from a dial to a connected socket; the access log |
+//! | `health.rs` | health checks of services |
+//! | `share.rs`, `share/` | the agent of `node share`, and the requests that it reports |
 //! | `workload/` | the API for developer sessions |
 //! | `dialer.rs`, `connections.rs` | dials that this agent makes, and the connections for them |
 //! | `leave.rs`, `disconnect.rs`, `failures.rs` | when a leaving agent stops accepting dials; how connections end; limits the log of repeated failures |
@@ -31,6 +33,7 @@ pub mod dialer;
 mod disconnect;
 mod failures;
 pub(crate) mod foreign;
+mod health;
 mod lease;
 mod leave;
 pub mod metrics;
@@ -38,6 +41,7 @@ mod pool;
 mod report;
 mod serve;
 mod session;
+pub(crate) mod share;
 pub(crate) mod tunnel;
 mod udp_return;
 mod workload;
@@ -49,7 +53,7 @@ use certs::Identity;
 use mesh_proto::name::InvalidName;
 use prometheus::Registry;
 use tokio::runtime::Handle;
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -59,6 +63,7 @@ pub use self::dialer::{DialRefused, Dialer, DialerError};
 use self::leave::{Leave, accepts_dials_for};
 use self::metrics::AgentMetrics;
 pub(crate) use self::report::Observer;
+use self::share::ShareEvent;
 use crate::clock::WallClock;
 use crate::config::{AgentConfig, Extensions, Reloaded};
 use crate::connect::CLOSE_GRACE;
@@ -161,6 +166,24 @@ impl Agent {
         extensions: Extensions,
         parts: AgentParts,
     ) -> Result<Self, StartError> {
+        Self::spawn(config, extensions, parts, None)
+    }
+
+    /// Starts the agent of `node share`.
+    pub(crate) fn start_share(
+        config: AgentConfig,
+        extensions: Extensions,
+        events: mpsc::Sender<ShareEvent>,
+    ) -> Result<Self, StartError> {
+        Self::spawn(config, extensions, AgentParts::new(), Some(events))
+    }
+
+    fn spawn(
+        config: AgentConfig,
+        extensions: Extensions,
+        parts: AgentParts,
+        share: Option<mpsc::Sender<ShareEvent>>,
+    ) -> Result<Self, StartError> {
         let node_metrics = NodeMetrics::new(&parts.registry)?;
         node_metrics.identify(&parts.registry, &config.common.credentials)?;
         shards::register(&parts.registry, &parts.shards)?;
@@ -185,13 +208,17 @@ impl Agent {
             shards: parts.shards.clone(),
         };
         let context = AgentContext::new(pool_parts, config, None, CancellationToken::new());
+        if let Some(events) = share {
+            context.share.enable(events);
+        }
         let first = parts
             .shards
             .first()
             .cloned()
             .unwrap_or_else(Handle::current);
-        let mut background = Tasks::new("buffer budget");
+        let mut background = Tasks::new("background work of an agent");
         background.spawn_on(context.budget.clone().enforce(), &first);
+        background.spawn_on(health::run(context.clone()), &first);
         let mut pool = Tasks::new("connection pool");
         pool.spawn_on(pool::run(context.clone(), parts.shards), &first);
         tracing::info!(

@@ -95,6 +95,7 @@ async fn connect_and_serve(
                 .await;
             }
         },
+        Err(_) if context.share.is_refused() => {}
         Err(failed) => {
             context.metrics.connect(failed.kind.into());
             let (pool, cluster, error) = (&context.pool, &context.cluster, failed.message);

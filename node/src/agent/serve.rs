@@ -172,6 +172,7 @@ async fn connect<'a>(context: &'a AgentContext, dial: &Dial) -> Result<Destinati
             "the agent is about to leave",
         ));
     }
+    context.share.check(&dial.target)?;
     let info = || DialInfo {
         agent: dial.agent.clone(),
         target: dial.target.clone(),
@@ -216,5 +217,6 @@ async fn connect<'a>(context: &'a AgentContext, dial: &Dial) -> Result<Destinati
         })
         // The target is reset unless forwarding ends in order.
         .inspect(|socket| socket.set_reset_on_close(true))
-        .map(Destination::Socket)
+        .inspect_err(|refused| context.share.unreachable(refused))
+        .map(|socket| Destination::Socket(context.share.observe(socket)))
 }

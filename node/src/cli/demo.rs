@@ -2,13 +2,12 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
-use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail};
 use axum::Router;
 use bytes::Bytes;
-use certs::{Authority, Credentials, Kind, Request, Validity};
+use certs::{Access, Authority, Kind, NewFile, Request, Validity, write_new};
 use clap::Args;
 use http_body_util::Full;
 use rand::RngCore as _;
@@ -18,10 +17,9 @@ use tower_http::services::ServeDir;
 use super::print::print;
 use super::{CliError, program};
 use crate::agent::{Agent, AgentParts};
-use crate::config::{
-    self, IngressConfig, IngressKind, LogConfig, NodeConfig, ProxyConfig, Sources,
-};
-use crate::proxy::{Phase, Proxy};
+use crate::config::join::JoinFile;
+use crate::config::{self, Loaded, LogConfig, NodeConfig, Sources};
+use crate::proxy::{Phase, Proxy, ProxyParts};
 
 /// The time limit for the connection of the agent.
 const CONNECT_DEADLINE: Duration = Duration::from_secs(15);
@@ -32,8 +30,20 @@ const REQUEST_DEADLINE: Duration = Duration::from_secs(30);
 /// The size of the larger file, in bytes.
 const LARGE_FILE_BYTES: usize = 8 << 20;
 
-const PORTS_HINT: &str =
-    "the demo needs the ports 8123, 8124 and 8125 (with --check it uses free ones)";
+const PORTS_HINT: &str = "the demo needs the ports 8123 to 8126 (with --check it uses free ones)";
+
+/// The sites of the first proxy. Browsers and curl resolve names below `localhost` themselves (RFC 6761, section 6.3).
+const SITES: &str = r#"
+[[site]]
+name = "files.localhost"
+agent = "foo"
+target = "service:files"
+
+[[site]]
+name = "*.localhost"
+agent = "{}"
+target = "service:share"
+"#;
 
 /// Arguments of `node demo`.
 #[derive(Debug, Args)]
@@ -74,7 +84,7 @@ pub fn run(args: &DemoArgs) -> Result<(), CliError> {
 
 struct Demo {
     files: tempfile::TempDir,
-    /// The identities of the agent and of the user `demo`. The file server does not serve them.
+    /// The identities and the config files. The file server does not serve them.
     identities: tempfile::TempDir,
     file_server: tokio::task::JoinHandle<()>,
     file_addr: SocketAddr,
@@ -90,21 +100,44 @@ impl Demo {
         let (file_addr, file_server) = serve_files(port(8125), files.path()).await?;
         let validity = Validity::days(1)?;
         let authority = Authority::create("demo.example.com".parse()?, &validity)?;
-        let issue = |kind, name| credentials(&authority, validity, kind, name);
-
-        let first = start_proxy(issue(Kind::Proxy, "proxy-1")?, port(8123), Vec::new()).await?;
-        // The second proxy joins the first. The agent connects only to the first, and is reachable
-        // through both.
-        let addresses = vec![first.quic_addr().to_string()];
-        let second = start_proxy(issue(Kind::Proxy, "proxy-2")?, port(8124), addresses).await?;
         let identities = tempfile::Builder::new().prefix("mesh-demo-").tempdir()?;
         std::fs::write(identities.path().join("ca.pem"), authority.ca_pem())?;
-        for (kind, name) in [(Kind::Agent, "foo"), (Kind::User, "demo")] {
+        for (kind, name) in [
+            (Kind::Proxy, "proxy-1"),
+            (Kind::Proxy, "proxy-2"),
+            (Kind::Agent, "foo"),
+            (Kind::User, "demo"),
+        ] {
             authority
                 .issue(&Request::new(kind, name.parse()?, validity))?
                 .save(identities.path())?;
         }
-        let agent = start_agent(identities.path(), first.quic_addr(), file_addr).await?;
+        let dir = identities.path();
+        let ingress = |kind, number| {
+            format!(
+                "[[ingress]]\nkind = '{kind}'\nlisten = '{}'\n",
+                port(number)
+            )
+        };
+        let ingresses = ingress("http", 8123) + &ingress("sites", 8126) + SITES;
+        let first = start_proxy(dir, "proxy-1", &[], &ingresses).await?;
+        // The second proxy joins the first. The agent connects only to the first, and is reachable
+        // through both.
+        let addresses = vec![first.quic_addr().to_string()];
+        let second = start_proxy(dir, "proxy-2", &addresses, &ingress("http", 8124)).await?;
+        let laptop = authority.issue(&Request::new(Kind::Agent, "laptop".parse()?, validity))?;
+        let join = JoinFile::new(
+            addresses,
+            authority.ca_pem().into(),
+            laptop.cert_pem,
+            laptop.key_pem,
+        );
+        write_new(&[NewFile {
+            path: dir.join("laptop.join"),
+            content: join.to_text("")?.as_bytes(),
+            access: Access::Private,
+        }])?;
+        let agent = start_agent(dir, first.quic_addr(), file_addr).await?;
         let demo = Self {
             files,
             identities,
@@ -136,6 +169,14 @@ impl Demo {
         format!("http://{ingress}/client/foo/http/{}/{path}", self.file_addr)
     }
 
+    fn site_url(&self, label: &str, path: &str) -> String {
+        let port = self.proxies[0]
+            .ingress_addrs()
+            .last()
+            .map_or(0, SocketAddr::port);
+        format!("http://{label}.localhost:{port}/{path}")
+    }
+
     /// Describes the parts and the commands to try.
     fn instructions(&self) -> String {
         let [first, second] = &self.proxies;
@@ -154,7 +195,11 @@ impl Demo {
              \x20 agent foo    connected to {first_name} alone, may reach {files}\n\
              \x20 files        {dir} on http://{files}\n\
              \n\
-             Reach the file server through the agent, by either proxy: the second forwards the dial to the first.\n\
+             Reach the file server through the agent by its host name, also in a browser:\n\
+             \n\
+             \x20 curl {site}\n\
+             \n\
+             Or name agent and target in the path, at either proxy: the second forwards the dial to the first.\n\
              \n\
              \x20 curl {list}\n\
              \x20 curl {small}\n\
@@ -163,6 +208,10 @@ impl Demo {
              A refused request, with its reason:\n\
              \n\
              \x20 curl -i {refused}\n\
+             \n\
+             Publish a port of your own as {shared}:\n\
+             \n\
+             \x20 {program} share 3000 --join {join}\n\
              \n\
              Open a shell in the agent's network, and there try `curl http://web/hello.txt; echo $GREETING`:\n\
              \n\
@@ -173,6 +222,9 @@ impl Demo {
                 shell_word(&std::env::current_exe().unwrap_or_else(|_| program::name().into())),
             proxy = first.quic_addr(),
             identity = shell_word(&self.identities.path().join("demo.pem")),
+            site = self.site_url("files", ""),
+            shared = self.site_url("laptop", ""),
+            join = shell_word(&self.identities.path().join("laptop.join")),
             first_name = first.name(),
             files = self.file_addr,
             dir = self.files.path().display(),
@@ -187,16 +239,21 @@ impl Demo {
     async fn check(&self) -> Result<()> {
         let passed = |step: &str| print(&format!("ok    {step}\n"));
         passed("two proxies, agent foo and a file server are up")?;
+        let download = async |url: String, file: &'static str| {
+            let expected = std::fs::read(self.files.path().join(file)).context(file)?;
+            let (status, body) = get(&url).await?;
+            let bytes = body.len();
+            if status != 200 || body != expected {
+                bail!("GET {url}: status {status}, {bytes} bytes, not those of the file");
+            }
+            anyhow::Ok(passed(&format!(
+                "GET {url}: {bytes} bytes, as in the file"
+            ))?)
+        };
+        download(self.site_url("files", ""), "index.html").await?;
         for proxy in &self.proxies {
             for file in ["hello.txt", "large.bin"] {
-                let url = self.url(proxy, file);
-                let expected = std::fs::read(self.files.path().join(file)).context(file)?;
-                let (status, body) = get(&url).await?;
-                let bytes = body.len();
-                if status != 200 || body != expected {
-                    bail!("GET {url}: status {status}, {bytes} bytes, not those of the file");
-                }
-                passed(&format!("GET {url}: {bytes} bytes, as in the file"))?;
+                download(self.url(proxy, file), file).await?;
             }
             let url = self.url(proxy, "").replace("/client/foo/", "/client/bar/");
             let (status, body) = get(&url).await?;
@@ -229,54 +286,46 @@ fn ingress(proxy: &Proxy) -> String {
     address.unwrap_or_default()
 }
 
-/// Issues temporary credentials, which are not written to disk.
-fn credentials(
-    authority: &Authority,
-    validity: Validity,
-    kind: Kind,
-    name: &str,
-) -> Result<Arc<Credentials>> {
-    let issued = authority.issue(&Request::new(kind, name.parse()?, validity))?;
-    Ok(Arc::new(Credentials::from_pem(
-        authority.ca_pem().as_bytes(),
-        issued.cert_pem.as_bytes(),
-        issued.key_pem.as_bytes(),
-    )?))
+/// Loads the config of the node `name`, whose identity is in `identities`.
+fn load(identities: &Path, name: &str, config: &str) -> Result<Loaded> {
+    let path = identities.join(format!("{name}.toml"));
+    let tls = format!(r#"tls = {{ ca = "ca.pem", cert = "{name}.pem", key = "{name}.key" }}"#);
+    std::fs::write(&path, format!("{tls}\n{config}"))?;
+    Ok(config::load(&Sources {
+        file: Some(path),
+        ..Sources::default()
+    })?)
 }
 
 async fn start_proxy(
-    credentials: Arc<Credentials>,
-    http: SocketAddr,
-    peers: Vec<String>,
+    identities: &Path,
+    name: &str,
+    peers: &[String],
+    sections: &str,
 ) -> Result<Proxy> {
-    let mut config = ProxyConfig::new(credentials, "demo".parse()?);
-    config.common.quic.listen = (Ipv4Addr::LOCALHOST, 0).into();
-    config.common.drain_deadline = Duration::from_secs(2);
-    config.drain_notice = Duration::ZERO;
-    config.peers = peers;
-    config.ingresses.push(IngressConfig::new(
-        http,
-        IngressKind::Http { upstream_ca: None },
-    ));
-    Proxy::start(config)
+    let config = format!(
+        r#"role = "proxy"
+        quic = {{ listen = "127.0.0.1:0" }}
+        proxy = {{ group = "demo", peers = {peers:?}, drain_notice = "0s", drain_deadline = "2s" }}
+        {sections}"#
+    );
+    let loaded = load(identities, name, &config)?;
+    let NodeConfig::Proxy(config) = loaded.config else {
+        bail!("the config is not a proxy's")
+    };
+    Proxy::start_extended(*config, loaded.extensions, ProxyParts::new())
         .await
         .map_err(|error| anyhow!("{error}; {PORTS_HINT}"))
 }
 
 async fn start_agent(identities: &Path, proxy: SocketAddr, files: SocketAddr) -> Result<Agent> {
-    let path = identities.join("foo.toml");
     let config = format!(
         r#"role = "agent"
-        tls = {{ ca = "ca.pem", cert = "foo.pem", key = "foo.key" }}
         agent = {{ proxies = ["{proxy}"], connection_count = 1, drain_deadline = "2s" }}
         service = [{{ name = "files", address = "{files}", protocol = "http", port = 80, aliases = ["web"] }}]
         workload = [{{ name = "web", who = ["user:demo"], env = {{ GREETING = "Hello from the workload." }} }}]"#
     );
-    std::fs::write(&path, config)?;
-    let loaded = config::load(&Sources {
-        file: Some(path),
-        ..Sources::default()
-    })?;
+    let loaded = load(identities, "foo", &config)?;
     let NodeConfig::Agent(config) = loaded.config else {
         bail!("the config is not an agent's")
     };
@@ -326,12 +375,13 @@ async fn serve_files(
     Ok((address, server))
 }
 
-/// Sends a plain HTTP request, as curl does.
+/// Sends a plain HTTP request to this host, as curl does.
 async fn get(url: &str) -> Result<(u16, Bytes)> {
     let request = async {
         let uri: http::Uri = url.parse()?;
         let authority = uri.authority().map(ToString::to_string).unwrap_or_default();
-        let stream = TcpStream::connect(&authority).await?;
+        let stream =
+            TcpStream::connect((Ipv4Addr::LOCALHOST, uri.port_u16().unwrap_or(80))).await?;
         let path = uri.path_and_query().map_or("/", |path| path.as_str());
         let request = http::Request::get(path)
             .header(http::header::HOST, &authority)

@@ -25,6 +25,7 @@ pub mod run;
 pub mod services;
 #[cfg_attr(not(target_os = "linux"), path = "session/unsupported.rs")]
 mod session;
+mod share;
 pub mod streams;
 mod supervisor;
 mod table;
@@ -105,6 +106,8 @@ enum Verb {
     Tunnel(tunnel::TunnelArgs),
     /// Forward local ports to targets of agents, with a user's identity.
     Forward(forward::ForwardArgs),
+    /// Publish one local port under a host name of the proxies, until Ctrl-C.
+    Share(share::ShareArgs),
     /// Run a program as though it were beside a remote service: with its names, variables and files.
     Session(session::SessionArgs),
     /// Print a shell script that completes this command line.
@@ -141,6 +144,7 @@ pub fn run(cli: Cli) -> Result<(), CliError> {
         Some(Verb::Debug(args)) => debug::run(&args),
         Some(Verb::Tunnel(args)) => tunnel::run(&args),
         Some(Verb::Forward(args)) => forward::run(&args),
+        Some(Verb::Share(args)) => share::run(&args),
         Some(Verb::Session(args)) => session::run(&args),
         Some(Verb::Completions(args)) => completions::run(&args),
         Some(Verb::Manual(args)) => manual::run(&args),

@@ -1,5 +1,7 @@
 //! Serves the control stream of one agent, from the hello to the end of the connection.
 
+mod share;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -48,6 +50,8 @@ enum HelloError {
     CheckOnly,
     #[error("another process is connected under its name (proxy.duplicate_names)")]
     Duplicate,
+    #[error("it is a share, and another process is connected under its name")]
+    DuplicateShare,
     #[error("it is no longer trusted: {0}")]
     Untrusted(String),
     #[error("{0}")]
@@ -81,7 +85,9 @@ impl HelloError {
             Self::Connection(_) | Self::Write(_) | Self::Frame(FrameError::Read(_)) => {
                 (CloseCode::ProtocolError, HandshakeRefusal::Abandoned)
             }
-            Self::Duplicate => (CloseCode::Superseded, HandshakeRefusal::Duplicate),
+            Self::Duplicate | Self::DuplicateShare => {
+                (CloseCode::Superseded, HandshakeRefusal::Duplicate)
+            }
             Self::Untrusted(_) => (CloseCode::Untrusted, HandshakeRefusal::UnknownAuthority),
             Self::Denied(_) => (CloseCode::Untrusted, HandshakeRefusal::Denied),
             Self::NotControl | Self::NotHello | Self::Frame(_) | Self::Encode(_) => {
@@ -99,6 +105,8 @@ struct ControlStream {
     sent_members: Vec<Member>,
     /// The route that announces the agent to peers.
     route: Option<RouteGuard>,
+    /// The name of the agent, if it is a share.
+    share: Option<AgentName>,
 }
 
 /// Serves the connections of agents, and those of the proxies of other clusters.
@@ -200,26 +208,17 @@ impl AgentServer {
             send.write_all(&check::answer(&self.env)?).await?;
             return Err(HelloError::CheckOnly);
         }
-        let AgentFrame::Hello(AgentHello {
+        let AgentFrame::Hello(hello) = reader.next(&mut recv).await? else {
+            return Err(HelloError::NotHello);
+        };
+        self.check_unique(agent, &hello, &mut send).await?;
+        let share = (hello.is_share() && !agent.is_cluster()).then(|| agent.clone());
+        let AgentHello {
             instance,
             version,
             services,
             ..
-        }) = reader.next::<AgentFrame>(&mut recv).await?
-        else {
-            return Err(HelloError::NotHello);
-        };
-        // The proxies of another cluster share one name here.
-        if self.settings.config().duplicate_names == DuplicateNames::Refuse && !agent.is_cluster() {
-            let others = self.directory.instances(agent);
-            if others.iter().any(|other| *other != instance) {
-                let why = "another process is connected under this name, and proxy.duplicate_names is \"refuse\"; stop it, or issue this one its own certificate";
-                let refused = Refused::new(Reason::NotAllowed, why);
-                send.write_all(&self.env.hooks.encode(&Answer::Refused(refused))?)
-                    .await?;
-                return Err(HelloError::Duplicate);
-            }
-        }
+        } = hello;
         let registration = self.directory.sessions.register(NewSession {
             agent: agent.clone(),
             proxy: agent.is_cluster().then(|| identity.name.clone()),
@@ -264,7 +263,8 @@ impl AgentServer {
             version: env!("CARGO_PKG_VERSION").into(),
             ext: Vec::new(),
         }))?);
-        answer.extend(self.env.hooks.encode(&self.members(sent_members.clone()))?);
+        let members = self.members(sent_members.clone(), share.as_ref());
+        answer.extend(self.env.hooks.encode(&members)?);
         send.write_all(&answer).await?;
         reader.skip_without_limit();
         let streams = grants::agent_streams(&self.settings.policy(), &config.common.quic, agent);
@@ -275,8 +275,39 @@ impl AgentServer {
             reader,
             sent_members,
             route: Some(route),
+            share,
         };
         Ok((control, registration))
+    }
+
+    /// Refuses a second process of one name, if the config or the agent requires that.
+    async fn check_unique(
+        &self,
+        agent: &AgentName,
+        hello: &AgentHello,
+        send: &mut SendStream,
+    ) -> Result<(), HelloError> {
+        let (error, why) = if hello.is_share() {
+            (
+                HelloError::DuplicateShare,
+                "another process is connected under this name; issue the share its own certificate",
+            )
+        } else if self.settings.config().duplicate_names == DuplicateNames::Refuse {
+            (
+                HelloError::Duplicate,
+                "another process is connected under this name, and proxy.duplicate_names is \"refuse\"; stop it, or issue this one its own certificate",
+            )
+        } else {
+            return Ok(());
+        };
+        let instances = self.directory.instances(agent);
+        // The proxies of another cluster share one name here.
+        if agent.is_cluster() || instances.iter().all(|other| *other == hello.instance) {
+            return Ok(());
+        }
+        let refused = Answer::Refused(Refused::new(Reason::NotAllowed, why));
+        send.write_all(&self.env.hooks.encode(&refused)?).await?;
+        Err(error)
     }
 
     async fn serve_session(
@@ -290,9 +321,10 @@ impl AgentServer {
         let mut phase = self.lifecycle.phases();
         let mut is_drain_sent = false;
         let mut changes = self.mesh.changes();
-        // A random share, so that agents that connected together are not all notified together.
-        let share = self.env.random.generator().random_range(0.5..1.0);
-        let mut refresh = Instant::now() + REFRESH_INTERVAL.mul_f64(share);
+        let mut config_changes = self.settings.changes();
+        // A random fraction, so that agents that connected together are not all notified together.
+        let fraction = self.env.random.generator().random_range(0.5..1.0);
+        let mut refresh = Instant::now() + REFRESH_INTERVAL.mul_f64(fraction);
         let mut notify_at: Option<Instant> = None;
         // After this time, the session of an earlier process of the same name has ended.
         let clone_check = {
@@ -318,8 +350,9 @@ impl AgentServer {
                         if let Some(end) = services.certificate_end() {
                             session.set_certificate_end(end);
                         }
+                        session.set_failing(services.failing());
                         session.set_services(services.services);
-                        // An agent sends its services after each change of its config.
+                        // An agent sends its services after each change of its config or of their health.
                         self.directory.changes.notify_reconfigured(&session.agent);
                     }
                     Ok(AgentFrame::Connections(connections)) => {
@@ -362,6 +395,7 @@ impl AgentServer {
                     // A rollout of proxies causes many changes, which are sent together.
                     notify_at = Some(Instant::now() + COALESCE_INTERVAL);
                 }
+                () = config_changes.changed(), if control.share.is_some() => notify_at = Some(Instant::now()),
                 () = tokio::time::sleep_until(notify_at.unwrap_or(refresh)) => {
                     let all = self.mesh.view();
                     let updates: Vec<Member> = match notify_at.take() {
@@ -377,7 +411,7 @@ impl AgentServer {
                         session.set_cloned(false);
                         cloned = None;
                     }
-                    if self.send(&mut control.send, &self.members(updates)).await.is_err() {
+                    if self.send(&mut control.send, &self.members(updates, control.share.as_ref())).await.is_err() {
                         return write_failure(connection);
                     }
                 }
@@ -405,16 +439,18 @@ impl AgentServer {
     }
 
     /// Encodes `members` for agents, with the settings that agents receive beside them.
-    fn members(&self, members: Vec<Member>) -> ProxyFrame {
+    fn members(&self, members: Vec<Member>, share: Option<&AgentName>) -> ProxyFrame {
         let config = self.settings.config();
         let agents = u64::try_from(self.env.metrics.agents.get()).unwrap_or(0);
-        ProxyFrame::Members(Members {
+        let urls = share.map(|agent| share::urls(&self.settings, agent));
+        let members = Members {
             members,
             agent_connection_count: config.agent_connection_count,
             // Even if all agents of this proxy move to one other proxy, it receives at most this rate.
             reconnect_spread_ms: spread_ms(agents, config.reconnects_per_second),
             ext: Vec::new(),
-        })
+        };
+        ProxyFrame::Members(members.with_share_urls(&urls.unwrap_or_default()))
     }
 
     async fn send(&self, stream: &mut SendStream, frame: &ProxyFrame) -> Result<(), HelloError> {

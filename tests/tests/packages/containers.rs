@@ -239,7 +239,7 @@ fn demo_runs_in_an_empty_root() -> Result {
     let args = ["/usr/bin/mesh", "demo", "--check"].map(str::to_owned);
     let output = container.run(&args)?.must()?.text();
     ensure!(
-        output.lines().count() == 9 && output.lines().all(|line| line.starts_with("ok ")),
+        output.lines().count() == 10 && output.lines().all(|line| line.starts_with("ok ")),
         "{output}"
     );
     Ok(())

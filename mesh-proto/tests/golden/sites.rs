@@ -1,0 +1,76 @@
+//! The `ext` entries for shares and health checks.
+
+use mesh_proto::wire::{AgentFrame, AgentHello, Ext, Members, ProxyFrame, Services};
+
+use super::pinned;
+
+fn members(ext: Ext) -> Members {
+    Members {
+        members: Vec::new(),
+        agent_connection_count: None,
+        reconnect_spread_ms: 0,
+        ext,
+    }
+}
+
+#[test]
+fn hello_of_a_share() {
+    let hello = AgentHello {
+        instance: [0; 16],
+        version: String::new(),
+        services: Vec::new(),
+        ext: Ext::new(),
+    };
+    assert!(!hello.is_share());
+    let hello = hello.for_share();
+    assert!(hello.is_share());
+    pinned(
+        &AgentFrame::Hello(hello),
+        &["00000015 0201", &"00".repeat(18), "01 01 00"],
+    );
+}
+
+#[test]
+fn failing_services() {
+    let healthy = Services::new(Vec::new(), 0);
+    let names = ["a".parse().unwrap(), "db".parse().unwrap()];
+    let failing = healthy.clone().with_failing(&names);
+    assert_eq!(failing.failing(), names);
+    assert_eq!(failing.clone().with_failing(&[]), healthy);
+    pinned(
+        &AgentFrame::Services(failing),
+        &[
+            "00000012 0202",
+            "00",
+            "02 01 08 0000000000000000",
+            "02 04 61206462",
+        ],
+    );
+}
+
+#[test]
+fn share_urls() {
+    let urls = ["http://a".to_owned(), "http://b".to_owned()];
+    let frame = members(Ext::new()).with_share_urls(&urls);
+    assert_eq!(frame.share_urls(), urls);
+    pinned(
+        &ProxyFrame::Members(frame),
+        &[
+            "00000017 0304",
+            "00 00 00",
+            "01 01 11 687474703a2f2f61 20 687474703a2f2f62",
+        ],
+    );
+}
+
+#[test]
+fn share_urls_are_bounded_and_printable() {
+    let longest = "a".repeat(256);
+    let mut urls = vec!["a".repeat(257), "\x1b[2J".into(), String::new()];
+    urls.extend(vec![longest.clone(); 17]);
+    let expected = vec![longest; 16];
+    let received = members(vec![(1, urls.join(" ").into_bytes())]);
+    assert_eq!(received.share_urls(), expected);
+    let sent = members(Ext::new()).with_share_urls(&urls);
+    assert_eq!(sent.ext, [(1, expected.join(" ").into_bytes())]);
+}

@@ -1,0 +1,108 @@
+//! The agent of `node share`: it has one target, never replaces another process of its name, and reports its traffic.
+
+mod requests;
+mod socket;
+
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use mesh_proto::refusal::Reason;
+use mesh_proto::target::Target;
+use mesh_proto::wire::{Members, Refused};
+use tokio::sync::mpsc;
+
+use self::requests::RequestLog;
+use self::socket::ObservedSocket;
+use crate::net::Socket;
+
+/// The name of the only service.
+pub(crate) const SERVICE: &str = "share";
+
+/// An event of a share.
+#[derive(Debug)]
+pub(crate) enum ShareEvent {
+    /// The URLs at one proxy. Each proxy repeats them from time to time.
+    Urls(Vec<String>),
+    /// A proxy refused the share, because another process of its name is connected.
+    NameInUse,
+    /// The agent could not connect to the shared port, for this reason.
+    Unreachable(String),
+    /// An HTTP/1 request has received the head of its response, or its connection has ended.
+    Request {
+        /// The method and the path, without the query, in printable characters.
+        request: String,
+        status: Option<u16>,
+        duration: Duration,
+    },
+    /// A connection of another protocol has ended.
+    Connection {
+        received_bytes: u64,
+        sent_bytes: u64,
+        duration: Duration,
+    },
+}
+
+/// Makes an agent a share. It has no effect until it is enabled.
+#[derive(Debug, Default)]
+pub(super) struct ShareState {
+    events: OnceLock<mpsc::Sender<ShareEvent>>,
+    is_refused: AtomicBool,
+}
+
+impl ShareState {
+    /// Call this before the agent connects. Events are dropped while the channel is full.
+    pub(super) fn enable(&self, events: mpsc::Sender<ShareEvent>) {
+        let _ = self.events.set(events);
+    }
+
+    pub(super) fn is_enabled(&self) -> bool {
+        self.events.get().is_some()
+    }
+
+    pub(super) fn members(&self, members: &Members) {
+        self.report(|| ShareEvent::Urls(members.share_urls()));
+    }
+
+    pub(super) fn name_in_use(&self) {
+        self.is_refused.store(self.is_enabled(), Ordering::Relaxed);
+        self.report(|| ShareEvent::NameInUse);
+    }
+
+    /// Whether this is a share whose name a proxy has refused. The command then exits.
+    pub(super) fn is_refused(&self) -> bool {
+        self.is_refused.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn unreachable(&self, refused: &Refused) {
+        self.report(|| ShareEvent::Unreachable(refused.message.clone()));
+    }
+
+    /// Refuses all targets except the shared service.
+    pub(super) fn check(&self, target: &Target) -> Result<(), Refused> {
+        if !self.is_enabled() || matches!(target, Target::Service(name) if name.as_str() == SERVICE)
+        {
+            return Ok(());
+        }
+        let message =
+            format!("this agent is a share, which does not allow {target}; dial service:{SERVICE}");
+        Err(Refused::new(Reason::NotAllowed, &message))
+    }
+
+    /// Reports the traffic of a connection to the target.
+    pub(super) fn observe(&self, socket: Box<dyn Socket>) -> Box<dyn Socket> {
+        match self.events.get() {
+            Some(events) => Box::new(ObservedSocket {
+                socket,
+                log: RequestLog::new(events.clone()),
+            }),
+            None => socket,
+        }
+    }
+
+    fn report(&self, event: impl FnOnce() -> ShareEvent) {
+        if let Some(events) = self.events.get() {
+            let _ = events.try_send(event());
+        }
+    }
+}

@@ -1,0 +1,343 @@
+//! Finds the HTTP/1 requests and responses in the bytes of a connection (RFC 9112, section 6.3).
+//!
+//! It only observes: after bytes that it cannot parse, it ignores the rest of their direction.
+
+use std::collections::VecDeque;
+
+use httparse::{EMPTY_HEADER, Header, Status};
+use tokio::sync::mpsc;
+use tokio::time::Instant;
+
+use super::ShareEvent;
+
+/// The longest head, in bytes.
+const HEAD_BYTES_MAX: usize = 64 << 10;
+
+/// The most fields of a head.
+const FIELDS_MAX: usize = 128;
+
+/// The most requests that wait for a response.
+const PENDING_MAX: usize = 64;
+
+/// The longest method and path that is reported, in characters.
+const REQUEST_CHARS_MAX: usize = 256;
+
+/// Reports the requests of one connection. Dropping it reports the end of the connection.
+#[derive(Debug)]
+pub(super) struct RequestLog {
+    events: mpsc::Sender<ShareEvent>,
+    opened: Instant,
+    requests: HeadScanner,
+    responses: HeadScanner,
+    /// Method, path and start of the requests without a response, oldest first.
+    pending: VecDeque<(String, Instant)>,
+    is_http: bool,
+}
+
+impl RequestLog {
+    pub(super) fn new(events: mpsc::Sender<ShareEvent>) -> Self {
+        Self {
+            events,
+            opened: Instant::now(),
+            requests: HeadScanner::default(),
+            responses: HeadScanner::default(),
+            pending: VecDeque::new(),
+            is_http: false,
+        }
+    }
+
+    pub(super) fn client_sent(&mut self, mut bytes: &[u8]) {
+        self.requests.total_bytes += bytes.len() as u64;
+        while let Some(head) = self.requests.next_head(&mut bytes) {
+            self.requests.next = self.request(&head).unwrap_or(MessagePart::Opaque);
+        }
+    }
+
+    pub(super) fn target_sent(&mut self, mut bytes: &[u8]) {
+        self.responses.total_bytes += bytes.len() as u64;
+        while let Some(head) = self.responses.next_head(&mut bytes) {
+            self.responses.next = self.response(&head).unwrap_or(MessagePart::Opaque);
+        }
+        if self.responses.next == MessagePart::Opaque {
+            self.requests.next = MessagePart::Opaque;
+        }
+    }
+
+    /// Records a request, and returns the part that follows its head.
+    fn request(&mut self, head: &[u8]) -> Option<MessagePart> {
+        let mut fields = [EMPTY_HEADER; FIELDS_MAX];
+        let mut request = httparse::Request::new(&mut fields);
+        if request.parse(head).ok()?.is_partial() || self.pending.len() == PENDING_MAX {
+            return None;
+        }
+        // A query may contain secrets.
+        let path = request.path?.split('?').next()?;
+        let text = format!("{} {}", request.method?, path.escape_debug());
+        self.pending.push_back((
+            text.chars().take(REQUEST_CHARS_MAX).collect(),
+            Instant::now(),
+        ));
+        self.is_http = true;
+        body(request.headers, MessagePart::Head)
+    }
+
+    /// Reports a response, and returns the part that follows its head.
+    fn response(&mut self, head: &[u8]) -> Option<MessagePart> {
+        let mut fields = [EMPTY_HEADER; FIELDS_MAX];
+        let mut response = httparse::Response::new(&mut fields);
+        response.parse(head).ok()?;
+        let status = response.code?;
+        if matches!(status, 100 | 102..200) {
+            return Some(MessagePart::Head);
+        }
+        let (request, started) = self.pending.pop_front()?;
+        let next = match (request.split(' ').next(), status) {
+            (_, 101) | (Some("CONNECT"), 200..300) => Some(MessagePart::Opaque),
+            (_, 204 | 304) | (Some("HEAD"), _) => Some(MessagePart::Head),
+            _ => body(response.headers, MessagePart::Opaque),
+        };
+        self.report(request, Some(status), started);
+        next
+    }
+
+    fn report(&self, request: String, status: Option<u16>, started: Instant) {
+        let duration = started.elapsed();
+        let _ = self.events.try_send(ShareEvent::Request {
+            request,
+            status,
+            duration,
+        });
+    }
+}
+
+impl Drop for RequestLog {
+    fn drop(&mut self) {
+        while let Some((request, started)) = self.pending.pop_front() {
+            self.report(request, None, started);
+        }
+        let (received_bytes, sent_bytes) = (self.requests.total_bytes, self.responses.total_bytes);
+        if !self.is_http && received_bytes + sent_bytes > 0 {
+            let duration = self.opened.elapsed();
+            let _ = self.events.try_send(ShareEvent::Connection {
+                received_bytes,
+                sent_bytes,
+                duration,
+            });
+        }
+    }
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+enum MessagePart {
+    #[default]
+    Head,
+    /// The remaining bytes of a body.
+    Body(u64),
+    ChunkSize,
+    /// The remaining bytes of a chunk, with the line end after it.
+    Chunk(u64),
+    Trailers,
+    /// The rest of the connection, which is not parsed.
+    Opaque,
+}
+
+/// Returns the first part of the body that `fields` announce, or `otherwise`. `None` if they are invalid.
+fn body(fields: &[Header<'_>], otherwise: MessagePart) -> Option<MessagePart> {
+    let value = |name| {
+        let field = fields
+            .iter()
+            .rfind(|field| field.name.eq_ignore_ascii_case(name))?;
+        Some(
+            String::from_utf8_lossy(field.value)
+                .trim()
+                .to_ascii_lowercase(),
+        )
+    };
+    match (value("transfer-encoding"), value("content-length")) {
+        (Some(codings), _) => codings
+            .ends_with("chunked")
+            .then_some(MessagePart::ChunkSize),
+        (None, Some(length)) => length.parse().ok().map(MessagePart::Body),
+        (None, None) => Some(otherwise),
+    }
+}
+
+/// Collects the heads of one direction, and skips its bodies.
+#[derive(Debug, Default)]
+struct HeadScanner {
+    next: MessagePart,
+    /// The incomplete head or line.
+    buffer: Vec<u8>,
+    total_bytes: u64,
+}
+
+impl HeadScanner {
+    /// Consumes `bytes` up to the end of a head, and returns the head. The caller then sets `next`.
+    fn next_head(&mut self, bytes: &mut &[u8]) -> Option<Vec<u8>> {
+        while !bytes.is_empty() {
+            self.next = match self.next {
+                MessagePart::Opaque => return None,
+                MessagePart::Body(0) => MessagePart::Head,
+                MessagePart::Chunk(0) => MessagePart::ChunkSize,
+                MessagePart::Body(left) => MessagePart::Body(skip(bytes, left)),
+                MessagePart::Chunk(left) => MessagePart::Chunk(skip(bytes, left)),
+                MessagePart::ChunkSize => {
+                    self.read_line(bytes)?;
+                    match httparse::parse_chunk_size(&std::mem::take(&mut self.buffer)) {
+                        Ok(Status::Complete((_, 0))) => MessagePart::Trailers,
+                        Ok(Status::Complete((_, size))) => {
+                            MessagePart::Chunk(size.saturating_add(2))
+                        }
+                        Ok(Status::Partial) | Err(_) => MessagePart::Opaque,
+                    }
+                }
+                MessagePart::Trailers => {
+                    self.read_line(bytes)?;
+                    match std::mem::take(&mut self.buffer).trim_ascii() {
+                        [] => MessagePart::Head,
+                        _ => MessagePart::Trailers,
+                    }
+                }
+                MessagePart::Head => {
+                    self.read_line(bytes)?;
+                    if self.buffer.ends_with(b"\n\r\n") || self.buffer.ends_with(b"\n\n") {
+                        return Some(std::mem::take(&mut self.buffer));
+                    }
+                    MessagePart::Head
+                }
+            };
+        }
+        None
+    }
+
+    /// Moves `bytes` up to the end of a line into the buffer. Returns `None` if the line is incomplete or too long.
+    fn read_line(&mut self, bytes: &mut &[u8]) -> Option<()> {
+        let end = bytes.iter().position(|byte| *byte == b'\n');
+        let line = bytes.split_off(..end.map_or(bytes.len(), |end| end + 1))?;
+        if self.buffer.len() + line.len() > HEAD_BYTES_MAX {
+            (self.next, self.buffer) = (MessagePart::Opaque, Vec::new());
+            return None;
+        }
+        self.buffer.extend_from_slice(line);
+        end.map(drop)
+    }
+}
+
+/// Consumes at most `count` bytes, and returns how many of them are still to come.
+fn skip(bytes: &mut &[u8], count: u64) -> u64 {
+    let skipped = usize::try_from(count)
+        .unwrap_or(usize::MAX)
+        .min(bytes.len());
+    *bytes = &bytes[skipped..];
+    count - skipped as u64
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const GET: &str = "GET /next HTTP/1.1\r\nHost: a\r\n\r\n";
+    const OK: &str = "HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n";
+
+    /// Checks the events of a conversation in which the client begins, with pieces of several sizes.
+    #[track_caller]
+    fn check(turns: &[&str], expected: &[&str]) {
+        for piece_bytes in [1, 2, 7, usize::MAX] {
+            let (sender, mut events) = mpsc::channel(256);
+            let mut log = RequestLog::new(sender);
+            let sides = [RequestLog::client_sent, RequestLog::target_sent];
+            for (turn, sent) in turns.iter().zip(sides.iter().cycle()) {
+                for piece in turn.as_bytes().chunks(piece_bytes) {
+                    sent(&mut log, piece);
+                }
+            }
+            drop(log);
+            let lines = std::iter::from_fn(|| events.try_recv().ok()).map(|event| match event {
+                ShareEvent::Request {
+                    request, status, ..
+                } => format!("{request} {}", status.unwrap_or(0)),
+                ShareEvent::Connection {
+                    received_bytes,
+                    sent_bytes,
+                    ..
+                } => format!("{received_bytes} in, {sent_bytes} out"),
+                ShareEvent::Urls(_) | ShareEvent::NameInUse | ShareEvent::Unreachable(_) => {
+                    panic!("{event:?}")
+                }
+            });
+            assert_eq!(
+                lines.collect::<Vec<_>>(),
+                expected,
+                "pieces of {piece_bytes}"
+            );
+        }
+    }
+
+    #[test]
+    fn heads_in_bodies_are_skipped() {
+        let sized: fn(&str) -> String =
+            |body| format!("content-LENGTH: {}\r\n\r\n{body}", body.len());
+        let chunked = |body: &str| {
+            format!(
+                "Transfer-Encoding: gzip, Chunked\r\n\r\n{:x};a=b\r\n{body}\r\n0\r\nSum: 1\r\n\r\n",
+                body.len()
+            )
+        };
+        for framed in [sized, chunked] {
+            let request = format!("POST /a HTTP/1.1\r\n{}", framed(GET));
+            let response = format!(
+                "HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 201 Created\r\n{}",
+                framed(OK)
+            );
+            check(
+                &[&request, &response, GET, OK],
+                &["POST /a 201", "GET /next 200"],
+            );
+        }
+    }
+
+    #[test]
+    fn some_responses_have_a_length_and_no_body() {
+        for (method, status) in [("HEAD", 200), ("GET", 304), ("GET", 204)] {
+            let requests = format!("{method} / HTTP/1.1\r\n\r\n{GET}");
+            let responses = format!("HTTP/1.1 {status} X\r\nContent-Length: 9\r\n\r\n{OK}");
+            check(
+                &[&requests, &responses],
+                &[&format!("{method} / {status}"), "GET /next 200"],
+            );
+        }
+    }
+
+    #[test]
+    fn upgrades_and_bodies_without_a_length_end_the_parsing() {
+        for status in [101, 200] {
+            let response = format!("HTTP/1.1 {status} X\r\n\r\n");
+            check(
+                &[GET, &response, GET, OK],
+                &[&format!("GET /next {status}")],
+            );
+        }
+    }
+
+    #[test]
+    fn other_protocols_are_reported_as_connections() {
+        check(&["", "SSH-2.0-a\r\n", "SSH-2.0-bc\r\n"], &["12 in, 11 out"]);
+        check(&["PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"], &["24 in, 0 out"]);
+        check(&[], &[]);
+    }
+
+    #[test]
+    fn paths_have_no_query_and_no_control_characters() {
+        check(
+            &["GET /\u{9b}2J?token=secret HTTP/1.1\r\n\r\n", OK],
+            &["GET /\\u{9b}2J 200"],
+        );
+    }
+
+    #[test]
+    fn memory_is_bounded() {
+        check(&[&GET.repeat(100)], &["GET /next 0"; PENDING_MAX]);
+        let long = GET.replace("next", &"a".repeat(HEAD_BYTES_MAX));
+        check(&[&long], &[&format!("{} in, 0 out", long.len())]);
+    }
+}

@@ -1,0 +1,55 @@
+//! The URLs that `node share` prints.
+
+use mesh_proto::name::AgentName;
+
+use crate::config::{IngressProtocol, IngressSpec, Site, SiteScheme};
+use crate::proxy::settings::ProxySettings;
+
+/// Returns the URLs at which this proxy serves the share of `agent`.
+pub(super) fn urls(settings: &ProxySettings, agent: &AgentName) -> Vec<String> {
+    let extensions = settings.extensions.now();
+    let ingresses = extensions.ingresses(&settings.config());
+    let mut urls = Vec::new();
+    for site in extensions.sites.iter().filter(|site| site.is_for_shares()) {
+        let host = site.name.replacen('*', agent.as_str(), 1);
+        // A site with exactly this name takes precedence.
+        let serving = extensions
+            .sites
+            .lookup(&host)
+            .and_then(|name| name.for_path(&site.path));
+        if serving.is_some_and(|serving| serving.label == site.label) {
+            urls.extend(
+                ingresses
+                    .iter()
+                    .filter_map(|ingress| url(ingress, site, &host)),
+            );
+        }
+    }
+    urls
+}
+
+fn url(ingress: &IngressSpec, site: &Site, host: &str) -> Option<String> {
+    if !matches!(ingress.protocol, IngressProtocol::Sites { redirect: false }) {
+        return None;
+    }
+    // The address of a load balancer in front is unknown, so the usual one is assumed.
+    let has_http_proxy = ingress
+        .trusted_proxies
+        .as_ref()
+        .is_some_and(|networks| !networks.is_empty());
+    let has_balancer = has_http_proxy || !ingress.accept_proxy.is_empty();
+    let has_tls = has_http_proxy
+        || !ingress.certificates.is_empty()
+        || matches!(site.scheme, SiteScheme::Passthrough);
+    let (scheme, default_port) = if has_tls {
+        ("https", 443)
+    } else {
+        ("http", 80)
+    };
+    let path = site.path.trim_end_matches('/');
+    match ingress.listen.port() {
+        port if port == default_port || has_balancer => Some(format!("{scheme}://{host}{path}")),
+        0 => None,
+        port => Some(format!("{scheme}://{host}:{port}{path}")),
+    }
+}
