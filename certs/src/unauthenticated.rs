@@ -1,7 +1,8 @@
 //! TLS that authenticates neither side, around WebSockets between nodes.
 //!
 //! It exists because firewalls and HTTP proxies expect TLS. The QUIC handshake inside authenticates both nodes, so an
-//! intermediary that terminates this layer can neither read nor forge their data. Never use it for anything else.
+//! intermediary that terminates this layer can neither read nor forge their data. Health checks of `https` services
+//! use it, too, because they carry no data of clients. Never use it for anything else.
 
 use std::sync::Arc;
 

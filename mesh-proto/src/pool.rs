@@ -52,6 +52,7 @@ pub use limits::Limits;
 use member::KnownProxy;
 pub use member::{Member, MemberState};
 pub use release::ReleaseReason;
+pub use rendezvous::sticky_score;
 
 /// The former name of [`DialDestination`].
 #[deprecated(note = "use `DialDestination`")]

@@ -1,7 +1,8 @@
 //! The state that every role keeps about its open connections.
 
+use std::borrow::Borrow;
 use std::collections::BTreeMap;
-use std::ops::Deref;
+use std::ops::{Bound, Deref};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -115,6 +116,17 @@ impl<K: Ord, T> ConnectionMap<K, T> {
     /// Returns the names that have a connection, in order.
     pub(crate) fn names(&self) -> impl ExactSizeIterator<Item = &K> {
         self.0.keys()
+    }
+
+    /// Returns the names that begin with `prefix`, in order.
+    pub(crate) fn names_with_prefix(&self, prefix: &str) -> impl Iterator<Item = &K>
+    where
+        K: Borrow<str>,
+    {
+        self.0
+            .range::<str, _>((Bound::Included(prefix), Bound::Unbounded))
+            .map(|(name, _)| name)
+            .take_while(move |name| K::borrow(name).starts_with(prefix))
     }
 
     /// Returns all connections, by name and then oldest first.

@@ -2,6 +2,7 @@
 //! names. Agents spread evenly without knowing each other, and a proxy that is added or removed changes
 //! the choice of few agents.
 
+use std::net::IpAddr;
 use std::time::Duration;
 
 use crate::name::NodeName;
@@ -11,6 +12,16 @@ use crate::rng::mix;
 pub(super) fn score(agent: &NodeName, proxy: &NodeName) -> u64 {
     let proxy = proxy.as_str().bytes();
     hash(agent.as_str().bytes().chain([0]).chain(proxy))
+}
+
+/// The rank of `agent` for the client of a sticky ingress or site, higher first. It is the same on all proxies.
+#[must_use]
+pub fn sticky_score(client: IpAddr, agent: &NodeName) -> u64 {
+    let client = match client {
+        IpAddr::V4(address) => address.to_ipv6_mapped(),
+        IpAddr::V6(address) => address,
+    };
+    hash(client.octets().into_iter().chain(agent.as_str().bytes()))
 }
 
 /// The index of the first of `count` addresses that `agent` dials; 0 if there are none.

@@ -329,6 +329,11 @@ impl PeerRoutes {
         self.table.agents(after).take(agents_max)
     }
 
+    /// The agents whose names begin with `prefix`, ordered by name. Does not iterate over the others.
+    pub fn agents_with_prefix(&self, prefix: &str) -> impl Iterator<Item = &AgentName> {
+        self.table.agents_with_prefix(prefix)
+    }
+
     /// The owners, ordered by name, with the number of their rows, and the state of the copy if it is complete.
     pub fn owners(&self) -> impl Iterator<Item = (&NodeName, usize, Option<Head>)> {
         self.copies

@@ -138,6 +138,13 @@ impl Table {
             .map(|(agent, _)| agent)
     }
 
+    pub(super) fn agents_with_prefix(&self, prefix: &str) -> impl Iterator<Item = &AgentName> {
+        self.agents
+            .range::<str, _>((Bound::Included(prefix), Bound::Unbounded))
+            .map(|(agent, _)| agent)
+            .take_while(move |agent| agent.as_str().starts_with(prefix))
+    }
+
     /// Agents after `after`, ordered by name.
     pub(super) fn agents(&self, after: Option<&AgentName>) -> impl Iterator<Item = &AgentName> {
         let range = (

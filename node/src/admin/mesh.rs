@@ -78,7 +78,7 @@ async fn explain(
         }
     }
     if let Some(principal) = &request.principal {
-        tracing::info!(target: "audit", who = %caller, principal, agent = request.agent, dialled = request.target, "a dial was checked on behalf of a principal");
+        tracing::info!(target: "audit", who = %caller, principal, agent = dial.subject(), dialled = request.target, "a dial was checked on behalf of a principal");
     }
     Ok(Json(proxy.explain(dial).await))
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use certs::Identity;
-use mesh_proto::name::{Cluster, NodeName};
+use mesh_proto::name::{Cluster, NodeName, ServiceName};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -16,6 +16,7 @@ use super::foreign::ForeignCluster;
 use super::lease::PoolState;
 use super::leave::Leave;
 use super::metrics::AgentMetrics;
+use super::share::ShareState;
 use crate::clock::WallClock;
 use crate::config::{AgentConfig, Extensions};
 use crate::connect::Transports;
@@ -56,6 +57,9 @@ pub(crate) struct AgentContext {
     pub(super) config: Live<AgentConfig>,
     pub(super) extensions: Arc<Live<Extensions>>,
     pub(super) transports: Arc<Transports>,
+    /// The services that fail their health checks.
+    pub(super) failing: Live<Vec<ServiceName>>,
+    pub(super) share: ShareState,
     /// Limits the streams to the workload API.
     pub(super) workload_streams: tokio::sync::Semaphore,
     pub(super) name: NodeName,
@@ -108,6 +112,8 @@ impl AgentContext {
                 parts.node_metrics.clone(),
             ),
             extensions: parts.extensions,
+            failing: Live::new(Vec::new()),
+            share: ShareState::default(),
             workload_streams: tokio::sync::Semaphore::new(WORKLOAD_STREAMS_MAX),
             cluster,
             foreign,

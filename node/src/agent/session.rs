@@ -130,12 +130,13 @@ impl Session<'_> {
         let mut reporter = foreign.is_none().then(|| ConnectionReporter::new(context));
         let mut trust_changes = foreign.map(|foreign| foreign.trust.changes());
         let mut config_changes = context.config.changes();
+        let mut health_changes = context.failing.changes();
         let mut leaving = context.leaving.subscribe();
         let mut settled_at = Some(Instant::now() + SETTLED_AFTER);
         let mut released = false;
         // Trust and config may have changed between the handshake and the start of the watches.
         self.enforce_trust();
-        self.apply_config(false).await?;
+        self.apply_config(!context.failing.now().is_empty()).await?;
         loop {
             let agent_leaves = *leaving.borrow_and_update();
             self.announce_leave(agent_leaves).await?;
@@ -150,6 +151,7 @@ impl Session<'_> {
                     }
                     ProxyFrame::Members(members) => {
                         quic.count_packets(&context.node_metrics);
+                        context.share.members(&members);
                         if let Some(udp_return) = &self.udp_return {
                             udp_return.members(&members);
                         }
@@ -190,6 +192,7 @@ impl Session<'_> {
                     context.pool.mark_settled(address, proxy);
                 }
                 () = config_changes.changed() => self.apply_config(true).await?,
+                () = health_changes.changed() => self.apply_config(true).await?,
                 () = or_pending(trust_changes.as_mut().map(Watcher::changed)) => self.enforce_trust(),
                 _ = leaving.changed(), if self.sent_leave.is_none_or(|leave| leave.accepts_dials) => {}
                 new = or_pending(self.udp_return.as_mut().map(|udp| &mut udp.connected)) => {
@@ -236,21 +239,22 @@ impl Session<'_> {
             .await
     }
 
-    /// Closes the connection if its proxy is denied, and sends the services if they have changed or the config was
-    /// reloaded. The proxy then closes idle connections through this agent, because their targets may have moved or
+    /// Closes the connection if its proxy is denied, and sends the services if they have changed or `must_send`
+    /// is set. The proxy then closes idle connections through this agent, because their targets may have moved or
     /// may not be allowed any more.
-    async fn apply_config(&mut self, reloaded: bool) -> Result<(), ControlError> {
+    async fn apply_config(&mut self, must_send: bool) -> Result<(), ControlError> {
         let (config, quic) = (self.context.config(), &self.connection.quic);
         if let Err(why) = denied::check_connection(&config.common, quic) {
             tracing::warn!(remote = %quic.remote_address(), why, "ending a connection to a proxy");
             quic.close(CloseCode::Untrusted.code().into(), why.as_bytes());
         }
         let services = announced_services(&config.services);
-        if services == self.services && !reloaded {
+        if services == self.services && !must_send {
             return Ok(());
         }
         self.services.clone_from(&services);
-        let services = Services::new(services, config.common.credentials.not_after());
+        let services = Services::new(services, config.common.credentials.not_after())
+            .with_failing(&self.context.failing.now());
         self.send(&AgentFrame::Services(services)).await
     }
 

@@ -15,7 +15,7 @@ use crate::report::{ExplainRequest, Explanation, StepState};
 #[derive(Debug, Args)]
 pub struct ExplainArgs {
     /// The agent as users write it: AGENT, AGENT.CLUSTER or CLUSTER; or service:NAME, for an agent that
-    /// offers the service.
+    /// offers the service; or a pattern, as in 'web-*'; or the URL of a site.
     #[arg(value_name = "AGENT")]
     agent: String,
     /// The target at the agent: HOST:PORT, unix:PATH or service:NAME. Without it, only the path to the
@@ -23,7 +23,7 @@ pub struct ExplainArgs {
     #[arg(value_name = "TARGET")]
     target: Option<String>,
     /// The principal, as in grants: user:alice. The default is you, or for an admin listener, the first
-    /// ingress of its proxy.
+    /// ingress of its proxy, or the one that serves the URL.
     #[arg(long = "as", value_name = "PRINCIPAL")]
     principal: Option<String>,
     /// Print JSON, for programs.

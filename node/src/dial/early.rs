@@ -18,6 +18,8 @@ pub(crate) struct EarlyBytes<'a> {
     /// `None` after the socket has ended or failed. The forwarder's first read reports that again.
     socket: Option<&'a mut dyn Socket>,
     buffer: Vec<u8>,
+    /// The length of the header at the start of `buffer`.
+    header_bytes: usize,
     /// The number of buffered bytes that the current attempt has sent.
     sent: usize,
     is_deferred: bool,
@@ -32,6 +34,17 @@ impl<'a> EarlyBytes<'a> {
         }
     }
 
+    /// Puts a header before the bytes of the socket. It is not client data, so that it may be sent repeatedly.
+    pub(crate) fn with_header(mut self, header: Vec<u8>) -> Self {
+        self.header_bytes += header.len();
+        self.buffer.splice(..0, header);
+        self
+    }
+
+    pub(crate) fn header(&self) -> &[u8] {
+        &self.buffer[..self.header_bytes]
+    }
+
     /// Makes the dial fail if the socket fails. Otherwise, the target receives the bytes and then the failure.
     pub(crate) fn cancel_on_error(mut self) -> Self {
         self.cancels_on_error = true;
@@ -43,10 +56,10 @@ impl<'a> EarlyBytes<'a> {
         self.is_deferred = is_deferred;
     }
 
-    /// Returns whether the last attempt sent bytes, which a target may have received. Earlier attempts do not count,
+    /// Returns whether the last attempt sent client data, which a target may have received. Earlier attempts do not count,
     /// because a dial is only repeated if no target has received anything.
     pub(crate) fn were_sent(&self) -> bool {
-        self.sent > 0
+        self.sent > self.header_bytes
     }
 
     /// Fills the buffer. Completes only with an error that cancels the dial.

@@ -118,6 +118,14 @@ async fn only_bytes_of_the_last_attempt_count_as_sent() {
 }
 
 #[tokio::test]
+async fn a_header_alone_does_not_prevent_another_attempt() {
+    let mut early = EarlyBytes::default().with_header(b"h".to_vec());
+    let lost = attempt(&mut early, Remote::Disconnects, true).await;
+    assert_eq!((lost, early.were_sent()), (Err(Reason::Lost), false));
+    assert_eq!(attempt(&mut early, Remote::Accepts, true).await, Ok(()));
+}
+
+#[tokio::test]
 async fn a_failed_socket_cancels_the_dial_only_on_request() {
     for cancels in [false, true] {
         let (mut socket, user) = socket_with_payload().await;

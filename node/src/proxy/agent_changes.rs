@@ -19,6 +19,7 @@ const CHANGES_MAX: usize = 256;
 #[derive(Debug)]
 pub(super) struct AgentChanges {
     revisions: Box<[AtomicU64]>,
+    version: AtomicU64,
     /// `None` means any agent.
     changed: broadcast::Sender<Option<AgentName>>,
     /// Agents at this proxy that have another config. Peers are notified of them.
@@ -29,6 +30,7 @@ impl AgentChanges {
     pub(super) fn new() -> Self {
         Self {
             revisions: (0..REVISIONS).map(|_| AtomicU64::new(0)).collect(),
+            version: AtomicU64::new(0),
             changed: broadcast::Sender::new(CHANGES_MAX),
             reconfigured: broadcast::Sender::new(CHANGES_MAX),
         }
@@ -45,9 +47,15 @@ impl AgentChanges {
         self.counter(agent).load(Ordering::Acquire)
     }
 
+    /// A number that increases with each change of any agent.
+    pub(super) fn version(&self) -> u64 {
+        self.version.load(Ordering::Acquire)
+    }
+
     /// Records a change of an agent: a new dial may take another path or be refused.
     pub(super) fn notify(&self, agent: &AgentName) {
         self.counter(agent).fetch_add(1, Ordering::AcqRel);
+        self.version.fetch_add(1, Ordering::AcqRel);
         // Fails when no ingress pools connections.
         let _ = self.changed.send(Some(agent.clone()));
     }
@@ -57,6 +65,7 @@ impl AgentChanges {
         for counter in &self.revisions {
             counter.fetch_add(1, Ordering::AcqRel);
         }
+        self.version.fetch_add(1, Ordering::AcqRel);
         let _ = self.changed.send(None);
     }
 

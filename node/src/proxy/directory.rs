@@ -85,6 +85,7 @@ impl AgentDirectory {
         self.agent_routes.forget(owner);
         self.cluster_routes.forget(owner);
         for agent in orphaned {
+            self.changes.notify(&agent);
             self.lost_at_peer(&agent, owner, DisconnectCause::WithPeer);
         }
     }

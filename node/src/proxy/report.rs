@@ -2,6 +2,7 @@
 
 mod agents;
 mod explain;
+mod explain_backend;
 mod fleet;
 mod problems;
 mod services;

@@ -8,6 +8,9 @@
 //!
 //! | file | contents |
 //! |---|---|
+//! | `balance.rs` | tries the agents of a backend one after the other |
+//! | `candidates.rs` | the agents that match a pattern, and the choice among them |
+//! | `usage.rs` | the load and the pauses of those agents |
 //! | `destination.rs` | resolves an agent name, and authorizes the dial |
 //! | `direct.rs` | targets to which this proxy connects itself |
 //! | `search.rs` | tries one hop after the other; the error if all fail |
@@ -16,6 +19,8 @@
 //! | `find.rs` | queries all peers whether they hold an agent |
 //! | `journal.rs` | records the hops that a dial tried, for `node explain` |
 
+mod balance;
+mod candidates;
 mod destination;
 mod direct;
 mod find;
@@ -23,6 +28,7 @@ mod hop;
 mod inbound;
 mod journal;
 mod search;
+mod usage;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,12 +41,16 @@ use mesh_proto::wire::TraceContext;
 use tokio::sync::broadcast;
 use tokio::time::Instant;
 
+use self::candidates::Chooser;
+pub(super) use self::candidates::Condition;
 pub(super) use self::destination::Destination;
 use self::find::PeerLookups;
 pub(super) use self::hop::NextHop;
 pub(super) use self::inbound::InboundStream;
 pub(super) use self::journal::{Journal, JournalEntry};
 use self::search::Search;
+use self::usage::AgentUsage;
+pub(super) use self::usage::LoadGuard;
 use super::Phase;
 use super::directory::AgentDirectory;
 use super::environment::Environment;
@@ -86,6 +96,10 @@ pub struct DialRequest {
     pub(super) is_probe: bool,
     /// Records the hops that the dial tries, if the caller needs them.
     pub(super) journal: Option<Arc<Journal>>,
+    /// Whether another agent is tried if this dial fails.
+    has_alternatives: bool,
+    /// Held for the life of the stream.
+    load: Option<LoadGuard>,
 }
 
 impl DialRequest {
@@ -107,6 +121,8 @@ impl DialRequest {
             claimed: None,
             is_probe: false,
             journal: None,
+            has_alternatives: false,
+            load: None,
         }
     }
 
@@ -180,6 +196,8 @@ pub(super) struct Router {
     mesh: Arc<Mesh>,
     links: Arc<PeerLinks>,
     lookups: PeerLookups,
+    chooser: Chooser,
+    usage: Arc<AgentUsage>,
     pub(super) budget: Arc<StallBudget>,
     pub(super) traces: Traces,
     pub(super) refusals: Refusals,
@@ -199,6 +217,8 @@ impl Router {
         let stalled = env.node_metrics.cut_as_stalled.clone();
         Self {
             lookups: PeerLookups::new(),
+            chooser: Chooser::default(),
+            usage: Arc::default(),
             budget: StallBudget::new(quic.stream_window_bytes, quic.buffer_bytes_max, stalled),
             traces: Traces::new(&env.random),
             refusals: Refusals::default(),
@@ -214,19 +234,6 @@ impl Router {
 
     pub(super) fn cluster(&self) -> &Cluster {
         &self.settings.cluster
-    }
-
-    /// Creates a request with the configured deadline. Without a `trace`, it begins a new one.
-    pub(super) fn request(
-        &self,
-        agent: AgentRef,
-        target: Target,
-        principal: Principal,
-        trace: Option<TraceContext>,
-    ) -> DialRequest {
-        let deadline = self.settings.config().dial_deadline;
-        let trace = self.traces.continue_trace(trace);
-        DialRequest::new(agent, target, principal, deadline, trace)
     }
 
     /// The current version of dials of `agent`. While it does not change, another dial would have the same result
@@ -253,26 +260,49 @@ impl Router {
         scope: DialScope,
         early: Option<EarlyBytes<'_>>,
     ) -> Result<Stream, DialError> {
+        self.dial_with(request, scope, &mut early.unwrap_or_default())
+            .await
+    }
+
+    /// Like [`Self::dial`], but the caller keeps the early bytes for another dial.
+    async fn dial_with(
+        &self,
+        request: &DialRequest,
+        scope: DialScope,
+        early: &mut EarlyBytes<'_>,
+    ) -> Result<Stream, DialError> {
         let started = Instant::now();
         // Boxed because this future takes 4 KB, which the caller's future would otherwise hold for the life of the
         // stream.
         let (path, result) = Box::pin(self.route(request, scope, early)).await;
+        let stream = result.map_err(|refusal| self.refuse(request, path, started, refusal))?;
         if !request.is_probe {
-            let refused = result.as_ref().err().map(|refusal| refusal.reason);
-            self.env.metrics.dialled(path, started.elapsed(), refused);
+            self.env.metrics.dialled(path, started.elapsed(), None);
         }
-        result.map_err(|refusal| {
-            let (reason, message) = (refusal.reason, refusal.message);
-            if !request.is_probe {
-                self.refusals.record(request, reason, &message);
-            }
-            let totals = StreamTotals::default();
-            log_dial(request, path, Some(reason), started, &totals);
-            DialError {
-                by_other_cluster: refusal.by_other_cluster,
-                ..request.error(reason, message)
-            }
-        })
+        Ok(stream)
+    }
+
+    /// Logs a refused dial, and counts it unless it is a probe.
+    fn refuse(
+        &self,
+        request: &DialRequest,
+        path: Path,
+        started: Instant,
+        refusal: Refusal,
+    ) -> DialError {
+        let (reason, message) = (refusal.reason, refusal.message);
+        if !request.is_probe {
+            self.env
+                .metrics
+                .dialled(path, started.elapsed(), Some(reason));
+            self.refusals.record(request, reason, &message);
+        }
+        let totals = StreamTotals::default();
+        log_dial(request, path, Some(reason), started, &totals);
+        DialError {
+            by_other_cluster: refusal.by_other_cluster,
+            ..request.error(reason, message)
+        }
     }
 
     /// Lets the hooks of the embedding application authorize a dial.
@@ -293,7 +323,7 @@ impl Router {
         &self,
         request: &DialRequest,
         scope: DialScope,
-        early: Option<EarlyBytes<'_>>,
+        early: &mut EarlyBytes<'_>,
     ) -> (Path, Result<Stream, Refusal>) {
         // Dials that peers forward are still served, for agents that are connected only to this proxy.
         if scope == DialScope::Mesh && self.lifecycle.phase() == Phase::Draining {
@@ -308,7 +338,7 @@ impl Router {
             return (Path::None, Err(refusal));
         }
         let Some(name) = destination.name() else {
-            let connected = self.connect_directly(request).await;
+            let connected = self.connect_directly(request, early.header()).await;
             return (Path::Local, connected);
         };
         let sessions = self
@@ -319,7 +349,7 @@ impl Router {
             .map(NextHop::Session);
         let leaving = self.directory.sessions.last_resorts(&name);
         let leaving = leaving.into_iter().map(NextHop::Session);
-        let mut search = Search::new(self, request, scope, early.unwrap_or_default());
+        let mut search = Search::new(self, request, scope, early);
         match scope {
             DialScope::Here => search.all(sessions.chain(leaving).collect()).await,
             DialScope::Mesh => {

@@ -153,6 +153,14 @@ impl RouteTable {
         self.copies().agents(after, agents_max).cloned().collect()
     }
 
+    /// The agents at peers whose names begin with `prefix`.
+    pub(super) fn agents_with_prefix(&self, prefix: &str) -> Vec<NodeName> {
+        self.copies()
+            .agents_with_prefix(prefix)
+            .filter_map(AgentName::node)
+            .collect()
+    }
+
     /// The next agents at peers after `after`, ordered by name, each with the peers that hold it.
     pub(super) fn holders_after(
         &self,

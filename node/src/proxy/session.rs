@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock, RwLockReadGuard};
 
 use certs::Identity;
 use mesh_proto::close::CloseCode;
-use mesh_proto::name::{AgentName, NodeName};
+use mesh_proto::name::{AgentName, NodeName, ServiceName};
 use mesh_proto::transport_selection::PacketTransport;
 use mesh_proto::wire::Service;
 use tokio::sync::watch;
@@ -41,6 +41,8 @@ pub struct Session {
     pub since: Instant,
     pub(super) connection: TrackedConnection,
     services: Mutex<Vec<Service>>,
+    /// The services that fail their health checks.
+    failing: Mutex<Vec<ServiceName>>,
     /// The desired and the open connections of the agent, as it reported last.
     connections: Mutex<Option<(u32, u32)>>,
     /// When the agent's certificate expires, in Unix seconds; `i64::MAX` if unknown.
@@ -85,6 +87,20 @@ impl Session {
 
     pub(super) fn set_services(&self, services: Vec<Service>) {
         *self.services.lock().unwrap_or_else(PoisonError::into_inner) = services;
+    }
+
+    pub(super) fn offers(&self, name: &ServiceName) -> bool {
+        let services = self.services.lock().unwrap_or_else(PoisonError::into_inner);
+        services.iter().any(|service| service.name == *name)
+    }
+
+    pub(super) fn fails_check(&self, name: &ServiceName) -> bool {
+        let failing = self.failing.lock().unwrap_or_else(PoisonError::into_inner);
+        failing.contains(name)
+    }
+
+    pub(super) fn set_failing(&self, failing: Vec<ServiceName>) {
+        *self.failing.lock().unwrap_or_else(PoisonError::into_inner) = failing;
     }
 
     /// The desired and the open connections of the agent, if it has reported them.
@@ -214,6 +230,7 @@ impl Sessions {
             ),
             connection: TrackedConnection::new(new.connection),
             services: Mutex::new(new.services),
+            failing: Mutex::default(),
             connections: Mutex::default(),
             leaving: AtomicBool::new(false),
             released: AtomicBool::new(false),
@@ -285,6 +302,14 @@ impl Sessions {
     /// The connected agents of this cluster, without other clusters.
     pub(super) fn names(&self) -> Vec<NodeName> {
         self.read().names().filter_map(AgentName::node).collect()
+    }
+
+    /// Those of [`Self::names`] that begin with `prefix`.
+    pub(super) fn names_with_prefix(&self, prefix: &str) -> Vec<NodeName> {
+        self.read()
+            .names_with_prefix(prefix)
+            .filter_map(AgentName::node)
+            .collect()
     }
 
     /// Completes when no agent is connected.

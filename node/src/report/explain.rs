@@ -8,7 +8,7 @@ use utoipa::ToSchema;
 #[serde(deny_unknown_fields)]
 pub struct ExplainRequest {
     /// The agent as users write it: `<agent>`, `<agent>.<cluster>` or `<cluster>`; or `service:<name>` for an
-    /// agent that offers this service.
+    /// agent that offers this service; or a pattern such as `web-*`; or the URL of a site, without `target`.
     pub agent: String,
     /// The target to dial. Without it, the check ends at the agent.
     #[serde(default)]
@@ -41,7 +41,8 @@ pub struct Explanation {
 /// A step of a dial.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct Step {
-    /// `proxy`, `name`, `service`, `grant`, `peers`, `route`, `session` (a connection of the agent to the
+    /// `proxy`, `site`, `ingress`, `agent` (the choice among several),
+    /// `name`, `service`, `grant`, `peers`, `route`, `session` (a connection of the agent to the
     /// queried proxy), `peer` (another proxy) or `target`.
     pub step: String,
     /// The result of the step.

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use mesh_proto::grant::InvalidPattern;
 use mesh_proto::name::{AgentName, AgentRef, InvalidName, NodeName, ServiceName};
 use mesh_proto::principal::{InvalidPrincipal, Principal};
 use mesh_proto::refusal::Reason;
@@ -13,7 +14,9 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::Instant;
 
 use super::Observer;
+use super::explain_backend::SiteUrl;
 use super::steps::{Progress, Steps, explain_hops};
+use crate::config::AgentSelector;
 use crate::proxy::mesh::{is_active, state_name};
 use crate::proxy::router::{Destination, DialError, DialRequest, DialScope, Journal};
 use crate::proxy::{Phase, Stream};
@@ -44,6 +47,12 @@ const COMPARED_MAX: usize = 20_000;
 pub(crate) enum BadRequest {
     #[error("agent: {0}")]
     Agent(#[from] InvalidName),
+    #[error("agent: {0}")]
+    Pattern(#[from] InvalidPattern),
+    #[error("agent: the URL is not valid: write http://HOST/PATH or https://HOST/PATH")]
+    Url,
+    #[error("target: the site of a URL determines the target: remove it")]
+    TargetOfUrl,
     #[error("target: {0}")]
     Target(#[from] InvalidTarget),
     #[error("principal: {0}")]
@@ -60,9 +69,22 @@ pub(crate) struct ExplainQuery {
 
 #[derive(Debug)]
 enum Subject {
-    Agent(AgentRef),
+    Agents(AgentSelector),
+    /// The agents of the site for this URL.
+    Url(SiteUrl),
     /// An agent that offers this service.
     Service(ServiceName),
+}
+
+impl ExplainQuery {
+    /// The agent, pattern, service or URL, in a form that may be logged.
+    pub(crate) fn subject(&self) -> String {
+        match &self.subject {
+            Subject::Agents(agents) => agents.to_string(),
+            Subject::Url(url) => url.label(),
+            Subject::Service(service) => format!("service:{service}"),
+        }
+    }
 }
 
 impl TryFrom<&ExplainRequest> for ExplainQuery {
@@ -71,7 +93,14 @@ impl TryFrom<&ExplainRequest> for ExplainQuery {
     fn try_from(request: &ExplainRequest) -> Result<Self, BadRequest> {
         let subject = match request.agent.strip_prefix("service:") {
             Some(service) => Subject::Service(service.parse()?),
-            None => Subject::Agent(request.agent.parse()?),
+            None if request.agent.contains("://") => match request.target {
+                Some(_) => return Err(BadRequest::TargetOfUrl),
+                None => Subject::Url(SiteUrl::parse(&request.agent).ok_or(BadRequest::Url)?),
+            },
+            None if request.agent.contains('*') => {
+                Subject::Agents(AgentSelector::Pattern(request.agent.parse()?))
+            }
+            None => Subject::Agents(AgentSelector::One(request.agent.parse()?)),
         };
         let target = request.target.as_deref().map(str::parse).transpose()?;
         let principal = request.principal.as_deref().map(str::parse).transpose()?;
@@ -87,45 +116,85 @@ impl Observer {
     /// Makes a test dial and reports its steps. Closes the stream as soon as it is connected.
     pub(crate) async fn explain(&self, query: ExplainQuery) -> Explanation {
         let mut steps = Steps::default();
-        let principal = query.principal.unwrap_or_else(|| self.default_principal());
+        let subject = query.subject();
+        let mut principal = query
+            .principal
+            .clone()
+            .unwrap_or_else(|| self.default_principal());
+        self.explain_phase(&mut steps);
+        let (agents, target) = match query.subject {
+            Subject::Agents(agents) => (Some(agents), query.target),
+            Subject::Url(url) => match self.explain_site(&mut steps, &url, query.principal) {
+                Some((backend, of_site)) => {
+                    principal = of_site;
+                    (Some(backend.agents), Some(backend.target))
+                }
+                None => (None, None),
+            },
+            Subject::Service(service) => {
+                let agent = self.explain_service(&mut steps, &service);
+                let target = query.target.unwrap_or(Target::Service(service));
+                (agent.map(AgentSelector::One), Some(target))
+            }
+        };
         let mut explanation = Explanation {
-            agent: String::new(),
-            target: query.target.as_ref().map(ToString::to_string),
+            agent: agents.as_ref().map_or(subject, ToString::to_string),
+            target: target.as_ref().map(ToString::to_string),
             principal: principal.to_string(),
             proxy: self.settings.name.to_string(),
             reachable: false,
             trace: String::new(),
             steps: Vec::new(),
         };
-        self.explain_phase(&mut steps);
-        let (agent, target) = match query.subject {
-            Subject::Agent(agent) => (Some(agent), query.target),
-            Subject::Service(service) => {
-                let agent = self.explain_service(&mut steps, &service);
-                explanation.agent = format!("service:{service}");
-                let target = query.target.unwrap_or(Target::Service(service));
-                explanation.target = Some(target.to_string());
-                (agent, Some(target))
-            }
-        };
-        let names_target = target.is_some();
-        let target = target.or_else(|| NO_SERVICE.parse().ok());
-        if let (Some(agent), Some(target)) = (agent, target) {
-            explanation.agent = agent.to_string();
-            let journal = Arc::new(Journal::default());
-            let mut request = self.router.request(agent, target, principal, None);
-            request.deadline = request.deadline.min(DEADLINE_MAX);
-            request.is_probe = true;
-            request.journal = Some(journal.clone());
-            if let Some(destination) = self.explain_name(&mut steps, &request, names_target) {
-                explanation.trace = request.trace.id().to_string();
-                explanation.reachable = self
-                    .explain_dial(&mut steps, &request, &journal, &destination, names_target)
-                    .await;
-            }
+        if let (Some(agents), Some(target)) = (agents, target.or_else(|| NO_SERVICE.parse().ok())) {
+            self.explain_attempts(&mut steps, &mut explanation, &agents, &target, &principal)
+                .await;
         }
         explanation.steps = steps.0;
         explanation
+    }
+
+    /// Tries the agents as an ingress would, and stores the last one and its result in `explanation`.
+    async fn explain_attempts(
+        &self,
+        steps: &mut Steps,
+        explanation: &mut Explanation,
+        agents: &AgentSelector,
+        target: &Target,
+        principal: &Principal,
+    ) {
+        let names_target = explanation.target.is_some();
+        let attempts = self.router.candidates(agents, target, principal, None);
+        let mut attempts = attempts.probing(DEADLINE_MAX);
+        let mut attempt = match attempts.next() {
+            Ok(attempt) => attempt,
+            Err(error) => return steps.add_message("agent", StepState::Blocked, &error.message),
+        };
+        if let AgentSelector::Pattern(pattern) = agents {
+            self.explain_candidates(steps, pattern, &attempt.request, names_target);
+        }
+        loop {
+            let journal = Arc::new(Journal::default());
+            attempt.request.journal = Some(journal.clone());
+            let request = &attempt.request;
+            explanation.agent = request.agent.to_string();
+            let Some(destination) = self.explain_name(steps, request, names_target) else {
+                return;
+            };
+            explanation.trace = request.trace.id().to_string();
+            let dial = self.explain_dial(steps, request, &journal, &destination, names_target);
+            let Err(error) = dial.await else {
+                explanation.reachable = true;
+                return;
+            };
+            attempts.failed(attempt, error);
+            let Ok(next) = attempts.next() else {
+                return;
+            };
+            attempt = next;
+            steps.unblock();
+            steps.ok("agent", format!("{} is tried next", attempt.request.agent));
+        }
     }
 
     /// The default principal: that of the first ingress.
@@ -237,7 +306,7 @@ impl Observer {
         destination
     }
 
-    /// Dials the target and reports the path. Returns whether the target, or the agent if no target was named, was
+    /// Dials the target and reports the path. Succeeds if the target, or the agent if no target was named, was
     /// reached.
     async fn explain_dial(
         &self,
@@ -246,7 +315,7 @@ impl Observer {
         journal: &Journal,
         destination: &Destination,
         names_target: bool,
-    ) -> bool {
+    ) -> Result<(), DialError> {
         let agent = &request.agent;
         let name = destination.name();
         if let Some(name) = &name {
@@ -263,14 +332,14 @@ impl Observer {
                 steps.ok("target", format!("{} is connected", request.target));
                 steps.took(took);
                 close_stream(stream).await;
-                return true;
+                return Ok(());
             }
             Err(error) => error,
         };
         if !names_target && error.reason == Reason::BadTarget {
             steps.ok("target", format!("none was named; {agent} answers"));
             steps.took(took);
-            return true;
+            return Ok(());
         }
         match progress {
             // The steps of the hops already contain the cause.
@@ -282,7 +351,7 @@ impl Observer {
                 steps.took(took);
             }
         }
-        false
+        Err(error)
     }
 
     fn explain_peers(&self, steps: &mut Steps) {

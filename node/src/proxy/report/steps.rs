@@ -42,6 +42,15 @@ impl Steps {
         self.add(step, state, found, remedy);
     }
 
+    /// Turns the failures so far into warnings, because another agent is tried.
+    pub(super) fn unblock(&mut self) {
+        for step in &mut self.0 {
+            if step.state == StepState::Blocked {
+                step.state = StepState::Warning;
+            }
+        }
+    }
+
     pub(super) fn took(&mut self, time: Duration) {
         if let Some(last) = self.0.last_mut() {
             last.seconds = Some(time.as_secs_f64());

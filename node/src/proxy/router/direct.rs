@@ -4,6 +4,7 @@
 use mesh_proto::allow::AllowList;
 use mesh_proto::principal::Principal;
 use mesh_proto::refusal::Reason;
+use tokio::io::AsyncWriteExt as _;
 use tokio::time::Instant;
 
 use super::{DialRequest, Refusal, Router, log_dial};
@@ -15,8 +16,12 @@ use crate::targets::Targets;
 
 impl Router {
     /// Connects to the target of `request` if `proxy.allow` permits it or, for principals of another cluster, the
-    /// `allow` of its `[[trust]]`.
-    pub(super) async fn connect_directly(&self, request: &DialRequest) -> Result<Stream, Refusal> {
+    /// `allow` of its `[[trust]]`. Sends `header` first.
+    pub(super) async fn connect_directly(
+        &self,
+        request: &DialRequest,
+        header: &[u8],
+    ) -> Result<Stream, Refusal> {
         let until = Instant::now() + request.deadline;
         let config = self.settings.config();
         let (allow, list, reveals_dns) = match &request.principal {
@@ -58,10 +63,18 @@ impl Router {
                 return Err(Refusal::new(Reason::Timeout, message));
             }
         };
+        let mut stream = DirectStream::new(socket, meter.clone());
+        stream.write_all(header).await.map_err(|error| {
+            let message = format!(
+                "cannot send the PROXY header to {}: {error}",
+                request.target
+            );
+            Refusal::new(Reason::Lost, message)
+        })?;
         let open = self.streams.add(request, StreamPath::Direct, &meter);
         meter.on_end(Box::new(move |totals| {
             log_dial(&open.request, Path::Local, None, open.since, totals);
         }));
-        Ok(Stream::Direct(DirectStream::new(socket, meter)))
+        Ok(Stream::Direct(stream))
     }
 }

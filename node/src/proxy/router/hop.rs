@@ -84,6 +84,12 @@ impl NextHop {
         }
     }
 
+    /// Completes if no packet arrives within `timeout`, which is raised to the minimum for this connection.
+    pub(super) fn silent_for(&self, timeout: Duration) -> impl Future<Output = ()> + '_ {
+        let timeout = timeout.max(SILENCE_MIN).max(self.rtt() * SILENCE_RTTS);
+        self.connection().silent_for(timeout)
+    }
+
     /// Tries this hop once. Gives up after `silence_timeout` without a received packet, so that another hop can be tried.
     pub(super) async fn open(
         &self,
@@ -97,13 +103,7 @@ impl NextHop {
         let in_use = connection.streams.token();
         let pending = PendingDial::open(connection, until, &router.env.node_metrics, early).await?;
         let meter = pending.meter().clone();
-        let silence = or_pending(silence_timeout.map(|silence_timeout| {
-            connection.silent_for(
-                silence_timeout
-                    .max(SILENCE_MIN)
-                    .max(self.rtt() * SILENCE_RTTS),
-            )
-        }));
+        let silence = or_pending(silence_timeout.map(|timeout| self.silent_for(timeout)));
         let dial = self.dial_frame(request, until);
         let result = pending.request(dial, until, silence, &router.budget).await;
         if matches!(result, Err(DialFailure::Silent))

@@ -22,7 +22,7 @@ pub(super) struct Search<'a, 'e> {
     request: &'a DialRequest,
     scope: DialScope,
     pub(super) until: Instant,
-    early: EarlyBytes<'e>,
+    early: &'a mut EarlyBytes<'e>,
     /// Peers that were tried. Each is tried once.
     pub(super) tried: BTreeSet<NodeName>,
     /// The refusals of the hops that failed.
@@ -38,7 +38,7 @@ impl<'a, 'e> Search<'a, 'e> {
         router: &'a Router,
         request: &'a DialRequest,
         scope: DialScope,
-        early: EarlyBytes<'e>,
+        early: &'a mut EarlyBytes<'e>,
     ) -> Self {
         Self {
             router,
@@ -97,7 +97,7 @@ impl<'a, 'e> Search<'a, 'e> {
                     self.request,
                     self.until,
                     silence_timeout,
-                    &mut self.early,
+                    self.early,
                 )
                 .await
                 .map_err(|failure| hop.refusal(&failure, self.request.deadline));
@@ -122,12 +122,13 @@ impl<'a, 'e> Search<'a, 'e> {
         }
     }
 
-    /// How long a hop may be silent, which is short if there are other hops. After the last peer, this proxy queries
+    /// How long a hop may be silent, which is short if there are other hops or agents. After the last peer, this proxy queries
     /// all others; and if a peer has forwarded the dial, that peer may know other hops. `None`: until the
     /// deadline.
     fn silence_timeout(&self, hop: &NextHop, others: usize) -> Option<Duration> {
         let left = self.until.saturating_duration_since(Instant::now());
         match (others, self.scope, hop) {
+            _ if self.request.has_alternatives => Some(Duration::ZERO),
             (0, DialScope::Mesh, NextHop::Session(_)) => None,
             (0, DialScope::Mesh, NextHop::Peer(_)) | (0, DialScope::Here, _) => Some(left / 2),
             _ => Some(Duration::ZERO),

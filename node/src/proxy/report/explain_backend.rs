@@ -1,0 +1,181 @@
+//! The steps of `node explain` before the agent is known: the site of a URL, and the candidates of a pattern.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+
+use http::Uri;
+use mesh_proto::grant::AgentPattern;
+use mesh_proto::name::NodeName;
+use mesh_proto::principal::Principal;
+
+use super::Observer;
+use super::steps::Steps;
+use crate::config::{Backend, IngressAuth, IngressProtocol, IngressSpec, Site, SiteScheme};
+use crate::proxy::router::{Condition, DialRequest};
+use crate::report::StepState;
+
+/// The maximum number of agent names in a step.
+const NAMED_MAX: usize = 8;
+
+/// The parts of a URL that select an ingress and a site.
+#[derive(Debug)]
+pub(super) struct SiteUrl {
+    is_tls: bool,
+    host: String,
+    port: u16,
+    path: String,
+}
+
+impl SiteUrl {
+    pub(super) fn parse(text: &str) -> Option<Self> {
+        let uri: Uri = text.parse().ok()?;
+        let (is_tls, port) = match uri.scheme_str()? {
+            "http" => (false, 80),
+            "https" => (true, 443),
+            _ => return None,
+        };
+        Some(Self {
+            is_tls,
+            host: uri.host()?.trim_end_matches('.').to_ascii_lowercase(),
+            port: uri.port_u16().unwrap_or(port),
+            path: uri.path().to_owned(),
+        })
+    }
+
+    /// Has neither the credentials nor the query of the URL, which may be secret.
+    pub(super) fn label(&self) -> String {
+        format!("{}{}", self.host, self.path)
+    }
+}
+
+impl Observer {
+    /// Finds the site of a URL. Returns its backend, and `principal` or else that of the ingress.
+    pub(super) fn explain_site(
+        &self,
+        steps: &mut Steps,
+        url: &SiteUrl,
+        principal: Option<Principal>,
+    ) -> Option<(Backend, Principal)> {
+        let extensions = self.settings.extensions.now();
+        let found = extensions.sites.lookup(&url.host).and_then(|name| {
+            let site = name.for_path(&url.path)?;
+            Some((site.clone(), site.backend(name.covered)?))
+        });
+        let Some((site, backend)) = found else {
+            let found = format!("no site for {}", url.label());
+            let remedy = "add a [[site]] with this name and path to the config of every proxy";
+            steps.add("site", StepState::Blocked, found, Some(remedy.into()));
+            return None;
+        };
+        let (label, target, agents) = (&site.label, &backend.target, &backend.agents);
+        steps.ok("site", format!("{label} leads to {target} of {agents}"));
+        let (address, ingress) = self.explain_ingress(steps, url, &site)?;
+        let auth = site.auth.as_ref().unwrap_or(&ingress.auth);
+        if principal.is_none() && !matches!(auth, IngressAuth::Open) {
+            let message = "clients must authenticate, and their own grants apply; check one with --as token:NAME or --as user:NAME";
+            steps.add_message("site", StepState::Warning, message);
+        }
+        let principal = principal.unwrap_or_else(|| Principal::Ingress(address.to_string()));
+        Some((backend, principal))
+    }
+
+    /// Selects the ingress that fits the URL best. A load balancer in front may change the port and terminate TLS.
+    fn explain_ingress(
+        &self,
+        steps: &mut Steps,
+        url: &SiteUrl,
+        site: &Site,
+    ) -> Option<(SocketAddr, IngressSpec)> {
+        let is_passthrough = matches!(site.scheme, SiteScheme::Passthrough);
+        if is_passthrough && !url.is_tls {
+            let message = "a passthrough site accepts only TLS; use https://";
+            steps.add_message("ingress", StepState::Blocked, message);
+            return None;
+        }
+        let has_other_scheme = |ingress: &IngressSpec| {
+            !is_passthrough && ingress.certificates.is_empty() == url.is_tls
+        };
+        let (config, addresses) = (self.settings.config(), self.ingress_addrs.now());
+        let best = addresses
+            .iter()
+            .copied()
+            .zip(self.settings.extensions.now().ingresses(&config))
+            .filter(|(_, it)| matches!(it.protocol, IngressProtocol::Sites { redirect: false }))
+            .min_by_key(|(address, it)| (has_other_scheme(it), address.port() != url.port));
+        let Some((address, ingress)) = best else {
+            let message = "no ingress serves sites; add an [[ingress]] with kind = \"sites\"";
+            steps.add_message("ingress", StepState::Blocked, message);
+            return None;
+        };
+        if has_other_scheme(&ingress) {
+            let scheme = if url.is_tls { "http" } else { "https" };
+            let message = format!(
+                "{address} serves the site as {scheme}://; use that scheme, unless a redirect or a proxy in front leads there"
+            );
+            steps.add_message("ingress", StepState::Warning, &message);
+        }
+        Some((address, ingress))
+    }
+
+    /// Reports the candidates from which the agent of `request` was chosen.
+    pub(super) fn explain_candidates(
+        &self,
+        steps: &mut Steps,
+        pattern: &AgentPattern,
+        request: &DialRequest,
+        names_target: bool,
+    ) {
+        let (agent, target) = (&request.agent, &request.target);
+        let candidates = self.router.matching(pattern, target, &request.principal);
+        if candidates.allowed.is_empty() {
+            // The step `grant` follows with the remedy.
+            let found = format!("the grants allow no agent that matches {pattern}");
+            return steps.add("agent", StepState::Warning, found, None);
+        }
+        let all = list(&candidates.allowed);
+        steps.ok("agent", format!("{agent}, chosen from {all}"));
+        if let Some(denied) = &candidates.denied {
+            let message = format!(
+                "agents without a grant get no traffic, such as {denied}; `node explain {denied} {target}` shows the missing grant"
+            );
+            steps.add_message("agent", StepState::Warning, &message);
+        }
+        let mut by_condition: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for name in &candidates.allowed {
+            let condition = self.router.condition(name, target);
+            by_condition
+                .entry(condition)
+                .or_default()
+                .push(name.clone());
+        }
+        for (condition, names) in by_condition {
+            let why = match condition {
+                Condition::Leaving => "about to leave",
+                Condition::FailsCheck => "failing the health check",
+                Condition::Paused => "paused after a failure",
+                Condition::Unreachable => "not answering",
+                Condition::LacksService if names_target => "without this service",
+                Condition::Ready | Condition::LacksService => continue,
+            };
+            let found = format!("{why}: {}", list(&names));
+            steps.add("agent", StepState::Warning, found, None);
+        }
+    }
+}
+
+/// Returns "a, b and c".
+fn list(names: &[NodeName]) -> String {
+    let mut parts: Vec<_> = names
+        .iter()
+        .take(NAMED_MAX)
+        .map(ToString::to_string)
+        .collect();
+    if names.len() > NAMED_MAX {
+        parts.push(format!("{} more", names.len() - NAMED_MAX));
+    }
+    let last = parts.pop().unwrap_or_default();
+    if parts.is_empty() {
+        return last;
+    }
+    format!("{} and {last}", parts.join(", "))
+}

@@ -1,0 +1,175 @@
+//! Finds the agents that match a pattern, and chooses one of them.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeSet, HashMap};
+use std::net::IpAddr;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use mesh_proto::grant::{AgentPattern, DialScope};
+use mesh_proto::name::{AgentName, NodeName};
+use mesh_proto::pool::sticky_score;
+use mesh_proto::principal::Principal;
+use mesh_proto::target::Target;
+use rand::Rng as _;
+use rand::rngs::StdRng;
+
+use super::Router;
+
+/// The maximum number of candidates of a pattern.
+const CANDIDATES_MAX: usize = 1024;
+
+/// The maximum number of cached lists of candidates.
+const LISTS_MAX: usize = 4096;
+
+/// The agents that match a pattern.
+#[derive(Debug, Default)]
+pub(in crate::proxy) struct Candidates {
+    /// Those that the grants allow, ordered by name.
+    pub(in crate::proxy) allowed: Vec<NodeName>,
+    /// The first of the others.
+    pub(in crate::proxy) denied: Option<NodeName>,
+}
+
+/// The condition of a candidate, the best first. One is chosen only if no other has a better condition.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(in crate::proxy) enum Condition {
+    Ready,
+    Leaving,
+    FailsCheck,
+    Paused,
+    Unreachable,
+    LacksService,
+}
+
+/// Caches lists of candidates until an agent or the settings change.
+#[derive(Debug, Default)]
+pub(super) struct Chooser(Mutex<ChooserState>);
+
+#[derive(Debug, Default)]
+struct ChooserState {
+    version: u64,
+    lists: HashMap<(String, Target, Principal), Arc<Candidates>>,
+    /// Created for the first choice.
+    random: Option<StdRng>,
+}
+
+impl Chooser {
+    fn lock(&self) -> MutexGuard<'_, ChooserState> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Router {
+    /// Returns the connected agents that match `pattern`.
+    pub(in crate::proxy) fn matching(
+        &self,
+        pattern: &AgentPattern,
+        target: &Target,
+        principal: &Principal,
+    ) -> Arc<Candidates> {
+        let key = (pattern.to_string(), target.clone(), principal.clone());
+        // Held during the search, so that concurrent requests search once.
+        let mut cache = self.chooser.lock();
+        let version = self.settings.version() + self.directory.changes.version();
+        if cache.version != version || cache.lists.len() > LISTS_MAX {
+            cache.version = version;
+            cache.lists.clear();
+        }
+        let list = cache.lists.entry(key);
+        list.or_insert_with(|| Arc::new(self.find_candidates(pattern, target, principal)))
+            .clone()
+    }
+
+    fn find_candidates(
+        &self,
+        pattern: &AgentPattern,
+        target: &Target,
+        principal: &Principal,
+    ) -> Candidates {
+        let text = pattern.to_string();
+        let prefix = text.split(['*', '.']).next().unwrap_or_default();
+        let here = self.directory.sessions.names_with_prefix(prefix);
+        let at_peers = self.directory.agent_routes.agents_with_prefix(prefix);
+        let names: BTreeSet<NodeName> = here
+            .into_iter()
+            .chain(at_peers)
+            .filter(|name| pattern.covers(DialScope::Agent(name), self.cluster()))
+            .collect();
+        let policy = self.settings.policy();
+        let mut candidates = Candidates::default();
+        for name in names {
+            let (scope, agent) = (DialScope::Agent(&name), name.clone().into());
+            match policy.may_dial_in_scope(principal, scope, &agent, target) {
+                Ok(()) => candidates.allowed.push(name),
+                Err(_) => candidates.denied = candidates.denied.or(Some(name)),
+            }
+            if candidates.allowed.len() == CANDIDATES_MAX {
+                break;
+            }
+        }
+        candidates
+    }
+
+    /// Chooses among the agents in the best condition: the less loaded of two random ones, or the one that ranks highest
+    /// for the `sticky` address. Reorders `agents`.
+    pub(super) fn choose<'a>(
+        &self,
+        agents: &mut [&'a NodeName],
+        target: &Target,
+        sticky: Option<IpAddr>,
+    ) -> Option<&'a NodeName> {
+        if let Some(client) = sticky {
+            agents.sort_by_cached_key(|agent| Reverse(sticky_score(client, agent)));
+        }
+        let wanted = if sticky.is_some() { 1 } else { 2 };
+        let mut drawn = Vec::with_capacity(wanted);
+        let mut best = Condition::LacksService;
+        for index in 0..agents.len() {
+            if sticky.is_none() {
+                let random = &mut self.chooser.lock().random;
+                let random = random.get_or_insert_with(|| self.env.random.generator());
+                agents.swap(index, random.random_range(index..agents.len()));
+            }
+            let condition = self.condition(agents[index], target);
+            if condition < best {
+                best = condition;
+                drawn.clear();
+            }
+            if condition == best && drawn.len() < wanted {
+                drawn.push(agents[index]);
+            }
+            if best == Condition::Ready && drawn.len() == wanted {
+                break;
+            }
+        }
+        drawn.into_iter().min_by_key(|agent| self.usage.load(agent))
+    }
+
+    /// Services and their checks are known only for agents that have a session here.
+    pub(in crate::proxy) fn condition(&self, agent: &NodeName, target: &Target) -> Condition {
+        let name = AgentName::from(agent);
+        let is_at_peer = || {
+            let holders = self.directory.agent_routes.holders(&name);
+            let mut links = holders.iter().filter_map(|peer| self.links.best(peer));
+            links.any(|link| !link.connection.is_silent())
+        };
+        let sessions = self.directory.sessions.reachable(&name);
+        let condition = match (sessions.first(), target) {
+            (Some(session), Target::Service(service)) if !session.offers(service) => {
+                Condition::LacksService
+            }
+            (Some(session), _) if session.connection.is_silent() => Condition::Unreachable,
+            (Some(session), Target::Service(service)) if session.fails_check(service) => {
+                Condition::FailsCheck
+            }
+            (Some(session), _) if !session.is_leaving() => Condition::Ready,
+            _ if is_at_peer() => Condition::Ready,
+            (Some(_), _) => Condition::Leaving,
+            (None, _) => Condition::Unreachable,
+        };
+        if self.usage.is_paused(agent, target) {
+            return condition.max(Condition::Paused);
+        }
+        condition
+    }
+}
