@@ -42,21 +42,37 @@ impl Server {
         }
     }
 
+    /// Returns whether nodes dial this port with this server name. They send none if they dial an IP address.
+    fn may_be_node(&self, name: Option<&str>) -> bool {
+        let config = self.ingress.context.settings.config();
+        let quic = &config.common.quic;
+        let mut advertised = quic
+            .advertise
+            .iter()
+            .chain(&quic.peer_advertise)
+            .filter_map(|address| address.rsplit_once(':'));
+        self.ingress.accepts_nodes()
+            && name.is_none_or(|name| {
+                advertised.any(|(host, _)| host.trim_end_matches('.').eq_ignore_ascii_case(name))
+            })
+    }
+
     async fn accept_named(
         &self,
         socket: Box<dyn Socket>,
         name: Option<String>,
     ) -> io::Result<SiteConnection> {
         let settings = self.ingress.settings();
-        // Clients send no name if they dial an IP address. The site `*` must not take such nodes.
-        let may_be_node = name.is_none() && self.ingress.accepts_nodes();
+        let may_be_node = self.may_be_node(name.as_deref());
         // An ingress that redirects needs neither `auth` nor `open`, so it must not reach any target.
         let redirects = !settings.config.serves_sites();
         let name = name.unwrap_or_else(|| self.ingress.address.ip().to_string());
         let found = settings
             .sites
             .lookup(&name)
-            .filter(|_| !may_be_node && !redirects);
+            .filter(|_| !redirects)
+            // Nodes have priority over wildcards.
+            .filter(|found| !may_be_node || found.sites().any(|site| site.name == name));
         // All sites of one name need the same handshake.
         let site = found.as_ref().and_then(|found| found.sites().next());
         let auth = site

@@ -95,6 +95,15 @@ async fn users_and_agents_share_one_port() -> Result {
         mesh.curl(&url, &["--oauth2-bearer", TOKEN])?.echoed()["path"],
         "/mesh-transport"
     );
+
+    // TLS for an advertised name ends at the ingress, too.
+    let by_name = || presents(&mesh, mesh.secure, &["-servername", "localhost"], "web");
+    assert!(by_name().is_err());
+    let config = std::fs::read_to_string(mesh.dir().join("proxy-1.toml"))?;
+    let advertise = format!("[quic]\nadvertise = ['localhost:{}']", mesh.quic.port());
+    mesh.write("proxy-1.toml", &config.replace("[quic]", &advertise))?;
+    mesh.nodes[0].signal("HUP")?;
+    probe::eventually("the name is advertised", || async { by_name() }).await?;
     Ok(())
 }
 
