@@ -42,6 +42,7 @@ pub mod doctor;
 mod expiry;
 pub mod forward;
 pub mod hooks;
+mod http;
 mod http_client;
 mod live;
 pub mod log;

@@ -2,9 +2,14 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 
+use data_encoding::BASE64;
 use http::HeaderMap;
 use http::header::{AUTHORIZATION, HOST, ORIGIN};
 use http::uri::Authority;
+
+/// The value of `WWW-Authenticate` that makes a browser show its dialog.
+pub(crate) const BASIC_CHALLENGE: &str =
+    "Basic realm=\"mesh: any name, and a token as the password\", charset=\"UTF-8\"";
 
 /// Returns whether a host name without a port is a loopback name or address.
 pub(crate) fn is_loopback_name(host: &str) -> bool {
@@ -71,6 +76,18 @@ pub(crate) fn bearer_challenge(has_token: bool) -> &'static str {
     } else {
         "Bearer realm=\"mesh\""
     }
+}
+
+/// Returns the password that a browser sends after its dialog (RFC 7617).
+pub(crate) fn browser_password(headers: &HeaderMap) -> Option<Vec<u8>> {
+    let value = headers.get(AUTHORIZATION)?.as_bytes();
+    let (scheme, credentials) = value.split_at_checked("basic ".len())?;
+    if !scheme.eq_ignore_ascii_case(b"basic ") {
+        return None;
+    }
+    let credentials = BASE64.decode(credentials.trim_ascii()).ok()?;
+    let colon = credentials.iter().position(|byte| *byte == b':')?;
+    Some(credentials[colon + 1..].to_vec())
 }
 
 #[cfg(test)]

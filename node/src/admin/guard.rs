@@ -16,7 +16,6 @@ use axum::extract::{Request, State};
 use axum::http::{HeaderMap, Method, StatusCode, header};
 use axum::middleware::{self, Next};
 use axum::response::{AppendHeaders, IntoResponse as _, Response};
-use data_encoding::BASE64;
 
 use crate::config::{IngressAuth, TokenTable};
 use crate::live::Live;
@@ -74,7 +73,7 @@ impl Guard {
         let presented = web::presented_token(headers);
         let name = presented.and_then(|token| tokens.matches(token));
         let name = name.or_else(|| {
-            let password = browser_password(headers).filter(|_| method.is_safe())?;
+            let password = web::browser_password(headers).filter(|_| method.is_safe())?;
             tokens.matches(&password)
         });
         if let Some(name) = name {
@@ -87,10 +86,7 @@ impl Guard {
                 header::WWW_AUTHENTICATE,
                 web::bearer_challenge(presented.is_some()),
             ),
-            (
-                header::WWW_AUTHENTICATE,
-                "Basic realm=\"mesh: any name, and a token as the password\", charset=\"UTF-8\"",
-            ),
+            (header::WWW_AUTHENTICATE, web::BASIC_CHALLENGE),
         ]);
         Err(Box::new(
             (StatusCode::UNAUTHORIZED, challenges, message).into_response(),
@@ -98,21 +94,11 @@ impl Guard {
     }
 }
 
-/// Returns the password that a browser sends after its dialog (RFC 7617).
-fn browser_password(headers: &HeaderMap) -> Option<Vec<u8>> {
-    let value = headers.get(header::AUTHORIZATION)?.as_bytes();
-    let (scheme, credentials) = value.split_at_checked("basic ".len())?;
-    if !scheme.eq_ignore_ascii_case(b"basic ") {
-        return None;
-    }
-    let credentials = BASE64.decode(credentials.trim_ascii()).ok()?;
-    let colon = credentials.iter().position(|byte| *byte == b':')?;
-    Some(credentials[colon + 1..].to_vec())
-}
-
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
+    use data_encoding::BASE64;
+
     use super::*;
 
     #[test]

@@ -1,7 +1,7 @@
 //! Authentication of users by token.
 
-use http::HeaderMap;
-use http::header::AUTHORIZATION;
+use http::header::{AUTHORIZATION, ORIGIN};
+use http::{HeaderMap, HeaderValue, Method};
 use mesh_proto::principal::Principal;
 
 use crate::config::TokenTable;
@@ -23,6 +23,11 @@ pub(super) enum AuthError {
         "the token is not in the ingress's tokens_file: check that it was copied completely, and that the file of this proxy contains it"
     )]
     Unknown,
+    /// A browser has added its stored password to a request of another site's page.
+    #[error(
+        "a password is not accepted from a page of another site: send the token as `X-Mesh-Token: <token>`"
+    )]
+    CrossSite,
 }
 
 impl AuthError {
@@ -51,6 +56,46 @@ pub(super) fn by_token(
     Ok(Principal::Token(name))
 }
 
+/// Like [`by_token`], but also accepts the token as the password of Basic authentication.
+pub(super) fn by_token_or_password(
+    tokens: &TokenTable,
+    method: &Method,
+    headers: &mut HeaderMap,
+    is_own_origin: impl Fn(&HeaderValue) -> bool,
+) -> Result<Principal, AuthError> {
+    let Some(password) = web::browser_password(headers) else {
+        return by_token(tokens, headers);
+    };
+    let name = tokens.matches(&password);
+    let principal = if headers.contains_key(TOKEN_HEADER) {
+        by_token(tokens, headers)?
+    } else if is_cross_site(method, headers, is_own_origin) {
+        return Err(AuthError::CrossSite);
+    } else {
+        Principal::Token(name.ok_or(AuthError::Unknown)?.clone())
+    };
+    if name.is_some() {
+        headers.remove(AUTHORIZATION);
+    }
+    Ok(principal)
+}
+
+/// Whether a page of another origin has caused the request, other than by a link.
+fn is_cross_site(
+    method: &Method,
+    headers: &HeaderMap,
+    is_own_origin: impl Fn(&HeaderValue) -> bool,
+) -> bool {
+    let (site, origin) = (headers.get("sec-fetch-site"), headers.get(ORIGIN));
+    let is_own = site.is_some_and(|site| site == "same-origin" || site == "none")
+        || origin.is_some_and(is_own_origin);
+    let is_link = method == Method::GET
+        && headers
+            .get("sec-fetch-dest")
+            .is_some_and(|destination| destination == "document");
+    (site.is_some() || origin.is_some()) && !is_own && !is_link
+}
+
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
@@ -58,6 +103,47 @@ mod tests {
     use super::*;
 
     const TOKEN: &str = "0123456789abcdef0123";
+
+    #[test]
+    fn passwords_do_not_count_for_pages_of_other_sites() {
+        let tokens = TokenTable::from_text(&format!("ci:{TOKEN}\n")).unwrap();
+        for (method, site, origin, destination, counts) in [
+            (Method::POST, "", "", "", true),
+            (Method::POST, "same-origin", "null", "", true),
+            (Method::GET, "none", "", "", true),
+            (Method::POST, "", "own", "", true),
+            (Method::GET, "cross-site", "", "document", true),
+            (Method::POST, "cross-site", "other", "document", false),
+            (Method::GET, "same-site", "", "iframe", false),
+            (Method::GET, "", "other", "", false),
+        ] {
+            for password in [TOKEN, "wrong"] {
+                let basic = format!(
+                    "Basic {}",
+                    data_encoding::BASE64.encode(format!("any:{password}").as_bytes())
+                );
+                let mut headers = HeaderMap::new();
+                for (name, value) in [
+                    ("sec-fetch-site", site),
+                    ("origin", origin),
+                    ("sec-fetch-dest", destination),
+                    ("authorization", &basic),
+                ] {
+                    if !value.is_empty() {
+                        headers.insert(name, value.parse().unwrap());
+                    }
+                }
+                let found =
+                    by_token_or_password(&tokens, &method, &mut headers, |origin| origin == "own");
+                assert_eq!(
+                    found.is_ok(),
+                    counts && password == TOKEN,
+                    "{method} {headers:?}"
+                );
+                assert_eq!(headers.contains_key(AUTHORIZATION), found.is_err());
+            }
+        }
+    }
 
     #[test]
     fn a_token_is_found_and_taken_away() {

@@ -1,8 +1,8 @@
 //! The access log: one line for each request, after its end.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use http::Method;
 use mesh_proto::name::AgentRef;
@@ -12,9 +12,10 @@ use mesh_proto::target::Target;
 use mesh_proto::wire::TraceContext;
 use tokio::time::Instant;
 
-use super::connection::ConnectionState;
-use super::request_target;
+use crate::http::connection::ConnectionState;
+use crate::http::request_target;
 use crate::proxy::metrics::ProxyMetrics;
+use crate::proxy::router::LoadGuard;
 
 /// The log entry of a request. It is written when the last reference is dropped, and therefore
 /// exactly once. The bodies of request and response hold a reference, and so does an upgraded connection.
@@ -32,7 +33,12 @@ pub(super) struct AccessLogEntry {
     path: String,
     peer: Option<SocketAddr>,
     principal: OnceLock<Principal>,
-    destination: OnceLock<(AgentRef, Target)>,
+    /// The address that a trusted proxy has reported.
+    client: OnceLock<IpAddr>,
+    /// The name and path of the site, as in the config.
+    site: OnceLock<String>,
+    destination: Mutex<Option<(AgentRef, Target)>>,
+    load: OnceLock<LoadGuard>,
     reason: OnceLock<Reason>,
     /// 0 until the response has a status.
     status: AtomicU16,
@@ -64,7 +70,10 @@ impl AccessLogEntry {
             path: request_target::readable(path).into_owned(),
             peer,
             principal: OnceLock::new(),
-            destination: OnceLock::new(),
+            client: OnceLock::new(),
+            site: OnceLock::new(),
+            destination: Mutex::default(),
+            load: OnceLock::new(),
             reason: OnceLock::new(),
             status: AtomicU16::new(0),
             sent_bytes: AtomicU64::new(0),
@@ -79,9 +88,31 @@ impl AccessLogEntry {
         let _ = self.principal.set(principal.clone());
     }
 
-    /// Sets the requested agent and target.
+    /// Logs the client's address instead of the peer's, if they differ.
+    pub(super) fn set_client(&self, client: IpAddr) {
+        if self
+            .peer
+            .is_none_or(|peer| peer.ip().to_canonical() != client)
+        {
+            let _ = self.client.set(client);
+        }
+    }
+
+    pub(super) fn set_site(&self, label: &str) {
+        let _ = self.site.set(label.to_owned());
+    }
+
+    /// Sets the agent and target. After a failover, the last agent is logged.
     pub(super) fn set_target(&self, agent: &AgentRef, target: &Target) {
-        let _ = self.destination.set((agent.clone(), target.clone()));
+        *self
+            .destination
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner) = Some((agent.clone(), target.clone()));
+    }
+
+    /// Counts the request as load of its agent until it has ended.
+    pub(super) fn keep_load(&self, load: LoadGuard) {
+        let _ = self.load.set(load);
     }
 
     /// Sets the trace in which the connection to the target was dialled.
@@ -92,12 +123,15 @@ impl AccessLogEntry {
     }
 
     /// Records the status of the response, and updates the metrics.
-    pub(super) fn answered(&self, status: u16, reason: Option<Reason>) {
+    pub(super) fn answered(&self, kind: &str, status: u16, reason: Option<Reason>) {
         self.status.store(status, Ordering::Relaxed);
         if let Some(reason) = reason {
             let _ = self.reason.set(reason);
         }
-        self.metrics.http_request(status);
+        self.metrics.http_request(kind, status);
+        if let Some(site) = self.site.get() {
+            self.metrics.site_request(site, status);
+        }
         self.metrics
             .request_duration
             .observe(self.started.elapsed().as_secs_f64());
@@ -144,10 +178,16 @@ impl Drop for AccessLogEntry {
     fn drop(&mut self) {
         self.connection.request_over();
         let status = self.status.load(Ordering::Relaxed);
-        let destination = self.destination.get();
+        let destination = self
+            .destination
+            .get_mut()
+            .unwrap_or_else(PoisonError::into_inner)
+            .as_ref();
+        let client = self.client.get().map(ToString::to_string);
         tracing::info!(
             target: "access",
             kind = "http",
+            site = self.site.get(),
             method = %self.method,
             agent = destination.map(|(agent, _)| agent.as_str()),
             target = destination.map(|(_, target)| target.to_string()),
@@ -159,7 +199,7 @@ impl Drop for AccessLogEntry {
             duration_ms = u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX),
             sent_bytes = self.sent_bytes.load(Ordering::Relaxed),
             received_bytes = self.received_bytes.load(Ordering::Relaxed),
-            peer = self.peer.map(|peer| peer.to_string()),
+            peer = client.or_else(|| self.peer.map(|peer| peer.to_string())),
             complete = self.complete.load(Ordering::Relaxed),
             cut = self.cut.get(),
             trace = %self.trace.id(),

@@ -9,6 +9,7 @@ use http_body::{Body, Frame, SizeHint};
 use hyper::body::Incoming;
 
 use super::access::AccessLogEntry;
+use super::upstream::Http2Lease;
 use crate::quic::StreamError;
 
 /// The request's body is incomplete, because the user disconnected or violated the protocol.
@@ -78,6 +79,7 @@ impl Body for RequestBody {
 #[derive(Debug)]
 pub(super) struct ResponseBody {
     inner: Inner,
+    _lease: Option<Http2Lease>,
     access: Arc<AccessLogEntry>,
 }
 
@@ -90,8 +92,15 @@ enum Inner {
 
 impl ResponseBody {
     /// Returns the body of a target's response.
-    pub(super) fn target(inner: Incoming, access: Arc<AccessLogEntry>) -> Self {
-        Self::new(Inner::Target(inner), access)
+    pub(super) fn target(
+        inner: Incoming,
+        lease: Option<Http2Lease>,
+        access: Arc<AccessLogEntry>,
+    ) -> Self {
+        Self {
+            _lease: lease,
+            ..Self::new(Inner::Target(inner), access)
+        }
     }
 
     /// Returns the body of a response by this proxy.
@@ -100,7 +109,11 @@ impl ResponseBody {
     }
 
     fn new(inner: Inner, access: Arc<AccessLogEntry>) -> Self {
-        let body = Self { inner, access };
+        let body = Self {
+            inner,
+            _lease: None,
+            access,
+        };
         body.note_end();
         body
     }

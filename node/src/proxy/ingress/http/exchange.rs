@@ -4,28 +4,26 @@ use std::error::Error;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use http::header::{HeaderName, HeaderValue};
-use http::uri::PathAndQuery;
+use http::header::HeaderName;
 use http::{Method, Request, Response, StatusCode, Uri, Version};
 use http_body::Body as _;
 use hyper::body::Incoming;
 use hyper::upgrade::OnUpgrade;
-use mesh_proto::principal::Principal;
 use mesh_proto::refusal::Reason;
+use mesh_proto::target::Target;
+use tokio_util::sync::CancellationToken;
 
 use super::Server;
 use super::access::AccessLogEntry;
 use super::body::{RequestBody, ResponseBody, UserBodyError};
-use super::connection::ConnectionState;
 use super::headers::{self, Arrival};
-use super::hosts::{self, Hosts};
-use super::path::{self, PathError, Scheme, UserPath};
-use super::pool::PoolKey;
 use super::respond::ErrorResponse;
+use super::route::Route;
 use super::upgrade::{AfterHttp, Upgrade};
 use super::upstream::{ReservedConnections, SendError};
-use crate::config::IngressAuth;
-use crate::proxy::ingress::auth;
+use crate::http::connection::ConnectionState;
+use crate::http::relay;
+use crate::proxy::ingress::tls::ClientTls;
 use crate::proxy::websocket;
 
 /// W3C Trace Context. The header of a user is forwarded unchanged. If there is none, the proxy does
@@ -37,8 +35,9 @@ const TRACEPARENT: HeaderName = HeaderName::from_static("traceparent");
 pub(super) struct UserConnection {
     pub(super) state: Arc<ConnectionState>,
     pub(super) peer: Option<SocketAddr>,
-    /// The identity in the user's certificate.
-    pub(super) identity: Option<Principal>,
+    pub(super) tls: ClientTls,
+    /// Cancelled to close the connection after its current requests.
+    pub(super) closing: CancellationToken,
     /// Connections to targets that the user has authenticated (NTLM, Negotiate).
     reserved: ReservedConnections,
     /// An accepted upgrade, which begins when hyper has finished with the connection.
@@ -49,12 +48,13 @@ impl UserConnection {
     pub(super) fn new(
         state: Arc<ConnectionState>,
         peer: Option<SocketAddr>,
-        identity: Option<Principal>,
+        tls: ClientTls,
     ) -> Self {
         Self {
             state,
             peer,
-            identity,
+            tls,
+            closing: CancellationToken::new(),
             reserved: ReservedConnections::default(),
             upgrade: Mutex::default(),
         }
@@ -71,13 +71,6 @@ impl UserConnection {
     fn set_upgrade(&self, upgrade: AfterHttp) {
         *self.upgrade.lock().unwrap_or_else(PoisonError::into_inner) = Some(upgrade);
     }
-}
-
-/// An authorized request.
-struct Admitted {
-    path: UserPath,
-    principal: Principal,
-    host: Option<HeaderValue>,
 }
 
 impl Server {
@@ -101,12 +94,13 @@ impl Server {
         Some(response)
     }
 
-    /// Returns the response to a request, which is an error response if the exchange fails.
+    /// Returns the response to a request, which is an error response if the exchange fails. An error resets an
+    /// HTTP/2 request.
     pub(super) async fn answer(
         &self,
         connection: &UserConnection,
-        request: Request<Incoming>,
-    ) -> Response<ResponseBody> {
+        mut request: Request<Incoming>,
+    ) -> Result<Response<ResponseBody>, h2::Error> {
         let method = request.method().clone();
         let user_trace = request
             .headers()
@@ -124,138 +118,87 @@ impl Server {
             request.body().is_end_stream(),
             trace,
         ));
-        match self.exchange(connection, request, &access).await {
-            Ok(response) => {
-                access.answered(response.status().as_u16(), None);
-                response.map(|body| ResponseBody::target(body, access))
+        let is_grpc = relay::is_grpc(request.headers(), request.version());
+        let result = match self.route(connection, &mut request, &access) {
+            Ok(route)
+                if route.site.is_some()
+                    && !is_grpc
+                    && request.version() == Version::HTTP_2
+                    && relay::authenticates_connection(request.headers()) =>
+            {
+                return Err(h2::Reason::HTTP_1_1_REQUIRED.into());
+            }
+            Ok(route) => {
+                self.exchange(connection, request, &route, is_grpc, &access)
+                    .await
+            }
+            Err(refusal) => Err(refusal),
+        };
+        Ok(match result {
+            Ok(mut response) => {
+                access.answered(self.kind, response.status().as_u16(), None);
+                let lease = response.extensions_mut().remove();
+                response.map(|body| ResponseBody::target(body, lease, access))
             }
             Err(refusal) => {
-                access.answered(refusal.status.as_u16(), refusal.reason);
-                let text = (method != Method::HEAD).then(|| refusal.body());
-                refusal.response(ResponseBody::text(text, access), trace.id())
+                access.answered(self.kind, refusal.status.as_u16(), refusal.reason);
+                if is_grpc {
+                    refusal.grpc_response(ResponseBody::text(None, access), trace.id())
+                } else {
+                    let text = (method != Method::HEAD).then(|| refusal.body());
+                    refusal.response(ResponseBody::text(text, access), trace.id())
+                }
             }
-        }
+        })
     }
 
     async fn exchange(
         &self,
         connection: &UserConnection,
         mut request: Request<Incoming>,
+        route: &Route,
+        is_grpc: bool,
         access: &Arc<AccessLogEntry>,
     ) -> Result<Response<Incoming>, ErrorResponse> {
-        let Admitted {
-            path,
-            principal,
-            host,
-        } = self.admit(connection, &mut request, access)?;
-        let user_upgrade = hyper::upgrade::on(&mut request);
-        let (parts, body) = request.into_parts();
-        let version = parts.version;
-        let (request, wants_upgrade) = self.head(
-            connection,
-            parts,
-            &path,
-            host.as_ref(),
-            body.is_end_stream(),
-        );
-        let user_upgrade = wants_upgrade.then_some(user_upgrade);
-        let key = PoolKey {
-            agent: path.agent.clone(),
-            target: path.target.clone(),
-            scheme: path.scheme,
-            principal,
-        };
-
-        // RFC 9110, section 9.2.2: idempotent requests can be repeated. A body would not be
-        // available again.
-        let is_repeatable = body.is_end_stream() && request.method().is_idempotent();
-        let body = RequestBody::new(Some(body), access.clone());
-        let reserved = (version < Version::HTTP_2).then_some(&connection.reserved);
-        let response = self
-            .upstream
-            .send(key, request.map(|()| body), is_repeatable, reserved, access)
-            .await
-            .map_err(|error| failure(&error, &path))?;
-        finish(connection, response, &path, access, user_upgrade, version)
-    }
-
-    /// Checks whether a request can be served, and authenticates the user. The result does not
-    /// depend on the existing agents.
-    fn admit(
-        &self,
-        connection: &UserConnection,
-        request: &mut Request<Incoming>,
-        access: &AccessLogEntry,
-    ) -> Result<Admitted, ErrorResponse> {
-        if request.method() == Method::CONNECT {
-            return Err(ErrorResponse::connect());
-        }
-        if headers::has_unknown_coding(request.headers()) {
-            return Err(ErrorResponse::unknown_coding());
-        }
-        let (authority, version) = (request.uri().authority(), request.version());
-        let host = hosts::host_of(request.headers(), authority, version)
-            .map_err(ErrorResponse::bad_request)?;
-        if request.version() == Version::HTTP_11 && host.is_none() {
-            return Err(ErrorResponse::bad_request("the request has no Host"));
-        }
-        let settings = self.ingress.settings();
-        Hosts::new(self.ingress.address, &settings.config.hosts)
-            .check(host.as_ref(), request.headers())
-            .map_err(|why| ErrorResponse::new(Reason::NotAllowed, why))?;
-        let principal = match &settings.config.auth {
-            IngressAuth::Tokens(tokens) => auth::by_token(tokens, request.headers_mut())
-                .map_err(ErrorResponse::unauthorized)?,
-            IngressAuth::Open | IngressAuth::ClientCa(_) => {
-                self.ingress.principal(connection.identity.as_ref())
-            }
-        };
-        access.set_principal(&principal);
-        let requested = request
-            .uri()
-            .path_and_query()
-            .map_or("", PathAndQuery::as_str);
-        let path = path::parse(requested).map_err(|error| match error {
-            PathError::NotClient => ErrorResponse::not_found(),
-            PathError::Malformed(why) => ErrorResponse::bad_path(&why),
-        })?;
-        access.set_target(&path.agent, &path.target);
-        Ok(Admitted {
-            path,
-            principal,
-            host,
-        })
-    }
-
-    /// Builds the head of the request to the target. Also returns whether it requests an upgrade.
-    fn head(
-        &self,
-        connection: &UserConnection,
-        mut user: http::request::Parts,
-        path: &UserPath,
-        host: Option<&HeaderValue>,
-        bodyless: bool,
-    ) -> (Request<()>, bool) {
-        let upgrade = headers::wanted_upgrade(&user.headers, user.version);
-        let arrival = Arrival {
-            peer: connection.peer.map(|peer| peer.ip()),
-            scheme: if self.ingress.settings().tls.is_some() {
-                Scheme::Https
-            } else {
-                Scheme::Http
-            },
-            target_scheme: path.scheme,
-            version: user.version,
-            host,
-            prefix: &path.prefix,
-        };
-        let target_host = headers::host_of(&path.target, path.scheme);
-        let wants_upgrade = upgrade.is_some();
-        headers::to_target(&mut user.headers, &arrival, target_host, upgrade, !bodyless);
-        user.uri = Uri::from(path.rest.clone());
-        user.version = Version::HTTP_11;
+        let version = request.version();
+        let upgrade = relay::wanted_upgrade(request.headers(), version);
+        let user_upgrade = Some(hyper::upgrade::on(&mut request)).filter(|_| upgrade.is_some());
         // The extensions stay, because they contain the original case of header names.
-        (Request::from_parts(user, ()), wants_upgrade)
+        let (mut head, body) = request.into_parts();
+        let arrival = Arrival {
+            client: route.client.clone(),
+            target_scheme: route.scheme,
+            version,
+            replaces_host: route.replaces_host,
+            prefix: &route.prefix,
+        };
+        headers::to_target(
+            &mut head.headers,
+            &arrival,
+            route.host.clone(),
+            upgrade,
+            !body.is_end_stream(),
+        );
+        route
+            .mapping
+            .map_referer(&mut head.headers, &route.client, route.scheme);
+        head.uri = Uri::from(route.path.clone());
+        head.version = Version::HTTP_11;
+        if is_grpc {
+            relay::to_http2(&mut head, route.scheme.as_str()).map_err(|error| {
+                ErrorResponse::bad_request(format!("the URL cannot be forwarded: {error}"))
+            })?;
+        }
+        let request = Request::from_parts(head, RequestBody::new(Some(body), access.clone()));
+        let reserved = (version < Version::HTTP_2).then_some(&connection.reserved);
+        let target = &route.backend.target;
+        let mut response = self
+            .upstream
+            .send(route, request, reserved, access)
+            .await
+            .map_err(|error| failure(&error, target))?;
+        route.mapping.to_user(response.headers_mut(), &route.client);
+        finish(connection, response, target, access, user_upgrade, version)
     }
 }
 
@@ -263,17 +206,14 @@ impl Server {
 fn finish(
     connection: &UserConnection,
     mut response: Response<Incoming>,
-    path: &UserPath,
+    target: &Target,
     access: &Arc<AccessLogEntry>,
     user_upgrade: Option<OnUpgrade>,
     version: Version,
 ) -> Result<Response<Incoming>, ErrorResponse> {
     if response.status() == StatusCode::SWITCHING_PROTOCOLS {
         let Some(user) = user_upgrade else {
-            let why = format!(
-                "{} answered with an upgrade that was not requested",
-                path.target
-            );
+            let why = format!("{target} answered with an upgrade that was not requested");
             return Err(ErrorResponse::new(Reason::Unsupported, why));
         };
         let target = hyper::upgrade::on(&mut response);
@@ -283,10 +223,9 @@ fn finish(
             access: access.clone(),
         }));
     }
-    if headers::has_unknown_coding(response.headers()) {
+    if relay::has_unknown_coding(response.headers()) {
         let why = format!(
-            "{} answered with a transfer coding that this proxy does not support; configure it to use `Content-Encoding` instead",
-            path.target
+            "{target} answered with a transfer coding that this proxy does not support; configure it to use `Content-Encoding` instead"
         );
         return Err(ErrorResponse::new(Reason::Unsupported, why));
     }
@@ -298,12 +237,11 @@ fn finish(
 }
 
 /// Converts an error to a response.
-fn failure(error: &SendError, path: &UserPath) -> ErrorResponse {
-    let error = match error {
+fn failure(error: &SendError, target: &Target) -> ErrorResponse {
+    let (agent, error) = match error {
         SendError::Dial(error) => return ErrorResponse::from(error),
-        SendError::Http(error) => error,
+        SendError::Http(agent, error) => (agent, error),
     };
-    let UserPath { agent, target, .. } = path;
     if causes(error).any(|cause| cause.is::<UserBodyError>()) {
         return ErrorResponse::bad_request("the request's body ended early");
     }
@@ -332,7 +270,7 @@ fn is_not_http(error: &hyper::Error) -> bool {
         || error.is_canceled()
         || error.is_closed()
         || error.is_body_write_aborted()
-        || causes(error).any(|cause| cause.is::<std::io::Error>());
+        || causes(error).any(|cause| cause.is::<std::io::Error>() || cause.is::<h2::Error>());
     error.is_parse() || !broke
 }
 

@@ -2,7 +2,9 @@
 
 use proptest::prelude::*;
 
+use super::super::forwarded::element as forwarded;
 use super::*;
+use crate::http::relay::wanted_upgrade;
 
 fn map(fields: &[(&str, &str)]) -> HeaderMap {
     let mut headers = HeaderMap::new();
@@ -27,11 +29,10 @@ fn lines(headers: &HeaderMap) -> Vec<String> {
 
 fn arrival<'a>(peer: &str, host: Option<&'a HeaderValue>) -> Arrival<'a> {
     Arrival {
-        peer: peer.parse().ok(),
-        scheme: Scheme::Http,
+        client: Client::new(peer.parse().ok(), Scheme::Http, host.cloned()),
         target_scheme: Scheme::Http,
         version: Version::HTTP_11,
-        host,
+        replaces_host: true,
         prefix: "/client/foo/http/h:8125",
     }
 }
@@ -127,7 +128,7 @@ fn the_ingress_origin_becomes_that_of_the_target() {
     ] {
         let mut headers = map(&[("origin", origin)]);
         let arrival = Arrival {
-            scheme,
+            client: Client::new(None, scheme, Some(host.clone())),
             target_scheme,
             ..arrival("192.0.2.1", Some(&host))
         };

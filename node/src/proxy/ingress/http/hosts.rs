@@ -52,33 +52,20 @@ impl Hosts {
                 self.names()
             ));
         }
-        if self.loopback {
-            for origin in headers.get_all(ORIGIN) {
-                let site = origin
-                    .to_str()
-                    .ok()
-                    .and_then(|origin| origin.split_once("://"));
-                let is_own = origin == "null" && web::is_same_origin(headers);
-                if !is_own && !site.is_some_and(|(_, authority)| self.serves(authority)) {
-                    return Err(format!(
-                        "the request comes from a page of {origin:?}, another site, and this ingress listens on a loopback address; to allow it, add that site's name to the ingress's `hosts`"
-                    ));
-                }
-            }
+        if self.loopback
+            && let Some(origin) = foreign_origin(headers, |authority| self.serves(authority))
+        {
+            return Err(format!(
+                "the request comes from a page of {origin:?}, another site, and this ingress listens on a loopback address; to allow it, add that site's name to the ingress's `hosts`"
+            ));
         }
         Ok(())
     }
 
     fn serves(&self, authority: &str) -> bool {
-        let Ok(parsed) = authority.parse::<Authority>() else {
-            return false;
-        };
-        // Neither field may contain user information.
-        if authority.contains('@') {
-            return false;
-        }
-        let name = normalize(parsed.host());
-        (self.loopback && web::is_loopback_name(&name)) || self.names.contains(&name)
+        name_of(authority).is_some_and(|name| {
+            (self.loopback && web::is_loopback_name(&name)) || self.names.contains(&name)
+        })
     }
 
     fn names(&self) -> String {
@@ -91,6 +78,32 @@ impl Hosts {
             .collect();
         names.join(" or ")
     }
+}
+
+/// Returns the `Origin` of a request, unless `serves` accepts its host and port.
+pub(super) fn foreign_origin(
+    headers: &HeaderMap,
+    serves: impl Fn(&str) -> bool,
+) -> Option<&HeaderValue> {
+    headers.get_all(ORIGIN).into_iter().find(|origin| {
+        let site = origin
+            .to_str()
+            .ok()
+            .and_then(|origin| origin.split_once("://"));
+        let is_own = *origin == "null" && web::is_same_origin(headers);
+        !is_own && !site.is_some_and(|(_, authority)| serves(authority))
+    })
+}
+
+/// Returns the normalized name in `host[:port]`, or `None` for any other text.
+pub(super) fn name_of(authority: &str) -> Option<String> {
+    let parsed: Authority = authority.parse().ok()?;
+    let port = authority.strip_prefix(parsed.host())?;
+    let is_valid = !parsed.host().is_empty()
+        && port
+            .bytes()
+            .all(|byte| byte == b':' || byte.is_ascii_digit());
+    is_valid.then(|| normalize(parsed.host()))
 }
 
 /// Returns the host of a request, from the request line, HTTP/2's `:authority` or `Host`.

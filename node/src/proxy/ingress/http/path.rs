@@ -7,7 +7,7 @@ use mesh_proto::name::AgentRef;
 use mesh_proto::target::Target;
 use percent_encoding::percent_decode_str;
 
-use super::request_target;
+use crate::http::request_target;
 
 /// The format of a request path, as shown in errors.
 pub(super) const FORM: &str = "/client/<agent>/<http or https>/<host:port>/<path>";

@@ -122,6 +122,14 @@ impl<C> Pool<C> {
         Some(taken.connection)
     }
 
+    /// Returns the connections of `key` that are not too old for a new request. They stay in the pool.
+    pub(super) fn shared(&self, key: &PoolKey, now: Instant) -> impl Iterator<Item = &C> {
+        let connections = self.by_key.get(key).into_iter().flatten();
+        connections
+            .filter(move |idle| idle.may_serve(now, true))
+            .map(|idle| &idle.connection)
+    }
+
     /// Removes connections that are too old, or for which `is_useless` returns true.
     pub(super) fn sweep(&mut self, now: Instant, is_useless: impl Fn(&C) -> bool) -> Vec<C> {
         self.remove(|_, idle| !idle.may_serve(now, true) || is_useless(&idle.connection))

@@ -1,16 +1,22 @@
 //! Responses of the mesh itself.
 
 use http::header::{
-    ALLOW, CACHE_CONTROL, CONTENT_TYPE, HeaderName, HeaderValue, RETRY_AFTER, WWW_AUTHENTICATE,
+    ALLOW, CACHE_CONTROL, CONNECTION, CONTENT_TYPE, HeaderName, HeaderValue, LOCATION, RETRY_AFTER,
+    WWW_AUTHENTICATE,
 };
 use http::{Response, StatusCode};
 use mesh_proto::refusal::Reason;
 use mesh_proto::wire::TraceId;
+use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 
 use super::headers::{X_MESH_ERROR, X_MESH_TRACE};
 use super::path::FORM;
 use crate::proxy::ingress::auth::AuthError;
 use crate::proxy::router::DialError;
+use crate::web;
+
+/// The ASCII characters that are percent-encoded in `grpc-message`.
+const GRPC_ESCAPED: &AsciiSet = &CONTROLS.add(b'%');
 
 /// A response of the mesh, sent if there is none from the target.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -20,8 +26,8 @@ pub(super) struct ErrorResponse {
     pub(super) reason: Option<Reason>,
     /// The error and its remedy.
     text: String,
-    /// A header field that the status requires.
-    field: Option<(HeaderName, &'static str)>,
+    /// The header fields that the status requires.
+    fields: Vec<(HeaderName, HeaderValue)>,
 }
 
 impl ErrorResponse {
@@ -33,7 +39,7 @@ impl ErrorResponse {
             status,
             reason: Some(reason),
             text: text.into(),
-            field: None,
+            fields: Vec::new(),
         }
     }
 
@@ -43,7 +49,7 @@ impl ErrorResponse {
             status: StatusCode::BAD_REQUEST,
             reason: None,
             text: text.into(),
-            field: None,
+            fields: Vec::new(),
         }
     }
 
@@ -56,8 +62,47 @@ impl ErrorResponse {
             status: StatusCode::NOT_FOUND,
             reason: None,
             text,
-            field: None,
+            fields: Vec::new(),
         }
+    }
+
+    /// No site matches the name, or the name and path.
+    pub(super) fn no_site(requested: &str) -> Self {
+        Self {
+            status: StatusCode::NOT_FOUND,
+            ..Self::bad_request(format!("no site for {requested}"))
+        }
+    }
+
+    /// The site needs another TLS handshake than that of this connection.
+    pub(super) fn misdirected(name: &str) -> Self {
+        Self {
+            status: StatusCode::MISDIRECTED_REQUEST,
+            // hyper omits the field in HTTP/2.
+            fields: vec![(CONNECTION, HeaderValue::from_static("close"))],
+            ..Self::bad_request(format!("{name} needs a TLS connection of its own"))
+        }
+    }
+
+    /// The user must repeat the request at an `https` URL.
+    pub(super) fn redirect(location: HeaderValue) -> Self {
+        Self {
+            status: StatusCode::PERMANENT_REDIRECT,
+            fields: vec![(LOCATION, location)],
+            ..Self::bad_request("use https")
+        }
+    }
+
+    /// The user must authenticate, and may enter the token in the dialog of a browser.
+    pub(super) fn unauthorized_at_site(error: AuthError) -> Self {
+        // After a 401, a browser would discard its valid password, so any page could log the user out.
+        if error == AuthError::CrossSite {
+            return Self::new(Reason::NotAllowed, error.to_string());
+        }
+        let mut response = Self::unauthorized(error);
+        let challenge = HeaderValue::from_static(web::BASIC_CHALLENGE);
+        response.fields.push((WWW_AUTHENTICATE, challenge));
+        response
     }
 
     /// The path is malformed.
@@ -71,17 +116,23 @@ impl ErrorResponse {
             status: StatusCode::UNAUTHORIZED,
             reason: Some(Reason::NotAllowed),
             text: error.to_string(),
-            field: Some((WWW_AUTHENTICATE, error.challenge())),
+            fields: vec![(
+                WWW_AUTHENTICATE,
+                HeaderValue::from_static(error.challenge()),
+            )],
         }
     }
 
     /// `CONNECT` is not supported, because an ingress is not a forward proxy.
-    pub(super) fn connect() -> Self {
+    pub(super) fn connect(form: &str) -> Self {
         Self {
             status: StatusCode::METHOD_NOT_ALLOWED,
             reason: Some(Reason::Unsupported),
-            text: format!("this ingress does not accept CONNECT; request {FORM}"),
-            field: Some((ALLOW, "DELETE, GET, HEAD, OPTIONS, PATCH, POST, PUT")),
+            text: format!("this ingress does not accept CONNECT; request {form}"),
+            fields: vec![(
+                ALLOW,
+                HeaderValue::from_static("DELETE, GET, HEAD, OPTIONS, PATCH, POST, PUT"),
+            )],
         }
     }
 
@@ -91,7 +142,7 @@ impl ErrorResponse {
             status: StatusCode::NOT_IMPLEMENTED,
             reason: Some(Reason::Unsupported),
             text: "this ingress supports no transfer coding other than `chunked`; use `Content-Encoding` instead".to_owned(),
-            field: None,
+            fields: Vec::new(),
         }
     }
 
@@ -101,6 +152,26 @@ impl ErrorResponse {
             Some(reason) => format!("{reason}: {}\n", self.text),
             None => format!("{}\n", self.text),
         }
+    }
+
+    /// Returns the response for a gRPC client. `body` must be empty.
+    pub(super) fn grpc_response<B>(&self, body: B, trace: TraceId) -> Response<B> {
+        let code: u16 = match self.reason {
+            _ if self.status == StatusCode::UNAUTHORIZED => 16, // UNAUTHENTICATED
+            Some(Reason::NotAllowed) => 7,                      // PERMISSION_DENIED
+            Some(Reason::Timeout) => 4,                         // DEADLINE_EXCEEDED
+            Some(_) | None => 14,                               // UNAVAILABLE
+        };
+        let mut response = self.response(body, trace);
+        *response.status_mut() = StatusCode::OK;
+        let headers = response.headers_mut();
+        headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
+        headers.insert("grpc-status", code.into());
+        let message = utf8_percent_encode(self.body().trim_end(), GRPC_ESCAPED).to_string();
+        if let Ok(message) = HeaderValue::try_from(message) {
+            headers.insert("grpc-message", message);
+        }
+        response
     }
 
     /// Returns the response with `body`, and with the trace id in a header field.
@@ -120,8 +191,8 @@ impl ErrorResponse {
         if let Ok(trace) = HeaderValue::try_from(trace.to_string()) {
             headers.insert(X_MESH_TRACE, trace);
         }
-        if let Some((name, value)) = &self.field {
-            headers.insert(name, HeaderValue::from_static(value));
+        for (name, value) in &self.fields {
+            headers.append(name, value.clone());
         }
         if self.status == StatusCode::SERVICE_UNAVAILABLE {
             headers.insert(RETRY_AFTER, HeaderValue::from_static("1"));
@@ -198,6 +269,22 @@ mod tests {
     }
 
     #[test]
+    fn grpc_clients_get_a_grpc_status() {
+        for (refusal, code) in [
+            (ErrorResponse::new(Reason::NotAllowed, ""), "7"),
+            (ErrorResponse::new(Reason::Timeout, ""), "4"),
+            (ErrorResponse::unauthorized(AuthError::Missing), "16"),
+            (ErrorResponse::no_site("a"), "14"),
+        ] {
+            let response = refusal.grpc_response((), trace().id());
+            assert_eq!(response.status(), 200);
+            assert_eq!(response.headers()["grpc-status"], code);
+        }
+        let response = ErrorResponse::bad_request("1% ü\nx").grpc_response((), trace().id());
+        assert_eq!(response.headers()["grpc-message"], "1%25 %C3%BC%0Ax");
+    }
+
+    #[test]
     fn responses_without_a_dial_error() {
         let response = ErrorResponse::unauthorized(AuthError::Missing).response((), trace().id());
         assert_eq!(response.status(), 401);
@@ -227,7 +314,7 @@ mod tests {
                 .body()
                 .starts_with("bad_target: the agent is missing; request /client/")
         );
-        let response = ErrorResponse::connect().response((), trace().id());
+        let response = ErrorResponse::connect(FORM).response((), trace().id());
         assert_eq!(response.status(), 405);
         assert!(response.headers().contains_key("allow"));
     }

@@ -29,7 +29,6 @@ pub(super) fn client_config(
         None => builder.with_root_certificates(system_authorities()),
     }
     .with_no_client_auth();
-    config.alpn_protocols = vec![b"http/1.1".to_vec()];
     // Session tickets are stored by the target's name, but the same name can mean another host for
     // each agent.
     config.resumption = rustls::client::Resumption::disabled();

@@ -6,13 +6,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use hyper::upgrade::OnUpgrade;
-use hyper_util::rt::TokioIo;
 use tokio_rustls::client::TlsStream;
 
 use super::access::AccessLogEntry;
-use super::connection::{ConnectionState, UserIo};
-use super::target_io::{Transport, UpstreamIo};
+use super::upstream::Transport;
 use crate::forward;
+use crate::http::connection::ConnectionState;
+use crate::http::upgrade::{target_stream, user_socket};
 use crate::net::Socket;
 use crate::proxy::Stream;
 use crate::proxy::websocket::{AcceptedRequest, WebSocketServer};
@@ -26,16 +26,11 @@ pub(super) enum AfterHttp {
 
 /// Passes the connection of a node to the server for WebSockets.
 pub(super) async fn hand_over(
-    mut request: AcceptedRequest,
+    request: AcceptedRequest,
     state: &ConnectionState,
     server: &WebSocketServer,
 ) {
-    if let Ok(upgraded) = (&mut request.upgrade).await
-        && let Ok(parts) = upgraded.downcast::<TokioIo<UserIo>>()
-    {
-        state.upgraded();
-        let mut socket = parts.io.into_inner();
-        socket.after_upgrade(Bytes::copy_from_slice(&parts.read_buf), Bytes::new());
+    if let Ok(socket) = user_socket(request.upgrade.clone(), state, Bytes::new()).await {
         server.adopt(request, Box::new(socket)).await;
     }
 }
@@ -64,23 +59,16 @@ impl Upgrade {
     }
 
     async fn run(&self, state: &ConnectionState) -> io::Result<()> {
-        let target = self.target.clone().await.map_err(io::Error::other)?;
-        let user = self.user.clone().await.map_err(io::Error::other)?;
-        let mismatch = |_| io::Error::other("hyper returned a stream of another type");
-        let target = target.downcast::<TokioIo<UpstreamIo>>().map_err(mismatch)?;
-        let user = user.downcast::<TokioIo<UserIo>>().map_err(mismatch)?;
-        state.upgraded();
-        let mut socket = user.io.into_inner();
-        // hyper may have read beyond the heads. These bytes are forwarded first.
-        socket.after_upgrade(user.read_buf, target.read_buf);
-        match target.io.into_inner().transport {
-            Transport::Plain(Stream::Tunnel(tunnel)) => {
+        let (target, first) = target_stream::<Transport>(self.target.clone()).await?;
+        let socket = user_socket(self.user.clone(), state, first).await?;
+        match target {
+            Transport::Left(Stream::Tunnel(tunnel)) => {
                 forward::socket(Box::new(socket), tunnel).await
             }
-            Transport::Plain(Stream::Direct(target)) => {
+            Transport::Left(Stream::Direct(target)) => {
                 forward::sockets(Box::new(socket), Box::new(target)).await
             }
-            Transport::Tls(target) => forward::sockets(Box::new(socket), target).await,
+            Transport::Right(target) => forward::sockets(Box::new(socket), target).await,
         }
         .map_err(io::Error::other)
     }

@@ -23,7 +23,7 @@ use super::request_target::RequestReader;
 use crate::net::{BoxFuture, Socket};
 
 /// The time from the first byte of a request to the end of its head.
-pub(super) const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
+pub(crate) const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// After a user has closed its sending side: the time that hyper has to report whether the
 /// request's body is complete.
@@ -36,7 +36,7 @@ const LINGER: Duration = Duration::from_secs(2);
 /// The progress of requests and responses on a connection. For HTTP/2 only the number of requests
 /// is used, because its frames distinguish complete from incomplete responses.
 #[derive(Debug)]
-pub(super) struct ConnectionState {
+pub(crate) struct ConnectionState {
     http1: bool,
     /// The number of received requests.
     begun: AtomicU64,
@@ -55,7 +55,7 @@ pub(super) struct ConnectionState {
 }
 
 impl ConnectionState {
-    pub(super) fn new(http1: bool) -> Arc<Self> {
+    pub(crate) fn new(http1: bool) -> Arc<Self> {
         Arc::new(Self {
             http1,
             begun: AtomicU64::new(0),
@@ -71,7 +71,7 @@ impl ConnectionState {
     }
 
     /// The head of a request was received; with `bodyless`, that is the whole request.
-    pub(super) fn request_began(&self, bodyless: bool) {
+    pub(crate) fn request_began(&self, bodyless: bool) {
         self.request_ended.store(bodyless, Ordering::Release);
         self.response_ended.store(false, Ordering::Release);
         self.unflushed.store(true, Ordering::Release);
@@ -79,34 +79,34 @@ impl ConnectionState {
     }
 
     /// The body of a request is complete.
-    pub(super) fn request_ended(&self) {
+    pub(crate) fn request_ended(&self) {
         self.request_ended.store(true, Ordering::Release);
     }
 
     /// hyper has received the complete response.
-    pub(super) fn response_ended(&self) {
+    pub(crate) fn response_ended(&self) {
         self.response_ended.store(true, Ordering::Release);
     }
 
     /// A request has ended, including its bodies and any upgrade.
-    pub(super) fn request_over(&self) {
+    pub(crate) fn request_over(&self) {
         self.completed.fetch_add(1, Ordering::AcqRel);
     }
 
     /// Returns the number of requests so far if none is active, otherwise `None`. The number
     /// changes with each request.
-    pub(super) fn idle_since(&self) -> Option<u64> {
+    pub(crate) fn idle_since(&self) -> Option<u64> {
         let begun = self.begun.load(Ordering::Acquire);
         (begun == self.completed.load(Ordering::Acquire)).then_some(begun)
     }
 
     /// The connection now carries raw bytes instead of HTTP.
-    pub(super) fn upgraded(&self) {
+    pub(crate) fn upgraded(&self) {
         self.upgraded.store(true, Ordering::Release);
     }
 
     /// Returns the number of bytes written to and read from the user.
-    pub(super) fn totals(&self) -> (u64, u64) {
+    pub(crate) fn totals(&self) -> (u64, u64) {
         (
             self.written_bytes.load(Ordering::Relaxed),
             self.read_bytes.load(Ordering::Relaxed),
@@ -115,12 +115,12 @@ impl ConnectionState {
 
     /// Whether a request's body that ends now may be incomplete: if hyper panics during a read, the
     /// body ends as if it were complete. On a closed connection the user cannot receive a response anyway.
-    pub(super) fn may_cut_body(&self) -> bool {
+    pub(crate) fn may_cut_body(&self) -> bool {
         self.is_http1() && self.closed.load(Ordering::Acquire)
     }
 
     /// Whether the connection carries HTTP/1 messages.
-    fn is_http1(&self) -> bool {
+    pub(super) fn is_http1(&self) -> bool {
         self.http1 && !self.upgraded.load(Ordering::Acquire)
     }
 
@@ -131,7 +131,7 @@ impl ConnectionState {
 }
 
 /// A user's socket.
-pub(super) struct UserIo {
+pub(crate) struct UserIo {
     socket: Box<dyn Socket>,
     state: Arc<ConnectionState>,
     requests: RequestReader,
@@ -163,7 +163,7 @@ enum Awaited {
 
 impl UserIo {
     /// `read_first` was already read from the socket.
-    pub(super) fn new(
+    pub(crate) fn new(
         socket: Box<dyn Socket>,
         read_first: Bytes,
         state: Arc<ConnectionState>,
@@ -192,7 +192,7 @@ impl UserIo {
 
     /// Prepares the socket for raw bytes after an upgrade. `read_first` has bytes of the user that
     /// hyper has read already, `write_first` those of the target.
-    pub(super) fn after_upgrade(&mut self, read_first: Bytes, write_first: Bytes) {
+    pub(crate) fn after_upgrade(&mut self, read_first: Bytes, write_first: Bytes) {
         self.note_read(read_first.len());
         self.read_first = if self.read_first.is_empty() {
             read_first
@@ -441,6 +441,10 @@ impl Socket for UserIo {
 
     fn peer_addr(&self) -> Option<SocketAddr> {
         self.socket.peer_addr()
+    }
+
+    fn local_addr(&self) -> Option<SocketAddr> {
+        self.socket.local_addr()
     }
 
     fn broken(&self) -> BoxFuture<'static, ()> {

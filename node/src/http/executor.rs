@@ -5,15 +5,15 @@ use tokio_util::future::FutureExt as _;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-/// Runs hyper's tasks, so that their owner can wait for them. Cancels them when the proxy is cut.
+/// Runs hyper's tasks, so that their owner can wait for them. Cancels them when the node is cut.
 #[derive(Debug, Clone)]
-pub(super) struct TrackedExecutor {
+pub(crate) struct TrackedExecutor {
     tasks: TaskTracker,
     cut: CancellationToken,
 }
 
 impl TrackedExecutor {
-    pub(super) fn new(cut: CancellationToken) -> Self {
+    pub(crate) fn new(cut: CancellationToken) -> Self {
         Self {
             tasks: TaskTracker::new(),
             cut,
@@ -21,7 +21,7 @@ impl TrackedExecutor {
     }
 
     /// Waits for all tasks. No further tasks may be added.
-    pub(super) async fn join(&self) {
+    pub(crate) async fn join(&self) {
         self.tasks.close();
         self.tasks.wait().await;
     }

@@ -7,7 +7,7 @@
 
 use std::borrow::Cow;
 
-use super::{HEAD_BYTES_MAX, HEADERS_MAX};
+use super::server::{HEAD_BYTES_MAX, HEADERS_MAX};
 
 /// The replacement of byte 0. That of byte `n` is `n` characters later.
 const FIRST_REPLACEMENT: u32 = 0xF_0000;
@@ -41,7 +41,7 @@ fn replace(line: &[u8], into: &mut Vec<u8>) {
 }
 
 /// Whether [`restore`] would change the text.
-pub(super) fn has_replacements(text: &str) -> bool {
+pub(crate) fn has_replacements(text: &str) -> bool {
     !text.is_ascii()
         && text
             .chars()
@@ -49,7 +49,7 @@ pub(super) fn has_replacements(text: &str) -> bool {
 }
 
 /// Returns the bytes that the user sent.
-pub(super) fn restore(text: &str) -> Vec<u8> {
+pub(crate) fn restore(text: &str) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(text.len());
     for character in text.chars() {
         match replaced_by(character) {
@@ -61,7 +61,7 @@ pub(super) fn restore(text: &str) -> Vec<u8> {
 }
 
 /// Returns the text that the user sent, for logs and messages.
-pub(super) fn readable(text: &str) -> Cow<'_, str> {
+pub(crate) fn readable(text: &str) -> Cow<'_, str> {
     if has_replacements(text) {
         Cow::Owned(String::from_utf8_lossy(&restore(text)).into_owned())
     } else {
@@ -71,7 +71,7 @@ pub(super) fn readable(text: &str) -> Cow<'_, str> {
 
 /// Tracks the requests on an HTTP/1 connection, and replaces bytes in their request lines.
 #[derive(Debug)]
-pub(super) struct RequestReader {
+pub(crate) struct RequestReader {
     position: Position,
     /// The length of the current line so far, without CR and LF.
     line_bytes: usize,
@@ -94,7 +94,7 @@ enum Position {
 }
 
 impl RequestReader {
-    pub(super) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self {
             position: Position::RequestLine,
             line_bytes: 0,
@@ -102,7 +102,7 @@ impl RequestReader {
     }
 
     /// Returns the replacement of `bytes` for hyper, or `None` if they are unchanged.
-    pub(super) fn read(&mut self, bytes: &[u8]) -> Option<Vec<u8>> {
+    pub(crate) fn read(&mut self, bytes: &[u8]) -> Option<Vec<u8>> {
         let mut changed: Option<Vec<u8>> = None;
         let mut at = 0;
         while at < bytes.len() {

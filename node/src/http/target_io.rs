@@ -10,23 +10,21 @@ use std::time::Duration;
 use bytes::{Buf as _, Bytes};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Sleep;
-use tokio_rustls::client::TlsStream;
 
 use super::request_target;
-use crate::proxy::Stream;
 
 /// How long a target may take to close its side after an orderly shutdown.
 const LINGER: Duration = Duration::from_secs(1);
 
 /// A connection to a target.
 #[derive(Debug)]
-pub(super) struct UpstreamIo {
-    pub(super) transport: Transport,
+pub(crate) struct TargetIo<T> {
+    pub(crate) transport: T,
     /// Whether a write has failed. hyper would then not read the response, although there may be
     /// one: a target can respond and close the connection without reading the whole request. The
     /// rest of the request is therefore discarded, and reads report how the connection ends.
     has_write_failed: bool,
-    pub(super) request_line: RequestLine,
+    pub(crate) request_line: RequestLine,
     /// Written before other data.
     write_first: Bytes,
     lingering: Option<Pin<Box<Sleep>>>,
@@ -34,11 +32,11 @@ pub(super) struct UpstreamIo {
 
 /// Whether bytes of the next request line must be restored. Shared with the sender of the requests.
 #[derive(Debug, Clone, Default)]
-pub(super) struct RequestLine(Arc<AtomicBool>);
+pub(crate) struct RequestLine(Arc<AtomicBool>);
 
 impl RequestLine {
     /// Restores the replaced bytes in the next request line ([`request_target`]).
-    pub(super) fn restore_next(&self) {
+    pub(crate) fn restore_next(&self) {
         self.0.store(true, Ordering::Release);
     }
 
@@ -55,8 +53,8 @@ impl RequestLine {
     }
 }
 
-impl UpstreamIo {
-    pub(super) fn new(transport: Transport) -> Self {
+impl<T: AsyncWrite + Unpin> TargetIo<T> {
+    pub(crate) fn new(transport: T) -> Self {
         Self {
             transport,
             has_write_failed: false,
@@ -68,54 +66,25 @@ impl UpstreamIo {
 
     fn poll_write_first(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         while !self.write_first.is_empty() && !self.has_write_failed {
-            let written = ready!(self.transport.poll_write(cx, &self.write_first));
+            let written = ready!(Pin::new(&mut self.transport).poll_write(cx, &self.write_first));
             self.has_write_failed = !written.as_ref().is_ok_and(|written| *written > 0);
             self.write_first.advance(written.unwrap_or_default());
         }
         Poll::Ready(())
     }
-
-    /// Whether the connection must be closed after its first request.
-    pub(super) fn is_single_use(&self) -> bool {
-        match &self.transport {
-            Transport::Plain(stream) => stream.is_single_use(),
-            Transport::Tls(stream) => stream.get_ref().0.is_single_use(),
-        }
-    }
 }
 
-/// The transport of a connection to a target.
-#[derive(Debug)]
-pub(super) enum Transport {
-    /// Without TLS.
-    Plain(Stream),
-    /// With TLS.
-    Tls(Box<TlsStream<Stream>>),
-}
-
-impl Transport {
-    fn poll_write(&mut self, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
-        match self {
-            Self::Plain(stream) => Pin::new(stream).poll_write(cx, buf),
-            Self::Tls(stream) => Pin::new(stream).poll_write(cx, buf),
-        }
-    }
-}
-
-impl AsyncRead for UpstreamIo {
+impl<T: AsyncRead + Unpin> AsyncRead for TargetIo<T> {
     fn poll_read(
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        match &mut self.get_mut().transport {
-            Transport::Plain(stream) => Pin::new(stream).poll_read(cx, buf),
-            Transport::Tls(stream) => Pin::new(stream).poll_read(cx, buf),
-        }
+        Pin::new(&mut self.get_mut().transport).poll_read(cx, buf)
     }
 }
 
-impl AsyncWrite for UpstreamIo {
+impl<T: AsyncRead + AsyncWrite + Unpin> AsyncWrite for TargetIo<T> {
     fn poll_write(
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -130,7 +99,7 @@ impl AsyncWrite for UpstreamIo {
             this.write_first = line;
             return Poll::Ready(Ok(length));
         }
-        let written = ready!(this.transport.poll_write(cx, buf));
+        let written = ready!(Pin::new(&mut this.transport).poll_write(cx, buf));
         this.has_write_failed = written.is_err();
         Poll::Ready(Ok(written.unwrap_or(buf.len())))
     }
@@ -141,10 +110,7 @@ impl AsyncWrite for UpstreamIo {
         if this.has_write_failed {
             return Poll::Ready(Ok(()));
         }
-        let flushed = ready!(match &mut this.transport {
-            Transport::Plain(stream) => Pin::new(stream).poll_flush(cx),
-            Transport::Tls(stream) => Pin::new(stream).poll_flush(cx),
-        });
+        let flushed = ready!(Pin::new(&mut this.transport).poll_flush(cx));
         this.has_write_failed = flushed.is_err();
         Poll::Ready(Ok(()))
     }
@@ -156,10 +122,7 @@ impl AsyncWrite for UpstreamIo {
             return Poll::Ready(Ok(()));
         }
         if this.lingering.is_none() {
-            ready!(match &mut this.transport {
-                Transport::Plain(stream) => Pin::new(stream).poll_shutdown(cx),
-                Transport::Tls(stream) => Pin::new(stream).poll_shutdown(cx),
-            })?;
+            ready!(Pin::new(&mut this.transport).poll_shutdown(cx))?;
         }
         // Dropping a stream before the target has closed its side would reset the connection, and
         // the target would log that for every idle connection.

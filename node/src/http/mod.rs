@@ -1,0 +1,35 @@
+//! The parts of an HTTP relay that do not depend on the role of a node. The caller selects the target of a request,
+//! connects to it, and adds header fields of its own.
+//!
+//! | file | subject |
+//! |---|---|
+//! | `server` | serves HTTP/1 and HTTP/2 on the socket of a user |
+//! | `connection` | that socket, as hyper sees it |
+//! | `client` | HTTP/1 and HTTP/2 to a target |
+//! | `target_io` | the socket of a target, as hyper sees it |
+//! | `relay` | hop-by-hop header fields, and the protocol that a request needs |
+//! | `request_target` | URLs that `http::Uri` rejects |
+//! | `upgrade` | the sockets after `101 Switching Protocols` |
+//! | `executor` | the tasks that hyper spawns |
+
+pub(crate) mod client;
+pub(crate) mod connection;
+pub(crate) mod executor;
+pub(crate) mod relay;
+pub(crate) mod request_target;
+pub(crate) mod server;
+pub(crate) mod target_io;
+pub(crate) mod upgrade;
+
+/// The maximum size of an HTTP/2 message's head, in bytes.
+const HTTP2_HEADER_BYTES_MAX: u32 = 64 << 10;
+
+/// The flow-control window of an HTTP/2 stream, in bytes.
+const HTTP2_STREAM_WINDOW_BYTES: u32 = 256 << 10;
+
+/// The flow-control window of an HTTP/2 connection, in bytes. It is large enough that several
+/// stalled uploads do not block the others.
+const HTTP2_CONNECTION_WINDOW_BYTES: u32 = 4 << 20;
+
+/// The maximum of unsent data of an HTTP/2 stream, in bytes.
+const HTTP2_SEND_BUFFER_BYTES_MAX: usize = 256 << 10;

@@ -1,0 +1,228 @@
+//! The header fields that apply to one connection only (RFC 9110, section 7.6.1), and the kind of connection that a
+//! request needs.
+
+use std::time::Duration;
+
+use http::header::{
+    AUTHORIZATION, CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, COOKIE, HOST, HeaderMap, HeaderName,
+    HeaderValue, TE, TRANSFER_ENCODING, UPGRADE,
+};
+use http::{StatusCode, Uri, Version};
+
+const KEEP_ALIVE: HeaderName = HeaderName::from_static("keep-alive");
+const PROXY_STATUS: HeaderName = HeaderName::from_static("proxy-status");
+
+/// Replaces the hop-by-hop fields of a request of `version` by those for HTTP/1.1. `has_body` is true if there is or
+/// may be a body.
+pub(crate) fn to_target(
+    headers: &mut HeaderMap,
+    version: Version,
+    upgrade: Option<HeaderValue>,
+    has_body: bool,
+) {
+    let trailers = list_has(headers, &TE, "trailers");
+    strip_hop_by_hop(headers);
+    // `Connection` must list both fields (RFC 9110, section 7.6.1).
+    let mut connection = Vec::new();
+    if let Some(upgrade) = upgrade {
+        headers.insert(UPGRADE, upgrade);
+        connection.push("upgrade");
+    }
+    if trailers {
+        headers.insert(TE, HeaderValue::from_static("trailers"));
+        connection.push("te");
+    }
+    if let Ok(value) = HeaderValue::from_str(&connection.join(", "))
+        && !connection.is_empty()
+    {
+        headers.insert(CONNECTION, value);
+    }
+    if has_body && !headers.contains_key(CONTENT_LENGTH) {
+        // Without this field, hyper would drop the body of a GET request.
+        headers.insert(TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
+    }
+    if version >= Version::HTTP_2 {
+        join_cookies(headers);
+    }
+}
+
+/// Converts the head of a request from HTTP/1.1 to HTTP/2.
+pub(crate) fn to_http2(head: &mut http::request::Parts, scheme: &str) -> http::Result<()> {
+    let host = head.headers.remove(HOST);
+    let authority = host.as_ref().map(HeaderValue::as_bytes).unwrap_or_default();
+    let path = head.uri.path_and_query().map_or("/", |path| path.as_str());
+    head.uri = Uri::builder()
+        .scheme(scheme)
+        .authority(authority)
+        .path_and_query(path)
+        .build()?;
+    head.version = Version::HTTP_2;
+    // hyper would remove `TE` with the `Connection` that lists it.
+    head.headers.remove(CONNECTION);
+    head.headers.remove(TRANSFER_ENCODING);
+    Ok(())
+}
+
+/// Replaces the hop-by-hop fields of a response by those for a user with `version`.
+pub(crate) fn to_user(headers: &mut HeaderMap, status: StatusCode, version: Version) {
+    // With status 426, the target offers protocols that the user can request.
+    let offer = matches!(
+        status,
+        StatusCode::SWITCHING_PROTOCOLS | StatusCode::UPGRADE_REQUIRED
+    ) && version == Version::HTTP_11;
+    let upgrades: Vec<_> = if offer {
+        headers.get_all(UPGRADE).iter().cloned().collect()
+    } else {
+        Vec::new()
+    };
+    strip_hop_by_hop(headers);
+    if !upgrades.is_empty() {
+        headers.insert(CONNECTION, HeaderValue::from_static("upgrade"));
+        for upgrade in upgrades {
+            headers.append(UPGRADE, upgrade);
+        }
+    }
+}
+
+/// Whether a body has a transfer coding other than `chunked`, which would be forwarded without its
+/// header field.
+pub(crate) fn has_unknown_coding(headers: &HeaderMap) -> bool {
+    let codings = headers.get_all(TRANSFER_ENCODING).iter();
+    codings
+        .flat_map(|value| value.as_bytes().split(|byte| *byte == b','))
+        .map(<[u8]>::trim_ascii)
+        .any(|coding| !coding.is_empty() && !coding.eq_ignore_ascii_case(b"chunked"))
+}
+
+/// Returns how long a target keeps idle connections open, if it specifies that.
+pub(crate) fn keep_alive_timeout(headers: &HeaderMap) -> Option<Duration> {
+    let values = headers.get_all(KEEP_ALIVE).iter();
+    let mut parameters = values.flat_map(|value| value.as_bytes().split(|byte| *byte == b','));
+    parameters.find_map(|parameter| {
+        let (name, value) = std::str::from_utf8(parameter).ok()?.split_once('=')?;
+        let seconds = value.trim().trim_matches('"').parse().ok()?;
+        name.trim()
+            .eq_ignore_ascii_case("timeout")
+            .then_some(Duration::from_secs(seconds))
+    })
+}
+
+/// Returns the protocol that a user wants to switch to. Upgrades to HTTP/2 are ignored (RFC 9113,
+/// section 3.1), and the request is served with HTTP/1.1.
+pub(crate) fn wanted_upgrade(headers: &HeaderMap, version: Version) -> Option<HeaderValue> {
+    if version != Version::HTTP_11 || !list_has(headers, &CONNECTION, "upgrade") {
+        return None;
+    }
+    let mut upgrades = headers.get_all(UPGRADE).iter();
+    let upgrade = upgrades.next()?;
+    let one = upgrades.next().is_none();
+    (one && !upgrade.as_bytes().eq_ignore_ascii_case(b"h2c")).then(|| upgrade.clone())
+}
+
+/// Whether a request is part of an authentication that applies to its connection.
+pub(crate) fn authenticates_connection(headers: &HeaderMap) -> bool {
+    headers.get_all(AUTHORIZATION).iter().any(|value| {
+        let scheme = value.as_bytes().trim_ascii_start();
+        let end = scheme.iter().position(|byte| !byte.is_ascii_alphanumeric());
+        let scheme = &scheme[..end.unwrap_or(scheme.len())];
+        [&b"ntlm"[..], b"negotiate"]
+            .iter()
+            .any(|scheme_of_connection| scheme.eq_ignore_ascii_case(scheme_of_connection))
+    })
+}
+
+/// Whether a request is a gRPC call, which needs HTTP/2 to the target. gRPC-Web does not.
+pub(crate) fn is_grpc(headers: &HeaderMap, version: Version) -> bool {
+    version == Version::HTTP_2
+        && headers.get(CONTENT_TYPE).is_some_and(|value| {
+            let mut parts = value.as_bytes().split(|byte| b"+; ".contains(byte));
+            parts
+                .next()
+                .is_some_and(|base| base.eq_ignore_ascii_case(b"application/grpc"))
+        })
+}
+
+/// Removes hop-by-hop fields, including those that `Connection` lists.
+fn strip_hop_by_hop(headers: &mut HeaderMap) {
+    let named: Vec<HeaderName> = headers
+        .get_all(CONNECTION)
+        .iter()
+        .flat_map(|value| value.as_bytes().split(|byte| *byte == b','))
+        .filter_map(|name| HeaderName::from_bytes(name.trim_ascii()).ok())
+        .collect();
+    let proxy: Vec<HeaderName> = headers
+        .keys()
+        // `Proxy-Status` is the only end-to-end field with this prefix (RFC 9209).
+        .filter(|name| name.as_str().starts_with("proxy-") && **name != PROXY_STATUS)
+        .cloned()
+        .collect();
+    for name in named.iter().chain(&proxy) {
+        headers.remove(name);
+    }
+    for name in [CONNECTION, KEEP_ALIVE, TE, TRANSFER_ENCODING, UPGRADE] {
+        headers.remove(name);
+    }
+}
+
+/// Whether a comma-separated list has an element, ignoring case and parameters.
+fn list_has(headers: &HeaderMap, name: &HeaderName, element: &str) -> bool {
+    headers.get_all(name).iter().any(|value| {
+        value.as_bytes().split(|byte| *byte == b',').any(|item| {
+            let item = item.split(|byte| *byte == b';').next().unwrap_or_default();
+            item.trim_ascii().eq_ignore_ascii_case(element.as_bytes())
+        })
+    })
+}
+
+/// Joins cookies, which HTTP/2 may split and HTTP/1.1 may not (RFC 9113, section 8.2.3).
+fn join_cookies(headers: &mut HeaderMap) {
+    let cookies: Vec<_> = headers
+        .get_all(COOKIE)
+        .iter()
+        .map(HeaderValue::as_bytes)
+        .collect();
+    if cookies.len() > 1
+        && let Ok(joined) = HeaderValue::from_bytes(&cookies.join(&b"; "[..]))
+    {
+        headers.insert(COOKIE, joined);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
+
+    use super::*;
+
+    #[test]
+    fn authentication_of_connections() {
+        for (value, expected) in [
+            ("NTLM TlRMTVNTUAAB", true),
+            ("ntlm", true),
+            ("Negotiate YII=", true),
+            (" negotiate  YII=", true),
+            ("Basic bnRsbTp4", false),
+            ("Bearer ntlm", false),
+            ("NTLMv3 x", false),
+        ] {
+            let headers = HeaderMap::from_iter([(AUTHORIZATION, value.parse().unwrap())]);
+            assert_eq!(authenticates_connection(&headers), expected, "{value}");
+        }
+        assert!(!authenticates_connection(&HeaderMap::new()));
+    }
+
+    #[test]
+    fn grpc_is_recognized_by_version_and_content_type() {
+        for (value, expected) in [
+            ("application/grpc", true),
+            ("application/grpc+proto", true),
+            ("Application/GRPC; x=y", true),
+            ("application/grpc-web+proto", false),
+            ("text/plain", false),
+        ] {
+            let headers = HeaderMap::from_iter([(CONTENT_TYPE, value.parse().unwrap())]);
+            assert_eq!(is_grpc(&headers, Version::HTTP_2), expected, "{value}");
+            assert!(!is_grpc(&headers, Version::HTTP_11));
+        }
+    }
+}

@@ -1,0 +1,148 @@
+//! Serves HTTP/1 and HTTP/2 on the socket of a user.
+
+use std::error::Error;
+use std::io;
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use http::{Request, Response};
+use http_body::Body;
+use hyper::body::Incoming;
+use hyper::server::conn::{http1, http2};
+use hyper::service::Service;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use tokio::io::AsyncReadExt as _;
+
+use super::connection::{ConnectionState, UserIo};
+use super::executor::TrackedExecutor;
+use super::{
+    HTTP2_CONNECTION_WINDOW_BYTES, HTTP2_HEADER_BYTES_MAX, HTTP2_SEND_BUFFER_BYTES_MAX,
+    HTTP2_STREAM_WINDOW_BYTES,
+};
+use crate::net::{BoxFuture, Socket};
+
+/// The maximum idle time of a user's connection between requests.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(75);
+
+/// The limit of hyper's buffer for a connection, in bytes. One read may exceed it.
+const BUFFER_BYTES_MAX: usize = 64 << 10;
+
+/// The maximum size of a request's head, in bytes.
+pub(super) const HEAD_BYTES_MAX: usize = 64 << 10;
+
+/// The maximum number of header fields in a request.
+pub(super) const HEADERS_MAX: usize = 128;
+
+/// The maximum number of concurrent requests on an HTTP/2 connection.
+const HTTP2_STREAMS_MAX: u32 = 256;
+
+/// The interval of HTTP/2 pings, and the timeout of their responses.
+const HTTP2_PING: Duration = Duration::from_secs(20);
+
+/// The first bytes of an HTTP/2 connection (RFC 9113, section 3.4).
+const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+
+/// The settings for connections of users.
+#[derive(Debug)]
+pub(crate) struct HttpServer {
+    http1: http1::Builder,
+    http2: http2::Builder<TrackedExecutor>,
+}
+
+impl HttpServer {
+    pub(crate) fn new(executor: TrackedExecutor) -> Self {
+        let mut http1 = http1::Builder::new();
+        http1
+            .timer(TokioTimer::new())
+            // This limits the time between requests, because hyper has no separate setting for it.
+            // `UserIo` limits the time for a head.
+            .header_read_timeout(IDLE_TIMEOUT)
+            .max_buf_size(BUFFER_BYTES_MAX)
+            .max_header_size(HEAD_BYTES_MAX)
+            .max_headers(HEADERS_MAX)
+            // Some clients and devices compare header names case-sensitively.
+            .preserve_header_case(true)
+            .title_case_headers(true);
+        let mut http2 = http2::Builder::new(executor);
+        http2
+            .timer(TokioTimer::new())
+            .max_header_list_size(HTTP2_HEADER_BYTES_MAX)
+            .max_concurrent_streams(HTTP2_STREAMS_MAX)
+            .initial_stream_window_size(HTTP2_STREAM_WINDOW_BYTES)
+            .initial_connection_window_size(HTTP2_CONNECTION_WINDOW_BYTES)
+            .max_send_buf_size(HTTP2_SEND_BUFFER_BYTES_MAX)
+            .keep_alive_interval(HTTP2_PING)
+            .keep_alive_timeout(HTTP2_PING);
+        Self { http1, http2 }
+    }
+
+    /// Serves requests until the connection ends or is upgraded. After `leaving`, only those that have begun are
+    /// completed. An error of `service` resets an HTTP/2 request with that code.
+    pub(crate) fn serve<'a, S, B>(
+        &self,
+        io: UserIo,
+        state: &'a ConnectionState,
+        service: S,
+        leaving: impl Future<Output = ()> + Send + 'a,
+    ) -> BoxFuture<'a, hyper::Result<()>>
+    where
+        S: Service<Request<Incoming>, Response = Response<B>, Error = h2::Error> + Send + 'static,
+        S::Future: Send + 'static,
+        B: Body<Data = Bytes> + Send + 'static,
+        B::Error: Into<Box<dyn Error + Send + Sync>>,
+    {
+        let io = TokioIo::new(io);
+        if state.is_http1() {
+            let mut connection = Box::pin(self.http1.serve_connection(io, service).with_upgrades());
+            return Box::pin(async move {
+                tokio::select! {
+                    served = connection.as_mut() => return served,
+                    () = leaving => {}
+                }
+                connection.as_mut().graceful_shutdown();
+                connection.await
+            });
+        }
+        let mut connection = Box::pin(self.http2.serve_connection(io, service));
+        Box::pin(async move {
+            tokio::select! {
+                served = connection.as_mut() => return served,
+                () = leaving => {}
+                () = idle(state) => {}
+            }
+            connection.as_mut().graceful_shutdown();
+            connection.await
+        })
+    }
+}
+
+/// Completes when an HTTP/2 connection has had no request for `IDLE_TIMEOUT`.
+async fn idle(state: &ConnectionState) {
+    loop {
+        let before = state.idle_since();
+        tokio::time::sleep(IDLE_TIMEOUT).await;
+        if before.is_some() && before == state.idle_since() {
+            return;
+        }
+    }
+}
+
+/// Reads until the HTTP version is known. Returns the read bytes, and whether it is HTTP/2; `None`
+/// if the user closed the connection without sending anything.
+pub(crate) async fn preface(socket: &mut dyn Socket) -> io::Result<Option<(Bytes, bool)>> {
+    let mut read = BytesMut::with_capacity(8 << 10);
+    loop {
+        let ended = socket.read_buf(&mut read).await? == 0;
+        if read.is_empty() {
+            return Ok(None);
+        }
+        let compared = read.len().min(HTTP2_PREFACE.len());
+        let is_http2 = read[..compared] == HTTP2_PREFACE[..compared];
+        if ended || !is_http2 || compared == HTTP2_PREFACE.len() {
+            return Ok(Some((
+                read.freeze(),
+                is_http2 && compared == HTTP2_PREFACE.len(),
+            )));
+        }
+    }
+}

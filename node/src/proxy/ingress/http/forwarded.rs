@@ -1,0 +1,301 @@
+//! The client of a request, which may be behind trusted proxies, and the header fields that describe it to the target.
+
+use std::fmt::Write as _;
+use std::net::{IpAddr, SocketAddr};
+
+use http::header::{FORWARDED, HeaderMap, HeaderName, HeaderValue};
+use ipnet::IpNet;
+
+use super::headers::append;
+use super::path::Scheme;
+
+const X_FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
+const X_FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
+const X_FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
+const X_FORWARDED_PREFIX: HeaderName = HeaderName::from_static("x-forwarded-prefix");
+
+/// The sender of a request, and the scheme and host of the URL that it used.
+#[derive(Debug, Clone)]
+pub(super) struct Client {
+    pub(super) address: Option<IpAddr>,
+    pub(super) scheme: Scheme,
+    pub(super) host: Option<HeaderValue>,
+    /// The other end of the connection: the client, or a proxy in front.
+    peer: Option<IpAddr>,
+    received: ReceivedFields,
+}
+
+/// How the forwarded fields of a request are treated.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum ReceivedFields {
+    /// Lists are extended, and the other fields are replaced.
+    Extended,
+    Trusted,
+    Removed,
+}
+
+impl Client {
+    /// Returns the peer as the client.
+    pub(super) fn new(peer: Option<IpAddr>, scheme: Scheme, host: Option<HeaderValue>) -> Self {
+        let peer = peer.map(|peer| peer.to_canonical());
+        Self {
+            address: peer,
+            scheme,
+            host,
+            peer,
+            received: ReceivedFields::Extended,
+        }
+    }
+
+    /// Takes the client from the forwarded fields if the peer is one of `proxies`.
+    pub(super) fn apply_trusted_proxies(&mut self, proxies: &[IpNet], headers: &HeaderMap) {
+        let is_trusted = |address: Option<IpAddr>| {
+            address.is_some_and(|address| proxies.iter().any(|network| network.contains(&address)))
+        };
+        if !is_trusted(self.peer) {
+            self.received = ReceivedFields::Removed;
+            return;
+        }
+        self.received = ReceivedFields::Trusted;
+        let (mut scheme, mut host) = (None, None);
+        let has_addresses = headers.contains_key(X_FORWARDED_FOR);
+        // From the end, because the client can write anything before its own address.
+        for hop in elements(
+            headers,
+            if has_addresses {
+                X_FORWARDED_FOR
+            } else {
+                FORWARDED
+            },
+        )
+        .rev()
+        {
+            if has_addresses {
+                self.address = parse_address(hop);
+            } else {
+                self.address = parameter(hop, "for").and_then(parse_address);
+                scheme = parameter(hop, "proto").or(scheme);
+                host = parameter(hop, "host").or(host);
+            }
+            if !is_trusted(self.address) {
+                break;
+            }
+        }
+        if let Some(scheme) = elements(headers, X_FORWARDED_PROTO).next().or(scheme) {
+            let has_tls =
+                scheme.eq_ignore_ascii_case("https") || scheme.eq_ignore_ascii_case("wss");
+            self.scheme = if has_tls { Scheme::Https } else { Scheme::Http };
+        }
+        if let Some(host) = elements(headers, X_FORWARDED_HOST).next().or(host) {
+            self.host = host.parse().ok();
+        }
+    }
+
+    pub(super) fn host(&self) -> Option<&str> {
+        self.host.as_ref()?.to_str().ok()
+    }
+
+    /// Whether `origin` is that of the requested URL.
+    pub(super) fn is_own_origin(&self, origin: &HeaderValue) -> bool {
+        let origin = origin
+            .to_str()
+            .ok()
+            .and_then(|origin| origin.split_once("://"));
+        origin
+            .zip(self.host())
+            .is_some_and(|((scheme, authority), host)| {
+                // A server in front of this ingress may have terminated TLS.
+                (scheme == self.scheme.as_str() || scheme == "https")
+                    && authority.eq_ignore_ascii_case(host)
+            })
+    }
+
+    /// Writes `Forwarded` and `X-Forwarded-*`. An empty `prefix` is not sent.
+    pub(super) fn write_fields(&self, headers: &mut HeaderMap, prefix: &str) {
+        let text = |address: Option<IpAddr>| {
+            address.map_or_else(|| "unknown".to_owned(), |address| address.to_string())
+        };
+        let removed = match self.received {
+            ReceivedFields::Extended => {
+                vec![X_FORWARDED_PROTO, X_FORWARDED_HOST, X_FORWARDED_PREFIX]
+            }
+            ReceivedFields::Trusted => headers
+                .keys()
+                .filter(|name| {
+                    is_forwarded_field(name) && (*name == FORWARDED || name.as_str().contains('_'))
+                })
+                .cloned()
+                .collect(),
+            ReceivedFields::Removed => headers
+                .keys()
+                .filter(|name| is_forwarded_field(name))
+                .cloned()
+                .collect(),
+        };
+        for name in removed {
+            headers.remove(name);
+        }
+        if self.address != self.peer && !headers.contains_key(X_FORWARDED_FOR) {
+            append(headers, &X_FORWARDED_FOR, &text(self.address));
+        }
+        append(headers, &X_FORWARDED_FOR, &text(self.peer));
+        append(
+            headers,
+            &FORWARDED,
+            &element(self.address, self.scheme, self.host()),
+        );
+        headers
+            .entry(X_FORWARDED_PROTO)
+            .or_insert(HeaderValue::from_static(self.scheme.as_str()));
+        if let Some(host) = &self.host {
+            headers
+                .entry(X_FORWARDED_HOST)
+                .or_insert_with(|| host.clone());
+        }
+        if !prefix.is_empty()
+            && let Ok(prefix) = HeaderValue::from_str(prefix)
+        {
+            headers.entry(X_FORWARDED_PREFIX).or_insert(prefix);
+        }
+    }
+}
+
+/// CGI and its successors do not distinguish `_` from `-` in names.
+fn is_forwarded_field(name: &HeaderName) -> bool {
+    name == FORWARDED
+        || name
+            .as_str()
+            .split(['-', '_'])
+            .take(2)
+            .eq(["x", "forwarded"])
+}
+
+/// Returns the elements of a list. Quotes are ignored, so that an open quote of a client cannot hide later elements.
+fn elements(headers: &HeaderMap, name: HeaderName) -> impl DoubleEndedIterator<Item = &str> {
+    headers
+        .get_all(name)
+        .into_iter()
+        .flat_map(|value| value.as_bytes().split(|byte| *byte == b','))
+        .map(|element| std::str::from_utf8(element).unwrap_or("unknown").trim())
+        .filter(|element| !element.is_empty())
+}
+
+fn parameter<'a>(element: &'a str, name: &str) -> Option<&'a str> {
+    element.split(';').find_map(|pair| {
+        let (key, value) = pair.trim().split_once('=')?;
+        key.eq_ignore_ascii_case(name)
+            .then(|| value.trim_matches('"'))
+    })
+}
+
+/// Parses an address with or without brackets and a port.
+fn parse_address(text: &str) -> Option<IpAddr> {
+    let with_port = text.parse::<SocketAddr>().map(|address| address.ip());
+    let address = with_port.or_else(|_| text.trim_matches(['[', ']']).parse());
+    Some(address.ok()?.to_canonical())
+}
+
+/// Formats an element of `Forwarded` (RFC 7239, section 4).
+pub(super) fn element(peer: Option<IpAddr>, scheme: Scheme, host: Option<&str>) -> String {
+    let mut element = match peer {
+        Some(IpAddr::V4(ip)) => format!("for={ip}"),
+        Some(IpAddr::V6(ip)) => format!("for=\"[{ip}]\""),
+        None => "for=unknown".to_owned(),
+    };
+    if let Some(host) = host {
+        element.push_str(";host=");
+        if !host.is_empty() && host.bytes().all(is_tchar) {
+            element.push_str(host);
+        } else {
+            element.push('"');
+            for character in host.chars() {
+                if matches!(character, '"' | '\\') {
+                    element.push('\\');
+                }
+                element.push(character);
+            }
+            element.push('"');
+        }
+    }
+    // Writing to a string cannot fail.
+    let _ = write!(element, ";proto={scheme}");
+    element
+}
+
+/// Whether a byte is allowed in a token (RFC 9110, section 5.6.2).
+fn is_tchar(byte: u8) -> bool {
+    byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&byte)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn convert(peer: &str, fields: &[(&str, &str)]) -> HeaderMap {
+        let mut headers: HeaderMap = fields
+            .iter()
+            .map(|(name, value)| (name.parse::<HeaderName>().unwrap(), value.parse().unwrap()))
+            .collect();
+        let mut client = Client::new(peer.parse().ok(), Scheme::Http, "shop".parse().ok());
+        client.apply_trusted_proxies(&["10.0.0.0/8".parse().unwrap()], &headers);
+        client.write_fields(&mut headers, "");
+        headers
+    }
+
+    #[test]
+    fn the_client_is_the_last_untrusted_address() {
+        for (list, client) in [
+            ("192.0.2.9, 192.0.2.1, 10.0.0.2", "192.0.2.1"),
+            ("10.0.0.3,10.0.0.2", "10.0.0.3"),
+            ("192.0.2.1:5000", "192.0.2.1"),
+            ("[2001:db8::1]", "\"[2001:db8::1]\""),
+            ("192.0.2.9, hidden", "unknown"),
+        ] {
+            let headers = convert(
+                "::ffff:10.0.0.1",
+                &[
+                    ("x-forwarded-for", list),
+                    ("x_forwarded_for", "192.0.2.7"),
+                    ("x-forwarded-proto", "https"),
+                    ("forwarded", "for=192.0.2.7;host=forged"),
+                ],
+            );
+            assert_eq!(
+                headers[FORWARDED],
+                format!("for={client};host=shop;proto=https")
+            );
+            assert_eq!(headers[X_FORWARDED_FOR], format!("{list}, 10.0.0.1"));
+            assert_eq!(headers[X_FORWARDED_PROTO], "https");
+            assert!(!headers.contains_key("x_forwarded_for"));
+        }
+    }
+
+    #[test]
+    fn forwarded_is_read_without_x_forwarded_for() {
+        let headers = convert(
+            "10.0.0.1",
+            &[(
+                "forwarded",
+                "for=\"open, For=192.0.2.1;proto=https;host=\"a:1\"",
+            )],
+        );
+        assert_eq!(headers[FORWARDED], "for=192.0.2.1;host=\"a:1\";proto=https");
+        assert_eq!(headers[X_FORWARDED_FOR], "192.0.2.1, 10.0.0.1");
+        assert_eq!(headers[X_FORWARDED_HOST], "a:1");
+    }
+
+    #[test]
+    fn fields_of_other_peers_are_removed() {
+        let names = [
+            "forwarded",
+            "x-forwarded-for",
+            "x_forwarded_for",
+            "x-forwarded-user",
+            "x-forwarded-prefix",
+            "x-forwarded-host",
+        ];
+        let headers = convert("192.0.2.1", &names.map(|name| (name, "10.0.0.1")));
+        assert_eq!(headers, convert("192.0.2.1", &[]));
+        assert_eq!(headers[X_FORWARDED_FOR], "192.0.2.1");
+    }
+}

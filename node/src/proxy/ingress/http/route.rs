@@ -1,0 +1,335 @@
+//! Authenticates a request, and finds its target. The result does not depend on the connected agents.
+
+use http::uri::PathAndQuery;
+use http::{HeaderMap, HeaderValue, Method, Request, Version};
+use hyper::body::Incoming;
+use mesh_proto::principal::Principal;
+use mesh_proto::refusal::Reason;
+use mesh_proto::site::SiteTable;
+
+use super::Server;
+use super::access::AccessLogEntry;
+use super::exchange::UserConnection;
+use super::forwarded::Client;
+use super::headers;
+use super::hosts::{self, Hosts};
+use super::path::{self, PathError, Scheme};
+use super::respond::ErrorResponse;
+use super::site_path::{PathReadings, UrlMapping};
+use crate::config::{AgentSelector, Backend, IngressAuth, IngressProtocol, Site, SiteScheme};
+use crate::http::{relay, request_target};
+use crate::proxy::ingress::{IngressSettings, auth};
+use crate::web;
+
+/// The sender and the destination of an authenticated request.
+#[derive(Debug)]
+pub(super) struct Route {
+    pub(super) client: Client,
+    pub(super) principal: Principal,
+    /// The name and path of the site, as in the config.
+    pub(super) site: Option<String>,
+    pub(super) backend: Backend,
+    /// The scheme of the request to the target.
+    pub(super) scheme: Scheme,
+    /// The `Host` that the target receives.
+    pub(super) host: HeaderValue,
+    /// Whether `host` is the target's own, and not the requested one.
+    pub(super) replaces_host: bool,
+    /// The path that the target receives.
+    pub(super) path: PathAndQuery,
+    /// The part of the requested path that is not forwarded.
+    pub(super) prefix: String,
+    pub(super) mapping: UrlMapping,
+}
+
+/// The inputs of the search for a route.
+struct Lookup<'a> {
+    server: &'a Server,
+    settings: &'a IngressSettings,
+    connection: &'a UserConnection,
+    access: &'a AccessLogEntry,
+    client: Client,
+}
+
+impl Server {
+    /// Returns the route of a request, and removes the credentials for the ingress from it.
+    pub(super) fn route(
+        &self,
+        connection: &UserConnection,
+        request: &mut Request<Incoming>,
+        access: &AccessLogEntry,
+    ) -> Result<Route, ErrorResponse> {
+        let settings = self.ingress.settings();
+        let config = &settings.config;
+        let is_sites = matches!(config.protocol, IngressProtocol::Sites { .. });
+        if request.method() == Method::CONNECT {
+            return Err(ErrorResponse::connect(if is_sites {
+                "the URL of a site"
+            } else {
+                path::FORM
+            }));
+        }
+        if relay::has_unknown_coding(request.headers()) {
+            return Err(ErrorResponse::unknown_coding());
+        }
+        let (authority, version) = (request.uri().authority(), request.version());
+        let host = hosts::host_of(request.headers(), authority, version)
+            .map_err(ErrorResponse::bad_request)?;
+        if request.version() == Version::HTTP_11 && host.is_none() {
+            return Err(ErrorResponse::bad_request("the request has no Host"));
+        }
+        let scheme = if config.certificates.is_empty() {
+            Scheme::Http
+        } else {
+            Scheme::Https
+        };
+        let mut client = Client::new(connection.peer.map(|peer| peer.ip()), scheme, host.clone());
+        if is_sites || config.trusted_proxies.is_some() {
+            client.apply_trusted_proxies(
+                config.trusted_proxies.as_deref().unwrap_or_default(),
+                request.headers(),
+            );
+        }
+        if let Some(address) = client.address {
+            access.set_client(address);
+        }
+        let lookup = Lookup {
+            server: self,
+            settings: &settings,
+            connection,
+            access,
+            client,
+        };
+        if !is_sites {
+            return lookup.by_path(request, host.as_ref());
+        }
+        let host = host.ok_or_else(|| ErrorResponse::bad_request("the request has no Host"))?;
+        let name = host
+            .to_str()
+            .ok()
+            .and_then(hosts::name_of)
+            .filter(|name| !name.split('.').any(str::is_empty))
+            .ok_or_else(|| ErrorResponse::bad_request("the request's Host is malformed"))?;
+        if matches!(config.protocol, IngressProtocol::Sites { redirect: true }) {
+            return Err(redirect(&name, requested(request)));
+        }
+        lookup.by_site(request, host, &name)
+    }
+}
+
+impl Lookup<'_> {
+    fn by_path(
+        self,
+        request: &mut Request<Incoming>,
+        host: Option<&HeaderValue>,
+    ) -> Result<Route, ErrorResponse> {
+        let Self {
+            server,
+            settings,
+            connection,
+            access,
+            client,
+        } = self;
+        Hosts::new(server.ingress.address, &settings.config.hosts)
+            .check(host, request.headers())
+            .map_err(|why| ErrorResponse::new(Reason::NotAllowed, why))?;
+        let principal = match &settings.config.auth {
+            IngressAuth::Tokens(tokens) => auth::by_token(tokens, request.headers_mut())
+                .map_err(ErrorResponse::unauthorized)?,
+            IngressAuth::Open | IngressAuth::ClientCa(_) => {
+                server.ingress.principal(connection.tls.identity.as_ref())
+            }
+        };
+        access.set_principal(&principal);
+
+        let path = path::parse(requested(request)).map_err(|error| match error {
+            PathError::NotClient => ErrorResponse::not_found(),
+            PathError::Malformed(why) => ErrorResponse::bad_path(&why),
+        })?;
+        Ok(Route {
+            client,
+            principal,
+            site: None,
+            host: headers::host_of(&path.target, path.scheme),
+            replaces_host: true,
+            backend: Backend {
+                agents: AgentSelector::One(path.agent),
+                target: path.target,
+                sticky: false,
+                send_proxy: None,
+            },
+            scheme: path.scheme,
+            path: path.rest,
+            prefix: path.prefix,
+            mapping: UrlMapping::default(),
+        })
+    }
+
+    fn by_site(
+        self,
+        request: &mut Request<Incoming>,
+        host: HeaderValue,
+        name: &str,
+    ) -> Result<Route, ErrorResponse> {
+        let sites = &self.settings.sites;
+        let found = sites
+            .lookup(name)
+            .ok_or_else(|| ErrorResponse::no_site(name))?;
+        if self
+            .server
+            .ingress
+            .address
+            .ip()
+            .to_canonical()
+            .is_loopback()
+        {
+            check_loopback(sites, name, request.headers())
+                .map_err(|why| ErrorResponse::new(Reason::NotAllowed, why))?;
+        }
+        let path = request.uri().path();
+        let site = found.for_path(path).ok_or_else(|| {
+            ErrorResponse::no_site(&format!("{name}{}", request_target::readable(path)))
+        })?;
+        let backend = site
+            .backend(found.covered)
+            .ok_or_else(|| ErrorResponse::no_site(name))?;
+        self.access.set_site(&site.label);
+        let scheme = match site.scheme {
+            SiteScheme::Http => Scheme::Http,
+            SiteScheme::Https => Scheme::Https,
+            SiteScheme::Passthrough => return Err(ErrorResponse::misdirected(name)),
+        };
+        let mapping = UrlMapping::new(
+            &site.path,
+            site.target_path.as_deref(),
+            site.target_host.clone(),
+        );
+        self.check_path(path, site, &mapping, found.sites())?;
+        let path = mapping
+            .to_target(requested(request))
+            .and_then(|path| path.try_into().ok());
+        let path =
+            path.ok_or_else(|| ErrorResponse::bad_request("the path cannot be forwarded"))?;
+        let principal = self.authenticate(request, site, name)?;
+        self.access.set_principal(&principal);
+        Ok(Route {
+            client: self.client,
+            principal,
+            site: Some(site.label.clone()),
+            backend,
+            scheme,
+            host: site.target_host.clone().unwrap_or(host),
+            replaces_host: site.target_host.is_some(),
+            path,
+            prefix: mapping.removed_prefix().to_owned(),
+            mapping,
+        })
+    }
+
+    fn auth<'a>(&'a self, site: &'a Site) -> &'a IngressAuth {
+        site.auth.as_ref().unwrap_or(&self.settings.config.auth)
+    }
+
+    /// Rejects a path that the target could resolve to one outside the site, or to that of a site with other `auth`.
+    fn check_path<'a>(
+        &self,
+        path: &str,
+        site: &Site,
+        mapping: &UrlMapping,
+        same_name: impl IntoIterator<Item = &'a Site>,
+    ) -> Result<(), ErrorResponse> {
+        let mut protected = same_name
+            .into_iter()
+            .filter(|other| {
+                other.path != site.path
+                    && *self.auth(other) != IngressAuth::Open
+                    && self.auth(other) != self.auth(site)
+            })
+            .peekable();
+        if !mapping.has_prefix() && protected.peek().is_none() {
+            return Ok(());
+        }
+        let readings = PathReadings::new(path);
+        // URL parsers take the first segment of `//x/admin` for a host.
+        let has_authority = mapping
+            .to_target(path)
+            .is_some_and(|path| path.starts_with("//") || path.starts_with("/\\"));
+        if readings.has_parent_segment()
+            || (has_authority && protected.peek().is_some())
+            || protected.any(|other| readings.may_belong_to(&other.path, &site.path))
+        {
+            return Err(ErrorResponse::bad_request(
+                "the path is ambiguous and could lead out of its site: write it in its exact case, without `..`, `//`, `;` and needless percent-encoding",
+            ));
+        }
+        Ok(())
+    }
+
+    fn authenticate(
+        &self,
+        request: &mut Request<Incoming>,
+        site: &Site,
+        name: &str,
+    ) -> Result<Principal, ErrorResponse> {
+        let (ingress, tls) = (&self.server.ingress, &self.connection.tls);
+        match (self.auth(site), &tls.client_ca) {
+            (IngressAuth::Open, None) => Ok(ingress.principal(None)),
+            (IngressAuth::Tokens(tokens), None) => {
+                let method = request.method().clone();
+                auth::by_token_or_password(tokens, &method, request.headers_mut(), |origin| {
+                    self.client.is_own_origin(origin)
+                })
+                .map_err(ErrorResponse::unauthorized_at_site)
+            }
+            (IngressAuth::ClientCa(required), Some(verified)) if required[..] == verified[..] => {
+                Ok(ingress.principal(tls.identity.as_ref()))
+            }
+            _ => {
+                // After a reload of `client_ca`, clients other than browsers would keep using this connection.
+                self.connection.closing.cancel();
+                Err(ErrorResponse::misdirected(name))
+            }
+        }
+    }
+}
+
+fn requested(request: &Request<Incoming>) -> &str {
+    request
+        .uri()
+        .path_and_query()
+        .map_or("", PathAndQuery::as_str)
+}
+
+/// Applies the checks of [`Hosts`], with the names of the sites as `hosts`.
+fn check_loopback(sites: &SiteTable<Site>, name: &str, headers: &HeaderMap) -> Result<(), String> {
+    let serves = |name: &str| {
+        web::is_loopback_name(name) || sites.lookup(name).is_some_and(|found| !found.is_catch_all)
+    };
+    if !serves(name) {
+        return Err(format!(
+            "on a loopback address, the site `*` covers only names such as localhost; add a site for {name}"
+        ));
+    }
+    match hosts::foreign_origin(headers, |authority| {
+        hosts::name_of(authority).is_some_and(|name| serves(&name))
+    }) {
+        Some(origin) => Err(format!(
+            "the request comes from a page of {origin:?}, another site, and this ingress listens on a loopback address; to allow it, add a site of that name"
+        )),
+        None => Ok(()),
+    }
+}
+
+/// The requested port is dropped, because it does not serve TLS.
+fn redirect(name: &str, path: &str) -> ErrorResponse {
+    let root = if path.starts_with('/') { "" } else { "/" };
+    let url = if name.contains(':') {
+        format!("https://[{name}]{root}{path}")
+    } else {
+        format!("https://{name}{root}{path}")
+    };
+    match HeaderValue::from_bytes(&request_target::restore(&url)) {
+        Ok(location) => ErrorResponse::redirect(location),
+        Err(_) => ErrorResponse::bad_request("the URL is malformed"),
+    }
+}

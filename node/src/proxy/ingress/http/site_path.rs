@@ -1,0 +1,336 @@
+//! The paths of sites: rejects those that a target could resolve to another site, and maps `path` to `target_path`
+//! and back.
+
+use http::header::{
+    CONTENT_LOCATION, Entry, HeaderMap, HeaderName, HeaderValue, LOCATION, REFERER, SET_COOKIE,
+};
+use percent_encoding::percent_decode_str;
+
+use super::forwarded::Client;
+use super::path::Scheme;
+use crate::http::request_target;
+
+/// The segments of a path in each of the ways in which servers read it. The ingress forwards a path unchanged, but a
+/// target may decode it, merge slashes, drop `;parameters`, ignore case, or take `\` for `/`.
+pub(super) struct PathReadings([Vec<String>; 3]);
+
+impl PathReadings {
+    pub(super) fn new(path: &str) -> Self {
+        let path = request_target::readable(path);
+        let decode = |text: &str| percent_decode_str(text).decode_utf8_lossy().into_owned();
+        let without_parameters: Vec<_> = path
+            .split('/')
+            .filter_map(|segment| segment.split(';').next())
+            .collect();
+        Self(
+            [&*path, &without_parameters.join("/"), &decode(&path)]
+                .map(|path| segments(&decode(path))),
+        )
+    }
+
+    pub(super) fn has_parent_segment(&self) -> bool {
+        self.0.iter().flatten().any(|segment| segment == "..")
+    }
+
+    /// Whether the path, which belongs to the site at `own`, could also be read as one of the site at `other`.
+    pub(super) fn may_belong_to(&self, other: &str, own: &str) -> bool {
+        let [other, own] =
+            [other, own].map(|path| segments(&percent_decode_str(path).decode_utf8_lossy()));
+        other.len() > own.len() && self.0.iter().any(|reading| reading.starts_with(&other))
+    }
+}
+
+fn segments(path: &str) -> Vec<String> {
+    path.split(['/', '\\'])
+        .filter_map(|segment| segment.split([';', '#', '?', '\0']).next())
+        .map(|segment| segment.trim().to_lowercase())
+        .filter(|segment| !segment.is_empty() && segment != ".")
+        .collect()
+}
+
+/// The differences between the URLs of a site and those of its target.
+#[derive(Debug, Default)]
+pub(super) struct UrlMapping {
+    /// Both paths have no final slash, so the root is empty.
+    path: String,
+    target_path: String,
+    target_host: Option<HeaderValue>,
+}
+
+impl UrlMapping {
+    pub(super) fn new(
+        path: &str,
+        target_path: Option<&str>,
+        target_host: Option<HeaderValue>,
+    ) -> Self {
+        Self {
+            path: path.trim_end_matches('/').to_owned(),
+            target_path: target_path.unwrap_or(path).trim_end_matches('/').to_owned(),
+            target_host,
+        }
+    }
+
+    /// Whether the site publishes only a part of the target's paths, or covers only a part of its name.
+    pub(super) fn has_prefix(&self) -> bool {
+        !self.path.is_empty() || !self.target_path.is_empty()
+    }
+
+    /// The part of a path that the target does not receive.
+    pub(super) fn removed_prefix(&self) -> &str {
+        if self.path == self.target_path {
+            ""
+        } else {
+            &self.path
+        }
+    }
+
+    /// Maps a requested path with its query.
+    pub(super) fn to_target(&self, requested: &str) -> Option<String> {
+        replace_prefix(requested, &self.path, &self.target_path)
+    }
+
+    /// Maps a `Referer` of the site's own origin to `target_host`, because applications compare it with `Host`.
+    pub(super) fn map_referer(&self, headers: &mut HeaderMap, client: &Client, scheme: Scheme) {
+        rewrite(headers, REFERER, |url| {
+            let host = self.target_host.as_ref()?.to_str().ok()?;
+            let (origin, path) = url.split_at(url.match_indices('/').nth(2)?.0);
+            let path = self.to_target(path).unwrap_or_else(|| path.to_owned());
+            client
+                .is_own_origin(&origin.parse().ok()?)
+                .then(|| format!("{scheme}://{host}{path}"))
+        });
+    }
+
+    /// Maps the URLs in the fields of a response.
+    pub(super) fn to_user(&self, headers: &mut HeaderMap, client: &Client) {
+        let maps_paths = self.path != self.target_path;
+        if maps_paths || self.target_host.is_some() {
+            for name in [LOCATION, CONTENT_LOCATION] {
+                rewrite(headers, name, |url| self.location(url, client));
+            }
+        }
+        if maps_paths {
+            rewrite(headers, SET_COOKIE, |cookie| self.cookie(cookie));
+        }
+    }
+
+    fn location(&self, url: &str, client: &Client) -> Option<String> {
+        let public_path = |path| replace_prefix(path, &self.target_path, &self.path);
+        let is_path = |url: &str| url.starts_with('/') && !url[1..].starts_with(['/', '\\']);
+        if is_path(url) {
+            // `/app//other.example` must not become a URL of another host.
+            return public_path(url).filter(|path| is_path(path));
+        }
+        let (scheme, rest) = url.split_once("//")?;
+        let default_port = match scheme.to_ascii_lowercase().as_str() {
+            "http:" => ":80",
+            "https:" => ":443",
+            "" => "",
+            _ => return None,
+        };
+        let (authority, path) = rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));
+        let is_host = |host: &str| {
+            let [host, authority] =
+                [host, authority].map(|text| text.strip_suffix(default_port).unwrap_or(text));
+            // Servers such as nginx append the port on which they listen.
+            let without_port = authority
+                .rsplit_once(':')
+                .map_or(authority, |(name, _)| name);
+            (
+                host.eq_ignore_ascii_case(authority),
+                host.eq_ignore_ascii_case(without_port),
+            )
+        };
+        let path = public_path(path).unwrap_or_else(|| path.to_owned());
+        let host = client.host()?;
+        let target_host = self
+            .target_host
+            .as_ref()
+            .and_then(|host| host.to_str().ok());
+        if target_host
+            .map(is_host)
+            .is_some_and(|(exactly, by_name)| exactly || by_name)
+        {
+            return Some(format!("{}://{host}{path}", client.scheme));
+        }
+        is_host(host)
+            .0
+            .then(|| format!("{scheme}//{authority}{path}"))
+    }
+
+    fn cookie(&self, cookie: &str) -> Option<String> {
+        // Browsers reject such a cookie with any other path than `/`.
+        if cookie.starts_with("__Host-") {
+            return None;
+        }
+        let (pair, attributes) = cookie.split_once(';')?;
+        let mut mapped = pair.to_owned();
+        for attribute in attributes.split(';') {
+            match attribute.split_once('=') {
+                Some((name, path)) if name.trim().eq_ignore_ascii_case("path") => {
+                    mapped.extend([";", name, "=", &self.cookie_path(path.trim())?]);
+                }
+                Some(_) | None => mapped.extend([";", attribute]),
+            }
+        }
+        Some(mapped)
+    }
+
+    fn cookie_path(&self, path: &str) -> Option<String> {
+        let covers_site =
+            replace_prefix(&self.target_path, path.trim_end_matches('/'), "").is_some();
+        let below = if covers_site { &self.target_path } else { path };
+        replace_prefix(below, &self.target_path, &self.path).filter(|_| path.starts_with('/'))
+    }
+}
+
+/// Replaces a prefix of whole segments. Returns `None` if `path` does not have it.
+fn replace_prefix(path: &str, from: &str, to: &str) -> Option<String> {
+    let rest = path.strip_prefix(from)?;
+    let root = if to.is_empty() && !rest.starts_with('/') {
+        "/"
+    } else {
+        ""
+    };
+    (rest.is_empty() || rest.starts_with(['/', '?', '#'])).then(|| format!("{to}{root}{rest}"))
+}
+
+/// Replaces the values of a field for which `map` returns a new one.
+fn rewrite(headers: &mut HeaderMap, name: HeaderName, map: impl Fn(&str) -> Option<String>) {
+    if let Entry::Occupied(mut entry) = headers.entry(name) {
+        for value in entry.iter_mut() {
+            let mapped = std::str::from_utf8(value.as_bytes()).ok().and_then(&map);
+            if let Some(mapped) = mapped.and_then(|mapped| mapped.try_into().ok()) {
+                *value = mapped;
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn to_user(path: &str, target_path: &str, name: &HeaderName, value: &str) -> HeaderValue {
+        let mut headers = HeaderMap::from_iter([(name.clone(), value.parse().unwrap())]);
+        let client = Client::new(None, Scheme::Https, "shop".parse().ok());
+        UrlMapping::new(path, Some(target_path), "inner".parse().ok())
+            .to_user(&mut headers, &client);
+        headers[name].clone()
+    }
+
+    #[test]
+    fn other_spellings_of_a_path_are_recognized() {
+        for path in [
+            "//admin",
+            "/./admin/x",
+            "/%61dmin",
+            "/%2561dmin",
+            "/ADMIN",
+            "/admin;x",
+            "/;x%2fy/admin",
+            "/admin%2fx",
+            "/\\admin",
+            "/admin\u{F0023}",
+            "/admin%00",
+        ] {
+            assert!(
+                PathReadings::new(path).may_belong_to("/admin", "/"),
+                "{path}"
+            );
+        }
+        for path in [
+            "/a/..",
+            "/a/%2e%2E/b",
+            "/a/..;x/b",
+            "/a%2f..%5cb",
+            "/a;%2f../b",
+            "/%252e./b",
+        ] {
+            assert!(PathReadings::new(path).has_parent_segment(), "{path}");
+        }
+        for path in [
+            "/",
+            "/administrator",
+            "/a/admin",
+            "/group%2Fproject",
+            "/a..b/...",
+            "/a//b;c",
+        ] {
+            let readings = PathReadings::new(path);
+            assert!(
+                !readings.has_parent_segment() && !readings.may_belong_to("/admin", "/"),
+                "{path}"
+            );
+        }
+        assert!(!PathReadings::new("/admin/login").may_belong_to("/admin", "/admin/login"));
+    }
+
+    #[test]
+    fn requested_paths_are_mapped() {
+        for (path, target_path, requested, expected) in [
+            ("/app", "/", "/app", "/"),
+            ("/app", "/", "/app?a", "/?a"),
+            ("/app/", "/v1", "/app/x/", "/v1/x/"),
+            ("/", "/v1/", "/", "/v1/"),
+            ("/", "/", "//a", "//a"),
+        ] {
+            assert_eq!(
+                UrlMapping::new(path, Some(target_path), None)
+                    .to_target(requested)
+                    .unwrap(),
+                expected
+            );
+        }
+    }
+
+    #[test]
+    fn only_the_own_referer_is_mapped() {
+        let client = Client::new(None, Scheme::Https, "shop".parse().ok());
+        let mapping = UrlMapping::new("/app", Some("/"), "inner".parse().ok());
+        for (url, expected) in [
+            ("https://shop/app/a?b", "http://inner/a?b"),
+            ("https://shop.other/app", "https://shop.other/app"),
+            ("http://shop/app", "http://shop/app"),
+        ] {
+            let mut headers = HeaderMap::from_iter([(REFERER, url.parse().unwrap())]);
+            mapping.map_referer(&mut headers, &client, Scheme::Http);
+            assert_eq!(headers[REFERER], expected);
+        }
+    }
+
+    #[test]
+    fn locations_are_mapped_back() {
+        for (url, expected) in [
+            ("/v1/a?b", "/app/a?b"),
+            ("http://inner/v1#a", "https://shop/app#a"),
+            ("http://Inner:8080/x", "https://shop/x"),
+            ("https://shop:443/v1/", "https://shop:443/app/"),
+            ("//shop/v1", "//shop/app"),
+        ] {
+            assert_eq!(to_user("/app", "/v1", &LOCATION, url), expected);
+        }
+        for url in [
+            "/v10",
+            "v1/a",
+            "https://other/v1",
+            "https://shop:1/v1",
+            "/v1//other",
+            "?a=http://inner/",
+        ] {
+            assert_eq!(to_user("/", "/v1", &CONTENT_LOCATION, url), url);
+        }
+    }
+
+    #[test]
+    fn cookie_paths_are_mapped_back() {
+        for (cookie, expected) in [
+            ("a=b; path=/v1/x; Secure", "a=b; path=/app/x; Secure"),
+            ("path=/v1; Path=/", "path=/v1; Path=/app"),
+            ("a=b; Path=/v10", "a=b; Path=/v10"),
+            ("__Host-a=b; Path=/", "__Host-a=b; Path=/"),
+        ] {
+            assert_eq!(to_user("/app", "/v1", &SET_COOKIE, cookie), expected);
+        }
+    }
+}

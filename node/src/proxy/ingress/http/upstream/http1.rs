@@ -1,0 +1,278 @@
+//! Requests to targets over HTTP/1.1.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use http::uri::PathAndQuery;
+use http::{Request, Response, StatusCode};
+use http_body::Body as _;
+use hyper::body::Incoming;
+use hyper::client::conn::TrySendError;
+use hyper::client::conn::http1::SendRequest;
+use hyper::rt::Executor as _;
+use mesh_proto::name::AgentRef;
+use mesh_proto::refusal::Reason;
+use mesh_proto::wire::TraceContext;
+use tokio::time::Instant;
+
+use super::{
+    AccessLogEntry, Delivery, DeliveryError, IdleConnections, PoolKey, RequestBody, Route,
+    Upstream, is_single_use,
+};
+use crate::config::AgentSelector;
+use crate::http::target_io::RequestLine;
+use crate::http::{client, relay, request_target};
+use crate::proxy::router::{DialError, DialVersion, Router};
+
+/// The maximum number of authenticated connections for one connection of a user.
+const RESERVED_CONNECTIONS_MAX: usize = 16;
+
+/// A connection to a target without an active request.
+#[derive(Debug)]
+pub(super) struct Connection {
+    sender: SendRequest<RequestBody>,
+    request_line: RequestLine,
+    key: PoolKey,
+    /// The site for which it was dialled. A reserved connection serves no other.
+    site: Option<String>,
+    dial_version: DialVersion,
+    opened: Instant,
+    /// The trace of the request for which it was dialled.
+    dialled_by: TraceContext,
+    /// Whether it must not be kept for other requests.
+    is_single_use: bool,
+    /// The limit that the target specified in `Keep-Alive: timeout=…`.
+    keep_alive: Option<Duration>,
+}
+
+impl Connection {
+    pub(super) fn is_usable(&self, router: &Router) -> bool {
+        !self.sender.is_closed() && router.dial_version(&self.key.agent) == self.dial_version
+    }
+}
+
+/// Connections to targets that are reserved for one connection of a user, because NTLM and
+/// Negotiate authenticate a connection and not a request (RFC 4559, section 6).
+#[derive(Debug, Default)]
+pub(in super::super) struct ReservedConnections(Mutex<Vec<Connection>>);
+
+impl ReservedConnections {
+    fn lock(&self) -> MutexGuard<'_, Vec<Connection>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the agent of a pattern through which the user has logged in.
+    pub(super) fn agent_for(&self, route: &Route, router: &Router) -> Option<AgentRef> {
+        if let AgentSelector::One(_) = route.backend.agents {
+            return None;
+        }
+        let connections = self.lock();
+        let found = connections.iter().find(|reserved| {
+            reserved.site == route.site
+                && reserved.key.target == route.backend.target
+                && reserved.key.principal == route.principal
+                && reserved.is_usable(router)
+        });
+        found.map(|reserved| reserved.key.agent.clone())
+    }
+
+    fn take(&self, key: &PoolKey, site: Option<&str>) -> Option<Connection> {
+        let mut connections = self.lock();
+        let at = connections
+            .iter()
+            .position(|reserved| reserved.key == *key && reserved.site.as_deref() == site)?;
+        Some(connections.remove(at))
+    }
+
+    fn keep(&self, connection: Connection) {
+        let mut connections = self.lock();
+        if connections.len() >= RESERVED_CONNECTIONS_MAX {
+            connections.remove(0);
+        }
+        connections.push(connection);
+    }
+}
+
+impl IdleConnections {
+    fn put(&self, connection: Connection) {
+        let (key, opened) = (connection.key.clone(), connection.opened);
+        let keep_alive = connection.keep_alive;
+        let mut pool = self.lock();
+        let was_empty = pool.is_empty();
+        let closed = pool.put(key, connection, opened, keep_alive, Instant::now());
+        let is_filled = was_empty && !pool.is_empty();
+        drop(pool);
+        drop(closed);
+        if is_filled {
+            self.filled.notify_one();
+        }
+    }
+}
+
+impl Upstream {
+    pub(super) async fn send_http1(
+        &self,
+        delivery: &Delivery<'_>,
+        mut request: Request<RequestBody>,
+    ) -> Result<Response<Incoming>, DeliveryError> {
+        // RFC 9110, section 9.2.2: idempotent requests can be repeated. A body would not be available again.
+        let is_repeatable = request.body().is_end_stream() && request.method().is_idempotent();
+        let authenticates = relay::authenticates_connection(request.headers());
+        let mut is_reserved = false;
+        while let Some((connection, was_reserved)) = self
+            .reusable_connection(delivery, is_repeatable, authenticates)
+            .await
+        {
+            is_reserved |= was_reserved;
+            delivery.access.set_dial_trace(connection.dialled_by);
+            let repeated = is_repeatable.then(|| without_body(&request, delivery.access));
+            let sending = self.send_over(connection, request, is_reserved, delivery);
+            let (sent, repeated) = match repeated {
+                // A silent agent may still deliver its copy, even after later requests.
+                Some(repeated) if repeated.method().is_safe() => tokio::select! {
+                    biased;
+                    sent = sending => (sent, Some(repeated)),
+                    error = self.router.silence(delivery.dial) => return Err(DeliveryError::Unreached(error, Box::new(repeated))),
+                },
+                repeated => (sending.await, repeated),
+            };
+            match sent {
+                Ok(response) => return Ok(response),
+                Err(mut failed) => match (failed.take_message(), repeated) {
+                    // Nothing of the request was sent.
+                    (Some(unsent), _) => request = unsent,
+                    (None, Some(repeated)) => {
+                        tracing::debug!(error = %failed.error(), target = %delivery.key.target, "a pooled connection was closed; repeating the request");
+                        request = repeated;
+                        break;
+                    }
+                    (None, None) => return Err(DeliveryError::Http(failed.into_error())),
+                },
+            }
+        }
+        let connection = match Box::pin(self.connect_http1(delivery)).await {
+            Ok(connection) => connection,
+            Err(error) => return Err(DeliveryError::Unreached(error, Box::new(request))),
+        };
+        self.send_over(connection, request, is_reserved || authenticates, delivery)
+            .await
+            .map_err(|failed| DeliveryError::NewConnection(failed.into_error()))
+    }
+
+    /// Returns an existing connection that can serve this request, and whether it is reserved for
+    /// the user.
+    async fn reusable_connection(
+        &self,
+        delivery: &Delivery<'_>,
+        is_repeatable: bool,
+        authenticates: bool,
+    ) -> Option<(Connection, bool)> {
+        let Delivery {
+            key,
+            dial,
+            site,
+            reserved,
+            ..
+        } = delivery;
+        loop {
+            let (mut connection, is_reserved) =
+                match reserved.and_then(|reserved| reserved.take(key, *site)) {
+                    Some(connection) => (connection, true),
+                    // The target might close a pooled connection between two messages of the authentication.
+                    None if authenticates => return None,
+                    None => {
+                        let pooled = self.idle.lock().take(key, is_repeatable, Instant::now());
+                        (pooled?, false)
+                    }
+                };
+            let is_valid = self.router.dial_version(&key.agent) == connection.dial_version
+                && self.router.authorize(dial).await.is_ok();
+            // `ready` fails if the connection is closed.
+            if is_valid && connection.sender.ready().await.is_ok() {
+                return Some((connection, is_reserved));
+            }
+        }
+    }
+
+    /// Sends a request, and keeps the connection for the next one.
+    async fn send_over(
+        &self,
+        mut connection: Connection,
+        request: Request<RequestBody>,
+        is_reserved: bool,
+        delivery: &Delivery<'_>,
+    ) -> Result<Response<Incoming>, TrySendError<Request<RequestBody>>> {
+        if request_target::has_replacements(
+            request
+                .uri()
+                .path_and_query()
+                .map_or("", PathAndQuery::as_str),
+        ) {
+            connection.request_line.restore_next();
+        }
+        let response = connection.sender.try_send_request(request).await?;
+        if response.status() == StatusCode::SWITCHING_PROTOCOLS {
+            return Ok(response);
+        }
+        connection.keep_alive = relay::keep_alive_timeout(response.headers());
+        if is_reserved {
+            if let Some(reserved) = delivery.reserved {
+                reserved.keep(connection);
+            }
+        } else if connection.is_single_use {
+            // The connection ends after this response.
+            drop(connection);
+        } else if connection.sender.is_ready() {
+            self.idle.put(connection);
+        } else {
+            // The connection becomes idle when both bodies are complete.
+            let (router, idle) = (self.router.clone(), self.idle.clone());
+            self.executor.execute(async move {
+                let is_ready = connection.sender.ready().await.is_ok();
+                // An agent that is leaving also waits for idle connections.
+                if is_ready && router.dial_version(&connection.key.agent) == connection.dial_version
+                {
+                    idle.put(connection);
+                }
+            });
+        }
+        Ok(response)
+    }
+
+    async fn connect_http1(&self, delivery: &Delivery<'_>) -> Result<Connection, DialError> {
+        let Delivery { key, dial, .. } = delivery;
+        let opened = Instant::now();
+        // Read before the dial, so that no change during it is missed.
+        let dial_version = self.router.dial_version(&key.agent);
+        let transport = self
+            .dial(key.scheme, &[b"http/1.1"], dial, opened + dial.deadline)
+            .await?;
+        let is_single_use = is_single_use(&transport);
+        let (sender, request_line) = client::http1(transport, &self.executor)
+            .await
+            .map_err(|error| dial.error(Reason::Internal, error.to_string()))?;
+        Ok(Connection {
+            sender,
+            request_line,
+            key: key.clone(),
+            site: delivery.site.map(str::to_owned),
+            dial_version,
+            opened,
+            dialled_by: dial.trace,
+            is_single_use,
+            keep_alive: None,
+        })
+    }
+}
+
+fn without_body(
+    request: &Request<RequestBody>,
+    access: &Arc<AccessLogEntry>,
+) -> Request<RequestBody> {
+    let mut repeated = Request::new(RequestBody::new(None, access.clone()));
+    *repeated.method_mut() = request.method().clone();
+    *repeated.uri_mut() = request.uri().clone();
+    *repeated.headers_mut() = request.headers().clone();
+    *repeated.extensions_mut() = request.extensions().clone();
+    repeated
+}
