@@ -66,11 +66,22 @@ impl Browser {
     /// # Errors
     /// If Chromium is not installed or does not start.
     pub async fn open(url: &str, width: u32, height: u32) -> Result<Self> {
+        let mut browser = Self::start(&[], width, height).await?;
+        browser.call("Page.navigate", json!({"url": url})).await?;
+        Ok(browser)
+    }
+
+    /// Starts the browser with further options, and an empty page in a window of this size.
+    ///
+    /// # Errors
+    /// As [`Self::open`].
+    pub async fn start(options: &[&str], width: u32, height: u32) -> Result<Self> {
         let profile = Profile(tempfile::Builder::new().prefix("mesh-browser-").tempdir()?);
         let path = profile.0.path();
         let mut chromium = command("chromium")?;
         chromium
             .args(ARGS)
+            .args(options)
             .arg(format!("--user-data-dir={}", path.display()))
             // Otherwise, Chromium leaves a directory in the system's TMPDIR.
             .env("TMPDIR", path);
@@ -109,7 +120,6 @@ impl Browser {
         browser
             .call("Emulation.setDeviceMetricsOverride", size)
             .await?;
-        browser.call("Page.navigate", json!({"url": url})).await?;
         Ok(browser)
     }
 
@@ -160,6 +170,39 @@ impl Browser {
             bail!("{expression}: {thrown}");
         }
         Ok(response["result"]["value"].take())
+    }
+
+    /// Opens `url`, and waits until the page has loaded.
+    ///
+    /// # Errors
+    /// If the page cannot be loaded.
+    pub async fn visit(&mut self, url: &str) -> Result {
+        self.value("window.isPreviousPage = true").await?;
+        let navigation = self.call("Page.navigate", json!({"url": url})).await?;
+        if let Some(error) = navigation.get("errorText") {
+            bail!("{url}: {error}");
+        }
+        self.until("!window.isPreviousPage && document.readyState == 'complete'")
+            .await
+    }
+
+    /// Waits until an expression is truthy. It may throw before that, and the page may change.
+    ///
+    /// # Errors
+    /// After [`PATIENCE`]. The error contains the text of the page.
+    pub async fn until(&mut self, condition: &str) -> Result {
+        let started = Instant::now();
+        loop {
+            let result = self.value(&format!("Boolean({condition})")).await;
+            if matches!(result, Ok(Value::Bool(true))) {
+                return Ok(());
+            }
+            if started.elapsed() > PATIENCE {
+                let text = self.text("body").await?;
+                bail!("{condition}: {result:?}\n{text}\n{:?}", self.complaints);
+            }
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
     }
 
     /// Returns the text of the first element that matches a selector; empty if there is no visible one.

@@ -31,6 +31,7 @@ mod real_prometheus;
 mod real_ssh;
 mod reload;
 mod sim;
+mod sites;
 mod store;
 mod streams;
 mod trust;

@@ -25,15 +25,15 @@ use tokio::time::Instant;
 const BIG: u64 = (256 << 20) + 12_345;
 
 /// An nginx in the foreground, with its own directory.
-struct Nginx {
+pub(crate) struct Nginx {
     dir: TempDir,
-    addr: SocketAddr,
+    pub(crate) addr: SocketAddr,
     _daemon: Daemon,
 }
 
 impl Nginx {
     /// Starts nginx on a free port. `listen` is appended to the address, `http` and `server` are lines of those blocks.
-    fn start(listen: &str, http: &str, server: &str) -> Result<Self> {
+    pub(crate) fn start(listen: &str, http: &str, server: &str) -> Result<Self> {
         Self::start_in(
             tempfile::Builder::new().prefix("mesh-nginx-").tempdir()?,
             listen,
@@ -82,7 +82,7 @@ impl Nginx {
     }
 
     /// Writes a file that nginx serves.
-    fn write(&self, name: &str, bytes: &[u8]) -> Result<PathBuf> {
+    pub(crate) fn write(&self, name: &str, bytes: &[u8]) -> Result<PathBuf> {
         let path = self.dir.path().join("files").join(name);
         fs::write(&path, bytes)?;
         Ok(path)

@@ -11,7 +11,7 @@ use mesh_tests::{Result, http, probe, web};
 use serde_json::Value;
 use tokio::task::JoinSet;
 
-use crate::real_prometheus::support::{Prometheus, metric_names, text};
+use crate::real_prometheus::support::{Prometheus, metric_names, site_config, text};
 
 /// Replaces the variables of a query, as Grafana does.
 fn replace_variables(query: &str) -> Result<String> {
@@ -62,7 +62,7 @@ async fn every_query_of_the_dashboard_returns_data() -> Result {
              [[ingress]]\nkind = \"tcp\"\nlisten = \"{port}\"\nagent = \"a1\"\ntarget = \"{}\"\n",
             target.addr
         );
-        site.start_proxy(index, 1, &more)?;
+        site.start_proxy(index, 1, &(more + &site_config()?))?;
     }
     site.start_agent(1, &[0, 1], 0)?;
     site.start_agent(2, &[0], 1)?;

@@ -6,7 +6,7 @@ use anyhow::{Context as _, ensure};
 use mesh_tests::mesh::Site;
 use mesh_tests::{Result, http, programs};
 
-use crate::real_prometheus::support::text;
+use crate::real_prometheus::support::{site_config, text};
 
 /// The type and the label names of a metric.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -70,7 +70,11 @@ fn rows(page: &str) -> Vec<Row<'_>> {
 #[tokio::test]
 async fn metrics_are_valid_and_documented() -> Result {
     let mut site = Site::new(1, 1)?;
-    site.start_proxy(0, 1, "[store]\nurl = \"redb:store.redb\"\n")?;
+    site.start_proxy(
+        0,
+        1,
+        &(site_config()? + "[store]\nurl = \"redb:store.redb\"\n"),
+    )?;
     site.start_agent(1, &[0], 0)?;
     let page = text("docs/MONITORING.md")?;
     let rows = rows(&page);

@@ -12,6 +12,14 @@ use mesh_tests::{Result, http};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 
+/// Returns the config of a site for all names, without which a proxy has no metrics of sites.
+pub(crate) fn site_config() -> Result<String> {
+    Ok(format!(
+        "[[ingress]]\nkind = 'sites'\nlisten = '{}'\n[[site]]\nname = '*'\nagent = 'a1'\ntarget = 'service:web'\n",
+        free_port()?
+    ))
+}
+
 /// The path of a file of the repository.
 pub(crate) fn file(path: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(path)
