@@ -220,11 +220,9 @@ async fn jupyter_works_without_settings() -> Result {
         browser.value("location.href").await?,
         mesh.https("notes", "/login?next=%2Ftree")
     );
-    browser
-        .value("document.querySelector('#password_input').focus()")
-        .await?;
-    browser.write(token).await?;
-    browser.press("Enter").await?;
+    // A key press can be lost while the page has not been painted yet.
+    let login = format!("password_input.value = '{token}'; login_submit.click()");
+    browser.value(&login).await?;
     browser
         .until("location.pathname == '/tree' && Jupyter.notebook_list")
         .await?;
