@@ -2,6 +2,8 @@
 
 mod share;
 
+mod error;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,16 +13,16 @@ use mesh_proto::name::{AgentName, NodeName};
 use mesh_proto::refusal::Reason;
 use mesh_proto::wire::{
     AgentFrame, AgentHello, Answer, Member, Members, Open, Opened, ProxyFrame, ProxyHello, Refused,
-    Released, WireError,
+    Released,
 };
 use rand::Rng as _;
 use tokio::time::Instant;
 
+use self::error::HelloError;
 use super::directory::AgentDirectory;
 use super::environment::Environment;
 use super::lifecycle::Lifecycle;
 use super::mesh::{Mesh, REFRESH_INTERVAL};
-use super::metrics::HandshakeRefusal;
 use super::router::Router;
 use super::routing::RouteGuard;
 use super::session::{DisconnectReason, NewSession, Registration, Session};
@@ -32,70 +34,12 @@ use crate::denied;
 use crate::hooks::Connected;
 use crate::metrics::GaugeGuard;
 use crate::quic::frames::{FrameError, FrameReader};
-use crate::quic::{
-    CloseReason, Connection, ConnectionError, ReadError, RecvStream, SendStream, WriteError,
-    transport,
-};
+use crate::quic::{Connection, ReadError, RecvStream, SendStream, transport};
 use crate::tasks::Tasks;
 use crate::trust::Side;
 
-/// Why a connection did not become a session.
-#[derive(Debug, thiserror::Error)]
-enum HelloError {
-    #[error("its hello took longer than quic.handshake_timeout ({0:?})")]
-    Timeout(Duration),
-    #[error("its first stream is not a control stream")]
-    NotControl,
-    #[error("it only checks whether it would be accepted")]
-    CheckOnly,
-    #[error("another process is connected under its name (proxy.duplicate_names)")]
-    Duplicate,
-    #[error("it is a share, and another process is connected under its name")]
-    DuplicateShare,
-    #[error("it is no longer trusted: {0}")]
-    Untrusted(String),
-    #[error("{0}")]
-    Denied(String),
-    #[error("its first message is not a hello")]
-    NotHello,
-    #[error(transparent)]
-    Connection(#[from] ConnectionError),
-    #[error(transparent)]
-    Frame(#[from] FrameError),
-    #[error(transparent)]
-    Write(#[from] WriteError),
-    #[error(transparent)]
-    Encode(#[from] WireError),
-}
-
 /// How long changes of the members are collected before agents are notified.
 const COALESCE_INTERVAL: Duration = Duration::from_millis(200);
-
-impl HelloError {
-    /// The close code for the agent, and the reason that the metrics count.
-    fn classify(&self) -> (CloseCode, HandshakeRefusal) {
-        match self {
-            Self::Timeout(_) => (CloseCode::HandshakeTimeout, HandshakeRefusal::Timeout),
-            // Not counted: the caller handles it first.
-            Self::CheckOnly => (CloseCode::Done, HandshakeRefusal::Abandoned),
-            // This proxy closes all connections at the end of its drain.
-            Self::Connection(error) if CloseReason::of(error) == CloseReason::Local => {
-                (CloseCode::Draining, HandshakeRefusal::Overloaded)
-            }
-            Self::Connection(_) | Self::Write(_) | Self::Frame(FrameError::Read(_)) => {
-                (CloseCode::ProtocolError, HandshakeRefusal::Abandoned)
-            }
-            Self::Duplicate | Self::DuplicateShare => {
-                (CloseCode::Superseded, HandshakeRefusal::Duplicate)
-            }
-            Self::Untrusted(_) => (CloseCode::Untrusted, HandshakeRefusal::UnknownAuthority),
-            Self::Denied(_) => (CloseCode::Untrusted, HandshakeRefusal::Denied),
-            Self::NotControl | Self::NotHello | Self::Frame(_) | Self::Encode(_) => {
-                (CloseCode::ProtocolError, HandshakeRefusal::Protocol)
-            }
-        }
-    }
-}
 
 struct ControlStream {
     send: SendStream,

@@ -18,7 +18,7 @@
 //!
 //! | servers and tasks | contents |
 //! |---|---|
-//! | `accept.rs`, `admission.rs` | authenticates and limits QUIC connections |
+//! | `listen.rs`, `accept.rs`, `admission.rs` | binds the endpoints; authenticates and limits QUIC connections |
 //! | `websocket.rs` | accepts QUIC connections over TCP |
 //! | `control.rs`, `grants.rs`, `check.rs` | agents: the control stream; their own dials; `node doctor` |
 //! | `users.rs`, `administer.rs` | users with a certificate; their requests to the admin API |
@@ -56,6 +56,7 @@ pub mod ingress;
 mod join;
 mod lifecycle;
 mod links;
+mod listen;
 mod mesh;
 pub mod metrics;
 mod peers;

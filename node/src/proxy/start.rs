@@ -17,6 +17,7 @@ use super::ingress::{self, IngressContext, Ingresses};
 use super::join::JoinMonitor;
 use super::lifecycle::Lifecycle;
 use super::links::PeerLinks;
+use super::listen::listen;
 use super::mesh::{self, GossipDriver, Mesh};
 use super::metrics::ProxyMetrics;
 use super::peers::Peers;
@@ -31,14 +32,13 @@ use super::{ALPNS, Observer, Proxy, epoch};
 use crate::agent::metrics::AgentMetrics;
 use crate::agent::tunnel::PoolParts;
 use crate::clock::WallClock;
-use crate::config::{Extensions, ProxyConfig, WebSocketListen};
+use crate::config::{Extensions, ProxyConfig};
 use crate::connect::Transports;
 use crate::hooks::Hooks;
 use crate::live::Live;
-use crate::metrics::{MetricsError, NodeMetrics, gauge_value, shards};
+use crate::metrics::{MetricsError, NodeMetrics, shards};
 use crate::net::{Network, SystemNetwork};
-use crate::quic::Endpoint;
-use crate::quic::endpoint::{self, EndpointError, Shard};
+use crate::quic::endpoint::{self, EndpointError};
 use crate::quic::keys::EndpointKeys;
 use crate::quic::state_dir::{StateDir, StateError};
 use crate::random::Random;
@@ -425,68 +425,6 @@ fn profile(config: &ProxyConfig, epoch: u64) -> Profile {
         draining: false,
         ext: Vec::new(),
     }
-}
-
-/// Binds the endpoints. If the system chooses the port, tries to get one that is free for TCP too.
-fn listen(
-    env: &Environment,
-    settings: &ProxySettings,
-    keys: &EndpointKeys,
-    shards: &[Handle],
-) -> Result<(SocketAddr, Vec<Endpoint>), StartError> {
-    const ATTEMPTS_MAX: usize = 16;
-    let needs_both = settings.config().common.quic.listen.port() == 0
-        && settings.extensions.now().transport.websocket_listen == WebSocketListen::SameAsQuic;
-    let is_in_use = |address| {
-        env.network
-            .listen(address)
-            .is_err_and(|error| error.kind() == std::io::ErrorKind::AddrInUse)
-    };
-    let mut bound = bind_shards(env, settings, keys, shards)?;
-    for _ in 1..ATTEMPTS_MAX {
-        if !needs_both || !is_in_use(bound.0) {
-            break;
-        }
-        bound = bind_shards(env, settings, keys, shards)?;
-    }
-    Ok(bound)
-}
-
-/// Binds an endpoint for each shard, all on one address.
-fn bind_shards(
-    env: &Environment,
-    settings: &ProxySettings,
-    keys: &EndpointKeys,
-    shards: &[Handle],
-) -> Result<(SocketAddr, Vec<Endpoint>), StartError> {
-    let mut endpoints = Vec::new();
-    let config = settings.config();
-    let mut address = config.common.quic.listen;
-    // The config allows at most 64 shards.
-    let of = u8::try_from(shards.len()).unwrap_or(u8::MAX);
-    for (number, shard) in (0..of).zip(shards) {
-        // The socket and driver of an endpoint stay on the runtime on which they are created.
-        let bound = {
-            let _entered = shard.enter();
-            endpoint::listen(
-                &env.endpoint_parts(&config.common, keys),
-                address,
-                &ALPNS,
-                settings.trust.clone(),
-                Shard { number, of },
-            )?
-        };
-        env.node_metrics
-            .udp_rcvbuf_bytes
-            .set(gauge_value(bound.receive_buffer_bytes));
-        // With port 0, the first endpoint gets a port and the others use the same one.
-        address = bound
-            .endpoint
-            .local_addr()
-            .map_err(|error| EndpointError::Bind { address, error })?;
-        endpoints.push(bound.endpoint);
-    }
-    Ok((address, endpoints))
 }
 
 /// Opens the store of tunnel resources, if one is configured.

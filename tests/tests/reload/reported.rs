@@ -142,7 +142,9 @@ async fn expiring_certificates_are_reported() -> Result {
     let table = binary::must(".".as_ref(), &["agents", "--admin", &url])?;
     let rows: Vec<&str> = table.lines().collect();
     ensure!(
-        rows[0].ends_with("  EXPIRES") && rows[1].contains("d ") && rows[1].ends_with('h'),
+        rows[0].ends_with("  EXPIRES  TRANSPORT")
+            && rows[1].contains("d ")
+            && rows[1].ends_with("h   udp"),
         "{table}"
     );
 
