@@ -3,6 +3,7 @@
 //! All network traffic of a node goes through its [`Network`]. [`SystemNetwork`] uses the operating system. A
 //! simulator implements its own, so that a whole fleet runs in virtual time.
 
+pub(crate) mod pipe;
 pub(crate) mod race;
 pub(crate) mod rewound;
 mod socket;
@@ -21,6 +22,8 @@ pub(crate) use mesh_quic::udp::UDP_BUFFER_BYTES;
 pub use mesh_quic::udp::UdpBinding;
 use tokio::io::{AsyncRead, AsyncWrite};
 
+#[cfg(target_os = "linux")]
+pub(crate) use self::socket::connect_socket;
 pub use self::system::SystemNetwork;
 
 /// A boxed future, as returned by the methods of object-safe traits.

@@ -323,7 +323,7 @@ async fn start_agent(identities: &Path, proxy: SocketAddr, files: SocketAddr) ->
         r#"role = "agent"
         agent = {{ proxies = ["{proxy}"], connection_count = 1, drain_deadline = "2s" }}
         service = [{{ name = "files", address = "{files}", protocol = "http", port = 80, aliases = ["web"] }}]
-        workload = [{{ name = "web", who = ["user:demo"], env = {{ GREETING = "Hello from the workload." }} }}]"#
+        workload = [{{ name = "web", who = ["user:demo"], intercept = ["files"], intercept_all = true, expose = true, env = {{ GREETING = "Hello from the workload." }} }}]"#
     );
     let loaded = load(identities, "foo", &config)?;
     let NodeConfig::Agent(config) = loaded.config else {

@@ -15,13 +15,14 @@ use hyper::body::Incoming;
 use mesh_proto::name::{NodeName, ServiceName};
 use mesh_proto::refusal::Reason;
 use mesh_proto::target::Target;
-use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _};
+use tokio::io::{AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, AsyncWrite};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
-use tokio_rustls::TlsConnector;
+use tokio_rustls::{TlsConnector, TlsStream};
 use tokio_util::io::StreamReader;
 
 use crate::http_client;
+use crate::quic::TunnelStream;
 use crate::report::ApiError;
 use crate::tasks::Tasks;
 use crate::user::{DialError, Request, UserDialer};
@@ -40,6 +41,16 @@ const CLOSE_GRACE: Duration = Duration::from_secs(1);
 
 /// The most services of an agent.
 const SERVICES_MAX: usize = 1024;
+
+/// A failed request, with its message for the developer.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum ApiFailure {
+    /// Another attempt would fail too.
+    #[error("{0}")]
+    Final(String),
+    #[error("{0}")]
+    Temporary(String),
+}
 
 /// The workload API of one agent.
 #[derive(Clone)]
@@ -99,6 +110,40 @@ impl WorkloadApi {
         })
     }
 
+    /// Opens a stream to the API, which needs [`Self::handshake`] next.
+    pub(super) async fn dial(&self) -> Result<TunnelStream, ApiFailure> {
+        let request = SERVICE
+            .parse()
+            .map_err(anyhow::Error::from)
+            .and_then(|service| self.dial_request(service))
+            .map_err(|error| ApiFailure::Final(error.to_string()))?;
+        match self.dialer.dial(&request, None).await {
+            Ok(stream) => Ok(stream),
+            Err(DialError::Refused {
+                reason: Reason::BadTarget,
+                ..
+            }) => Err(ApiFailure::Final(format!(
+                "{} offers no workloads: add a [[workload]] section to its config, or upgrade it",
+                self.agent
+            ))),
+            Err(error) => Err(ApiFailure::Temporary(error.to_string())),
+        }
+    }
+
+    pub(super) async fn handshake<S: AsyncRead + AsyncWrite + Unpin>(
+        &self,
+        stream: S,
+    ) -> Result<TlsStream<S>> {
+        let tls = certs::user_to_agent_config(
+            &self.credentials,
+            ALPN,
+            &self.agent,
+            certs::system_time(),
+        )?;
+        let connector = TlsConnector::from(Arc::new(tls));
+        Ok(connector.connect(SERVICE.try_into()?, stream).await?.into())
+    }
+
     fn parse(&self, json: &[u8]) -> Result<Workload> {
         let agent = &self.agent;
         // The parser's error could quote a secret.
@@ -131,33 +176,14 @@ impl WorkloadApi {
     /// Returns a successful response.
     async fn send(&self, path: &str, last_event_id: &str) -> Result<(Response<Incoming>, Tasks)> {
         let agent = &self.agent;
-        let stream = match self
-            .dialer
-            .dial(&self.dial_request(SERVICE.parse()?)?, None)
-            .await
-        {
-            Ok(stream) => stream,
-            Err(DialError::Refused {
-                reason: Reason::BadTarget,
-                ..
-            }) => {
-                bail!(
-                    "{agent} offers no workloads: add a [[workload]] section to its config, or upgrade it"
-                )
-            }
-            Err(error) => bail!("{error}"),
-        };
-        let tls =
-            certs::user_to_agent_config(&self.credentials, ALPN, agent, certs::system_time())?;
+        let stream = self.dial().await?;
         let mut request =
             http::Request::get(format!("/v1/workloads{path}")).header("host", SERVICE);
         if !last_event_id.is_empty() {
             request = request.header("last-event-id", last_event_id);
         }
         let exchange = async {
-            let stream = TlsConnector::from(Arc::new(tls))
-                .connect(SERVICE.try_into()?, stream)
-                .await?;
+            let stream = self.handshake(stream).await?;
             anyhow::Ok(http_client::send(stream, request.body(Full::default())?).await?)
         };
         let (response, connection) = timeout(HEAD_TIMEOUT, exchange)

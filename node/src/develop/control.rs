@@ -17,9 +17,14 @@ use tokio::net::{UnixListener, UnixStream};
 use tokio::time::timeout;
 
 use super::export::ExportFile;
+use super::intercept::{InterceptInfo, InterceptSpec};
 use super::isolation::Mode;
 use super::services::LocalService;
+use crate::report::InterceptReport;
 use crate::workload::Workload;
+
+/// The name of the socket in the session's directory.
+pub(super) const NAME: &str = "control";
 
 /// The longest wait for a session, which may still be starting.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
@@ -34,6 +39,9 @@ pub(crate) enum ControlRequest {
     Status,
     /// Writes the file now and after each change, and removes it at the end.
     Export(ExportFile),
+    /// Responds when the intercepts are in effect.
+    Intercept(Vec<InterceptSpec>),
+    StopIntercepts(Vec<InterceptSpec>),
     Close,
 }
 
@@ -54,6 +62,12 @@ pub(crate) struct SessionInfo {
     /// The files that do not appear, each with the reason.
     pub(crate) withheld_files: BTreeMap<String, String>,
     pub(crate) warnings: Vec<String>,
+    pub(crate) flag: mesh_proto::intercept::Flag,
+    /// The URL of the inspector.
+    pub(crate) inspector: String,
+    pub(crate) intercepts: Vec<InterceptInfo>,
+    /// The intercepts of all users at the agent.
+    pub(crate) agent_intercepts: Vec<InterceptReport>,
 }
 
 /// The response to each request: all that is needed to start a command in the session.
@@ -77,8 +91,7 @@ pub(crate) async fn request(
     request: &ControlRequest,
 ) -> Result<Option<SessionState>> {
     let exchange = async {
-        let directory = File::open(directory)?;
-        let mut stream = UnixStream::connect(socket_path(&directory)).await?;
+        let mut stream = connect(directory, NAME).await?;
         write(&mut stream, request).await?;
         read::<Result<SessionState, String>>(&mut stream).await
     };
@@ -90,28 +103,33 @@ pub(crate) async fn request(
     response.ok().transpose().map_err(anyhow::Error::msg)
 }
 
-pub(super) fn listen(directory: &Path) -> io::Result<UnixListener> {
+/// Connects to a socket in a session's directory.
+pub(super) async fn connect(directory: &Path, name: &str) -> io::Result<UnixStream> {
     let directory = File::open(directory)?;
-    let listener = UnixListener::bind(socket_path(&directory))?;
-    fs::set_permissions(socket_path(&directory), Permissions::from_mode(0o600))?;
+    UnixStream::connect(socket_path(&directory, name)).await
+}
+
+pub(super) fn listen(directory: &Path, name: &str) -> io::Result<UnixListener> {
+    let directory = File::open(directory)?;
+    let listener = UnixListener::bind(socket_path(&directory, name))?;
+    fs::set_permissions(socket_path(&directory, name), Permissions::from_mode(0o600))?;
     Ok(listener)
 }
 
 /// Serves one connection. Errors concern only its client.
 pub(super) async fn serve(
     mut stream: UnixStream,
-    handle: impl FnOnce(ControlRequest) -> Result<SessionState>,
+    handle: impl AsyncFnOnce(ControlRequest) -> Result<SessionState>,
 ) {
-    let exchange = async {
-        let response = handle(read(&mut stream).await?).map_err(|error| format!("{error:#}"));
-        write(&mut stream, &response).await
-    };
-    let _ = timeout(CLIENT_TIMEOUT, exchange).await;
+    if let Ok(Ok(request)) = timeout(CLIENT_TIMEOUT, read(&mut stream)).await {
+        let response = handle(request).await.map_err(|error| format!("{error:#}"));
+        let _ = timeout(CLIENT_TIMEOUT, write(&mut stream, &response)).await;
+    }
 }
 
 /// The path of a socket has at most 107 bytes, which the directory's own path may exceed.
-fn socket_path(directory: &File) -> String {
-    format!("/proc/self/fd/{}/control", directory.as_raw_fd())
+fn socket_path(directory: &File, name: &str) -> String {
+    format!("/proc/self/fd/{}/{name}", directory.as_raw_fd())
 }
 
 async fn write(stream: &mut UnixStream, message: &impl Serialize) -> io::Result<()> {

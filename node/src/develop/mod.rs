@@ -6,6 +6,10 @@
 //! | `session.rs` | starts a session, applies changes of its workload, and ends it |
 //! | `api.rs` | the client of an agent's workload API |
 //! | `services.rs`, `listener.rs` | an address and a local listener for each service |
+//! | `agents.rs` | finds the agents of a pattern |
+//! | `intercept/` | intercepts and exposed ports, with their reverse connections |
+//! | `local_port.rs` | connects to the developer's program |
+//! | `inspect/` | the inspector |
 //! | `hosts.rs` | the session's block in a hosts file |
 //! | `environment.rs`, `export.rs` | which variables a command gets; variables as text and in files |
 //! | `files.rs` | where files of a workload may appear |
@@ -15,14 +19,18 @@
 //! | `undo_journal.rs` | the session's directory, and its changes outside the namespaces |
 //! | `control.rs` | the socket through which other verbs reach a running session |
 
+pub(crate) mod agents;
 pub(crate) mod api;
 pub(crate) mod control;
 pub(crate) mod environment;
 pub(crate) mod export;
 mod files;
 mod hosts;
+mod inspect;
+pub(crate) mod intercept;
 pub(crate) mod isolation;
 mod listener;
+mod local_port;
 pub(crate) mod namespace;
 pub(crate) mod processes;
 mod services;

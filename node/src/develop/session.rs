@@ -6,7 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
+use mesh_proto::intercept::Flag;
 use mesh_proto::name::ServiceName;
+use rand::Rng as _;
 use tokio::net::UnixListener;
 use tokio::sync::{Notify, mpsc};
 use tokio::time::Instant;
@@ -16,10 +18,13 @@ use super::control::{self, ControlRequest, SessionInfo, SessionState};
 use super::export::ExportFile;
 use super::files;
 use super::hosts::{HostsFile, OtherEntries};
+use super::inspect::Inspector;
+use super::intercept::{InterceptContext, InterceptSpec, SessionIntercepts};
 use super::isolation::{Mode, sudo_user};
 use super::namespace::Namespaces;
 use super::services::{LocalServices, hosts_entries};
 use super::undo_journal::{Change, SessionDir, sha256};
+use crate::random::Random;
 use crate::tasks::{Tasks, or_pending, sleep_until};
 use crate::throttle::Throttle;
 use crate::workload::Workload;
@@ -34,8 +39,11 @@ const FLUSH_GRACE: Duration = Duration::from_secs(2);
 const REJECTED: &str =
     "rejected a connection of another user, or one that was closed before its user was known";
 
-/// The least time between two warnings of rejected connections.
-const REJECTIONS_INTERVAL: Duration = Duration::from_secs(30);
+/// The least time between two equal warnings.
+const WARNING_INTERVAL: Duration = Duration::from_secs(30);
+
+/// The most warnings of intercepts that wait to be shown.
+const WARNINGS_MAX: usize = 128;
 
 /// The most files of variables of one session.
 const EXPORTS_MAX: usize = 64;
@@ -43,8 +51,10 @@ const EXPORTS_MAX: usize = 64;
 pub(crate) struct SessionPlan {
     pub(crate) api: WorkloadApi,
     pub(crate) workload: ServiceName,
+    /// The pattern that selected the agent, if it has a star.
+    pub(crate) pattern: Option<String>,
     pub(crate) mode: Mode,
-    /// Ports that stay free in a container.
+    /// Ports that stay free for the developer's program.
     pub(crate) reserved_ports: Vec<u16>,
     /// Notified when the user's client has moved to another proxy.
     pub(crate) moved: Arc<Notify>,
@@ -64,6 +74,9 @@ pub(crate) struct Session {
     directory: SessionDir,
     control: UnixListener,
     services: LocalServices,
+    _inspector: Inspector,
+    intercepts: SessionIntercepts,
+    warnings: mpsc::Receiver<String>,
     namespaces: Option<Namespaces>,
     exports: BTreeMap<PathBuf, ExportFile>,
     updates: mpsc::Receiver<Result<Workload>>,
@@ -75,11 +88,29 @@ impl Session {
         let SessionPlan {
             api,
             workload,
+            pattern,
             mode,
             reserved_ports,
             moved,
         } = plan;
         let directory = SessionDir::create()?;
+        let flag = Flag::new(
+            &api.credentials.identity().name,
+            Random::system().generator().random(),
+        );
+        let inspector =
+            Inspector::start(&flag, &format!("{}/{workload}", api.agent), &reserved_ports)?;
+        let (warn, warnings) = mpsc::channel(WARNINGS_MAX);
+        let intercepts = SessionIntercepts::new(InterceptContext {
+            api: api.clone(),
+            workload: workload.clone(),
+            pattern,
+            flag: flag.clone(),
+            namespace: (mode == Mode::Namespace).then(|| directory.path.clone()),
+            moved: moved.clone(),
+            recorder: inspector.recorder(),
+            warnings: warn,
+        });
         let (sender, updates) = mpsc::channel(1);
         let mut follower = Tasks::new("events of a workload");
         follower.spawn(follow(api.clone(), workload.clone(), moved, sender));
@@ -96,6 +127,10 @@ impl Session {
             files: Vec::new(),
             withheld_files: BTreeMap::new(),
             warnings: Vec::new(),
+            flag,
+            inspector: format!("http://{}", inspector.address()),
+            intercepts: Vec::new(),
+            agent_intercepts: Vec::new(),
         };
         Ok(Self {
             state: SessionState {
@@ -103,9 +138,12 @@ impl Session {
                 workload: Workload::default(),
                 init_pid: None,
             },
-            control: control::listen(&directory.path)
+            control: control::listen(&directory.path, control::NAME)
                 .context("cannot create the socket of the session")?,
-            services: LocalServices::new(api.clone(), mode, reserved_ports),
+            services: LocalServices::new(api.clone(), mode, reserved_ports, inspector.recorder()),
+            _inspector: inspector,
+            intercepts,
+            warnings,
             namespaces: None,
             exports: BTreeMap::new(),
             api,
@@ -116,8 +154,8 @@ impl Session {
         })
     }
 
-    /// Fetches the workload, and makes its files and services available.
-    pub(crate) async fn start(&mut self) -> Result<()> {
+    /// Fetches the workload, makes its files and services available, and starts the intercepts.
+    pub(crate) async fn start(&mut self, intercepts: &[InterceptSpec]) -> Result<()> {
         self.state.workload = self
             .updates
             .recv()
@@ -145,14 +183,24 @@ impl Session {
                 Err(reason) => drop(self.state.info.withheld_files.insert(name, reason)),
             }
         }
-        self.update_services().await
+        let ports = intercepts
+            .iter()
+            .filter_map(|spec| spec.local_port(&self.state.workload));
+        self.services.reserved_ports.extend(ports);
+        self.update_services().await?;
+        self.intercepts
+            .start(intercepts, &self.state.workload)
+            .await?;
+        self.list_intercepts();
+        Ok(())
     }
 
     /// Applies changes and serves other verbs, until one of them closes the session.
     pub(crate) async fn run(&mut self, report: impl Fn(SessionEvent<'_>)) -> Result<()> {
         let mut is_closed = false;
         let mut retry_at = None;
-        let mut rejections = Throttle::every(REJECTIONS_INTERVAL);
+        let mut rejections = Throttle::every(WARNING_INTERVAL);
+        let mut warnings = Throttle::every(WARNING_INTERVAL);
         let failed = |error| {
             report(SessionEvent::Warning(format!(
                 "cannot update the session: {error:#}"
@@ -162,6 +210,7 @@ impl Session {
             tokio::select! {
                 error = or_pending(self.namespaces.as_mut().map(Namespaces::failure)) => return Err(error),
                 Some(update) = self.updates.recv() => match update {
+                    Ok(workload) if differs_only_in_intercepts(&workload, &self.state.workload) => self.state.workload = workload,
                     Ok(workload) => {
                         self.state.workload = workload;
                         self.apply(&mut retry_at, &report).await.unwrap_or_else(failed);
@@ -173,8 +222,11 @@ impl Session {
                 () = self.services.rejected.notified() => if rejections.should_report(()) {
                     report(SessionEvent::Warning(REJECTED.into()));
                 },
+                Some(text) = self.warnings.recv() => if warnings.should_report(text.clone()) {
+                    report(SessionEvent::Warning(text));
+                },
                 accepted = self.control.accept() => match accepted {
-                    Ok((stream, _)) => control::serve(stream, |request| self.handle(request, &mut is_closed)).await,
+                    Ok((stream, _)) => control::serve(stream, async |request| self.handle(request, &mut is_closed).await).await,
                     Err(_) => tokio::time::sleep(RETRY_PAUSE).await,
                 },
             }
@@ -186,19 +238,32 @@ impl Session {
     pub(crate) async fn end(mut self) -> Result<Vec<PathBuf>> {
         drop(self.control);
         self.follower.shutdown(Duration::ZERO).await;
+        // First, so that no request reaches a program that is shutting down.
+        self.intercepts.stop_all().await;
         // Commands may need their services while they shut down.
         super::processes::end_commands(&self.directory.id, self.state.info.isolation).await;
-        self.services.shutdown(FLUSH_GRACE).await;
+        tokio::join!(
+            self.services.shutdown(FLUSH_GRACE),
+            self.intercepts.shutdown(FLUSH_GRACE)
+        );
         if let Some(namespaces) = self.namespaces {
             namespaces.end().await;
         }
         self.directory.undo().await
     }
 
-    fn handle(&mut self, request: ControlRequest, is_closed: &mut bool) -> Result<SessionState> {
+    async fn handle(
+        &mut self,
+        request: ControlRequest,
+        is_closed: &mut bool,
+    ) -> Result<SessionState> {
         match request {
             ControlRequest::Status => {}
             ControlRequest::Close => *is_closed = true,
+            ControlRequest::Intercept(specs) => {
+                self.intercepts.start(&specs, &self.state.workload).await?;
+            }
+            ControlRequest::StopIntercepts(specs) => self.intercepts.stop(&specs).await,
             ControlRequest::Export(file) => {
                 if !self.exports.contains_key(&file.path) {
                     ensure!(
@@ -212,7 +277,13 @@ impl Session {
                 self.exports.insert(file.path.clone(), file);
             }
         }
+        self.list_intercepts();
         Ok(self.state.clone())
+    }
+
+    fn list_intercepts(&mut self) {
+        self.state.info.intercepts = self.intercepts.list();
+        self.state.info.agent_intercepts = self.state.workload.intercepts.clone();
     }
 
     /// Applies the current workload. After a failure, sets the time of the next attempt.
@@ -221,6 +292,7 @@ impl Session {
         retry_at: &mut Option<Instant>,
         report: &impl Fn(SessionEvent<'_>),
     ) -> Result<()> {
+        self.list_intercepts();
         let mut outcome = self.update_services().await;
         for file in self.exports.values() {
             outcome = outcome.and(file.write(&self.state.workload));
@@ -269,6 +341,20 @@ impl Session {
         files::create(path, content)?;
         Ok(std::os::unix::fs::lchown(path, sudo_user(), None)?)
     }
+}
+
+/// Such a change must not interrupt the output of a command, because each colleague causes it.
+fn differs_only_in_intercepts(new: &Workload, old: &Workload) -> bool {
+    let Workload {
+        services,
+        variables,
+        withheld,
+        files,
+        intercepts,
+    } = new;
+    *intercepts != old.intercepts
+        && (services, variables, withheld, files)
+            == (&old.services, &old.variables, &old.withheld, &old.files)
 }
 
 /// Sends each version of the workload to `updates`, and each new error.

@@ -129,6 +129,17 @@ impl SystemSocket {
     }
 }
 
+/// Connects an existing socket, such as one of another network namespace. The caller must limit the time.
+#[cfg(target_os = "linux")]
+pub(crate) async fn connect_socket(
+    socket: tokio::net::TcpSocket,
+    address: SocketAddr,
+) -> io::Result<Box<dyn Socket>> {
+    let stream = socket.connect(address).await?;
+    configure_tcp(&SockRef::from(&stream));
+    Ok(Box::new(SystemSocket::Tcp(SystemTcp::new(stream, address))))
+}
+
 #[derive(Debug)]
 pub(super) struct SystemTcp {
     stream: tokio::net::TcpStream,

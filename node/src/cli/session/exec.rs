@@ -14,7 +14,7 @@ use super::SessionOptions;
 use super::messages::Messages;
 use super::start::{SessionSignals, StartArgs, with_session};
 use crate::cli::{CliError, output, print_error};
-use crate::develop::control::SessionState;
+use crate::develop::control::{self, ControlRequest, SessionState};
 use crate::develop::environment::VariableFilter;
 use crate::develop::processes::{self, Launch, SESSION_VARIABLE};
 use crate::develop::undo_journal::lock_starts;
@@ -57,9 +57,19 @@ pub(super) async fn run(args: &ExecArgs, options: &SessionOptions) -> Result<i32
     let running = args.start.workload.running(options).await?;
     let mut signals = SessionSignals::new()?;
     let mut child = match running {
-        Some((_, state)) => {
+        Some((directory, state)) => {
             drop(starting);
-            spawn(&state)?
+            let specs = args.start.intercepts.specs(Some(std::process::id()));
+            if specs.is_empty() {
+                return wait(&mut spawn(&state)?, &mut signals).await;
+            }
+            let state = control::request(&directory, &ControlRequest::Intercept(specs.clone()))
+                .await?
+                .context("the session has just ended")?;
+            let code = wait(&mut spawn(&state)?, &mut signals).await;
+            // Otherwise the session ends them when it notices that this process has exited.
+            let _ = control::request(&directory, &ControlRequest::StopIntercepts(specs)).await;
+            return code;
         }
         None => {
             with_session(
@@ -133,6 +143,7 @@ fn spawn(command: &[OsString], state: &SessionState, filter: &VariableFilter) ->
     )?
     .args(arguments)
     .env(SESSION_VARIABLE, &info.id)
+    .env("MESH_SESSION_FLAG", info.flag.as_str())
     .env("MESH_WORKLOAD", format!("{}/{}", info.agent, info.workload))
     // The end of the session gives the command time to exit.
     .kill_on_drop(false)

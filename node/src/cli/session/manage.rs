@@ -1,18 +1,21 @@
 //! `node session list`, `close` and `doctor`: the verbs that need no proxy.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
 use clap::Args;
 use futures_util::future::join_all;
+use mesh_proto::wire::clean_message;
 use serde_json::json;
 use tokio::time::Instant;
 
+use super::messages::traffic_text;
 use crate::cli::CliError;
 use crate::cli::print::{print, remark, render};
 use crate::cli::table::table;
-use crate::develop::control::{self, ControlRequest, SessionState};
+use crate::develop::control::{self, ControlRequest, SessionInfo, SessionState};
 use crate::develop::isolation::{Mode, Support};
 use crate::develop::undo_journal::recover;
 
@@ -68,13 +71,37 @@ pub(super) async fn list(json: bool) -> Result<()> {
         table(
             ["ID", "WORKLOAD", "IDENTITY", "ISOLATION", "SERVICES", "PID"],
             rows,
-        )
+        ) + &intercepts_text(&sessions)
     };
     Ok(print(&render(
         &json!({ "sessions": sessions }),
         json,
         text,
     )?)?)
+}
+
+/// Describes the intercepts of each session, and those of all users at their agents.
+fn intercepts_text(sessions: &[SessionInfo]) -> String {
+    let (mut text, mut rows) = (String::new(), BTreeSet::new());
+    for info in sessions {
+        text += &format!("\nsession {}\n{}\n", info.id, traffic_text(info));
+        rows.extend(info.agent_intercepts.iter().map(|report| {
+            let since = certs::format_utc(i64::try_from(report.since).unwrap_or(i64::MAX));
+            // The agent chose these texts, which must not control the terminal.
+            [
+                &info.agent,
+                &report.service,
+                &report.who,
+                &report.describe(),
+                &since,
+            ]
+            .map(|cell| clean_message(cell))
+        }));
+    }
+    if rows.is_empty() {
+        return text;
+    }
+    text + "\n" + &table(["AGENT", "SERVICE", "OWNER", "REQUESTS", "SINCE"], rows)
 }
 
 pub(super) async fn close(args: &CloseArgs, json: bool) -> Result<()> {

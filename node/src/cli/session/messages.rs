@@ -9,8 +9,9 @@ use serde_json::{Value, json};
 use crate::cli::connection::Notice;
 use crate::cli::forward::output::{Printer, describe};
 use crate::cli::output;
-use crate::develop::control::SessionState;
+use crate::develop::control::{SessionInfo, SessionState};
 use crate::develop::environment::VariableFilter;
+use crate::develop::intercept::InterceptInfo;
 
 /// The most services that `exec` lists before its command starts.
 const LISTED_MAX: usize = 20;
@@ -55,7 +56,11 @@ impl Messages {
         }
         self.print(
             false,
-            &format!("{text}\nisolation: {}", info.isolation.description()),
+            &format!(
+                "{text}\nisolation: {}\n{}",
+                info.isolation.description(),
+                traffic_text(info)
+            ),
             &object,
         );
     }
@@ -124,6 +129,68 @@ impl Messages {
             Self::Stderr { json: false } => output::write(&format!("{text}\n")),
         }
     }
+}
+
+/// Describes the intercepts and the inspector of a session.
+pub(super) fn traffic_text(session: &SessionInfo) -> String {
+    let intercepts = session
+        .intercepts
+        .iter()
+        .map(|intercept| intercept_text(intercept, session) + "\n");
+    intercepts
+        .chain([format!("inspector: {}", session.inspector)])
+        .collect()
+}
+
+pub(super) fn intercept_text(intercept: &InterceptInfo, session: &SessionInfo) -> String {
+    let InterceptInfo {
+        service,
+        port,
+        agents,
+        earlier_connections,
+        ..
+    } = intercept;
+    if intercept.expose {
+        return format!(
+            "expose: your port {port} is service:{service}; each http ingress serves it at /client/{}/http/service:{service}/",
+            session.agent
+        );
+    }
+    let mut conditions = Vec::new();
+    conditions.extend((!intercept.all).then(|| format!("`X-Mesh-Session: {}`", session.flag)));
+    conditions.extend(
+        intercept
+            .header
+            .iter()
+            .map(|name| format!("the header {name}")),
+    );
+    conditions.extend(
+        intercept
+            .path
+            .iter()
+            .map(|path| format!("a path that begins with {path}")),
+    );
+    let all = if intercept.all { "all " } else { "" };
+    let mut text = format!("intercept: {all}requests to {service}");
+    if !conditions.is_empty() {
+        text += &format!(" with {}", conditions.join(" and "));
+    }
+    text += &match (intercept.copy, conditions.is_empty()) {
+        (true, _) => format!(" are copied to your port {port}; the original answers"),
+        (false, true) => format!(" go to your port {port}"),
+        (false, false) => format!(" go to your port {port}; all others go to the original"),
+    };
+    match &agents[..] {
+        [] => text += "\n  interrupted: no agent is connected",
+        [only] if *only == session.agent => {}
+        _ => text += &format!("\n  at {}", agents.join(", ")),
+    }
+    if *earlier_connections > 0 {
+        text += &format!(
+            "\n  earlier connections: {earlier_connections}; they stay with the original while they are busy"
+        );
+    }
+    text
 }
 
 fn summary(event: &str, state: &SessionState, filter: &VariableFilter) -> (String, Value) {

@@ -2,6 +2,7 @@
 
 mod env;
 mod exec;
+mod intercept;
 mod manage;
 mod messages;
 mod start;
@@ -19,6 +20,7 @@ const EXAMPLES: &str = "\
 Examples, with MESH_PROXY and MESH_IDENTITY set:
   node session exec a1/web -- npm start
   node session exec 'web-*/web'        (a shell, with the first agent that matches)
+  node session exec a1/web --intercept 8080 -- npm start
   node session env a1/web --format env .env.mesh";
 
 /// Arguments of `node session`.
@@ -62,7 +64,11 @@ enum SessionVerb {
     Start(start::StartArgs),
     /// Print the variables of a workload, or write them to a file.
     Env(env::EnvArgs),
-    /// List your sessions on this host.
+    /// Send requests to a service to your own port, until the running session ends.
+    Intercept(intercept::InterceptArgs),
+    /// Make your own port a service of the agent, until the running session ends.
+    Expose(intercept::ExposeArgs),
+    /// List your sessions on this host, and the intercepts at their agents.
     List,
     /// End sessions and their commands.
     Close(manage::CloseArgs),
@@ -87,6 +93,8 @@ pub(super) fn run(args: &SessionArgs) -> Result<(), CliError> {
         SessionVerb::Exec(args) => exec::exit(block_on(exec::run(args, options))),
         SessionVerb::Start(args) => block_on(start::run(args, options)),
         SessionVerb::Env(args) => block_on(env::run(args, options)),
+        SessionVerb::Intercept(args) => block_on(intercept::intercept(args, options)),
+        SessionVerb::Expose(args) => block_on(intercept::expose(args, options)),
         SessionVerb::List => block_on(manage::list(options.json)),
         SessionVerb::Close(args) => block_on(manage::close(args, options.json)),
         SessionVerb::Doctor {

@@ -9,6 +9,7 @@ use nix::sys::signal::Signal;
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::SessionOptions;
+use super::intercept::InterceptOptions;
 use super::messages::Messages;
 use super::target::{MeshClient, WorkloadRef};
 use crate::cli::forward::output::Output;
@@ -23,11 +24,14 @@ const OPEN_FILES: u64 = 16_384;
 #[derive(Debug, Args)]
 pub(super) struct StartArgs {
     /// The workload, as a1/web. A star in AGENT matches any text, and selects the first such agent.
+    /// Intercepts cover all of them.
     #[arg(value_name = "AGENT/WORKLOAD")]
     pub(super) workload: WorkloadRef,
     /// In a container: keep this port free for your program. Services with the same port get no name.
     #[arg(long, value_name = "PORT", value_delimiter = ',')]
     reserve_port: Vec<u16>,
+    #[command(flatten)]
+    pub(super) intercepts: InterceptOptions,
 }
 
 pub(super) async fn run(args: &StartArgs, options: &SessionOptions) -> Result<()> {
@@ -77,7 +81,7 @@ impl OwnSession<'_> {
             SessionEvent::Warning(text) => self.messages.warning(&text),
         };
         tokio::select! {
-            closed = self.session.run(report) => closed,
+            closed = Box::pin(self.session.run(report)) => closed,
             error = self.mesh.client.gave_up() => Err(error.into()),
         }
     }
@@ -98,13 +102,17 @@ pub(super) async fn with_session<T>(
         soft.max(OPEN_FILES).min(hard),
         hard,
     )?;
+    let intercepts = args.intercepts.specs(None);
+    let mut reserved_ports = args.reserve_port.clone();
+    reserved_ports.extend(intercepts.iter().filter_map(|spec| spec.port));
     let mesh = MeshClient::start(options, messages)?;
     let outcome = Box::pin(async {
         let session = Session::new(SessionPlan {
             api: signals.interrupt(mesh.select(&args.workload)).await?,
             workload: args.workload.name.clone(),
+            pattern: mesh.pattern(&args.workload),
             mode: Support::check().await.mode()?,
-            reserved_ports: args.reserve_port.clone(),
+            reserved_ports,
             moved: mesh.moved.clone(),
         })?;
         // Other commands can find the session now.
@@ -114,7 +122,10 @@ pub(super) async fn with_session<T>(
             mesh: &mesh,
             messages,
         };
-        if let Err(error) = signals.interrupt(own.session.start()).await {
+        if let Err(error) = signals
+            .interrupt(Box::pin(own.session.start(&intercepts)))
+            .await
+        {
             // The next verb repeats a cleanup that fails.
             let _ = own.session.end().await;
             return Err(error);

@@ -5,28 +5,25 @@ use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, anyhow, bail};
+use anyhow::{Context as _, Result, bail};
 use futures_util::future::join_all;
 use mesh_proto::grant::AgentPattern;
 use mesh_proto::name::{NodeName, ServiceName};
-use serde::de::DeserializeOwned;
 use tokio::sync::Notify;
 
 use super::messages::Messages;
 use super::{SessionOptions, manage};
-use crate::cli::client::with_query;
 use crate::cli::{CliError, connection, identity};
+use crate::develop::agents;
 use crate::develop::api::WorkloadApi;
 use crate::develop::control::{SessionState, fingerprint};
-use crate::http_client;
-use crate::report::{Agents, ApiError, Services};
+use crate::report::Services;
 use crate::user::{UserClient, UserConfig};
 
 /// The most agents that are suggested for a workload.
 const SUGGESTIONS_MAX: usize = 16;
 
-/// The time limits for a query of the proxy's admin API, and for closing the connection.
-const QUERY_TIMEOUT: Duration = Duration::from_secs(30);
+/// The time limit for closing the connection.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// A workload on the command line.
@@ -60,23 +57,14 @@ impl WorkloadRef {
         &self,
         options: &SessionOptions,
     ) -> Result<Option<(PathBuf, SessionState)>> {
-        let names_mesh = options.identity.is_some() || !options.proxy.is_empty();
-        let credentials = names_mesh
-            .then(|| identity::identity(options.identity.as_deref(), "session"))
-            .transpose()?;
-        let identity = credentials.as_deref().map(fingerprint);
-        let mut sessions = manage::running().await?;
+        let mut sessions = own_sessions(options).await?;
         sessions.retain(|(_, SessionState { info, .. })| {
             let matches = |pattern: &AgentPattern| {
                 info.agent
                     .parse()
                     .is_ok_and(|agent| pattern.matches(&agent, &info.cluster))
             };
-            info.workload == self.name.as_str()
-                && self.agent.as_ref().is_some_and(matches)
-                && identity
-                    .as_ref()
-                    .is_none_or(|identity| *identity == info.certificate)
+            info.workload == self.name.as_str() && self.agent.as_ref().is_some_and(matches)
         });
         if sessions
             .windows(2)
@@ -91,6 +79,22 @@ impl WorkloadRef {
             .into_iter()
             .min_by_key(|(_, state)| state.info.agent.clone()))
     }
+}
+
+/// Returns the running sessions; if the options name an identity, only those that have it.
+pub(super) async fn own_sessions(options: &SessionOptions) -> Result<Vec<(PathBuf, SessionState)>> {
+    let names_mesh = options.identity.is_some() || !options.proxy.is_empty();
+    let credentials = names_mesh
+        .then(|| identity::identity(options.identity.as_deref(), "session"))
+        .transpose()?;
+    let identity = credentials.as_deref().map(fingerprint);
+    let mut sessions = manage::running().await?;
+    sessions.retain(|(_, state)| {
+        identity
+            .as_ref()
+            .is_none_or(|identity| *identity == state.info.certificate)
+    });
+    Ok(sessions)
 }
 
 /// The developer's connection to the mesh.
@@ -121,14 +125,10 @@ impl MeshClient {
 
     /// Selects the agent of a workload.
     pub(super) async fn select(&self, workload: &WorkloadRef) -> Result<WorkloadApi> {
-        let Some(pattern) = &workload.agent else {
+        let Some(name) = self.agent_name(workload) else {
             bail!(CliError::Usage(self.suggest_agents(&workload.name).await));
         };
         let cluster = &self.credentials.identity().cluster;
-        let pattern = pattern.to_string();
-        let name = pattern
-            .strip_suffix(&format!(".{cluster}"))
-            .unwrap_or(&pattern);
         if name.contains('.') {
             bail!(CliError::Usage(format!(
                 "{name} is not an agent of {cluster}: use an identity of the agent's own cluster"
@@ -137,21 +137,30 @@ impl MeshClient {
         if !name.contains('*') {
             return Ok(self.api(name.parse()?));
         }
-        let found: Agents = self
-            .query("/api/v1/agents", &[("name", name), ("state", "connected")])
-            .await?;
-        let first = found
-            .agents
-            .iter()
-            .find_map(|agent| agent.name.parse().ok());
+        let first = agents::matching(&self.client.dialer(), &name)
+            .await?
+            .into_iter()
+            .next();
         Ok(self
             .api(first.with_context(|| {
                 format!("no connected agent matches {name}: see `node agents`")
             })?))
     }
 
+    /// Returns the agent part of a workload, if it can match several agents.
+    pub(super) fn pattern(&self, workload: &WorkloadRef) -> Option<String> {
+        self.agent_name(workload).filter(|name| name.contains('*'))
+    }
+
     pub(super) async fn close(self) {
         let _ = tokio::time::timeout(CLOSE_TIMEOUT, self.client.shutdown()).await;
+    }
+
+    /// Returns the agent part of a workload, without the user's own cluster.
+    fn agent_name(&self, workload: &WorkloadRef) -> Option<String> {
+        let name = workload.agent.as_ref()?.to_string();
+        let suffix = format!(".{}", self.credentials.identity().cluster);
+        Some(name.strip_suffix(&suffix).unwrap_or(&name).to_owned())
     }
 
     fn api(&self, agent: NodeName) -> WorkloadApi {
@@ -164,10 +173,13 @@ impl MeshClient {
 
     /// An agent is never chosen for the user, because any agent may announce any service.
     async fn suggest_agents(&self, name: &ServiceName) -> String {
-        let found: Services = self
-            .query("/api/v1/services", &[("name", name.as_str())])
-            .await
-            .unwrap_or_default();
+        let found: Services = agents::query(
+            &self.client.dialer(),
+            "/api/v1/services",
+            &[("name", name.as_str())],
+        )
+        .await
+        .unwrap_or_default();
         let agents = found
             .services
             .iter()
@@ -183,23 +195,5 @@ impl MeshClient {
         }
         choices.sort();
         format!("\"{name}\" names no agent: write {}", choices.join(" or "))
-    }
-
-    async fn query<T: DeserializeOwned>(&self, path: &str, query: &[(&str, &str)]) -> Result<T> {
-        let (_, stream) = self
-            .client
-            .dialer()
-            .administer()
-            .await
-            .map_err(|error| anyhow!("{error}"))?;
-        let request = http::Request::get(with_query(path, &query))
-            .header("host", "localhost")
-            .body(Default::default())?;
-        let exchange = tokio::time::timeout(QUERY_TIMEOUT, http_client::exchange(stream, request));
-        let (status, body) = exchange.await.context("the proxy does not respond")??;
-        if !status.is_success() {
-            bail!(serde_json::from_slice::<ApiError>(&body)?.error);
-        }
-        Ok(serde_json::from_slice(&body)?)
     }
 }

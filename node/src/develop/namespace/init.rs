@@ -21,9 +21,10 @@ use tokio::process::Command;
 use tokio::time::{Instant, timeout};
 
 use super::mounts::{self, CoveredFile, FileMounts};
+use super::sockets;
 use crate::develop::isolation::find_program;
 use crate::develop::services::LocalService;
-use crate::develop::{hosts, processes};
+use crate::develop::{control, hosts, processes};
 
 /// The address at which pasta forwards DNS queries to the host's resolver.
 pub(super) const RESOLVER: &str = "169.254.1.1";
@@ -84,7 +85,11 @@ pub(crate) async fn serve(directory: &Path) -> Result<()> {
         sockets: RESOLVER_SOCKETS.map(covered),
         entries: None,
     };
-    let result = init.serve().await;
+    let listener = control::listen(directory, sockets::NAME)?;
+    let result = tokio::select! {
+        result = init.serve() => result,
+        never = sockets::serve(listener) => match never {},
+    };
     processes::end_namespace(&processes::network_namespace(std::process::id())?).await;
     result
 }

@@ -5,6 +5,7 @@
 
 pub(crate) mod init;
 mod mounts;
+pub(super) mod sockets;
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
