@@ -38,10 +38,10 @@ const FILES: [(&str, &str, &str); 11] = [
     ("/page/format.js", JS, include_str!("page/format.js")),
 ];
 
-const HTML: &str = "text/html; charset=utf-8";
-const CSS: &str = "text/css; charset=utf-8";
-const SVG: &str = "image/svg+xml";
-const JS: &str = "text/javascript; charset=utf-8";
+pub(crate) const HTML: &str = "text/html; charset=utf-8";
+pub(crate) const CSS: &str = "text/css; charset=utf-8";
+pub(crate) const SVG: &str = "image/svg+xml";
+pub(crate) const JS: &str = "text/javascript; charset=utf-8";
 
 /// Returns the routes of the page and of its events, which end when `stop` is cancelled. Only the admin listener
 /// serves them, because browsers cannot use the API over QUIC.
@@ -57,7 +57,7 @@ pub(crate) fn routes(node: Node, stop: CancellationToken) -> Router {
         .with_state(EventSource::new(node, stop))
 }
 
-fn file_response(
+pub(crate) fn file_response(
     (_, content_type, content): (&str, &'static str, &'static str),
 ) -> impl IntoResponse {
     let headers = [

@@ -22,7 +22,7 @@ const HEAD_DEADLINE: Duration = Duration::from_secs(30);
 pub(crate) const CLOSE_GRACE: Duration = Duration::from_secs(1);
 
 /// Serves until `stop` is cancelled. Open requests then have [`CLOSE_GRACE`] to complete.
-pub(super) async fn serve<L: Listener>(mut listener: L, routes: Router, stop: CancellationToken) {
+pub(crate) async fn serve<L: Listener>(mut listener: L, routes: Router, stop: CancellationToken) {
     let slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     let mut connections = Tasks::new("connection of an admin listener");
     loop {

@@ -12,6 +12,7 @@ use tokio::sync::Notify;
 
 use super::api::WorkloadApi;
 use super::hosts::{ORIGIN_COMMENT, OtherEntries};
+use super::inspect::Recorder;
 use super::isolation::Mode;
 use super::listener::OwnerListener;
 use crate::net::Listener as _;
@@ -37,7 +38,8 @@ pub(crate) struct LocalService {
 pub(super) struct LocalServices {
     api: WorkloadApi,
     mode: Mode,
-    reserved_ports: Vec<u16>,
+    pub(super) reserved_ports: Vec<u16>,
+    recorder: Recorder,
     /// Notified when a listener has rejected a connection.
     pub(super) rejected: Arc<Notify>,
     /// An address is never given to another service, because programs cache it.
@@ -47,11 +49,17 @@ pub(super) struct LocalServices {
 }
 
 impl LocalServices {
-    pub(super) fn new(api: WorkloadApi, mode: Mode, reserved_ports: Vec<u16>) -> Self {
+    pub(super) fn new(
+        api: WorkloadApi,
+        mode: Mode,
+        reserved_ports: Vec<u16>,
+        recorder: Recorder,
+    ) -> Self {
         Self {
             api,
             mode,
             reserved_ports,
+            recorder,
             rejected: Arc::default(),
             addresses: BTreeMap::new(),
             forwarders: BTreeMap::new(),
@@ -155,8 +163,12 @@ impl LocalServices {
             local: Local::Tcp(local),
             request: self.api.dial_request(name.clone())?,
         };
+        let relay = self
+            .recorder
+            .outgoing(service, self.api.dialer.clone(), spec.request.clone());
         let bound = vec![((Box::new(listener) as _, Local::Tcp(local)), spec)];
-        let forwarder = Forwarder::with_listeners(self.api.dialer.clone(), bound, CONNECTIONS_MAX);
+        let forwarder =
+            Forwarder::with_listeners(self.api.dialer.clone(), bound, CONNECTIONS_MAX, Some(relay));
         self.forwarders
             .insert((name.clone(), port), (local, forwarder));
         Ok((address, local))

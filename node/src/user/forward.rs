@@ -16,7 +16,7 @@ use super::refusals::RefusalThrottle;
 use super::spec::{ForwardSpec, Local};
 use super::{UserClient, UserDialer};
 use crate::forward;
-use crate::net::{Listener, Network, Socket};
+use crate::net::{BoxFuture, Listener, Network, Socket};
 use crate::tasks::Tasks;
 use crate::throttle::Throttle;
 
@@ -52,6 +52,10 @@ fn remedy(error: &io::Error) -> &'static str {
 /// A listener and its address.
 type BoundListener = (Box<dyn Listener>, Local);
 
+/// Dials and relays an accepted connection, in place of the plain copy.
+pub(crate) type ConnectionRelay =
+    Arc<dyn Fn(Box<dyn Socket>) -> BoxFuture<'static, Result<(), DialError>> + Send + Sync>;
+
 /// An active forward.
 #[derive(Debug, Clone)]
 pub struct Listening {
@@ -70,6 +74,7 @@ pub struct Forwarder {
 
 struct ForwarderContext {
     dialer: UserDialer,
+    relay: Option<ConnectionRelay>,
     connections: Arc<Semaphore>,
     connections_max: usize,
     /// Cancelled to stop accepting connections.
@@ -105,6 +110,7 @@ impl Forwarder {
             client.dialer(),
             bound,
             connections_max,
+            None,
         ))
     }
 
@@ -113,9 +119,11 @@ impl Forwarder {
         dialer: UserDialer,
         bound: Vec<(BoundListener, ForwardSpec)>,
         connections_max: usize,
+        relay: Option<ConnectionRelay>,
     ) -> Self {
         let context = Arc::new(ForwarderContext {
             dialer,
+            relay,
             connections: Arc::new(Semaphore::new(connections_max)),
             connections_max,
             stop: CancellationToken::new(),
@@ -255,20 +263,13 @@ impl Forward {
         }
     }
 
-    async fn serve(&self, mut socket: Box<dyn Socket>, permit: OwnedSemaphorePermit) {
-        // Boxed, so that the memory for its state is freed when the dial has ended.
-        let dial = Box::pin(
-            self.context
-                .dialer
-                .dial(&self.spec.request, Some(&mut *socket)),
-        );
-        let dialled = dial.await;
-        match dialled {
-            Ok(tunnel) => {
-                if let Err(error) = forward::socket(socket, tunnel).await {
-                    tracing::debug!(local = self.local, %error, "a connection failed");
-                }
-            }
+    async fn serve(&self, socket: Box<dyn Socket>, permit: OwnedSemaphorePermit) {
+        let served = match &self.context.relay {
+            Some(relay) => relay(socket).await,
+            None => self.copy(socket).await,
+        };
+        match served {
+            Ok(()) => {}
             // Not reported as a refusal, because the local program has disconnected.
             Err(DialError::Local(error)) => {
                 tracing::debug!(local = self.local, %error, "the local program disconnected during the dial");
@@ -276,6 +277,20 @@ impl Forward {
             Err(error) => self.refused(error.reason(), &error.to_string()),
         }
         drop(permit);
+    }
+
+    async fn copy(&self, mut socket: Box<dyn Socket>) -> Result<(), DialError> {
+        // Boxed, so that the memory for its state is freed when the dial has ended.
+        let dial = Box::pin(
+            self.context
+                .dialer
+                .dial(&self.spec.request, Some(&mut *socket)),
+        );
+        let tunnel = dial.await?;
+        if let Err(error) = forward::socket(socket, tunnel).await {
+            tracing::debug!(local = self.local, %error, "a connection failed");
+        }
+        Ok(())
     }
 
     fn refused(&self, reason: &'static str, message: &str) {
