@@ -14,6 +14,27 @@ fn container() -> Result<Office> {
 }
 
 #[test]
+fn containers_receive_intercepted_requests() -> Result {
+    let mut office = container()?;
+    office.reconfigure(
+        "secrets_for",
+        "intercept = ['orders']\nintercept_all = true\nsecrets_for",
+    )?;
+    office.reconfigure(":8080\"", ":8080\"\nlisten = '127.0.0.1:81'")?;
+    let _session = office.laptop.start(
+        DOCKER,
+        "mesh session start a1/web --intercept orders --all",
+        "intercept: ",
+    )?;
+    // The session has left the port of the service to the program.
+    office
+        .laptop
+        .sh(DOCKER, "echo mine >index.html; busybox httpd -p 8080")?;
+    assert_eq!(office.remote.sh(ROOT, "curl -sS 127.0.0.1:81")?, "mine");
+    Ok(())
+}
+
+#[test]
 fn containers_reach_services_by_name() -> Result {
     let office = container()?;
     let laptop = &office.laptop;

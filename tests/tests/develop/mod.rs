@@ -2,7 +2,11 @@
 
 mod container;
 mod environment;
+mod inspector;
+mod intercept_lifecycle;
+mod intercepts;
 mod lifecycle;
 mod names;
 mod rights;
+mod staging;
 mod support;

@@ -174,6 +174,11 @@ pub(super) struct Office {
 
 impl Office {
     pub(super) fn start() -> Result<Self> {
+        Self::with(AGENT, "")
+    }
+
+    /// Starts with this config of a1, and with more lines after `[proxy]` of p1.
+    pub(super) fn with(agent: &str, proxy: &str) -> Result<Self> {
         let shared = tempfile::tempdir()?;
         let (dir, pki) = (shared.path(), Pki::new("test.example.com")?);
         for user in ["alice", "bob", "carol"] {
@@ -185,12 +190,12 @@ impl Office {
                 if number == 2 {
                     "peers = ['10.99.0.1:7441']"
                 } else {
-                    ""
+                    proxy
                 }
             );
             write_config(&pki, dir, Kind::Proxy, &format!("p{number}"), &config)?;
         }
-        write_config(&pki, dir, Kind::Agent, "a1", AGENT)?;
+        write_config(&pki, dir, Kind::Agent, "a1", agent)?;
         write_config(
             &pki,
             dir,

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -15,9 +15,10 @@ use k8s_openapi::api::apps::v1::{Deployment, StatefulSet};
 use k8s_openapi::api::core::v1::{ConfigMap, Namespace, PodSpec, Service};
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
-use mesh_tests::Result;
+use mesh_tests::pki::Pki;
 use mesh_tests::probe::PATIENCE;
 use mesh_tests::programs::{self, Daemon};
+use mesh_tests::{Result, binary};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -33,9 +34,12 @@ struct Manifests(Vec<Value>);
 
 impl Manifests {
     fn read() -> Result<Self> {
+        Self::read_in(Path::new(DIR))
+    }
+
+    fn read_in(dir: &Path) -> Result<Self> {
         let mut objects = Vec::new();
-        for entry in fs::read_dir(DIR)? {
-            let path = entry?.path();
+        for path in files(dir)? {
             let text = fs::read_to_string(&path)?;
             let read = serde_saphyr::from_multiple::<Value>(&text);
             objects.extend(read.with_context(|| path.display().to_string())?);
@@ -54,6 +58,13 @@ impl Manifests {
         let object = object.with_context(|| format!("no {kind} {name}"))?;
         Ok(serde_json::from_value(object.clone())?)
     }
+}
+
+fn files(dir: &Path) -> Result<Vec<PathBuf>> {
+    let entries = fs::read_dir(dir)?.map(|entry| Ok(entry?.path()));
+    let mut paths = entries.collect::<Result<Vec<_>>>()?;
+    paths.retain(|path| path.is_file());
+    Ok(paths)
 }
 
 /// Checks that an object has no unknown key. Deserialization ignores unknown keys, so they are missing when the typed
@@ -85,10 +96,32 @@ fn contained_in(written: &Value, typed: &Value, place: &str) -> Result {
     Ok(())
 }
 
-/// All objects are valid, and their selectors and references match other objects.
 #[test]
 fn manifests_are_valid_and_consistent() -> Result {
-    let manifests = Manifests::read()?;
+    check_manifests(Path::new(DIR))
+}
+
+#[test]
+fn example_for_developers_is_valid() -> Result {
+    let example = Path::new(DIR).join("develop");
+    check_manifests(&example)?;
+    let map: Value = Manifests::read_in(&example)?.get("ConfigMap", "web-agent")?;
+    let config = map["data"]["agent.toml"].as_str().context("no config")?;
+    let dir = tempfile::tempdir()?;
+    Pki::new("example.com")?.write(dir.path(), certs::Kind::Agent, "shop")?;
+    fs::create_dir(dir.path().join("variables"))?;
+    fs::write(
+        dir.path().join("agent.toml"),
+        config
+            .replace("/etc/mesh/certs/", "")
+            .replace("/etc/mesh/", ""),
+    )?;
+    binary::must(dir.path(), &["config", "check", "--config", "agent.toml"]).map(drop)
+}
+
+/// Checks that all objects are valid, and that their selectors and references match other objects.
+fn check_manifests(dir: &Path) -> Result {
+    let manifests = Manifests::read_in(dir)?;
     for object in &manifests.0 {
         match object["kind"].as_str().context("no kind")? {
             "Namespace" => has_only_known_keys::<Namespace>(object)?,
@@ -104,9 +137,9 @@ fn manifests_are_valid_and_consistent() -> Result {
         }
     }
     // kustomization.yaml lists every file, the optional ones in comments.
-    let kustomization = fs::read_to_string(Path::new(DIR).join("kustomization.yaml"))?;
-    for entry in fs::read_dir(DIR)? {
-        let name = entry?.file_name().into_string().ok().context("no name")?;
+    let kustomization = fs::read_to_string(dir.join("kustomization.yaml"))?;
+    for path in files(dir)? {
+        let name = path.file_name().context("no name")?.to_string_lossy();
         ensure!(
             name == "kustomization.yaml" || kustomization.contains(&format!("- {name}\n")),
             "{name} is not in kustomization.yaml"

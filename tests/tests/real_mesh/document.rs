@@ -58,6 +58,7 @@ const REQUESTS: &[(&str, &str, &str, Option<&str>, u16)] = &[
     ),
     ("get", "/api/v1/tunnels", "", None, 200),
     ("delete", "/api/v1/agents/{agent}", "", None, 404),
+    ("delete", "/api/v1/intercepts/{id}", "", None, 404),
     ("delete", "/api/v1/tunnels/{cluster}", "", None, 200),
     ("delete", "/api/v1/tunnels/{cluster}", "", None, 404),
     (
@@ -90,6 +91,7 @@ async fn responses_match_the_openapi_document() -> Result {
     for (method, path, query, body, status) in REQUESTS {
         let url = path
             .replace("{agent}", "a1")
+            .replace("{id}", "1")
             .replace("{cluster}", "b.example.com")
             + query;
         let request = Request::builder()
@@ -131,9 +133,10 @@ async fn responses_match_the_openapi_document() -> Result {
     for (path, operations) in paths {
         for method in operations.as_object().context("no operations")?.keys() {
             let operation = format!("{method} {path}");
-            // This operation succeeds only for a disconnected agent.
-            let is_requested =
-                requested.contains(&operation) || operation == "delete /api/v1/agents/{agent}";
+            // These operations need a disconnected agent or a developer session, and have their own tests.
+            let is_requested = requested.contains(&operation)
+                || operation == "delete /api/v1/agents/{agent}"
+                || operation == "delete /api/v1/intercepts/{id}";
             ensure!(is_requested, "no request for {operation}");
         }
     }
