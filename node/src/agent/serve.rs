@@ -3,8 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::OptionFuture;
 use mesh_proto::close::ResetCode;
 use mesh_proto::refusal::Reason;
+use mesh_proto::target::Target;
 use mesh_proto::wire::{Answer, Dial, Open, Opened, Refused, WireError};
 use tokio::sync::SemaphorePermit;
 use tokio::time::Instant;
@@ -13,6 +15,7 @@ use super::AgentContext;
 use super::access::AccessEntry;
 use super::connections::ProxyConnection;
 use super::workload;
+use super::workload::split::{self, TargetConnection};
 use crate::forward;
 use crate::hooks::DialInfo;
 use crate::metrics::StreamMeter;
@@ -81,21 +84,37 @@ pub(super) async fn stream(
                 tracing::debug!(target: LOG_TARGET, %error, "a stream failed");
             }
         }
-        // Boxed, so that other streams do not pay for its state.
-        Destination::Workloads(_permit) => {
+        // The others are boxed, so that plain streams do not pay for their state.
+        Destination::Split(target) => {
+            Box::pin(forward_split(target, TunnelStream::of(send, recv))).await;
+        }
+        Destination::Workloads(permit) => {
             Box::pin(workload::serve(
                 context.clone(),
                 dial.principal.clone(),
                 TunnelStream::of(send, recv),
+                permit,
+                &connection,
             ))
             .await;
         }
     }
 }
 
+async fn forward_split(target: TargetConnection, stream: TunnelStream) {
+    if let (Err(error), _) = tokio::join!(
+        forward::socket(target.socket, stream),
+        OptionFuture::from(target.relay)
+    ) {
+        tracing::debug!(target: LOG_TARGET, %error, "a stream failed");
+    }
+}
+
 /// What a dial has reached.
 enum Destination<'a> {
     Socket(Box<dyn Socket>),
+    /// A target that developer sessions may intercept.
+    Split(TargetConnection),
     Workloads(SemaphorePermit<'a>),
 }
 
@@ -156,9 +175,12 @@ async fn refuse(send: &mut TunnelSend, recv: &mut RecvStream, refused: Refused) 
 }
 
 /// Connects to the target of `dial`, within its deadline.
-async fn connect<'a>(context: &'a AgentContext, dial: &Dial) -> Result<Destination<'a>, Refused> {
+async fn connect<'a>(
+    context: &'a Arc<AgentContext>,
+    dial: &Dial,
+) -> Result<Destination<'a>, Refused> {
     let deadline = Duration::from_millis(dial.deadline_ms).min(DEADLINE_MAX);
-    let until = Instant::now() + deadline;
+    let started = Instant::now();
     let config = context.config();
     let common = &config.common;
     if dial.agent.local_name(&common.cluster).as_ref() != Some(&common.name) {
@@ -197,7 +219,29 @@ async fn connect<'a>(context: &'a AgentContext, dial: &Dial) -> Result<Destinati
             )
         });
     }
-    let node = format!("the agent {}", common.name);
+    // A probe checks the original, unless there is none.
+    let is_exposed = || matches!(&dial.target, Target::Service(name) if context.intercepts.exposed(name).is_some());
+    if !context.extensions.now().sessions.workloads.is_empty() && (!dial.is_probe() || is_exposed())
+    {
+        return Box::pin(split::connect(context, &dial.target, started, deadline))
+            .await
+            .map(Destination::Split);
+    }
+    connect_target(context, &dial.target, started, deadline)
+        .await
+        .inspect_err(|refused| context.share.unreachable(refused))
+        .map(|socket| Destination::Socket(context.share.observe(socket)))
+}
+
+/// Connects to a target that `agent.allow` permits, within `deadline` from `started`.
+pub(super) async fn connect_target(
+    context: &AgentContext,
+    target: &Target,
+    started: Instant,
+    deadline: Duration,
+) -> Result<Box<dyn Socket>, Refused> {
+    let (config, until) = (context.config(), started + deadline);
+    let node = format!("the agent {}", context.name);
     let targets = Targets {
         network: &*context.network,
         allow: &config.allow,
@@ -206,17 +250,12 @@ async fn connect<'a>(context: &'a AgentContext, dial: &Dial) -> Result<Destinati
         list: "agent.allow in its config",
         reveals_dns: true,
     };
-    tokio::time::timeout_at(until, targets.connect(&dial.target, until))
+    tokio::time::timeout_at(until, targets.connect(target, until))
         .await
         .unwrap_or_else(|_| {
-            let message = format!(
-                "{} did not answer the agent within {deadline:?}",
-                dial.target
-            );
+            let message = format!("{target} did not answer the agent within {deadline:?}");
             Err(Refused::new(Reason::Timeout, &message))
         })
         // The target is reset unless forwarding ends in order.
         .inspect(|socket| socket.set_reset_on_close(true))
-        .inspect_err(|refused| context.share.unreachable(refused))
-        .map(|socket| Destination::Socket(context.share.observe(socket)))
 }

@@ -10,6 +10,8 @@
 //! | `relay` | hop-by-hop header fields, and the protocol that a request needs |
 //! | `request_target` | URLs that `http::Uri` rejects |
 //! | `upgrade` | the sockets after `101 Switching Protocols` |
+//! | `transparent` | a whole relay that keeps messages as they are, for intercepts and the inspector |
+//! | `scanner` | finds HTTP/1 messages in bytes that are only copied |
 //! | `executor` | the tasks that hyper spawns |
 
 pub(crate) mod client;
@@ -17,8 +19,10 @@ pub(crate) mod connection;
 pub(crate) mod executor;
 pub(crate) mod relay;
 pub(crate) mod request_target;
+pub(crate) mod scanner;
 pub(crate) mod server;
 pub(crate) mod target_io;
+pub(crate) mod transparent;
 pub(crate) mod upgrade;
 
 /// The maximum size of an HTTP/2 message's head, in bytes.

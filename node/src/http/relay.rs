@@ -165,7 +165,7 @@ fn strip_hop_by_hop(headers: &mut HeaderMap) {
 }
 
 /// Whether a comma-separated list has an element, ignoring case and parameters.
-fn list_has(headers: &HeaderMap, name: &HeaderName, element: &str) -> bool {
+pub(crate) fn list_has(headers: &HeaderMap, name: &HeaderName, element: &str) -> bool {
     headers.get_all(name).iter().any(|value| {
         value.as_bytes().split(|byte| *byte == b',').any(|item| {
             let item = item.split(|byte| *byte == b';').next().unwrap_or_default();

@@ -22,7 +22,7 @@ use super::{
 use crate::net::{BoxFuture, Socket};
 
 /// The maximum idle time of a user's connection between requests.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(75);
+pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(75);
 
 /// The limit of hyper's buffer for a connection, in bytes. One read may exceed it.
 const BUFFER_BYTES_MAX: usize = 64 << 10;
@@ -40,7 +40,7 @@ const HTTP2_STREAMS_MAX: u32 = 256;
 const HTTP2_PING: Duration = Duration::from_secs(20);
 
 /// The first bytes of an HTTP/2 connection (RFC 9113, section 3.4).
-const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+pub(crate) const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
 /// The settings for connections of users.
 #[derive(Debug)]
@@ -74,6 +74,18 @@ impl HttpServer {
             .keep_alive_interval(HTTP2_PING)
             .keep_alive_timeout(HTTP2_PING);
         Self { http1, http2 }
+    }
+
+    /// Adds no `Date`, and sends no pings, which a client in a debugger would miss. HTTP/1 does not read while it waits
+    /// for a response, so the caller must watch for a reset.
+    pub(super) fn transparent(executor: TrackedExecutor) -> Self {
+        let mut server = Self::new(executor);
+        server.http1.auto_date_header(false).half_close(true);
+        server
+            .http2
+            .auto_date_header(false)
+            .keep_alive_interval(None);
+        server
     }
 
     /// Serves requests until the connection ends or is upgraded. After `leaving`, only those that have begun are
