@@ -19,6 +19,7 @@
 //! | [`allow`] | allow lists: the addresses, names and sockets that a node may dial |
 //! | [`backoff`] | the delays between attempts |
 //! | [`grant`] | the permissions of principals at a proxy |
+//! | [`intercept`] | which developer session gets a request, and when an intercept ends |
 //! | [`membership`] | the proxies' view of each other |
 //! | [`pool`] | the agent's connection pool: which proxies to dial, when, and which connections to release |
 //! | [`principal`] | principals, on whose behalf a stream is opened |
@@ -40,6 +41,7 @@ pub mod epoch;
 #[doc(hidden)]
 pub mod fuzzing;
 pub mod grant;
+pub mod intercept;
 pub mod membership;
 pub mod name;
 pub mod pool;

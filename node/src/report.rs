@@ -6,6 +6,7 @@
 mod agents;
 mod explain;
 mod fleet;
+mod intercepts;
 mod problem;
 mod streams;
 
@@ -18,6 +19,7 @@ use utoipa::ToSchema;
 pub use self::agents::*;
 pub use self::explain::*;
 pub use self::fleet::*;
+pub use self::intercepts::*;
 pub use self::problem::*;
 pub use self::streams::*;
 
@@ -130,6 +132,9 @@ pub struct AgentStatus {
     /// The agent's services, in the order of its config.
     #[serde(default)]
     pub services: Vec<ConfiguredService>,
+    /// The intercepts and exposed ports of developer sessions, the oldest first.
+    #[serde(skip_serializing_if = "Vec::is_empty", default)]
+    pub intercepts: Vec<InterceptReport>,
 }
 
 /// A connection of an agent to a proxy.

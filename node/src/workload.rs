@@ -1,17 +1,31 @@
 //! The workload API, between a developer session and an agent: its documents and limits. See docs/WIRE.md.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::path::{Component, Path, PathBuf};
 use std::time::Duration;
 
+use mesh_proto::intercept::{Flag, HeaderMatch, PathPrefix};
 use mesh_proto::name::ServiceName;
 use serde::{Deserialize, Serialize};
+use tokio::io::{AsyncRead, AsyncReadExt as _};
+
+use crate::report::InterceptReport;
 
 /// The built-in service of an agent that serves the API.
 pub(crate) const SERVICE: &str = "workloads";
 
 /// The protocol inside TLS.
 pub(crate) const ALPN: &[u8] = b"mesh-workloads/1";
+
+/// The protocol to which a reverse connection is upgraded: HTTP with the roles reversed.
+pub(crate) const UPGRADE: &str = "ptth";
+
+/// In the response to an upgrade: the number of the service's connections that intercepts do not apply to.
+pub(crate) const EARLIER_CONNECTIONS_HEADER: &str = "x-mesh-earlier-connections";
+
+/// The longest head on a reverse connection, in bytes.
+const HEAD_BYTES_MAX: usize = 4096;
 
 /// The largest file of a workload, in bytes.
 pub(crate) const FILE_BYTES_MAX: usize = 16 << 20;
@@ -40,6 +54,9 @@ pub(crate) struct Workload {
     /// The variables that the user does not get, each with the reason.
     pub(crate) withheld: BTreeMap<String, String>,
     pub(crate) files: Vec<PathBuf>,
+    /// Those of all users, without their activity.
+    #[serde(default)]
+    pub(crate) intercepts: Vec<InterceptReport>,
 }
 
 /// A service, as clients in the agent's network address it.
@@ -49,6 +66,49 @@ pub(crate) struct WorkloadService {
     pub(crate) port: u16,
     /// Its host names.
     pub(crate) names: Vec<String>,
+    #[serde(default)]
+    pub(crate) is_http: bool,
+    /// The port on which the original listens.
+    pub(crate) address_port: Option<u16>,
+}
+
+/// The query of a reverse connection, with the fields of an [`InterceptRule`](mesh_proto::intercept::InterceptRule).
+/// Unknown parameters are rejected, because ignoring a condition would intercept the requests of others.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct ReverseQuery {
+    pub(crate) flag: Flag,
+    #[serde(default)]
+    pub(crate) serial: u32,
+    pub(crate) header: Option<HeaderMatch>,
+    pub(crate) path: Option<PathPrefix>,
+    #[serde(default)]
+    pub(crate) all: bool,
+    #[serde(default)]
+    pub(crate) copy: bool,
+    #[serde(default)]
+    pub(crate) expose: bool,
+}
+
+impl ReverseQuery {
+    /// Returns the path and query. With `expose`, `service` is the name of the workload.
+    pub(crate) fn uri(&self, service: &ServiceName) -> String {
+        // Only nested values cannot be encoded.
+        let query = serde_urlencoded::to_string(self).unwrap_or_default();
+        format!("/v1/services/{service}/reverse-connection?{query}")
+    }
+}
+
+/// Reads an HTTP head from a buffered stream, and no byte after it. Not cancel-safe.
+pub(crate) async fn read_head(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<String> {
+    let mut head = Vec::new();
+    while !head.ends_with(b"\r\n\r\n") {
+        if head.len() == HEAD_BYTES_MAX {
+            return Err(io::Error::other("the HTTP head is too long"));
+        }
+        head.push(stream.read_u8().await?);
+    }
+    String::from_utf8(head).map_err(io::Error::other)
 }
 
 /// Returns whether `name` can name a variable. As in Kubernetes, it may contain dots and hyphens.

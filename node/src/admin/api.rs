@@ -15,7 +15,7 @@ use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
 use super::state::ApiState;
-use super::{agents, bundle, log, mesh, node, rights, tunnels};
+use super::{agents, bundle, intercepts, log, mesh, node, rights, tunnels};
 use crate::report::{AgentState, ApiError, StreamOrder};
 
 /// The maximum size of a request body, in bytes: somewhat more than the largest tunnel.
@@ -28,6 +28,7 @@ pub(crate) fn routes(state: ApiState) -> Router {
         mesh::endpoints(),
         agents::endpoints(),
         tunnels::endpoints(),
+        intercepts::endpoints(),
         log::endpoints(),
         bundle::endpoints(),
         vec![(Permission::Read, routes!(document))],

@@ -8,12 +8,13 @@ mod drain;
 mod error;
 mod events;
 mod guard;
+mod intercepts;
 mod log;
 mod mesh;
 mod node;
-mod page;
+pub(crate) mod page;
 mod rights;
-mod serve;
+pub(crate) mod serve;
 mod state;
 mod tunnels;
 

@@ -8,14 +8,14 @@ use mesh_proto::name::NodeName;
 use mesh_proto::pool::can_be_dialled;
 use mesh_proto::refusal::Reason;
 use mesh_proto::wire::{
-    AgentFrame, AgentHello, Answer, Open, OpenControl, ProxyFrame, ProxyHello, Service, WireError,
+    AgentFrame, AgentHello, Answer, Open, OpenControl, Protocol, ProxyFrame, ProxyHello,
+    SERVICES_MAX, Service, WireError,
 };
 use rand::seq::SliceRandom as _;
 use tokio::time::{Instant, timeout_at};
 
 use super::AgentContext;
 use super::failures::FailureKind;
-use crate::config::ServiceConfig;
 use crate::connect::{
     self, AddressUse, ClientRole, ConnectError, ConnectErrorKind, Connector, Dialled, FrameStream,
     HandshakeError, Remote,
@@ -226,7 +226,7 @@ impl<'a> PendingSession<'a> {
 
     async fn greet(self, context: &AgentContext) -> Result<NewSession, FailedAttempt> {
         let (connection, remote) = (&self.dialled.connection, &self.connector.remote);
-        let services = announced_services(&context.config().services);
+        let services = announced_services(context);
         let exchanged =
             timeout_at(self.until, exchange_hellos(context, connection, &services)).await;
         let failed = match (exchanged, connection.close_reason()) {
@@ -316,12 +316,20 @@ fn hello_bytes(context: &AgentContext, services: Vec<Service>) -> Result<Vec<u8>
 }
 
 /// Returns the services in the form that is announced to proxies.
-pub(super) fn announced_services(services: &[ServiceConfig]) -> Vec<Service> {
-    services
+pub(super) fn announced_services(context: &AgentContext) -> Vec<Service> {
+    let config = context.config();
+    let mut exposed = context.intercepts.exposed_names();
+    // An exposed port whose name or place a reload has taken is about to end.
+    exposed.retain(|name| config.services.iter().all(|service| service.name != *name));
+    config
+        .services
         .iter()
-        .map(|service| Service {
-            name: service.name.clone(),
-            protocol: service.protocol,
+        .map(|service| (service.name.clone(), service.protocol))
+        .chain(exposed.into_iter().map(|name| (name, Protocol::Http)))
+        .take(SERVICES_MAX)
+        .map(|(name, protocol)| Service {
+            name,
+            protocol,
             ext: Vec::new(),
         })
         .collect()

@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use mesh_proto::name::NodeName;
 use tokio::sync::watch;
 use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use crate::connections::{ConnectionMap, TrackedConnection};
@@ -40,6 +41,7 @@ impl ProxyConnections {
         let connection = Arc::new(ProxyConnection {
             proxy: proxy.clone(),
             quic: TrackedConnection::new(connection),
+            leaving: CancellationToken::new(),
             since: Instant::now(),
             draining: AtomicBool::new(false),
             timed_out: AtomicBool::new(false),
@@ -98,6 +100,8 @@ pub(super) struct ProxyConnection {
     pub(super) proxy: NodeName,
     /// Its `streams` are the agent's own dials. The session closes that tracker when the agent leaves the proxy.
     pub(super) quic: TrackedConnection,
+    /// Cancelled when the agent has sent `Leaving`. Idle streams must then close.
+    pub(super) leaving: CancellationToken,
     since: Instant,
     draining: AtomicBool,
     timed_out: AtomicBool,

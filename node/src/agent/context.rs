@@ -17,6 +17,8 @@ use super::lease::PoolState;
 use super::leave::Leave;
 use super::metrics::AgentMetrics;
 use super::share::ShareState;
+use super::workload::Intercepts;
+use super::workload::split::Copies;
 use crate::clock::WallClock;
 use crate::config::{AgentConfig, Extensions};
 use crate::connect::Transports;
@@ -29,7 +31,8 @@ use crate::quic::keys::EndpointKeys;
 use crate::quic::stall::StallBudget;
 use crate::random::Random;
 
-/// The most streams to the workload API at one time. Each developer session keeps one open.
+/// The most streams to the workload API at one time. Each developer session keeps one open. Reverse connections
+/// count only until their upgrade.
 const WORKLOAD_STREAMS_MAX: usize = 256;
 
 /// The dependencies of a pool. All tunnels of a proxy have the same.
@@ -60,8 +63,10 @@ pub(crate) struct AgentContext {
     /// The services that fail their health checks.
     pub(super) failing: Live<Vec<ServiceName>>,
     pub(super) share: ShareState,
+    pub(super) copies: Copies,
     /// Limits the streams to the workload API.
     pub(super) workload_streams: tokio::sync::Semaphore,
+    pub(super) intercepts: Arc<Intercepts>,
     pub(super) name: NodeName,
     /// The cluster of the proxies.
     pub(super) cluster: Cluster,
@@ -114,7 +119,9 @@ impl AgentContext {
             extensions: parts.extensions,
             failing: Live::new(Vec::new()),
             share: ShareState::default(),
+            copies: Copies::new(cut.clone()),
             workload_streams: tokio::sync::Semaphore::new(WORKLOAD_STREAMS_MAX),
+            intercepts: Intercepts::new(parts.clock.clone(), parts.metrics.clone()),
             cluster,
             foreign,
             network: parts.network,

@@ -86,6 +86,8 @@ pub struct AgentMetrics {
     pub(super) dial_duration: Histogram,
     own_dials: IntCounterVec,
     transport_changes: IntCounterVec,
+    pub(super) intercepts: IntGauge,
+    intercepted: IntCounterVec,
 }
 
 /// The result of a dial of this agent while it is connected to no proxy.
@@ -174,6 +176,18 @@ impl AgentMetrics {
                 "to",
                 PacketTransport::ALL.map(PacketTransport::as_str),
             )?,
+            intercepts: metrics::gauge(
+                registry,
+                "mesh_agent_intercepts",
+                "Intercepts of developer sessions.",
+            )?,
+            intercepted: metrics::counter_vec(
+                registry,
+                "mesh_agent_intercepted_total",
+                "Requests that matched an intercept, by result.",
+                "result",
+                ["developer", "original", "refused"],
+            )?,
             own_dials: metrics::counter_vec(
                 registry,
                 "mesh_agent_own_dials_total",
@@ -203,6 +217,10 @@ impl AgentMetrics {
     /// Counts the result of a dial of this agent.
     pub(super) fn own_dial(&self, result: &str) {
         self.own_dials.with_label_values(&[result]).inc();
+    }
+
+    pub(super) fn intercepted(&self, result: &str) {
+        self.intercepted.with_label_values(&[result]).inc();
     }
 
     pub(super) fn transport_change(&self, to: PacketTransport) {

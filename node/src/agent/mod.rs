@@ -8,7 +8,7 @@
 //! | `serve.rs`, `access.rs` | from a dial to a connected socket; the access log |
 //! | `health.rs` | health checks of services |
 //! | `share.rs`, `share/` | the agent of `node share`, and the requests that it reports |
-//! | `workload/` | the API for developer sessions |
+//! | `workload/` | the API for developer sessions, and their intercepts |
 //! | `dialer.rs`, `connections.rs` | dials that this agent makes, and the connections for them |
 //! | `leave.rs`, `disconnect.rs`, `failures.rs` | when a leaving agent stops accepting dials; how connections end; limits the log of repeated failures |
 //! | `foreign.rs`, `tunnel.rs` | the same pool in a proxy, for connections to another cluster |
@@ -64,6 +64,7 @@ use self::leave::{Leave, accepts_dials_for};
 use self::metrics::AgentMetrics;
 pub(crate) use self::report::Observer;
 use self::share::ShareEvent;
+use self::workload::service_listener::ServiceListeners;
 use crate::clock::WallClock;
 use crate::config::{AgentConfig, Extensions, Reloaded};
 use crate::connect::CLOSE_GRACE;
@@ -132,6 +133,7 @@ pub struct Agent {
     /// Overrides the config's deadline.
     drain_deadline: Option<Duration>,
     pool: Tasks,
+    listeners: ServiceListeners,
     background: Tasks,
 }
 
@@ -219,6 +221,8 @@ impl Agent {
         let mut background = Tasks::new("background work of an agent");
         background.spawn_on(context.budget.clone().enforce(), &first);
         background.spawn_on(health::run(context.clone()), &first);
+        let listeners = ServiceListeners::start(&context, &first);
+        background.spawn_on(workload::supervise_intercepts(context.clone()), &first);
         let mut pool = Tasks::new("connection pool");
         pool.spawn_on(pool::run(context.clone(), parts.shards), &first);
         tracing::info!(
@@ -229,6 +233,7 @@ impl Agent {
             context,
             drain_deadline: None,
             pool,
+            listeners,
             background,
         })
     }
@@ -315,11 +320,12 @@ impl Agent {
         let in_time = tokio::time::timeout_at(until, self.pool.join_all())
             .await
             .is_ok();
-        let streams_cut = if in_time {
+        let mut streams_cut = if in_time {
             0
         } else {
             u64::try_from(self.context.node_metrics.streams_open()).unwrap_or(0)
         };
+        streams_cut += self.listeners.drain(until).await;
         if streams_cut > 0 {
             self.context.node_metrics.set_drain_deadline_passed();
             self.context
@@ -333,6 +339,7 @@ impl Agent {
         }
         self.context.cut.cancel();
         self.pool.shutdown(CLOSE_GRACE * 2).await;
+        self.context.copies.join().await;
         self.background.shutdown(Duration::ZERO).await;
         tracing::info!(streams_cut, "left");
         streams_cut

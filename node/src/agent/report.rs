@@ -8,7 +8,7 @@ use super::AgentContext;
 use crate::problems::expiring_certificates;
 use crate::report::{AgentStatus, ConfiguredService, Problem, ProblemKind, Status, Traffic};
 
-/// A read-only handle to a running agent.
+/// The admin API's handle to a running agent.
 #[derive(Debug, Clone)]
 pub(crate) struct Observer {
     context: Arc<AgentContext>,
@@ -22,6 +22,11 @@ impl Observer {
     /// Returns the agent's traffic.
     pub(crate) fn traffic(&self) -> Traffic {
         self.context.node_metrics.traffic()
+    }
+
+    /// Ends an intercept. Returns whether it existed.
+    pub(crate) fn end_intercept(&self, id: u64) -> bool {
+        self.context.intercepts.end_by_id(id)
     }
 
     /// Returns the agent's status.
@@ -60,6 +65,7 @@ impl Observer {
                 udp_blocked: context.transports.is_udp_blocked(),
                 streams: context.node_metrics.streams_open(),
                 proxies: connections.iter().map(|proxy| proxy.report()).collect(),
+                intercepts: context.intercepts.reports(),
                 services: config
                     .services
                     .iter()

@@ -131,6 +131,7 @@ impl Session<'_> {
         let mut trust_changes = foreign.map(|foreign| foreign.trust.changes());
         let mut config_changes = context.config.changes();
         let mut health_changes = context.failing.changes();
+        let mut intercept_changes = context.intercepts.changes();
         let mut leaving = context.leaving.subscribe();
         let mut settled_at = Some(Instant::now() + SETTLED_AFTER);
         let mut released = false;
@@ -192,6 +193,8 @@ impl Session<'_> {
                     context.pool.mark_settled(address, proxy);
                 }
                 () = config_changes.changed() => self.apply_config(true).await?,
+                // The idle connections of a proxy would bypass a new intercept.
+                () = intercept_changes.changed() => self.apply_config(true).await?,
                 () = health_changes.changed() => self.apply_config(true).await?,
                 () = or_pending(trust_changes.as_mut().map(Watcher::changed)) => self.enforce_trust(),
                 _ = leaving.changed(), if self.sent_leave.is_none_or(|leave| leave.accepts_dials) => {}
@@ -236,7 +239,9 @@ impl Session<'_> {
         self.udp_return = None;
         self.connection.quic.streams.close();
         self.send(&AgentFrame::Leaving(leave.frame(Instant::now())))
-            .await
+            .await?;
+        self.connection.leaving.cancel();
+        Ok(())
     }
 
     /// Closes the connection if its proxy is denied, and sends the services if they have changed or `must_send`
@@ -248,7 +253,7 @@ impl Session<'_> {
             tracing::warn!(remote = %quic.remote_address(), why, "ending a connection to a proxy");
             quic.close(CloseCode::Untrusted.code().into(), why.as_bytes());
         }
-        let services = announced_services(&config.services);
+        let services = announced_services(self.context);
         if services == self.services && !must_send {
             return Ok(());
         }

@@ -13,7 +13,7 @@ use super::CliError;
 use super::client::{self, AdminArgs, AdminClient, ClientError};
 use super::print::{print_while_read, render};
 use super::table::{Tone, millis, or_dash, span, table, toned_table};
-use crate::report::{Peer, Route, Status};
+use crate::report::{InterceptReport, Peer, Route, Status};
 
 /// The refresh interval of `--watch`.
 const WATCH_INTERVAL: Duration = Duration::from_secs(2);
@@ -274,8 +274,38 @@ fn status_text(status: &Status) -> String {
                 millis(proxy.rtt_seconds)
             );
         }
+        if !agent.intercepts.is_empty() {
+            text += &intercepts_text(&agent.intercepts);
+        }
     }
     text
+}
+
+fn intercepts_text(intercepts: &[InterceptReport]) -> String {
+    let rows = intercepts.iter().map(|intercept| {
+        let activity = intercept.activity.as_ref();
+        [
+            intercept.id.to_string(),
+            intercept.who.clone(),
+            intercept.service.clone(),
+            or_dash(activity.map(|activity| &activity.state)),
+            or_dash(i64::try_from(intercept.since).ok().map(certs::format_utc)),
+            or_dash(activity.map(|activity| activity.developer)),
+            intercept.describe(),
+        ]
+    });
+    table(
+        [
+            "INTERCEPT",
+            "WHO",
+            "SERVICE",
+            "STATE",
+            "SINCE",
+            "SERVED",
+            "GETS",
+        ],
+        rows,
+    )
 }
 
 fn peers_text(peers: &[Peer]) -> String {

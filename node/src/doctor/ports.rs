@@ -148,6 +148,12 @@ fn listeners(node: &NodeConfig, extensions: &Extensions) -> Vec<(String, SocketA
             ingresses.map(|(index, ingress)| (format!("ingress[{index}].listen"), ingress.listen)),
         );
     }
+    if let NodeConfig::Agent(agent) = node {
+        for (index, service) in agent.services.iter().enumerate() {
+            let listen = extensions.sessions.listeners.get(&service.name);
+            listeners.extend(listen.map(|listen| (format!("service[{index}].listen"), *listen)));
+        }
+    }
     if let Some(metrics) = &common.metrics {
         listeners.push(("metrics.listen".to_owned(), metrics.listen));
     }

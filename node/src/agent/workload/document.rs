@@ -6,10 +6,11 @@ use std::path::{Path, PathBuf};
 
 use mesh_proto::principal::Principal;
 use mesh_proto::target::Target;
+use mesh_proto::wire::Protocol;
 
 use super::env_file;
 use crate::config::input::{read_bounded, read_text};
-use crate::config::{AgentConfig, SessionsConfig, WorkloadConfig};
+use crate::config::{AgentConfig, ServiceConfig, SessionsConfig, WorkloadConfig};
 use crate::workload::{
     VALUE_BYTES_MAX, Workload, WorkloadService, is_variable_name, is_variable_value,
 };
@@ -154,22 +155,33 @@ fn without_editor_marks(text: &str) -> String {
 fn services(agent: &AgentConfig, sessions: &SessionsConfig) -> Vec<WorkloadService> {
     let mut services = Vec::new();
     for service in &agent.services {
-        let port = sessions
-            .services
-            .get(&service.name)
-            .and_then(|naming| naming.port);
-        let own_port = match &service.address {
-            Target::Address(address) => Some(address.port()),
-            Target::Host { port, .. } => Some(*port),
-            Target::Unix(_) | Target::Service(_) => None,
-        };
-        let Some(port) = port.or(own_port) else {
+        let Some(port) = port(sessions, service) else {
             continue;
         };
-        let name = service.name.clone();
-        let names = sessions.host_names(&name);
-        services.push(WorkloadService { name, port, names });
+        services.push(WorkloadService {
+            name: service.name.clone(),
+            port,
+            names: sessions.host_names(&service.name),
+            is_http: service.protocol == Protocol::Http,
+            address_port: address_port(service),
+        });
     }
     services.sort_by(|a, b| a.name.cmp(&b.name));
     services
+}
+
+/// Returns the port of a service in sessions.
+pub(super) fn port(sessions: &SessionsConfig, service: &ServiceConfig) -> Option<u16> {
+    let naming = sessions.services.get(&service.name);
+    naming
+        .and_then(|naming| naming.port)
+        .or_else(|| address_port(service))
+}
+
+fn address_port(service: &ServiceConfig) -> Option<u16> {
+    match &service.address {
+        Target::Address(address) => Some(address.port()),
+        Target::Host { port, .. } => Some(*port),
+        Target::Unix(_) | Target::Service(_) => None,
+    }
 }

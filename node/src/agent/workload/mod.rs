@@ -3,9 +3,17 @@
 
 mod document;
 mod env_file;
+mod intercept_api;
+mod intercepts;
+mod reverse_connection;
+mod reverse_connection_pool;
+pub(super) mod service_listener;
+pub(super) mod split;
 
 use std::convert::Infallible;
+use std::io;
 use std::path::PathBuf;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,30 +22,40 @@ use axum::extract::{Path, Query, State};
 use axum::response::sse::{Event, Sse};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
-use axum::{Json, Router};
+use axum::{Extension, Json, Router, middleware};
 use certs::{Identity, Kind};
+use futures_util::future::{Either, maybe_done, select};
 use futures_util::{StreamExt as _, stream};
-use http::{HeaderMap, StatusCode};
+use http::{HeaderMap, HeaderValue, StatusCode, header};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use mesh_proto::principal::Principal;
 use mesh_proto::target::Target;
 use serde::Deserialize;
+use tokio::io::AsyncWriteExt as _;
+use tokio::sync::{SemaphorePermit, mpsc};
 use tokio::time::timeout;
-use tokio_rustls::TlsAcceptor;
-use tokio_rustls::server::TlsStream;
+use tokio_rustls::{TlsAcceptor, TlsStream};
 
 use self::document::Document;
+pub(super) use self::intercept_api::supervise_intercepts;
+pub(super) use self::intercepts::Intercepts;
+use self::reverse_connection::ReverseConnection;
 use super::AgentContext;
+use super::connections::ProxyConnection;
 use crate::config::WorkloadConfig;
 use crate::config::input::read_bounded;
 use crate::denied;
+use crate::net::{Socket, pipe};
 use crate::quic::TunnelStream;
 use crate::report::ApiError;
 use crate::workload::{ALPN, EVENTS_DURATION, FILE_BYTES_MAX, SERVICE, Workload, WorkloadList};
 
 /// The longest time for one request and its response.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(300);
+
+/// How long the agent waits for a session to close its end of an unused reverse connection.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The interval at which the sources of a workload are read while a session follows it.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
@@ -49,43 +67,113 @@ pub(super) fn is_target(agent: &AgentContext, target: &Target) -> bool {
 }
 
 /// Serves one request on a stream that a proxy has dialled on behalf of `user`.
-pub(super) async fn serve(agent: Arc<AgentContext>, user: Principal, stream: TunnelStream) {
+pub(super) async fn serve(
+    agent: Arc<AgentContext>,
+    user: Principal,
+    stream: TunnelStream,
+    permit: SemaphorePermit<'_>,
+    proxy: &ProxyConnection,
+) {
+    let (socket, forwarding) = pipe::from_tunnel(stream);
+    let mut forwarding = Box::pin(maybe_done(forwarding));
     let handshake_timeout = agent.config().common.quic.handshake_timeout;
-    let accepted = timeout(handshake_timeout, authenticate(&agent, &user, stream)).await;
-    let mut stream = match accepted.unwrap_or_else(|_| Err("the TLS handshake timed out".into())) {
-        Ok(stream) => stream,
+    let handshake = Box::pin(timeout(
+        handshake_timeout,
+        authenticate(&agent, &user, socket),
+    ));
+    let accepted = beside(&mut forwarding, handshake).await;
+    let mut socket = match accepted.unwrap_or_else(|_| Err("the TLS handshake timed out".into())) {
+        Ok(socket) => socket,
         Err(why) => {
             tracing::info!(target: "audit", who = %user, action = %"workload-connect", why, "refused");
             return;
         }
     };
+    let exchange = Box::pin(timeout(
+        REQUEST_TIMEOUT,
+        respond(Developer { agent, user }, &mut socket),
+    ));
+    let responded = beside(&mut forwarding, exchange).await;
+    let mut reverse = match responded.unwrap_or_else(|elapsed| Err(elapsed.into())) {
+        Ok(Some(reverse)) => reverse,
+        Ok(None) => return close(socket, forwarding, REQUEST_TIMEOUT).await,
+        Err(error) => {
+            tracing::debug!(%error, "a request of a developer session failed");
+            return;
+        }
+    };
+    drop(permit);
+    let unused = beside(&mut forwarding, reverse.serve(socket, &proxy.leaving)).await;
+    if let Some(socket) = unused {
+        return close(socket, forwarding, CLOSE_TIMEOUT).await;
+    }
+    select(pin!(reverse.cut()), forwarding).await;
+}
+
+/// Runs `work` to its end, and meanwhile the forwarding of its socket.
+async fn beside<T>(forwarding: impl Future + Unpin, work: impl Future<Output = T>) -> T {
+    match select(pin!(work), forwarding).await {
+        Either::Left((output, _)) => output,
+        Either::Right((_, work)) => work.await,
+    }
+}
+
+/// Closes in order. Dropping the stream before the session has ended its direction would make the proxy discard the
+/// response.
+async fn close(mut socket: Box<dyn Socket>, forwarding: impl Future, limit: Duration) {
+    let finish = async {
+        let _ = socket.shutdown().await;
+        let _ = tokio::io::copy(&mut socket, &mut tokio::io::sink()).await;
+    };
+    let _ = timeout(limit, futures_util::future::join(finish, forwarding)).await;
+}
+
+/// Responds to one request. Returns the reverse connection if the request has opened one.
+async fn respond(
+    developer: Developer,
+    socket: &mut Box<dyn Socket>,
+) -> io::Result<Option<ReverseConnection>> {
+    let head_timeout = developer.agent.config().common.quic.handshake_timeout;
+    let (sender, mut upgraded) = mpsc::channel::<ReverseConnection>(1);
     let routes = Router::new()
         .route("/v1/workloads", get(list))
         .route("/v1/workloads/{name}", get(show))
         .route("/v1/workloads/{name}/events", get(events))
         .route("/v1/workloads/{name}/file", get(file))
-        .with_state(Developer { agent, user });
-    let exchange = async {
-        hyper::server::conn::http1::Builder::new()
-            .timer(TokioTimer::new())
-            .header_read_timeout(handshake_timeout)
-            .keep_alive(false)
-            .serve_connection(TokioIo::new(&mut stream), TowerToHyperService::new(routes))
-            .await
-            .map_err(std::io::Error::other)?;
-        // Dropping the stream before the session has ended its direction would make the proxy discard the response.
-        tokio::io::copy(stream.get_mut().0, &mut tokio::io::sink()).await
-    };
-    if let Ok(Err(error)) = timeout(REQUEST_TIMEOUT, exchange).await {
-        tracing::debug!(%error, "a request of a developer session failed");
+        .route(
+            "/v1/services/{name}/reverse-connection",
+            get(intercept_api::open).delete(intercept_api::end),
+        )
+        .layer(Extension(sender))
+        .layer(middleware::map_response(close_unless_upgraded))
+        .with_state(developer);
+    hyper::server::conn::http1::Builder::new()
+        .timer(TokioTimer::new())
+        .header_read_timeout(head_timeout)
+        .serve_connection(TokioIo::new(&mut *socket), TowerToHyperService::new(routes))
+        .await
+        .map_err(io::Error::other)?;
+    let reverse = upgraded.try_recv().ok();
+    if reverse.is_some() {
+        socket.flush().await?;
     }
+    Ok(reverse)
+}
+
+/// hyper's `keep_alive(false)` would also replace `Connection: upgrade`.
+async fn close_unless_upgraded(mut response: Response) -> Response {
+    response
+        .headers_mut()
+        .entry(header::CONNECTION)
+        .or_insert(HeaderValue::from_static("close"));
+    response
 }
 
 async fn authenticate(
     agent: &AgentContext,
     user: &Principal,
-    stream: TunnelStream,
-) -> Result<TlsStream<TunnelStream>, String> {
+    stream: Box<dyn Socket>,
+) -> Result<Box<dyn Socket>, String> {
     let config = agent.config();
     let tls = certs::agent_server_config(&config.common.credentials, ALPN, agent.clock.provider());
     let acceptor = TlsAcceptor::from(Arc::new(tls.map_err(|error| error.to_string())?));
@@ -103,7 +191,7 @@ async fn authenticate(
     if identity.kind != Kind::User || *user != Principal::User(identity.name.clone()) {
         return Err(format!("the certificate is that of {identity}"));
     }
-    Ok(stream)
+    Ok(Box::new(TlsStream::Server(stream)))
 }
 
 /// An error response.
@@ -153,8 +241,14 @@ impl Developer {
         let (workload, config, user) =
             (self.workload(name)?, self.agent.config(), self.user.clone());
         let extensions = self.agent.extensions.now();
-        self.read_files(move || document::read(&config, &extensions.sessions, &workload, &user))
-            .await
+        let read = move || document::read(&config, &extensions.sessions, &workload, &user);
+        let mut document = self.read_files(read).await?;
+        let intercepts = self.agent.intercepts.all();
+        document.workload.intercepts = intercepts
+            .iter()
+            .map(|intercept| intercept.report())
+            .collect();
+        Ok(document)
     }
 
     async fn read_files<T: Send + 'static>(
@@ -190,6 +284,7 @@ impl Developer {
         last_id: String,
     ) -> Option<(Result<Event, Infallible>, String)> {
         let mut reloads = self.agent.extensions.changes();
+        let mut intercepts = self.agent.intercepts.changes();
         loop {
             let document = self.document(&name).await.ok()?;
             let json = serde_json::to_string(&document.workload).ok()?;
@@ -199,7 +294,12 @@ impl Developer {
                 self.audit(&name, &document);
                 return Some((Ok(Event::default().id(&id).data(json)), id));
             }
-            let _ = timeout(REFRESH_INTERVAL, reloads.changed()).await;
+            tokio::select! {
+                biased;
+                () = reloads.changed() => {}
+                () = intercepts.changed() => {}
+                () = tokio::time::sleep(REFRESH_INTERVAL) => {}
+            }
         }
     }
 }

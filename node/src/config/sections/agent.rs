@@ -1,6 +1,7 @@
 //! `[agent]` and `[[service]]`
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,8 +21,8 @@ use crate::config::reload::Reloaded;
 use crate::config::role::Role;
 use crate::config::setting::Setting;
 use crate::config::values::{
-    allow_list, dial_addresses, integer, name, parsed, string, strings, undialable, without_forms,
-    word,
+    allow_list, dial_addresses, integer, listen_address, name, parsed, string, strings, undialable,
+    without_forms, word,
 };
 
 settings! {
@@ -92,6 +93,10 @@ settings! {
         /// Further host names of the service in developer sessions.
         aliases: Vec<String> =>
             host_name().list().at_most(32, "remove some").or(Vec::new()).example(r#"["www.internal"]"#).live(),
+        /// The address at which the agent accepts clients of its own network, so that intercepts apply to them.
+        ///
+        /// Clients are not authenticated, and fail while the agent is down: use it for development and staging.
+        listen: Option<SocketAddr> => listen_address().optional().example(r#""0.0.0.0:8080""#).live(),
         /// The health check: a path that must answer with 2xx, or `"tcp"` to connect only.
         ///
         /// Among the agents of a pattern, proxies skip one whose check fails while that of another passes.

@@ -170,6 +170,7 @@ pub(super) fn read(check: &mut Checker<'_>) -> Option<(NodeConfig, Extensions)> 
         transport.check_urls(check, "agent.proxies");
         let services = RootSection::service().read(check, "").unwrap_or_default();
         let workloads = RootSection::workload().read(check, "").unwrap_or_default();
+        listeners.extend((0..services.len()).map(|index| format!("service[{index}].listen")));
         extensions.checks = services
             .iter()
             .filter_map(|service| service.name.clone().zip(service.check.clone()?))

@@ -1,10 +1,13 @@
 //! `[[workload]]`, and the names of services in developer sessions.
 
 use std::collections::BTreeMap;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
 use mesh_proto::grant::PrincipalPattern;
 use mesh_proto::name::{NodeName, ServiceName};
+use mesh_proto::target::Target;
+use mesh_proto::wire::SERVICES_MAX;
 
 use super::agent::{AgentSection, ServiceSection, check_unique_names};
 use super::grant::{pattern_list, patterns};
@@ -13,7 +16,7 @@ use crate::config::declare::settings;
 use crate::config::errors::quoted;
 use crate::config::key::{Shape, full_key};
 use crate::config::setting::Setting;
-use crate::config::values::{name, path, string};
+use crate::config::values::{boolean, name, path, string};
 use crate::workload::{FILES_MAX, SERVICE, is_file_path, is_variable_name, is_variable_value};
 
 settings! {
@@ -47,6 +50,13 @@ settings! {
         ///
         /// All users in `who` can read them.
         files: Vec<PathBuf> = Vec::new() => sources(absolute_path()).example(r#"["/etc/web/app.yaml"]"#),
+        /// The services whose flagged requests may go to a developer.
+        intercept: Vec<ServiceName> = Vec::new() =>
+            name("a service name").list().at_most(SERVICES_MAX, "name each service once").example(r#"["web"]"#).live(),
+        /// Whether developers may also intercept requests without their flag, and services that are not `http`.
+        intercept_all: bool = false => boolean().live(),
+        /// Whether a developer may announce a local port as the service `WORKLOAD-USER`.
+        expose: bool = false => boolean().live(),
     }
 }
 
@@ -56,6 +66,8 @@ pub struct SessionsConfig {
     pub(crate) namespace: Option<NodeName>,
     /// Only services with a port or an alias.
     pub(crate) services: BTreeMap<ServiceName, ServiceNaming>,
+    /// The values of `service.listen`.
+    pub(crate) listeners: BTreeMap<ServiceName, SocketAddr>,
     pub(crate) workloads: Vec<WorkloadConfig>,
 }
 
@@ -93,6 +105,20 @@ impl SessionsConfig {
                     "choose another name",
                 );
             }
+            if let Some(listen) = service.listen.flatten() {
+                config.listeners.insert(name.clone(), listen);
+                if let Some(address) = service
+                    .address
+                    .as_ref()
+                    .filter(|address| reaches(address, listen))
+                {
+                    check.error(
+                        &format!("service[{index}].listen"),
+                        format!("the agent would connect to itself at {address}"),
+                        "choose another port for listen or address",
+                    );
+                }
+            }
             let naming = ServiceNaming {
                 port: service.port.flatten(),
                 aliases: service.aliases.clone().unwrap_or_default(),
@@ -112,6 +138,9 @@ impl SessionsConfig {
                     );
                 }
             }
+        }
+        for (index, workload) in workloads.iter().enumerate() {
+            workload.check_intercepts(check, &format!("workload[{index}]"), services);
         }
         config.workloads = workloads
             .into_iter()
@@ -146,7 +175,10 @@ impl SessionsConfig {
     pub(crate) fn changed_keys(&self, new: &Self) -> Vec<String> {
         let keys = [
             ("agent.namespace", self.namespace != new.namespace),
-            ("service", self.services != new.services),
+            (
+                "service",
+                self.services != new.services || self.listeners != new.listeners,
+            ),
             ("workload", self.workloads != new.workloads),
         ];
         keys.into_iter()
@@ -154,6 +186,44 @@ impl SessionsConfig {
             .map(|(key, _)| key.into())
             .collect()
     }
+}
+
+impl WorkloadSection {
+    fn check_intercepts(&self, check: &mut Checker<'_>, table: &str, services: &[ServiceSection]) {
+        let Some(names) = &self.intercept else { return };
+        if names.is_empty() && self.intercept_all == Some(true) {
+            check.warn(
+                &full_key(table, "intercept_all"),
+                "has no effect: list the services in workload.intercept",
+            );
+        }
+        for (index, name) in names.iter().enumerate() {
+            if !services
+                .iter()
+                .any(|service| service.name.as_ref() == Some(name))
+            {
+                check.error(
+                    &format!("{table}.intercept[{index}]"),
+                    format!("\"{name}\" is not a service of this agent"),
+                    "write the name of a [[service]]",
+                );
+            }
+        }
+    }
+}
+
+/// Returns whether a connection to `target` arrives at `listen`, on any host.
+fn reaches(target: &Target, listen: SocketAddr) -> bool {
+    let (ip, port) = match target {
+        Target::Address(address) => (address.ip(), address.port()),
+        Target::Host { port, .. } if target.to_string().starts_with("localhost:") => {
+            (Ipv4Addr::LOCALHOST.into(), *port)
+        }
+        Target::Host { .. } | Target::Unix(_) | Target::Service(_) => return false,
+    };
+    let is_covered =
+        listen.ip().is_unspecified() && ip.is_loopback() && ip.is_ipv4() == listen.is_ipv4();
+    port == listen.port() && (ip == listen.ip() || is_covered)
 }
 
 fn users(patterns: Setting<Vec<PrincipalPattern>>) -> Setting<Vec<PrincipalPattern>> {
