@@ -7,7 +7,7 @@ RUN apt-get update \
 ENV RUSTUP_TOOLCHAIN=1.95
 WORKDIR /src
 COPY . .
-RUN deploy/docker/rootfs /out --release --features etcd
+RUN deploy/docker/rootfs /out --release --features etcd,kubernetes
 
 FROM scratch
 COPY --from=build /out /

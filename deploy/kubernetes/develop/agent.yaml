@@ -26,18 +26,22 @@ data:
     [agent]
     # For proxies outside this cluster, use the address of their load balancer.
     proxies = ["proxies.mesh:7443"]
+    # Every user whom the proxies let dial this agent reaches these: narrow them as needed.
+    allow = ["*.shop.svc.cluster.local:*"]
+
+    # The other Services, and the variables of the Deployment `web`, as far as role.yaml permits.
+    [kubernetes]
     namespace = "shop"
 
     [[service]]
     name = "web"
-    address = "web-origin:80"
+    address = "web-origin.shop.svc.cluster.local:80"
     protocol = "http"
     listen = "0.0.0.0:8080"
 
     [[workload]]
     name = "web"
     who = ["user:dev-*"]
-    env_dirs = ["/etc/mesh/variables"]
     intercept = ["web"]
 
     [quic]
@@ -69,7 +73,7 @@ spec:
     metadata:
       labels: { app.kubernetes.io/name: mesh, app.kubernetes.io/component: web-agent }
     spec:
-      automountServiceAccountToken: false
+      serviceAccountName: web-agent
       enableServiceLinks: false
       # Above agent.drain_deadline (30s).
       terminationGracePeriodSeconds: 45
@@ -107,11 +111,8 @@ spec:
           volumeMounts:
             - { name: config, mountPath: /etc/mesh/config, readOnly: true }
             - { name: certs, mountPath: /etc/mesh/certs, readOnly: true }
-            - { name: variables, mountPath: /etc/mesh/variables, readOnly: true }
       volumes:
         - name: config
           configMap: { name: web-agent }
-        - name: variables
-          configMap: { name: web }
         - name: certs
           secret: { secretName: web-agent-certs, defaultMode: 288 }   # 0440

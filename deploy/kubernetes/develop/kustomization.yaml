@@ -7,6 +7,7 @@ kind: Kustomization
 namespace: shop
 resources:
   - agent.yaml
+  - role.yaml
   - web.yaml
 images:
   - name: mesh

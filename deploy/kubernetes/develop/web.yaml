@@ -32,5 +32,6 @@ spec:
           image: nginx:stable
           envFrom:
             - configMapRef: { name: web }
+            - secretRef: { name: web, optional: true }
           ports:
             - { name: http, containerPort: 80 }

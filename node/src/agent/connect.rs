@@ -317,12 +317,11 @@ fn hello_bytes(context: &AgentContext, services: Vec<Service>) -> Result<Vec<u8>
 
 /// Returns the services in the form that is announced to proxies.
 pub(super) fn announced_services(context: &AgentContext) -> Vec<Service> {
-    let config = context.config();
+    let services = context.services();
     let mut exposed = context.intercepts.exposed_names();
     // An exposed port whose name or place a reload has taken is about to end.
-    exposed.retain(|name| config.services.iter().all(|service| service.name != *name));
-    config
-        .services
+    exposed.retain(|name| services.iter().all(|service| service.name != *name));
+    services
         .iter()
         .map(|service| (service.name.clone(), service.protocol))
         .chain(exposed.into_iter().map(|name| (name, Protocol::Http)))

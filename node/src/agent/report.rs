@@ -66,8 +66,8 @@ impl Observer {
                 streams: context.node_metrics.streams_open(),
                 proxies: connections.iter().map(|proxy| proxy.report()).collect(),
                 intercepts: context.intercepts.reports(),
-                services: config
-                    .services
+                services: context
+                    .services()
                     .iter()
                     .map(|service| ConfiguredService {
                         name: service.name.to_string(),

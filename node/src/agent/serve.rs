@@ -242,10 +242,16 @@ pub(super) async fn connect_target(
 ) -> Result<Box<dyn Socket>, Refused> {
     let (config, until) = (context.config(), started + deadline);
     let node = format!("the agent {}", context.name);
+    let discovered = context.kubernetes.services.now();
+    let found = discovered
+        .iter()
+        .map(|service| &service.config)
+        .find(|service| matches!(target, Target::Service(name) if *name == service.name))
+        .filter(|found| config.services.iter().all(|own| own.name != found.name));
     let targets = Targets {
         network: &*context.network,
         allow: &config.allow,
-        services: &config.services,
+        services: found.map_or(&config.services[..], std::slice::from_ref),
         node: &node,
         list: "agent.allow in its config",
         reveals_dns: true,

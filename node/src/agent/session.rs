@@ -130,6 +130,7 @@ impl Session<'_> {
         let mut reporter = foreign.is_none().then(|| ConnectionReporter::new(context));
         let mut trust_changes = foreign.map(|foreign| foreign.trust.changes());
         let mut config_changes = context.config.changes();
+        let mut service_changes = context.kubernetes.services.changes();
         let mut health_changes = context.failing.changes();
         let mut intercept_changes = context.intercepts.changes();
         let mut leaving = context.leaving.subscribe();
@@ -195,6 +196,7 @@ impl Session<'_> {
                 () = config_changes.changed() => self.apply_config(true).await?,
                 // The idle connections of a proxy would bypass a new intercept.
                 () = intercept_changes.changed() => self.apply_config(true).await?,
+                () = service_changes.changed() => self.apply_config(true).await?,
                 () = health_changes.changed() => self.apply_config(true).await?,
                 () = or_pending(trust_changes.as_mut().map(Watcher::changed)) => self.enforce_trust(),
                 _ = leaving.changed(), if self.sent_leave.is_none_or(|leave| leave.accepts_dials) => {}

@@ -28,7 +28,7 @@ fn install_image(root: &Path) -> Result {
     if dir.exists() {
         fs::remove_dir_all(&dir)?;
     }
-    // Like the Dockerfile, but with a profile that compiles quickly, and without the feature `etcd`, which needs
+    // Like the Dockerfile, but with a profile that compiles quickly, and without cargo features: `etcd` needs
     // protoc.
     let mut command = programs::with_cargo(concat!(
         env!("CARGO_MANIFEST_DIR"),

@@ -12,9 +12,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail, ensure};
 use k8s_openapi::api::apps::v1::{Deployment, StatefulSet};
-use k8s_openapi::api::core::v1::{ConfigMap, Namespace, PodSpec, Service};
+use k8s_openapi::api::core::v1::{ConfigMap, Namespace, PodSpec, Service, ServiceAccount};
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
+use k8s_openapi::api::rbac::v1::{Role, RoleBinding};
 use mesh_tests::pki::Pki;
 use mesh_tests::probe::PATIENCE;
 use mesh_tests::programs::{self, Daemon};
@@ -109,12 +110,9 @@ fn example_for_developers_is_valid() -> Result {
     let config = map["data"]["agent.toml"].as_str().context("no config")?;
     let dir = tempfile::tempdir()?;
     Pki::new("example.com")?.write(dir.path(), certs::Kind::Agent, "shop")?;
-    fs::create_dir(dir.path().join("variables"))?;
     fs::write(
         dir.path().join("agent.toml"),
-        config
-            .replace("/etc/mesh/certs/", "")
-            .replace("/etc/mesh/", ""),
+        config.replace("/etc/mesh/certs/", ""),
     )?;
     binary::must(dir.path(), &["config", "check", "--config", "agent.toml"]).map(drop)
 }
@@ -131,6 +129,9 @@ fn check_manifests(dir: &Path) -> Result {
             "Service" => has_only_known_keys::<Service>(object)?,
             "NetworkPolicy" => has_only_known_keys::<NetworkPolicy>(object)?,
             "PodDisruptionBudget" => has_only_known_keys::<PodDisruptionBudget>(object)?,
+            "ServiceAccount" => has_only_known_keys::<ServiceAccount>(object)?,
+            "Role" => has_only_known_keys::<Role>(object)?,
+            "RoleBinding" => has_only_known_keys::<RoleBinding>(object)?,
             // These kinds belong to other projects.
             "Kustomization" | "ServiceMonitor" => {}
             other => bail!("unsupported kind {other}"),

@@ -1,0 +1,24 @@
+# What the agent may read for [kubernetes]. It never writes.
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: web-agent
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: web-agent
+rules:
+  - { apiGroups: [""], resources: [services], verbs: [list, watch] }
+  - { apiGroups: [apps], resources: [deployments], verbs: [get] }
+  # Name those that the Deployment's variables refer to. An empty list of names would permit all.
+  - { apiGroups: [""], resources: [configmaps], resourceNames: [web], verbs: [get] }
+  - { apiGroups: [""], resources: [secrets], resourceNames: [web], verbs: [get] }
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  name: web-agent
+roleRef: { apiGroup: rbac.authorization.k8s.io, kind: Role, name: web-agent }
+subjects:
+  - { kind: ServiceAccount, name: web-agent }

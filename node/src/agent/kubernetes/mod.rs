@@ -1,0 +1,150 @@
+//! Reads services and variables from the Kubernetes API. Only a build with the cargo feature `kubernetes` accepts
+//! the config that enables this.
+
+mod client;
+mod objects;
+mod services;
+mod variables;
+mod watch;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use mesh_proto::name::{NodeName, ServiceName};
+use tokio::sync::OnceCell;
+use tokio::time::{Instant, timeout};
+
+use self::client::{Client, KubernetesError, TIMEOUT};
+pub(super) use self::services::DiscoveredService;
+pub(super) use self::variables::{Variable, Variables};
+pub(super) use self::watch::run;
+use super::AgentContext;
+use crate::live::Live;
+use crate::workload::WorkloadService;
+
+/// How long all sessions of a workload share the variables that were read for one of them.
+const VARIABLES_AGE_MAX: Duration = Duration::from_secs(5);
+
+/// What an agent has read from the API.
+pub(super) struct KubernetesState {
+    pub(super) services: Live<Vec<DiscoveredService>>,
+    /// `None` during the first attempt to list the Services. It stays `Ok` after the first success.
+    listed: Live<Option<Result<(), String>>>,
+    variables: Mutex<VariableCache>,
+}
+
+/// By namespace and workload.
+type VariableCache = BTreeMap<(NodeName, ServiceName), Arc<SharedRead>>;
+
+/// One attempt to read variables, which concurrent requests share.
+#[derive(Default)]
+struct SharedRead {
+    previous: Option<Variables>,
+    /// With the time at which the attempt ended.
+    result: OnceCell<(Instant, Result<Variables, String>)>,
+}
+
+/// The part of a workload that comes from the API.
+#[derive(Default)]
+pub(super) struct DiscoveredWorkload {
+    pub(super) services: Vec<WorkloadService>,
+    pub(super) variables: Variables,
+}
+
+/// Returns the services, and the variables of the Deployment `name`. Both are empty without `[kubernetes]`.
+pub(super) async fn workload(
+    agent: &AgentContext,
+    name: &ServiceName,
+) -> Result<DiscoveredWorkload, String> {
+    let Some(namespace) = &namespace(agent) else {
+        return Ok(DiscoveredWorkload::default());
+    };
+    let (state, client) = (&agent.kubernetes, Client { agent, namespace });
+    state.wait_until_listed().await?;
+    let variables = Box::pin(state.variables(client, name)).await?;
+    let services = state.services.now();
+    Ok(DiscoveredWorkload {
+        services: services
+            .iter()
+            .map(|service| service.in_sessions.clone())
+            .collect(),
+        variables,
+    })
+}
+
+/// The constant condition lets the compiler leave the client out of a build without the feature.
+fn namespace(agent: &AgentContext) -> Option<NodeName> {
+    if !cfg!(feature = "kubernetes") {
+        return None;
+    }
+    agent.extensions.now().sessions.kubernetes.clone()
+}
+
+impl KubernetesState {
+    pub(super) fn new() -> Self {
+        Self {
+            services: Live::new(Vec::new()),
+            listed: Live::new(None),
+            variables: Mutex::default(),
+        }
+    }
+
+    async fn wait_until_listed(&self) -> Result<(), String> {
+        let mut changes = self.listed.changes();
+        loop {
+            if let Some(result) = &*self.listed.now() {
+                return result.clone();
+            }
+            let changed = timeout(TIMEOUT * 2, changes.changed()).await;
+            changed.map_err(|_| "a reload has changed [kubernetes]: try again")?;
+        }
+    }
+
+    /// Returns the previous variables while the API is unavailable, but not after it has denied access.
+    async fn variables(&self, client: Client<'_>, name: &ServiceName) -> Result<Variables, String> {
+        let shared = self.current_read(client.namespace, name);
+        let read = || async {
+            let read = timeout(TIMEOUT, Box::pin(variables::read(client, name.as_str()))).await;
+            let result = match read.unwrap_or_else(|elapsed| Err(elapsed.into())) {
+                Err(error @ KubernetesError::Unavailable(_)) => {
+                    shared.previous.clone().ok_or(error)
+                }
+                other => other,
+            };
+            (Instant::now(), result.map_err(|error| error.to_string()))
+        };
+        let (_, result) = shared.result.get_or_init(read).await;
+        result.clone()
+    }
+
+    /// Returns the attempt that is in progress or has recently succeeded, or else a new one.
+    fn current_read(&self, namespace: &NodeName, name: &ServiceName) -> Arc<SharedRead> {
+        let mut cache = self.cache();
+        let shared = cache.entry((namespace.clone(), name.clone())).or_default();
+        if let Some((ended, result)) = shared.result.get()
+            && (result.is_err() || ended.elapsed() >= VARIABLES_AGE_MAX)
+        {
+            *shared = Arc::new(SharedRead {
+                previous: result.clone().ok(),
+                result: OnceCell::new(),
+            });
+        }
+        shared.clone()
+    }
+
+    fn cache(&self) -> MutexGuard<'_, VariableCache> {
+        self.variables
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Leaves out the variables, which may be secrets.
+impl std::fmt::Debug for KubernetesState {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter
+            .debug_struct("KubernetesState")
+            .finish_non_exhaustive()
+    }
+}

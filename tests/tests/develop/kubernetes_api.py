@@ -1,0 +1,66 @@
+"""A fake Kubernetes API server for the namespace `shop`, which serves the files of the working directory.
+
+It enforces role.json, and appends each request to `requests`. A watch sends the lines that are appended to `events`.
+"""
+
+import json
+import ssl
+import time
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+
+
+class Handler(BaseHTTPRequestHandler):
+    def __getattr__(self, name):
+        if name.startswith("do_"):
+            return self.serve
+        raise AttributeError(name)
+
+    def serve(self):
+        path, _, query = self.path.partition("?")
+        prefix, _, path = path.partition("/namespaces/shop/")
+        group = {"/api/v1": "", "/apis/apps/v1": "apps"}.get(prefix)
+        resource, _, name = path.partition("/")
+        query = dict(pair.split("=") for pair in query.split("&") if pair)
+        verb = self.command
+        if verb == "GET":
+            verb = "watch" if "watch" in query else "get" if name else "list"
+        with open("requests", "a") as requests:
+            print(verb, path, file=requests)
+        if self.headers["Authorization"] != "Bearer " + Path("token").read_text().strip():
+            return self.send_error(401)
+        if not any(
+            group in rule["apiGroups"] and resource in rule["resources"] and verb in rule["verbs"]
+            and name in rule.get("resourceNames", [name])
+            for rule in json.loads(Path("role.json").read_text())["rules"]
+        ):
+            return self.send_error(403)
+        found = json.loads(Path("objects.json").read_text()).get(path)
+        if found is None:
+            return self.send_error(404)
+        self.send_response(200)
+        if verb == "watch":
+            return self.watch(int(query["resourceVersion"]))
+        if verb == "list":
+            found["metadata"] = {"resourceVersion": str(Path("events").stat().st_size)}
+        body = json.dumps(found).encode()
+        self.send_header("Content-Length", len(body))
+        self.end_headers()
+        self.wfile.write(body)
+
+    def watch(self, offset):
+        self.end_headers()
+        with open("events", "rb") as events:
+            events.seek(offset)
+            while True:
+                # In pieces, as a large event arrives.
+                self.wfile.write(events.read(50))
+                time.sleep(0.02)
+
+
+tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+tls.load_cert_chain("server.crt", "server.key")
+server = ThreadingHTTPServer(("127.0.0.1", 6443), Handler)
+server.socket = tls.wrap_socket(server.socket, server_side=True)
+print("listening", flush=True)
+server.serve_forever()
