@@ -52,6 +52,7 @@ mod problems;
 pub mod proxy;
 pub mod quic;
 pub mod report;
+mod sftp;
 pub mod store;
 mod targets;
 mod tasks;

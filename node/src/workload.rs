@@ -6,7 +6,7 @@ use std::path::{Component, Path, PathBuf};
 use std::time::Duration;
 
 use mesh_proto::intercept::{Flag, HeaderMatch, PathPrefix};
-use mesh_proto::name::ServiceName;
+use mesh_proto::name::{NodeName, ServiceName};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 
@@ -33,6 +33,12 @@ pub(crate) const FILE_BYTES_MAX: usize = 16 << 20;
 /// The most files of a workload.
 pub(crate) const FILES_MAX: usize = 64;
 
+/// The most bytes of one source of variables, and of all variables together. Linux usually allows a process 2 MiB.
+pub(crate) const VARIABLES_BYTES_MAX: usize = 1 << 20;
+
+/// The most volumes of a workload.
+pub(crate) const VOLUMES_MAX: usize = 16;
+
 /// The longest value of a variable, in bytes. Linux allows 128 KiB for name and value together.
 pub(crate) const VALUE_BYTES_MAX: usize = 127 << 10;
 
@@ -54,9 +60,21 @@ pub(crate) struct Workload {
     /// The variables that the user does not get, each with the reason.
     pub(crate) withheld: BTreeMap<String, String>,
     pub(crate) files: Vec<PathBuf>,
+    #[serde(default)]
+    pub(crate) volumes: Vec<WorkloadVolume>,
     /// Those of all users, without their activity.
     #[serde(default)]
     pub(crate) intercepts: Vec<InterceptReport>,
+}
+
+/// A directory that sessions can mount.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct WorkloadVolume {
+    pub(crate) name: ServiceName,
+    /// The path at which the workload sees it.
+    pub(crate) mount: PathBuf,
+    /// Whether a mount may be writable.
+    pub(crate) write: bool,
 }
 
 /// A service, as clients in the agent's network address it.
@@ -70,6 +88,9 @@ pub(crate) struct WorkloadService {
     pub(crate) is_http: bool,
     /// The port on which the original listens.
     pub(crate) address_port: Option<u16>,
+    /// Set for a host with several ports: services with the same value share an address.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) same_host_as: Option<ServiceName>,
 }
 
 /// The query of a reverse connection, with the fields of an [`InterceptRule`](mesh_proto::intercept::InterceptRule).
@@ -109,6 +130,16 @@ pub(crate) async fn read_head(stream: &mut (impl AsyncRead + Unpin)) -> io::Resu
         head.push(stream.read_u8().await?);
     }
     String::from_utf8(head).map_err(io::Error::other)
+}
+
+/// Returns the name of a service, and the longer names that Kubernetes gives it in `namespace`.
+pub(crate) fn host_names(service: &ServiceName, namespace: Option<&NodeName>) -> Vec<String> {
+    let mut names = vec![service.to_string()];
+    if let Some(namespace) = namespace {
+        let suffixes = ["", ".svc", ".svc.cluster.local"];
+        names.extend(suffixes.map(|suffix| format!("{service}.{namespace}{suffix}")));
+    }
+    names
 }
 
 /// Returns whether `name` can name a variable. As in Kubernetes, it may contain dots and hyphens.

@@ -201,6 +201,9 @@ impl Converter<'_> {
             }
             Shape::Integer => ("an integer", "write a whole number without quotes"),
             Shape::Boolean => ("a boolean", "write true or false without quotes"),
+            Shape::List(_) if shape.is_section() && key.contains('.') => {
+                ("a list of tables", "write [{ key = value }]")
+            }
             Shape::List(_) if shape.is_section() => {
                 ("a list of tables", &format!("write [[{key}]]"))
             }

@@ -6,7 +6,7 @@ use std::fs::{self, File, Permissions};
 use std::io;
 use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::PermissionsExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
@@ -20,6 +20,7 @@ use super::export::ExportFile;
 use super::intercept::{InterceptInfo, InterceptSpec};
 use super::isolation::Mode;
 use super::services::LocalService;
+use super::volume::VolumeInfo;
 use crate::report::InterceptReport;
 use crate::workload::Workload;
 
@@ -42,6 +43,9 @@ pub(crate) enum ControlRequest {
     /// Responds when the intercepts are in effect.
     Intercept(Vec<InterceptSpec>),
     StopIntercepts(Vec<InterceptSpec>),
+    Mount(VolumeInfo),
+    /// Ends the mount at this path outside the namespaces.
+    Unmount(PathBuf),
     Close,
 }
 
@@ -61,6 +65,8 @@ pub(crate) struct SessionInfo {
     pub(crate) files: Vec<String>,
     /// The files that do not appear, each with the reason.
     pub(crate) withheld_files: BTreeMap<String, String>,
+    pub(crate) volumes: Vec<VolumeInfo>,
+    pub(crate) withheld_volumes: BTreeMap<String, String>,
     pub(crate) warnings: Vec<String>,
     pub(crate) flag: mesh_proto::intercept::Flag,
     /// The URL of the inspector.

@@ -14,6 +14,8 @@ mount -t tmpfs host tmp
 for dir in run dev/net dev/shm; do mount -t tmpfs -o mode=755 host $dir; done
 chmod 1777 dev/shm
 mknod -m 666 dev/net/tun c 10 200
+mknod -m 666 ../fuse c 10 229
+mount --bind ../fuse dev/fuse
 pivot_root . old
 cd /
 umount -l old

@@ -56,8 +56,12 @@ pub(super) async fn run(args: &EnvArgs, options: &SessionOptions) -> Result<()> 
             other => other.context("cannot write to standard output"),
         };
     };
+    let absolute = std::path::absolute(path)?;
     let file = ExportFile {
-        path: std::path::absolute(path)?,
+        path: match (&session, absolute.parent(), absolute.file_name()) {
+            (Some(_), Some(parent), Some(name)) => super::mount::resolve(parent)?.join(name),
+            _ => absolute,
+        },
         export,
     };
     match &session {

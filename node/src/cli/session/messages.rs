@@ -65,6 +65,15 @@ impl Messages {
         );
     }
 
+    pub(super) fn file(&self, keys: &[String]) {
+        let path = super::file::NAME;
+        self.print(
+            false,
+            &format!("read {path}: {}", keys.join(", ")),
+            &json!({"event": "file", "path": path, "keys": keys}),
+        );
+    }
+
     pub(super) fn changed(&self, state: &SessionState, filter: &VariableFilter) {
         let (text, object) = summary("changed", state, filter);
         self.print(false, &format!("updated {text}"), &object);
@@ -131,13 +140,15 @@ impl Messages {
     }
 }
 
-/// Describes the intercepts and the inspector of a session.
+/// Describes the volumes, the intercepts and the inspector of a session.
 pub(super) fn traffic_text(session: &SessionInfo) -> String {
     let intercepts = session
         .intercepts
         .iter()
         .map(|intercept| intercept_text(intercept, session) + "\n");
-    intercepts
+    let volumes = session.volumes.iter().map(super::mount::volume_text);
+    volumes
+        .chain(intercepts)
         .chain([format!("inspector: {}", session.inspector)])
         .collect()
 }
@@ -211,6 +222,11 @@ fn summary(event: &str, state: &SessionState, filter: &VariableFilter) -> (Strin
         counts.join(", ")
     )];
     environment.withheld.extend(info.withheld_files.clone());
+    for (name, reason) in info.withheld_volumes.clone() {
+        environment
+            .withheld
+            .insert(format!("volume {name}"), reason);
+    }
     if !environment.withheld.is_empty() {
         lines.push(withheld_text(&environment.withheld));
     }

@@ -23,8 +23,9 @@ const CLOSE_GRACE: Duration = Duration::from_secs(2);
 
 const ERROR_BYTES_MAX: u64 = 4096;
 
-pub(super) struct AgentConnection {
-    socket: Box<dyn Socket>,
+/// An upgraded stream to the workload API. Volumes use it too.
+pub(in crate::develop) struct AgentConnection {
+    pub(in crate::develop) socket: Box<dyn Socket>,
     /// Moves the bytes between `socket` and the tunnel.
     forwarding: Tasks,
 }
@@ -32,8 +33,17 @@ pub(super) struct AgentConnection {
 impl AgentConnection {
     /// Opens a reverse connection. Also returns the number of connections that the intercept does not apply to.
     pub(super) async fn open(api: &WorkloadApi, uri: &str) -> Result<(Self, u64), ApiFailure> {
+        Self::upgrade(api, uri, UPGRADE).await
+    }
+
+    /// Like [`Self::open`], for any protocol.
+    pub(in crate::develop) async fn upgrade(
+        api: &WorkloadApi,
+        uri: &str,
+        protocol: &str,
+    ) -> Result<(Self, u64), ApiFailure> {
         let request = format!(
-            "GET {uri} HTTP/1.1\r\nHost: {SERVICE}\r\nConnection: upgrade\r\nUpgrade: {UPGRADE}\r\n\r\n"
+            "GET {uri} HTTP/1.1\r\nHost: {SERVICE}\r\nConnection: upgrade\r\nUpgrade: {protocol}\r\n\r\n"
         );
         let (connection, head) = Self::request(api, &request).await?;
         let mut headers = [httparse::EMPTY_HEADER; 16];
@@ -83,7 +93,7 @@ impl AgentConnection {
     }
 
     /// Closes in order, and returns the last bytes from the agent.
-    pub(super) async fn close(mut self) -> Vec<u8> {
+    pub(in crate::develop) async fn close(mut self) -> Vec<u8> {
         let mut rest = Vec::new();
         let finish = async {
             let _ = self.socket.shutdown().await;

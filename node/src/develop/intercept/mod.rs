@@ -19,6 +19,7 @@ use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::{Instant, sleep, timeout_at};
 use tokio_util::sync::CancellationToken;
 
+pub(super) use self::connection::AgentConnection;
 pub(crate) use self::spec::{InterceptInfo, InterceptSpec};
 use super::agents;
 use super::api::WorkloadApi;

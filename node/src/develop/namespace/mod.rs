@@ -95,6 +95,11 @@ impl Namespaces {
         .await
     }
 
+    /// Adds a directory unless it exists, also before the first services.
+    pub(super) async fn add_directory(&mut self, path: &Path) -> Result<()> {
+        self.request(&InitRequest::Directory(path.into())).await
+    }
+
     /// Completes when commands can reach these services.
     pub(super) async fn set_services(
         &mut self,

@@ -111,6 +111,18 @@ impl FileMounts {
     }
 
     pub(super) fn add(&mut self, path: &Path, content: &[u8]) -> Result<()> {
+        self.replace_ancestor(path)?;
+        Ok(files::create(path, content)?)
+    }
+
+    pub(super) fn add_directory(&mut self, path: &Path) -> Result<()> {
+        if !path.is_dir() {
+            self.replace_ancestor(path)?;
+        }
+        Ok(fs::create_dir_all(path)?)
+    }
+
+    fn replace_ancestor(&mut self, path: &Path) -> Result<()> {
         let directory = files::existing_ancestor(path);
         if !self.replaced.contains_key(&directory.metadata()?.dev()) {
             self.replace(directory)
@@ -118,7 +130,7 @@ impl FileMounts {
             self.replaced
                 .insert(directory.metadata()?.dev(), directory.into());
         }
-        Ok(files::create(path, content)?)
+        Ok(())
     }
 
     /// Makes the replacements read-only, because new entries would be lost with the session.

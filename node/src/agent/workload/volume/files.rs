@@ -1,0 +1,352 @@
+//! Executes SFTP requests. All calls block. cap-std resolves each path beneath the volume's directory, so neither `..`,
+//! nor a link, nor a race leads outside.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::os::unix::fs::FileExt as _;
+use std::path::{Component, Path, PathBuf};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use cap_std::fs::{
+    Dir, DirBuilder, DirBuilderExt as _, Metadata, MetadataExt as _, OpenOptions,
+    OpenOptionsExt as _,
+};
+use nix::fcntl::OFlag;
+use russh_sftp::extensions::{
+    FSYNC, FsyncExtension, HARDLINK, HardlinkExtension, STATVFS, Statvfs,
+};
+use russh_sftp::protocol::{
+    Attrs, Data, Extended, ExtendedReply, File as Entry, Handle, Name, OpenFlags, Packet,
+    StatusCode, Version,
+};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use super::attributes::{self, describe};
+use crate::config::VolumeConfig;
+use crate::sftp::{HANDLES_MAX, RawPacket, SftpError, encode, exact_text, relative, stays_inside};
+
+/// This extension has the arguments of `HARDLINK`.
+pub(super) const RENAME: &str = "posix-rename@openssh.com";
+
+/// The most bytes, and the most entries of a directory, in one response. sshfs accepts packets of 128 KiB.
+const READ_BYTES_MAX: usize = 64 << 10;
+const ENTRIES_MAX: usize = 128;
+
+enum OpenFile {
+    Regular(File),
+    Directory(Box<dyn Iterator<Item = Result<Entry, SftpError>> + Send>),
+}
+
+/// The open files of one mount.
+pub(super) struct VolumeFiles {
+    config: VolumeConfig,
+    open: BTreeMap<String, (OpenFile, [OwnedSemaphorePermit; 2])>,
+    /// The limits of the agent and of the user.
+    permits: [Arc<Semaphore>; 2],
+    last_handle: u64,
+}
+
+impl VolumeFiles {
+    /// `first_handle` is random, so that a handle from before a restart names no other file.
+    pub(super) fn new(
+        config: VolumeConfig,
+        permits: [Arc<Semaphore>; 2],
+        first_handle: u64,
+    ) -> Self {
+        Self {
+            config,
+            open: BTreeMap::new(),
+            permits,
+            last_handle: first_handle,
+        }
+    }
+
+    pub(super) fn respond(&mut self, root: &Dir, request: &RawPacket) -> Bytes {
+        let result = request
+            .decode()
+            .and_then(|request| self.execute(root, request));
+        result.map_or_else(|error| error.response(request.id), encode)
+    }
+
+    #[expect(
+        clippy::wildcard_enum_match_arm,
+        reason = "all other requests need the right to write"
+    )]
+    fn execute(&mut self, root: &Dir, request: Packet) -> Result<Packet, SftpError> {
+        let id = request.get_request_id();
+        let done = || Packet::error(id, StatusCode::Ok);
+        let attributes = |attrs| Packet::Attrs(Attrs { id, attrs });
+        Ok(match request {
+            Packet::Init(_) => {
+                let extensions = [(RENAME, "1"), (HARDLINK, "1"), (FSYNC, "1"), (STATVFS, "2")];
+                Packet::Version(Version {
+                    version: 3,
+                    extensions: extensions
+                        .map(|(name, version)| (name.to_owned(), version.to_owned()))
+                        .into(),
+                })
+            }
+            Packet::Open(open) if self.config.write || OpenFlags::READ.contains(open.pflags) => {
+                let (path, mode) = (relative(&open.filename)?, attributes::mode(&open.attrs));
+                self.add(id, || {
+                    let file = open_file(root, path, open.pflags, mode)?;
+                    // The handle of a directory would bypass the rules for its mode.
+                    let is_file = file.metadata()?.is_file();
+                    is_file
+                        .then_some(OpenFile::Regular(file))
+                        .ok_or(SftpError::DENIED)
+                })?
+            }
+            Packet::OpenDir(open) => {
+                self.add(id, || open_directory(root, relative(&open.path)?))?
+            }
+            Packet::Close(close) => {
+                self.open.remove(&close.handle);
+                done()
+            }
+            Packet::Read(range) => Packet::Data(Data {
+                id,
+                data: read(self.file(&range.handle)?, range.offset, range.len)?,
+            }),
+            Packet::Stat(stat) => {
+                let path = relative(&stat.path)?;
+                attributes(describe(&root.metadata(path)?, Some(path)))
+            }
+            Packet::Lstat(stat) => {
+                let path = relative(&stat.path)?;
+                attributes(describe(&root.symlink_metadata(path)?, Some(path)))
+            }
+            Packet::Fstat(stat) => attributes(describe(
+                &Metadata::from_file(self.file(&stat.handle)?)?,
+                None,
+            )),
+            Packet::ReadDir(list) => Packet::Name(Name {
+                id,
+                files: self.read_directory(&list.handle)?,
+            }),
+            Packet::ReadLink(link) => {
+                let target = self.read_link(root, relative(&link.path)?)?;
+                Packet::Name(Name {
+                    id,
+                    files: vec![Entry::dummy(exact_text(&target)?)],
+                })
+            }
+            Packet::Extended(extended) if extended.request == STATVFS => {
+                Packet::ExtendedReply(ExtendedReply {
+                    id,
+                    data: file_system(root).ok_or(SftpError::Io)?,
+                })
+            }
+            Packet::Extended(extended) if extended.request == FSYNC => {
+                let FsyncExtension { handle } = arguments(extended)?;
+                self.file(&handle)?.sync_all()?;
+                done()
+            }
+            _ if !self.config.write => return Err(SftpError::DENIED),
+            _ => self.change(root, request).map(|()| done())?,
+        })
+    }
+
+    #[expect(
+        clippy::wildcard_enum_match_arm,
+        reason = "sshfs sends no other request"
+    )]
+    fn change(&self, root: &Dir, request: Packet) -> Result<(), SftpError> {
+        match request {
+            Packet::Write(write) => self
+                .file(&write.handle)?
+                .write_all_at(&write.data, write.offset)?,
+            Packet::SetStat(new) => attributes::set_at(root, relative(&new.path)?, new.attrs)?,
+            Packet::FSetStat(new) => attributes::set(self.file(&new.handle)?, &new.attrs)?,
+            Packet::Remove(old) => root.remove_file(relative(&old.filename)?)?,
+            Packet::RmDir(old) => root.remove_dir(relative(&old.path)?)?,
+            Packet::MkDir(new) => root.create_dir_with(
+                relative(&new.path)?,
+                DirBuilder::new().mode(attributes::mode(&new.attrs).unwrap_or(0o777)),
+            )?,
+            Packet::Symlink(new) => {
+                // sshfs uses the order of OpenSSH, which reverses that of the specification.
+                let (target, link) = (Path::new(&new.linkpath), relative(&new.targetpath)?);
+                if !stays_inside(link, target) {
+                    return Err(SftpError::DENIED);
+                }
+                root.symlink(exact_text(target)?, link)?;
+            }
+            Packet::Extended(extended) if extended.request == RENAME => {
+                let HardlinkExtension { oldpath, newpath } = arguments(extended)?;
+                root.rename(relative(&oldpath)?, root, relative(&newpath)?)?;
+            }
+            Packet::Extended(extended) if extended.request == HARDLINK => {
+                let HardlinkExtension { oldpath, newpath } = arguments(extended)?;
+                root.hard_link(relative(&oldpath)?, root, relative(&newpath)?)?;
+            }
+            _ => return Err(SftpError::Status(StatusCode::OpUnsupported)),
+        }
+        Ok(())
+    }
+
+    /// Opens a file if the limits permit it, and returns its handle.
+    fn add(
+        &mut self,
+        id: u32,
+        open: impl FnOnce() -> Result<OpenFile, SftpError>,
+    ) -> Result<Packet, SftpError> {
+        let permits = self.permits.clone().map(Semaphore::try_acquire_owned);
+        let ([Ok(agent), Ok(user)], true) = (permits, self.open.len() < HANDLES_MAX) else {
+            return Err(SftpError::Io);
+        };
+        self.last_handle = self.last_handle.wrapping_add(1);
+        let handle = format!("{:x}", self.last_handle);
+        self.open.insert(handle.clone(), (open()?, [agent, user]));
+        Ok(Packet::Handle(Handle { id, handle }))
+    }
+
+    fn file(&self, handle: &str) -> Result<&File, SftpError> {
+        match self.open.get(handle) {
+            Some((OpenFile::Regular(file), _)) => Ok(file),
+            _ => Err(SftpError::Io),
+        }
+    }
+
+    fn read_directory(&mut self, handle: &str) -> Result<Vec<Entry>, SftpError> {
+        let Some((OpenFile::Directory(entries), _)) = self.open.get_mut(handle) else {
+            return Err(SftpError::Io);
+        };
+        let entries = entries.take(ENTRIES_MAX).collect::<Result<Vec<_>, _>>()?;
+        if entries.is_empty() {
+            return Err(SftpError::EOF);
+        }
+        Ok(entries)
+    }
+
+    /// Returns the target of a link in a form that works wherever the volume is mounted.
+    fn read_link(&self, root: &Dir, link: &Path) -> Result<PathBuf, SftpError> {
+        let target = root.read_link_contents(link)?;
+        if stays_inside(link, &target) {
+            return Ok(target);
+        }
+        let below_top = [&self.config.mount, &self.config.path]
+            .into_iter()
+            .find_map(|top| target.strip_prefix(top).ok());
+        let resolved = match below_top {
+            Some(path) => path.to_owned(),
+            None => root.canonicalize(link)?,
+        };
+        let mut relative = PathBuf::from(".");
+        relative.extend(
+            link.components()
+                .skip(1)
+                .map(|_| Component::ParentDir)
+                .chain(resolved.components()),
+        );
+        stays_inside(link, &relative)
+            .then_some(relative)
+            .ok_or(SftpError::DENIED)
+    }
+}
+
+impl Drop for VolumeFiles {
+    /// Closing a file may block too.
+    fn drop(&mut self) {
+        let open = std::mem::take(&mut self.open);
+        if let Ok(runtime) = tokio::runtime::Handle::try_current()
+            && !open.is_empty()
+        {
+            runtime.spawn_blocking(move || drop(open));
+        }
+    }
+}
+
+fn arguments<T: serde::de::DeserializeOwned>(request: Extended) -> Result<T, SftpError> {
+    russh_sftp::de::from_bytes(&mut Bytes::from(request.data)).map_err(|_| SftpError::BAD_MESSAGE)
+}
+
+pub(super) fn open_file(
+    root: &Dir,
+    path: &Path,
+    flags: OpenFlags,
+    mode: Option<u32>,
+) -> Result<File, SftpError> {
+    let writes = !OpenFlags::READ.contains(flags);
+    // A device leads outside the volume. A program keeps its set-uid bit when root writes to it.
+    let is_permitted = |file: Metadata| {
+        file.is_dir() || (file.is_file() && (!writes || file.mode() & 0o6000 == 0))
+    };
+    // Checked before too, because opening a pipe or a device has effects.
+    if !root.metadata(path).map_or(true, is_permitted) {
+        return Err(SftpError::DENIED);
+    }
+    let mut options = OpenOptions::new();
+    options
+        .read(flags.contains(OpenFlags::READ))
+        .write(writes)
+        .append(flags.contains(OpenFlags::APPEND))
+        .create(flags.contains(OpenFlags::CREATE))
+        .create_new(flags.contains(OpenFlags::CREATE | OpenFlags::EXCLUDE))
+        .mode(mode.unwrap_or(0o666))
+        .custom_flags((OFlag::O_NONBLOCK | OFlag::O_NOCTTY).bits());
+    let file = root.open_with(path, &options)?;
+    if !is_permitted(file.metadata()?) {
+        return Err(SftpError::DENIED);
+    }
+    if flags.contains(OpenFlags::TRUNCATE) {
+        file.set_len(0)?;
+    }
+    Ok(file.into_std())
+}
+
+fn open_directory(root: &Dir, path: &Path) -> Result<OpenFile, SftpError> {
+    let entry = |name: &str, file: &Metadata| Entry {
+        attrs: describe(file, None),
+        ..Entry::dummy(name)
+    };
+    let own = root.metadata(path)?;
+    let dots = [".", ".."].map(|name| Ok(entry(name, &own)));
+    let entries = root.read_dir(path)?.filter_map(move |found| {
+        match found.and_then(|found| Ok((found.file_name(), found.metadata()?))) {
+            Ok((name, file)) => Some(Ok(entry(exact_text(Path::new(&name)).ok()?, &file))),
+            // The entry was removed meanwhile.
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => None,
+            Err(error) => Some(Err(SftpError::from(error))),
+        }
+    });
+    Ok(OpenFile::Directory(Box::new(
+        dots.into_iter().chain(entries.fuse()),
+    )))
+}
+
+/// Reads less than `length` only at the end of the file, as sshfs expects.
+fn read(file: &File, offset: u64, length: u32) -> Result<Vec<u8>, SftpError> {
+    let (mut data, mut filled) = (vec![0; READ_BYTES_MAX.min(length as usize)], 0);
+    while filled < data.len() {
+        match file.read_at(&mut data[filled..], offset.saturating_add(filled as u64))? {
+            0 if filled == 0 => return Err(SftpError::EOF),
+            0 => data.truncate(filled),
+            count => filled += count,
+        }
+    }
+    Ok(data)
+}
+
+#[allow(
+    clippy::useless_conversion,
+    reason = "the types depend on the platform"
+)]
+fn file_system(root: &Dir) -> Option<Vec<u8>> {
+    let usage = nix::sys::statvfs::fstatvfs(root).ok()?;
+    let response = Statvfs {
+        block_size: usage.block_size().into(),
+        fragment_size: usage.fragment_size().into(),
+        blocks: usage.blocks().into(),
+        blocks_free: usage.blocks_free().into(),
+        blocks_avail: usage.blocks_available().into(),
+        inodes: usage.files().into(),
+        inodes_free: usage.files_free().into(),
+        inodes_avail: usage.files_available().into(),
+        name_max: usage.name_max().into(),
+        fs_id: 0,
+        flags: 0,
+    };
+    russh_sftp::ser::to_bytes(&response).ok().map(Vec::from)
+}

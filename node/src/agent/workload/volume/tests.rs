@@ -1,0 +1,204 @@
+//! Requests that sshfs never sends, because the developer's kernel rejects them first.
+
+use std::fs;
+use std::os::unix::fs::{PermissionsExt as _, symlink};
+
+use russh_sftp::extensions::{HARDLINK, HardlinkExtension};
+use russh_sftp::protocol::{self as sftp, FileAttributes, OpenFlags, Packet};
+
+use super::*;
+use crate::sftp::{HANDLES_MAX, SftpError, encode};
+
+/// Builds a request with the id 1.
+macro_rules! request {
+    ($kind:ident, $($field:ident: $value:expr),+) => {
+        Packet::$kind(sftp::$kind { id: 1, $($field: $value.to_owned()),+ })
+    };
+}
+
+/// `volume/dir/file`, and `outside/file` beside it.
+struct Fixture {
+    top: tempfile::TempDir,
+    root: Dir,
+    files: VolumeFiles,
+}
+
+impl Fixture {
+    fn new(write: bool, handles: usize) -> Self {
+        let top = tempfile::tempdir().unwrap();
+        for directory in ["volume/dir", "outside"] {
+            fs::create_dir_all(top.path().join(directory)).unwrap();
+            fs::write(top.path().join(directory).join("file"), directory).unwrap();
+        }
+        let path = top.path().join("volume");
+        symlink("../outside", path.join("relative")).unwrap();
+        symlink(top.path().join("outside"), path.join("absolute")).unwrap();
+        let root = Dir::open_ambient_dir(&path, cap_std::ambient_authority()).unwrap();
+        let config = VolumeConfig {
+            name: "data".parse().unwrap(),
+            path,
+            mount: "/data".into(),
+            write,
+        };
+        Self {
+            top,
+            root,
+            files: VolumeFiles::new(
+                config,
+                [HANDLES_MAX, handles].map(Semaphore::new).map(Arc::new),
+                0,
+            ),
+        }
+    }
+
+    fn send(&mut self, request: Packet) -> RawPacket {
+        let parse = |bytes: &[u8]| RawPacket::split_from(&mut bytes.into()).unwrap().unwrap();
+        parse(&self.files.respond(&self.root, &parse(&encode(request))))
+    }
+
+    fn open(&mut self, path: &str) -> Option<String> {
+        let Ok(Packet::Handle(opened)) = self.send(open_request(path, OpenFlags::READ)).decode()
+        else {
+            return None;
+        };
+        Some(opened.handle)
+    }
+
+    #[track_caller]
+    fn check(&mut self, request: Packet, error: SftpError) {
+        let text = format!("{request:?}");
+        assert_eq!(self.send(request).bytes, error.response(1), "{text}");
+    }
+}
+
+fn mode(mode: u32) -> FileAttributes {
+    FileAttributes {
+        permissions: Some(mode),
+        ..FileAttributes::default()
+    }
+}
+
+fn open_request(path: &str, flags: OpenFlags) -> Packet {
+    request!(Open, filename: path, pflags: flags, attrs: mode(0o600))
+}
+
+fn changes(path: &str) -> Vec<Packet> {
+    let mut all = vec![
+        request!(SetStat, path: path, attrs: mode(0o777)),
+        request!(Remove, filename: path),
+        request!(RmDir, path: path),
+        request!(MkDir, path: path, attrs: mode(0o777)),
+        request!(Symlink, linkpath: "target", targetpath: path),
+    ];
+    for flag in [
+        OpenFlags::WRITE,
+        OpenFlags::APPEND,
+        OpenFlags::CREATE,
+        OpenFlags::TRUNCATE,
+    ] {
+        all.push(open_request(path, OpenFlags::READ | flag));
+    }
+    for (old, new) in [(path, "new"), ("dir/file", path)] {
+        let data = russh_sftp::ser::to_bytes(&HardlinkExtension {
+            oldpath: old.into(),
+            newpath: new.into(),
+        })
+        .unwrap();
+        all.extend(
+            [files::RENAME, HARDLINK].map(|name| request!(Extended, request: name, data: data[..])),
+        );
+    }
+    all
+}
+
+#[test]
+fn requests_cannot_leave_the_volume() {
+    let mut fixture = Fixture::new(true, HANDLES_MAX);
+    for path in [
+        "/../outside/file",
+        "dir/../../outside/file",
+        "relative/file",
+        "absolute/file",
+    ] {
+        let reads = [
+            request!(Stat, path: path),
+            request!(Lstat, path: path),
+            request!(OpenDir, path: path),
+            request!(ReadLink, path: path),
+            open_request(path, OpenFlags::READ),
+        ];
+        for request in changes(path).into_iter().chain(reads) {
+            fixture.check(request, SftpError::DENIED);
+        }
+    }
+}
+
+#[test]
+fn swapping_a_directory_for_a_link_leads_nowhere() {
+    let mut fixture = Fixture::new(false, HANDLES_MAX);
+    let root = fixture.root.try_clone().unwrap();
+    std::thread::scope(|scope| {
+        let reader = scope.spawn(|| {
+            let mut reads = 0;
+            while reads < 1000 {
+                if let Some(handle) = fixture.open("swapped/file") {
+                    let data =
+                        fixture.send(request!(Read, handle: handle, offset: 0_u64, len: 99_u32));
+                    assert!(data.bytes.ends_with(b"volume/dir"));
+                    fixture.send(request!(Close, handle: handle));
+                    reads += 1;
+                }
+            }
+        });
+        for name in ["dir", "relative"]
+            .into_iter()
+            .cycle()
+            .take_while(|_| !reader.is_finished())
+        {
+            root.rename(name, &root, "swapped").unwrap();
+            root.rename("swapped", &root, name).unwrap();
+        }
+    });
+}
+
+#[test]
+fn read_only_mounts_change_nothing() {
+    let mut fixture = Fixture::new(false, HANDLES_MAX);
+    let handle = fixture.open("dir/file").unwrap();
+    let by_handle = [
+        request!(FSetStat, handle: handle, attrs: mode(0)),
+        request!(Write, handle: handle, offset: 0_u64, data: b"x"[..]),
+    ];
+    for request in changes("dir/file").into_iter().chain(by_handle) {
+        fixture.check(request, SftpError::DENIED);
+    }
+}
+
+#[test]
+fn pipes_and_set_uid_programs_are_protected() {
+    let mut fixture = Fixture::new(true, HANDLES_MAX);
+    let file = fixture.top.path().join("volume/dir/file");
+    nix::unistd::mkfifo(&file.with_file_name("pipe"), nix::sys::stat::Mode::S_IRWXU).unwrap();
+    assert_eq!(fixture.open("dir/pipe"), None);
+    assert_eq!(fixture.open("dir"), None);
+    fixture.send(request!(SetStat, path: "dir/file", attrs: mode(0o6700)));
+    assert_eq!(
+        file.metadata().unwrap().permissions().mode() & 0o7777,
+        0o700
+    );
+    fs::set_permissions(&file, fs::Permissions::from_mode(0o4700)).unwrap();
+    fixture.check(
+        open_request("dir/file", OpenFlags::WRITE),
+        SftpError::DENIED,
+    );
+}
+
+#[test]
+fn handles_are_limited_and_not_reused() {
+    let mut fixture = Fixture::new(true, 1);
+    let handle = fixture.open("dir/file").unwrap();
+    fixture.check(open_request("dir/file", OpenFlags::READ), SftpError::Io);
+    fixture.send(request!(Close, handle: handle));
+    assert!(fixture.open("dir/file").is_some());
+    fixture.check(request!(Fstat, handle: handle), SftpError::Io);
+}
