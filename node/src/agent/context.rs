@@ -13,14 +13,15 @@ use tokio_util::task::TaskTracker;
 
 use super::connections::ProxyConnections;
 use super::foreign::ForeignCluster;
+use super::kubernetes::KubernetesState;
 use super::lease::PoolState;
 use super::leave::Leave;
 use super::metrics::AgentMetrics;
 use super::share::ShareState;
-use super::workload::Intercepts;
 use super::workload::split::Copies;
+use super::workload::{Intercepts, VolumeMounts};
 use crate::clock::WallClock;
-use crate::config::{AgentConfig, Extensions};
+use crate::config::{AgentConfig, Extensions, ServiceConfig};
 use crate::connect::Transports;
 use crate::hooks::Hooks;
 use crate::live::Live;
@@ -62,11 +63,13 @@ pub(crate) struct AgentContext {
     pub(super) transports: Arc<Transports>,
     /// The services that fail their health checks.
     pub(super) failing: Live<Vec<ServiceName>>,
+    pub(super) kubernetes: KubernetesState,
     pub(super) share: ShareState,
     pub(super) copies: Copies,
     /// Limits the streams to the workload API.
     pub(super) workload_streams: tokio::sync::Semaphore,
     pub(super) intercepts: Arc<Intercepts>,
+    pub(super) volumes: VolumeMounts,
     pub(super) name: NodeName,
     /// The cluster of the proxies.
     pub(super) cluster: Cluster,
@@ -118,9 +121,11 @@ impl AgentContext {
             ),
             extensions: parts.extensions,
             failing: Live::new(Vec::new()),
+            kubernetes: KubernetesState::new(),
             share: ShareState::default(),
             copies: Copies::new(cut.clone()),
             workload_streams: tokio::sync::Semaphore::new(WORKLOAD_STREAMS_MAX),
+            volumes: VolumeMounts::default(),
             intercepts: Intercepts::new(parts.clock.clone(), parts.metrics.clone()),
             cluster,
             foreign,
@@ -144,6 +149,16 @@ impl AgentContext {
     /// Returns the current config.
     pub(crate) fn config(&self) -> Arc<AgentConfig> {
         self.config.now()
+    }
+
+    /// Returns the services of the config, and then those found in Kubernetes.
+    pub(super) fn services(&self) -> Vec<ServiceConfig> {
+        let (config, discovered) = (self.config(), self.kubernetes.services.now());
+        let discovered = discovered
+            .iter()
+            .map(|service| &service.config)
+            .filter(|found| config.services.iter().all(|own| own.name != found.name));
+        config.services.iter().chain(discovered).cloned().collect()
     }
 
     /// Applies only the denied identities of a new config. Returns the changed keys.

@@ -7,6 +7,7 @@
 //! | `session.rs`, `udp_return.rs` | one connection, and its control stream; its return from WebSocket to UDP |
 //! | `serve.rs`, `access.rs` | from a dial to a connected socket; the access log |
 //! | `health.rs` | health checks of services |
+//! | `kubernetes/` | services and variables from the Kubernetes API |
 //! | `share.rs`, `share/` | the agent of `node share`, and the requests that it reports |
 //! | `workload/` | the API for developer sessions, and their intercepts |
 //! | `dialer.rs`, `connections.rs` | dials that this agent makes, and the connections for them |
@@ -34,6 +35,7 @@ mod disconnect;
 mod failures;
 pub(crate) mod foreign;
 mod health;
+mod kubernetes;
 mod lease;
 mod leave;
 pub mod metrics;
@@ -221,7 +223,9 @@ impl Agent {
         let mut background = Tasks::new("background work of an agent");
         background.spawn_on(context.budget.clone().enforce(), &first);
         background.spawn_on(health::run(context.clone()), &first);
+        background.spawn_on(kubernetes::run(context.clone()), &first);
         let listeners = ServiceListeners::start(&context, &first);
+        background.spawn_on(workload::supervise_volumes(context.clone()), &first);
         background.spawn_on(workload::supervise_intercepts(context.clone()), &first);
         let mut pool = Tasks::new("connection pool");
         pool.spawn_on(pool::run(context.clone(), parts.shards), &first);

@@ -56,7 +56,7 @@ pub mod secret;
 mod sections;
 mod setting;
 mod show;
-mod syntax;
+pub(crate) mod syntax;
 pub mod units;
 mod values;
 
@@ -79,5 +79,6 @@ pub(crate) use sections::health::HealthCheck;
 pub(crate) use sections::ingress_spec::{IngressProtocol, IngressSpec};
 pub(crate) use sections::site::{Site, SiteScheme};
 pub use sections::transport::{TransportMode, TransportSettings, WebSocketListen};
+pub(crate) use sections::volume::VolumeConfig;
 pub use sections::workload::SessionsConfig;
 pub(crate) use sections::workload::WorkloadConfig;

@@ -1,13 +1,30 @@
 //! Syntax errors of TOML files, worded for users.
 
 use std::ops::Range;
+use std::path::Path;
 
 use toml::Spanned;
 use toml::de::{DeTable, DeValue, Error};
 
-use super::errors::{Place, Report, quoted, truncated, without_password};
+use super::errors::{ConfigErrors, Place, Report, quoted, truncated, without_password};
 use super::key::full_key;
 use super::lookalikes::lookalike;
+
+/// Parses a TOML file that is not a node's configuration.
+#[cfg_attr(
+    not(target_os = "linux"),
+    expect(dead_code, reason = "only sessions use it")
+)]
+pub(crate) fn parse_table<'a>(path: &Path, text: &'a str) -> Result<DeTable<'a>, ConfigErrors> {
+    let (root, errors) = DeTable::parse_recoverable(text);
+    let place_at = |offset: usize| Place::File {
+        path: path.into(),
+        line: text.get(..offset).map(|before| before.split('\n').count()),
+    };
+    let mut report = Report::default();
+    report_errors(text, root.get_ref(), &errors, &place_at, &mut report);
+    ConfigErrors::new(report.errors).map_or(Ok(root.into_inner()), Err)
+}
 
 /// Reports the `errors` from which the parser recovered when it read `text` as `root`.
 pub(super) fn report_errors(

@@ -25,6 +25,9 @@ const PROTECTED: &[&str] = &[
 
 /// Returns `path` with its links resolved, or the reason why the file is withheld.
 pub(super) fn place(path: &Path, mode: Mode) -> Result<PathBuf, String> {
+    if mode == Mode::Host {
+        return Err("--names creates no files on this machine".into());
+    }
     if !is_file_path(path) {
         return Err("is not an absolute path".into());
     }

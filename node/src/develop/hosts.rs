@@ -6,6 +6,8 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::FileExt as _;
 use std::time::Duration;
 
+use super::isolation::Mode;
+
 pub(super) const PATH: &str = "/etc/hosts";
 
 /// The number of attempts to lock the file, and the pause between them.
@@ -42,6 +44,12 @@ fn without_block(file: &[u8], id: &str) -> Vec<u8> {
                 .then_some(kept.len());
         } else if line.starts_with(end.as_bytes()) {
             is_inside = false;
+        } else if !is_inside
+            && added_line_end_at == Some(kept.len())
+            && line.starts_with(b"# BEGIN mesh session")
+        {
+            // The next block takes over the added line end.
+            kept.extend([line.trim_ascii_end(), ADDED_LINE_END.as_bytes(), b"\n"].concat());
         } else if !(is_inside && line.starts_with(b"127.1.")) {
             is_inside &= !line.starts_with(b"# BEGIN mesh session");
             kept.extend_from_slice(line);
@@ -51,6 +59,36 @@ fn without_block(file: &[u8], id: &str) -> Vec<u8> {
         kept.pop();
     }
     kept
+}
+
+/// Returns the id in the markers of a session in the mode "host".
+pub(super) fn host_block(id: &str) -> String {
+    format!("host-{id}")
+}
+
+pub(super) fn is_session_id(id: &str) -> bool {
+    id.len() == 8 && id.bytes().all(|byte| byte.is_ascii_hexdigit())
+}
+
+/// Returns the ids of the sessions in the mode "host" that have a block in `file`.
+pub(super) fn host_sessions(file: &[u8]) -> Vec<String> {
+    String::from_utf8_lossy(file)
+        .lines()
+        .filter_map(|line| {
+            line.strip_prefix("# BEGIN mesh session host-")?
+                .split(' ')
+                .next()
+        })
+        .filter(|id| is_session_id(id))
+        .map(str::to_owned)
+        .collect()
+}
+
+/// Returns `file` for a network namespace, in which the host's redirects do not apply.
+pub(super) fn without_host_blocks(file: Vec<u8>) -> Vec<u8> {
+    host_sessions(&file)
+        .iter()
+        .fold(file, |file, id| without_block(&file, &host_block(id)))
 }
 
 /// Follows each entry of a session, and precedes the origin of its services.
@@ -66,8 +104,13 @@ pub(super) struct OtherEntries {
 }
 
 impl OtherEntries {
-    pub(super) fn read(id: &str, origin: &str) -> Self {
-        let file = without_block(&fs::read(PATH).unwrap_or_default(), id);
+    pub(super) fn read(id: &str, origin: &str, mode: Mode) -> Self {
+        let file = fs::read(PATH).unwrap_or_default();
+        let file = match mode {
+            Mode::Namespace => without_host_blocks(file),
+            Mode::Container => without_block(&file, id),
+            Mode::Host => without_block(&file, &host_block(id)),
+        };
         let mut entries = Self::default();
         for line in String::from_utf8_lossy(&file)
             .to_lowercase()
@@ -92,20 +135,24 @@ impl OtherEntries {
     }
 }
 
-/// The hosts file of a container, locked against other sessions. It is a mount point, so it is changed in place.
-pub(super) struct HostsFile(File);
+/// The hosts file, locked against other sessions. It is changed in place: in a container it is a mount point, and on a
+/// host a rename would remove the mounts of other sessions over it, and lose its security label.
+pub(super) struct HostsFile {
+    _lock: File,
+}
 
 impl HostsFile {
     pub(super) async fn lock() -> io::Result<Self> {
         let file = File::options().write(true).open(PATH)?;
         for _ in 0..LOCK_ATTEMPTS {
             match file.try_lock() {
-                Ok(()) => return Ok(Self(file)),
+                Ok(()) => return Ok(Self { _lock: file }),
                 Err(TryLockError::WouldBlock) => tokio::time::sleep(LOCK_PAUSE).await,
                 Err(TryLockError::Error(error)) => return Err(error),
             }
         }
-        Err(io::Error::other("another program holds its lock"))
+        // Every user can hold this lock, which must not prevent the removal of a block.
+        Ok(Self { _lock: file })
     }
 
     /// Replaces the block of a session; without entries, removes it.
@@ -121,13 +168,19 @@ impl HostsFile {
                 .write_all(block.as_bytes());
         }
         content.extend(block.bytes());
-        overwrite(&self.0, &content)
+        // An editor may have replaced the locked file.
+        let file = File::options().write(true).open(PATH)?;
+        overwrite(&file, &content)?;
+        file.sync_data()
     }
 }
 
 /// Replaces the content of a file, which is never empty meanwhile.
 pub(super) fn overwrite(file: &File, content: &[u8]) -> io::Result<()> {
-    file.write_all_at(content, 0)?;
+    // Until the file is cut, empty lines follow the content instead of fragments of old ones.
+    let mut padded = content.to_vec();
+    padded.resize(content.len().max(file.metadata()?.len() as usize), b'\n');
+    file.write_all_at(&padded, 0)?;
     file.set_len(content.len() as u64)
 }
 

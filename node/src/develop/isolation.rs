@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Result, bail};
-use nix::unistd::{AccessFlags, Uid, access};
+use nix::unistd::{AccessFlags, Uid, User, access};
 use serde::{Deserialize, Serialize};
 
 use super::{hosts, namespace};
@@ -17,6 +17,8 @@ pub(crate) enum Mode {
     Namespace,
     /// In the whole container.
     Container,
+    /// On the whole machine, without files.
+    Host,
 }
 
 impl Mode {
@@ -25,12 +27,13 @@ impl Mode {
             Self::Namespace => {
                 "network namespace; only commands of this session can use these names"
             }
+            Self::Host => "host; all your programs on this machine can use these names",
             Self::Container => "container; all your programs in this container can use these names",
         }
     }
 }
 
-/// A requirement of the mode [`Mode::Namespace`].
+/// A requirement of the mode [`Mode::Namespace`], or of an optional feature.
 #[derive(Debug, Serialize)]
 pub(crate) struct Requirement {
     pub(crate) name: &'static str,
@@ -42,6 +45,8 @@ pub(crate) struct Requirement {
 #[derive(Debug, Serialize)]
 pub(crate) struct Support {
     pub(crate) requirements: Vec<Requirement>,
+    /// Sessions start without these features.
+    pub(crate) optional: Vec<Requirement>,
     /// The first mode whose requirements are met.
     pub(crate) isolation: Option<Mode>,
 }
@@ -66,6 +71,12 @@ impl Support {
             requirements: requirements
                 .map(|(name, problem)| Requirement { name, problem })
                 .into(),
+            optional: [
+                ("volumes", super::volume::problem()),
+                ("--names", super::host_names::problem()),
+            ]
+            .map(|(name, problem)| Requirement { name, problem })
+            .into(),
             isolation,
         }
     }
@@ -96,6 +107,16 @@ pub(super) fn sudo_user() -> Option<u32> {
         .ok()
 }
 
+/// Returns the developer's home directory, also if `sudo` has set `HOME` to root's.
+pub(crate) fn home() -> Option<PathBuf> {
+    let home_of = |uid: u32| Some(User::from_uid(uid.into()).ok()??.dir);
+    let home = std::env::home_dir();
+    let caller = std::env::var("SUDO_UID")
+        .ok()
+        .filter(|_| home == home_of(0));
+    caller.and_then(|uid| home_of(uid.parse().ok()?)).or(home)
+}
+
 /// Finds a program, also in the directories that only root has in its `PATH`.
 pub(super) fn find_program(name: &str) -> Option<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
@@ -117,7 +138,7 @@ fn is_container() -> bool {
     })
 }
 
-fn missing_program(program: &str, package: &str) -> Option<String> {
+pub(super) fn missing_program(program: &str, package: &str) -> Option<String> {
     if find_program(program).is_some() {
         return None;
     }

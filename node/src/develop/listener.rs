@@ -31,13 +31,23 @@ pub(super) struct OwnerListener {
 impl OwnerListener {
     /// `rejected` is notified of each rejected connection.
     pub(super) fn bind(address: SocketAddr, rejected: Arc<Notify>) -> io::Result<Self> {
+        Self::bind_redirected(address, None, rejected)
+    }
+
+    /// With `redirected`, the host's nftables table sends connections to that address here. Root is then accepted too,
+    /// because containers in the host's network run as root.
+    pub(super) fn bind_redirected(
+        address: SocketAddr,
+        redirected: Option<SocketAddr>,
+        rejected: Arc<Notify>,
+    ) -> io::Result<Self> {
         let listener = SystemNetwork.listen(address)?;
         let address = listener.local_addr()?;
         let accepted = stream::unfold(listener, |listener| async move {
             Some((listener.accept().await, listener))
         })
         .ready_chunks(BATCH_MAX)
-        .then(move |batch| without_other_users(batch, address, rejected.clone()))
+        .then(move |batch| without_other_users(batch, address, redirected, rejected.clone()))
         .flat_map(stream::iter);
         Ok(Self {
             address,
@@ -70,6 +80,7 @@ impl fmt::Debug for OwnerListener {
 async fn without_other_users(
     mut batch: Vec<Accepted>,
     server: SocketAddr,
+    redirected: Option<SocketAddr>,
     rejected: Arc<Notify>,
 ) -> Vec<Accepted> {
     // The caller pauses after each error.
@@ -83,15 +94,22 @@ async fn without_other_users(
         clippy::disallowed_methods,
         reason = "reading the table takes milliseconds"
     )]
-    let owners = tokio::task::spawn_blocking(move || owners(&clients, server))
-        .await
-        .unwrap_or_default();
+    let owners = tokio::task::spawn_blocking(move || {
+        owners(&clients, [server, redirected.unwrap_or(server)])
+    })
+    .await
+    .unwrap_or_default();
     batch.retain(|accepted| {
         let Ok(socket) = accepted else { return true };
         socket.set_reset_on_close(true);
         let owner = socket.peer_addr().and_then(|client| *owners.get(&client)?);
-        let is_own =
-            owner.is_some() && [Some(Uid::effective().as_raw()), sudo_user()].contains(&owner);
+        let is_own = owner.is_some()
+            && [
+                Some(Uid::effective().as_raw()),
+                sudo_user(),
+                redirected.map(|_| 0),
+            ]
+            .contains(&owner);
         if !is_own {
             rejected.notify_one();
         }
@@ -101,7 +119,7 @@ async fn without_other_users(
 }
 
 /// Returns the user of each client of `server`; `None` if the kernel no longer knows it.
-fn owners(clients: &[SocketAddr], server: SocketAddr) -> HashMap<SocketAddr, Option<u32>> {
+fn owners(clients: &[SocketAddr], server: [SocketAddr; 2]) -> HashMap<SocketAddr, Option<u32>> {
     let canonical =
         |address: SocketAddr| SocketAddr::new(address.ip().to_canonical(), address.port());
     let mut owners = HashMap::new();
@@ -111,13 +129,15 @@ fn owners(clients: &[SocketAddr], server: SocketAddr) -> HashMap<SocketAddr, Opt
             break;
         }
         for entry in table().unwrap_or_default() {
-            if canonical(entry.remote_address) == server {
+            if server.contains(&canonical(entry.remote_address)) {
                 // A closed socket of any user may be listed as root's.
                 let is_known = entry.uid != 0 || entry.inode != 0;
-                owners.insert(
-                    canonical(entry.local_address),
-                    is_known.then_some(entry.uid),
-                );
+                let owner = is_known.then_some(entry.uid);
+                let client = canonical(entry.local_address);
+                // Two users can connect from one port, each to one address of the server.
+                let is_ambiguous = server[0] != server[1]
+                    && owners.get(&client).is_some_and(|other| *other != owner);
+                owners.insert(client, owner.filter(|_| !is_ambiguous));
             }
         }
     }

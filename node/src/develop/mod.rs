@@ -13,8 +13,11 @@
 //! | `hosts.rs` | the session's block in a hosts file |
 //! | `environment.rs`, `export.rs` | which variables a command gets; variables as text and in files |
 //! | `files.rs` | where files of a workload may appear |
+//! | `volume/` | mounts volumes with sshfs, and relays its requests |
 //! | `isolation.rs` | selects the mode, and names missing requirements |
 //! | `namespace/` | the mode "network namespace" |
+//! | `host_names/` | the mode "host" |
+//! | `redirects.rs` | the nftables table of both modes |
 //! | `processes.rs` | starts and ends the processes of a session |
 //! | `undo_journal.rs` | the session's directory, and its changes outside the namespaces |
 //! | `control.rs` | the socket through which other verbs reach a running session |
@@ -25,6 +28,7 @@ pub(crate) mod control;
 pub(crate) mod environment;
 pub(crate) mod export;
 mod files;
+pub(crate) mod host_names;
 mod hosts;
 mod inspect;
 pub(crate) mod intercept;
@@ -33,6 +37,8 @@ mod listener;
 mod local_port;
 pub(crate) mod namespace;
 pub(crate) mod processes;
+mod redirects;
 mod services;
 pub(crate) mod session;
 pub(crate) mod undo_journal;
+pub(crate) mod volume;

@@ -65,7 +65,7 @@ pub(crate) struct Launch {
     #[arg(long)]
     parent: i32,
     #[arg(long)]
-    join: Option<u32>,
+    pub(super) join: Option<u32>,
     pub(crate) program: OsString,
     arguments: Vec<OsString>,
 }
@@ -138,7 +138,7 @@ pub(super) async fn end_commands(id: &str, mode: Mode) {
     end_all(|pid| {
         let environment = || fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
         // An editor that runs outside copies the environment of a command into a new window.
-        (mode == Mode::Container || network_namespace(pid).ok() != host)
+        (mode != Mode::Namespace || network_namespace(pid).ok() != host)
             && environment()
                 .split(|byte| *byte == 0)
                 .any(|entry| entry == marker.as_bytes())

@@ -132,13 +132,14 @@ impl LocalServices {
         free: &mut impl Iterator<Item = Ipv4Addr>,
     ) -> Result<(SocketAddr, SocketAddr)> {
         let (name, port) = (&service.name, service.port);
+        let host = service.same_host_as.as_ref().unwrap_or(name);
         let ip = self
             .addresses
-            .get(name)
+            .get(host)
             .copied()
             .or_else(|| free.next())
             .context("no address is left; restart the session")?;
-        self.addresses.insert(name.clone(), ip);
+        self.addresses.insert(host.clone(), ip);
         let address = SocketAddr::from((ip, port));
         if let Some((local, _)) = self.forwarders.get(&(name.clone(), port)) {
             return Ok((address, *local));
@@ -147,6 +148,11 @@ impl LocalServices {
             Mode::Namespace => {
                 OwnerListener::bind((Ipv4Addr::LOCALHOST, 0).into(), self.rejected.clone())
             }
+            Mode::Host => OwnerListener::bind_redirected(
+                (Ipv4Addr::LOCALHOST, 0).into(),
+                Some(address),
+                self.rejected.clone(),
+            ),
             Mode::Container if self.reserved_ports.contains(&port) => {
                 Err(ErrorKind::AddrInUse.into())
             }

@@ -17,6 +17,7 @@ use super::api::WorkloadApi;
 use super::control::{self, ControlRequest, SessionInfo, SessionState};
 use super::export::ExportFile;
 use super::files;
+use super::host_names::HostNames;
 use super::hosts::{HostsFile, OtherEntries};
 use super::inspect::Inspector;
 use super::intercept::{InterceptContext, InterceptSpec, SessionIntercepts};
@@ -24,6 +25,7 @@ use super::isolation::{Mode, sudo_user};
 use super::namespace::Namespaces;
 use super::services::{LocalServices, hosts_entries};
 use super::undo_journal::{Change, SessionDir, sha256};
+use super::volume::{SessionVolumes, VolumeContext};
 use crate::random::Random;
 use crate::tasks::{Tasks, or_pending, sleep_until};
 use crate::throttle::Throttle;
@@ -54,8 +56,12 @@ pub(crate) struct SessionPlan {
     /// The pattern that selected the agent, if it has a star.
     pub(crate) pattern: Option<String>,
     pub(crate) mode: Mode,
+    /// The root process of [`Mode::Host`].
+    pub(crate) host_names: Option<HostNames>,
     /// Ports that stay free for the developer's program.
     pub(crate) reserved_ports: Vec<u16>,
+    /// Whether volumes are writable where the workload permits it.
+    pub(crate) write: bool,
     /// Notified when the user's client has moved to another proxy.
     pub(crate) moved: Arc<Notify>,
 }
@@ -76,8 +82,10 @@ pub(crate) struct Session {
     services: LocalServices,
     _inspector: Inspector,
     intercepts: SessionIntercepts,
+    volumes: SessionVolumes,
     warnings: mpsc::Receiver<String>,
     namespaces: Option<Namespaces>,
+    host_names: Option<HostNames>,
     exports: BTreeMap<PathBuf, ExportFile>,
     updates: mpsc::Receiver<Result<Workload>>,
     follower: Tasks,
@@ -90,8 +98,10 @@ impl Session {
             workload,
             pattern,
             mode,
+            host_names,
             reserved_ports,
             moved,
+            write,
         } = plan;
         let directory = SessionDir::create()?;
         let flag = Flag::new(
@@ -101,6 +111,13 @@ impl Session {
         let inspector =
             Inspector::start(&flag, &format!("{}/{workload}", api.agent), &reserved_ports)?;
         let (warn, warnings) = mpsc::channel(WARNINGS_MAX);
+        let volumes = SessionVolumes::new(VolumeContext {
+            api: api.clone(),
+            workload: workload.clone(),
+            write,
+            moved: moved.clone(),
+            warnings: warn.clone(),
+        });
         let intercepts = SessionIntercepts::new(InterceptContext {
             api: api.clone(),
             workload: workload.clone(),
@@ -126,6 +143,8 @@ impl Session {
             services: Vec::new(),
             files: Vec::new(),
             withheld_files: BTreeMap::new(),
+            volumes: Vec::new(),
+            withheld_volumes: BTreeMap::new(),
             warnings: Vec::new(),
             flag,
             inspector: format!("http://{}", inspector.address()),
@@ -144,7 +163,9 @@ impl Session {
             _inspector: inspector,
             intercepts,
             warnings,
+            volumes,
             namespaces: None,
+            host_names,
             exports: BTreeMap::new(),
             api,
             workload,
@@ -168,8 +189,12 @@ impl Session {
                     .insert(Namespaces::create(&self.directory).await?)
                     .init_pid();
             }
+            Mode::Host => self.directory.record(&Change::HostNames)?,
             Mode::Container => self.directory.record(&Change::HostsBlock)?,
         }
+        let volumes = self
+            .volumes
+            .plan(&self.state.workload.volumes, self.state.info.isolation);
         for path in self.state.workload.files.clone() {
             let name = path.display().to_string();
             match files::place(&path, self.state.info.isolation) {
@@ -183,6 +208,9 @@ impl Session {
                 Err(reason) => drop(self.state.info.withheld_files.insert(name, reason)),
             }
         }
+        self.volumes
+            .start(volumes, &self.directory, self.namespaces.as_mut())
+            .await;
         let ports = intercepts
             .iter()
             .filter_map(|spec| spec.local_port(&self.state.workload));
@@ -209,6 +237,7 @@ impl Session {
         while !is_closed {
             tokio::select! {
                 error = or_pending(self.namespaces.as_mut().map(Namespaces::failure)) => return Err(error),
+                error = or_pending(self.host_names.as_mut().map(HostNames::failure)) => return Err(error),
                 Some(update) = self.updates.recv() => match update {
                     Ok(workload) if differs_only_in_intercepts(&workload, &self.state.workload) => self.state.workload = workload,
                     Ok(workload) => {
@@ -243,13 +272,18 @@ impl Session {
         // Commands may need their services while they shut down.
         super::processes::end_commands(&self.directory.id, self.state.info.isolation).await;
         tokio::join!(
+            self.volumes.stop(|_| true),
             self.services.shutdown(FLUSH_GRACE),
             self.intercepts.shutdown(FLUSH_GRACE)
         );
         if let Some(namespaces) = self.namespaces {
             namespaces.end().await;
         }
-        self.directory.undo().await
+        let names = match self.host_names {
+            Some(names) => names.end(&self.directory.id).await,
+            None => Ok(()),
+        };
+        names.and(self.directory.undo().await)
     }
 
     async fn handle(
@@ -264,7 +298,24 @@ impl Session {
                 self.intercepts.start(&specs, &self.state.workload).await?;
             }
             ControlRequest::StopIntercepts(specs) => self.intercepts.stop(&specs).await,
+            ControlRequest::Mount(volume) => {
+                ensure!(
+                    !self
+                        .exports
+                        .keys()
+                        .any(|file| file.starts_with(&volume.path)),
+                    "the session writes variables to a file in {}: choose another directory",
+                    volume.path.display()
+                );
+                self.volumes.add(volume, &self.directory).await?;
+            }
+            ControlRequest::Unmount(path) => {
+                self.volumes
+                    .stop(|volume| volume.outside && volume.path == path)
+                    .await;
+            }
             ControlRequest::Export(file) => {
+                self.volumes.ensure_not_mounted(&file.path)?;
                 if !self.exports.contains_key(&file.path) {
                     ensure!(
                         self.exports.len() < EXPORTS_MAX,
@@ -282,6 +333,8 @@ impl Session {
     }
 
     fn list_intercepts(&mut self) {
+        self.state.info.volumes = self.volumes.list();
+        self.state.info.withheld_volumes = self.volumes.withheld.clone();
         self.state.info.intercepts = self.intercepts.list();
         self.state.info.agent_intercepts = self.state.workload.intercepts.clone();
     }
@@ -306,9 +359,10 @@ impl Session {
         let id = &self.directory.id;
         let origin = format!("{} {}", info.agent, info.certificate);
         let mut update = || {
-            (info.services, info.warnings) = self
-                .services
-                .update(&workload.services, OtherEntries::read(id, &origin))?;
+            (info.services, info.warnings) = self.services.update(
+                &workload.services,
+                OtherEntries::read(id, &origin, info.isolation),
+            )?;
             anyhow::Ok(hosts_entries(&info.services, &origin))
         };
         if let Some(namespaces) = &mut self.namespaces {
@@ -316,6 +370,13 @@ impl Session {
             return namespaces.set_services(&info.services, entries).await;
         }
         // Locked first, so that two sessions do not choose the same addresses.
+        if let Some(names) = &mut self.host_names {
+            names.lock(id).await?;
+            return match update() {
+                Ok(_) => names.set_services(&info.services, &origin).await,
+                Err(error) => names.unlock().await.and(Err(error)),
+            };
+        }
         let file = HostsFile::lock().await.context("cannot lock /etc/hosts")?;
         file.set_block(id, &update()?)
             .context("cannot change /etc/hosts")
@@ -350,9 +411,11 @@ fn differs_only_in_intercepts(new: &Workload, old: &Workload) -> bool {
         variables,
         withheld,
         files,
+        volumes,
         intercepts,
     } = new;
     *intercepts != old.intercepts
+        && *volumes == old.volumes
         && (services, variables, withheld, files)
             == (&old.services, &old.variables, &old.withheld, &old.files)
 }

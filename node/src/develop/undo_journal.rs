@@ -13,9 +13,10 @@ use aws_lc_rs::digest;
 use nix::unistd::{Uid, User};
 use serde::{Deserialize, Serialize};
 
+use super::host_names::changes::{self, HostChanges};
 use super::hosts::{self, HostsFile};
-use super::isolation::{Mode, sudo_user};
-use super::{export, processes};
+use super::isolation::{Mode, home, sudo_user};
+use super::{export, processes, volume};
 use crate::config::input::read_bounded;
 use crate::random::Random;
 use crate::workload::FILE_BYTES_MAX;
@@ -27,8 +28,15 @@ const JOURNAL: &str = "undo-journal";
 #[serde(rename_all = "snake_case")]
 pub(super) enum Change {
     HostsBlock,
+    /// The root process of the session undoes it.
+    HostNames,
     VariablesFile(PathBuf),
     Directory(PathBuf),
+    /// A volume. `source` identifies it in the table of mounts.
+    Mount {
+        path: PathBuf,
+        source: String,
+    },
     /// A file of the workload. It stays if the developer has changed it.
     File {
         path: PathBuf,
@@ -82,12 +90,12 @@ impl SessionDir {
             .rsplit(|byte| *byte == b'\n')
             .filter_map(|line| serde_json::from_slice(line).ok())
             .collect();
-        let in_container = changes
+        let shares_network = changes
             .iter()
-            .any(|change| matches!(change, Change::HostsBlock));
+            .any(|change| matches!(change, Change::HostsBlock | Change::HostNames));
         processes::end_commands(
             &self.id,
-            if in_container {
+            if shares_network {
                 Mode::Container
             } else {
                 Mode::Namespace
@@ -103,7 +111,12 @@ impl SessionDir {
                         .and_then(|file| file.set_block(&self.id, "")),
                     hosts::PATH.into(),
                 ),
+                Change::HostNames => {
+                    HostChanges::of(&self.id)?.wait_for_release().await;
+                    continue;
+                }
                 Change::VariablesFile(path) => (export::remove(&path), path),
+                Change::Mount { path, source } => (volume::unmount(&path, &source).await, path),
                 Change::Directory(path) => (fs::remove_dir(&path), path),
                 Change::File { path, sha256 } if is_changed(&path, &sha256) => {
                     kept.push(path);
@@ -158,6 +171,7 @@ pub(crate) async fn recover(warn: impl Fn(&str)) -> Result<Vec<PathBuf>> {
             }
         }
     }
+    changes::recover(&warn).await;
     running.sort();
     Ok(running)
 }
@@ -176,7 +190,7 @@ pub(crate) fn lock_starts() -> Result<File> {
         })
 }
 
-pub(super) fn sha256(content: &[u8]) -> String {
+pub(crate) fn sha256(content: &[u8]) -> String {
     data_encoding::HEXLOWER.encode(digest::digest(&digest::SHA256, content).as_ref())
 }
 
@@ -207,6 +221,10 @@ fn locked(directory: &Path) -> io::Result<File> {
 }
 
 fn root() -> Result<PathBuf> {
+    Ok(state_directory()?.join("sessions"))
+}
+
+pub(crate) fn state_directory() -> Result<PathBuf> {
     let uid = Uid::effective();
     // `sudo -E` keeps the variables, and root must not create directories in the caller's home.
     let state = if sudo_user().is_some() {
@@ -215,9 +233,9 @@ fn root() -> Result<PathBuf> {
         let configured = std::env::var_os("XDG_STATE_HOME")
             .map(PathBuf::from)
             .filter(|path| path.is_absolute());
-        configured.or_else(|| Some(std::env::home_dir()?.join(".local/state")))
+        configured.or_else(|| Some(home()?.join(".local/state")))
     };
     Ok(state
         .context("no directory for the state of sessions: set HOME or XDG_STATE_HOME")?
-        .join("mesh/sessions"))
+        .join("mesh"))
 }

@@ -2,11 +2,15 @@
 
 mod container;
 mod environment;
+mod host_names;
 mod inspector;
 mod intercept_lifecycle;
 mod intercepts;
+mod kubernetes;
 mod lifecycle;
 mod names;
 mod rights;
+mod session_file;
 mod staging;
 mod support;
+mod volumes;

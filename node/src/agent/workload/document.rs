@@ -9,14 +9,13 @@ use mesh_proto::target::Target;
 use mesh_proto::wire::Protocol;
 
 use super::env_file;
+use crate::agent::kubernetes::{DiscoveredWorkload, Variable};
 use crate::config::input::{read_bounded, read_text};
 use crate::config::{AgentConfig, ServiceConfig, SessionsConfig, WorkloadConfig};
 use crate::workload::{
-    VALUE_BYTES_MAX, Workload, WorkloadService, is_variable_name, is_variable_value,
+    VALUE_BYTES_MAX, VARIABLES_BYTES_MAX, Workload, WorkloadService, WorkloadVolume,
+    is_variable_name, is_variable_value,
 };
-
-/// The most bytes of one source of variables, and of all variables together. Linux usually allows a process 2 MiB.
-const VARIABLES_BYTES_MAX: usize = 1 << 20;
 
 /// The most entries of a directory of variables.
 const DIRECTORY_ENTRIES_MAX: usize = 10_000;
@@ -36,6 +35,7 @@ pub(super) fn read(
     sessions: &SessionsConfig,
     workload: &WorkloadConfig,
     user: &Principal,
+    discovered: DiscoveredWorkload,
 ) -> Result<Document, String> {
     let mut values = read_sources(&workload.env_dirs, &workload.env_files)?;
     let mut secrets = read_sources(&workload.secret_dirs, &workload.secret_files)?;
@@ -44,10 +44,29 @@ pub(super) fn read(
         secrets.remove(name);
         values.insert(name.clone(), Some(value.clone()));
     }
+    let mut withheld = BTreeMap::new();
+    for (name, variable) in discovered.variables {
+        match variable {
+            _ if values.contains_key(&name) => {}
+            Variable::Plain(value) => drop(values.insert(name, Some(value))),
+            Variable::Secret(value) => {
+                secrets.insert(name.clone(), None);
+                values.insert(name, Some(value));
+            }
+            Variable::Unknown(why) => drop(withheld.insert(name, why)),
+        }
+    }
     let gets_secrets = workload.secrets_for.iter().any(|who| who.matches(user));
+    let volumes = workload.volumes.iter().map(|volume| WorkloadVolume {
+        name: volume.name.clone(),
+        mount: volume.mount.clone(),
+        write: volume.write,
+    });
     let mut document = Workload {
-        services: services(agent, sessions),
+        services: services(agent, sessions, discovered.services),
+        withheld,
         files: workload.files.clone(),
+        volumes: volumes.collect(),
         ..Workload::default()
     };
     for (name, value) in values {
@@ -152,7 +171,11 @@ fn without_editor_marks(text: &str) -> String {
 }
 
 /// Returns the services that have a port, in the order of their names.
-fn services(agent: &AgentConfig, sessions: &SessionsConfig) -> Vec<WorkloadService> {
+fn services(
+    agent: &AgentConfig,
+    sessions: &SessionsConfig,
+    discovered: Vec<WorkloadService>,
+) -> Vec<WorkloadService> {
     let mut services = Vec::new();
     for service in &agent.services {
         let Some(port) = port(sessions, service) else {
@@ -164,9 +187,12 @@ fn services(agent: &AgentConfig, sessions: &SessionsConfig) -> Vec<WorkloadServi
             names: sessions.host_names(&service.name),
             is_http: service.protocol == Protocol::Http,
             address_port: address_port(service),
+            same_host_as: None,
         });
     }
+    services.extend(discovered);
     services.sort_by(|a, b| a.name.cmp(&b.name));
+    services.dedup_by(|a, b| a.name == b.name);
     services
 }
 

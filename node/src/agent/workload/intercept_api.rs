@@ -163,9 +163,20 @@ impl Developer {
         let config = self.agent.config();
         let service = config.services.iter().find(|service| service.name == *name);
         if service.is_none() && !workloads.is_empty() {
-            let message = format!(
-                "{agent} has no service \"{name}\": name one of its services, as in SERVICE=PORT"
-            );
+            let message = if self
+                .agent
+                .services()
+                .iter()
+                .any(|found| found.name == *name)
+            {
+                format!(
+                    "{agent} found {name} in Kubernetes: to intercept it, add a [[service]] and workload.intercept at {agent}"
+                )
+            } else {
+                format!(
+                    "{agent} has no service \"{name}\": name one of its services, as in SERVICE=PORT"
+                )
+            };
             return Err(RequestError(StatusCode::NOT_FOUND, message));
         }
         workloads.retain(|workload| workload.intercept.contains(name));
@@ -198,12 +209,12 @@ impl Developer {
                 "{agent} does not permit {user} to expose a port: that needs workload.expose at {agent}"
             )));
         }
-        let config = self.agent.config();
+        let services = self.agent.services();
         let exposed = self.agent.intercepts.exposed_names();
         let earlier = exposed.iter().take_while(|other| *other != name).count();
-        let message = if config.services.iter().any(|service| service.name == *name) {
+        let message = if services.iter().any(|service| service.name == *name) {
             format!("{agent} already has a service \"{name}\": rename it or the workload")
-        } else if config.services.len() + earlier >= SERVICES_MAX {
+        } else if services.len() + earlier >= SERVICES_MAX {
             format!("{agent} already has {SERVICES_MAX} services: split them over several agents")
         } else {
             return Ok(());

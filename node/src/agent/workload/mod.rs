@@ -9,6 +9,7 @@ mod reverse_connection;
 mod reverse_connection_pool;
 pub(super) mod service_listener;
 pub(super) mod split;
+mod volume;
 
 use std::convert::Infallible;
 use std::io;
@@ -41,8 +42,10 @@ use self::document::Document;
 pub(super) use self::intercept_api::supervise_intercepts;
 pub(super) use self::intercepts::Intercepts;
 use self::reverse_connection::ReverseConnection;
-use super::AgentContext;
+use self::volume::VolumeStream;
+pub(super) use self::volume::{VolumeMounts, supervise_volumes};
 use super::connections::ProxyConnection;
+use super::{AgentContext, kubernetes};
 use crate::config::WorkloadConfig;
 use crate::config::input::read_bounded;
 use crate::denied;
@@ -95,7 +98,11 @@ pub(super) async fn serve(
     ));
     let responded = beside(&mut forwarding, exchange).await;
     let mut reverse = match responded.unwrap_or_else(|elapsed| Err(elapsed.into())) {
-        Ok(Some(reverse)) => reverse,
+        Ok(Some(Upgrade::Reverse(reverse))) => reverse,
+        Ok(Some(Upgrade::Volume(volume))) => {
+            drop(permit);
+            return Box::pin(volume.serve(socket, forwarding, &proxy.leaving)).await;
+        }
         Ok(None) => return close(socket, forwarding, REQUEST_TIMEOUT).await,
         Err(error) => {
             tracing::debug!(%error, "a request of a developer session failed");
@@ -128,23 +135,32 @@ async fn close(mut socket: Box<dyn Socket>, forwarding: impl Future, limit: Dura
     let _ = timeout(limit, futures_util::future::join(finish, forwarding)).await;
 }
 
-/// Responds to one request. Returns the reverse connection if the request has opened one.
+/// The use of a stream after the status 101.
+enum Upgrade {
+    Reverse(ReverseConnection),
+    Volume(VolumeStream),
+}
+
+/// Responds to one request.
 async fn respond(
     developer: Developer,
     socket: &mut Box<dyn Socket>,
-) -> io::Result<Option<ReverseConnection>> {
+) -> io::Result<Option<Upgrade>> {
     let head_timeout = developer.agent.config().common.quic.handshake_timeout;
     let (sender, mut upgraded) = mpsc::channel::<ReverseConnection>(1);
+    let (volume_sender, mut volumes) = mpsc::channel::<VolumeStream>(1);
     let routes = Router::new()
         .route("/v1/workloads", get(list))
         .route("/v1/workloads/{name}", get(show))
         .route("/v1/workloads/{name}/events", get(events))
         .route("/v1/workloads/{name}/file", get(file))
+        .route("/v1/workloads/{name}/volumes/{volume}", get(volume::open))
         .route(
             "/v1/services/{name}/reverse-connection",
             get(intercept_api::open).delete(intercept_api::end),
         )
         .layer(Extension(sender))
+        .layer(Extension(volume_sender))
         .layer(middleware::map_response(close_unless_upgraded))
         .with_state(developer);
     hyper::server::conn::http1::Builder::new()
@@ -153,11 +169,12 @@ async fn respond(
         .serve_connection(TokioIo::new(&mut *socket), TowerToHyperService::new(routes))
         .await
         .map_err(io::Error::other)?;
-    let reverse = upgraded.try_recv().ok();
-    if reverse.is_some() {
+    let reverse = upgraded.try_recv().map(Upgrade::Reverse);
+    let upgrade = reverse.or(volumes.try_recv().map(Upgrade::Volume)).ok();
+    if upgrade.is_some() {
         socket.flush().await?;
     }
-    Ok(reverse)
+    Ok(upgrade)
 }
 
 /// hyper's `keep_alive(false)` would also replace `Connection: upgrade`.
@@ -238,10 +255,18 @@ impl Developer {
     }
 
     async fn document(&self, name: &str) -> Result<Document, RequestError> {
+        let deployment = self.workload(name)?.name;
+        let discovered = kubernetes::workload(&self.agent, &deployment).await;
+        let discovered = discovered.map_err(|why| {
+            let message = format!("{} cannot read from Kubernetes: {why}", self.agent.name);
+            RequestError(StatusCode::INTERNAL_SERVER_ERROR, message)
+        })?;
+        // A reload may have changed the rights meanwhile.
         let (workload, config, user) =
             (self.workload(name)?, self.agent.config(), self.user.clone());
         let extensions = self.agent.extensions.now();
-        let read = move || document::read(&config, &extensions.sessions, &workload, &user);
+        let read =
+            move || document::read(&config, &extensions.sessions, &workload, &user, discovered);
         let mut document = self.read_files(read).await?;
         let intercepts = self.agent.intercepts.all();
         document.workload.intercepts = intercepts
@@ -285,6 +310,7 @@ impl Developer {
     ) -> Option<(Result<Event, Infallible>, String)> {
         let mut reloads = self.agent.extensions.changes();
         let mut intercepts = self.agent.intercepts.changes();
+        let mut services = self.agent.kubernetes.services.changes();
         loop {
             let document = self.document(&name).await.ok()?;
             let json = serde_json::to_string(&document.workload).ok()?;
@@ -298,6 +324,7 @@ impl Developer {
                 biased;
                 () = reloads.changed() => {}
                 () = intercepts.changed() => {}
+                () = services.changed() => {}
                 () = tokio::time::sleep(REFRESH_INTERVAL) => {}
             }
         }

@@ -12,7 +12,8 @@ use tokio::process::Child;
 
 use super::SessionOptions;
 use super::messages::Messages;
-use super::start::{SessionSignals, StartArgs, with_session};
+use super::start::{SessionSignals, SessionStart, StartArgs, with_session};
+use super::target::WorkloadRef;
 use crate::cli::{CliError, output, print_error};
 use crate::develop::control::{self, ControlRequest, SessionState};
 use crate::develop::environment::VariableFilter;
@@ -26,6 +27,10 @@ const NOT_FOUND: i32 = 127;
 
 #[derive(Debug, Args)]
 pub(super) struct ExecArgs {
+    /// The workload, as a1/web. A star in AGENT matches any text, and selects the first such agent.
+    /// Intercepts cover all of them.
+    #[arg(value_name = "AGENT/WORKLOAD")]
+    workload: WorkloadRef,
     #[command(flatten)]
     start: StartArgs,
     /// Keep your own value of this variable; may be repeated.
@@ -54,11 +59,14 @@ pub(super) async fn run(args: &ExecArgs, options: &SessionOptions) -> Result<i32
         spawn(&args.command, state, &filter)
     };
     let starting = lock_starts()?;
-    let running = args.start.workload.running(options).await?;
+    let running = args.workload.running(options).await?;
     let mut signals = SessionSignals::new()?;
     let mut child = match running {
         Some((directory, state)) => {
             drop(starting);
+            if args.start.write {
+                super::mount::ensure_writable(&state)?;
+            }
             let specs = args.start.intercepts.specs(Some(std::process::id()));
             if specs.is_empty() {
                 return wait(&mut spawn(&state)?, &mut signals).await;
@@ -73,7 +81,11 @@ pub(super) async fn run(args: &ExecArgs, options: &SessionOptions) -> Result<i32
         }
         None => {
             with_session(
-                starting,
+                SessionStart {
+                    starting,
+                    workload: &args.workload,
+                    host_names: None,
+                },
                 &args.start,
                 options,
                 &messages,

@@ -37,7 +37,7 @@ pub(super) struct ExposeArgs {
 }
 
 /// The options of `exec` and `start`.
-#[derive(Debug, Args)]
+#[derive(Debug, Clone, Args)]
 pub(super) struct InterceptOptions {
     /// Send the requests to a service that have the session's flag to your port, as web=8080; may be repeated. By
     /// default, the service has the workload's name, and the port is that of the original.
@@ -51,6 +51,14 @@ pub(super) struct InterceptOptions {
 }
 
 impl InterceptOptions {
+    pub(super) fn add_defaults(&mut self, defaults: Self) {
+        if self.intercept.is_empty() {
+            self.intercept = defaults.intercept;
+            self.requests = defaults.requests;
+        }
+        self.expose = self.expose.take().or(defaults.expose);
+    }
+
     pub(super) fn specs(&self, owner_pid: Option<u32>) -> Vec<InterceptSpec> {
         self.intercept
             .iter()
@@ -61,7 +69,7 @@ impl InterceptOptions {
     }
 }
 
-#[derive(Debug, Args)]
+#[derive(Debug, Clone, Args)]
 struct RequestOptions {
     /// Intercept only requests with this header.
     #[arg(long, value_name = "NAME:VALUE", requires = "intercept")]
@@ -90,13 +98,13 @@ impl RequestOptions {
 }
 
 #[derive(Debug, Args)]
-struct ChangeOptions {
+pub(super) struct ChangeOptions {
     /// End it; the session continues.
     #[arg(long)]
-    stop: bool,
+    pub(super) stop: bool,
     /// The session, as `node session list` shows it; by default the only one.
     #[arg(long, value_name = "ID", env = SESSION_VARIABLE)]
-    session: Option<String>,
+    pub(super) session: Option<String>,
 }
 
 pub(super) async fn intercept(args: &InterceptArgs, options: &SessionOptions) -> Result<()> {
@@ -161,7 +169,10 @@ fn stopped_text(stopped: &[InterceptInfo]) -> String {
         .collect()
 }
 
-async fn select(id: Option<&str>, options: &SessionOptions) -> Result<(PathBuf, SessionInfo)> {
+pub(super) async fn select(
+    id: Option<&str>,
+    options: &SessionOptions,
+) -> Result<(PathBuf, SessionInfo)> {
     let mut sessions = target::own_sessions(options).await?;
     sessions.retain(|(_, state)| id.is_none_or(|id| id == state.info.id));
     if sessions.len() > 1 {

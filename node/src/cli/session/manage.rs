@@ -58,6 +58,7 @@ pub(super) async fn list(json: bool) -> Result<()> {
             let isolation = match info.isolation {
                 Mode::Namespace => "namespace",
                 Mode::Container => "container",
+                Mode::Host => "host",
             };
             [
                 info.id.clone(),
@@ -166,7 +167,15 @@ pub(super) async fn doctor(json: bool) -> Result<()> {
                 ),
                 Some(problem) => format!("missing  {problem}\n"),
             });
+        let optional = support
+            .optional
+            .iter()
+            .map(|feature| match &feature.problem {
+                None => format!("ok       {}\n", feature.name),
+                Some(problem) => format!("optional for {}: {problem}\n", feature.name),
+            });
         lines
+            .chain(optional)
             .chain(
                 support
                     .isolation

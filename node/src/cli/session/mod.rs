@@ -2,9 +2,11 @@
 
 mod env;
 mod exec;
+mod file;
 mod intercept;
 mod manage;
 mod messages;
+mod mount;
 mod start;
 mod target;
 
@@ -13,8 +15,10 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 
 use super::CliError;
+use crate::develop::host_names;
 use crate::develop::namespace::init;
 use crate::develop::processes::Launch;
+use crate::develop::volume::LaunchSshfs;
 
 const EXAMPLES: &str = "\
 Examples, with MESH_PROXY and MESH_IDENTITY set:
@@ -34,7 +38,7 @@ pub(super) struct SessionArgs {
 }
 
 /// The options of all verbs.
-#[derive(Debug, Args)]
+#[derive(Debug, Clone, Args)]
 struct SessionOptions {
     /// A proxy, HOST[:PORT] or a URL; may be repeated, or a list with commas.
     #[arg(
@@ -61,13 +65,15 @@ enum SessionVerb {
     /// code; with 125 if the session failed, and with 126 or 127 if the command could not be started.
     Exec(exec::ExecArgs),
     /// Start a session for commands in other terminals, until Ctrl-C.
-    Start(start::StartArgs),
+    Start(start::StartVerbArgs),
     /// Print the variables of a workload, or write them to a file.
     Env(env::EnvArgs),
     /// Send requests to a service to your own port, until the running session ends.
     Intercept(intercept::InterceptArgs),
     /// Make your own port a service of the agent, until the running session ends.
     Expose(intercept::ExposeArgs),
+    /// Mount a volume on a directory of this host, until the running session ends.
+    Mount(mount::MountArgs),
     /// List your sessions on this host, and the intercepts at their agents.
     List,
     /// End sessions and their commands.
@@ -81,9 +87,15 @@ enum SessionVerb {
     /// Internal: maintains the namespaces of a session. Without a directory, only checks that it can create them.
     #[command(hide = true)]
     NamespaceInit { directory: Option<PathBuf> },
+    /// Internal: holds the names of `start --names`, as root.
+    #[command(hide = true)]
+    HostNames,
     /// Internal: starts a program of a session.
     #[command(hide = true)]
     Launch(Launch),
+    /// Internal: starts sshfs for a volume.
+    #[command(hide = true)]
+    LaunchSshfs(LaunchSshfs),
 }
 
 /// Runs a verb. No other thread may exist yet, because the kernel lets only a single one change its user namespace.
@@ -91,10 +103,11 @@ pub(super) fn run(args: &SessionArgs) -> Result<(), CliError> {
     let options = &args.options;
     match &args.verb {
         SessionVerb::Exec(args) => exec::exit(block_on(exec::run(args, options))),
-        SessionVerb::Start(args) => block_on(start::run(args, options)),
+        SessionVerb::Start(args) => block_on(start::run(args.clone(), options.clone())),
         SessionVerb::Env(args) => block_on(env::run(args, options)),
         SessionVerb::Intercept(args) => block_on(intercept::intercept(args, options)),
         SessionVerb::Expose(args) => block_on(intercept::expose(args, options)),
+        SessionVerb::Mount(args) => block_on(mount::run(args, options)),
         SessionVerb::List => block_on(manage::list(options.json)),
         SessionVerb::Close(args) => block_on(manage::close(args, options.json)),
         SessionVerb::Doctor {
@@ -107,6 +120,10 @@ pub(super) fn run(args: &SessionArgs) -> Result<(), CliError> {
                 .as_ref()
                 .map_or(Ok(()), |directory| block_on(init::serve(directory)))
         }
+        SessionVerb::HostNames => {
+            block_on(async { host_names::root::serve(start::SessionSignals::new()?.next()).await })
+        }
+        SessionVerb::LaunchSshfs(launch) => launch.exec().map(drop).map_err(into_cli_error),
         SessionVerb::Launch(launch) => exec::exit(exec::launch(launch).map_err(into_cli_error)),
     }
 }

@@ -1,6 +1,6 @@
 //! `node session start`, and the course of a session, which `exec` shares.
 
-use anyhow::{Result, anyhow, bail};
+use anyhow::{Context as _, Result, anyhow, bail};
 use clap::Args;
 use futures_util::StreamExt as _;
 use futures_util::stream::{self, BoxStream, SelectAll};
@@ -9,34 +9,88 @@ use nix::sys::signal::Signal;
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::SessionOptions;
+use super::file::SessionFile;
 use super::intercept::InterceptOptions;
 use super::messages::Messages;
 use super::target::{MeshClient, WorkloadRef};
 use crate::cli::forward::output::Output;
 use crate::develop::environment::VariableFilter;
-use crate::develop::isolation::Support;
+use crate::develop::host_names::HostNames;
+use crate::develop::isolation::{Mode, Support};
 use crate::develop::session::{Session, SessionEvent, SessionPlan};
 use crate::develop::undo_journal::lock_starts;
 
 /// The limit of open files that a session requests: it has a listener for each service.
 const OPEN_FILES: u64 = 16_384;
 
-#[derive(Debug, Args)]
-pub(super) struct StartArgs {
+#[derive(Debug, Clone, Args)]
+pub(super) struct StartVerbArgs {
     /// The workload, as a1/web. A star in AGENT matches any text, and selects the first such agent.
-    /// Intercepts cover all of them.
+    /// Intercepts cover all of them. By default, ./mesh-session.toml supplies the workload and further options.
     #[arg(value_name = "AGENT/WORKLOAD")]
-    pub(super) workload: WorkloadRef,
+    pub(super) workload: Option<WorkloadRef>,
+    #[command(flatten)]
+    pub(super) start: StartArgs,
+    /// Give the names to all your programs on this machine, through /etc/hosts. Needs `sudo -E`.
+    #[arg(long)]
+    pub(super) names: bool,
+    /// Permit identity, intercept, expose, names and write with ./mesh-session.toml, until it changes.
+    #[arg(long, conflicts_with = "workload")]
+    trust: bool,
+}
+
+/// The options of `start` and `exec`.
+#[derive(Debug, Clone, Args)]
+pub(super) struct StartArgs {
     /// In a container: keep this port free for your program. Services with the same port get no name.
     #[arg(long, value_name = "PORT", value_delimiter = ',')]
     reserve_port: Vec<u16>,
+    /// Mount volumes writable, where the workload permits it.
+    #[arg(long)]
+    pub(super) write: bool,
     #[command(flatten)]
     pub(super) intercepts: InterceptOptions,
 }
 
-pub(super) async fn run(args: &StartArgs, options: &SessionOptions) -> Result<()> {
+impl StartArgs {
+    pub(super) fn add_defaults(&mut self, defaults: Self) {
+        let Self {
+            reserve_port,
+            write,
+            intercepts,
+        } = defaults;
+        self.reserve_port.extend(reserve_port);
+        self.write |= write;
+        self.intercepts.add_defaults(intercepts);
+    }
+}
+
+/// A session that is about to start.
+pub(super) struct SessionStart<'a> {
+    /// The result of [`lock_starts`].
+    pub(super) starting: std::fs::File,
+    pub(super) workload: &'a WorkloadRef,
+    pub(super) host_names: Option<HostNames>,
+}
+
+pub(super) async fn run(mut args: StartVerbArgs, mut options: SessionOptions) -> Result<()> {
+    let file = args
+        .workload
+        .is_none()
+        .then(|| SessionFile::apply(&mut args, &mut options))
+        .transpose()?;
+    let (workload, options) = (&args.workload.context("no workload is named")?, &options);
+    // This changes the user, so it precedes all use of the user's state and of the network.
+    let host_names = if args.names {
+        Some(HostNames::start().await?)
+    } else {
+        None
+    };
     let starting = lock_starts()?;
-    if let Some((_, state)) = args.workload.running(options).await? {
+    if let Some(file) = &file {
+        file.check_trust(args.trust)?;
+    }
+    if let Some((_, state)) = workload.running(options).await? {
         let id = state.info.id;
         bail!(
             "session {id} already runs this workload: use `node session exec`, or `node session close {id}`"
@@ -44,10 +98,17 @@ pub(super) async fn run(args: &StartArgs, options: &SessionOptions) -> Result<()
     }
     let output = Output::start(options.json)?;
     let messages = Messages::Stdout(output.printer());
+    if let Some(file) = &file {
+        messages.file(&file.keys);
+    }
     let mut signals = SessionSignals::new()?;
     let outcome = with_session(
-        starting,
-        args,
+        SessionStart {
+            starting,
+            workload,
+            host_names,
+        },
+        &args.start,
         options,
         &messages,
         &mut signals,
@@ -89,13 +150,18 @@ impl OwnSession<'_> {
 
 /// Starts a session, runs `work`, and ends the session.
 pub(super) async fn with_session<T>(
-    starting: std::fs::File,
+    start: SessionStart<'_>,
     args: &StartArgs,
     options: &SessionOptions,
     messages: &Messages,
     signals: &mut SessionSignals,
     work: impl AsyncFnOnce(&mut OwnSession<'_>, &mut SessionSignals) -> Result<T>,
 ) -> Result<T> {
+    let SessionStart {
+        starting,
+        workload,
+        host_names,
+    } = start;
     let (soft, hard) = getrlimit(Resource::RLIMIT_NOFILE)?;
     setrlimit(
         Resource::RLIMIT_NOFILE,
@@ -108,11 +174,17 @@ pub(super) async fn with_session<T>(
     let mesh = MeshClient::start(options, messages)?;
     let outcome = Box::pin(async {
         let session = Session::new(SessionPlan {
-            api: signals.interrupt(mesh.select(&args.workload)).await?,
-            workload: args.workload.name.clone(),
-            pattern: mesh.pattern(&args.workload),
-            mode: Support::check().await.mode()?,
+            api: signals.interrupt(mesh.select(workload)).await?,
+            workload: workload.name.clone(),
+            pattern: mesh.pattern(workload),
+            mode: if host_names.is_some() {
+                Mode::Host
+            } else {
+                Support::check().await.mode()?
+            },
+            host_names,
             reserved_ports,
+            write: args.write,
             moved: mesh.moved.clone(),
         })?;
         // Other commands can find the session now.

@@ -14,6 +14,7 @@ pub(super) mod ingress_kind;
 pub(super) mod ingress_spec;
 pub(super) mod ingress_tls;
 mod join;
+mod kubernetes;
 pub(super) mod log;
 pub(super) mod proxy;
 pub(super) mod quic;
@@ -23,6 +24,7 @@ mod store;
 mod tls;
 pub(super) mod transport;
 pub(super) mod trust;
+pub(super) mod volume;
 pub(super) mod workload;
 
 use std::fmt::Display;
@@ -41,6 +43,7 @@ use self::common::CommonConfig;
 use self::grant::GrantSection;
 use self::ingress::IngressSection;
 use self::ingress_spec::IngressProtocol;
+use self::kubernetes::KubernetesSection;
 use self::log::{LogConfig, LogSection};
 use self::proxy::{ProxyConfig, ProxySection};
 use self::quic::{QuicConfig, QuicSection};
@@ -110,6 +113,8 @@ section! {
             tables(SERVICES_MAX, "split them over several agents").only(Role::Agent),
         /// What an agent offers to the developers of one service.
         workload: Vec<WorkloadSection> => tables(1024, "split them over several agents").only(Role::Agent),
+        /// The Kubernetes API as a source of an agent's services and variables.
+        kubernetes: Option<KubernetesSection> => table().optional().only(Role::Agent),
         /// A listener of a proxy for users.
         ingress: Vec<IngressSection> => tables(INGRESSES_MAX, "split them over several proxies").only(Role::Proxy),
         /// A service that the `sites` ingresses of a proxy publish under a host name.
@@ -175,7 +180,10 @@ pub(super) fn read(check: &mut Checker<'_>) -> Option<(NodeConfig, Extensions)> 
             .iter()
             .filter_map(|service| service.name.clone().zip(service.check.clone()?))
             .collect();
-        extensions.sessions = SessionsConfig::validate(check, &agent, &services, workloads);
+        let kubernetes = RootSection::kubernetes().read(check, "").flatten();
+        let kubernetes = kubernetes.and_then(|section| section.validate(check));
+        extensions.sessions =
+            SessionsConfig::validate(check, &agent, &services, workloads, kubernetes);
         let agent = agent.validate(check, common, services);
         config = agent.map(|agent| NodeConfig::Agent(Box::new(agent)));
     }

@@ -11,6 +11,7 @@ use mesh_proto::wire::SERVICES_MAX;
 
 use super::agent::{AgentSection, ServiceSection, check_unique_names};
 use super::grant::{pattern_list, patterns};
+use super::volume::{VolumeConfig, volumes};
 use crate::config::checker::Checker;
 use crate::config::declare::settings;
 use crate::config::errors::quoted;
@@ -49,7 +50,12 @@ settings! {
         /// Files of at most 16 MiB that commands see at the same path.
         ///
         /// All users in `who` can read them.
-        files: Vec<PathBuf> = Vec::new() => sources(absolute_path()).example(r#"["/etc/web/app.yaml"]"#),
+        files: Vec<PathBuf> = Vec::new() => sources(absolute_path("a file")).example(r#"["/etc/web/app.yaml"]"#),
+        /// Directories that sessions mount.
+        ///
+        /// All users in `who` can read them.
+        volumes: Vec<VolumeConfig> = Vec::new() =>
+            volumes().example(r#"[{ name = "data", path = "/srv/web", mount = "/var/lib/web", write = false }]"#).live(),
         /// The services whose flagged requests may go to a developer.
         intercept: Vec<ServiceName> = Vec::new() =>
             name("a service name").list().at_most(SERVICES_MAX, "name each service once").example(r#"["web"]"#).live(),
@@ -64,6 +70,8 @@ settings! {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct SessionsConfig {
     pub(crate) namespace: Option<NodeName>,
+    /// The value of `kubernetes.namespace`.
+    pub(crate) kubernetes: Option<NodeName>,
     /// Only services with a port or an alias.
     pub(crate) services: BTreeMap<ServiceName, ServiceNaming>,
     /// The values of `service.listen`.
@@ -85,6 +93,7 @@ impl SessionsConfig {
         agent: &AgentSection,
         services: &[ServiceSection],
         workloads: Vec<WorkloadSection>,
+        kubernetes: Option<NodeName>,
     ) -> Self {
         check_unique_names(
             check,
@@ -93,6 +102,7 @@ impl SessionsConfig {
         );
         let mut config = Self {
             namespace: agent.namespace.clone().flatten(),
+            kubernetes,
             ..Self::default()
         };
         let mut owners = BTreeMap::new();
@@ -151,13 +161,8 @@ impl SessionsConfig {
 
     /// Returns all host names of a service.
     pub(crate) fn host_names(&self, service: &ServiceName) -> Vec<String> {
-        let mut names = vec![service.to_string()];
-        if let Some(namespace) = &self.namespace {
-            names.extend(
-                ["", ".svc", ".svc.cluster.local"]
-                    .map(|suffix| format!("{service}.{namespace}{suffix}")),
-            );
-        }
+        let namespace = self.namespace.as_ref().or(self.kubernetes.as_ref());
+        let mut names = crate::workload::host_names(service, namespace);
         for alias in self
             .services
             .get(service)
@@ -175,6 +180,7 @@ impl SessionsConfig {
     pub(crate) fn changed_keys(&self, new: &Self) -> Vec<String> {
         let keys = [
             ("agent.namespace", self.namespace != new.namespace),
+            ("kubernetes.namespace", self.kubernetes != new.kubernetes),
             (
                 "service",
                 self.services != new.services || self.listeners != new.listeners,
@@ -256,14 +262,14 @@ fn sources(path: Setting<PathBuf>) -> Setting<Vec<PathBuf>> {
         .live()
 }
 
-fn absolute_path() -> Setting<PathBuf> {
-    string("absolute path", |check, key, text| {
+pub(super) fn absolute_path(of: &'static str) -> Setting<PathBuf> {
+    string("absolute path", move |check, key, text| {
         if is_file_path(text.as_ref()) {
             return Some(text.into());
         }
         check.reject(
             key,
-            format!("{} is not the absolute path of a file", quoted(text)),
+            format!("{} is not the absolute path of {of}", quoted(text)),
             "start it with /, and use no ..",
         )
     })

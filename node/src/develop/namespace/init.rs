@@ -7,24 +7,21 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Result, ensure};
 use caps::{CapSet, Capability};
 use nix::sched::{CloneFlags, unshare};
 use nix::unistd::{Gid, Uid};
 use procfs::net::TcpState;
 use serde::{Deserialize, Serialize};
-use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
-use tokio::process::Command;
+use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::time::{Instant, timeout};
 
 use super::mounts::{self, CoveredFile, FileMounts};
 use super::sockets;
-use crate::develop::isolation::find_program;
 use crate::develop::services::LocalService;
-use crate::develop::{control, hosts, processes};
+use crate::develop::{control, hosts, processes, redirects};
 
 /// The address at which pasta forwards DNS queries to the host's resolver.
 pub(super) const RESOLVER: &str = "169.254.1.1";
@@ -46,6 +43,7 @@ const PASTA_POLL_INTERVAL: Duration = Duration::from_millis(20);
 #[derive(Serialize, Deserialize)]
 pub(super) enum InitRequest {
     Ping,
+    Directory(PathBuf),
     File {
         path: PathBuf,
         base64: String,
@@ -125,12 +123,13 @@ impl Init {
     async fn handle(&mut self, request: InitRequest) -> Result<()> {
         match request {
             InitRequest::Ping => Ok(()),
+            InitRequest::Directory(path) => self.files.add_directory(&path),
             InitRequest::File { path, base64 } => self
                 .files
                 .add(&path, &data_encoding::BASE64.decode(base64.as_bytes())?),
             InitRequest::Services { services, entries } => {
                 self.files.seal()?;
-                redirect(&services).await?;
+                redirects::set("mesh", &services, "127.1.31.0-127.1.255.255").await?;
                 wait_for_pasta(&services).await?;
                 self.entries = Some(entries);
                 self.cover_resolver()
@@ -142,8 +141,10 @@ impl Init {
         let Some(entries) = &self.entries else {
             return Ok(());
         };
-        self.hosts
-            .update(|file| [file, hosts::block(file, &self.id, entries).as_bytes()].concat())?;
+        self.hosts.update(|file| {
+            let file = hosts::without_host_blocks(file.into());
+            [&file[..], hosts::block(&file, &self.id, entries).as_bytes()].concat()
+        })?;
         self.resolv_conf
             .update(|file| resolv_conf(&String::from_utf8_lossy(file)).into())?;
         self.sockets
@@ -163,55 +164,6 @@ fn resolv_conf(host: &str) -> String {
         },
     );
     lines.collect()
-}
-
-/// Redirects the address of each service to its listener.
-async fn redirect(services: &[LocalService]) -> Result<()> {
-    let mut rules = String::from(
-        "add table ip mesh
-         add map ip mesh ports { type ipv4_addr . inet_service : inet_service; }
-         add chain ip mesh services { type nat hook output priority -100; }
-         add chain ip mesh others { type filter hook output priority 0; }
-         flush table ip mesh
-         flush map ip mesh ports
-         add rule ip mesh services meta l4proto tcp redirect to : ip daddr . tcp dport map @ports\n",
-    );
-    // Another port of a service must not reach a local program that listens on all addresses.
-    rules += "add rule ip mesh others ip daddr 127.1.31.0-127.1.255.255 tcp flags syn reject with tcp reset\n";
-    let element = |service: &LocalService| {
-        format!(
-            "{} . {} : {}",
-            service.address.ip(),
-            service.address.port(),
-            service.local.port()
-        )
-    };
-    if !services.is_empty() {
-        let elements: Vec<_> = services.iter().map(element).collect();
-        rules += &format!("add element ip mesh ports {{ {} }}\n", elements.join(", "));
-    }
-    let mut nft = Command::new(find_program("nft").context("nft is not installed")?)
-        .args(["-f", "-"])
-        .stdin(Stdio::piped())
-        .stdout(Stdio::null())
-        .stderr(Stdio::piped())
-        .spawn()
-        .context("cannot start nft")?;
-    nft.stdin
-        .take()
-        .context("no pipe")?
-        .write_all(rules.as_bytes())
-        .await?;
-    let output = nft.wait_with_output().await?;
-    ensure!(
-        output.status.success(),
-        "nft failed; the kernel needs nf_tables with NAT: {}",
-        String::from_utf8_lossy(&output.stderr)
-            .lines()
-            .next()
-            .unwrap_or_default()
-    );
-    Ok(())
 }
 
 /// Waits until pasta has set up the network, and listens on the port of each service.
