@@ -230,7 +230,7 @@ fn read(path: &Path) -> Result<Option<Vec<u8>>, StateError> {
 }
 
 /// Replaces a file atomically: after a crash or an error, it has its previous content.
-fn replace(path: &Path, content: &[u8]) -> Result<(), StateError> {
+pub(crate) fn replace(path: &Path, content: &[u8]) -> Result<(), StateError> {
     let temporary = path.with_extension("new");
     let write = || {
         let mut file = OpenOptions::new()

@@ -8,10 +8,11 @@ use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
 
+use super::acme::{AcmeSettings, parse_contact, parse_directory};
 use crate::config::checker::Checker;
 use crate::config::declare::section;
 use crate::config::key::full_key;
-use crate::config::values::path;
+use crate::config::values::{path, string};
 
 /// The most certificates of one file.
 const CERTIFICATES_MAX: usize = 512;
@@ -27,28 +28,108 @@ pub struct IngressTls {
     pub not_after: i64,
 }
 
+/// One table of `tls`.
+pub(super) enum TlsEntry {
+    Files(IngressTls),
+    Acme(AcmeSettings),
+}
+
 section! {
     IngressTlsSection {
         /// The certificate of the ingress.
-        cert: PathBuf => path().example(r#""web.pem""#).live_for_new_connections(),
+        cert: Option<PathBuf> =>
+            path().optional().if_absent("required without `acme`").example(r#""web.pem""#).live_for_new_connections(),
         /// The private key of the certificate.
-        key: PathBuf => path().example(r#""web.key""#).live_for_new_connections(),
+        key: Option<PathBuf> =>
+            path().optional().if_absent("required without `acme`").example(r#""web.key""#).live_for_new_connections(),
+        /// The ACME directory that issues the certificates of the sites, in place of `cert` and `key`.
+        ///
+        /// Only for `sites`. Setting it accepts the authority's terms of service.
+        acme: Option<String> =>
+            string("\"letsencrypt\" or an https URL", parse_directory).optional().live_for_new_connections(),
+        /// The email address of the ACME account.
+        contact: Option<String> => string("email address", parse_contact).optional().live_for_new_connections(),
+        /// The authorities of a private ACME directory's own certificate.
+        acme_ca: Option<Vec<CertificateDer<'static>>> => path()
+            .and_then(|check, key, path| load_certificates(check, key, &path))
+            .optional()
+            .if_absent("the system's")
+            .live_for_new_connections(),
     }
 }
 
-/// Loads the certificate and key of an ingress, and checks that they belong together.
+/// Loads one table of `tls`.
 pub(super) fn load(
+    check: &mut Checker<'_>,
+    table: &str,
+    section: IngressTlsSection,
+) -> Option<TlsEntry> {
+    let has_acme = check.is_set(&full_key(table, "acme"));
+    let (excluded, what, remedy) = if has_acme {
+        (
+            ["cert", "key"],
+            "cannot be in one table with acme",
+            "remove it, or write a list of two tables",
+        )
+    } else {
+        (
+            ["contact", "acme_ca"],
+            "has no effect without acme",
+            "remove it, or write acme = \"letsencrypt\" in place of cert and key",
+        )
+    };
+    for key in excluded.map(|name| full_key(table, name)) {
+        if check.is_set(&key) {
+            return check.reject(&key, what, remedy);
+        }
+    }
+    if !has_acme {
+        return load_files(check, table, section).map(TlsEntry::Files);
+    }
+    Some(TlsEntry::Acme(AcmeSettings {
+        directory: section.acme??,
+        contact: section.contact?,
+        directory_ca: section.acme_ca?,
+    }))
+}
+
+/// Separates the certificates of the list at `key` from its ACME settings.
+pub(super) fn split(
+    check: &mut Checker<'_>,
+    key: &str,
+    entries: Vec<TlsEntry>,
+) -> Option<(Vec<IngressTls>, Option<AcmeSettings>)> {
+    let (mut certificates, mut acme) = (Vec::new(), None);
+    for entry in entries {
+        match entry {
+            TlsEntry::Files(tls) => certificates.push(tls),
+            TlsEntry::Acme(settings) if acme.is_none() => acme = Some(settings),
+            TlsEntry::Acme(_) => {
+                return check.reject(key, "has several entries with acme", "keep one");
+            }
+        }
+    }
+    Some((certificates, acme))
+}
+
+/// Loads the certificate and key of an ingress, and checks that they belong together.
+fn load_files(
     check: &mut Checker<'_>,
     table: &str,
     section: IngressTlsSection,
 ) -> Option<IngressTls> {
     let (at_cert, at_key) = (full_key(table, "cert"), full_key(table, "key"));
-    let chain = section
-        .cert
+    let cert_path = section
+        .cert?
+        .or_else(|| check.missing(&at_cert, &IngressTlsSection::cert().key.remedy()));
+    let key_path = section
+        .key?
+        .or_else(|| check.missing(&at_key, &IngressTlsSection::key().key.remedy()));
+    let chain = cert_path
         .as_ref()
         .and_then(|path| load_certificates(check, &at_cert, path));
-    let key = load_private_key(check, &at_key, section.key.as_ref()?)?;
-    let (chain, cert_path, key_path) = (chain?, section.cert?, section.key?);
+    let key = load_private_key(check, &at_key, key_path.as_ref()?)?;
+    let (chain, cert_path, key_path) = (chain?, cert_path?, key_path?);
     let (cert_path, key_path) = (cert_path.display(), key_path.display());
 
     let signing = match certs::provider()

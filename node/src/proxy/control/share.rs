@@ -38,9 +38,8 @@ fn url(ingress: &IngressSpec, site: &Site, host: &str) -> Option<String> {
         .as_ref()
         .is_some_and(|networks| !networks.is_empty());
     let has_balancer = has_http_proxy || !ingress.accept_proxy.is_empty();
-    let has_tls = has_http_proxy
-        || !ingress.certificates.is_empty()
-        || matches!(site.scheme, SiteScheme::Passthrough);
+    let has_tls =
+        has_http_proxy || ingress.has_tls() || matches!(site.scheme, SiteScheme::Passthrough);
     let (scheme, default_port) = if has_tls {
         ("https", 443)
     } else {

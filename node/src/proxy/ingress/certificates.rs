@@ -7,6 +7,7 @@ use certs::Inspection;
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 
+use super::acme::{self, Acme};
 use super::client_hello::server_name;
 use crate::config::IngressTls;
 
@@ -15,13 +16,21 @@ use crate::config::IngressTls;
 pub(super) struct CertificateResolver {
     /// The keys are the DNS names of the certificates, in lower case.
     by_name: BTreeMap<String, Vec<Arc<CertifiedKey>>>,
+    /// The certificates for sites that `by_name` does not cover.
+    acme: Option<Arc<Acme>>,
     /// The certificate for all other names.
     first: Option<Arc<CertifiedKey>>,
 }
 
 impl CertificateResolver {
-    pub(super) fn new(certificates: &[IngressTls]) -> Result<Self, rustls::Error> {
-        let mut resolver = Self::default();
+    pub(super) fn new(
+        certificates: &[IngressTls],
+        acme: Option<Arc<Acme>>,
+    ) -> anyhow::Result<Self> {
+        let mut resolver = Self {
+            acme,
+            ..Self::default()
+        };
         for tls in certificates {
             let certified = Arc::new(CertifiedKey::from_der(
                 tls.chain.clone(),
@@ -37,6 +46,9 @@ impl CertificateResolver {
                     .push(certified.clone());
             }
             resolver.first.get_or_insert(certified);
+        }
+        if resolver.first.is_none() {
+            resolver.first = Some(Arc::new(acme::placeholder()?));
         }
         Ok(resolver)
     }
@@ -59,6 +71,9 @@ impl CertificateResolver {
 
 impl ResolvesServerCert for CertificateResolver {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        self.matching(&hello).or(self.first.as_ref()).cloned()
+        self.matching(&hello)
+            .cloned()
+            .or_else(|| self.acme.as_ref()?.certificate(server_name(&hello)?))
+            .or_else(|| self.first.clone())
     }
 }

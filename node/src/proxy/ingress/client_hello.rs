@@ -6,6 +6,7 @@ use std::time::Duration;
 use rustls::server::{Acceptor, ClientHello};
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 
+use super::acme;
 use crate::net::tls::HANDSHAKE_RECORD;
 
 /// The time in which a `ClientHello` must be complete.
@@ -23,6 +24,8 @@ pub(super) enum Opening {
     Plain,
     /// A `ClientHello` with this server name. It has none if it is malformed; a handshake then reports the cause.
     Tls(Option<String>),
+    /// A `ClientHello` that requests the ACME challenge of this server name.
+    AcmeChallenge(String),
 }
 
 /// Returns the server name in lower case and without a final dot.
@@ -63,9 +66,12 @@ async fn read_into(socket: impl AsyncRead + Unpin, read: &mut Vec<u8>) -> io::Re
             match parser.accept() {
                 Ok(None) => {}
                 Ok(Some(accepted)) => {
-                    return Ok(Opening::Tls(
-                        server_name(&accepted.client_hello()).map(str::to_owned),
-                    ));
+                    let hello = accepted.client_hello();
+                    let is_challenge = hello.alpn().is_some_and(|offered| offered.eq([acme::ALPN]));
+                    return Ok(match server_name(&hello).map(str::to_owned) {
+                        Some(name) if is_challenge => Opening::AcmeChallenge(name),
+                        name => Opening::Tls(name),
+                    });
                 }
                 Err(_) => return Ok(Opening::Tls(None)),
             }

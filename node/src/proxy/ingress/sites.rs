@@ -23,7 +23,7 @@ enum SiteConnection {
 }
 
 impl Server {
-    /// Returns `None` if the client sent nothing, or if the ingress is leaving.
+    /// Returns `None` if the client sent nothing or only validated a name, or if the ingress is leaving.
     async fn accept(&self, mut socket: Box<dyn Socket>) -> io::Result<Option<SiteConnection>> {
         let (opening, read) = tokio::select! {
             biased;
@@ -38,6 +38,11 @@ impl Server {
                 let (socket, client) = self.ingress.accept_tls(socket).await?;
                 Ok(Some(SiteConnection::Http(socket, client)))
             }
+            Opening::AcmeChallenge(name) => match self.ingress.context.acme.challenge(&name) {
+                Some(challenge) => challenge.answer(socket).await.map(|()| None),
+                // A passthrough site can order its own certificate.
+                None => self.accept_named(socket, Some(name)).await.map(Some),
+            },
             Opening::Tls(name) => self.accept_named(socket, name).await.map(Some),
         }
     }
@@ -94,6 +99,9 @@ impl Server {
                 }
             }
         } else if let Some(tls) = &settings.tls {
+            if settings.config.acme.is_some() {
+                self.ingress.context.acme.loaded().await;
+            }
             let (socket, client) = tls.accept(socket, auth).await?;
             return Ok(SiteConnection::Http(socket, client));
         } else {

@@ -11,7 +11,7 @@ use crate::clock::WallClock;
 ///
 /// # Errors
 /// If the authorities cannot be used.
-pub(super) fn client_config(
+pub(in crate::proxy::ingress) fn client_config(
     authorities: Option<&[CertificateDer<'static>]>,
     clock: &WallClock,
 ) -> Result<ClientConfig, String> {
@@ -42,7 +42,7 @@ fn system_authorities() -> RootCertStore {
     if added == 0 {
         tracing::warn!(
             errors = ?system.errors,
-            "this system has no certificate authorities: https targets require the ingress's upstream_ca"
+            "this system has no certificate authorities: https targets require the ingress's upstream_ca, and ACME its tls.acme_ca"
         );
     }
     roots

@@ -1,0 +1,91 @@
+//! Certificates of sites from an ACME authority (RFC 8555), with the challenge TLS-ALPN-01 (RFC 8737).
+//!
+//! Each name has its own certificate, so that one name with wrong DNS records does not affect the others. Only the
+//! config and the clock start orders; clients cannot.
+
+mod challenge;
+mod https;
+mod manager;
+mod order;
+mod state;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use mesh_proto::site::SiteTable;
+use rustls::sign::CertifiedKey;
+use tokio_util::sync::CancellationToken;
+
+pub(super) use self::challenge::{ALPN, Challenge, placeholder};
+pub(super) use self::manager::run;
+use crate::config::{AcmeSettings, IngressSpec, Site};
+use crate::live::Live;
+use crate::report::Problem;
+
+/// The state that the ingresses of a proxy share with the task that orders certificates.
+#[derive(Debug)]
+pub(in crate::proxy) struct Acme {
+    wanted: Live<WantedCertificates>,
+    certificates: Live<BTreeMap<String, Arc<CertifiedKey>>>,
+    /// The challenge of the order in progress.
+    challenge: Live<Option<Challenge>>,
+    problems: Live<Vec<Problem>>,
+    /// Cancelled when the stored certificates were read after the start.
+    loaded: CancellationToken,
+}
+
+#[derive(Debug, Default)]
+struct WantedCertificates {
+    settings: Option<AcmeSettings>,
+    names: BTreeSet<String>,
+}
+
+impl Acme {
+    pub(in crate::proxy) fn new() -> Self {
+        Self {
+            wanted: Live::new(WantedCertificates::default()),
+            certificates: Live::new(BTreeMap::new()),
+            challenge: Live::new(None),
+            problems: Live::new(Vec::new()),
+            loaded: CancellationToken::new(),
+        }
+    }
+
+    /// Returns the problems with orders and with their files.
+    pub(in crate::proxy) fn problems(&self) -> Vec<Problem> {
+        self.problems.now().to_vec()
+    }
+
+    /// Sets the names for which certificates are ordered.
+    pub(super) fn configure<'a>(
+        &self,
+        ingresses: impl Iterator<Item = &'a IngressSpec>,
+        sites: &SiteTable<Site>,
+    ) {
+        let mut wanted = WantedCertificates::default();
+        for ingress in ingresses.filter(|ingress| ingress.acme.is_some()) {
+            wanted.settings.clone_from(&ingress.acme);
+            // A reload can add wildcards while the ingress keeps `acme` until a restart.
+            let names = ingress.uncertified_names(sites).into_iter();
+            wanted.names.extend(
+                names
+                    .filter(|name| !name.starts_with('*'))
+                    .map(str::to_owned),
+            );
+        }
+        self.wanted.replace(wanted);
+    }
+
+    /// Completes when the stored certificates are available, so that no client gets the placeholder after a restart.
+    pub(super) async fn loaded(&self) {
+        self.loaded.cancelled().await;
+    }
+
+    pub(super) fn certificate(&self, name: &str) -> Option<Arc<CertifiedKey>> {
+        self.certificates.now().get(name).cloned()
+    }
+
+    pub(super) fn challenge(&self, name: &str) -> Option<Challenge> {
+        Option::clone(&self.challenge.now()).filter(|challenge| challenge.name == name)
+    }
+}
