@@ -78,6 +78,15 @@ pub(crate) fn bearer_challenge(has_token: bool) -> &'static str {
     }
 }
 
+/// Returns whether a request has Basic credentials, valid or not.
+pub(crate) fn has_basic_credentials(headers: &HeaderMap) -> bool {
+    headers
+        .get_all(AUTHORIZATION)
+        .iter()
+        .filter_map(|value| value.as_bytes().get(.."basic ".len()))
+        .any(|scheme| scheme.eq_ignore_ascii_case(b"basic "))
+}
+
 /// Returns the password that a browser sends after its dialog (RFC 7617).
 pub(crate) fn browser_password(headers: &HeaderMap) -> Option<Vec<u8>> {
     let value = headers.get(AUTHORIZATION)?.as_bytes();

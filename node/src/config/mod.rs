@@ -34,6 +34,7 @@
 mod annotate;
 mod checker;
 mod declare;
+mod deny_list;
 mod environment;
 mod errors;
 mod extensions;
@@ -63,10 +64,14 @@ mod values;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use checker::LINES_FILE_BYTES_MAX;
+pub use deny_list::InvalidDenyEntry;
+pub(crate) use deny_list::{DenyEntry, DenyList};
 pub use errors::{ConfigError, ConfigErrors, Place};
 pub use extensions::Extensions;
 pub use filter::{InvalidFilter, log_filter};
 pub use http_proxy::{HttpProxy, InvalidHttpProxy};
+pub(crate) use load::load_renewed;
 pub use load::{Loaded, Sources, load};
 pub use model::*;
 pub use origins::Origin;
@@ -74,10 +79,15 @@ pub use reload::Reloaded;
 pub use role::Role;
 pub use schema::schema;
 pub use secret::TokenTable;
+pub(crate) use sections::acme::AcmeSettings;
 pub(crate) use sections::backend::{AgentSelector, Backend, ProxyVersion};
 pub(crate) use sections::health::HealthCheck;
 pub(crate) use sections::ingress_spec::{IngressProtocol, IngressSpec};
+pub(crate) use sections::login::LoginService;
+pub use sections::renewal::RenewalSettings;
+pub(crate) use sections::renewal::{CredentialFiles, DEFAULT_SIGNER, ReplacedCertificates};
 pub(crate) use sections::site::{Site, SiteScheme};
+pub(crate) use sections::tls::expired_text;
 pub use sections::transport::{TransportMode, TransportSettings, WebSocketListen};
 pub(crate) use sections::volume::VolumeConfig;
 pub use sections::workload::SessionsConfig;

@@ -36,6 +36,13 @@ pub struct TokenTable {
 }
 
 impl TokenTable {
+    /// Returns a table that matches no token.
+    pub(super) fn empty() -> Self {
+        Self {
+            by_digest: BTreeMap::new(),
+        }
+    }
+
     /// Parses a tokens file: one `name:token` per line, `#` comments, blank lines.
     ///
     /// # Errors

@@ -175,7 +175,7 @@ pub(crate) fn list_has(headers: &HeaderMap, name: &HeaderName, element: &str) ->
 }
 
 /// Joins cookies, which HTTP/2 may split and HTTP/1.1 may not (RFC 9113, section 8.2.3).
-fn join_cookies(headers: &mut HeaderMap) {
+pub(crate) fn join_cookies(headers: &mut HeaderMap) {
     let cookies: Vec<_> = headers
         .get_all(COOKIE)
         .iter()

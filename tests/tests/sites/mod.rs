@@ -1,13 +1,16 @@
 //! Services published by host name: the `sites` ingress, several agents behind one name, and `node share`.
 
 mod access;
+mod acme;
 mod applications;
 mod balance;
+mod bandwidth;
 mod browsers;
 mod connections;
 mod edge;
 mod forwarded;
 mod grpc;
+mod login;
 mod names;
 mod share;
 mod support;

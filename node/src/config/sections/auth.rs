@@ -5,13 +5,16 @@ use std::mem::discriminant;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use http::{HeaderName, Uri};
+
 use super::ingress_tls::load_certificates;
+use super::login::{LoginService, parse_field_name, parse_url};
 use crate::config::checker::Checker;
 use crate::config::declare::section;
 use crate::config::key::{Effect, full_key};
 use crate::config::reload::Reloaded;
 use crate::config::secret::{TOKENS_FILE_BYTES_MAX, TokenTable, quoted_lines};
-use crate::config::values::path;
+use crate::config::values::{path, string};
 
 pub(super) const AUTH_FORMS: &str =
     "auth = { tokens_file = \"…\" } or auth = { client_ca = \"…\" }";
@@ -28,6 +31,11 @@ pub enum IngressAuth {
 }
 
 impl IngressAuth {
+    /// The value beside a [`LoginService`], so that code that does not query the service accepts no client.
+    pub(super) fn closed() -> Self {
+        Self::Tokens(Arc::new(TokenTable::empty()))
+    }
+
     /// Applies new tokens and authorities. Another method of authentication needs a restart, because
     /// connected clients were authenticated with the previous one.
     pub(super) fn reload(&self, new: &mut Self, table: &str, report: &mut Reloaded) {
@@ -46,7 +54,22 @@ section! {
         tokens_file: Option<PathBuf> => path().optional().live(),
         /// The authorities of client certificates; needs `tls`.
         client_ca: Option<PathBuf> => path().optional().live_for_new_connections(),
+        /// The login service that decides about each request; not for `tcp`.
+        forward_auth: Option<Uri> => string("URL", parse_url).shown(Uri::to_string).optional().live(),
+        /// The fields of the login service's answer that the target receives instead of the client's.
+        copy_headers: Vec<HeaderName> => string("field name", parse_field_name)
+            .shown(HeaderName::to_string)
+            .list()
+            .at_most(16, "list only those that the target reads")
+            .or(Vec::new())
+            .live(),
     }
+}
+
+/// The content of an `auth` table.
+pub(super) enum AuthMethod {
+    File(AuthFile),
+    Login(Arc<LoginService>),
 }
 
 /// The file that an `auth` table names.
@@ -58,15 +81,30 @@ pub(super) enum AuthFile {
 
 impl IngressAuthSection {
     /// Checks that the ingress or site at `table` has exactly one method.
-    pub(super) fn into_file(
+    pub(super) fn into_method(
         self,
         check: &mut Checker<'_>,
         table: &str,
         is_open: bool,
-    ) -> Option<AuthFile> {
+    ) -> Option<AuthMethod> {
         let key = |name: &str| format!("{table}.{name}");
         if is_open {
             return check.reject(&key("open"), "contradicts auth", "remove one of the two");
+        }
+        let copy_headers = self.copy_headers?;
+        if let Some(url) = self.forward_auth? {
+            if self.tokens_file?.or(self.client_ca?).is_some() {
+                let what = "names both forward_auth and another method";
+                return check.reject(&key("auth"), what, "keep only one");
+            }
+            return Some(AuthMethod::Login(Arc::new(LoginService {
+                url,
+                copy_headers,
+            })));
+        }
+        if !copy_headers.is_empty() {
+            let remedy = "add the URL of the login service, or remove this key";
+            return check.reject(&key("auth.copy_headers"), "needs forward_auth", remedy);
         }
         match (self.tokens_file?, self.client_ca?) {
             (Some(_), Some(_)) => {
@@ -74,8 +112,8 @@ impl IngressAuthSection {
                 check.reject(&key("auth"), what, "remove one of the two")
             }
             (None, None) => check.missing(&key("auth.tokens_file"), &format!("write {AUTH_FORMS}")),
-            (Some(path), None) => Some(AuthFile::Tokens(path)),
-            (None, Some(path)) => Some(AuthFile::ClientCa(path)),
+            (Some(path), None) => Some(AuthMethod::File(AuthFile::Tokens(path))),
+            (None, Some(path)) => Some(AuthMethod::File(AuthFile::ClientCa(path))),
         }
     }
 }

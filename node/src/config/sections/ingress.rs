@@ -1,18 +1,22 @@
 //! `[[ingress]]`: the keys that listeners of all kinds have.
 
 use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
 
 use mesh_proto::target::HostName;
 
-use super::auth::{AUTH_FORMS, AuthFile, IngressAuth, IngressAuthSection, load_tokens};
+use super::auth::{AUTH_FORMS, AuthFile, AuthMethod, IngressAuth, IngressAuthSection, load_tokens};
 use super::ingress_kind::{IngressKind, KindSection, KindSpec};
 use super::ingress_spec::{IngressProtocol, IngressSpec};
-use super::ingress_tls::{self, IngressTls, load_certificates};
+use super::ingress_tls::{self, IngressTls, TlsEntry, load_certificates};
+use super::login::LoginService;
 use crate::config::checker::Checker;
 use crate::config::declare::{Section, settings};
 use crate::config::errors::quoted;
 use crate::config::key::{Key, full_key};
-use crate::config::values::{flag, integer, is_loopback, listen_address, string, table};
+use crate::config::values::{
+    GIB, KIB, flag, integer, is_loopback, listen_address, size, string, table,
+};
 
 settings! {
     /// A listener for users on a proxy.
@@ -43,12 +47,15 @@ settings! {
         ///
         /// With TLS, `http` and `sites` also speak HTTP/2. Only `sites` accepts a list: the server name (SNI)
         /// selects the certificate, and other names get the first one.
-        tls: Vec<IngressTls> => table()
+        tls: Vec<TlsEntry> => table()
             .and_then(ingress_tls::load)
             .one_or_more(256, "use certificates with several names")
             .or(Vec::new()),
-        /// The authentication of users: either `tokens_file` or `client_ca`.
+        /// The authentication of users: `tokens_file`, `client_ca` or `forward_auth`.
         auth: Option<IngressAuthSection> => table().optional(),
+        /// The bandwidth in each direction, for all clients together.
+        bytes_per_second: Option<u64> =>
+            size::<u64>(64 * KIB..=100 * GIB).optional().example(r#""10MiB""#).live_for_new_connections(),
     }
     other_fields {
         /// The certificate for TLS; without one, the ingress is plain.
@@ -93,9 +100,9 @@ impl Section for IngressSection {
 
 impl IngressSection {
     pub(super) fn validate(mut self, check: &mut Checker<'_>, table: &str) -> Option<IngressSpec> {
-        let auth = match self.listener.auth.take()? {
-            Some(auth) => self.load_auth(check, table, auth),
-            None => self.permit_open(check, table),
+        let (auth, login) = match self.listener.auth.take()? {
+            Some(auth) => self.load_auth(check, table, auth).unzip(),
+            None => (self.permit_open(check, table), None),
         };
         let kind = self.kind?;
         let tls_key = full_key(table, "tls");
@@ -118,12 +125,16 @@ impl IngressSection {
         let upstream_ca = kind.read_or_default(KindSection::upstream_ca(), check, table);
         let trusted_proxies = kind.read_or_default(KindSection::trusted_proxies(), check, table);
         let accept_proxy = kind.read_or_default(KindSection::accept_proxy(), check, table);
+        let (certificates, acme) = ingress_tls::split(check, &tls_key, self.listener.tls?)?;
         Some(IngressSpec {
             listen: self.listener.listen?,
             connections_max: self.listener.connections_max?,
             hosts: self.listener.hosts?,
-            certificates: self.listener.tls?,
+            certificates,
+            acme,
             auth: auth?,
+            login: login.flatten(),
+            bytes_per_second: self.listener.bytes_per_second?,
             upstream_ca: upstream_ca?,
             trusted_proxies: trusted_proxies?,
             accept_proxy: accept_proxy?,
@@ -162,10 +173,26 @@ impl IngressSection {
         check: &mut Checker<'_>,
         table: &str,
         auth: IngressAuthSection,
-    ) -> Option<IngressAuth> {
+    ) -> Option<(IngressAuth, Option<Arc<LoginService>>)> {
         let key = |name: &str| format!("{table}.{name}");
-        match auth.into_file(check, table, self.listener.open?)? {
-            AuthFile::Tokens(path) => {
+        match auth.into_method(check, table, self.listener.open?)? {
+            AuthMethod::Login(login) => {
+                let key = key("auth.forward_auth");
+                if let Some(KindSpec { name, .. }) = self.kind.filter(|kind| !kind.carries_tokens) {
+                    let what = format!("cannot work for kind {name:?}: it needs HTTP requests");
+                    return check.reject(&key, what, "use client_ca with tls, or open = true");
+                }
+                if let Some(listen) = self.exposed_address()
+                    && self.is_plain()
+                {
+                    check.warn(
+                        &key,
+                        &format!("logins cross the network to {listen} in the clear: add tls"),
+                    );
+                }
+                Some((IngressAuth::closed(), Some(login)))
+            }
+            AuthMethod::File(AuthFile::Tokens(path)) => {
                 let key = key("auth.tokens_file");
                 if let Some(KindSpec { name, .. }) = self.kind.filter(|kind| !kind.carries_tokens) {
                     let what =
@@ -181,9 +208,9 @@ impl IngressSection {
                         &format!("tokens cross the network to {listen} in the clear: add tls"),
                     );
                 }
-                Some(tokens)
+                Some((tokens, None))
             }
-            AuthFile::ClientCa(path) => {
+            AuthMethod::File(AuthFile::ClientCa(path)) => {
                 let key = key("auth.client_ca");
                 let authorities = load_certificates(check, &key, &path);
                 if self.is_plain() {
@@ -191,7 +218,7 @@ impl IngressSection {
                         "needs tls: a client presents its certificate during the TLS handshake";
                     return check.reject(&key, what, "add tls = { cert = \"…\", key = \"…\" }");
                 }
-                authorities.map(IngressAuth::ClientCa)
+                Some((IngressAuth::ClientCa(authorities?), None))
             }
         }
     }

@@ -2,15 +2,18 @@
 
 use std::mem::discriminant;
 use std::net::SocketAddr;
+use std::sync::Arc;
 
 use ipnet::IpNet;
 use rustls::pki_types::CertificateDer;
 
+use super::acme::AcmeSettings;
 use super::auth::IngressAuth;
 use super::backend::{AgentSelector, Backend};
 use super::ingress::{IngressConfig, ListenerSection};
 use super::ingress_kind::{IngressKind, KindSection};
 use super::ingress_tls::IngressTls;
+use super::login::LoginService;
 use crate::config::key::{Effect, full_key};
 use crate::config::reload::Reloaded;
 
@@ -20,10 +23,15 @@ pub(crate) struct IngressSpec {
     pub(crate) listen: SocketAddr,
     pub(crate) connections_max: u32,
     pub(crate) hosts: Vec<String>,
-    /// Empty for a plain ingress. The first one serves the names that no other covers.
+    /// The certificates from files. The first one serves the names that no other covers.
     pub(crate) certificates: Vec<IngressTls>,
+    /// The source of the certificates for all other sites.
+    pub(crate) acme: Option<AcmeSettings>,
     /// On a `sites` ingress, a reload can also change the method, so each request must be checked.
     pub(crate) auth: IngressAuth,
+    /// Replaces `auth`, which then accepts no client.
+    pub(crate) login: Option<Arc<LoginService>>,
+    pub(crate) bytes_per_second: Option<u64>,
     /// The authorities of `https` targets; `None`: the system's.
     pub(crate) upstream_ca: Option<Vec<CertificateDer<'static>>>,
     /// The peers whose forwarded fields are used; `None` if the key is absent.
@@ -63,7 +71,10 @@ impl From<IngressConfig> for IngressSpec {
             connections_max: config.connections_max,
             hosts: config.hosts,
             certificates: Vec::from_iter(config.tls),
+            acme: None,
             auth: config.auth,
+            login: None,
+            bytes_per_second: None,
             upstream_ca,
             trusted_proxies: None,
             accept_proxy: Vec::new(),
@@ -73,6 +84,11 @@ impl From<IngressConfig> for IngressSpec {
 }
 
 impl IngressSpec {
+    /// Whether clients connect with TLS.
+    pub(crate) fn has_tls(&self) -> bool {
+        !self.certificates.is_empty() || self.acme.is_some()
+    }
+
     /// Whether nodes can open their WebSockets on this port.
     pub(crate) fn can_accept_nodes(&self) -> bool {
         !matches!(self.protocol, IngressProtocol::Tcp(_))
@@ -114,19 +130,18 @@ impl IngressSpec {
     /// Reports the keys in which `new` differs, and reverts those that need a restart.
     fn reload(&self, new: &mut Self, table: &str, report: &mut Reloaded) {
         let same_kind = discriminant(&self.protocol) == discriminant(&new.protocol);
-        // A certificate can be renewed, but TLS cannot be enabled or disabled.
-        let keeps_tls = self.certificates.is_empty() == new.certificates.is_empty();
+        // A certificate can be renewed, but TLS cannot be enabled or disabled. ACME depends on the kind.
+        let keeps_tls = self.has_tls() == new.has_tls() && (same_kind || new.acme.is_none());
         let effect = if keeps_tls {
             Effect::NewConnections
         } else {
             Effect::Restart
         };
-        report.compare(
-            full_key(table, "tls"),
-            effect,
-            &self.certificates,
-            &mut new.certificates,
-        );
+        let tls = |spec: &Self| (spec.certificates.clone(), spec.acme.clone());
+        let mut new_tls = tls(new);
+        report.compare(full_key(table, "tls"), effect, &tls(self), &mut new_tls);
+        (new.certificates, new.acme) = new_tls;
+        let written_method = discriminant(&new.auth);
         if same_kind && keeps_tls && matches!(self.protocol, IngressProtocol::Sites { .. }) {
             // Sites change at once, and rely on the authentication that was written with them.
             report.compare(
@@ -138,15 +153,29 @@ impl IngressSpec {
         } else {
             self.auth.reload(&mut new.auth, table, report);
         }
+        if discriminant(&new.auth) != written_method {
+            // `auth` was reverted until a restart.
+            new.login.clone_from(&self.login);
+        } else if self.auth == new.auth && self.login != new.login {
+            report.changed.push(full_key(table, "auth"));
+        }
         if !same_kind {
             report.needs_restart.push(full_key(table, "kind"));
             *new = Self {
                 connections_max: new.connections_max,
                 certificates: new.certificates.clone(),
+                acme: new.acme.clone(),
                 auth: new.auth.clone(),
+                login: new.login.clone(),
                 ..self.clone()
             };
         }
+        ListenerSection::bytes_per_second().reload(
+            &self.bytes_per_second,
+            &mut new.bytes_per_second,
+            table,
+            report,
+        );
         ListenerSection::hosts().reload(&self.hosts, &mut new.hosts, table, report);
         ListenerSection::connections_max().reload(
             &self.connections_max,
@@ -189,7 +218,10 @@ impl IngressSpec {
 
     /// Whether both ingresses give the same clients access to the same things.
     pub(super) fn has_same_access(&self, other: &Self) -> bool {
-        self.listen == other.listen && self.auth == other.auth && self.protocol == other.protocol
+        self.listen == other.listen
+            && self.auth == other.auth
+            && self.login == other.login
+            && self.protocol == other.protocol
     }
 }
 

@@ -1,6 +1,7 @@
 //! The declaration of every key, one file per section, with the rules between keys. This file has the
 //! top level of a config.
 
+pub(super) mod acme;
 pub(super) mod admin;
 pub(super) mod agent;
 pub(super) mod auth;
@@ -16,12 +17,14 @@ pub(super) mod ingress_tls;
 mod join;
 mod kubernetes;
 pub(super) mod log;
+pub(super) mod login;
 pub(super) mod proxy;
 pub(super) mod quic;
+pub(super) mod renewal;
 pub(super) mod site;
 mod site_table;
 mod store;
-mod tls;
+pub(super) mod tls;
 pub(super) mod transport;
 pub(super) mod trust;
 pub(super) mod volume;
@@ -147,16 +150,16 @@ pub(super) fn read(check: &mut Checker<'_>) -> Option<(NodeConfig, Extensions)> 
     let join_file = RootSection::join().read(check, "").flatten();
     let joined = join_file.map(|path| join::load(check, path));
     let role = RootSection::role().read(check, "");
-    let credentials = joined
-        .unwrap_or_else(|| tls::load(check))
-        .and_then(|loaded| loaded.for_role(check, role));
+    let loaded = joined.unwrap_or_else(|| tls::load(check));
+    let files = loaded.as_ref().map(|loaded| loaded.files.clone());
+    let credentials = loaded.and_then(|loaded| loaded.for_role(check, role));
     let quic = RootSection::quic().read(check, "")?;
     let transport = TransportSettings::from_section(&quic);
     let quic = quic.validate(check, role);
-    let common = read_common(check, credentials.clone(), quic);
+    let mut extensions = Extensions::default();
+    let common = read_common(check, credentials.clone(), quic, &mut extensions);
 
     let mut config = None;
-    let mut extensions = Extensions::default();
     let mut listeners = Vec::new();
     if should_read(check, Role::Proxy, role) {
         let proxy = read_proxy(
@@ -193,6 +196,8 @@ pub(super) fn read(check: &mut Checker<'_>) -> Option<(NodeConfig, Extensions)> 
         transport.check_listener(check, &listeners);
     }
     extensions.transport = transport;
+    extensions.renewal.signer = TlsSection::renew().read(check, "tls")?;
+    extensions.renewal.files = files;
     role.and(config).map(|config| (config, extensions))
 }
 
@@ -223,6 +228,7 @@ fn read_common(
     check: &mut Checker<'_>,
     credentials: Option<Arc<Credentials>>,
     quic: Option<QuicConfig>,
+    extensions: &mut Extensions,
 ) -> Option<CommonConfig> {
     let name = RootSection::name().read(check, "");
     let cluster = RootSection::cluster().read(check, "");
@@ -234,7 +240,8 @@ fn read_common(
     check_certified(check, "name", name.flatten(), &common.name);
     check_certified(check, "cluster", cluster.flatten(), &common.cluster);
     if let Some(path) = TlsSection::deny().read(check, "tls")? {
-        common.denied = denied::load(check, &path, common.credentials.identity())?;
+        extensions.deny = denied::load(check, path, &common.credentials)?;
+        common.denied = extensions.deny.identities().cloned().collect();
     }
     Some(CommonConfig {
         quic: quic?,
@@ -276,6 +283,9 @@ fn read_proxy(
     });
     let sites = RootSection::site().read(check, "")?;
     extensions.sites = site_table::validate(check, sites, ingresses.as_deref(), clusters);
+    if let Some(ingresses) = &ingresses {
+        acme::check_rules(check, &proxy, ingresses, &extensions.sites);
+    }
     let common = CommonConfig {
         drain_deadline: proxy.drain_deadline?,
         ..common?

@@ -1,13 +1,17 @@
 //! `[[site]]`: the keys of one site.
 
+use std::sync::Arc;
+
 use http::HeaderValue;
 use mesh_proto::{HostName, NodeName, Target};
 
-use super::auth::{AuthFiles, IngressAuth, IngressAuthSection};
+use super::auth::{AuthFiles, AuthMethod, IngressAuth, IngressAuthSection};
 use super::backend::{
     AgentSelector, Backend, KnownClusters, ProxyVersion, SEND_PROXY_REMEDY, parse_agents,
     proxy_version,
 };
+use super::ingress_spec::IngressSpec;
+use super::login::LoginService;
 use crate::config::checker::Checker;
 use crate::config::declare::section;
 use crate::config::errors::quoted;
@@ -38,6 +42,8 @@ pub(crate) struct Site {
     pub(crate) target_host: Option<HeaderValue>,
     /// `None`: that of the ingress.
     pub(crate) auth: Option<IngressAuth>,
+    /// Replaces `auth`, which then accepts no client.
+    pub(crate) login: Option<Arc<LoginService>>,
     /// The site is not served, because it relies on settings of an ingress that need a restart.
     pub(super) awaits_restart: bool,
     agents: Templated<AgentSelector>,
@@ -96,7 +102,7 @@ section! {
             .live(),
         /// Accept every client, whatever the `auth` of the ingress is.
         open: bool => flag().live(),
-        /// The authentication of users: either `tokens_file` or `client_ca`.
+        /// The authentication of users: `tokens_file`, `client_ca` or `forward_auth`.
         auth: Option<IngressAuthSection> => table().optional().if_absent("that of the ingress").live(),
         /// Lead one client address always to the same agent of a pattern.
         sticky: bool => flag().live(),
@@ -108,6 +114,17 @@ section! {
 }
 
 impl Site {
+    /// Returns the login service that applies at `ingress`.
+    pub(crate) fn login_at<'a>(
+        &'a self,
+        ingress: &'a IngressSpec,
+    ) -> Option<&'a Arc<LoginService>> {
+        match self.auth {
+            Some(_) => self.login.as_ref(),
+            None => ingress.login.as_ref(),
+        }
+    }
+
     /// Returns the destination for a host of which the `*.` of the name covers `covered`, or `None` if the
     /// site does not serve that host.
     pub(crate) fn backend(&self, covered: &str) -> Option<Backend> {
@@ -169,12 +186,12 @@ impl SiteSection {
         if let (Some(Templated::Fixed(agents)), Some(clusters)) = (&self.agent, clusters) {
             clusters.check_agents(check, table, agents);
         }
-        let auth = match self.auth? {
-            Some(auth) => {
-                let file = auth.into_file(check, table, self.open?)?;
-                Some(files.load(check, table, file)?)
-            }
-            None => self.open?.then_some(IngressAuth::Open),
+        let (auth, login) = match self.auth? {
+            Some(auth) => match auth.into_method(check, table, self.open?)? {
+                AuthMethod::File(file) => (Some(files.load(check, table, file)?), None),
+                AuthMethod::Login(login) => (Some(IngressAuth::closed()), Some(login)),
+            },
+            None => (self.open?.then_some(IngressAuth::Open), None),
         };
         let (name, path) = (self.name?, self.path?);
         let target_path = self.target_path?.filter(|target_path| *target_path != path);
@@ -189,6 +206,7 @@ impl SiteSection {
             scheme: self.scheme?,
             target_host: self.target_host?,
             auth,
+            login,
             awaits_restart: false,
             agents: self.agent?,
             target: self.target?,

@@ -95,14 +95,18 @@ fn check_access(check: &mut Checker<'_>, table: &str, site: &Site, ingresses: &[
     let mut plain = ingresses
         .iter()
         .map(|ingress| ingress.spec)
-        .filter(|spec| spec.certificates.is_empty());
+        .filter(|spec| !spec.has_tls());
     match &site.auth {
         None => check_inherited_access(check, table, site, ingresses),
         Some(IngressAuth::Tokens(_)) => {
             if let Some(IngressSpec { listen, .. }) = plain.find(|spec| !is_loopback(spec.listen)) {
+                let (key, secrets) = match site.login {
+                    Some(_) => ("forward_auth", "logins"),
+                    None => ("tokens_file", "tokens"),
+                };
                 check.warn(
-                    &format!("{table}.auth.tokens_file"),
-                    &format!("tokens cross the network to {listen} in the clear: add tls or redirect to that ingress"),
+                    &format!("{table}.auth.{key}"),
+                    &format!("{secrets} cross the network to {listen} in the clear: add tls or redirect to that ingress"),
                 );
             }
         }
@@ -185,11 +189,22 @@ fn check_shared_names(
                 first.label
             );
             check.error(&key, what, "use two host names");
-        } else if first.destination() != site.destination() {
+        } else if first.destination() != site.destination()
+            && !is_login_page(site, first, ingresses)
+            && !is_login_page(first, site, ingresses)
+        {
             let other = first.destination();
             check.warn(&full_key(table, "path"), &format!("shares an origin with {other}, so their pages can read each other: use two host names unless they are one application"));
         }
     }
+}
+
+/// Whether `page` publishes the login service of `protected`.
+fn is_login_page(page: &Site, protected: &Site, ingresses: &[SitesIngress<'_>]) -> bool {
+    let mut logins = ingresses
+        .iter()
+        .filter_map(|ingress| protected.login_at(ingress.spec));
+    page.auth == Some(IngressAuth::Open) && logins.any(|login| login.has_pages_at(&page.path))
 }
 
 /// Returns the setting because of which two sites need different TLS handshakes.

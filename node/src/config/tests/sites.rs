@@ -11,6 +11,7 @@ use crate::config::{
 };
 
 const TLS: &str = "tls = { cert = 'proxy.pem', key = 'proxy.key' }";
+const LOGIN: &str = "auth = { forward_auth = 'http://127.0.0.1:4180/sso/auth' }";
 const TOKENS: &str = "auth = { tokens_file = 'tokens.txt' }";
 
 /// A directory with certificates and tokens.
@@ -175,6 +176,55 @@ fn auth_moves_from_a_site_to_its_ingress_at_once() {
     assert!(report.needs_restart.is_empty());
     let all = proxy.extensions.ingresses(&proxy.config);
     assert!(matches!(all[0].auth, IngressAuth::Tokens(_)));
+}
+
+#[test]
+fn a_login_service_is_reloaded_like_tokens() {
+    let files = Files::new();
+    let config = |keys| files.proxy(&[ingress("http", "127.0.0.1:1", keys)]);
+    let login = |proxy: &Running| proxy.extensions.ingresses(&proxy.config).remove(0).login;
+    let other = LOGIN.replace("4180", "4181");
+    for (old, new, is_live) in [
+        (LOGIN, other.as_str(), true),
+        (LOGIN, TOKENS, true),
+        (TOKENS, LOGIN, true),
+        (LOGIN, "", false),
+        ("", LOGIN, false),
+    ] {
+        let mut proxy = config(old);
+        let report = proxy.reload(config(new));
+        let (keys, applied) = if is_live {
+            (report.changed, new)
+        } else {
+            (report.needs_restart, old)
+        };
+        assert_eq!(keys, ["ingress[0].auth"]);
+        assert_eq!(login(&proxy), login(&config(applied)));
+    }
+}
+
+#[test]
+fn only_a_login_page_shares_an_origin_without_a_warning() {
+    let files = Files::new();
+    for (auth, path, warns) in [
+        (LOGIN, "/oauth2", false),
+        (LOGIN, "/sso", false),
+        (LOGIN, "/blog", true),
+        (TOKENS, "/oauth2", true),
+    ] {
+        let page = site("a.test", &format!("path = '{path}'\nopen = true")).replace("web", "login");
+        let tables = [
+            ingress("sites", "127.0.0.1:1", ""),
+            site("a.test", auth),
+            page,
+        ];
+        let warnings = files.load("proxy", &tables.concat(), &[]).unwrap().warnings;
+        assert_eq!(
+            format!("{warnings:?}").contains("shares an origin"),
+            warns,
+            "{path}"
+        );
+    }
 }
 
 #[test]

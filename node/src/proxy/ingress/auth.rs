@@ -81,7 +81,7 @@ pub(super) fn by_token_or_password(
 }
 
 /// Whether a page of another origin has caused the request, other than by a link.
-fn is_cross_site(
+pub(super) fn is_cross_site(
     method: &Method,
     headers: &HeaderMap,
     is_own_origin: impl Fn(&HeaderValue) -> bool,

@@ -2,7 +2,9 @@
 //!
 //! A kind of ingress is a module that implements `ServeConnection`, and one line in `prepare`.
 
+mod acme;
 mod auth;
+mod bandwidth;
 mod certificates;
 mod client_hello;
 mod http;
@@ -24,6 +26,7 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
+pub(super) use self::acme::Acme;
 pub(super) use self::running::Ingresses;
 use self::running::{ConfigEntry, PreparedIngress};
 use self::tls::ClientTls;
@@ -107,6 +110,7 @@ pub(super) struct IngressContext {
     pub(super) lifecycle: Arc<Lifecycle>,
     pub(super) router: Arc<Router>,
     pub(super) websocket: Arc<WebSocketServer>,
+    pub(super) acme: Arc<Acme>,
     /// The number of shards.
     pub(super) shards: usize,
 }
@@ -124,6 +128,7 @@ struct Ingress {
     removed: CancellationToken,
     /// Limits the warnings about PROXY headers.
     header_warnings: Mutex<Throttle>,
+    bandwidth: bandwidth::BandwidthLimit,
 }
 
 impl Ingress {
@@ -239,7 +244,7 @@ async fn serve<S: ServeConnection>(
                 tasks.spawn_until(cut, async move {
                     let socket = ingress.accept_proxy_header(socket).await;
                     if let Some(socket) = socket {
-                        server.serve(socket).await;
+                        server.serve(ingress.bandwidth.apply(socket)).await;
                     }
                     drop((permit, counted));
                 });

@@ -9,6 +9,7 @@ use prometheus::IntGauge;
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 
+use super::bandwidth::BandwidthLimit;
 use super::{
     Ingress, IngressContext, IngressError, IngressSettings, ServeConnection, proxy_protocol, serve,
     tls,
@@ -44,6 +45,11 @@ impl Ingresses {
         }
     }
 
+    /// Returns the task that orders the certificates of ingresses with `acme`.
+    pub(in crate::proxy) fn order_certificates(&self) -> BoxFuture<'static, ()> {
+        Box::pin(super::acme::run(self.context.clone()))
+    }
+
     /// Prepares the ingresses of `config`, and binds the new listeners. An ingress is identified by
     /// its address in the config.
     ///
@@ -58,6 +64,13 @@ impl Ingresses {
         let mut running: Vec<_> = self.running.iter().map(Some).collect();
         let mut prepared = Vec::new();
         for (index, ingress) in extensions.ingresses(config).iter().enumerate() {
+            // A reload keeps the previous values of both keys.
+            if ingress.acme.is_some() && (config.state_dir.is_none() || !config.peers.is_empty()) {
+                return Err(IngressError::Tls {
+                    address: ingress.listen,
+                    why: "ACME needs a proxy that was started with proxy.state_dir and without proxy.peers: restart it".into(),
+                });
+            }
             let same = running.iter_mut().find_map(|running| {
                 running.take_if(|running| running.settings().config.listen == ingress.listen)
             });
@@ -96,6 +109,7 @@ impl Ingresses {
         for PreparedIngress { ingress, action } in prepared {
             match action {
                 Action::Update(settings) => {
+                    ingress.bandwidth.set(settings.config.bytes_per_second);
                     ingress.settings.replace(*settings);
                 }
                 Action::Start(serve) => {
@@ -117,6 +131,9 @@ impl Ingresses {
                 "no WebSocket listener: no ingress accepts nodes at quic.websocket_listen any more; restart the proxy to listen there"
             );
         }
+        let settings: Vec<_> = self.running.iter().map(|it| it.settings()).collect();
+        let configs = settings.iter().map(|settings| &settings.config);
+        self.context.acme.configure(configs, &extensions.sites);
         let addresses = self.running.iter().map(|ingress| ingress.address).collect();
         self.addresses.replace(addresses);
     }
@@ -164,7 +181,7 @@ impl ConfigEntry<'_> {
         let settings = IngressSettings {
             config: self.config.clone(),
             sites: self.sites.clone(),
-            tls: tls::acceptor(self.config, site_auths, S::ALPN, self.common, &env.clock)
+            tls: tls::acceptor(self.config, site_auths, S::ALPN, self.common, self.context)
                 .map_err(|why| IngressError::Tls { address, why })?,
         };
         if let Some(running) = self.running {
@@ -186,8 +203,10 @@ impl ConfigEntry<'_> {
             address,
             anonymous: Principal::Ingress(address.to_string()),
             removed: CancellationToken::new(),
+            bandwidth: BandwidthLimit::default(),
             header_warnings: Mutex::new(Throttle::every(proxy_protocol::WARNING_INTERVAL)),
         });
+        ingress.bandwidth.set(self.config.bytes_per_second);
         let server = Arc::new(S::new(ingress.clone())?);
         Ok(PreparedIngress {
             ingress: ingress.clone(),

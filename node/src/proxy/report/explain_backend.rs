@@ -71,7 +71,10 @@ impl Observer {
         steps.ok("site", format!("{label} leads to {target} of {agents}"));
         let (address, ingress) = self.explain_ingress(steps, url, &site)?;
         let auth = site.auth.as_ref().unwrap_or(&ingress.auth);
-        if principal.is_none() && !matches!(auth, IngressAuth::Open) {
+        if site.login_at(&ingress).is_some() {
+            let message = "clients must be accepted by the login service, which was not queried; check it with a request to the URL";
+            steps.add_message("site", StepState::Warning, message);
+        } else if principal.is_none() && !matches!(auth, IngressAuth::Open) {
             let message = "clients must authenticate, and their own grants apply; check one with --as token:NAME or --as user:NAME";
             steps.add_message("site", StepState::Warning, message);
         }
@@ -92,9 +95,8 @@ impl Observer {
             steps.add_message("ingress", StepState::Blocked, message);
             return None;
         }
-        let has_other_scheme = |ingress: &IngressSpec| {
-            !is_passthrough && ingress.certificates.is_empty() == url.is_tls
-        };
+        let has_other_scheme =
+            |ingress: &IngressSpec| !is_passthrough && ingress.has_tls() != url.is_tls;
         let (config, addresses) = (self.settings.config(), self.ingress_addrs.now());
         let best = addresses
             .iter()

@@ -1,6 +1,6 @@
 //! Several agents behind one name, with the real binary and curl.
 
-mod simulated;
+pub(super) mod simulated;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

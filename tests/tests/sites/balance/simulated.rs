@@ -102,7 +102,7 @@ impl Fleet {
     }
 }
 
-fn extensions(world: &World, kind: Kind, config: &str) -> Result<Extensions> {
+pub(crate) fn extensions(world: &World, kind: Kind, config: &str) -> Result<Extensions> {
     let dir = tempfile::tempdir()?;
     world.pki().write(dir.path(), kind, "n")?;
     let file = dir.path().join("node.toml");

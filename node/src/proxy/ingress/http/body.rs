@@ -9,6 +9,7 @@ use http_body::{Body, Frame, SizeHint};
 use hyper::body::Incoming;
 
 use super::access::AccessLogEntry;
+use super::login::IdentityFields;
 use super::upstream::Http2Lease;
 use crate::quic::StreamError;
 
@@ -28,12 +29,24 @@ pub(super) enum UserBodyError {
 pub(super) struct RequestBody {
     /// `None` without a body, as in a repeated request.
     inner: Option<Incoming>,
+    removed_trailers: IdentityFields,
     access: Arc<AccessLogEntry>,
 }
 
 impl RequestBody {
     pub(super) fn new(inner: Option<Incoming>, access: Arc<AccessLogEntry>) -> Self {
-        Self { inner, access }
+        Self {
+            inner,
+            removed_trailers: IdentityFields::default(),
+            access,
+        }
+    }
+
+    pub(super) fn without_trailers(self, removed_trailers: IdentityFields) -> Self {
+        Self {
+            removed_trailers,
+            ..self
+        }
     }
 }
 
@@ -49,7 +62,12 @@ impl Body for RequestBody {
         let Some(inner) = &mut this.inner else {
             return Poll::Ready(None);
         };
-        let frame = ready!(Pin::new(&mut *inner).poll_frame(cx));
+        let mut frame = ready!(Pin::new(&mut *inner).poll_frame(cx));
+        if let Some(Ok(frame)) = &mut frame
+            && let Some(trailers) = frame.trailers_mut()
+        {
+            this.removed_trailers.remove_from(trailers);
+        }
         if frame.is_none() && this.access.may_cut_body() {
             return Poll::Ready(Some(Err(UserBodyError::Closed)));
         }
@@ -103,9 +121,9 @@ impl ResponseBody {
         }
     }
 
-    /// Returns the body of a response by this proxy.
-    pub(super) fn text(text: Option<String>, access: Arc<AccessLogEntry>) -> Self {
-        Self::new(Inner::Text(text.map(Bytes::from)), access)
+    /// Returns the body of a response by this proxy or a login service.
+    pub(super) fn text(text: Option<Bytes>, access: Arc<AccessLogEntry>) -> Self {
+        Self::new(Inner::Text(text), access)
     }
 
     fn new(inner: Inner, access: Arc<AccessLogEntry>) -> Self {

@@ -4,8 +4,9 @@ use std::error::Error;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 
+use bytes::Bytes;
 use http::header::HeaderName;
-use http::{Method, Request, Response, StatusCode, Uri, Version};
+use http::{HeaderMap, Method, Request, Response, StatusCode, Uri, Version};
 use http_body::Body as _;
 use hyper::body::Incoming;
 use hyper::upgrade::OnUpgrade;
@@ -73,6 +74,13 @@ impl UserConnection {
     }
 }
 
+enum LoginResult {
+    /// Has the fields for the target.
+    Accepted(HeaderMap),
+    /// Has the response for the user.
+    Rejected(Response<Bytes>),
+}
+
 impl Server {
     /// Returns the response if the request is that of a node for a WebSocket. QUIC authenticates the node.
     pub(super) fn answer_node(
@@ -128,10 +136,23 @@ impl Server {
             {
                 return Err(h2::Reason::HTTP_1_1_REQUIRED.into());
             }
-            Ok(route) => {
-                self.exchange(connection, request, &route, is_grpc, &access)
-                    .await
-            }
+            Ok(route) => match self.check_login(&route).await {
+                Ok(LoginResult::Accepted(identity)) => {
+                    self.exchange(connection, request, &route, identity, is_grpc, &access)
+                        .await
+                }
+                Ok(LoginResult::Rejected(mut response)) => {
+                    let status = response.status();
+                    access.answered(self.kind, status.as_u16(), None);
+                    headers::to_user(response.headers_mut(), status, request.version());
+                    *response.version_mut() = Version::HTTP_11;
+                    return Ok(response.map(|body| {
+                        let has_body = method != Method::HEAD && !body.is_empty();
+                        ResponseBody::text(has_body.then_some(body), access)
+                    }));
+                }
+                Err(failure) => Err(failure),
+            },
             Err(refusal) => Err(refusal),
         };
         Ok(match result {
@@ -145,10 +166,24 @@ impl Server {
                 if is_grpc {
                     refusal.grpc_response(ResponseBody::text(None, access), trace.id())
                 } else {
-                    let text = (method != Method::HEAD).then(|| refusal.body());
+                    let text = (method != Method::HEAD).then(|| refusal.body().into());
                     refusal.response(ResponseBody::text(text, access), trace.id())
                 }
             }
+        })
+    }
+
+    /// Queries the login service, if the route has one.
+    async fn check_login(&self, route: &Route) -> Result<LoginResult, ErrorResponse> {
+        let Some(query) = &route.login else {
+            return Ok(LoginResult::Accepted(HeaderMap::new()));
+        };
+        // Boxed, so that other requests reserve no memory for it.
+        let answer = Box::pin(self.login.query(query)).await?;
+        Ok(if answer.status().is_success() {
+            LoginResult::Accepted(query.copied_fields(answer.headers()))
+        } else {
+            LoginResult::Rejected(answer)
         })
     }
 
@@ -157,6 +192,7 @@ impl Server {
         connection: &UserConnection,
         mut request: Request<Incoming>,
         route: &Route,
+        identity: HeaderMap,
         is_grpc: bool,
         access: &Arc<AccessLogEntry>,
     ) -> Result<Response<Incoming>, ErrorResponse> {
@@ -172,6 +208,7 @@ impl Server {
             replaces_host: route.replaces_host,
             prefix: &route.prefix,
         };
+        route.identity_fields.remove_from(&mut head.headers);
         headers::to_target(
             &mut head.headers,
             &arrival,
@@ -182,6 +219,8 @@ impl Server {
         route
             .mapping
             .map_referer(&mut head.headers, &route.client, route.scheme);
+        // After the conversion, so that the client's `Connection` cannot remove these fields.
+        head.headers.extend(identity);
         head.uri = Uri::from(route.path.clone());
         head.version = Version::HTTP_11;
         if is_grpc {
@@ -189,7 +228,9 @@ impl Server {
                 ErrorResponse::bad_request(format!("the URL cannot be forwarded: {error}"))
             })?;
         }
-        let request = Request::from_parts(head, RequestBody::new(Some(body), access.clone()));
+        let body = RequestBody::new(Some(body), access.clone())
+            .without_trailers(route.identity_fields.clone());
+        let request = Request::from_parts(head, body);
         let reserved = (version < Version::HTTP_2).then_some(&connection.reserved);
         let target = &route.backend.target;
         let mut response = self

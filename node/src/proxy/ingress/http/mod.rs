@@ -5,6 +5,7 @@
 //! |---|---|
 //! | `exchange` | one request and its response |
 //! | `route` | authenticates a request, and finds its target |
+//! | `login`, `login_client` | `forward_auth`: its header fields, and the connections to login services |
 //! | `path` | the parser for `/client/…` |
 //! | `site_path` | paths of sites: ambiguous ones, and `target_path` |
 //! | `hosts` | the host names of an ingress |
@@ -24,12 +25,14 @@ mod exchange;
 mod forwarded;
 mod headers;
 mod hosts;
+mod login;
+mod login_client;
 mod path;
 mod pool;
 mod respond;
 mod route;
 mod site_path;
-mod target_tls;
+pub(super) mod target_tls;
 #[cfg(test)]
 mod tests;
 mod upgrade;
@@ -43,6 +46,7 @@ use hyper::service::service_fn;
 use tokio::sync::broadcast::error::RecvError;
 
 use self::exchange::UserConnection;
+use self::login_client::LoginClient;
 use self::upgrade::AfterHttp;
 use self::upstream::Upstream;
 use super::tls::ClientTls;
@@ -59,6 +63,7 @@ pub(super) struct Server {
     /// The kind of the ingress, as a label of metrics.
     kind: &'static str,
     http: HttpServer,
+    login: LoginClient,
     upstream: Upstream,
     executor: TrackedExecutor,
 }
@@ -78,15 +83,17 @@ impl Server {
         };
         match preface {
             Ok(Ok(Some((first, is_http2)))) => {
-                let who = tls.identity.clone();
+                let certificate = tls.certificate.clone();
                 let state = ConnectionState::new(!is_http2);
                 let user = Arc::new(UserConnection::new(state.clone(), peer, tls));
                 let served = Box::pin(self.serve_requests(UserIo::new(socket, first, state), user));
                 tokio::select! {
-                    () = served => {}
-                    why = self.ingress.context.settings.denied(who.as_ref()) => {
+                    // A denied certificate must not get its first request through.
+                    biased;
+                    why = self.ingress.context.settings.denied(certificate.as_ref()) => {
                         tracing::warn!(listen = %self.ingress.address, ?peer, why, "ended a connection of a user");
                     }
+                    () = served => {}
                 }
             }
             // Health checks connect without sending anything.
@@ -169,6 +176,7 @@ impl ServeConnection for Server {
         Ok(Self {
             kind: if is_sites { "sites" } else { "http" },
             http: HttpServer::new(executor.clone()),
+            login: LoginClient::new(context, tls.clone()),
             upstream: Upstream::new(context.router.clone(), Arc::new(tls), executor.clone()),
             executor,
             ingress,
@@ -208,5 +216,6 @@ impl ServeConnection for Server {
     async fn finish(self: Arc<Self>) {
         self.upstream.close();
         self.executor.join().await;
+        self.login.close().await;
     }
 }

@@ -53,6 +53,14 @@ impl ErrorResponse {
         }
     }
 
+    /// A service that the ingress depends on has failed.
+    pub(super) fn unavailable(text: String) -> Self {
+        Self {
+            status: StatusCode::SERVICE_UNAVAILABLE,
+            ..Self::bad_request(text)
+        }
+    }
+
     /// The path does not exist.
     pub(super) fn not_found() -> Self {
         let text = format!(

@@ -1,6 +1,6 @@
 //! Authenticates a request, and finds its target. The result does not depend on the connected agents.
 
-use http::uri::PathAndQuery;
+use http::uri::{Authority, PathAndQuery};
 use http::{HeaderMap, HeaderValue, Method, Request, Version};
 use hyper::body::Incoming;
 use mesh_proto::principal::Principal;
@@ -13,6 +13,7 @@ use super::exchange::UserConnection;
 use super::forwarded::Client;
 use super::headers;
 use super::hosts::{self, Hosts};
+use super::login::{IdentityFields, LoginQuery};
 use super::path::{self, PathError, Scheme};
 use super::respond::ErrorResponse;
 use super::site_path::{PathReadings, UrlMapping};
@@ -21,11 +22,13 @@ use crate::http::{relay, request_target};
 use crate::proxy::ingress::{IngressSettings, auth};
 use crate::web;
 
-/// The sender and the destination of an authenticated request.
+/// The sender and the destination of a request, which is authenticated except for `login`.
 #[derive(Debug)]
 pub(super) struct Route {
     pub(super) client: Client,
     pub(super) principal: Principal,
+    pub(super) login: Option<LoginQuery>,
+    pub(super) identity_fields: IdentityFields,
     /// The name and path of the site, as in the config.
     pub(super) site: Option<String>,
     pub(super) backend: Backend,
@@ -78,10 +81,10 @@ impl Server {
         if request.version() == Version::HTTP_11 && host.is_none() {
             return Err(ErrorResponse::bad_request("the request has no Host"));
         }
-        let scheme = if config.certificates.is_empty() {
-            Scheme::Http
-        } else {
+        let scheme = if config.has_tls() {
             Scheme::Https
+        } else {
+            Scheme::Http
         };
         let mut client = Client::new(connection.peer.map(|peer| peer.ip()), scheme, host.clone());
         if is_sites || config.trusted_proxies.is_some() {
@@ -133,7 +136,9 @@ impl Lookup<'_> {
         Hosts::new(server.ingress.address, &settings.config.hosts)
             .check(host, request.headers())
             .map_err(|why| ErrorResponse::new(Reason::NotAllowed, why))?;
+        let login = settings.config.login.as_ref();
         let principal = match &settings.config.auth {
+            _ if login.is_some() => server.ingress.principal(None),
             IngressAuth::Tokens(tokens) => auth::by_token(tokens, request.headers_mut())
                 .map_err(ErrorResponse::unauthorized)?,
             IngressAuth::Open | IngressAuth::ClientCa(_) => {
@@ -147,6 +152,10 @@ impl Lookup<'_> {
             PathError::Malformed(why) => ErrorResponse::bad_path(&why),
         })?;
         Ok(Route {
+            login: login
+                .map(|login| LoginQuery::new(login, request, &client, client.host()))
+                .transpose()?,
+            identity_fields: IdentityFields::new(login, None),
             client,
             principal,
             site: None,
@@ -212,7 +221,24 @@ impl Lookup<'_> {
             path.ok_or_else(|| ErrorResponse::bad_request("the path cannot be forwarded"))?;
         let principal = self.authenticate(request, site, name)?;
         self.access.set_principal(&principal);
+        let config = &self.settings.config;
+        let login = site.login_at(config);
+        let query = login.map(|login| {
+            LoginQuery::new(
+                login,
+                request,
+                &self.client,
+                Some(&canonical_host(
+                    &host,
+                    name,
+                    self.server.ingress.address.port(),
+                )),
+            )
+        });
+        let other_logins = found.sites().filter_map(|site| site.login.as_ref());
         Ok(Route {
+            login: query.transpose()?,
+            identity_fields: IdentityFields::new(login, other_logins.chain(&config.login)),
             client: self.client,
             principal,
             site: Some(site.label.clone()),
@@ -238,12 +264,14 @@ impl Lookup<'_> {
         mapping: &UrlMapping,
         same_name: impl IntoIterator<Item = &'a Site>,
     ) -> Result<(), ErrorResponse> {
+        let config = &self.settings.config;
         let mut protected = same_name
             .into_iter()
             .filter(|other| {
                 other.path != site.path
                     && *self.auth(other) != IngressAuth::Open
-                    && self.auth(other) != self.auth(site)
+                    && (self.auth(other) != self.auth(site)
+                        || other.login_at(config) != site.login_at(config))
             })
             .peekable();
         if !mapping.has_prefix() && protected.peek().is_none() {
@@ -274,6 +302,9 @@ impl Lookup<'_> {
         let (ingress, tls) = (&self.server.ingress, &self.connection.tls);
         match (self.auth(site), &tls.client_ca) {
             (IngressAuth::Open, None) => Ok(ingress.principal(None)),
+            (_, None) if site.login_at(&self.settings.config).is_some() => {
+                Ok(ingress.principal(None))
+            }
             (IngressAuth::Tokens(tokens), None) => {
                 let method = request.method().clone();
                 auth::by_token_or_password(tokens, &method, request.headers_mut(), |origin| {
@@ -293,11 +324,26 @@ impl Lookup<'_> {
     }
 }
 
-fn requested(request: &Request<Incoming>) -> &str {
+pub(super) fn requested(request: &Request<Incoming>) -> &str {
     request
         .uri()
         .path_and_query()
         .map_or("", PathAndQuery::as_str)
+}
+
+/// Returns `name`, with the port of `host` only if it is the ingress's, so that a client cannot invent spellings that
+/// avoid a rule of the login service.
+fn canonical_host(host: &HeaderValue, name: &str, own_port: u16) -> String {
+    let port = Authority::try_from(host.as_bytes())
+        .ok()
+        .and_then(|host| host.port_u16())
+        .filter(|port| *port == own_port && ![80, 443].contains(port));
+    let port = port.map(|port| format!(":{port}")).unwrap_or_default();
+    if name.contains(':') {
+        format!("[{name}]{port}")
+    } else {
+        format!("{name}{port}")
+    }
 }
 
 /// Applies the checks of [`Hosts`], with the names of the sites as `hosts`.

@@ -1,0 +1,247 @@
+//! Sends queries to login services, over connections that are reused.
+
+use std::collections::HashMap;
+use std::io;
+use std::pin::Pin;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use anyhow::{Context as _, ensure};
+use bytes::Bytes;
+use futures_util::stream;
+use http::{Request, Response, Uri};
+use http_body_util::Empty;
+use hyper_util::client::legacy::Client;
+use hyper_util::client::legacy::connect::{Connected, Connection};
+use hyper_util::rt::{TokioIo, TokioTimer};
+use rustls::ClientConfig;
+use rustls::pki_types::ServerName;
+use tokio::sync::Semaphore;
+use tokio_rustls::{TlsConnector, TlsStream};
+use tokio_util::sync::CancellationToken;
+
+use super::login::LoginQuery;
+use super::respond::ErrorResponse;
+use crate::http::executor::TrackedExecutor;
+use crate::http::relay;
+use crate::http_client;
+use crate::net::race::{Addresses as _, Alternating, Race};
+use crate::net::{BoxFuture, Network, Socket, resolve_address};
+use crate::proxy::ingress::IngressContext;
+use crate::throttle::Throttle;
+
+/// The time for a whole answer, including the wait for a connection.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The largest body of an answer.
+const BODY_BYTES_MAX: usize = 64 << 10;
+
+/// The most concurrent queries to one URL. Unauthenticated clients cause them, and each needs a socket.
+const QUERIES_MAX: usize = 128;
+
+/// How long an unused connection can be reused.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(4);
+
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The client of one ingress for all login services.
+pub(super) struct LoginClient {
+    client: Client<LoginConnector, Empty<Bytes>>,
+    /// Has an entry for each configured URL that was used.
+    limits: Mutex<HashMap<Uri, Arc<ServiceLimits>>>,
+    executor: TrackedExecutor,
+    closed: CancellationToken,
+}
+
+/// Separate for each service, so that a failing one does not affect the others.
+struct ServiceLimits {
+    queries: Semaphore,
+    warnings: Mutex<Throttle>,
+}
+
+impl LoginClient {
+    pub(super) fn new(context: &IngressContext, tls: ClientConfig) -> Self {
+        let closed = context.lifecycle.cut.child_token();
+        let executor = TrackedExecutor::new(closed.clone());
+        let client = Client::builder(executor.clone())
+            .pool_timer(TokioTimer::new())
+            .pool_idle_timeout(IDLE_TIMEOUT)
+            .pool_max_idle_per_host(QUERIES_MAX)
+            .build(LoginConnector {
+                network: context.env.network.clone(),
+                tls: Arc::new(tls).into(),
+            });
+        Self {
+            client,
+            limits: Mutex::default(),
+            executor,
+            closed,
+        }
+    }
+
+    /// Returns the answer of the service, or 503 if there is none.
+    pub(super) async fn query(&self, query: &LoginQuery) -> Result<Response<Bytes>, ErrorResponse> {
+        let url = &query.service.url;
+        let limits = self.limits(url);
+        let answer = tokio::time::timeout(ANSWER_TIMEOUT, async {
+            let _permit = limits.queries.acquire().await?;
+            self.send(query).await
+        });
+        let (error, text) = match answer.await {
+            Ok(Ok(answer)) => return Ok(answer),
+            // The cause is not for unauthenticated clients.
+            Ok(Err(error)) => (
+                format!("{error:#}"),
+                "the login service failed; the proxy's log has the cause".to_owned(),
+            ),
+            Err(_) => (
+                format!("no answer within {ANSWER_TIMEOUT:?}"),
+                format!("the login service did not answer within {ANSWER_TIMEOUT:?}"),
+            ),
+        };
+        let mut warnings = limits
+            .warnings
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        if warnings.should_report(()) {
+            let service = url.authority().map(|authority| authority.as_str());
+            tracing::warn!(
+                service,
+                error,
+                "the login service failed, so requests get 503; check the service and auth.forward_auth"
+            );
+        }
+        Err(ErrorResponse::unavailable(text))
+    }
+
+    /// Closes all connections, and waits for their tasks.
+    pub(super) async fn close(&self) {
+        self.closed.cancel();
+        self.executor.join().await;
+    }
+
+    fn limits(&self, url: &Uri) -> Arc<ServiceLimits> {
+        let mut all = self.limits.lock().unwrap_or_else(PoisonError::into_inner);
+        let limits = all.entry(url.clone()).or_insert_with(|| {
+            Arc::new(ServiceLimits {
+                queries: Semaphore::new(QUERIES_MAX),
+                warnings: Mutex::new(Throttle::every(WARNING_INTERVAL)),
+            })
+        });
+        limits.clone()
+    }
+
+    async fn send(&self, query: &LoginQuery) -> anyhow::Result<Response<Bytes>> {
+        let attempt = || {
+            let mut request = Request::new(Empty::new());
+            request.uri_mut().clone_from(&query.service.url);
+            request.headers_mut().clone_from(&query.headers);
+            // After NTLM or Negotiate, the service could accept the queries of other clients on this connection.
+            if relay::authenticates_connection(&query.headers) {
+                request.headers_mut().insert(
+                    http::header::CONNECTION,
+                    http::HeaderValue::from_static("close"),
+                );
+            }
+            self.client.request(request)
+        };
+        let response = match attempt().await {
+            // The service may have closed a reused connection at the same moment.
+            Err(error) if !error.is_connect() => attempt().await?,
+            result => result?,
+        };
+        let (head, body) = response.into_parts();
+        ensure!(
+            !head.status.is_informational() && !relay::has_unknown_coding(&head.headers),
+            "the answer has an upgrade or an unknown transfer coding"
+        );
+        let body = http_client::read_body(Response::new(body), BODY_BYTES_MAX)
+            .await
+            .with_context(|| format!("cannot read a body of at most {BODY_BYTES_MAX} bytes"))?;
+        Ok(Response::from_parts(head, body))
+    }
+}
+
+#[derive(Clone)]
+struct LoginConnector {
+    network: Arc<dyn Network>,
+    tls: TlsConnector,
+}
+
+impl LoginConnector {
+    async fn connect(self, url: Uri) -> io::Result<Box<dyn Socket>> {
+        let is_tls = url.scheme_str() == Some("https");
+        let host = url.host().unwrap_or_default();
+        let port = url.port_u16().unwrap_or(if is_tls { 443 } else { 80 });
+        let mut addresses = Alternating::default();
+        addresses.add(resolve_address(&*self.network, &format!("{host}:{port}")).await?);
+        let socket = Race::TCP
+            .run(&mut addresses, stream::empty(), |address| {
+                self.network.connect(address)
+            })
+            .await
+            .map_err(|mut errors| errors.pop().unwrap_or(io::ErrorKind::NotFound.into()))?;
+        if !is_tls {
+            return Ok(socket);
+        }
+        let name = ServerName::try_from(host.trim_matches(['[', ']']).to_owned())
+            .map_err(io::Error::other)?;
+        Ok(Box::new(TlsStream::from(
+            self.tls.connect(name, socket).await?,
+        )))
+    }
+}
+
+impl tower::Service<Uri> for LoginConnector {
+    type Response = LoginConnection;
+    type Error = io::Error;
+    type Future = BoxFuture<'static, io::Result<LoginConnection>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, url: Uri) -> Self::Future {
+        // hyper continues an attempt in the background if another connection becomes free first.
+        let connecting = tokio::time::timeout(2 * ANSWER_TIMEOUT, self.clone().connect(url));
+        Box::pin(async move { Ok(LoginConnection(TokioIo::new(connecting.await??))) })
+    }
+}
+
+/// A socket with the traits that hyper's pool requires.
+struct LoginConnection(TokioIo<Box<dyn Socket>>);
+
+impl Connection for LoginConnection {
+    fn connected(&self) -> Connected {
+        Connected::new()
+    }
+}
+
+impl hyper::rt::Read for LoginConnection {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: hyper::rt::ReadBufCursor<'_>,
+    ) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_read(cx, buf)
+    }
+}
+
+impl hyper::rt::Write for LoginConnection {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.0).poll_write(cx, buf)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_shutdown(cx)
+    }
+}
