@@ -303,6 +303,37 @@ tests:
           - labels: 'ALERTS{alertname="MeshCertificateExpires", alertstate="firing", instance="bad", certificate="ingress:10.0.0.1:8443", severity="critical"}'
             value: 1
 
+  # Certificates of one day and of 30 days, with a quarter left after 18 h and 20 h, and one of 90 days with 20 left.
+  - name: short-lived certificates expire
+    interval: 1h
+    input_series:
+      - { series: 'mesh_cert_not_before_timestamp_seconds{instance="day", certificate="node"}', values: 0x30 }
+      - { series: 'mesh_cert_expiry_timestamp_seconds{instance="day", certificate="node"}', values: 86400x30 }
+      - { series: 'mesh_cert_not_before_timestamp_seconds{instance="month", certificate="node"}', values: -1872000x30 }
+      - { series: 'mesh_cert_expiry_timestamp_seconds{instance="month", certificate="node"}', values: 720000x30 }
+      - { series: 'mesh_cert_not_before_timestamp_seconds{instance="good", certificate="node"}', values: -6048000x30 }
+      - { series: 'mesh_cert_expiry_timestamp_seconds{instance="good", certificate="node"}', values: 1728000x30 }
+    promql_expr_test:
+      - expr: ALERTS
+        eval_time: 17h
+        exp_samples: []
+      - expr: ALERTS
+        eval_time: 19h
+        exp_samples:
+          - labels: 'ALERTS{alertname="MeshCertificateExpiresSoon", alertstate="firing", instance="day", certificate="node", severity="warning"}'
+            value: 1
+          - labels: 'ALERTS{alertname="MeshCertificateExpires", alertstate="firing", instance="day", certificate="node", severity="critical"}'
+            value: 1
+      - expr: ALERTS
+        eval_time: 21h
+        exp_samples:
+          - labels: 'ALERTS{alertname="MeshCertificateExpiresSoon", alertstate="firing", instance="day", certificate="node", severity="warning"}'
+            value: 1
+          - labels: 'ALERTS{alertname="MeshCertificateExpires", alertstate="firing", instance="day", certificate="node", severity="critical"}'
+            value: 1
+          - labels: 'ALERTS{alertname="MeshCertificateExpiresSoon", alertstate="firing", instance="month", certificate="node", severity="warning"}'
+            value: 1
+
   - name: a certificate is refused repeatedly, and port scans are ignored
     interval: 1m
     input_series:

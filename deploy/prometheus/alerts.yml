@@ -230,17 +230,24 @@ groups:
 
   - name: mesh-certificates
     rules:
+      # A certificate with a known start counts only in the last quarter of its life, when its renewal is overdue.
       - alert: MeshCertificateExpiresSoon
-        expr: mesh_cert_expiry_timestamp_seconds - time() < 14 * 86400
+        expr: >-
+          mesh_cert_expiry_timestamp_seconds - time() < 14 * 86400
+          unless mesh_cert_expiry_timestamp_seconds - time()
+          >= (mesh_cert_expiry_timestamp_seconds - mesh_cert_not_before_timestamp_seconds) / 4
         labels:
           severity: warning
         annotations:
           summary: A certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}.
           description: After the certificate {{ $labels.certificate }} has expired, new connections with it fail.
-          remedy: Renew it and replace the files; docs/ALERTS.md#meshcertificateexpiressoon
+          remedy: Check the signer, or renew it and replace the files; docs/ALERTS.md#meshcertificateexpiressoon
 
       - alert: MeshCertificateExpires
-        expr: mesh_cert_expiry_timestamp_seconds - time() < 2 * 86400
+        expr: >-
+          mesh_cert_expiry_timestamp_seconds - time() < 2 * 86400
+          unless mesh_cert_expiry_timestamp_seconds - time()
+          >= (mesh_cert_expiry_timestamp_seconds - mesh_cert_not_before_timestamp_seconds) / 4
         labels:
           severity: critical
         annotations:

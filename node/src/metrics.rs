@@ -12,6 +12,8 @@ pub(crate) mod shards;
 
 use std::collections::BTreeMap;
 use std::ops::Deref;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering};
 
 use certs::Credentials;
 use mesh_proto::transport_selection::PacketTransport;
@@ -24,6 +26,7 @@ use prometheus::{
 };
 
 pub(crate) use self::packets::Packets;
+use crate::expiry::Lifetime;
 use crate::report::{Expiry, Traffic};
 
 /// A duplicate series, or a name that is invalid in Prometheus: a bug in this program, or two nodes in one registry.
@@ -113,6 +116,27 @@ pub(crate) fn gauge_value(number: impl TryInto<i64>) -> i64 {
     number.try_into().unwrap_or(i64::MAX)
 }
 
+fn certificate_gauge(
+    registry: &Registry,
+    name: &str,
+    help: &str,
+) -> Result<IntGaugeVec, MetricsError> {
+    let gauge = IntGaugeVec::new(Opts::new(name, help), &["certificate"])?;
+    registered(registry, gauge)
+}
+
+/// Returns the values of a gauge with one label.
+fn values_by_label(gauge: &IntGaugeVec) -> BTreeMap<String, i64> {
+    let families = gauge.collect();
+    let series = families.iter().flat_map(|family| family.get_metric());
+    series
+        .filter_map(|series| {
+            let name = series.get_label().first()?.value().to_owned();
+            Some((name, series.get_gauge().get_value() as i64))
+        })
+        .collect()
+}
+
 /// Metrics of every node: streams, connections, certificates, config and drain.
 #[derive(Debug, Clone)]
 pub struct NodeMetrics {
@@ -122,6 +146,9 @@ pub struct NodeMetrics {
     /// Streams that were still open at the drain deadline.
     pub cut_at_drain_deadline: IntCounter,
     cert_expiry: IntGaugeVec,
+    cert_not_before: IntGaugeVec,
+    /// The next attempt to renew the node's certificate, in Unix seconds; 0 if there is none.
+    next_renewal: Arc<AtomicI64>,
     /// Round-trip times of QUIC connections, observed when a stream opens.
     pub rtt: Histogram,
     packets_sent: IntCounter,
@@ -133,6 +160,7 @@ pub struct NodeMetrics {
     /// Size of the UDP receive buffer that the kernel granted, in bytes.
     pub udp_rcvbuf_bytes: IntGauge,
     transport_connections: IntGaugeVec,
+    pub(crate) cert_renewals: IntCounterVec,
     pub(crate) websocket_reconnects: IntCounter,
 }
 
@@ -187,15 +215,16 @@ impl NodeMetrics {
             streams: StreamMetrics::new(registry)?,
             cut_as_stalled: cut.with_label_values(&["stalled"]),
             cut_at_drain_deadline: cut.with_label_values(&["drain_deadline"]),
-            cert_expiry: registered(
+            cert_expiry: certificate_gauge(
                 registry,
-                IntGaugeVec::new(
-                    Opts::new(
-                        "mesh_cert_expiry_timestamp_seconds",
-                        "Unix time at which a certificate of this node, or the authority of a cluster that it trusts, expires.",
-                    ),
-                    &["certificate"],
-                )?,
+                "mesh_cert_expiry_timestamp_seconds",
+                "Unix time at which a certificate of this node, or the authority of a cluster that it trusts, expires.",
+            )?,
+            next_renewal: Arc::default(),
+            cert_not_before: certificate_gauge(
+                registry,
+                "mesh_cert_not_before_timestamp_seconds",
+                "Unix time at which the validity of a certificate of this node starts.",
             )?,
             rtt: histogram(
                 registry,
@@ -234,6 +263,13 @@ impl NodeMetrics {
                 "Unix time of the deadline of the current drain; 0 if the node is not draining.",
             )?,
             transport_connections,
+            cert_renewals: counter_vec(
+                registry,
+                "mesh_cert_renewals_total",
+                "Attempts of this node to renew its certificate, by result.",
+                "result",
+                ["ok", "unreachable", "refused", "invalid", "not_saved"],
+            )?,
             websocket_reconnects: counter(
                 registry,
                 "mesh_websocket_reconnects_total",
@@ -276,6 +312,7 @@ impl NodeMetrics {
 
     /// Updates the expiry of the node's certificates.
     pub(crate) fn set_credentials(&self, credentials: &Credentials) {
+        self.set_cert_not_before("node", credentials.not_before());
         self.set_cert_expiry("node", credentials.not_after());
         self.set_cert_expiry("authority", credentials.authority_not_after());
     }
@@ -286,28 +323,50 @@ impl NodeMetrics {
         expiry.set(not_after);
     }
 
-    /// Returns the expiry of each certificate for the admin API. `now` is in Unix seconds.
-    pub(crate) fn expiries(&self, now: i64) -> BTreeMap<String, Expiry> {
-        let ends = self.certificate_ends().into_iter();
-        ends.map(|(name, end)| (name, Expiry::new(end, now)))
-            .collect()
+    /// Sets the start of a certificate's validity, in Unix seconds: see [`Lifetime::not_before`].
+    pub(crate) fn set_cert_not_before(&self, certificate: &str, not_before: i64) {
+        let start = self.cert_not_before.with_label_values(&[certificate]);
+        start.set(not_before);
     }
 
-    /// Returns the expiry of each certificate in Unix seconds.
-    pub(crate) fn certificate_ends(&self) -> BTreeMap<String, i64> {
-        let families = self.cert_expiry.collect();
-        let series = families.iter().flat_map(|family| family.get_metric());
-        series
-            .filter_map(|series| {
-                let name = series.get_label().first()?.value().to_owned();
-                Some((name, series.get_gauge().get_value() as i64))
-            })
-            .collect()
+    /// Sets the time of the next attempt to renew the node's certificate, in Unix seconds.
+    pub(crate) fn set_next_renewal(&self, due: Option<i64>) {
+        self.next_renewal.store(due.unwrap_or(0), Ordering::Relaxed);
+    }
+
+    /// Returns the expiry of each certificate for the admin API. `now` is in Unix seconds.
+    pub(crate) fn expiries(&self, now: i64) -> BTreeMap<String, Expiry> {
+        let due = self.next_renewal.load(Ordering::Relaxed);
+        let ends = values_by_label(&self.cert_expiry).into_iter();
+        ends.map(|(name, end)| {
+            let mut expiry = Expiry::new(end, now);
+            expiry.next_renewal = (name == "node" && due != 0).then(|| certs::format_utc(due));
+            (name, expiry)
+        })
+        .collect()
+    }
+
+    /// Returns the lifetime of each certificate.
+    pub(crate) fn certificate_lifetimes(&self) -> BTreeMap<String, Lifetime> {
+        let starts = values_by_label(&self.cert_not_before);
+        let ends = values_by_label(&self.cert_expiry).into_iter();
+        ends.map(|(name, not_after)| {
+            let not_before = starts.get(&name).copied();
+            (
+                name,
+                Lifetime {
+                    not_before,
+                    not_after,
+                },
+            )
+        })
+        .collect()
     }
 
     /// Removes the series of a certificate that is no longer in use.
     pub(crate) fn forget_certificate(&self, certificate: &str) {
         // Fails if there was no such series.
+        let _ = self.cert_not_before.remove_label_values(&[certificate]);
         let _ = self.cert_expiry.remove_label_values(&[certificate]);
     }
 

@@ -11,7 +11,7 @@ use prometheus::{IntGaugeVec, Opts, Registry};
 use tokio::time::Instant;
 
 use crate::config::ConfigErrors;
-use crate::expiry;
+use crate::expiry::Lifetime;
 use crate::live::Live;
 use crate::metrics::{self, MetricsError, gauge_value};
 use crate::report::{Problem, ProblemKind};
@@ -131,20 +131,32 @@ impl LastReload {
     }
 }
 
-/// Returns a problem for each certificate that has expired or expires soon. `expiries` has the expiry times in Unix
-/// seconds, by the names in `mesh_cert_expiry_timestamp_seconds`.
-pub(crate) fn expiring_certificates(expiries: &BTreeMap<String, i64>, now: i64) -> Vec<Problem> {
-    let problem = |(name, not_after): (&String, &i64)| {
-        let expires = expiry::warning(*not_after, now)?;
+/// Returns a problem for each certificate that has expired or expires soon. The keys of `lifetimes` are the
+/// names in `mesh_cert_expiry_timestamp_seconds`.
+pub(crate) fn expiring_certificates(
+    lifetimes: &BTreeMap<String, Lifetime>,
+    now: i64,
+) -> Vec<Problem> {
+    let problem = |(name, lifetime): (&String, &Lifetime)| {
+        let expires = lifetime.warning(now)?;
         let (kind, owner) = name.split_once(':').unwrap_or((name, ""));
         let (subject, remedy) = match kind {
             "node" => (
                 "the certificate of this node".to_owned(),
-                "issue it again and replace its files: the running node uses the new one at once",
+                "check the signer, if the cluster has one, or issue it again and replace its files: the running node uses the new one at once",
+            ),
+            "saved" => (
+                "the renewed certificate is only in memory, and the one in this node's files"
+                    .to_owned(),
+                "move the files to a directory that the node can write to, or replace them: it cannot restart with an expired certificate",
             ),
             "authority" => (
                 "the authority of this cluster".to_owned(),
                 "create a new authority and issue all certificates again: no node can connect afterwards",
+            ),
+            "acme" => (
+                format!("the certificate of the site {owner}"),
+                "see the warnings about ACME in the log",
             ),
             "trust" => (
                 format!("the authority of the trusted cluster {owner}"),
@@ -161,7 +173,7 @@ pub(crate) fn expiring_certificates(expiries: &BTreeMap<String, i64>, now: i64) 
             remedy: remedy.into(),
         })
     };
-    expiries.iter().filter_map(problem).collect()
+    lifetimes.iter().filter_map(problem).collect()
 }
 
 /// Registers `mesh_problems`, with a series for each kind.
@@ -241,8 +253,13 @@ mod tests {
     #[test]
     fn certificates_are_problems_when_they_expire_soon() {
         let now = 1_800_000_000;
-        let expiries = |expiries: &[(&str, i64)]| -> BTreeMap<String, i64> {
-            let absolute = |(name, days): &(&str, i64)| ((*name).to_owned(), now + days * DAY);
+        let expiries = |expiries: &[(&str, i64)]| -> BTreeMap<String, Lifetime> {
+            let until = |not_after| Lifetime {
+                not_before: None,
+                not_after,
+            };
+            let absolute =
+                |(name, days): &(&str, i64)| ((*name).to_owned(), until(now + days * DAY));
             expiries.iter().map(absolute).collect()
         };
         let far = [

@@ -4,6 +4,7 @@
 //! seconds, with fractions.
 
 mod agents;
+mod deny;
 mod explain;
 mod fleet;
 mod intercepts;
@@ -17,6 +18,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 pub use self::agents::*;
+pub(crate) use self::deny::*;
 pub use self::explain::*;
 pub use self::fleet::*;
 pub use self::intercepts::*;
@@ -60,6 +62,9 @@ pub struct Expiry {
     pub expires: String,
     /// The remaining time by the node's clock; negative if the certificate has expired.
     pub left_seconds: f64,
+    /// When the node next requests a renewal, in UTC. Only for its own certificate, unless `tls.renew` is `off`.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub next_renewal: Option<String>,
 }
 
 impl Expiry {
@@ -68,6 +73,7 @@ impl Expiry {
         Self {
             expires: certs::format_utc(not_after),
             left_seconds: not_after.saturating_sub(now) as f64,
+            next_renewal: None,
         }
     }
 }

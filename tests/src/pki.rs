@@ -3,8 +3,12 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use certs::{Authority, Credentials, Kind, Request, Validity};
-use rcgen::{CertificateParams, ExtendedKeyUsagePurpose, Issuer, KeyPair, SanType};
+use certs::{Authority, Credentials, Issued, Kind, Request, Validity};
+use node::config::join::JoinFile;
+use rcgen::{
+    BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
+    SanType,
+};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
@@ -26,7 +30,8 @@ impl Pki {
     /// # Errors
     /// If the name is invalid.
     pub fn new(cluster: &str) -> Result<Self> {
-        let authority = Authority::create(cluster.parse()?, &Validity::days(365)?)?;
+        let authority =
+            Authority::create(cluster.parse()?, &Validity::days(certs::AUTHORITY_DAYS)?)?;
         Ok(Self { authority })
     }
 
@@ -117,6 +122,46 @@ impl Pki {
         std::fs::write(dir.join("ca.pem"), self.authority.ca_pem())?;
         Ok(cert)
     }
+}
+
+/// Issues a certificate of 90 days, of which `days_left` remain. That of a proxy also has the names `lb.example.com`
+/// and `127.0.0.1`.
+///
+/// # Errors
+/// If the name or the number is invalid.
+pub fn issue_aged(authority: &Authority, kind: Kind, name: &str, days_left: u32) -> Result<Issued> {
+    // An authority issues nothing that starts before itself, so this needs an older one with the same name and key.
+    let dir = tempfile::tempdir()?;
+    let [_, key] = authority.save(dir.path())?;
+    let key = std::fs::read_to_string(key)?;
+    let mut params = CertificateParams::default();
+    params
+        .distinguished_name
+        .push(DnType::CommonName, "mesh authority");
+    params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+    let uri = format!("spiffe://{}", authority.cluster());
+    params.subject_alt_names = vec![SanType::URI(uri.try_into()?)];
+    let older = params.self_signed(&KeyPair::from_pem(&key)?)?.pem();
+    let older = Authority::from_pem(older.as_bytes(), key.as_bytes())?;
+
+    let end = Validity::days(days_left)?.not_after();
+    let validity = Validity::between(end - i64::from(DAYS) * 86_400, end)?;
+    let mut request = Request::new(kind, name.parse()?, validity);
+    if kind == Kind::Proxy {
+        request.dns.push("lb.example.com".into());
+        request.ips.push([127, 0, 0, 1].into());
+    }
+    Ok(older.issue(&request)?)
+}
+
+/// Returns the join file of an agent whose certificate expires in five days.
+///
+/// # Errors
+/// If the name is invalid.
+pub fn overdue_join_file(authority: &Authority, name: &str, proxy: &str) -> Result<String> {
+    let issued = issue_aged(authority, Kind::Agent, name, 5)?;
+    let ca = authority.ca_pem().to_owned();
+    Ok(JoinFile::new(vec![proxy.into()], ca, issued.cert_pem, issued.key_pem).to_text("")?)
 }
 
 /// A certificate with its key, for clients and servers.

@@ -30,6 +30,8 @@ mod real_nginx;
 mod real_prometheus;
 mod real_ssh;
 mod reload;
+mod renewal;
+mod signer;
 mod sim;
 mod sites;
 mod store;

@@ -119,6 +119,9 @@ const CERTIFICATE_END: u16 = 1;
 /// The tag of a [`Services`] with the names of the services that fail their health check.
 const FAILING: u16 = 2;
 
+/// The tag of a [`Services`] with the start of the agent's certificate: Unix seconds, eight bytes.
+const CERTIFICATE_START: u16 = 3;
+
 impl Services {
     /// Lists the services of an agent whose certificate expires at `certificate_end`, in Unix seconds. That
     /// certificate may be newer than the connection's.
@@ -134,6 +137,21 @@ impl Services {
     #[must_use]
     pub fn certificate_end(&self) -> Option<i64> {
         ext::get_array(&self.ext, CERTIFICATE_END).map(i64::from_be_bytes)
+    }
+
+    /// Adds the start of the certificate's validity, in Unix seconds.
+    #[must_use]
+    pub fn with_certificate_start(mut self, start: i64) -> Self {
+        self.ext.retain(|entry| entry.0 != CERTIFICATE_START);
+        self.ext
+            .push((CERTIFICATE_START, start.to_be_bytes().to_vec()));
+        self
+    }
+
+    /// When the validity of the agent's certificate starts, in Unix seconds. Earlier versions do not report it.
+    #[must_use]
+    pub fn certificate_start(&self) -> Option<i64> {
+        ext::get_array(&self.ext, CERTIFICATE_START).map(i64::from_be_bytes)
     }
 
     /// Adds the names of the services that fail their health check.

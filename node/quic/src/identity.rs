@@ -78,11 +78,16 @@ pub fn identity(connection: &Connection) -> Result<Identity, IdentityError> {
 
 /// Returns when the peer's certificate expires, in Unix seconds, or `None` if it cannot be read.
 pub fn not_after(connection: &Connection) -> Option<i64> {
-    let inspection = Inspection::from_der(&certificate(connection)?).ok()?;
-    Some(inspection.not_after)
+    Some(inspect(connection)?.not_after)
 }
 
-fn certificate(connection: &Connection) -> Option<CertificateDer<'static>> {
+/// Returns the fields of the peer's certificate, or `None` if it cannot be read.
+pub fn inspect(connection: &Connection) -> Option<Inspection> {
+    Inspection::from_der(&certificate(connection)?).ok()
+}
+
+/// Returns the peer's own certificate.
+pub fn certificate(connection: &Connection) -> Option<CertificateDer<'static>> {
     let identity = connection.peer_identity()?;
     let chain = identity.downcast::<Vec<CertificateDer<'static>>>().ok()?;
     chain.into_iter().next()

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use mesh_proto::transport_selection::PacketTransport;
 
 use super::AgentContext;
+use crate::denied::AddEntryError;
 use crate::problems::expiring_certificates;
 use crate::report::{AgentStatus, ConfiguredService, Problem, ProblemKind, Status, Traffic};
 
@@ -17,6 +18,11 @@ pub(crate) struct Observer {
 impl Observer {
     pub(super) fn new(context: Arc<AgentContext>) -> Self {
         Self { context }
+    }
+
+    /// Adds an entry to `tls.deny` on behalf of `who`.
+    pub(crate) async fn deny(&self, entry: &str, who: &str) -> Result<(), AddEntryError> {
+        self.context.deny(entry, who).await
     }
 
     /// Returns the agent's traffic.
@@ -96,8 +102,8 @@ impl Observer {
                 remedy: "the agent continues to try; check that the proxies run and that UDP or TCP reaches them, and read the log".into(),
             });
         }
-        let ends = context.node_metrics.certificate_ends();
-        problems.extend(expiring_certificates(&ends, context.clock.unix_time()));
+        let lifetimes = context.node_metrics.certificate_lifetimes();
+        problems.extend(expiring_certificates(&lifetimes, context.clock.unix_time()));
         problems
     }
 

@@ -130,6 +130,7 @@ impl Session<'_> {
         let mut reporter = foreign.is_none().then(|| ConnectionReporter::new(context));
         let mut trust_changes = foreign.map(|foreign| foreign.trust.changes());
         let mut config_changes = context.config.changes();
+        let mut extension_changes = context.extensions.changes();
         let mut service_changes = context.kubernetes.services.changes();
         let mut health_changes = context.failing.changes();
         let mut intercept_changes = context.intercepts.changes();
@@ -196,6 +197,7 @@ impl Session<'_> {
                 () = config_changes.changed() => self.apply_config(true).await?,
                 // The idle connections of a proxy would bypass a new intercept.
                 () = intercept_changes.changed() => self.apply_config(true).await?,
+                () = extension_changes.changed() => self.apply_config(false).await?,
                 () = service_changes.changed() => self.apply_config(true).await?,
                 () = health_changes.changed() => self.apply_config(true).await?,
                 () = or_pending(trust_changes.as_mut().map(Watcher::changed)) => self.enforce_trust(),
@@ -251,7 +253,9 @@ impl Session<'_> {
     /// may not be allowed any more.
     async fn apply_config(&mut self, must_send: bool) -> Result<(), ControlError> {
         let (config, quic) = (self.context.config(), &self.connection.quic);
-        if let Err(why) = denied::check_connection(&config.common, quic) {
+        if let Err(why) =
+            denied::check_connection(&config.common, &self.context.extensions.now(), quic)
+        {
             tracing::warn!(remote = %quic.remote_address(), why, "ending a connection to a proxy");
             quic.close(CloseCode::Untrusted.code().into(), why.as_bytes());
         }
@@ -261,6 +265,7 @@ impl Session<'_> {
         }
         self.services.clone_from(&services);
         let services = Services::new(services, config.common.credentials.not_after())
+            .with_certificate_start(config.common.credentials.not_before())
             .with_failing(&self.context.failing.now());
         self.send(&AgentFrame::Services(services)).await
     }

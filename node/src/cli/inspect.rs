@@ -205,6 +205,9 @@ fn status_text(status: &Status) -> String {
     let mut text = summary(status);
     if let Some(certificate) = status.certificates.get("node") {
         let _ = writeln!(text, "certificate until {}", certificate.expires);
+        if let Some(due) = &certificate.next_renewal {
+            let _ = writeln!(text, "next renewal at {due}, if a signer runs");
+        }
     }
     if let Some(proxy) = &status.proxy {
         let _ = writeln!(

@@ -10,10 +10,11 @@ use serde_json::{Map, Value};
 use super::errors::{Place, Report, located, quoted};
 use super::input::{self, Unreadable};
 use super::origins::{Origin, Origins};
+use super::sections::renewal::ReplacedCertificates;
 use crate::expiry;
 
 /// The largest file with one entry per line, in bytes: some 30,000 identities.
-const LINES_FILE_BYTES_MAX: u64 = 1 << 20;
+pub(crate) const LINES_FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// The most errors of such a file that are listed.
 const LINE_ERRORS_MAX: usize = 20;
@@ -30,6 +31,8 @@ pub(super) struct Checker<'a> {
     warnings: Vec<(Place, String)>,
     /// The current time in Unix seconds, for the validity of certificates.
     pub(super) now: i64,
+    /// These may have expired, because the running node no longer uses them.
+    pub(super) replaced: ReplacedCertificates,
 }
 
 impl<'a> Checker<'a> {
@@ -45,6 +48,7 @@ impl<'a> Checker<'a> {
             written,
             report,
             warnings: Vec::new(),
+            replaced: ReplacedCertificates::default(),
             now,
         }
     }
@@ -156,6 +160,18 @@ impl<'a> Checker<'a> {
                 ""
             };
             self.warn(key, &format!("{expires}: {remedy}{clock}"));
+        }
+    }
+
+    /// Like [`Self::warn_if_expiring`], but only in the last quarter of the lifetime of the node's certificate.
+    pub(super) fn warn_if_own_expiring(
+        &mut self,
+        key: &str,
+        own: &certs::Credentials,
+        remedy: &str,
+    ) {
+        if expiry::Lifetime::of(own).warning(self.now).is_some() {
+            self.warn_if_expiring(key, own.not_after(), remedy);
         }
     }
 

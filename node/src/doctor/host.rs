@@ -9,11 +9,9 @@ use nix::sys::resource::{Resource, getrlimit};
 
 use super::{Finding, NETWORK};
 use crate::clock::WallClock;
-use crate::config::{AgentConfig, CommonConfig};
+use crate::config::{AgentConfig, CommonConfig, Loaded};
+use crate::expiry::Lifetime;
 use crate::net::{self, Network as _};
-
-/// For certificates that expire sooner, the config check already has a warning.
-const EXPIRY_WARNING_DAYS: i64 = 14;
 
 /// Descriptors that a node needs in addition to those of its streams.
 const FILES_BASE: u64 = 128;
@@ -34,9 +32,8 @@ pub struct OpenFiles {
 /// warns of that.
 pub(super) fn certificate(common: &CommonConfig, clock: &WallClock) -> Option<Finding> {
     let credentials = &common.credentials;
-    let now = clock.unix_time();
-    let days = credentials.not_after().saturating_sub(now) / (24 * 3600);
-    (days >= EXPIRY_WARNING_DAYS).then(|| {
+    let warning = Lifetime::of(credentials).warning(clock.unix_time());
+    warning.is_none().then(|| {
         let found = format!(
             "{} until {}, and its authority until {}; the key matches",
             credentials.identity(),
@@ -45,6 +42,18 @@ pub(super) fn certificate(common: &CommonConfig, clock: &WallClock) -> Option<Fi
         );
         Finding::ok("certificate", found)
     })
+}
+
+/// Reports when the renewal of the certificate is due. A cluster need not have a signer, so this is never a warning.
+pub(super) fn renewal(loaded: &Loaded) -> Finding {
+    let found = match &loaded.extensions.renewal.signer {
+        Some(signer) => {
+            let due = crate::renewal::due(&loaded.config.common().credentials);
+            format!("due at {}, if the agent {signer} runs", format_utc(due))
+        }
+        None => "off: replace the certificate before it expires".to_owned(),
+    };
+    Finding::ok("renewal", found)
 }
 
 /// Compares the limit of open files with the streams of one connection, because each stream may need a descriptor.

@@ -157,6 +157,9 @@ pub async fn examine(
         }
     };
     findings.extend(node.and_then(|node| host::certificate(node.common(), clock)));
+    if let Some(Ok(loaded)) = config {
+        findings.push(host::renewal(loaded));
+    }
     findings.push(host::files(node.map(NodeConfig::common), running));
     findings.push(host::buffers());
     if let Some(Ok(Loaded {

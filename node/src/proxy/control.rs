@@ -30,7 +30,6 @@ use super::settings::ProxySettings;
 use super::spread::spread_ms;
 use super::{Phase, check, grants};
 use crate::config::DuplicateNames;
-use crate::denied;
 use crate::hooks::Connected;
 use crate::metrics::GaugeGuard;
 use crate::quic::frames::{FrameError, FrameReader};
@@ -166,7 +165,6 @@ impl AgentServer {
         let registration = self.directory.sessions.register(NewSession {
             agent: agent.clone(),
             proxy: agent.is_cluster().then(|| identity.name.clone()),
-            identity,
             instance,
             version,
             services,
@@ -181,11 +179,9 @@ impl AgentServer {
         {
             return Err(HelloError::Untrusted(why));
         }
-        denied::check(
-            &self.settings.config().common,
-            &registration.session.identity,
-        )
-        .map_err(HelloError::Denied)?;
+        self.settings
+            .check_connection(connection)
+            .map_err(HelloError::Denied)?;
         self.directory.absent.connected(agent);
         // Dials go to the newest session first.
         self.directory.changes.notify(agent);
@@ -292,7 +288,7 @@ impl AgentServer {
                 frame = control.reader.next::<AgentFrame>(&mut control.recv) => match frame {
                     Ok(AgentFrame::Services(services)) => {
                         if let Some(end) = services.certificate_end() {
-                            session.set_certificate_end(end);
+                            session.set_certificate_lifetime(services.certificate_start(), end);
                         }
                         session.set_failing(services.failing());
                         session.set_services(services.services);

@@ -22,6 +22,7 @@ pub(crate) use self::explain::ExplainQuery;
 use super::Phase;
 use super::directory::AgentDirectory;
 use super::environment::Environment;
+use super::ingress::Acme;
 use super::lifecycle::Lifecycle;
 use super::links::{PeerLink, PeerLinks};
 use super::mesh::{Mesh, is_active, state_name};
@@ -62,6 +63,7 @@ pub(crate) struct Observer {
     pub(super) router: Arc<Router>,
     /// The tunnel resources, if the node has a store.
     pub(super) tunnels: Option<Arc<Resources>>,
+    pub(super) acme: Arc<Acme>,
     pub(super) ingress_addrs: Arc<Live<Vec<SocketAddr>>>,
     /// The problem of the state directory, if the last write failed.
     pub(super) state_problem: Arc<Live<Option<Problem>>>,
@@ -246,7 +248,9 @@ fn report(session: &Session, now: i64) -> SessionReport {
         instance: hex(&session.instance),
         streams: session.streams(),
         leaving: session.is_leaving(),
-        certificate: session.certificate_end().map(|end| Expiry::new(end, now)),
+        certificate: session
+            .certificate_lifetime()
+            .map(|lifetime| Expiry::new(lifetime.not_after, now)),
     }
 }
 

@@ -1,10 +1,9 @@
 //! Sessions: the connections of agents to this proxy, by the agent's name.
 
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock, RwLockReadGuard};
 
-use certs::Identity;
 use mesh_proto::close::CloseCode;
 use mesh_proto::name::{AgentName, NodeName, ServiceName};
 use mesh_proto::transport_selection::PacketTransport;
@@ -17,6 +16,7 @@ pub use super::disconnect::DisconnectReason;
 pub use super::disconnect::DisconnectReason as Ending;
 use super::metrics::ProxyMetrics;
 use crate::connections::{ConnectionMap, TrackedConnection};
+use crate::expiry::Lifetime;
 use crate::metrics::NodeMetrics;
 use crate::quic::identity;
 
@@ -29,8 +29,6 @@ pub struct Session {
     pub agent: AgentName,
     /// The name of the proxy, if another cluster's proxy has connected.
     pub proxy: Option<NodeName>,
-    /// The identity in its certificate.
-    pub(super) identity: Identity,
     /// A random id of the agent's process.
     pub instance: [u8; 16],
     /// The agent's version.
@@ -45,8 +43,7 @@ pub struct Session {
     failing: Mutex<Vec<ServiceName>>,
     /// The desired and the open connections of the agent, as it reported last.
     connections: Mutex<Option<(u32, u32)>>,
-    /// When the agent's certificate expires, in Unix seconds; `i64::MAX` if unknown.
-    certificate_end: AtomicI64,
+    certificate_lifetime: Mutex<Option<Lifetime>>,
     leaving: AtomicBool,
     /// The agent leaves and accepts no more dials.
     released: AtomicBool,
@@ -119,16 +116,20 @@ impl Session {
             .unwrap_or_else(PoisonError::into_inner) = Some((desired, connected));
     }
 
-    /// When the agent's certificate expires, in Unix seconds: that of the connection, or a newer one that the
-    /// agent has loaded since. `None` if unknown.
-    pub(super) fn certificate_end(&self) -> Option<i64> {
-        let end = self.certificate_end.load(Ordering::Relaxed);
-        (end != i64::MAX).then_some(end)
+    /// The lifetime of the agent's certificate: that of the connection, or a newer one that the agent has loaded
+    /// since. `None` if unknown.
+    pub(super) fn certificate_lifetime(&self) -> Option<Lifetime> {
+        let lifetime = self.certificate_lifetime.lock();
+        *lifetime.unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Records the expiry of a new certificate of the agent.
-    pub(super) fn set_certificate_end(&self, end: i64) {
-        self.certificate_end.store(end, Ordering::Relaxed);
+    /// Records the validity of a new certificate of the agent, in Unix seconds.
+    pub(super) fn set_certificate_lifetime(&self, not_before: Option<i64>, not_after: i64) {
+        let lifetime = self.certificate_lifetime.lock();
+        *lifetime.unwrap_or_else(PoisonError::into_inner) = Some(Lifetime {
+            not_before,
+            not_after,
+        });
     }
 
     /// Records that the agent is about to leave.
@@ -179,11 +180,10 @@ impl Session {
     }
 }
 
-/// The parts of a session: the agent's hello, its identity and its connection.
+/// The parts of a session: the agent's hello and its connection.
 pub(super) struct NewSession {
     pub(super) agent: AgentName,
     pub(super) proxy: Option<NodeName>,
-    pub(super) identity: Identity,
     pub(super) instance: [u8; 16],
     pub(super) version: String,
     pub(super) services: Vec<Service>,
@@ -220,14 +220,16 @@ impl Sessions {
             id: self.next_id.fetch_add(1, Ordering::Relaxed),
             agent: new.agent,
             proxy: new.proxy,
-            identity: new.identity,
             instance: new.instance,
             version: new.version,
             remote: new.connection.remote_address(),
             since: Instant::now(),
-            certificate_end: AtomicI64::new(
-                identity::not_after(&new.connection).unwrap_or(i64::MAX),
-            ),
+            certificate_lifetime: Mutex::new(identity::inspect(&new.connection).map(|leaf| {
+                Lifetime {
+                    not_before: Some(leaf.not_before),
+                    not_after: leaf.not_after,
+                }
+            })),
             connection: TrackedConnection::new(new.connection),
             services: Mutex::new(new.services),
             failing: Mutex::default(),

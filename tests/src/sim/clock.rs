@@ -1,6 +1,7 @@
 //! The wall clocks of nodes. They advance with virtual time, and a scenario can make each of them wrong.
 
-use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
 use rustls::time_provider::{DefaultTimeProvider, TimeProvider};
@@ -14,6 +15,8 @@ pub(super) struct Clock {
     /// issued with it.
     began: Duration,
     started: Instant,
+    /// The time that all clocks of the world have skipped, in seconds.
+    skipped: Arc<AtomicU64>,
     /// The error of the clock, in seconds.
     off: AtomicI64,
 }
@@ -25,8 +28,24 @@ impl Clock {
         Self {
             began: now.saturating_sub(started.elapsed()),
             started,
+            skipped: Arc::default(),
             off: AtomicI64::new(0),
         }
+    }
+
+    /// Returns the clock of another host, which shows the right time.
+    pub(super) fn for_host(&self) -> Self {
+        Self {
+            began: self.began,
+            started: self.started,
+            skipped: self.skipped.clone(),
+            off: AtomicI64::new(0),
+        }
+    }
+
+    /// Advances the clocks of all hosts.
+    pub(super) fn skip(&self, time: Duration) {
+        self.skipped.fetch_add(time.as_secs(), Ordering::Relaxed);
     }
 
     /// Sets the error of the clock, in seconds.
@@ -37,7 +56,8 @@ impl Clock {
 
 impl TimeProvider for Clock {
     fn current_time(&self) -> Option<UnixTime> {
-        let right = (self.began + self.started.elapsed()).as_secs();
+        let right =
+            (self.began + self.started.elapsed()).as_secs() + self.skipped.load(Ordering::Relaxed);
         let shown = right.checked_add_signed(self.off.load(Ordering::Relaxed))?;
         Some(UnixTime::since_unix_epoch(Duration::from_secs(shown)))
     }

@@ -1,14 +1,14 @@
 //! The simulated world of a scenario: a network with its nodes.
 
 mod plans;
+mod time;
 mod traffic;
 
 use std::fmt::Write as _;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
-use std::time::Duration;
 
-use anyhow::{Context as _, bail};
+use anyhow::Context as _;
 use certs::Kind;
 use node::app::{self, Bound, Parts, Runtimes};
 use node::clock::WallClock;
@@ -34,12 +34,6 @@ const CLUSTER: &str = "sim.example.com";
 
 /// The UDP and TCP port of simulated proxies.
 const QUIC_PORT: u16 = 7443;
-
-/// The maximum time to wait for a condition, in virtual time.
-const PATIENCE: Duration = Duration::from_secs(600);
-
-/// The interval between two checks of a condition, in virtual time.
-const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The maximum UDP payload of simulated nodes, in bytes, which is the limit of the default link.
 const MTU: u16 = 1472;
@@ -89,6 +83,7 @@ pub struct World {
     net: SimNet,
     seed: u64,
     started: Instant,
+    clock: Clock,
     pki: Pki,
     dir: TempDir,
     nodes: Vec<Node>,
@@ -113,6 +108,7 @@ impl World {
             net,
             seed,
             started: Instant::now(),
+            clock: Clock::new(Instant::now()),
             pki: Pki::new(CLUSTER)?,
             dir: tempfile::Builder::new().prefix("mesh-sim-").tempdir()?,
             nodes: Vec::new(),
@@ -145,45 +141,6 @@ impl World {
     #[must_use]
     pub fn pki(&self) -> &Pki {
         &self.pki
-    }
-
-    /// Returns the virtual time since the start of the scenario.
-    #[must_use]
-    pub fn elapsed(&self) -> Duration {
-        self.started.elapsed()
-    }
-
-    /// Runs the simulation for this virtual time.
-    pub async fn run_for(&self, time: Duration) {
-        tokio::time::sleep(time).await;
-    }
-
-    /// Runs the simulation until `condition` returns `true`.
-    ///
-    /// # Errors
-    /// After ten virtual minutes.
-    pub async fn until(&self, what: &str, condition: impl FnMut(&Self) -> bool) -> Result {
-        self.within(PATIENCE, what, condition).await.map(drop)
-    }
-
-    /// Runs the simulation until `condition` returns `true`, and returns the virtual time that this took.
-    ///
-    /// # Errors
-    /// After the virtual time `bound`.
-    pub async fn within(
-        &self,
-        bound: Duration,
-        what: &str,
-        mut condition: impl FnMut(&Self) -> bool,
-    ) -> Result<Duration> {
-        let started = Instant::now();
-        while !condition(self) {
-            if started.elapsed() >= bound {
-                bail!("waited {bound:?} of virtual time for: {what}");
-            }
-            tokio::time::sleep(CHECK_INTERVAL).await;
-        }
-        Ok(started.elapsed())
     }
 
     // ---- nodes
@@ -313,7 +270,7 @@ impl World {
             config,
             extensions,
             hooks,
-            clock: Arc::new(Clock::new(self.started)),
+            clock: Arc::new(self.clock.for_host()),
             starts: 0,
             bound: None,
         });
@@ -416,11 +373,6 @@ impl World {
     /// Restores both directions between two nodes.
     pub fn heal(&self, a: NodeId, b: NodeId) {
         self.net.heal(a, b);
-    }
-
-    /// Sets the error of a node's wall clock, in seconds. Virtual time is not affected.
-    pub fn set_clock_off(&self, node: NodeId, seconds: i64) {
-        self.nodes[node.index].clock.set(seconds);
     }
 
     /// Freezes a node: see [`SimNet::freeze`].

@@ -56,6 +56,7 @@ async fn good_host_has_no_errors() -> Result {
     ensure!(largest(&agent), "{agent:?}");
     for (check, text) in [
         ("certificate", "a1"),
+        ("renewal", "due at 20"),
         ("proxy", "proxy-1 answers at 127.0.0.1"),
         ("transport", "answers over UDP and WebSocket"),
         ("clock", "proxy-1"),

@@ -298,10 +298,8 @@ async fn journal_lines_have_a_level_prefix() -> Result {
         Ok(text)
     };
     // The certificate expires soon, which causes a warning.
-    let issue = [
-        "certs", "issue", "proxy", "short", "--days", "3", "--dir", ".",
-    ];
-    binary::must(site.path(), &issue)?;
+    let authority = certs::Authority::load(site.path())?;
+    mesh_tests::pki::issue_aged(&authority, certs::Kind::Proxy, "short", 3)?.save(site.path())?;
     let config = site
         .proxy_config("0s", "5s", "")
         .replace("proxy-1.", "short.");

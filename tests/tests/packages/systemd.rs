@@ -5,6 +5,7 @@ use std::path::Path;
 
 use anyhow::{Context as _, ensure};
 use mesh_tests::machine::Machine;
+use mesh_tests::pki::overdue_join_file;
 use mesh_tests::{Result, binary};
 use tempfile::TempDir;
 
@@ -43,6 +44,28 @@ fn documented_exposure() -> Result<String> {
         .split_once("`systemd-analyze security` rates the unit ")
         .context("docs/INSTALL.md has no exposure level")?;
     Ok(after.split(' ').next().unwrap_or_default().to_owned())
+}
+
+/// Follows docs/INSTALL.md: the signer renews the join file in an agent's state directory.
+fn signer_renews_a_join_file(machine: &Machine, dir: &Path) -> Result {
+    let manual = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/INSTALL.md");
+    let text = fs::read_to_string(manual)?;
+    let (_, section) = text.split_once("### The signer").context("no section")?;
+    let authority = certs::Authority::load(&dir.join("certs"))?;
+    let join = overdue_join_file(&authority, "a2", "127.0.0.1:7443")?;
+    fs::write(dir.join("a2.join"), join)?;
+    let blocks = section.split("```\n").skip(1).step_by(2).take(2);
+    for line in blocks.flat_map(str::lines) {
+        let line = line.replace("proxy.example.com", "127.0.0.1:7443");
+        machine.must(&line.replace("a1", "a2"))?;
+    }
+    fs::write(dir.join("a2.toml"), "join = \"/var/lib/mesh/a2/a2.join\"\n")?;
+    machine.must("install -m 640 -g mesh a2.toml /etc/mesh && systemctl start mesh@a2")?;
+    machine.until("! cmp a2.join /var/lib/mesh/a2/a2.join")?;
+    machine.must("mesh config check --config /etc/mesh/a2.toml")?;
+    machine.must("systemctl stop mesh@a2 mesh-signer")?;
+    machine.must("test $(systemctl show -P Result mesh-signer) = success")?;
+    Ok(())
 }
 
 /// Nodes are installed, started, reloaded and stopped as units, and systemd restarts a killed one.
@@ -144,6 +167,8 @@ fn nodes_run_as_systemd_units() -> Result {
     machine.must("systemctl kill --signal=KILL mesh@a1")?;
     machine.until("test $(systemctl show -P NRestarts mesh@a1) = 1")?;
     machine.until(&format!("{status} | grep 'agents 1 '"))?;
+
+    signer_renews_a_join_file(&machine, checkout.path())?;
 
     machine.must("systemctl stop mesh@a1 mesh@proxy-1")?;
     for unit in ["mesh@a1", "mesh@proxy-1"] {

@@ -172,6 +172,7 @@ async fn agents_report_their_status() -> Result {
     ensure!(
         status.starts_with("ok: agent a1 of test.example.com is connected")
             && status.contains("\ncertificate until 20")
+            && status.contains("\nnext renewal at 20")
             && status.contains(&format!(
                 "\nproxy proxy-1 at {} connected for ",
                 site.proxies[0].quic

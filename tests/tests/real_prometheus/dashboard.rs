@@ -5,9 +5,10 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
+use certs::{Authority, Kind};
 use mesh_tests::binary::free_port;
 use mesh_tests::mesh::Site;
-use mesh_tests::{Result, http, probe, web};
+use mesh_tests::{Result, http, pki, probe, web};
 use serde_json::Value;
 use tokio::task::JoinSet;
 
@@ -69,12 +70,8 @@ async fn every_query_of_the_dashboard_returns_data() -> Result {
     site.until_ok(0)?;
     site.until_ok(1)?;
     // The certificate of this agent expires soon.
-    site.node(
-        &[
-            "certs", "issue", "agent", "a3", "--days", "10", "--dir", ".",
-        ],
-        0,
-    )?;
+    let authority = Authority::load(site.path())?;
+    pki::issue_aged(&authority, Kind::Agent, "a3", 10)?.save(site.path())?;
     site.start_agent(3, &[0, 1], 0)?;
     let mut users = JoinSet::new();
     for (proxy, port) in site.proxies.iter().zip(ports) {

@@ -121,12 +121,12 @@ async fn expiring_certificates_are_reported() -> Result {
     wait_for_problem(p1_admin, None).await?;
     wait_for_problem(a1_admin, None).await?;
 
-    let replace = |days| -> Result {
-        let [cert, key] = a1.renewed(&pki, days)?;
+    let replace = |[cert, key]: [String; 2]| -> Result {
         a1.replace_file("node.key", &key)?;
         a1.replace_file("node.pem", &cert)
     };
-    replace(5)?;
+    let aged = mesh_tests::pki::issue_aged(pki.authority(), Kind::Agent, "a1", 5)?;
+    replace([aged.cert_pem, aged.key_pem])?;
     let of_node = "the certificate of this node expires in ";
     let status = wait_for_problem(a1_admin, Some((ProblemKind::Certificates, of_node))).await?;
     let expires = &status.certificates["node"].expires;
@@ -148,7 +148,8 @@ async fn expiring_certificates_are_reported() -> Result {
         "{table}"
     );
 
-    replace(60)?;
+    // This one expires even sooner, but has all of its life left.
+    replace(a1.renewed(&pki, 1)?)?;
     wait_for_problem(a1_admin, None).await?;
     wait_for_problem(p1_admin, None).await?;
     let connects = r#"mesh_agent_connects_total{result="ok"}"#;

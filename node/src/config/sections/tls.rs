@@ -2,11 +2,15 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
-use certs::{Credentials, CredentialsError, FileError, Kind, PEM_BYTES_MAX};
+use certs::{Credentials, CredentialsError, FileError, Kind, PEM_BYTES_MAX, format_utc};
+use mesh_proto::name::NodeName;
+use rustls::pki_types::UnixTime;
 
+use super::renewal::{self, CredentialFiles};
 use crate::config::checker::Checker;
-use crate::config::declare::{Section as _, section};
+use crate::config::declare::section;
 use crate::config::role::Role;
 use crate::config::setting::Setting;
 use crate::config::values::path;
@@ -25,15 +29,19 @@ section! {
         ///
         /// The node warns if every user of the host can read it.
         key: PathBuf => pem_file().example(r#""NAME.key""#).live_for_new_connections(),
-        /// A file of identities that are rejected despite a valid certificate, one per line.
+        /// A file of identities and certificates that this node rejects, one per line.
         deny: Option<PathBuf> => path().optional().live(),
+        /// The agent that renews certificates.
+        ///
+        /// It runs `node certs serve`. A proxy lets every agent, user and proxy of the cluster dial its `service:renew`.
+        renew: Option<NodeName> => renewal::signer().live(),
     }
 }
 
 /// Credentials from `[tls]` or a join file, with the config keys at which their errors are reported.
 pub(super) struct LoadedCredentials {
     pub(super) credentials: Credentials,
-    pub(super) cert_path: PathBuf,
+    pub(super) files: CredentialFiles,
     pub(super) cert_key: &'static str,
     pub(super) ca_key: &'static str,
 }
@@ -46,13 +54,15 @@ pub(super) fn load(check: &mut Checker<'_>) -> Option<LoadedCredentials> {
             "write [tls] with ca, cert and key, which `node certs issue` makes, or join with the file of `node certs bundle`",
         );
     }
-    let section = TlsSection::read(check, "tls");
-    let (ca, cert_path, key) = (section.ca?, section.cert?, section.key?);
+    let [ca, cert, key] = [TlsSection::ca(), TlsSection::cert(), TlsSection::key()]
+        .map(|setting| setting.read(check, "tls"));
+    let (ca, cert, key) = (ca?, cert?, key?);
     check.warn_if_readable("tls.key", &key);
-    match Credentials::load(&ca, &cert_path, &key) {
+    match Credentials::read(&ca, &cert, &key).and_then(|credentials| check_time(check, credentials))
+    {
         Ok(credentials) => Some(LoadedCredentials {
             credentials,
-            cert_path,
+            files: CredentialFiles::Separate { cert, key },
             cert_key: "tls.cert",
             ca_key: "tls.ca",
         }),
@@ -63,13 +73,59 @@ pub(super) fn load(check: &mut Checker<'_>) -> Option<LoadedCredentials> {
     }
 }
 
+/// Checks that the authority has not expired, and that the certificate's validity has begun.
+/// [`LoadedCredentials::for_role`] checks its end.
+pub(super) fn check_time(
+    check: &Checker<'_>,
+    credentials: Credentials,
+) -> Result<Credentials, CredentialsError> {
+    let at = if check.now > credentials.authority_not_after() {
+        check.now
+    } else {
+        check.now.min(credentials.not_after())
+    };
+    let at = u64::try_from(at).map_err(|_| CredentialsError::NoClock)?;
+    credentials.check_time(UnixTime::since_unix_epoch(Duration::from_secs(at)))?;
+    Ok(credentials)
+}
+
+/// The problem and the remedy for a node whose certificate has expired.
+pub(crate) fn expired_text(
+    credentials: &Credentials,
+    files: Option<&CredentialFiles>,
+) -> (String, String) {
+    let (kind, name) = (credentials.identity().kind, &credentials.identity().name);
+    let time = format_utc(credentials.not_after());
+    let date = time.split('T').next().unwrap_or(&time);
+    let verb = match files {
+        Some(CredentialFiles::Separate { .. }) => "issue",
+        Some(CredentialFiles::Join(_)) | None => "bundle",
+    };
+    (
+        format!("the certificate of {kind} {name} expired on {date}"),
+        format!(
+            "create a new one with `node certs {verb} {kind} {name}`, or check this host's clock"
+        ),
+    )
+}
+
 impl LoadedCredentials {
-    /// Returns the credentials if they fit the node's role; warns if they expire soon.
+    /// Returns the credentials if they fit the node's role and have not expired; warns if they expire soon.
     pub(super) fn for_role(
         self,
         check: &mut Checker<'_>,
         role: Option<Role>,
     ) -> Option<Arc<Credentials>> {
+        if check.now > self.credentials.not_after()
+            && check.replaced.successor(&self.credentials).is_none()
+        {
+            let (what, remedy) = expired_text(&self.credentials, Some(&self.files));
+            return check.reject(
+                self.cert_key,
+                format!("{}: {what}", self.files.cert().display()),
+                remedy,
+            );
+        }
         let identity = self.credentials.identity();
         let (kind, name) = (identity.kind, &identity.name);
         if let Some(role) = role
@@ -78,7 +134,7 @@ impl LoadedCredentials {
                 (Kind::Proxy, Role::Proxy) | (Kind::Agent, Role::Agent)
             )
         {
-            let file = self.cert_path.display();
+            let file = self.files.cert().display();
             return check.reject(
                 self.cert_key,
                 format!(
@@ -88,7 +144,7 @@ impl LoadedCredentials {
             );
         }
         let remedy = "issue a new one (`node certs issue`)";
-        check.warn_if_expiring(self.cert_key, self.credentials.not_after(), remedy);
+        check.warn_if_own_expiring(self.cert_key, &self.credentials, remedy);
         let remedy = "create a new authority (`node certs init`), and issue all certificates again";
         check.warn_if_expiring(self.ca_key, self.credentials.authority_not_after(), remedy);
         Some(Arc::new(self.credentials))

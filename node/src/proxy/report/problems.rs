@@ -9,7 +9,7 @@ use mesh_proto::name::{AgentName, Group, NodeName};
 use mesh_proto::wire::MemberState;
 
 use super::Observer;
-use crate::expiry;
+use crate::expiry::Lifetime;
 use crate::problems::expiring_certificates;
 use crate::proxy::Phase;
 use crate::proxy::mesh::{is_active, state_name};
@@ -60,11 +60,15 @@ impl Observer {
             problems.extend(self.peer_problems(members));
         }
         problems.extend(missing_agents_problem(missing));
+        problems.extend(self.acme.problems());
         problems.extend(expiring_certificates(
-            &self.env.node_metrics.certificate_ends(),
+            &self.env.node_metrics.certificate_lifetimes(),
             now,
         ));
-        problems.extend(agent_certificates_problem(&self.certificate_ends(), now));
+        problems.extend(agent_certificates_problem(
+            &self.certificate_lifetimes(),
+            now,
+        ));
         if !is_superseded {
             let config = self.settings.config();
             let own = Rollout {
@@ -163,22 +167,24 @@ impl Observer {
         problems
     }
 
-    /// The expiry of each connected agent's certificate, in Unix seconds. If an agent has several processes, the
+    /// The lifetime of each connected agent's certificate. If an agent has several processes, the
     /// first expiry counts.
-    fn certificate_ends(&self) -> BTreeMap<NodeName, i64> {
-        let mut ends = BTreeMap::new();
+    fn certificate_lifetimes(&self) -> BTreeMap<NodeName, Lifetime> {
+        let mut lifetimes = BTreeMap::new();
         for session in self.directory.sessions.all() {
             // A leaving process may have been replaced because of its certificate.
-            if let (Some(agent), Some(end), false) = (
+            if let (Some(agent), Some(lifetime), false) = (
                 session.agent.node(),
-                session.certificate_end(),
+                session.certificate_lifetime(),
                 session.is_leaving(),
             ) {
-                let first = ends.entry(agent).or_insert(end);
-                *first = end.min(*first);
+                let first = lifetimes.entry(agent).or_insert(lifetime);
+                if lifetime.not_after < first.not_after {
+                    *first = lifetime;
+                }
             }
         }
-        ends
+        lifetimes
     }
 
     /// The agents of this proxy that have had more than one process for a while, here or at peers, with the number
@@ -212,13 +218,16 @@ fn missing_agents_problem(missing: &[NodeName]) -> Option<Problem> {
     })
 }
 
-/// `ends` and `now` are in Unix seconds.
-fn agent_certificates_problem(ends: &BTreeMap<NodeName, i64>, now: i64) -> Option<Problem> {
-    let mut near: Vec<(i64, String)> = ends
+/// `now` is in Unix seconds.
+fn agent_certificates_problem(
+    lifetimes: &BTreeMap<NodeName, Lifetime>,
+    now: i64,
+) -> Option<Problem> {
+    let mut near: Vec<(i64, String)> = lifetimes
         .iter()
-        .filter_map(|(agent, end)| {
-            let expires = expiry::warning(*end, now)?;
-            Some((*end, format!("{agent} {expires}")))
+        .filter_map(|(agent, lifetime)| {
+            let expires = lifetime.warning(now)?;
+            Some((lifetime.not_after, format!("{agent} {expires}")))
         })
         .collect();
     near.sort();
@@ -232,7 +241,7 @@ fn agent_certificates_problem(ends: &BTreeMap<NodeName, i64>, now: i64) -> Optio
     Some(Problem {
         kind: ProblemKind::AgentCertificates,
         what,
-        remedy: "issue them again and replace the files of the agents, which then use the new ones at once; `node agents` lists when each expires".into(),
+        remedy: "check the signer, if the cluster has one, or issue them again and replace the files of the agents, which then use the new ones at once; `node agents` lists when each expires".into(),
     })
 }
 
@@ -288,10 +297,19 @@ mod tests {
     #[test]
     fn agents_are_named_whose_certificates_end_first() {
         let now = 1_800_000_000;
-        let ends = |days: &[i64]| -> BTreeMap<NodeName, i64> {
+        let ends = |days: &[i64]| -> BTreeMap<NodeName, Lifetime> {
+            let until = |not_after| Lifetime {
+                not_before: None,
+                not_after,
+            };
             let numbered = days.iter().enumerate();
             numbered
-                .map(|(number, days)| (format!("a{number}").parse().unwrap(), now + days * DAY))
+                .map(|(number, days)| {
+                    (
+                        format!("a{number}").parse().unwrap(),
+                        until(now + days * DAY),
+                    )
+                })
                 .collect()
         };
         assert_eq!(agent_certificates_problem(&ends(&[14, 90]), now), None);
