@@ -264,6 +264,26 @@ async fn leftover_temporary_files_are_replaced() -> Result {
 }
 
 #[tokio::test]
+async fn leftover_link_does_not_destroy_a_moved_store() -> Result {
+    let (dir, path) = store_path()?;
+    let store = open(&path).await?;
+    store.put("a", "1".into(), NONE, None).await?;
+    store.close().await;
+    // As after a crash between linking the new file and removing its temporary name.
+    std::fs::hard_link(&path, dir.path().join("store.redb.new"))?;
+    let moved = dir.path().join("moved.redb");
+    std::fs::rename(&path, &moved)?;
+    let before = std::fs::read(&moved)?;
+
+    let store = open(&path).await?;
+    store.put("b", "2".into(), NONE, None).await?;
+    store.close().await;
+    assert!(std::fs::read(&moved)? == before, "the moved store changed");
+    assert_eq!(std::fs::read_dir(dir.path())?.count(), 2);
+    Ok(())
+}
+
+#[tokio::test]
 async fn errors_name_unusable_paths() -> Result {
     let (dir, path) = store_path()?;
     for path in [dir.path().to_owned(), dir.path().join("none/store.redb")] {

@@ -2,7 +2,7 @@
 
 use std::fs::{File, OpenOptions, TryLockError};
 use std::io::{self, Read as _, Seek as _};
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::panic::AssertUnwindSafe;
 use std::path::{Path, PathBuf};
 
@@ -32,7 +32,7 @@ pub(super) struct StoreFile {
 impl StoreFile {
     /// Opens the file at `path`, or creates it.
     pub(super) fn open(path: &Path, limits: RedbLimits) -> Result<Self, StoreError> {
-        for _ in 0..2 {
+        for _ in 0..3 {
             match OpenOptions::new().read(true).write(true).open(path) {
                 Ok(file) => return Self::open_existing(path, file, limits),
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
@@ -41,7 +41,7 @@ impl StoreFile {
             if let Some(created) = Self::create(path, limits)? {
                 return Ok(created);
             }
-            // Another process has created it meanwhile.
+            // Another process has created it meanwhile, or a leftover link was removed.
         }
         Err(StoreError::InUse {
             path: path.to_owned(),
@@ -87,7 +87,7 @@ impl StoreFile {
     }
 
     /// Creates a store beside `path`, and links it to `path` when it is complete, so that `path`
-    /// never is an incomplete store. Returns `None` if `path` exists already.
+    /// never is an incomplete store. Returns `None` if the caller must try again.
     fn create(path: &Path, limits: RedbLimits) -> Result<Option<Self>, StoreError> {
         let mut new_path = path.as_os_str().to_owned();
         new_path.push(NEW_SUFFIX);
@@ -105,6 +105,14 @@ impl StoreFile {
         // can be overwritten.
         let mut store = Self::new(path, file, limits);
         lock(path, &store.file)?;
+        // The file may be a complete store: another process has just finished it, or a crash left
+        // this link to a store that was then moved away.
+        if path.exists() || store.file.metadata().map_err(failed)?.nlink() > 1 {
+            return match std::fs::remove_file(&new_path) {
+                Err(error) if error.kind() != io::ErrorKind::NotFound => Err(failed(error)),
+                _ => Ok(None),
+            };
+        }
         store.file.set_len(0).map_err(failed)?;
         store.database = Some(open_database(path, &store.file)?);
         store.data()?.initialise()?;
