@@ -22,7 +22,7 @@ use crate::validity::{Validity, format_utc};
 /// The file of the authority's certificate. Each node has a copy.
 pub const AUTHORITY_CERT_FILE: &str = "ca.pem";
 
-/// The file of the authority's private key. No node needs it.
+/// The file of the authority's private key. Of all nodes, only a signer needs it.
 pub const AUTHORITY_KEY_FILE: &str = "ca.key";
 
 /// A certificate authority with its private key.
@@ -41,7 +41,7 @@ impl Authority {
     /// length 0).
     ///
     /// # Errors
-    /// Returns [`AuthorityError::Generate`] if the system could not generate a key.
+    /// Returns [`AuthorityError::Generate`] if the cluster's last label is a number, or no key could be generated.
     pub fn create(cluster: Cluster, validity: &Validity) -> Result<Self, AuthorityError> {
         Self::create_with(cluster, validity, KeyKind::default())
     }
@@ -49,12 +49,13 @@ impl Authority {
     /// Like [`Self::create`], with a key of this kind.
     ///
     /// # Errors
-    /// Returns [`AuthorityError::Generate`] if the system could not generate a key.
+    /// Returns [`AuthorityError::Generate`] if the cluster's last label is a number, or no key could be generated.
     pub fn create_with(
         cluster: Cluster,
         validity: &Validity,
         key: KeyKind,
     ) -> Result<Self, AuthorityError> {
+        identity::checked_server_name(&cluster).map_err(|why| AuthorityError::Generate { why })?;
         let key = key.generate()?;
         let mut params = leaf::base_params(validity)?;
         params.distinguished_name = leaf::common_name("mesh authority");
@@ -216,7 +217,14 @@ impl Authority {
     /// Returns an error if the request is invalid or belongs to another cluster, or if the authority is not valid
     /// at any time of the requested validity.
     pub fn sign(&self, csr_pem: &[u8], validity: &Validity) -> Result<Signed, AuthorityError> {
-        let requested = RequestedLeaf::from_pem(csr_pem)?;
+        self.sign_requested(RequestedLeaf::from_pem(csr_pem)?, validity)
+    }
+
+    pub(crate) fn sign_requested(
+        &self,
+        requested: RequestedLeaf,
+        validity: &Validity,
+    ) -> Result<Signed, AuthorityError> {
         if requested.identity.cluster != self.cluster {
             return Err(AuthorityError::OtherCluster {
                 asked: requested.identity,

@@ -13,13 +13,13 @@ use rustls::CertificateError::{NotValidForName, NotValidForNameContext, UnknownI
 use rustls::Error::InvalidCertificate;
 use rustls::sign::CertifiedKey;
 use rustls::time_provider::{DefaultTimeProvider, TimeProvider};
-use rustls_pki_types::{CertificateDer, UnixTime};
+use rustls_pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 
 pub(crate) use self::anchors::TrustAnchors;
 pub use self::error::CredentialsError;
 pub(crate) use self::pem::Pem;
 use crate::files::read_pem;
-use crate::identity::{self, Identity, Kind, proxy_server_name};
+use crate::identity::{self, Identity, Kind};
 use crate::provider::provider;
 use crate::validity::{format_utc, unix_secs};
 
@@ -40,7 +40,7 @@ impl Credentials {
     /// Loads three PEM files, and checks them against each other and the system's clock.
     ///
     /// `ca` may contain several authorities of the cluster, while one is being replaced. `cert` contains the leaf
-    /// and the necessary intermediates.
+    /// and the necessary intermediates. `key` may contain two keys, of which the matching one is used.
     ///
     /// # Errors
     /// Returns a [`CredentialsError`], which names the file and the remedy.
@@ -48,13 +48,21 @@ impl Credentials {
         let now = DefaultTimeProvider
             .current_time()
             .ok_or(CredentialsError::NoClock)?;
-        let credentials = Self::check(
+        let credentials = Self::read(ca, cert, key)?;
+        credentials.check_time(now)?;
+        Ok(credentials)
+    }
+
+    /// Like [`Self::load`], without [`Self::check_time`].
+    ///
+    /// # Errors
+    /// Returns the errors of [`Self::load`].
+    pub fn read(ca: &Path, cert: &Path, key: &Path) -> Result<Self, CredentialsError> {
+        Self::check(
             Pem::new(ca, &read_pem(ca)?),
             Pem::new(cert, &read_pem(cert)?),
             Pem::new(key, &read_pem(key)?),
-        )?;
-        credentials.check_time(now)?;
-        Ok(credentials)
+        )
     }
 
     /// Creates credentials from the contents of the three files. They are checked against each other, but not
@@ -135,6 +143,12 @@ impl Credentials {
         &self.identity
     }
 
+    /// When the certificate chain becomes valid, in Unix seconds.
+    #[must_use]
+    pub fn not_before(&self) -> i64 {
+        self.not_before
+    }
+
     /// When the certificate chain expires, in Unix seconds.
     #[must_use]
     pub fn not_after(&self) -> i64 {
@@ -159,6 +173,29 @@ impl Credentials {
         self.anchors.is_same(&other.anchors)
     }
 
+    /// Returns this certificate and key with the authorities of `other`.
+    ///
+    /// # Errors
+    /// Returns an error if none of them has issued the certificate.
+    pub fn with_authorities_of(&self, other: &Self) -> Result<Self, CredentialsError> {
+        let credentials = Self {
+            anchors: other.anchors.clone(),
+            ca_path: other.ca_path.clone(),
+            ..self.clone()
+        };
+        credentials.check_chain()?;
+        Ok(credentials)
+    }
+
+    /// Returns another certificate and key with these authorities.
+    pub(crate) fn with_certificate(
+        &self,
+        cert: Pem<'_>,
+        key: Pem<'_>,
+    ) -> Result<Self, CredentialsError> {
+        Self::check_with(self.anchors.clone(), &self.ca_path, cert, key)
+    }
+
     pub(crate) fn certified(&self) -> &Arc<CertifiedKey> {
         &self.certified
     }
@@ -168,7 +205,15 @@ impl Credentials {
     }
 
     fn check(ca: Pem<'_>, cert: Pem<'_>, key: Pem<'_>) -> Result<Self, CredentialsError> {
-        let anchors = TrustAnchors::read(ca)?;
+        Self::check_with(TrustAnchors::read(ca)?, ca.path, cert, key)
+    }
+
+    fn check_with(
+        anchors: TrustAnchors,
+        ca: &Path,
+        cert: Pem<'_>,
+        key: Pem<'_>,
+    ) -> Result<Self, CredentialsError> {
         let chain = cert.certificates()?;
         let invalid = |why: String| CredentialsError::BadCertificate {
             path: cert.path.to_owned(),
@@ -192,40 +237,21 @@ impl Credentials {
         }
         if let Some(other) = anchors.other_cluster(&identity.cluster) {
             return Err(CredentialsError::OtherCluster {
-                ca: ca.path.to_owned(),
+                ca: ca.to_owned(),
                 ca_cluster: other.clone(),
                 cert: cert.path.to_owned(),
                 identity,
             });
         }
 
-        let key_der = key.private_key()?;
-        let signing_key = provider()
-            .key_provider
-            .load_private_key(key_der)
-            .map_err(|e| CredentialsError::BadKey {
-                path: key.path.to_owned(),
-                why: e.to_string(),
-            })?;
-        let certified = CertifiedKey::new(chain, signing_key);
-        match certified.keys_match() {
-            Ok(()) => {}
-            Err(rustls::Error::InconsistentKeys(_)) => {
-                return Err(CredentialsError::KeyMismatch {
-                    key: key.path.to_owned(),
-                    cert: cert.path.to_owned(),
-                });
-            }
-            Err(e) => return Err(invalid(e.to_string())),
-        }
-
+        let (certified, _) = certify(cert, key)?;
         let credentials = Self {
             identity,
             certified: Arc::new(certified),
             anchors,
             not_before,
             not_after,
-            ca_path: ca.path.to_owned(),
+            ca_path: ca.to_owned(),
             cert_path: cert.path.to_owned(),
         };
         credentials.check_chain()?;
@@ -267,14 +293,48 @@ impl Credentials {
         self.anchors
             .verify_client(leaf, intermediates, at)
             .map_err(chain_error)?;
+        let name = identity::checked_server_name(&self.identity.cluster).map_err(invalid)?;
         if self.identity.kind == Kind::Proxy {
-            let name = proxy_server_name(&self.identity.cluster);
             self.anchors
                 .verify_server(leaf, intermediates, &name, at)
                 .map_err(chain_error)?;
         }
         Ok(())
     }
+}
+
+/// Combines a certificate chain with the matching key of a file, and also returns that key.
+pub(crate) fn certify(
+    cert: Pem<'_>,
+    key: Pem<'_>,
+) -> Result<(CertifiedKey, PrivateKeyDer<'static>), CredentialsError> {
+    for der in [Some(key.private_key()?), key.previous_key()]
+        .into_iter()
+        .flatten()
+    {
+        let signing_key = provider()
+            .key_provider
+            .load_private_key(der.clone_key())
+            .map_err(|e| CredentialsError::BadKey {
+                path: key.path.to_owned(),
+                why: e.to_string(),
+            })?;
+        let certified = CertifiedKey::new(cert.certificates()?, signing_key);
+        match certified.keys_match() {
+            Ok(()) => return Ok((certified, der)),
+            Err(rustls::Error::InconsistentKeys(_)) => {}
+            Err(e) => {
+                return Err(CredentialsError::BadCertificate {
+                    path: cert.path.to_owned(),
+                    why: e.to_string(),
+                });
+            }
+        }
+    }
+    Err(CredentialsError::KeyMismatch {
+        key: key.path.to_owned(),
+        cert: cert.path.to_owned(),
+    })
 }
 
 impl fmt::Debug for Credentials {

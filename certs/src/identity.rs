@@ -1,6 +1,7 @@
 //! The identity in a certificate: its only URI SAN, `spiffe://<cluster>/<kind>/<name>`.
 
 use std::fmt;
+use std::net::Ipv4Addr;
 use std::str::FromStr;
 
 use mesh_proto::name::{Cluster, NodeName};
@@ -174,16 +175,19 @@ pub fn proxy_dns_name(cluster: &Cluster) -> String {
 }
 
 /// The server name for dialling the proxies of a cluster: `proxy.<cluster>`.
+///
+/// If the cluster's last label is a number, that is no DNS name, and this returns the address 0.0.0.0. Such a cluster
+/// can have no [`crate::Credentials`].
 #[must_use]
-#[expect(
-    clippy::missing_panics_doc,
-    clippy::expect_used,
-    reason = "the validation of clusters ensures that this is a DNS name"
-)]
 pub fn proxy_server_name(cluster: &Cluster) -> ServerName<'static> {
-    ServerName::DnsName(
-        DnsName::try_from(proxy_dns_name(cluster)).expect("`proxy.<cluster>` is a DNS name"),
-    )
+    checked_server_name(cluster).unwrap_or_else(|_| Ipv4Addr::UNSPECIFIED.into())
+}
+
+/// Like [`proxy_server_name`], with an error for a cluster that has no server name.
+pub(crate) fn checked_server_name(cluster: &Cluster) -> Result<ServerName<'static>, String> {
+    DnsName::try_from(proxy_dns_name(cluster)).map(ServerName::DnsName).map_err(|_| {
+        format!("TLS does not accept the cluster {cluster}, because its last label is a number: choose a name such as {cluster}.internal")
+    })
 }
 
 /// The URI SAN of an authority's own certificate: `spiffe://<cluster>`.
@@ -275,6 +279,13 @@ mod tests {
     #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
 
     use super::*;
+
+    #[test]
+    fn numeric_last_labels_have_no_dns_name() {
+        let name = |cluster: &str| proxy_server_name(&cluster.parse().unwrap());
+        assert_eq!(name("lab.1").to_str(), "0.0.0.0");
+        assert_eq!(name("1.lab").to_str(), "proxy.1.lab");
+    }
 
     #[test]
     fn display_and_parse_are_inverses() {

@@ -2,6 +2,7 @@
 //!
 //! - [`Authority`] is a cluster's certificate authority: it issues certificates and signs requests.
 //! - [`Csr`] requests a certificate without exposing the private key to the authority.
+//! - [`Renewal`] requests a new certificate with the current one.
 //! - [`Identity`] is the identity in a certificate: its only URI SAN, `spiffe://<cluster>/<kind>/<name>`.
 //! - [`Credentials`] are a node's chain and key, and its cluster's authority.
 //! - [`proxy_server_config`] and [`client_config`] are the only TLS configurations between nodes.
@@ -26,6 +27,7 @@ mod keys;
 mod leaf;
 mod provider;
 mod rejection;
+mod renewal;
 mod text;
 mod tls;
 mod unauthenticated;
@@ -38,13 +40,14 @@ pub use authority::{
 };
 pub use credentials::{Credentials, CredentialsError};
 pub use csr::{Csr, CsrError};
-pub use files::{Access, FileError, NewFile, PEM_BYTES_MAX, read_pem, write_new};
+pub use files::{Access, FileError, NewFile, PEM_BYTES_MAX, read_pem, replace_file, write_new};
 pub use foreign::{ForeignAuthority, ForeignAuthorityError, TrustedClusters};
 pub use identity::{Identity, IdentityError, Kind, UnknownKind, proxy_dns_name, proxy_server_name};
 pub use inspect::{InspectError, Inspection, Subject, inspect_file, inspect_pem};
 pub use keys::KeyKind;
 pub use leaf::AltNameError;
 pub use provider::provider;
+pub use renewal::{Renewal, RenewalError, RenewalRequest, Renewed};
 pub use text::{EncodingError, decode_pem, decode_text};
 pub use tls::{
     TlsError, agent_server_config, client_config, client_verifier, foreign_client_config,

@@ -24,6 +24,7 @@
 //! | [`pool`] | the agent's connection pool: which proxies to dial, when, and which connections to release |
 //! | [`principal`] | principals, on whose behalf a stream is opened |
 //! | [`refusal`] | the reasons for which a dial is refused |
+//! | [`renewal`] | when a node renews its certificate |
 //! | [`close`] | codes for resetting streams and closing connections |
 //! | [`epoch`] | epochs, which order the starts of a proxy |
 //! | [`routes`] | which proxy holds which agent: a proxy's own rows, and copies of its peers' rows |
@@ -47,6 +48,7 @@ pub mod name;
 pub mod pool;
 pub mod principal;
 pub mod refusal;
+pub mod renewal;
 mod rng;
 pub mod routes;
 pub mod site;

@@ -1,5 +1,7 @@
 //! The composition root: builds a node from a config, reloads it, and shuts it down in order.
 
+mod credentials;
+
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -172,10 +174,12 @@ impl Revoker {
     }
 
     /// Applies the revocations in `new`, and returns the changed keys.
-    pub(crate) fn apply_reload(&self, new: NodeConfig) -> Vec<String> {
+    pub(crate) fn apply_reload(&self, new: NodeConfig, extensions: Extensions) -> Vec<String> {
         match (self, new) {
-            (Self::Proxy(proxy), NodeConfig::Proxy(new)) => proxy.revoke(*new),
-            (Self::Agent(agent), NodeConfig::Agent(new)) => agent.revoke(new.common.denied),
+            (Self::Proxy(proxy), NodeConfig::Proxy(new)) => proxy.revoke(*new, extensions.deny),
+            (Self::Agent(agent), NodeConfig::Agent(new)) => {
+                agent.revoke(new.common.denied, extensions.deny)
+            }
             (Self::Proxy(_), NodeConfig::Agent(_)) | (Self::Agent(_), NodeConfig::Proxy(_)) => {
                 Vec::new()
             }
@@ -406,7 +410,7 @@ impl Bound {
     ) -> Result<Reloaded, ReloadError> {
         let result = loaded
             .map_err(ReloadError::Config)
-            .and_then(|(config, extensions)| self.apply_reload(config, extensions));
+            .and_then(|(config, extensions)| self.apply_reload_keeping_renewal(config, extensions));
         let rejection = result.as_ref().map(|_| ()).map_err(ReloadError::rejection);
         self.revoker().reloaded(rejection);
         result

@@ -3,7 +3,9 @@
 
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
+use rustls::pki_types::UnixTime;
 use rustls::time_provider::TimeProvider;
 
 use crate::store::Clock;
@@ -55,6 +57,11 @@ impl WallClock {
     /// Returns [`Self::unix_seconds`] in the type that certificates use.
     pub(crate) fn unix_time(&self) -> i64 {
         i64::try_from(self.unix_seconds()).unwrap_or(i64::MAX)
+    }
+
+    /// Returns [`Self::unix_seconds`] in the type that rustls uses.
+    pub(crate) fn tls_time(&self) -> UnixTime {
+        UnixTime::since_unix_epoch(Duration::from_secs(self.unix_seconds()))
     }
 
     /// Returns the milliseconds since 1970-01-01 UTC. Clocks made by [`Self::of`] count whole seconds.

@@ -51,6 +51,7 @@ pub mod net;
 mod problems;
 pub mod proxy;
 pub mod quic;
+mod renewal;
 pub mod report;
 mod sftp;
 pub mod store;

@@ -33,6 +33,19 @@ impl<T> Live<T> {
         before
     }
 
+    /// Replaces the value with an edited copy. `edit` runs again if another thread has replaced it meanwhile.
+    pub(crate) fn edit(&self, edit: impl Fn(&mut T))
+    where
+        T: Clone,
+    {
+        self.now.rcu(|now| {
+            let mut value = T::clone(now);
+            edit(&mut value);
+            value
+        });
+        self.changes.notify();
+    }
+
     /// Returns the number of replacements so far.
     pub(crate) fn version(&self) -> u64 {
         self.changes.version()

@@ -434,7 +434,7 @@ async fn certificate_commands_of_operations() -> Result {
     let machines = Machines::new()?;
     machines.must("own", "node certs init --cluster example.com --dir certs")?;
     machines.must("own", "node certs issue proxy proxy-1 --dir certs")?;
-    let blocks = blocks(&page);
+    let blocks = blocks(section(&page, "## Issuing a certificate")?);
     let commands: Vec<_> = blocks.iter().flat_map(Block::commands).collect();
     assert_eq!(commands.len(), 3, "{commands:?}");
     for line in commands {

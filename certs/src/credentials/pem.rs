@@ -22,7 +22,7 @@ impl<'a> Pem<'a> {
         Self { path, content }
     }
 
-    pub(super) fn certificates(&self) -> Result<Vec<CertificateDer<'static>>, CredentialsError> {
+    pub(crate) fn certificates(&self) -> Result<Vec<CertificateDer<'static>>, CredentialsError> {
         let not_pem = |why: String| CredentialsError::NotPem {
             path: self.path.to_owned(),
             expected: "certificate in PEM (BEGIN CERTIFICATE)",
@@ -45,6 +45,11 @@ impl<'a> Pem<'a> {
             return Err(not_pem(hint.to_owned()));
         }
         Ok(certificates)
+    }
+
+    /// The second key, which a renewal leaves in the file.
+    pub(super) fn previous_key(&self) -> Option<PrivateKeyDer<'static>> {
+        PrivateKeyDer::pem_slice_iter(self.content).nth(1)?.ok()
     }
 
     pub(super) fn private_key(&self) -> Result<PrivateKeyDer<'static>, CredentialsError> {

@@ -18,11 +18,13 @@ use super::lease::PoolState;
 use super::leave::Leave;
 use super::metrics::AgentMetrics;
 use super::share::ShareState;
+use super::signer::Signer;
 use super::workload::split::Copies;
 use super::workload::{Intercepts, VolumeMounts};
 use crate::clock::WallClock;
-use crate::config::{AgentConfig, Extensions, ServiceConfig};
+use crate::config::{AgentConfig, DenyList, Extensions, ServiceConfig};
 use crate::connect::Transports;
+use crate::denied::{self, AddEntryError};
 use crate::hooks::Hooks;
 use crate::live::Live;
 use crate::metrics::NodeMetrics;
@@ -31,6 +33,7 @@ use crate::problems::{LastReload, Rejection};
 use crate::quic::keys::EndpointKeys;
 use crate::quic::stall::StallBudget;
 use crate::random::Random;
+use crate::renewal::RenewalHistory;
 
 /// The most streams to the workload API at one time. Each developer session keeps one open. Reverse connections
 /// count only until their upgrade.
@@ -65,6 +68,8 @@ pub(crate) struct AgentContext {
     pub(super) failing: Live<Vec<ServiceName>>,
     pub(super) kubernetes: KubernetesState,
     pub(super) share: ShareState,
+    pub(super) signer: Option<Arc<Signer>>,
+    pub(crate) renewals: RenewalHistory,
     pub(super) copies: Copies,
     /// Limits the streams to the workload API.
     pub(super) workload_streams: tokio::sync::Semaphore,
@@ -119,6 +124,8 @@ impl AgentContext {
                 parts.random.clone(),
                 parts.node_metrics.clone(),
             ),
+            signer: Signer::new(&parts.extensions.now().renewal),
+            renewals: RenewalHistory::default(),
             extensions: parts.extensions,
             failing: Live::new(Vec::new()),
             kubernetes: KubernetesState::new(),
@@ -161,12 +168,19 @@ impl AgentContext {
         config.services.iter().chain(discovered).cloned().collect()
     }
 
-    /// Applies only the denied identities of a new config. Returns the changed keys.
-    pub(crate) fn revoke(&self, denied: BTreeSet<Identity>) -> Vec<String> {
+    /// Adds an entry to `tls.deny` on behalf of `who`.
+    pub(crate) async fn deny(&self, entry: &str, who: &str) -> Result<(), AddEntryError> {
+        denied::add_entry(&self.extensions, &self.cluster, entry, who).await
+    }
+
+    /// Applies only the deny list of a new config. Returns the changed keys.
+    pub(crate) fn revoke(&self, denied: BTreeSet<Identity>, list: DenyList) -> Vec<String> {
         let now = self.config();
         let mut wanted = AgentConfig::clone(&now);
         wanted.common.denied = denied;
-        let (config, reloaded) = now.apply_reload(wanted);
+        let (config, mut reloaded) = now.apply_reload(wanted);
+        let extensions = self.extensions.now().reload_deny_list(list, &mut reloaded);
+        self.extensions.replace(extensions);
         self.config.replace(config);
         reloaded.changed
     }

@@ -101,7 +101,8 @@ impl Dialer {
         result
     }
 
-    async fn connect(&self, target: Target) -> Result<TunnelStream, DialerError> {
+    /// Like [`Self::dial_target`], but not counted.
+    pub(super) async fn connect(&self, target: Target) -> Result<TunnelStream, DialerError> {
         let until = Instant::now() + self.deadline;
         if self.context.leaving.borrow().is_some() {
             return Err(DialerError::Leaving);

@@ -7,6 +7,7 @@
 //! | `session.rs`, `udp_return.rs` | one connection, and its control stream; its return from WebSocket to UDP |
 //! | `serve.rs`, `access.rs` | from a dial to a connected socket; the access log |
 //! | `health.rs` | health checks of services |
+//! | `renewal.rs`, `signer.rs` | renews the agent's certificate; signs those of others |
 //! | `kubernetes/` | services and variables from the Kubernetes API |
 //! | `share.rs`, `share/` | the agent of `node share`, and the requests that it reports |
 //! | `workload/` | the API for developer sessions, and their intercepts |
@@ -40,10 +41,12 @@ mod lease;
 mod leave;
 pub mod metrics;
 mod pool;
+mod renewal;
 mod report;
 mod serve;
 mod session;
 pub(crate) mod share;
+mod signer;
 pub(crate) mod tunnel;
 mod udp_return;
 mod workload;
@@ -222,6 +225,7 @@ impl Agent {
             .unwrap_or_else(Handle::current);
         let mut background = Tasks::new("background work of an agent");
         background.spawn_on(context.budget.clone().enforce(), &first);
+        background.spawn_on(renewal::run(context.clone()), &first);
         background.spawn_on(health::run(context.clone()), &first);
         background.spawn_on(kubernetes::run(context.clone()), &first);
         let listeners = ServiceListeners::start(&context, &first);

@@ -14,6 +14,7 @@ use tokio::time::Instant;
 use super::AgentContext;
 use super::access::AccessEntry;
 use super::connections::ProxyConnection;
+use super::signer::{self, Signer};
 use super::workload;
 use super::workload::split::{self, TargetConnection};
 use crate::forward;
@@ -22,6 +23,7 @@ use crate::metrics::StreamMeter;
 use crate::net::Socket;
 use crate::quic::frames::{self, FrameError, FrameReader};
 use crate::quic::{RecvStream, SendStream, TunnelRecv, TunnelSend, TunnelStream};
+use crate::renewal;
 use crate::targets::Targets;
 
 const LOG_TARGET: &str = "node::agent::session";
@@ -88,6 +90,10 @@ pub(super) async fn stream(
         Destination::Split(target) => {
             Box::pin(forward_split(target, TunnelStream::of(send, recv))).await;
         }
+        Destination::Signer(signer) => {
+            let (principal, stream) = (dial.principal.clone(), TunnelStream::of(send, recv));
+            Box::pin(signer::serve(context.clone(), signer, principal, stream)).await;
+        }
         Destination::Workloads(permit) => {
             Box::pin(workload::serve(
                 context.clone(),
@@ -115,6 +121,7 @@ enum Destination<'a> {
     Socket(Box<dyn Socket>),
     /// A target that developer sessions may intercept.
     Split(TargetConnection),
+    Signer(Arc<Signer>),
     Workloads(SemaphorePermit<'a>),
 }
 
@@ -202,6 +209,11 @@ async fn connect<'a>(
     };
     if let Err(why) = context.hooks.authorize(info).await {
         return Err(Refused::new(Reason::NotAllowed, &why));
+    }
+    if let Some(signer) = &context.signer
+        && renewal::is_target(&dial.target)
+    {
+        return Ok(Destination::Signer(signer.clone()));
     }
     if workload::is_target(context, &dial.target) {
         // A leaving agent no longer reloads who may use its workloads.

@@ -49,9 +49,14 @@ pub(super) fn identity(cert: Option<&Path>, verb: &str) -> Result<Arc<Credential
             "no identity is named: write --identity alice.pem, or set MESH_IDENTITY; `node certs issue user alice` creates one".into(),
         )
     })?;
+    load(cert, "--identity", verb)
+}
+
+/// Loads a user's credentials, for `verb`. Errors call the file `argument`.
+pub(super) fn load(cert: &Path, argument: &str, verb: &str) -> Result<Arc<Credentials>, CliError> {
     if cert.extension().is_some_and(|extension| extension == "key") {
         return Err(CliError::Usage(format!(
-            "--identity {}: name the certificate, {}; its key is read from the same directory",
+            "{argument} {}: name the certificate, {}; its key is read from the same directory",
             cert.display(),
             cert.with_extension("pem").display()
         )));
@@ -59,11 +64,11 @@ pub(super) fn identity(cert: Option<&Path>, verb: &str) -> Result<Arc<Credential
     let key = cert.with_extension("key");
     let ca = cert.with_file_name("ca.pem");
     let credentials = Credentials::load(&ca, cert, &key)
-        .map_err(|error| CliError::Usage(format!("--identity: {error}")))?;
+        .map_err(|error| CliError::Usage(format!("{argument}: {error}")))?;
     let identity = credentials.identity();
     if identity.kind != Kind::User {
         return Err(CliError::Usage(format!(
-            "--identity {}: this certificate is {identity}, and `{verb}` requires a user's: issue one with `node certs issue user NAME`",
+            "{argument} {}: this certificate is {identity}, and `{verb}` requires a user's: issue one with `node certs issue user NAME`",
             cert.display()
         )));
     }

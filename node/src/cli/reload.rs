@@ -16,7 +16,8 @@ use super::CliError;
 use super::watch::FileWatch;
 use crate::app::{Bound, ReloadError, Revoker};
 use crate::clock::WallClock;
-use crate::config::{self, ConfigErrors, Loaded, Reloaded, Sources};
+use crate::config::{self, ConfigErrors, Loaded, Reloaded, ReplacedCertificates, Sources};
+use crate::renewal::RenewalHistory;
 use crate::tasks::sleep_until;
 
 /// The delays before an invalid config is read again.
@@ -26,6 +27,8 @@ const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::fr
 pub(super) struct Reloader {
     sources: Sources,
     hangups: Signal,
+    /// Those of the running node.
+    pub(super) renewals: RenewalHistory,
     files: FileWatch,
     /// The runtime that watches the files.
     runtime: Handle,
@@ -72,10 +75,10 @@ pub(super) struct Read {
 }
 
 /// Reads the config.
-pub(super) fn read(sources: &Sources) -> Read {
+pub(super) fn read(sources: &Sources, replaced: ReplacedCertificates) -> Read {
     let at = i128::from(WallClock::system().unix_millis()) * 1_000_000;
     Read {
-        loaded: config::load(sources),
+        loaded: config::load_renewed(sources, replaced),
         at,
     }
 }
@@ -102,6 +105,7 @@ impl Reloader {
         Ok(Self {
             sources,
             hangups,
+            renewals: RenewalHistory::default(),
             files,
             runtime,
             reading: None,
@@ -138,17 +142,19 @@ impl Reloader {
             sources,
             files,
             reading,
+            renewals,
             ..
         } = self;
         let (_, handle) = reading.get_or_insert_with(|| {
             let sources = sources.clone();
+            let replaced = renewals.lock().clone();
             let mut files = std::mem::replace(files, FileWatch::idle());
             #[expect(
                 clippy::disallowed_methods,
                 reason = "files may be on a slow disk, and this thread serves connections"
             )]
             let handle = tokio::task::spawn_blocking(move || {
-                let read = read(&sources);
+                let read = read(&sources, replaced);
                 files.watch(files_of(&read.loaded), read.at);
                 (read, files)
             });
@@ -213,7 +219,7 @@ impl Reloader {
                     self.is_partly_applied = true;
                     self.retry = None;
                     revoker.reloaded(Ok(()));
-                    let changed = revoker.apply_reload(loaded.config);
+                    let changed = revoker.apply_reload(loaded.config, loaded.extensions);
                     if !changed.is_empty() {
                         let changed = changed.join(", ");
                         tracing::info!("reloaded the config while leaving: changed: {changed}");

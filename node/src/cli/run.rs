@@ -9,12 +9,14 @@
 //!
 //! All but `stderr` run a single-threaded runtime. Blocking work, such as name resolution, uses tokio's own threads.
 
+use std::convert::Infallible;
 use std::thread;
 use std::time::Duration;
 
 use clap::Args;
 use tokio::runtime::{Builder, Runtime};
 use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::CliError;
@@ -23,7 +25,7 @@ use super::output;
 use super::reload::{self, Reloader};
 use super::supervisor::Supervisor;
 use crate::app::{self, Bound, Parts, Runtimes};
-use crate::config::LogConfig;
+use crate::config::{Loaded, LogConfig, ReplacedCertificates, Sources};
 use crate::log::{Log, LogError};
 
 /// The number of task polls after which a runtime checks its sockets, even if more tasks are ready. A
@@ -46,13 +48,22 @@ pub struct RunArgs {
 /// # Errors
 /// If the configuration is invalid, or the node cannot start.
 pub fn run(args: &RunArgs) -> Result<(), CliError> {
+    run_node(args.source.sources(), |_| Ok(()), || {})
+}
+
+/// Like [`run`]. `prepare` can change the config for the start, and `on_connected` runs when an agent first connects.
+pub(super) fn run_node(
+    sources: Sources,
+    prepare: impl FnOnce(&mut Loaded) -> Result<(), CliError>,
+    on_connected: impl FnOnce(),
+) -> Result<(), CliError> {
     let _flush = output::start(report_dropped)?;
-    let sources = args.source.sources();
-    let read = reload::read(&sources);
-    let loaded = match &read.loaded {
-        Ok(loaded) => loaded,
+    let read = reload::read(&sources, ReplacedCertificates::default());
+    let mut loaded = match &read.loaded {
+        Ok(loaded) => loaded.clone(),
         Err(errors) => return Err(CliError::Usage(errors.to_string())),
     };
+    prepare(&mut loaded)?;
     let log = init_log(&loaded.config.common().log)?;
     for warning in &loaded.warnings {
         tracing::warn!("{warning}");
@@ -67,18 +78,21 @@ pub fn run(args: &RunArgs) -> Result<(), CliError> {
         let parts = Parts {
             runtimes: runtimes.clone(),
             log: Some(log),
-            config_text: reload::text(loaded),
+            config_text: reload::text(&loaded),
             ..Parts::current()
         };
-        let mut bound = app::build_extended(loaded.config.clone(), loaded.extensions.clone(), parts)
+        let mut bound = app::build_extended(loaded.config, loaded.extensions, parts)
             .await
             .map_err(|error| CliError::Failed(error.to_string()))?;
+        reloader.renewals = bound.renewals();
+        let connected = bound.agent().map(crate::Agent::connected);
         let supervisor = Supervisor::start(bound.readiness(), &runtimes);
         tokio::select! {
             biased;
             name = signals.next() => {
                 tracing::info!(signal = name, "shutting down; a second signal exits immediately");
             }
+            never = report_connection(connected, on_connected) => match never {},
             () = reload_until_drain(&mut bound, &mut reloader, &supervisor) => {
                 tracing::info!("shutting down on a request over the admin API; a signal exits immediately");
             }
@@ -98,6 +112,18 @@ pub fn run(args: &RunArgs) -> Result<(), CliError> {
     });
     threads.stop();
     outcome
+}
+
+async fn report_connection(
+    connected: Option<watch::Receiver<usize>>,
+    report: impl FnOnce(),
+) -> Infallible {
+    if let Some(mut connected) = connected
+        && connected.wait_for(|count| *count > 0).await.is_ok()
+    {
+        report();
+    }
+    std::future::pending().await
 }
 
 /// Applies changes of the config. Returns when a drain that was requested over the admin API has passed its notice.

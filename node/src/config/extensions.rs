@@ -7,9 +7,13 @@ use mesh_proto::ServiceName;
 use mesh_proto::site::SiteTable;
 
 use super::reload::Reloaded;
+use super::sections::renewal::RenewalSettings;
 use super::sections::transport::TransportSettings;
 use super::sections::workload::SessionsConfig;
-use super::{HealthCheck, IngressSpec, ProxyConfig, Site};
+use super::{
+    CommonConfig, DenyEntry, DenyList, HealthCheck, IngressSpec, InvalidDenyEntry, ProxyConfig,
+    Site,
+};
 
 /// Further settings of a node. Unlike the other config structs, this one can get new fields without
 /// breaking the code that builds it.
@@ -23,6 +27,10 @@ pub struct Extensions {
     pub sessions: SessionsConfig,
     /// How QUIC packets travel between nodes.
     pub transport: TransportSettings,
+    /// How the node renews its certificate.
+    pub renewal: RenewalSettings,
+    /// The file of `tls.deny`, with its entries for single certificates.
+    pub(crate) deny: DenyList,
     /// The sites of a proxy.
     pub(crate) sites: Arc<SiteTable<Site>>,
     /// The health checks of an agent's services.
@@ -32,6 +40,31 @@ pub struct Extensions {
 }
 
 impl Extensions {
+    /// Adds an entry of `tls.deny`, such as `agent:a1 issued-before 2026-12-20T10:00:00Z`. A whole identity is added
+    /// to [`CommonConfig::denied`].
+    ///
+    /// # Errors
+    /// If the entry is invalid.
+    pub fn deny(&mut self, common: &mut CommonConfig, entry: &str) -> Result<(), InvalidDenyEntry> {
+        let entry = DenyEntry::parse(entry, &common.cluster)?;
+        if let DenyEntry::Identity(who) = &entry {
+            common.denied.insert(who.clone());
+        }
+        self.deny.entries.insert(entry);
+        Ok(())
+    }
+
+    /// Returns these settings with another deny list.
+    pub(crate) fn reload_deny_list(&self, deny: DenyList, report: &mut Reloaded) -> Self {
+        self.apply_reload(
+            Self {
+                deny,
+                ..self.clone()
+            },
+            report,
+        )
+    }
+
     /// Returns all ingresses of a proxy, in the order of the config.
     pub(crate) fn ingresses(&self, config: &ProxyConfig) -> Vec<IngressSpec> {
         let mut all: Vec<_> = config
@@ -63,10 +96,12 @@ impl Extensions {
     /// Returns these settings with the changes of `new` that a running node can apply. Ingresses are
     /// compared by [`ProxyConfig::apply_reload_extended`].
     pub(crate) fn apply_reload(&self, mut new: Self, report: &mut Reloaded) -> Self {
+        self.renewal.reload(&mut new.renewal, report);
         self.transport.reload(&mut new.transport, report);
         let mut changed = self.sessions.changed_keys(&new.sessions);
         changed.extend((self.checks != new.checks).then(|| "service".to_owned()));
         changed.extend((self.sites != new.sites).then(|| "site".to_owned()));
+        changed.extend((self.deny.entries != new.deny.entries).then(|| "tls.deny".to_owned()));
         for key in changed {
             if !report.changed.contains(&key) {
                 report.changed.push(key);

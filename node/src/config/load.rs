@@ -11,6 +11,7 @@ use super::extensions::Extensions;
 use super::layers::Layers;
 use super::origins::{Origin, Origins};
 use super::role::Role;
+use super::sections::renewal::ReplacedCertificates;
 use super::sections::{self, NodeConfig, ROOT};
 use super::show::InDeclaredOrder;
 use super::{annotate, environment, http_proxy};
@@ -104,14 +105,31 @@ impl Loaded {
 /// # Errors
 /// The errors of all layers at once.
 pub fn load(sources: &Sources) -> Result<Loaded, ConfigErrors> {
+    load_renewed(sources, ReplacedCertificates::default())
+}
+
+/// As [`load`], for a running node that has renewed these certificates.
+pub(crate) fn load_renewed(
+    sources: &Sources,
+    replaced: ReplacedCertificates,
+) -> Result<Loaded, ConfigErrors> {
     let now = certs::system_time()
         .current_time()
         .map_or(0, |time| time.as_secs());
-    load_at(sources, i64::try_from(now).unwrap_or(i64::MAX))
+    load_layers(sources, i64::try_from(now).unwrap_or(i64::MAX), replaced)
 }
 
 /// As [`load`], with the current time in Unix seconds.
+#[cfg(test)]
 pub(super) fn load_at(sources: &Sources, now: i64) -> Result<Loaded, ConfigErrors> {
+    load_layers(sources, now, ReplacedCertificates::default())
+}
+
+fn load_layers(
+    sources: &Sources,
+    now: i64,
+    replaced: ReplacedCertificates,
+) -> Result<Loaded, ConfigErrors> {
     let mut layers = Layers::default();
     if let Some(path) = sources.file.as_deref() {
         layers.files(&path.into());
@@ -136,6 +154,7 @@ pub(super) fn load_at(sources: &Sources, now: i64) -> Result<Loaded, ConfigError
     let (values, origins, mut report) = layers.merge();
 
     let mut check = Checker::new(values, &origins, &mut report, now);
+    check.replaced = replaced;
     let mut config = sections::read(&mut check);
     let ignored_variable = config.as_mut().and_then(|(_, extensions)| {
         extensions

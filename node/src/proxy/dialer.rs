@@ -5,10 +5,12 @@ use std::time::Duration;
 
 use mesh_proto::name::AgentRef;
 use mesh_proto::principal::Principal;
+use mesh_proto::refusal::Reason;
 use mesh_proto::target::Target;
 
 use super::Stream;
 use super::router::{DialError, DialRequest, DialScope, Router};
+use crate::renewal;
 
 /// Dials the targets of one agent through a proxy in this process.
 #[derive(Debug, Clone)]
@@ -76,6 +78,11 @@ impl Dialer {
             self.deadline,
             self.router.traces.begin(),
         );
+        // The application may relay dials of its clients, which the signer would mistake for those of a proxy.
+        if renewal::is_proxy(&self.principal) && self.router.is_renewal(&request) {
+            let why = "only the proxy itself may dial the signer as ingress:embedded; dial on behalf of a user or an agent";
+            return Err(request.error(Reason::NotAllowed, why.into()));
+        }
         self.router.dial(&request, DialScope::Mesh, None).await
     }
 }

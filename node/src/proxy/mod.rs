@@ -25,6 +25,7 @@
 //! | `peers/`, `tunnels/` | other proxies; other clusters |
 //! | `ingress/`, `dialer.rs` | listeners for users; dials of an embedding application |
 //! | `join.rs`, `trusted.rs`, `epoch.rs` | readiness; closes untrusted connections; stores the epoch |
+//! | `renewal.rs` | renews the proxy's certificate |
 //! | `report.rs` | the reports of the admin API |
 //!
 //! # Shutdown
@@ -46,6 +47,7 @@ mod admission;
 mod agent_changes;
 mod check;
 mod control;
+mod deny;
 mod dialer;
 mod directory;
 mod disconnect;
@@ -61,6 +63,7 @@ mod mesh;
 pub mod metrics;
 mod peers;
 mod refusals;
+mod renewal;
 mod report;
 pub mod router;
 mod routing;

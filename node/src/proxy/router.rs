@@ -12,6 +12,7 @@
 //! | `candidates.rs` | the agents that match a pattern, and the choice among them |
 //! | `usage.rs` | the load and the pauses of those agents |
 //! | `destination.rs` | resolves an agent name, and authorizes the dial |
+//! | `signer.rs` | dials for the renewal of certificates |
 //! | `direct.rs` | targets to which this proxy connects itself |
 //! | `search.rs` | tries one hop after the other; the error if all fail |
 //! | `hop.rs` | one hop: a session, or a peer |
@@ -28,6 +29,7 @@ mod hop;
 mod inbound;
 mod journal;
 mod search;
+mod signer;
 mod usage;
 
 use std::sync::Arc;
@@ -291,6 +293,10 @@ impl Router {
         refusal: Refusal,
     ) -> DialError {
         let (reason, message) = (refusal.reason, refusal.message);
+        // Otherwise each node of a cluster without a signer would cause a refusal every hour.
+        if self.lacks_signer(request, reason) {
+            return request.error(reason, message);
+        }
         if !request.is_probe {
             self.env
                 .metrics

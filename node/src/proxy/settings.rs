@@ -3,17 +3,20 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use certs::Credentials;
 use mesh_proto::grant::Policy;
 use mesh_proto::name::{Cluster, NodeName};
-use mesh_proto::principal::Principal;
+use rustls_pki_types::CertificateDer;
 
 use crate::changes::Watcher;
 use crate::clock::WallClock;
-use crate::config::{Extensions, ProxyConfig, TrustConfig};
+use crate::config::{DenyList, Extensions, ProxyConfig, TrustConfig};
 use crate::denied;
 use crate::live::Live;
 use crate::metrics::NodeMetrics;
 use crate::problems::{LastReload, Rejection};
+use crate::quic::Connection;
+use crate::renewal::RenewalHistory;
 use crate::trust::{Trust, TrustChange};
 
 /// The current config, and the policy and trust that follow from it.
@@ -23,6 +26,7 @@ pub(crate) struct ProxySettings {
     pub(super) cluster: Cluster,
     pub(super) trust: Arc<Trust>,
     pub(super) last_reload: LastReload,
+    pub(crate) renewals: RenewalHistory,
     pub(super) extensions: Arc<Live<Extensions>>,
     config: Live<ProxyConfig>,
     policy: Live<Policy>,
@@ -44,6 +48,7 @@ impl ProxySettings {
             cluster: config.common.cluster.clone(),
             trust: Arc::new(Trust::new(config.trust.clone(), clock.clone())),
             last_reload: LastReload::new(),
+            renewals: RenewalHistory::default(),
             policy: Live::new(policy(&config)),
             config: Live::new(config),
             extensions: Arc::new(Live::new(extensions)),
@@ -84,6 +89,12 @@ impl ProxySettings {
         self.config.replace(config);
     }
 
+    pub(super) fn set_credentials(&self, credentials: &Arc<Credentials>) {
+        self.node_metrics.set_credentials(credentials);
+        self.config
+            .edit(|config| config.common.credentials = credentials.clone());
+    }
+
     /// See [`super::Proxy::set_trust`].
     pub(super) fn set_trust(&self, trust: Vec<TrustConfig>) -> TrustChange {
         export_expiry(&self.node_metrics, &trust);
@@ -96,12 +107,14 @@ impl ProxySettings {
 
     /// Applies only the revocations of a new config: denied identities and trusted clusters. Returns the changed
     /// keys.
-    pub(crate) fn revoke(&self, new: ProxyConfig) -> Vec<String> {
+    pub(crate) fn revoke(&self, new: ProxyConfig, list: DenyList) -> Vec<String> {
         let now = self.config();
         let mut wanted = ProxyConfig::clone(&now);
         wanted.common.denied = new.common.denied;
         wanted.trust = new.trust;
-        let (config, reloaded) = now.apply_reload(wanted);
+        let (config, mut reloaded) = now.apply_reload(wanted);
+        let extensions = self.extensions.now().reload_deny_list(list, &mut reloaded);
+        self.extensions.replace(extensions);
         self.set_trust(config.trust.clone());
         self.config.replace(config);
         reloaded.changed
@@ -114,15 +127,24 @@ impl ProxySettings {
         self.last_reload.set(result, now);
     }
 
-    /// Completes with the reason when `tls.deny` denies the principal of an ingress connection. Never completes
-    /// for `None`.
-    pub(crate) async fn denied(&self, who: Option<&Principal>) -> String {
-        let Some(who) = who else {
+    /// Checks the peer of a connection against `tls.deny`. An error is the reason.
+    pub(super) fn check_connection(&self, connection: &Connection) -> Result<(), String> {
+        denied::check_connection(&self.config().common, &self.extensions.now(), connection)
+    }
+
+    /// Completes with the reason when `tls.deny` denies the client certificate of an ingress connection. Never
+    /// completes for `None`.
+    pub(crate) async fn denied(&self, certificate: Option<&CertificateDer<'_>>) -> String {
+        let Some(certificate) = certificate else {
             return std::future::pending().await;
         };
         let mut changes = self.config.changes();
         loop {
-            if let Err(why) = denied::check_principal(&self.config().common, who) {
+            if let Err(why) = denied::check_certificate(
+                &self.config().common,
+                &self.extensions.now(),
+                certificate,
+            ) {
                 return why;
             }
             changes.changed().await;

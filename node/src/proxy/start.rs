@@ -200,7 +200,9 @@ impl Proxy {
             &server,
             quic_addr,
         )?;
+        let acme = Arc::new(ingress::Acme::new());
         let context = IngressContext {
+            acme: acme.clone(),
             websocket: websocket.clone(),
             env: env.clone(),
             settings: settings.clone(),
@@ -235,6 +237,7 @@ impl Proxy {
                 router: router.clone(),
                 state_problem: state_problem.clone(),
                 tunnels: resources,
+                acme,
                 ingress_addrs: ingresses.addresses.clone(),
             },
             env,
@@ -266,6 +269,9 @@ impl Proxy {
         proxy.spawn_monitors(links);
         proxy.spawn_tunnels(&parts.shards)?;
         proxy.spawn_mesh(peers);
+        let orders = proxy.ingresses.order_certificates();
+        proxy.background.spawn_until(&proxy.lifecycle.cut, orders);
+        proxy.spawn_renewal();
         if let Some(state_dir) = state_dir {
             let (starts, cut) = (proxy.starts(), proxy.lifecycle.cut.clone());
             let store = epoch::store_changes(state_dir, starts, state_problem, cut);

@@ -5,7 +5,9 @@ use std::os::unix::fs::PermissionsExt;
 
 use certs::Credentials;
 use clap::Parser;
+use serde_json::json;
 
+use super::show::printable;
 use super::*;
 
 #[derive(Debug, Parser)]

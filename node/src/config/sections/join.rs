@@ -1,12 +1,11 @@
 //! `join`: one file that replaces `[tls]` and the addresses to dial.
 
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
-use certs::{Credentials, CredentialsError, Kind, PEM_BYTES_MAX};
-use rustls::pki_types::UnixTime;
+use certs::{Credentials, Kind, PEM_BYTES_MAX};
 
-use super::tls::{CredentialsProblem, LoadedCredentials};
+use super::renewal::CredentialFiles;
+use super::tls::{CredentialsProblem, LoadedCredentials, check_time};
 use crate::config::checker::Checker;
 use crate::config::join::{JoinFile, JoinFileError};
 use crate::config::role::Role;
@@ -46,7 +45,7 @@ pub(super) fn load(check: &mut Checker<'_>, path: PathBuf) -> Option<LoadedCrede
     }
     Some(LoadedCredentials {
         credentials,
-        cert_path: path,
+        files: CredentialFiles::Join(path),
         cert_key: KEY,
         ca_key: KEY,
     })
@@ -62,7 +61,10 @@ fn read(check: &mut Checker<'_>, path: &Path) -> Option<(Credentials, Vec<String
             return check.reject(KEY, format!("{}{line} {what}", path.display()), remedy);
         }
     };
-    match credentials_at(&file, path, check.now) {
+    let [ca, cert, key] = [&file.ca, &file.cert, &file.key].map(String::as_bytes);
+    match Credentials::from_embedded_pem(path, ca, cert, key)
+        .and_then(|credentials| check_time(check, credentials))
+    {
         Ok(credentials) => {
             for address in &file.proxies {
                 parse_dial_address(check, KEY, address)?;
@@ -75,13 +77,4 @@ fn read(check: &mut Checker<'_>, path: &Path) -> Option<(Credentials, Vec<String
             "make a new file with `node certs bundle`, or check this host's clock",
         ),
     }
-}
-
-/// Returns the credentials of `file` if they are valid at `now`, in Unix seconds.
-fn credentials_at(file: &JoinFile, path: &Path, now: i64) -> Result<Credentials, CredentialsError> {
-    let [ca, cert, key] = [&file.ca, &file.cert, &file.key].map(String::as_bytes);
-    let credentials = Credentials::from_embedded_pem(path, ca, cert, key)?;
-    let now = u64::try_from(now).map_err(|_| CredentialsError::NoClock)?;
-    credentials.check_time(UnixTime::since_unix_epoch(Duration::from_secs(now)))?;
-    Ok(credentials)
 }

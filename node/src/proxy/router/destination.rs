@@ -99,7 +99,7 @@ impl Router {
             (&destination, &request.principal),
             (Destination::Here, Principal::Cluster(_))
         );
-        if !by_trust {
+        if !by_trust && !self.is_renewal(request) {
             self.settings
                 .policy()
                 .may_dial_in_scope(&request.principal, owner, &request.agent, &request.target)

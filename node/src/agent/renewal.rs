@@ -1,0 +1,63 @@
+//! The renewal of an agent's own certificate.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use certs::Credentials;
+use mesh_proto::name::NodeName;
+
+use super::{AgentContext, Dialer};
+use crate::changes::Watcher;
+use crate::config::RenewalSettings;
+use crate::quic::TunnelStream;
+use crate::renewal::{self, Renewer, RenewingNode};
+
+/// How long an attempt waits for a connection, because a certificate may be due at the start.
+const CONNECTION_WAIT: Duration = Duration::from_secs(30);
+
+pub(super) async fn run(context: Arc<AgentContext>) {
+    let renewer = Renewer {
+        history: context.renewals.clone(),
+        clock: context.clock.clone(),
+        metrics: context.node_metrics.clone(),
+        node: RenewingAgent(context),
+    };
+    renewer.run().await;
+}
+
+struct RenewingAgent(Arc<AgentContext>);
+
+impl RenewingNode for RenewingAgent {
+    type Stream = TunnelStream;
+
+    fn credentials(&self) -> Arc<Credentials> {
+        self.0.config().common.credentials.clone()
+    }
+
+    fn settings(&self) -> RenewalSettings {
+        self.0.extensions.now().renewal.clone()
+    }
+
+    fn changes(&self) -> Watcher {
+        self.0.config.changes()
+    }
+
+    async fn dial(&self, signer: &NodeName) -> Result<TunnelStream, String> {
+        let mut connections = self.0.connections.count();
+        let _ =
+            tokio::time::timeout(CONNECTION_WAIT, connections.wait_for(|count| *count > 0)).await;
+        let dialer = Dialer::new(self.0.clone(), signer.clone().into());
+        dialer
+            .connect(renewal::target())
+            .await
+            .map_err(|error| error.to_string())
+    }
+
+    fn install(&self, credentials: Arc<Credentials>) -> Result<(), String> {
+        self.0.node_metrics.set_credentials(&credentials);
+        self.0
+            .config
+            .edit(|config| config.common.credentials = credentials.clone());
+        Ok(())
+    }
+}

@@ -1,0 +1,141 @@
+//! `node certs show`: describes the certificates of a file.
+
+use std::fmt::Write as _;
+use std::path::PathBuf;
+
+use certs::{Inspection, Subject};
+use clap::Args;
+use mesh_proto::name::Cluster;
+use serde_json::json;
+
+use super::{failed, now_secs};
+use crate::cli::CliError;
+
+#[derive(Debug, Args)]
+pub(super) struct ShowArgs {
+    /// A PEM file with one or more certificates.
+    file: PathBuf,
+    /// Print a JSON list instead of text.
+    #[arg(long)]
+    json: bool,
+}
+
+pub(super) fn run(args: &ShowArgs) -> Result<String, CliError> {
+    let certificates = certs::inspect_file(&args.file).map_err(failed)?;
+    let now = now_secs()?;
+    if args.json {
+        let list: Vec<_> = certificates
+            .iter()
+            .map(|certificate| as_json(certificate, now))
+            .collect();
+        let text = serde_json::to_string_pretty(&list).map_err(failed)?;
+        return Ok(format!("{text}\n"));
+    }
+    let texts: Vec<String> = certificates
+        .iter()
+        .map(|certificate| as_text(certificate, now))
+        .collect();
+    Ok(texts.join("\n"))
+}
+
+fn as_text(certificate: &Inspection, now: i64) -> String {
+    let mut text = String::new();
+    let mut line = |label: &str, value: &str| {
+        if !value.is_empty() {
+            // Writing to a String cannot fail.
+            let _ = writeln!(text, "{label:<12} {value}");
+        }
+    };
+    match &certificate.subject {
+        Subject::Identity(identity) => {
+            line("kind", identity.kind.as_str());
+            line("name", identity.name.as_str());
+            line("cluster", identity.cluster.as_str());
+        }
+        Subject::Authority(cluster) => {
+            line("kind", "authority");
+            line(
+                "cluster",
+                cluster.as_ref().map_or("(none)", Cluster::as_str),
+            );
+        }
+        Subject::Stranger(why) => line("kind", &format!("not a mesh identity: {why}")),
+    }
+    let (mut from, until) = (certificate.valid_from(), certificate.valid_until());
+    if now < certificate.not_before {
+        from.push_str(" (not valid yet)");
+    }
+    line("from", &from);
+    line(
+        "until",
+        &format!("{until} ({})", remaining(certificate, now)),
+    );
+    line("uri", &printable(&certificate.uris.join(", ")));
+    line("dns", &printable(&certificate.dns.join(", ")));
+    line("ip", &ip_texts(certificate).join(", "));
+    line("usage", &certificate.usages.join(", "));
+    line("key", &certificate.key);
+    line("issuer", &printable(&certificate.issuer));
+    line("serial", &certificate.serial);
+    line("sha256", &certificate.sha256);
+    text
+}
+
+fn as_json(certificate: &Inspection, now: i64) -> serde_json::Value {
+    let (kind, cluster, name, problem) = match &certificate.subject {
+        Subject::Identity(identity) => (
+            identity.kind.as_str(),
+            Some(identity.cluster.as_str()),
+            Some(identity.name.as_str()),
+            None,
+        ),
+        Subject::Authority(cluster) => (
+            "authority",
+            cluster.as_ref().map(Cluster::as_str),
+            None,
+            None,
+        ),
+        Subject::Stranger(why) => ("unknown", None, None, Some(why.as_str())),
+    };
+    json!({
+        "kind": kind,
+        "cluster": cluster,
+        "name": name,
+        "problem": problem,
+        "not_before": certificate.valid_from(),
+        "not_after": certificate.valid_until(),
+        "days_left": certificate.days_left(now),
+        "valid_now": (certificate.not_before..=certificate.not_after).contains(&now),
+        "uri": certificate.uris,
+        "dns": certificate.dns,
+        "ip": ip_texts(certificate),
+        "usage": certificate.usages,
+        "key": certificate.key,
+        "issuer": certificate.issuer,
+        "serial": certificate.serial,
+        "sha256": certificate.sha256,
+    })
+}
+
+fn ip_texts(certificate: &Inspection) -> Vec<String> {
+    certificate.ips.iter().map(ToString::to_string).collect()
+}
+
+fn remaining(certificate: &Inspection, now: i64) -> String {
+    if now > certificate.not_after {
+        return "EXPIRED".to_owned();
+    }
+    match certificate.days_left(now) {
+        0 => "less than a day left".to_owned(),
+        1 => "1 day left".to_owned(),
+        days => format!("{days} days left"),
+    }
+}
+
+/// Removes control characters, because the file may come from an untrusted source and the text goes to
+/// a terminal.
+pub(super) fn printable(text: &str) -> String {
+    text.chars()
+        .map(|c| if c.is_control() { '\u{fffd}' } else { c })
+        .collect()
+}

@@ -1,0 +1,82 @@
+//! The renewal of a proxy's own certificate.
+
+use std::sync::Arc;
+
+use certs::Credentials;
+use mesh_proto::name::NodeName;
+
+use super::environment::Environment;
+use super::router::Router;
+use super::websocket::WebSocketServer;
+use super::{ALPNS, Proxy, ProxySettings, Stream};
+use crate::changes::Watcher;
+use crate::config::RenewalSettings;
+use crate::quic::keys::EndpointKeys;
+use crate::quic::{Endpoint, endpoint};
+use crate::renewal::{Renewer, RenewingNode};
+
+impl Proxy {
+    pub(super) fn spawn_renewal(&mut self) {
+        let renewer = Renewer {
+            history: self.settings.renewals.clone(),
+            clock: self.env.clock.clone(),
+            metrics: self.env.node_metrics.clone(),
+            node: RenewingProxy {
+                env: self.env.clone(),
+                settings: self.settings.clone(),
+                router: self.router.clone(),
+                keys: self.keys.clone(),
+                endpoints: self.endpoints.clone(),
+                websocket: self.websocket.clone(),
+            },
+        };
+        self.background
+            .spawn_until(&self.lifecycle.cut, renewer.run());
+    }
+}
+
+struct RenewingProxy {
+    env: Arc<Environment>,
+    settings: Arc<ProxySettings>,
+    router: Arc<Router>,
+    keys: EndpointKeys,
+    endpoints: Vec<Endpoint>,
+    websocket: Arc<WebSocketServer>,
+}
+
+impl RenewingNode for RenewingProxy {
+    type Stream = Stream;
+
+    fn credentials(&self) -> Arc<Credentials> {
+        self.settings.config().common.credentials.clone()
+    }
+
+    fn settings(&self) -> RenewalSettings {
+        self.settings.extensions.now().renewal.clone()
+    }
+
+    fn changes(&self) -> Watcher {
+        self.settings.changes()
+    }
+
+    async fn dial(&self, signer: &NodeName) -> Result<Stream, String> {
+        self.router
+            .dial_signer(signer)
+            .await
+            .map_err(|error| error.to_string())
+    }
+
+    fn install(&self, credentials: Arc<Credentials>) -> Result<(), String> {
+        let mut common = self.settings.config().common.clone();
+        common.credentials = credentials;
+        let parts = self.env.endpoint_parts(&common, &self.keys);
+        let server = endpoint::server_config(&parts, &ALPNS, self.settings.trust.clone())
+            .map_err(|error| error.to_string())?;
+        for endpoint in &self.endpoints {
+            endpoint.set_server_config(Some(server.clone()));
+        }
+        self.websocket.set_server_config(&server, &common.quic);
+        self.settings.set_credentials(&common.credentials);
+        Ok(())
+    }
+}

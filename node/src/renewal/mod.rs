@@ -1,0 +1,94 @@
+//! The renewal of certificates. The signer is in `agent/signer.rs`.
+//!
+//! | file | contents |
+//! |---|---|
+//! | `client.rs` | the request to the signer |
+//! | `files.rs` | saves a renewed certificate |
+//! | `task.rs` | renews the certificate of a running node |
+
+mod client;
+mod files;
+mod task;
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use certs::{BACKDATED_SECS, Credentials};
+use mesh_proto::principal::Principal;
+use mesh_proto::renewal::Schedule;
+use mesh_proto::target::Target;
+use serde::{Deserialize, Serialize};
+
+pub(crate) use self::client::{post, renew};
+pub(crate) use self::files::save;
+pub(crate) use self::task::{Renewer, RenewingNode};
+use crate::config::ReplacedCertificates;
+
+const SERVICE: &str = "renew";
+
+pub(crate) const PATH: &str = "/renew";
+
+/// The largest request or answer, in bytes.
+pub(crate) const BODY_BYTES_MAX: usize = 64 << 10;
+
+/// The time limit for a request and its answer.
+pub(crate) const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A [`certs::RenewalRequest`], with the signature in base64.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct RenewBody {
+    pub(crate) request: String,
+    pub(crate) certificate: String,
+    pub(crate) signature: String,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(crate) struct RenewedBody {
+    pub(crate) certificate: String,
+}
+
+/// The past renewals of a node. A renewal or a reload holds the lock while it replaces the credentials.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct RenewalHistory(Arc<Mutex<ReplacedCertificates>>);
+
+impl RenewalHistory {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, ReplacedCertificates> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// `service:renew`.
+#[expect(clippy::expect_used, reason = "the name is a constant")]
+pub(crate) fn target() -> Target {
+    Target::Service(SERVICE.parse().expect("a valid service name"))
+}
+
+pub(crate) fn is_target(target: &Target) -> bool {
+    matches!(target, Target::Service(name) if name.as_str() == SERVICE)
+}
+
+/// The principal with which proxies dial the signer. Real ingresses are named by their address.
+pub(crate) fn proxy_principal() -> Principal {
+    Principal::Ingress("embedded".into())
+}
+
+pub(crate) fn is_proxy(principal: &Principal) -> bool {
+    *principal == proxy_principal()
+}
+
+/// Whether this is an agent, a user or a proxy of this cluster.
+pub(crate) fn has_certificate(principal: &Principal) -> bool {
+    matches!(principal, Principal::Agent(_) | Principal::User(_)) || is_proxy(principal)
+}
+
+/// When the renewal of a certificate is due, in Unix seconds.
+pub(crate) fn due(credentials: &Credentials) -> i64 {
+    schedule(credentials).due()
+}
+
+fn schedule(credentials: &Credentials) -> Schedule {
+    let (start, end) = (credentials.not_before(), credentials.not_after());
+    // Even a certificate for a few hours must be due before the last quarter of its life, when warnings begin.
+    let issued = start + BACKDATED_SECS.min((end - start) / 8);
+    Schedule::new(&credentials.identity().name, issued, end)
+}
