@@ -1,17 +1,24 @@
-//! Denied identities: the node rejects those in `tls.deny` even if their certificate is valid. The list may change
-//! while connections are open.
+//! Denied identities and certificates: the node rejects those in `tls.deny` although they are valid. The list may
+//! change while connections are open.
 
-use certs::{Identity, Kind};
+mod add;
+
+use certs::{Identity, Inspection, Kind, Subject};
 use mesh_proto::principal::Principal;
+use rustls_pki_types::CertificateDer;
 
-use crate::config::CommonConfig;
+pub(crate) use self::add::{AddEntryError, add_entry};
+use crate::config::{CommonConfig, Extensions};
 use crate::quic::{Connection, identity};
+
+/// The path at which the signer accepts an entry from a proxy.
+pub(crate) const SIGNER_PATH: &str = "/deny";
 
 /// Checks that the config does not deny an identity.
 ///
 /// # Errors
 /// Returns the reason, for both sides to read.
-pub(crate) fn check(common: &CommonConfig, who: &Identity) -> Result<(), String> {
+fn check(common: &CommonConfig, who: &Identity) -> Result<(), String> {
     if common.denied.contains(who) {
         return Err(format!(
             "{who} is denied by {} (tls.deny in its config)",
@@ -21,21 +28,47 @@ pub(crate) fn check(common: &CommonConfig, who: &Identity) -> Result<(), String>
     Ok(())
 }
 
-/// Like [`check`], for the peer of a connection.
+/// Checks that the config denies neither a certificate nor its identity.
+///
+/// # Errors
+/// Returns the reason, for both sides to read.
+pub(crate) fn check_certificate(
+    common: &CommonConfig,
+    extensions: &Extensions,
+    certificate: &CertificateDer<'_>,
+) -> Result<(), String> {
+    if is_empty(common, extensions) {
+        return Ok(());
+    }
+    let certificate = Inspection::from_der(certificate).map_err(|error| error.to_string())?;
+    let mut owner = String::new();
+    if let Subject::Identity(who) = &certificate.subject {
+        check(common, who)?;
+        owner = format!(" of {who}");
+    }
+    if extensions.deny.covers(&certificate) {
+        return Err(format!(
+            "the certificate {}{owner} is denied by {} (tls.deny in its config)",
+            certificate.serial, common.name
+        ));
+    }
+    Ok(())
+}
+
+/// Like [`check_certificate`], for the peer of a connection.
 ///
 /// # Errors
 /// Returns the reason, for both sides to read.
 pub(crate) fn check_connection(
     common: &CommonConfig,
+    extensions: &Extensions,
     connection: &Connection,
 ) -> Result<(), String> {
-    if common.denied.is_empty() {
+    if is_empty(common, extensions) {
         return Ok(());
     }
-    match identity::identity(connection) {
-        Ok(who) => check(common, &who),
-        Err(error) => Err(error.to_string()),
-    }
+    let certificate = identity::certificate(connection).ok_or("the peer sent no certificate")?;
+    check_certificate(common, extensions, &certificate)
 }
 
 /// Like [`check`], for the principal of a request that another node forwards.
@@ -58,4 +91,8 @@ pub(crate) fn check_principal(common: &CommonConfig, who: &Principal) -> Result<
         name: name.clone(),
     };
     check(common, &who)
+}
+
+fn is_empty(common: &CommonConfig, extensions: &Extensions) -> bool {
+    common.denied.is_empty() && extensions.deny.entries.is_empty()
 }

@@ -15,7 +15,7 @@ use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
 use super::state::ApiState;
-use super::{agents, bundle, intercepts, log, mesh, node, rights, tunnels};
+use super::{agents, bundle, deny, intercepts, log, mesh, node, rights, tunnels};
 use crate::report::{AgentState, ApiError, StreamOrder};
 
 /// The maximum size of a request body, in bytes: somewhat more than the largest tunnel.
@@ -29,6 +29,7 @@ pub(crate) fn routes(state: ApiState) -> Router {
         agents::endpoints(),
         tunnels::endpoints(),
         intercepts::endpoints(),
+        deny::endpoints(),
         log::endpoints(),
         bundle::endpoints(),
         vec![(Permission::Read, routes!(document))],

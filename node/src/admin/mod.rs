@@ -4,6 +4,7 @@
 mod agents;
 mod api;
 mod bundle;
+mod deny;
 mod drain;
 mod error;
 mod events;

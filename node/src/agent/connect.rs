@@ -212,7 +212,11 @@ impl<'a> PendingSession<'a> {
                     FailedAttempt::new(error.kind(), format!("{remote}: {}", error.explain()))
                 }
             })?;
-        if let Err(why) = denied::check_connection(&context.config().common, &dialled.connection) {
+        if let Err(why) = denied::check_connection(
+            &context.config().common,
+            &context.extensions.now(),
+            &dialled.connection,
+        ) {
             connect::close(&dialled.endpoint, CloseCode::Untrusted, &why).await;
             let message = format!("rejected the proxy at {remote}: {why}");
             return Err(FailedAttempt::new(ConnectErrorKind::Untrusted, message));

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use clap::Args;
 use http::{Method, StatusCode, Uri, header};
 use http_body_util::Full;
+use mesh_proto::name::NodeName;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::net::{TcpStream, UnixStream};
@@ -111,6 +112,8 @@ struct RemoteProxy {
     client: OnceCell<UserClient>,
     /// The reasons of the last failed attempt to connect to a proxy.
     failures: Arc<Live<Vec<String>>>,
+    /// The proxy of the last request.
+    name: Live<Option<NodeName>>,
 }
 
 impl RemoteProxy {
@@ -122,7 +125,10 @@ impl RemoteProxy {
         let opened = client.dialer().administer().await;
         let failures = self.failures.now();
         match opened {
-            Ok((_, stream)) => Ok(stream),
+            Ok((name, stream)) => {
+                self.name.replace(Some(name));
+                Ok(stream)
+            }
             Err(DialError::NoProxy { .. }) if !failures.is_empty() => bail!(failures.join("; ")),
             Err(error) => bail!("{error}"),
         }
@@ -231,15 +237,7 @@ impl AdminClient {
     /// If the URL is invalid, or the token cannot be read.
     fn new(args: &AdminArgs) -> Result<Self, CliError> {
         if let Some(config) = args.user_config()? {
-            return Ok(Self {
-                url: config.proxies.join(","),
-                endpoint: Endpoint::Proxy(Box::new(RemoteProxy {
-                    config,
-                    client: OnceCell::new(),
-                    failures: Arc::new(Live::new(Vec::new())),
-                })),
-                tokens: Vec::new(),
-            });
+            return Ok(Self::over_quic(config));
         }
         let admin = args
             .admin
@@ -276,6 +274,36 @@ impl AdminClient {
         })
     }
 
+    /// Creates a client that connects to a proxy as a user.
+    pub(super) fn over_quic(config: UserConfig) -> Self {
+        Self {
+            url: config.proxies.join(","),
+            endpoint: Endpoint::Proxy(Box::new(RemoteProxy {
+                config,
+                client: OnceCell::new(),
+                failures: Arc::new(Live::new(Vec::new())),
+                name: Live::new(None),
+            })),
+            tokens: Vec::new(),
+        }
+    }
+
+    /// The proxies and the identity; `None` for an admin listener.
+    pub(super) fn user_config(&self) -> Option<&UserConfig> {
+        match &self.endpoint {
+            Endpoint::Proxy(remote) => Some(&remote.config),
+            Endpoint::Tcp(_) | Endpoint::Unix(_) => None,
+        }
+    }
+
+    /// The name in the certificate of the proxy that received the last request over QUIC.
+    pub(super) fn last_proxy(&self) -> Option<NodeName> {
+        match &self.endpoint {
+            Endpoint::Proxy(remote) => Option::clone(&remote.name.now()),
+            Endpoint::Tcp(_) | Endpoint::Unix(_) => None,
+        }
+    }
+
     /// Rejects several proxies, because it would depend on chance which one the request changes.
     pub(super) fn require_single_node(&self) -> Result<(), CliError> {
         match &self.endpoint {
@@ -288,7 +316,7 @@ impl AdminClient {
     }
 
     /// Closes the connection to a proxy.
-    async fn close(self) {
+    pub(super) async fn close(self) {
         if let Endpoint::Proxy(remote) = self.endpoint
             && let Some(client) = remote.client.into_inner()
         {

@@ -429,18 +429,19 @@ async fn follow(
 ) {
     let mut last_id = String::new();
     // A single failure is usual when a proxy is lost.
-    let mut failures = Throttle::once().occurrences_min(2);
+    let mut failures = 0_u64;
     loop {
         let result = tokio::select! {
             result = api.follow(&workload, &mut last_id, &updates) => result,
             () = moved.notified() => Ok(()),
         };
         let Err(error) = result else {
-            failures.reset();
+            failures = 0;
             tokio::time::sleep(FOLLOW_PAUSE).await;
             continue;
         };
-        if last_id.is_empty() || failures.should_report(()) {
+        failures += 1;
+        if last_id.is_empty() || failures == 2 {
             let _ = updates.send(Err(error)).await;
         }
         tokio::time::sleep(RETRY_PAUSE).await;

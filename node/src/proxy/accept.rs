@@ -19,7 +19,6 @@ use super::metrics::{HandshakeRefusal, ProxyMetrics};
 use super::peers::Peers;
 use super::settings::ProxySettings;
 use super::users::UserServer;
-use crate::denied;
 use crate::metrics::{GaugeGuard, NodeMetrics};
 use crate::quic::driver::Connecting;
 use crate::quic::identity::{self, Purpose};
@@ -151,7 +150,7 @@ impl QuicAcceptor {
                 return None;
             }
         };
-        if let Err(why) = denied::check(&self.settings.config().common, &identity) {
+        if let Err(why) = self.settings.check_connection(&connection) {
             self.metrics.refused(HandshakeRefusal::Denied);
             tracing::warn!(%remote, reason = HandshakeRefusal::Denied.as_str(), why, "refused a connection");
             connection.close(CloseCode::Untrusted.code().into(), why.as_bytes());

@@ -3,14 +3,11 @@
 
 use std::sync::Arc;
 
-use certs::{Identity, Kind};
 use mesh_proto::close::CloseCode;
-use mesh_proto::name::NodeName;
 
 use super::links::PeerLinks;
 use super::session::Sessions;
 use super::settings::ProxySettings;
-use crate::denied;
 use crate::quic::Connection;
 use crate::trust::Side;
 
@@ -43,31 +40,22 @@ pub(super) async fn enforce_denials(
     let mut changes = settings.changes();
     loop {
         changes.changed().await;
-        let config = settings.config();
         for session in sessions.all() {
-            if let Err(why) = denied::check(&config.common, &session.identity) {
+            // Each check may parse a certificate.
+            tokio::task::coop::consume_budget().await;
+            if let Err(why) = settings.check_connection(&session.connection) {
                 session.distrust(&why);
             }
         }
         for link in links.including_superfluous() {
-            enforce_denial(&settings, Kind::Proxy, &link.name, &link.connection);
+            enforce_denial(&settings, &link.connection);
         }
     }
 }
 
-/// Closes a connection to a node or user of this cluster if that identity is denied.
-pub(super) fn enforce_denial(
-    settings: &ProxySettings,
-    kind: Kind,
-    name: &NodeName,
-    connection: &Connection,
-) {
-    let who = Identity {
-        cluster: settings.cluster.clone(),
-        kind,
-        name: name.clone(),
-    };
-    if let Err(why) = denied::check(&settings.config().common, &who) {
+/// Closes a connection to a node or user of this cluster if its identity or certificate is denied.
+pub(super) fn enforce_denial(settings: &ProxySettings, connection: &Connection) {
+    if let Err(why) = settings.check_connection(connection) {
         tracing::warn!(remote = %connection.remote_address(), why, "closed the connection of a denied identity");
         connection.close(CloseCode::Untrusted.code().into(), why.as_bytes());
     }

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use certs::Kind;
 use mesh_proto::name::NodeName;
 use mesh_proto::principal::Principal;
 use mesh_proto::refusal::Reason;
@@ -54,7 +53,7 @@ impl UserServer {
         let mut tasks = Tasks::new("stream of a user");
         let packets = Packets::default();
         let mut config_changes = self.settings.changes();
-        trusted::enforce_denial(&self.settings, Kind::User, &user.name, &connection);
+        trusted::enforce_denial(&self.settings, &connection);
         loop {
             tokio::select! {
                 biased;
@@ -71,7 +70,7 @@ impl UserServer {
                 },
                 () = tasks.reap() => {}
                 () = config_changes.changed() => {
-                    trusted::enforce_denial(&self.settings, Kind::User, &user.name, &connection);
+                    trusted::enforce_denial(&self.settings, &connection);
                 }
             }
         }

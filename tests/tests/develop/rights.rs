@@ -17,6 +17,24 @@ use tokio_util::io::InspectReader;
 use super::support::{DEV, OTHER, Office, ROOT, write_config};
 
 #[test]
+fn a_denied_certificate_gets_no_workload() -> Result {
+    let mut office = Office::start()?;
+    let mut session = office.session(DEV)?;
+    let entries = "user:alice issued-before 2200-01-01T00:00:00Z\nuser:bob issued-before 2000-01-01T00:00:00Z";
+    office
+        .remote
+        .sh(ROOT, &format!("echo '{entries}' >/shared/denied"))?;
+    office.reconfigure("[tls]", "[tls]\ndeny = 'denied'")?;
+    session.wait_for_log("alice is denied by a1")?;
+    // A running session would answer `env` with the variables that it has already.
+    session.signal("TERM")?;
+    session.wait()?;
+    let env = |user| format!("mesh session env a1/web --identity /shared/{user}.pem");
+    office.laptop.exits(DEV, &env("alice"), 1, "tls.deny")?;
+    office.laptop.exits(DEV, &env("bob"), 0, "")
+}
+
+#[test]
 fn secrets_are_withheld() -> Result {
     let mut office = Office::start()?;
     let env =

@@ -68,6 +68,15 @@ const REQUESTS: &[(&str, &str, &str, Option<&str>, u16)] = &[
         Some(r#"{"reason":"to see it come back"}"#),
         200,
     ),
+    ("get", "/api/v1/deny", "", None, 200),
+    ("post", "/api/v1/deny", "", Some(r#"{"entry":"a1"}"#), 400),
+    (
+        "post",
+        "/api/v1/deny",
+        "",
+        Some(r#"{"entry":"agent:lost"}"#),
+        204,
+    ),
     ("delete", "/api/v1/drain", "", None, 409),
     ("post", "/api/v1/drain", "", Some("{}"), 202),
     ("delete", "/api/v1/drain", "", None, 204),
@@ -81,6 +90,12 @@ async fn responses_match_the_openapi_document() -> Result {
     site.start_proxy(0, 1, more)?;
     site.start_proxy(1, 1, "")?;
     site.start_agent(1, &[0], 1)?;
+    let path = site.path().join(format!("{}.toml", site.proxies[0].name));
+    let config = std::fs::read_to_string(&path)?.replace("[tls]", "[tls]\ndeny = \"denied\"");
+    std::fs::write(site.path().join("denied"), "agent:old\n")?;
+    std::fs::write(path, config)?;
+    let process = site.proxies[0].process.as_mut().context("no proxy")?;
+    process.wait_for_log("changed: tls.deny")?;
     let admin = site.proxies[0].admin;
     let answer = get(admin, "/api/v1/openapi.json").await?;
     let document: Value = serde_json::from_slice(&answer.body)?;

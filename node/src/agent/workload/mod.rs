@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aws_lc_rs::digest;
-use axum::extract::{Path, Query, State};
+use axum::extract::{Path, Query, Request, State};
 use axum::response::sse::{Event, Sse};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
@@ -32,6 +32,7 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use mesh_proto::principal::Principal;
 use mesh_proto::target::Target;
+use rustls_pki_types::CertificateDer;
 use serde::Deserialize;
 use tokio::io::AsyncWriteExt as _;
 use tokio::sync::{SemaphorePermit, mpsc};
@@ -85,16 +86,59 @@ pub(super) async fn serve(
         authenticate(&agent, &user, socket),
     ));
     let accepted = beside(&mut forwarding, handshake).await;
-    let mut socket = match accepted.unwrap_or_else(|_| Err("the TLS handshake timed out".into())) {
-        Ok(socket) => socket,
+    let (socket, certificate) = match accepted
+        .unwrap_or_else(|_| Err("the TLS handshake timed out".into()))
+    {
+        Ok(accepted) => accepted,
         Err(why) => {
             tracing::info!(target: "audit", who = %user, action = %"workload-connect", why, "refused");
             return;
         }
     };
+    let mut reloads = agent.extensions.changes();
+    let check = || {
+        denied::check_certificate(
+            &agent.config().common,
+            &agent.extensions.now(),
+            &certificate,
+        )
+    };
+    // A certificate that is denied already gets a response with the reason.
+    let denial = check().err();
+    let denied_later = async {
+        loop {
+            reloads.changed().await;
+            if let Err(why) = check() {
+                return why;
+            }
+        }
+    };
+    let developer = Developer {
+        agent: agent.clone(),
+        user: user.clone(),
+    };
+    let served = Box::pin(serve_request(
+        developer, denial, socket, forwarding, permit, proxy,
+    ));
+    tokio::select! {
+        biased;
+        why = denied_later => tracing::info!(target: "audit", who = %user, action = %"workload-connect", why, "ended"),
+        () = served => {}
+    }
+}
+
+/// Serves the request of an authenticated user, and the stream after an upgrade.
+async fn serve_request(
+    developer: Developer,
+    denial: Option<String>,
+    mut socket: Box<dyn Socket>,
+    mut forwarding: impl Future<Output = ()> + Unpin,
+    permit: SemaphorePermit<'_>,
+    proxy: &ProxyConnection,
+) {
     let exchange = Box::pin(timeout(
         REQUEST_TIMEOUT,
-        respond(Developer { agent, user }, &mut socket),
+        respond(developer, denial, &mut socket),
     ));
     let responded = beside(&mut forwarding, exchange).await;
     let mut reverse = match responded.unwrap_or_else(|elapsed| Err(elapsed.into())) {
@@ -141,9 +185,10 @@ enum Upgrade {
     Volume(VolumeStream),
 }
 
-/// Responds to one request.
+/// Responds to one request; with 403 if there is a `denial`.
 async fn respond(
     developer: Developer,
+    denial: Option<String>,
     socket: &mut Box<dyn Socket>,
 ) -> io::Result<Option<Upgrade>> {
     let head_timeout = developer.agent.config().common.quic.handshake_timeout;
@@ -159,6 +204,12 @@ async fn respond(
             "/v1/services/{name}/reverse-connection",
             get(intercept_api::open).delete(intercept_api::end),
         )
+        .layer(middleware::map_request(move |request: Request| {
+            std::future::ready(match &denial {
+                Some(why) => Err(RequestError(StatusCode::FORBIDDEN, why.clone())),
+                None => Ok(request),
+            })
+        }))
         .layer(Extension(sender))
         .layer(Extension(volume_sender))
         .layer(middleware::map_response(close_unless_upgraded))
@@ -190,7 +241,7 @@ async fn authenticate(
     agent: &AgentContext,
     user: &Principal,
     stream: Box<dyn Socket>,
-) -> Result<Box<dyn Socket>, String> {
+) -> Result<(Box<dyn Socket>, CertificateDer<'static>), String> {
     let config = agent.config();
     let tls = certs::agent_server_config(&config.common.credentials, ALPN, agent.clock.provider());
     let acceptor = TlsAcceptor::from(Arc::new(tls.map_err(|error| error.to_string())?));
@@ -202,13 +253,14 @@ async fn authenticate(
         .get_ref()
         .1
         .peer_certificates()
-        .and_then(<[_]>::first);
-    let identity = Identity::from_certificate(leaf.ok_or("no certificate")?)
-        .map_err(|error| error.to_string())?;
+        .and_then(<[_]>::first)
+        .ok_or("no certificate")?
+        .clone();
+    let identity = Identity::from_certificate(&leaf).map_err(|error| error.to_string())?;
     if identity.kind != Kind::User || *user != Principal::User(identity.name.clone()) {
         return Err(format!("the certificate is that of {identity}"));
     }
-    Ok(Box::new(TlsStream::Server(stream)))
+    Ok((Box::new(TlsStream::Server(stream)), leaf))
 }
 
 /// An error response.

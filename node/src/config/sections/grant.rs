@@ -21,7 +21,7 @@ section! {
         /// The rights: any of `read`, `dial`, `tunnel` and `admin`.
         ///
         /// `dial` permits dials. The others apply to the admin API, so only users can use them: `read`
-        /// (status, peers, routes, tunnels), `tunnel` (change tunnels) and `admin` (drain).
+        /// (status, peers, routes, tunnels), `tunnel` (change tunnels) and `admin` (drain, deny).
         may: BTreeSet<Permission> => word(Permission::ALL.map(|right| (right.as_str(), right)))
             .list()
             .not_empty()

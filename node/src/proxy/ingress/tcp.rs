@@ -26,14 +26,16 @@ impl ServeConnection for Server {
         };
         match self.ingress.accept_tls(socket).await {
             Ok((socket, client)) => {
-                forward_to(
-                    &self.ingress,
-                    "tcp",
-                    &backend,
-                    socket,
-                    client.identity.as_ref(),
-                )
-                .await;
+                let identity = client.identity.as_ref();
+                socket.set_reset_on_close(true);
+                tokio::select! {
+                    // A denied certificate must not cause a dial.
+                    biased;
+                    why = self.ingress.context.settings.denied(client.certificate.as_ref()) => {
+                        tracing::warn!(listen = %self.ingress.address, ?peer, why, "ended a connection of a user");
+                    }
+                    () = forward_to(&self.ingress, "tcp", &backend, socket, identity) => {}
+                }
             }
             Err(error) => {
                 tracing::info!(listen = %self.ingress.address, ?peer, %error, "TLS with a user failed");
@@ -78,14 +80,8 @@ pub(super) async fn forward_to(
     context.env.metrics.ingress_dial(kind, refused);
     match dialled {
         Ok((tunnel, trace)) => {
-            tokio::select! {
-                biased;
-                forwarded = ingress.forward(socket, tunnel) => if let Err(error) = forwarded {
-                    tracing::debug!(listen = %ingress.address, ?peer, trace = %trace.id(), %error, "a connection failed");
-                },
-                why = context.settings.denied(identity) => {
-                    tracing::warn!(listen = %ingress.address, ?peer, why, "ended a connection of a user");
-                }
+            if let Err(error) = ingress.forward(socket, tunnel).await {
+                tracing::debug!(listen = %ingress.address, ?peer, trace = %trace.id(), %error, "a connection failed");
             }
         }
         Err(error) => {

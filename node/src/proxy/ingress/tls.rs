@@ -15,19 +15,21 @@ use rustls::time_provider::TimeProvider;
 use rustls::{RootCertStore, ServerConfig};
 use tokio_rustls::{TlsAcceptor, TlsStream};
 
+use super::IngressContext;
 use super::certificates::CertificateResolver;
-use crate::clock::WallClock;
 use crate::config::{CommonConfig, IngressAuth, IngressSpec};
 use crate::net::Socket;
 
 /// The time from the accepted connection to the end of the handshake.
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The result of a client's handshake. The default is that of a client without a certificate, or without TLS.
 #[derive(Debug, Clone, Default)]
 pub(super) struct ClientTls {
     /// Set if the client's certificate is one of a user of this proxy's cluster.
     pub(super) identity: Option<Principal>,
+    /// The client's own certificate.
+    pub(super) certificate: Option<CertificateDer<'static>>,
     /// The authorities against which the client was verified.
     pub(super) client_ca: Option<Arc<[CertificateDer<'static>]>>,
 }
@@ -59,16 +61,17 @@ pub(super) fn acceptor<'a>(
     site_auths: impl Iterator<Item = &'a IngressAuth>,
     alpn: &[&[u8]],
     common: &CommonConfig,
-    clock: &WallClock,
+    context: &IngressContext,
 ) -> Result<Option<Acceptor>, String> {
-    if config.certificates.is_empty() {
+    if !config.has_tls() {
         return Ok(None);
     }
-    let time = clock.provider();
+    let time = context.env.clock.provider();
     let builder = ServerConfig::builder_with_details(certs::provider(), time.clone())
         .with_safe_default_protocol_versions()
         .map_err(|error| error.to_string())?;
-    let resolver = CertificateResolver::new(&config.certificates)
+    let acme = config.acme.as_ref().map(|_| context.acme.clone());
+    let resolver = CertificateResolver::new(&config.certificates, acme)
         .map(Arc::new)
         .map_err(|error| format!("the certificate and the key cannot be used: {error}"))?;
     let with_verifier = |verifier: Arc<dyn ClientCertVerifier>| {
@@ -152,10 +155,12 @@ impl Acceptor {
         })??;
         let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
         let identity = self.users.principal(chain);
+        let certificate = chain.first().cloned();
         Ok((
             Box::new(TlsStream::from(stream)),
             ClientTls {
                 identity,
+                certificate,
                 client_ca,
             },
         ))

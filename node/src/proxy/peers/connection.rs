@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use certs::Kind;
 use mesh_proto::membership::PeerAdmission;
 use mesh_proto::name::{AgentName, NodeName};
 use mesh_proto::wire::{PeerChanged, PeerFrame, Profile, TakenForDead};
@@ -68,7 +67,7 @@ impl Peers {
         tracing::info!(target: LOG_TARGET, peer = %name, epoch, remote = %connection.remote_address(), "connected to a peer");
         // The list of denied identities may have changed since the hello. Later changes find this connection among the
         // links.
-        trusted::enforce_denial(&self.settings, Kind::Proxy, &name, connection);
+        trusted::enforce_denial(&self.settings, connection);
         let FrameStream { send, recv, reader } = control;
         let mut tasks = Tasks::new("stream of a peer");
         // A task of its own, because reading must not wait for a peer that reads nothing.

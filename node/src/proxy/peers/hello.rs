@@ -10,7 +10,6 @@ use mesh_proto::wire::{
 
 use super::Peers;
 use crate::connect::{ConnectError, FrameStream, HandshakeError};
-use crate::denied;
 use crate::proxy::check;
 use crate::quic::frames::{FrameError, FrameReader};
 use crate::quic::{CloseReason, Connection, ConnectionError, WriteError, identity, transport};
@@ -221,7 +220,8 @@ impl Peers {
             return Err(PeerError::Protocol("its first message is not a hello"));
         };
         control.reader.skip_without_limit();
-        denied::check_connection(&self.settings.config().common, connection)
+        self.settings
+            .check_connection(connection)
             .map_err(PeerError::Denied)?;
         let certified = identity::identity(connection)?.name;
         if profile.name != certified {

@@ -1,0 +1,59 @@
+//! The handlers of `/api/v1/deny`.
+
+use std::collections::BTreeMap;
+
+use axum::extract::rejection::JsonRejection;
+use axum::http::StatusCode;
+use axum::{Extension, Json};
+use mesh_proto::grant::Permission;
+use utoipa_axum::routes;
+
+use super::error::{ApiResult, ErrorResponse};
+use super::state::{Api, Endpoints, Node};
+use crate::proxy::Caller;
+use crate::report::{DenyRequest, DenyScope};
+
+pub(super) fn endpoints() -> Endpoints {
+    vec![(Permission::Admin, routes!(scope, add))]
+}
+
+/// Lists the nodes that need a new entry of `tls.deny`.
+#[utoipa::path(
+    get, path = "/api/v1/deny", tag = "node", operation_id = "deny_scope",
+    responses((status = 200, description = "The nodes", body = DenyScope))
+)]
+async fn scope(api: Api) -> Json<DenyScope> {
+    Json(match &api.node {
+        Node::Proxy(proxy) => proxy.deny_scope(),
+        Node::Agent(agent) => DenyScope {
+            node: agent.status().name,
+            proxies: BTreeMap::new(),
+            signer: None,
+        },
+    })
+}
+
+/// Adds an entry to the file of `tls.deny`, at this node or at the signer.
+#[utoipa::path(
+    post, path = "/api/v1/deny", tag = "node", operation_id = "deny",
+    request_body = DenyRequest,
+    responses((status = 204, description = "The entry is stored and in force"))
+)]
+async fn add(
+    api: Api,
+    Extension(caller): Extension<Caller>,
+    request: Result<Json<DenyRequest>, JsonRejection>,
+) -> ApiResult<StatusCode> {
+    let (Json(request), who) = (request?, caller.to_string());
+    if request.signer {
+        let sent = api.proxy()?.deny_at_signer(&request, &who).await;
+        sent.map_err(|error| ErrorResponse(StatusCode::BAD_GATEWAY, error.to_string()))?;
+        return Ok(StatusCode::NO_CONTENT);
+    }
+    let added = match &api.node {
+        Node::Proxy(proxy) => proxy.deny(&request.entry, &who).await,
+        Node::Agent(agent) => agent.deny(&request.entry, &who).await,
+    };
+    added.map_err(|error| ErrorResponse(error.status(), error.to_string()))?;
+    Ok(StatusCode::NO_CONTENT)
+}

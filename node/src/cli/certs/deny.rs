@@ -1,0 +1,231 @@
+//! `node certs deny`: adds an entry to `tls.deny` at every proxy and at the signer.
+//!
+//! The command connects to each proxy itself. If proxies forwarded entries to each other, the key of one proxy
+//! would suffice to lock the operators out of all of them.
+
+use std::collections::BTreeMap;
+
+use clap::Args;
+use futures_util::{StreamExt as _, stream};
+use http::Method;
+
+use crate::cli::CliError;
+use crate::cli::client::{self, AdminArgs, AdminClient, ClientError, json};
+use crate::cli::print::{print, remark};
+use crate::clock::WallClock;
+use crate::config::{DenyEntry, DenyList};
+use crate::report::{DenyRequest, DenyScope};
+use crate::user::UserConfig;
+
+const PATH: &str = "/api/v1/deny";
+
+/// The most proxies that are contacted at one time.
+const CONCURRENT_PROXIES_MAX: usize = 32;
+
+/// The connections through `--proxy` for each proxy of the cluster. A load balancer that chooses at random misses a
+/// proxy in fewer than 1 of 2,900 runs.
+const BALANCER_ATTEMPTS_PER_PROXY: usize = 8;
+
+#[derive(Debug, Args)]
+pub(super) struct DenyArgs {
+    /// `agent:a1`, `agent:a1 issued-before 2026-12-20T10:00:00Z`, or `serial NUMBER`; also with `user:` and `proxy:`.
+    #[arg(required = true)]
+    entry: Vec<String>,
+    #[command(flatten)]
+    admin: AdminArgs,
+}
+
+/// The result at one node.
+enum Delivery {
+    Denied,
+    Refused(String),
+    Unreachable(String),
+}
+
+impl From<ClientError> for Delivery {
+    fn from(error: ClientError) -> Self {
+        match error {
+            ClientError::Refused { reason, .. } => Self::Refused(reason),
+            ClientError::Unreachable { .. } | ClientError::InvalidResponse { .. } => {
+                Self::Unreachable(error.to_string())
+            }
+        }
+    }
+}
+
+pub(super) fn run(args: &DenyArgs) -> Result<(), CliError> {
+    let text = &args.entry.join(" ");
+    client::with_client(&args.admin, async |client| {
+        let user = client.user_config();
+        let entry = check_entry(text, user)?;
+        let scope: DenyScope = client.get(PATH).await?;
+        // The signer comes first, so that the thief cannot renew through a proxy that lacks the entry.
+        match scope.signer {
+            Some(true) => deny_at_signer(client, text).await?,
+            Some(false) => remark(
+                "note: no signer is connected: if the cluster has one, repeat the command when it is back\n",
+            ),
+            None => {}
+        }
+        if scope.signer.is_some() && misses_renewals(&entry) {
+            remark(
+                "note: with a signer, the thief may have a renewed certificate that this entry does not cover: check the signer's log, or use `issued-before` with a time one minute from now\n",
+            );
+        }
+        let first = send_to(client, &scope.node, text).await;
+        let mut results: BTreeMap<String, Delivery> = stream::iter(scope.proxies)
+            .map(|(name, addresses)| async move {
+                let delivery = send_directly(user, &name, addresses, text).await;
+                (name, delivery)
+            })
+            .buffer_unordered(CONCURRENT_PROXIES_MAX)
+            .collect()
+            .await;
+        results.insert(scope.node, first);
+        if let Some(user) = user {
+            send_through_balancer(user, text, &mut results).await;
+        }
+        report(&results)
+    })
+}
+
+fn check_entry(text: &str, user: Option<&UserConfig>) -> Result<DenyEntry, CliError> {
+    // Without an identity, only the syntax matters here.
+    let cluster = match user {
+        Some(user) => user.credentials.identity().cluster.clone(),
+        None => "example.com".parse().map_err(super::usage)?,
+    };
+    let entry = DenyEntry::parse(text, &cluster).map_err(|remedy| {
+        CliError::Usage(format!("{text:?} is not an entry of tls.deny: {remedy}"))
+    })?;
+    let list = DenyList {
+        file: None,
+        entries: [entry.clone()].into(),
+    };
+    if user.is_some_and(|user| list.denies(&user.credentials)) {
+        return Err(CliError::Usage(
+            "the entry denies the certificate of --identity, so no proxy could confirm it: use another certificate with the right `admin`".into(),
+        ));
+    }
+    Ok(entry)
+}
+
+/// A failure is only a warning, because clients reach the signer through the proxies.
+async fn deny_at_signer(client: &AdminClient, text: &str) -> Result<(), CliError> {
+    match send(client, text, true).await {
+        Delivery::Denied => print("denied at the signer\n")?,
+        Delivery::Refused(why) | Delivery::Unreachable(why) => {
+            remark(&format!("warning: not denied at the signer: {why}\n"));
+        }
+    }
+    Ok(())
+}
+
+/// Whether a certificate that was renewed a moment ago escapes the entry.
+fn misses_renewals(entry: &DenyEntry) -> bool {
+    match entry {
+        DenyEntry::Identity(_) => false,
+        DenyEntry::IssuedBefore(_, time) => *time <= WallClock::system().unix_time(),
+        DenyEntry::Serial(_) => true,
+    }
+}
+
+async fn send(client: &AdminClient, entry: &str, signer: bool) -> Delivery {
+    let request = DenyRequest {
+        entry: entry.to_owned(),
+        signer,
+    };
+    match client.request(Method::POST, PATH, json(&request)).await {
+        Ok(_) => Delivery::Denied,
+        Err(error) => error.into(),
+    }
+}
+
+/// Sends the entry, and checks that the response is from the proxy `name`.
+async fn send_to(client: &AdminClient, name: &str, entry: &str) -> Delivery {
+    let delivery = send(client, entry, false).await;
+    match client.last_proxy() {
+        Some(other) if other.as_str() != name => Delivery::Unreachable(format!(
+            "its address leads to {other}: run the command with its own address in --proxy"
+        )),
+        Some(_) | None => delivery,
+    }
+}
+
+async fn send_directly(
+    user: Option<&UserConfig>,
+    name: &str,
+    mut addresses: Vec<String>,
+    entry: &str,
+) -> Delivery {
+    let Some(user) = user else {
+        return Delivery::Unreachable(
+            "an admin listener changes only its own node: use --proxy and --identity".into(),
+        );
+    };
+    // With a URL, a proxy could make this host send plain HTTP to another service.
+    addresses.retain(|address| !address.contains('/'));
+    if addresses.is_empty() {
+        return Delivery::Unreachable(
+            "it advertises no address: run the command with its address in --proxy".into(),
+        );
+    }
+    let client = connect(user, addresses);
+    let delivery = send_to(&client, name, entry).await;
+    client.close().await;
+    delivery
+}
+
+/// Connects to the addresses of `--proxy` repeatedly, because a load balancer may lead to the unreachable proxies.
+async fn send_through_balancer(
+    user: &UserConfig,
+    entry: &str,
+    results: &mut BTreeMap<String, Delivery>,
+) {
+    let is_missing = |delivery: &Delivery| matches!(delivery, Delivery::Unreachable(_));
+    for address in &user.proxies {
+        for _ in 0..BALANCER_ATTEMPTS_PER_PROXY * results.len() {
+            if !results.values().any(is_missing) {
+                return;
+            }
+            let client = connect(user, vec![address.clone()]);
+            let scope = client.get::<DenyScope>(PATH).await;
+            if let Ok(scope) = &scope
+                && results.get(&scope.node).is_none_or(is_missing)
+            {
+                results.insert(
+                    scope.node.clone(),
+                    send_to(&client, &scope.node, entry).await,
+                );
+            }
+            client.close().await;
+            if matches!(scope, Err(ClientError::Unreachable { .. })) {
+                break;
+            }
+        }
+    }
+}
+
+fn connect(user: &UserConfig, addresses: Vec<String>) -> AdminClient {
+    let mut config = user.clone();
+    config.proxies = addresses;
+    AdminClient::over_quic(config)
+}
+
+fn report(results: &BTreeMap<String, Delivery>) -> Result<(), CliError> {
+    let (mut denied, mut errors) = (Vec::new(), Vec::new());
+    for (name, delivery) in results {
+        match delivery {
+            Delivery::Denied => denied.push(name.as_str()),
+            Delivery::Refused(why) | Delivery::Unreachable(why) => {
+                errors.push(format!("not denied at {name}: {why}"));
+            }
+        }
+    }
+    match &denied[..] {
+        [] => {}
+        [only] => print(&format!("denied at {only}\n"))?,
+        [others @ .., last] => print(&format!("denied at {} and {last}\n", others.join(", ")))?,
+    }
+    client::join_errors(&errors).map_err(CliError::Failed)
+}
