@@ -25,7 +25,7 @@
 //! | `peers/`, `tunnels/` | other proxies; other clusters |
 //! | `ingress/`, `dialer.rs` | listeners for users; dials of an embedding application |
 //! | `join.rs`, `trusted.rs`, `epoch.rs` | readiness; closes untrusted connections; stores the epoch |
-//! | `renewal.rs` | renews the proxy's certificate |
+//! | `renewal.rs`, `deny.rs` | renews the proxy's certificate; adds the entries of `node certs deny` |
 //! | `report.rs` | the reports of the admin API |
 //!
 //! # Shutdown
