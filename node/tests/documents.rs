@@ -182,7 +182,7 @@ fn examples_have_every_key() {
             .contains(&key)
     };
     let of_agent = |key: &str| {
-        [".agent.", ".service.", ".workload."]
+        [".agent.", ".service.", ".workload.", ".kubernetes."]
             .iter()
             .any(|section| key.starts_with(section))
     };
