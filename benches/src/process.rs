@@ -1,5 +1,6 @@
 //! Child processes and their resource usage.
 
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -89,11 +90,19 @@ pub(crate) struct Used {
 }
 
 pub(crate) fn used(pid: u32) -> anyhow::Result<Used> {
-    let mut used = Used {
-        cpu: Duration::ZERO,
-        switches: 0,
+    let threads = thread_cpu(pid)?;
+    let switches =
+        |task: &PathBuf| field(&task.join("status"), "voluntary_ctxt_switches").unwrap_or(0);
+    Ok(Used {
+        cpu: threads.values().sum(),
+        switches: threads.keys().map(switches).sum(),
         resident_bytes: resident_bytes(pid)?,
-    };
+    })
+}
+
+/// The CPU time of each thread, by its directory in `/proc`.
+pub(crate) fn thread_cpu(pid: u32) -> anyhow::Result<BTreeMap<PathBuf, Duration>> {
+    let mut threads = BTreeMap::new();
     for task in fs::read_dir(format!("/proc/{pid}/task"))? {
         let task = task?.path();
         // `schedstat` has nanoseconds, while `stat` only has hundredths of a second. The thread may have ended since it
@@ -106,10 +115,9 @@ pub(crate) fn used(pid: u32) -> anyhow::Result<Used> {
             .next()
             .context("schedstat")?
             .parse()?;
-        used.cpu += Duration::from_nanos(run);
-        used.switches += field(&task.join("status"), "voluntary_ctxt_switches").unwrap_or(0);
+        threads.insert(task, Duration::from_nanos(run));
     }
-    Ok(used)
+    Ok(threads)
 }
 
 /// The total CPU time of several processes.

@@ -9,12 +9,14 @@
 //! |---|---|
 //! | `agents` | agents at one proxy, real processes: memory and CPU of each |
 //! | `streams` | idle streams of one agent, real processes: memory and CPU of each |
+//! | `shards` | threads of one proxy, real processes: rate, and CPU of the busiest one |
 //! | `proxies` | proxies in one mesh, only gossip and in virtual time: packets, bytes and CPU of each |
 //! | `routes` | rows of routes: bytes, memory and time of each |
 
 mod agents;
 mod proxies;
 mod routes;
+mod shards;
 mod streams;
 
 use std::fs;
@@ -52,6 +54,8 @@ enum Curve {
     Agents,
     /// Streams of one agent.
     Streams,
+    /// Shards of one proxy.
+    Shards,
     /// Proxies in one mesh.
     Proxies,
     /// Rows of routes.
@@ -109,7 +113,10 @@ fn shown(value: f64) -> String {
 /// Runs all measurements, and prints the tables.
 pub(crate) fn run(args: &ScaleArgs) -> anyhow::Result<()> {
     let wants = |curve| args.curves.is_empty() || args.curves.contains(&curve);
-    if wants(Curve::Agents) || wants(Curve::Streams) {
+    let has_processes = [Curve::Agents, Curve::Streams, Curve::Shards]
+        .into_iter()
+        .any(wants);
+    if has_processes {
         node::build()?;
     }
     // Call this before starting any thread, because existing threads would stay outside the namespace.
@@ -125,7 +132,7 @@ pub(crate) fn run(args: &ScaleArgs) -> anyhow::Result<()> {
     if wants(Curve::Proxies) {
         add(proxies::measure(&args.proxies)?);
     }
-    if wants(Curve::Agents) || wants(Curve::Streams) {
+    if has_processes {
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(2)
             .enable_all()
@@ -137,6 +144,10 @@ pub(crate) fn run(args: &ScaleArgs) -> anyhow::Result<()> {
             if wants(Curve::Streams) {
                 let service = Service::start(tokio::runtime::Handle::current())?;
                 add(streams::measure(&service, machine.descriptors).await?);
+            }
+            if wants(Curve::Shards) {
+                let service = Service::start(tokio::runtime::Handle::current())?;
+                add(shards::measure(&service).await?);
             }
             anyhow::Ok(())
         })?;

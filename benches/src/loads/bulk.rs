@@ -56,9 +56,18 @@ impl<'a> Bulk<'a> {
         streams: usize,
         service: &'a Counters,
     ) -> anyhow::Result<Self> {
+        Self::start_at(vec![entry; streams], direction, service).await
+    }
+
+    /// Starts one stream at each entry.
+    pub(crate) async fn start_at(
+        entries: Vec<SocketAddr>,
+        direction: Direction,
+        service: &'a Counters,
+    ) -> anyhow::Result<Self> {
         let mut tasks = JoinSet::new();
         let here = Arc::new(AtomicU64::new(0));
-        for _ in 0..streams {
+        for entry in entries {
             let mode = match direction {
                 Direction::Down => Mode::Download,
                 Direction::Up => Mode::Upload,

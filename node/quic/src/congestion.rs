@@ -39,6 +39,9 @@ const SLACK_BYTES_MAX: u64 = 1_800_000;
 /// Minimum surplus in bytes, so that a slow connection can become faster.
 const SLACK_BYTES_MIN: u64 = 600_000;
 
+/// Surplus in bytes while bulk data yields to small writes. A much smaller window halves the rate.
+const YIELDING_SLACK_BYTES: u64 = 32_000;
+
 /// Assumed capacity of each path, in bytes per microsecond: 12 Gbit/s. A connection cannot be faster, because one
 /// thread serves it on each side.
 const BYTES_PER_MICRO: u64 = 1_500;
@@ -74,10 +77,34 @@ pub(super) fn factory(congestion: Algorithm) -> Arc<dyn ControllerFactory + Send
 /// unacknowledged data fills the window, the packet would never be sent, because nothing is acknowledged after the
 /// close. The peer would notice the end only by its idle timeout, without the reason.
 pub(super) fn lift_window(controller: &dyn Controller) {
-    // The clone shares `is_closed` with the original.
-    if let Ok(governor) = controller.clone_box().into_any().downcast::<Governor>() {
-        governor.is_closed.store(true, Ordering::Relaxed);
+    if let Some(signals) = signals(controller) {
+        signals.is_closed.store(true, Ordering::Relaxed);
     }
+}
+
+/// Sets whether the surplus of the window is [`YIELDING_SLACK_BYTES`].
+pub(super) fn set_yielding(controller: &dyn Controller, is_yielding: bool) {
+    if let Some(signals) = signals(controller) {
+        signals.is_yielding.store(is_yielding, Ordering::Relaxed);
+    }
+}
+
+/// What the driver reports to a controller. quinn-proto gives access only to clones, which share this.
+#[derive(Default)]
+struct Signals {
+    is_closed: AtomicBool,
+    is_yielding: AtomicBool,
+}
+
+fn signals(controller: &dyn Controller) -> Option<Arc<Signals>> {
+    Some(
+        controller
+            .clone_box()
+            .into_any()
+            .downcast::<Governor>()
+            .ok()?
+            .signals,
+    )
 }
 
 /// The controller for a transport that has its own congestion control.
@@ -127,7 +154,7 @@ impl ControllerFactory for GovernorConfig {
             is_cubic: self.is_cubic,
             losses: self.is_tolerant.then(|| LossClassifier::new(now)),
             rate: DeliveryRate::new(now),
-            is_closed: Arc::default(),
+            signals: Arc::default(),
         })
     }
 }
@@ -144,7 +171,7 @@ struct Governor {
     /// Distinguishes random losses. `None` if each loss counts as congestion.
     losses: Option<LossClassifier>,
     rate: DeliveryRate,
-    is_closed: Arc<AtomicBool>,
+    signals: Arc<Signals>,
 }
 
 impl Governor {
@@ -153,10 +180,15 @@ impl Governor {
     fn window_max(&self) -> u64 {
         self.min_rtt.map_or(u64::MAX, |min_rtt| {
             let micros = u64::try_from(min_rtt.as_micros()).unwrap_or(u64::MAX);
-            let slack = self.rate.per_milli().saturating_mul(SLACK_MILLIS);
-            micros
-                .saturating_mul(BYTES_PER_MICRO)
-                .saturating_add(slack.clamp(SLACK_BYTES_MIN, SLACK_BYTES_MAX))
+            let slack = if self.signals.is_yielding.load(Ordering::Relaxed) {
+                YIELDING_SLACK_BYTES
+            } else {
+                self.rate
+                    .per_milli()
+                    .saturating_mul(SLACK_MILLIS)
+                    .clamp(SLACK_BYTES_MIN, SLACK_BYTES_MAX)
+            };
+            micros.saturating_mul(BYTES_PER_MICRO).saturating_add(slack)
         })
     }
 }
@@ -223,7 +255,7 @@ impl Controller for Governor {
     }
 
     fn window(&self) -> u64 {
-        if self.is_closed.load(Ordering::Relaxed) {
+        if self.signals.is_closed.load(Ordering::Relaxed) {
             return UNLIMITED_WINDOW;
         }
         let least = if self.mtu > ETHERNET_MTU {
@@ -241,7 +273,7 @@ impl Controller for Governor {
     fn clone_box(&self) -> Box<dyn Controller> {
         Box::new(Self {
             inner: self.inner.clone_box(),
-            is_closed: self.is_closed.clone(),
+            signals: self.signals.clone(),
             ..*self
         })
     }
@@ -300,7 +332,7 @@ mod tests {
             is_cubic: true,
             losses: Some(LossClassifier::new(now)),
             rate: DeliveryRate::new(now),
-            is_closed: Arc::default(),
+            signals: Arc::default(),
         }
     }
 

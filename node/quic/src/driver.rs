@@ -14,7 +14,8 @@
 //!   carries the acknowledgement, new flow-control credit and perhaps an answer. If streams sent their data
 //!   themselves, a small request would be 7 % faster, but packets would carry less, and a node would accept a third
 //!   fewer connections per second.
-//! - **Small writes do not wait behind bulk data** for space in the connection ([`room`]).
+//! - **Small writes do not wait behind bulk data** for space in the connection ([`room`]), and are sent before it
+//!   on a fast path ([`schedule`]).
 //!
 //! Lock order: endpoint, connection, queue. No lock is held while a task runs.
 
@@ -24,8 +25,10 @@ mod endpoint;
 mod queue;
 mod recv;
 mod room;
+mod schedule;
 mod send;
 mod tail;
+mod transmit;
 
 pub(crate) use connection::WeakConnection;
 pub use connection::{Connecting, Connection};

@@ -31,7 +31,7 @@ use crate::log::{Log, LogError};
 /// The number of task polls after which a runtime checks its sockets, even if more tasks are ready. A
 /// poll of bulk traffic takes 0.1 ms or more, so that with tokio's default of 61 a small request next
 /// to it would wait for hundreds of them.
-const EVENT_INTERVAL: u32 = 8;
+const EVENT_INTERVAL: u32 = 4;
 
 /// The time limit at the end for file reads that still run.
 const BLOCKED_GRACE: Duration = Duration::from_secs(1);

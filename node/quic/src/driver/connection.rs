@@ -16,12 +16,13 @@ use quinn_proto::{ConnectionHandle, Event, StreamEvent};
 use rustc_hash::FxBuildHasher;
 use tokio::sync::Notify;
 
-use super::drive::Unsent;
 use super::queue::{Queue, Queued};
 use super::recv::RecvStream;
 use super::room::{BlockedWriter, SendRoom};
+use super::schedule::SendSchedule;
 use super::send::SendStream;
 use super::tail::Tail;
+use super::transmit::Unsent;
 
 /// A value for each stream.
 type PerStream<T> = HashMap<StreamId, T, FxBuildHasher>;
@@ -62,6 +63,7 @@ pub(super) struct State {
     pub(super) stopped: PerStream<Arc<Notify>>,
     /// Limits for unacknowledged data. Until they are set, quinn's own limit applies.
     pub(super) room: Option<SendRoom>,
+    pub(super) schedule: SendSchedule,
     /// When the endpoint's task will next check the timers of this connection.
     pub(super) scheduled: Option<Instant>,
     /// Packets that did not fit into the kernel's send buffer.
@@ -93,6 +95,7 @@ impl ConnectionInner {
                 writes: 0,
                 stopped: HashMap::default(),
                 room: None,
+                schedule: SendSchedule::new(runtime.now()),
                 scheduled: None,
                 unsent: None,
                 is_blocked: false,
@@ -130,7 +133,7 @@ impl ConnectionInner {
     /// Handles the events of quinn-proto and wakes the tasks that wait for them.
     pub(super) fn forward_events(&self, state: &mut State) {
         if let Some(room) = state.room {
-            room.before_wakes(&mut state.proto);
+            room.before_wakes(&mut state.proto, state.schedule.is_yielding);
         }
         let mut writers = Vec::new();
         while let Some(event) = state.proto.poll() {

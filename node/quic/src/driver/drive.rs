@@ -13,23 +13,17 @@ use std::task::{Context, Poll};
 use std::time::Instant;
 
 use bytes::BytesMut;
-use quinn::udp::{self, RecvMeta};
-use quinn::{AsyncTimer, AsyncUdpSocket, ConnectionError, TransportErrorCode, UdpPoller};
-use quinn_proto::{DatagramEvent, EcnCodepoint, EndpointEvent, Transmit, TransportError};
+use quinn::udp::RecvMeta;
+use quinn::{AsyncTimer, ConnectionError, TransportErrorCode, UdpPoller};
+use quinn_proto::{DatagramEvent, EcnCodepoint, EndpointEvent, TransportError};
 
 use super::connection::{ConnectionInner, State};
 use super::endpoint::{EndpointGuard, EndpointInner};
+use super::transmit::{Sent, respond, send};
 use super::{PATH_ENDED, PATH_REPLACED};
 use crate::congestion;
 
-const LOG_TARGET: &str = "node::quic::driver::drive";
-
-/// Maximum bytes in one send call: the size of a UDP datagram, less some space for IP options.
-const DATAGRAM_BYTES_MAX: usize = 65_000;
-
-/// Maximum packets in one send call. A receiver reads three such batches in a turn. A stream's buffer for waiting
-/// packets grows by doubling, and would double once more at 128 packets.
-const PACKETS_MAX: usize = 42;
+pub(super) const LOG_TARGET: &str = "node::quic::driver::drive";
 
 /// Messages received in one call. The kernel may join many packets of one connection into a message (UDP GRO). With
 /// more messages, writes to the sockets behind the streams would be larger, but other connections would wait longer
@@ -45,17 +39,8 @@ const MESSAGE_BYTES: usize = 64 << 10;
 /// times its unread data; with one piece for the whole message, it would be forty times as much.
 const PIECE_BYTES: usize = 8 << 10;
 
-/// Bytes that a connection may send in one turn before others have theirs: three full calls.
-const BYTES_PER_TURN: usize = 192 << 10;
-
 /// Connections served in one turn before the socket is read.
 const CONNECTIONS_PER_TURN: usize = 64;
-
-/// Packets that did not fit into the kernel's send buffer.
-pub(super) struct Unsent {
-    transmit: Transmit,
-    packets: Vec<u8>,
-}
 
 thread_local! {
     /// Buffers for the packets that endpoints of this thread receive and send.
@@ -468,74 +453,4 @@ impl fmt::Debug for Driver {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Driver").finish_non_exhaustive()
     }
-}
-
-/// Progress of a connection with its pending packets.
-enum Sent {
-    All,
-    /// Other connections have their turn first.
-    More,
-    /// The kernel's send buffer is full.
-    Blocked,
-}
-
-fn send(
-    state: &mut State,
-    socket: &dyn AsyncUdpSocket,
-    now: Instant,
-    packets: &mut Vec<u8>,
-) -> Sent {
-    if let Some(unsent) = state.unsent.take()
-        && !try_send(socket, &unsent.transmit, &unsent.packets)
-    {
-        state.unsent = Some(unsent);
-        return Sent::Blocked;
-    }
-    let mut sent = 0;
-    while sent < BYTES_PER_TURN {
-        let segments = DATAGRAM_BYTES_MAX / usize::from(state.proto.current_mtu()).max(1);
-        let segments = segments
-            .min(PACKETS_MAX)
-            .min(socket.max_transmit_segments());
-        packets.clear();
-        let Some(transmit) = state.proto.poll_transmit(now, segments.max(1), packets) else {
-            return Sent::All;
-        };
-        if !try_send(socket, &transmit, packets) {
-            state.unsent = Some(Unsent {
-                packets: packets[..transmit.size].to_vec(),
-                transmit,
-            });
-            return Sent::Blocked;
-        }
-        sent += transmit.size;
-    }
-    Sent::More
-}
-
-/// Returns `false` if the kernel's send buffer is full. After any other error, the packets count as lost.
-fn try_send(socket: &dyn AsyncUdpSocket, transmit: &Transmit, packets: &[u8]) -> bool {
-    let transmit = udp::Transmit {
-        destination: transmit.destination,
-        ecn: transmit
-            .ecn
-            .and_then(|ecn| udp::EcnCodepoint::from_bits(ecn as u8)),
-        contents: &packets[..transmit.size],
-        segment_size: transmit.segment_size,
-        src_ip: transmit.src_ip,
-    };
-    match socket.try_send(&transmit) {
-        Ok(()) => true,
-        Err(error) if error.kind() == io::ErrorKind::WouldBlock => false,
-        Err(error) => {
-            tracing::debug!(target: LOG_TARGET, %error, remote = %transmit.destination, "cannot send packets");
-            true
-        }
-    }
-}
-
-/// Sends a response of the endpoint itself. It is dropped if the kernel's send buffer is full, because the client
-/// retries.
-pub(super) fn respond(socket: &dyn AsyncUdpSocket, transmit: &Transmit, packets: &[u8]) {
-    let _ = try_send(socket, transmit, packets);
 }

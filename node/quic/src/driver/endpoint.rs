@@ -16,8 +16,9 @@ use quinn_proto::ConnectionHandle;
 use tokio::sync::Notify;
 
 use super::connection::{Connecting, ConnectionInner};
-use super::drive::{self, Driver};
+use super::drive::Driver;
 use super::queue::Queue;
+use super::transmit::respond;
 
 /// State shared by the handles of an endpoint and its task.
 pub(super) struct EndpointInner {
@@ -367,7 +368,7 @@ impl Incoming {
             Err(error) => {
                 drop(state);
                 if let Some(transmit) = error.response {
-                    drive::respond(&*shared.socket, &transmit, &answer);
+                    respond(&*shared.socket, &transmit, &answer);
                 }
                 Err(error.cause)
             }
@@ -383,7 +384,7 @@ impl Incoming {
         let mut answer = Vec::new();
         let retried = shared.lock().proto.retry(*proto, &mut answer);
         match retried {
-            Ok(transmit) => drive::respond(&*shared.socket, &transmit, &answer),
+            Ok(transmit) => respond(&*shared.socket, &transmit, &answer),
             // The client has already proved it.
             Err(error) => self.proto = Some(Box::new(error.into_incoming())),
         }
@@ -419,7 +420,7 @@ impl Drop for Incoming {
             let shared = self.endpoint.shared();
             let mut answer = Vec::new();
             let transmit = shared.lock().proto.refuse(*proto, &mut answer);
-            drive::respond(&*shared.socket, &transmit, &answer);
+            respond(&*shared.socket, &transmit, &answer);
         }
     }
 }

@@ -24,6 +24,9 @@ const BULK_BYTES_MIN: u64 = 1_000_000;
 /// Free space in bytes at which writers are woken, or half of the space for bulk data if that is less.
 const WAKE_BYTES: u64 = 500_000;
 
+/// The same while bulk data yields to small writes, so that its writers take short turns.
+const YIELDING_WAKE_BYTES: u64 = 64_000;
+
 /// A stream has small writes if it writes at most this many bytes in [`SMALL_TIME`].
 const SMALL_BYTES: u64 = 64 << 10;
 
@@ -62,9 +65,14 @@ impl SendRoom {
     }
 
     /// Sets the limit so that quinn-proto wakes writers only if enough space is free.
-    pub(super) fn before_wakes(self, connection: &mut Connection) {
+    pub(super) fn before_wakes(self, connection: &mut Connection, is_yielding: bool) {
+        let free = if is_yielding {
+            YIELDING_WAKE_BYTES
+        } else {
+            WAKE_BYTES
+        };
         let bulk = self.bulk(connection.congestion_state().window());
-        connection.set_send_window(bulk - (bulk / 2).min(WAKE_BYTES));
+        connection.set_send_window(bulk - (bulk / 2).min(free));
     }
 }
 
@@ -73,6 +81,8 @@ impl SendRoom {
 pub(super) struct RecentWrites {
     since: Instant,
     bytes: u64,
+    /// The stream had bulk data in the previous period.
+    was_bulk: bool,
     /// Number of the last write, as counted by the connection.
     pub(super) last: u64,
 }
@@ -82,17 +92,25 @@ impl RecentWrites {
         Self {
             since: now,
             bytes: 0,
+            was_bulk: false,
             last: 0,
         }
     }
 
     /// Returns whether the stream still has small writes after `bytes` more.
     pub(super) fn is_small_with(&mut self, now: Instant, bytes: usize) -> bool {
-        if now.saturating_duration_since(self.since) >= SMALL_TIME {
+        let elapsed = now.saturating_duration_since(self.since);
+        if elapsed >= SMALL_TIME {
+            self.was_bulk = self.bytes > SMALL_BYTES && elapsed < 5 * SMALL_TIME;
             self.since = now;
             self.bytes = 0;
         }
         self.bytes.saturating_add(bytes as u64) <= SMALL_BYTES
+    }
+
+    /// Returns whether a small write is only the first one of a bulk transfer in this period.
+    pub(super) const fn was_bulk(&self) -> bool {
+        self.was_bulk
     }
 
     /// Records a write of `bytes`, the `number`th write of the connection.

@@ -13,7 +13,9 @@ use tokio::io::AsyncWrite;
 
 use super::connection::Connection;
 use super::room::{BlockedWriter, RecentWrites};
+use super::schedule::Run;
 use super::tail::reason;
+use crate::congestion;
 
 /// The sending half of a stream. Dropping it finishes the stream, as in quinn. If the data is incomplete, reset the
 /// stream first.
@@ -22,6 +24,7 @@ pub struct SendStream {
     connection: Connection,
     id: StreamId,
     recent: RecentWrites,
+    run: Run,
     /// Number of bytes written.
     offset: u64,
 }
@@ -33,6 +36,7 @@ impl SendStream {
             connection,
             id,
             recent,
+            run: Run::default(),
             offset: 0,
         }
     }
@@ -92,13 +96,25 @@ impl SendStream {
         if let Some(error) = &state.ended {
             return Poll::Ready(Err(WriteError::ConnectionLost(error.clone())));
         }
+        let now = shared.now();
+        let is_small = self.recent.is_small_with(now, bytes);
         if let Some(room) = state.room {
-            let is_small = self.recent.is_small_with(shared.now(), bytes);
             room.before_write(&mut state.proto, is_small);
+        }
+        let is_small = is_small && !self.recent.was_bulk();
+        if let Some(priority) = state
+            .schedule
+            .priority(&mut self.run, self.offset, is_small)
+        {
+            // The write reports a closed stream.
+            let _ = state.proto.send_stream(self.id).set_priority(priority);
         }
         let written = write(&mut state.proto.send_stream(self.id));
         match written {
             Ok((bytes, written)) => {
+                if let Some(is_yielding) = state.schedule.written(now, bytes as u64, is_small) {
+                    congestion::set_yielding(state.proto.congestion_state(), is_yielding);
+                }
                 state.writes += 1;
                 self.recent.add(bytes, state.writes);
                 self.offset += bytes as u64;

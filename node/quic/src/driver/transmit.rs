@@ -1,0 +1,99 @@
+//! Sends the packets of a connection in batches.
+
+use std::io;
+use std::time::Instant;
+
+use quinn::{AsyncUdpSocket, udp};
+use quinn_proto::Transmit;
+
+use super::connection::State;
+use super::drive::LOG_TARGET;
+
+/// Maximum bytes in one send call: the size of a UDP datagram, less some space for IP options.
+const DATAGRAM_BYTES_MAX: usize = 65_000;
+
+/// Maximum packets in one send call. A receiver reads three such batches in a turn. A stream's buffer for waiting
+/// packets grows by doubling, and would double once more at 128 packets.
+const PACKETS_MAX: usize = 42;
+
+/// Bytes that a connection may send in one turn before others have theirs: three full calls.
+const BYTES_PER_TURN: usize = 192 << 10;
+
+/// Packets that did not fit into the kernel's send buffer.
+pub(super) struct Unsent {
+    transmit: Transmit,
+    packets: Vec<u8>,
+}
+
+/// Progress of a connection with its pending packets.
+pub(super) enum Sent {
+    All,
+    /// Other connections have their turn first.
+    More,
+    /// The kernel's send buffer is full.
+    Blocked,
+}
+
+pub(super) fn send(
+    state: &mut State,
+    socket: &dyn AsyncUdpSocket,
+    now: Instant,
+    packets: &mut Vec<u8>,
+) -> Sent {
+    if let Some(unsent) = state.unsent.take()
+        && !try_send(socket, &unsent.transmit, &unsent.packets)
+    {
+        state.unsent = Some(unsent);
+        return Sent::Blocked;
+    }
+    let mut sent = 0;
+    while sent < BYTES_PER_TURN {
+        let segments = DATAGRAM_BYTES_MAX / usize::from(state.proto.current_mtu()).max(1);
+        let segments = segments
+            .min(PACKETS_MAX)
+            .min(socket.max_transmit_segments());
+        packets.clear();
+        let Some(transmit) = state.proto.poll_transmit(now, segments.max(1), packets) else {
+            return Sent::All;
+        };
+        if !try_send(socket, &transmit, packets) {
+            state.unsent = Some(Unsent {
+                packets: packets[..transmit.size].to_vec(),
+                transmit,
+            });
+            return Sent::Blocked;
+        }
+        sent += transmit.size;
+        if state.schedule.is_yielding {
+            break;
+        }
+    }
+    Sent::More
+}
+
+/// Returns `false` if the kernel's send buffer is full. After any other error, the packets count as lost.
+fn try_send(socket: &dyn AsyncUdpSocket, transmit: &Transmit, packets: &[u8]) -> bool {
+    let transmit = udp::Transmit {
+        destination: transmit.destination,
+        ecn: transmit
+            .ecn
+            .and_then(|ecn| udp::EcnCodepoint::from_bits(ecn as u8)),
+        contents: &packets[..transmit.size],
+        segment_size: transmit.segment_size,
+        src_ip: transmit.src_ip,
+    };
+    match socket.try_send(&transmit) {
+        Ok(()) => true,
+        Err(error) if error.kind() == io::ErrorKind::WouldBlock => false,
+        Err(error) => {
+            tracing::debug!(target: LOG_TARGET, %error, remote = %transmit.destination, "cannot send packets");
+            true
+        }
+    }
+}
+
+/// Sends a response of the endpoint itself. It is dropped if the kernel's send buffer is full, because the client
+/// retries.
+pub(super) fn respond(socket: &dyn AsyncUdpSocket, transmit: &Transmit, packets: &[u8]) {
+    let _ = try_send(socket, transmit, packets);
+}
