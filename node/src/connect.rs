@@ -23,6 +23,7 @@ use mesh_proto::close::CloseCode;
 use mesh_proto::name::NodeName;
 use mesh_proto::wire::{Answer, Frame};
 use rustls::AlertDescription;
+use tokio::sync::Notify;
 
 pub(crate) use self::error::HandshakeError;
 pub use self::error::{ConnectError, ConnectErrorKind};
@@ -66,6 +67,8 @@ pub(crate) struct Connector<'a> {
     pub(crate) listener: Option<&'a Endpoint>,
     /// The node's config, with the packet size limited to that of the route to `remote`.
     pub(crate) config: QuicConfig,
+    /// Notified when the proxy has answered over TCP.
+    proxy_runs: Notify,
 }
 
 impl<'a> Connector<'a> {
@@ -86,6 +89,7 @@ impl<'a> Connector<'a> {
             remote,
             proxy: None,
             listener: None,
+            proxy_runs: Notify::new(),
             config,
         }
     }

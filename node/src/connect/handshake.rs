@@ -20,7 +20,7 @@ use crate::metrics::gauge_value;
 use crate::quic::endpoint::{self, EndpointError};
 use crate::quic::{ClientConfig, CloseReason, Connection, Endpoint, identity};
 
-/// The shortest and the longest time that a new UDP handshake gets once the WebSocket is open.
+/// The shortest and the longest time that the UDP handshake still gets once the WebSocket is open.
 const SECOND_CHANCE: (Duration, Duration) =
     (Duration::from_millis(500), Duration::from_millis(1500));
 
@@ -131,9 +131,8 @@ impl Connector<'_> {
                 .elapsed()
                 .clamp(SECOND_CHANCE.0, SECOND_CHANCE.1)
                 .min(self.config.handshake_timeout / 4);
-            if let Ok(Ok(dialled)) = timeout(wait, self.over_udp()).await {
-                return Ok(dialled);
-            }
+            self.proxy_runs.notify_waiters();
+            tokio::time::sleep(wait).await;
         }
         let dialled = self.on_websocket(opened).await?;
         Ok(Dialled {
@@ -226,7 +225,7 @@ impl Connector<'_> {
             .map_err(ConnectError::protocol)?;
         Ok(Dialled {
             connection: connecting
-                .established()
+                .established_with_probe(self.proxy_runs.notified())
                 .await
                 .map_err(HandshakeError::Closed)?,
             endpoint: endpoint.clone(),

@@ -496,6 +496,26 @@ impl Connecting {
         Ok(self.0)
     }
 
+    /// Like [`Self::established`], and sends a packet when `trigger` completes. Its acknowledgement makes QUIC repeat the
+    /// lost packets of the handshake, without waiting for the probe timer.
+    ///
+    /// # Errors
+    /// As [`Self::established`].
+    pub async fn established_with_probe(
+        self,
+        trigger: impl Future<Output = ()>,
+    ) -> Result<Connection, ConnectionError> {
+        tokio::select! {
+            biased;
+            _ = self.settled() => {}
+            () = trigger => {
+                self.0.state().proto.ping();
+                self.0.shared().wake_driver();
+            }
+        }
+        self.established().await
+    }
+
     async fn settled(&self) -> Result<(), ConnectionError> {
         loop {
             let settled = self.0.shared().settled.notified();
