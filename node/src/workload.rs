@@ -113,6 +113,7 @@ pub(crate) struct ReverseQuery {
 
 impl ReverseQuery {
     /// Returns the path and query. With `expose`, `service` is the name of the workload.
+    #[cfg(any(target_os = "linux", test))]
     pub(crate) fn uri(&self, service: &ServiceName) -> String {
         // Only nested values cannot be encoded.
         let query = serde_urlencoded::to_string(self).unwrap_or_default();
