@@ -128,11 +128,12 @@ async fn reset_reaches_the_other_end() -> Result {
             stream.read_exact(&mut part).await?;
         }
         vanished += sockets.len() + streams.len();
-        ensure!(
-            service.open() == before.connections + AT_ONCE,
-            "{} are open",
-            service.open()
-        );
+        // New streams can overtake the resets of the previous ones.
+        probe::until("only the current connections are open", || {
+            service.open() == before.connections + AT_ONCE
+        })
+        .await
+        .map_err(|error| error.context(format!("{} are open", service.open())))?;
     }
     ensure!(
         service.accepted() == CLIENTS,
