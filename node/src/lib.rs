@@ -20,12 +20,14 @@
 //! | [`trust`] | the trusted clusters |
 //! | [`user`] | a user's connection to a proxy; local ports that forward to targets |
 //! | [`admin`] | health, metrics and the admin API |
-//! | [`report`] | the types that the admin API returns |
+//! | [`admin_api`] | the types of the admin API |
+//! | [`report`] | the same types with the fields of the first release |
 //! | [`store`] | stores for tunnel resources |
 //! | [`doctor`] | checks of a host |
 //! | [`cli`] | the subcommands of the binary |
 
 pub mod admin;
+pub mod admin_api;
 pub mod agent;
 pub mod app;
 mod changes;

@@ -26,8 +26,8 @@ use prometheus::{
 };
 
 pub(crate) use self::packets::Packets;
+use crate::admin_api::{Expiry, Traffic};
 use crate::expiry::Lifetime;
-use crate::report::{Expiry, Traffic};
 
 /// A duplicate series, or a name that is invalid in Prometheus: a bug in this program, or two nodes in one registry.
 pub type MetricsError = prometheus::Error;

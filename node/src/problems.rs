@@ -10,11 +10,11 @@ use certs::format_utc;
 use prometheus::{IntGaugeVec, Opts, Registry};
 use tokio::time::Instant;
 
+use crate::admin_api::{Problem, ProblemKind};
 use crate::config::ConfigErrors;
 use crate::expiry::Lifetime;
 use crate::live::Live;
 use crate::metrics::{self, MetricsError, gauge_value};
-use crate::report::{Problem, ProblemKind};
 use crate::throttle::Throttle;
 
 /// How often the problems of a node with a metrics or admin listener are counted.

@@ -10,7 +10,7 @@ use mesh_proto::name::{NodeName, ServiceName};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 
-use crate::report::InterceptReport;
+use crate::admin_api::InterceptReport;
 
 /// The built-in service of an agent that serves the API.
 pub(crate) const SERVICE: &str = "workloads";

@@ -10,8 +10,8 @@ use utoipa_axum::routes;
 
 use super::error::{ApiResult, bad_request, not_found};
 use super::state::{Api, Endpoints};
+use crate::admin_api::{Agents, AgentsQuery, KickRequest, Kicked, Services, ServicesQuery};
 use crate::proxy::Caller;
-use crate::report::{Agents, AgentsQuery, KickRequest, Kicked, Services, ServicesQuery};
 
 /// The maximum length of the reason for a kick, in bytes. The reason is sent in the packet that closes the connection.
 const REASON_BYTES_MAX: usize = 200;

@@ -16,7 +16,7 @@ use utoipa_axum::routes;
 
 use super::state::ApiState;
 use super::{agents, bundle, deny, intercepts, log, mesh, node, rights, tunnels};
-use crate::report::{AgentState, ApiError, StreamOrder};
+use crate::admin_api::{AgentState, ApiError, StreamOrder};
 
 /// The maximum size of a request body, in bytes: somewhat more than the largest tunnel.
 const BODY_BYTES_MAX: usize = 256 << 10;

@@ -15,9 +15,9 @@ use utoipa_axum::routes;
 
 use super::error::{ApiResult, ErrorResponse};
 use super::state::{Api, Endpoints};
+use crate::admin_api::{AgentsQuery, ServicesQuery, StreamsQuery};
 use crate::clock::WallClock;
 use crate::proxy::Caller;
-use crate::report::{AgentsQuery, ServicesQuery, StreamsQuery};
 
 /// Files with the limits and the state of this process and of the host.
 const HOST_FILES: [&str; 18] = [

@@ -10,8 +10,8 @@ use utoipa_axum::routes;
 
 use super::error::{ApiResult, ErrorResponse};
 use super::state::{Api, Endpoints, Node};
+use crate::admin_api::{DenyRequest, DenyScope};
 use crate::proxy::Caller;
-use crate::report::{DenyRequest, DenyScope};
 
 pub(super) fn endpoints() -> Endpoints {
     vec![(Permission::Admin, routes!(scope, add))]

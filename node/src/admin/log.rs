@@ -10,9 +10,9 @@ use utoipa_axum::routes;
 
 use super::error::{ApiResult, ErrorResponse, bad_request, not_found};
 use super::state::{Api, Endpoints};
+use crate::admin_api::{LogLevel, LogLevelRequest};
 use crate::log::{Log, LogError};
 use crate::proxy::Caller;
-use crate::report::{LogLevel, LogLevelRequest};
 
 /// The maximum time for which another filter than the configured one can apply.
 const DURATION_MAX: Duration = Duration::from_secs(7 * 24 * 3600);

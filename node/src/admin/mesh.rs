@@ -9,8 +9,8 @@ use utoipa_axum::routes;
 
 use super::error::{ApiResult, ErrorResponse, bad_request};
 use super::state::{Api, Endpoints};
+use crate::admin_api::{ExplainRequest, Explanation, Peer, Route, Streams, StreamsQuery};
 use crate::proxy::{Caller, ExplainQuery};
-use crate::report::{ExplainRequest, Explanation, Peer, Route, Streams, StreamsQuery};
 
 pub(super) fn endpoints() -> Endpoints {
     vec![

@@ -10,8 +10,8 @@ use utoipa_axum::routes;
 
 use super::error::{ApiResult, ErrorResponse, bad_request};
 use super::state::{Api, Endpoints};
+use crate::admin_api::{DrainRequest, Status};
 use crate::proxy::Caller;
-use crate::report::{DrainRequest, Status};
 
 /// The maximum deadline of a drain, as in the config.
 const DRAIN_DEADLINE_MAX: Duration = Duration::from_secs(24 * 3600);

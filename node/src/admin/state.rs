@@ -9,9 +9,9 @@ use utoipa_axum::router::UtoipaMethodRouter;
 
 use super::drain::DrainControl;
 use super::error::{ApiResult, not_found};
+use crate::admin_api::{Problem, Status};
 use crate::live::Live;
 use crate::log::Log;
-use crate::report::{Problem, Status};
 use crate::{agent, proxy};
 
 /// Extracts the state in a handler.

@@ -13,9 +13,9 @@ use utoipa_axum::routes;
 
 use super::error::{ApiResult, ErrorResponse, bad_request, not_found};
 use super::state::{Api, Endpoints};
+use crate::admin_api::{StoredTunnel, TunnelChange, TunnelRequest, Tunnels};
 use crate::proxy::Caller;
 use crate::proxy::tunnels::{ChangeError, Changed, Resources, TunnelSpec};
-use crate::report::{StoredTunnel, TunnelChange, TunnelRequest, Tunnels};
 use crate::store::StoreError;
 
 const NO_STORE: &str = "this proxy has no tunnels, because its config has no store: add [store] url = \"redb:store.redb\" (for one proxy) or url = \"etcd://host:2379/mesh\" (for several proxies), and restart it";

@@ -9,9 +9,9 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
+use crate::admin_api::ConnectedProxy;
 use crate::connections::{ConnectionMap, TrackedConnection};
 use crate::quic::Connection;
-use crate::report::ConnectedProxy;
 
 /// All connections whose hello has arrived.
 #[derive(Debug)]

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use mesh_proto::transport_selection::PacketTransport;
 
 use super::AgentContext;
+use crate::admin_api::{AgentStatus, ConfiguredService, Problem, ProblemKind, Status, Traffic};
 use crate::denied::AddEntryError;
 use crate::problems::expiring_certificates;
-use crate::report::{AgentStatus, ConfiguredService, Problem, ProblemKind, Status, Traffic};
 
 /// The admin API's handle to a running agent.
 #[derive(Debug, Clone)]

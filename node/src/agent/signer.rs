@@ -21,11 +21,11 @@ use tokio::io::AsyncReadExt as _;
 use tokio::time::Instant;
 
 use super::AgentContext;
+use crate::admin_api::{ApiError, DenyRequest};
 use crate::config::RenewalSettings;
 use crate::denied;
 use crate::quic::TunnelStream;
 use crate::renewal::{self, RenewBody, RenewedBody};
-use crate::report::{ApiError, DenyRequest};
 
 const REQUESTS_PER_SECOND_MAX: u32 = 10;
 

@@ -9,7 +9,7 @@ use super::client::{self, AdminArgs, AdminClient, ClientError, json, with_query}
 use super::inspect::{OutputArgs, show_with};
 use super::print::print;
 use super::table::{Tone, millis, or_dash, span, toned_table};
-use crate::report::{Agent, AgentState, Agents, AgentsQuery, KickRequest, Kicked};
+use crate::admin_api::{Agent, AgentState, Agents, AgentsQuery, KickRequest, Kicked};
 
 /// Arguments of `node agents`.
 #[derive(Debug, Args)]

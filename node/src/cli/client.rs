@@ -18,11 +18,11 @@ use tokio::sync::OnceCell;
 use super::connection::{self, Notice};
 use super::print::remark;
 use super::{CliError, identity};
+use crate::admin_api::ApiError;
 use crate::config::input::{Unreadable, read_text_or_pipe};
 use crate::config::secret::{TOKENS_FILE_BYTES_MAX, TokenFault, presented};
 use crate::http_client::exchange;
 use crate::live::Live;
-use crate::report::ApiError;
 use crate::user::{AdminStream, DialError, Event, StartError, UserClient, UserConfig};
 
 /// The time limit for a response of a node.

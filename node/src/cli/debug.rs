@@ -13,7 +13,7 @@ use super::CliError;
 use super::client::{self, AdminArgs};
 use super::print::print;
 use super::table::bytes;
-use crate::report::Status;
+use crate::admin_api::Status;
 
 /// Arguments of `node debug`.
 #[derive(Debug, Args)]

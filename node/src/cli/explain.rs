@@ -9,7 +9,7 @@ use super::CliError;
 use super::client::{self, AdminArgs};
 use super::print::{print, render};
 use super::table::millis;
-use crate::report::{ExplainRequest, Explanation, StepState};
+use crate::admin_api::{ExplainRequest, Explanation, StepState};
 
 /// Arguments of `node explain`.
 #[derive(Debug, Args)]

@@ -13,7 +13,7 @@ use super::CliError;
 use super::client::{self, AdminArgs, AdminClient, ClientError};
 use super::print::{print_while_read, render};
 use super::table::{Tone, millis, or_dash, span, table, toned_table};
-use crate::report::{InterceptReport, Peer, Route, Status};
+use crate::admin_api::{InterceptReport, Peer, Route, Status};
 
 /// The refresh interval of `--watch`.
 const WATCH_INTERVAL: Duration = Duration::from_secs(2);

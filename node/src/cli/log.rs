@@ -9,8 +9,8 @@ use super::CliError;
 use super::client::{self, AdminArgs, json};
 use super::print::{print, render};
 use super::table::span;
+use crate::admin_api::{LogLevel, LogLevelRequest};
 use crate::config::log_filter;
-use crate::report::{LogLevel, LogLevelRequest};
 
 const PATH: &str = "/api/v1/log-level";
 

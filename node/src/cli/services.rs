@@ -6,7 +6,7 @@ use super::CliError;
 use super::client::{AdminArgs, with_query};
 use super::inspect::{OutputArgs, show};
 use super::table::table;
-use crate::report::{Services, ServicesQuery};
+use crate::admin_api::{Services, ServicesQuery};
 
 /// The maximum number of agent names in a row.
 const NAMED_MAX: usize = 8;

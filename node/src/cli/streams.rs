@@ -6,7 +6,7 @@ use super::CliError;
 use super::client::{AdminArgs, with_query};
 use super::inspect::{OutputArgs, show};
 use super::table::{bytes, span, table};
-use crate::report::{StreamOrder, Streams, StreamsQuery};
+use crate::admin_api::{StreamOrder, Streams, StreamsQuery};
 
 /// Arguments of `node streams`.
 #[derive(Debug, Args)]

@@ -13,7 +13,7 @@ use super::client::{self, AdminArgs, join_errors, json};
 use super::inspect::{OutputArgs, show};
 use super::print::{print, render};
 use super::table::{span, table};
-use crate::report::{TunnelChange, TunnelReport, TunnelRequest, Tunnels};
+use crate::admin_api::{TunnelChange, TunnelReport, TunnelRequest, Tunnels};
 
 /// Arguments of `node tunnel`.
 #[derive(Debug, Args)]

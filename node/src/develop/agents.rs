@@ -6,8 +6,8 @@ use anyhow::{Context as _, Result, anyhow, bail};
 use mesh_proto::name::NodeName;
 use serde::de::DeserializeOwned;
 
+use crate::admin_api::{Agents, ApiError};
 use crate::http_client;
-use crate::report::{Agents, ApiError};
 use crate::user::UserDialer;
 
 const QUERY_TIMEOUT: Duration = Duration::from_secs(30);

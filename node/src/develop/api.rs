@@ -21,9 +21,9 @@ use tokio::time::timeout;
 use tokio_rustls::{TlsConnector, TlsStream};
 use tokio_util::io::StreamReader;
 
+use crate::admin_api::ApiError;
 use crate::http_client;
 use crate::quic::TunnelStream;
-use crate::report::ApiError;
 use crate::tasks::Tasks;
 use crate::user::{DialError, Request, UserDialer};
 use crate::workload::{

@@ -21,7 +21,7 @@ use super::intercept::{InterceptInfo, InterceptSpec};
 use super::isolation::Mode;
 use super::services::LocalService;
 use super::volume::VolumeInfo;
-use crate::report::InterceptReport;
+use crate::admin_api::InterceptReport;
 use crate::workload::Workload;
 
 /// The name of the socket in the session's directory.

@@ -20,9 +20,9 @@ use self::line::{PlainFields, Utc};
 pub(crate) use self::queue::LineQueue;
 pub(crate) use self::recent::LastLines;
 use self::recent::{LineFormat, LogWriter};
+use crate::admin_api::LogLevel;
 use crate::config::{InvalidFilter, LogConfig, LogFormat, log_filter};
 use crate::metrics::MetricsError;
-use crate::report::LogLevel;
 use crate::tasks::sleep_until;
 
 /// The log of this process.

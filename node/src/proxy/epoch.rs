@@ -7,9 +7,9 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::mesh::Start;
+use crate::admin_api::{Problem, ProblemKind};
 use crate::live::Live;
 use crate::quic::state_dir::StateDir;
-use crate::report::{Problem, ProblemKind};
 
 /// The interval between attempts to write the state directory after a failure.
 const RETRY: Duration = Duration::from_secs(60);

@@ -10,11 +10,11 @@ use mesh_proto::transport_selection::PacketTransport;
 use prometheus::IntGauge;
 use tokio::time::Instant;
 
+use crate::admin_api::PeerFailure;
 use crate::changes::{Changes, Watcher};
 use crate::connections::{ConnectionMap, TrackedConnection};
 use crate::metrics::gauge_value;
 use crate::quic::{Connection, SendDatagramError};
-use crate::report::PeerFailure;
 
 const LOG_TARGET: &str = "node::proxy::peers::links";
 

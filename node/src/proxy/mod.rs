@@ -116,7 +116,6 @@ use crate::config::{Extensions, ProxyConfig, Reloaded, TrustConfig};
 use crate::connect::CLOSE_GRACE;
 use crate::quic::endpoint;
 use crate::quic::keys::EndpointKeys;
-use crate::report::{self as reports, AgentsQuery, Peer, Route, Status};
 use crate::tasks::Tasks;
 use crate::trust::TrustChange;
 
@@ -287,35 +286,9 @@ impl Proxy {
         self.settings.config().common.credentials.identity().clone()
     }
 
-    /// The state of the proxy and its problems, as `node status` shows them.
-    #[must_use]
-    pub fn status(&self) -> Status {
-        self.observer.status()
-    }
-
-    /// The other proxies, as `node peers` shows them.
-    #[must_use]
-    pub fn peers(&self) -> Vec<Peer> {
-        self.observer.peers()
-    }
-
-    /// The proxies to which an agent is connected, as `node routes` shows them.
-    #[must_use]
-    pub fn route(&self, agent: &AgentName) -> Route {
-        self.observer.route(agent)
-    }
-
-    /// The agents of the cluster that this proxy knows, as `node agents` shows them.
-    ///
-    /// # Errors
-    /// When a pattern or a name in `query` is invalid.
-    pub fn agents(&self, query: &AgentsQuery) -> Result<reports::Agents, InvalidQuery> {
-        self.observer.agents(query)
-    }
-
     /// The tunnel resources in the store, as `node tunnel ls` shows them; `None` without a store.
     #[must_use]
-    pub fn tunnel_resources(&self) -> Option<crate::report::Tunnels> {
+    pub fn tunnel_resources(&self) -> Option<crate::admin_api::Tunnels> {
         let resources = self.observer.tunnels.as_ref()?;
         Some(resources.report())
     }

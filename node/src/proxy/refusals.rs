@@ -9,7 +9,7 @@ use mesh_proto::target::Target;
 use tokio::time::Instant;
 
 use super::router::DialRequest;
-use crate::report::RefusedDials;
+use crate::admin_api::RefusedDials;
 
 /// The maximum number of remembered refusals. Repeated ones count as one, so that a client that retries does not displace the
 /// others.

@@ -4,6 +4,7 @@ mod agents;
 mod explain;
 mod explain_backend;
 mod fleet;
+mod library;
 mod problems;
 mod services;
 mod steps;
@@ -31,11 +32,11 @@ use super::router::Router;
 use super::session::Session;
 use super::settings::ProxySettings;
 use super::tunnels::Resources;
-use crate::live::Live;
-use crate::report::{
+use crate::admin_api::{
     Expiry, Peer, PeerConnection, Problem, ProxyStatus, RefusedDials, Route, RouteEntry,
     SessionReport, Status, Traffic,
 };
+use crate::live::Live;
 
 /// A parameter of the request is invalid.
 #[derive(Debug, thiserror::Error)]

@@ -11,9 +11,9 @@ use serde::Serialize;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::{BODY_BYTES_MAX, EXCHANGE_TIMEOUT, PATH, RenewBody, RenewedBody};
+use crate::admin_api::ApiError;
 use crate::clock::WallClock;
 use crate::http_client;
-use crate::report::ApiError;
 
 /// The longest text of a signer that is shown, in characters.
 const REASON_CHARS_MAX: usize = 500;

@@ -7,7 +7,7 @@ use mesh_proto::name::AgentName;
 use mesh_tests::Result;
 use mesh_tests::services::pattern;
 use mesh_tests::sim::{NodeId, Running, Service, World, echoes};
-use node::report::{Peer, Route};
+use node::admin_api::{Peer, Route};
 
 pub(crate) const MS: Duration = Duration::from_millis(1);
 pub(crate) const SECOND: Duration = Duration::from_secs(1);
@@ -49,13 +49,13 @@ pub(crate) async fn reaches(world: &World, proxy: NodeId, agent: NodeId, echo: &
 
 /// The peers that a proxy knows.
 pub(crate) fn peers(world: &World, proxy: NodeId) -> Result<Vec<Peer>> {
-    Ok(world.proxy(proxy)?.peers())
+    Ok(world.proxy(proxy)?.peers_extended())
 }
 
 /// The proxies that hold an agent, as `proxy` knows them.
 pub(crate) fn route(world: &World, proxy: NodeId, agent: NodeId) -> Result<Route> {
     let name: AgentName = world.name(agent).parse()?;
-    Ok(world.proxy(proxy)?.route(&name))
+    Ok(world.proxy(proxy)?.route_extended(&name))
 }
 
 /// Whether all these proxies are connected to each other and consider each other alive.

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, bail, ensure};
 use mesh_tests::Result;
 use mesh_tests::probe::PATIENCE;
-use node::report::{Route, Status, TunnelReport, Tunnels};
+use node::admin_api::{Route, Status, TunnelReport, Tunnels};
 
 use crate::real_clusters::site::{A, B, FAR_WEB, NEAR_WEB, Place, Site};
 

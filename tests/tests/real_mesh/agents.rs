@@ -7,7 +7,7 @@ use std::time::Instant;
 use anyhow::{Context as _, bail, ensure};
 use mesh_tests::probe::PATIENCE;
 use mesh_tests::{Result, binary, http};
-use node::report::{Agent, AgentState, Agents, Status};
+use node::admin_api::{Agent, AgentState, Agents, Status};
 
 use mesh_tests::mesh::Site;
 

@@ -10,7 +10,7 @@ use mesh_tests::http::Client;
 use mesh_tests::mesh::Site;
 use mesh_tests::services::Service;
 use mesh_tests::{Result, probe};
-use node::report::{Explanation, Step, StepState};
+use node::admin_api::{Explanation, Step, StepState};
 
 const GRANT: &str = "[[grant]]\nwho = [\"user:bob\"]\nmay = [\"dial\"]\nagents = [\"a1\"]\n";
 

@@ -2,7 +2,7 @@
 
 use anyhow::{Context as _, ensure};
 use mesh_tests::{Result, http, web};
-use node::report::{Peer, Route, Status};
+use node::admin_api::{Peer, Route, Status};
 
 use mesh_tests::mesh::Site;
 

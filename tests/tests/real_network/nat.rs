@@ -7,7 +7,7 @@ use anyhow::{Context as _, ensure};
 use mesh_tests::Result;
 use mesh_tests::netns::Namespace;
 use mesh_tests::sshd::Sshd;
-use node::report::Route;
+use node::admin_api::Route;
 
 use crate::real_network::support::{Site, metrics, until};
 

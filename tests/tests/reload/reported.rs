@@ -8,7 +8,7 @@ use certs::Kind;
 use mesh_tests::binary::{self, free_port};
 use mesh_tests::pki::Pki;
 use mesh_tests::{Result, probe};
-use node::report::{Agents, ProblemKind, Status};
+use node::admin_api::{Agents, ProblemKind, Status};
 
 use crate::reload::support::{Installed, agent, proxy};
 

@@ -8,7 +8,7 @@ use mesh_tests::fleet::{Node, proxy_config};
 use mesh_tests::pki::Pki;
 use mesh_tests::quic::{self, Raw};
 use mesh_tests::{Result, probe};
-use node::report::{Status, Tunnels};
+use node::admin_api::{Status, Tunnels};
 
 use crate::tunnels::support::Site;
 

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, bail, ensure};
 use mesh_tests::Result;
 use mesh_tests::probe::PATIENCE;
-use node::report::{Status, TunnelChange, Tunnels};
+use node::admin_api::{Status, TunnelChange, Tunnels};
 
 use crate::tunnels::support::Site;
 

@@ -11,10 +11,10 @@ use tokio::time::Instant;
 
 use super::reverse_connection::ReverseConnection;
 use super::reverse_connection_pool::Intercept;
+use crate::admin_api::{InterceptActivity, InterceptReport};
 use crate::agent::metrics::AgentMetrics;
 use crate::changes::{Changes, Watcher};
 use crate::clock::WallClock;
-use crate::report::{InterceptActivity, InterceptReport};
 
 type Table = InterceptTable<Arc<Intercept>>;
 

@@ -47,12 +47,12 @@ use self::volume::VolumeStream;
 pub(super) use self::volume::{VolumeMounts, supervise_volumes};
 use super::connections::ProxyConnection;
 use super::{AgentContext, kubernetes};
+use crate::admin_api::ApiError;
 use crate::config::WorkloadConfig;
 use crate::config::input::read_bounded;
 use crate::denied;
 use crate::net::{Socket, pipe};
 use crate::quic::TunnelStream;
-use crate::report::ApiError;
 use crate::workload::{ALPN, EVENTS_DURATION, FILE_BYTES_MAX, SERVICE, Workload, WorkloadList};
 
 /// The longest time for one request and its response.

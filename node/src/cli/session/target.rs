@@ -13,11 +13,11 @@ use tokio::sync::Notify;
 
 use super::messages::Messages;
 use super::{SessionOptions, manage};
+use crate::admin_api::Services;
 use crate::cli::{CliError, connection, identity};
 use crate::develop::agents;
 use crate::develop::api::WorkloadApi;
 use crate::develop::control::{SessionState, fingerprint};
-use crate::report::Services;
 use crate::user::{UserClient, UserConfig};
 
 /// The most agents that are suggested for a workload.

@@ -9,9 +9,9 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::timeout;
 
 use super::Intercept;
+use crate::admin_api::ApiError;
 use crate::develop::api::{ApiFailure, WorkloadApi};
 use crate::net::{Socket, pipe};
-use crate::report::ApiError;
 use crate::tasks::Tasks;
 use crate::workload::{EARLIER_CONNECTIONS_HEADER, SERVICE, UPGRADE, read_head};
 

@@ -6,9 +6,9 @@ use mesh_proto::grant::{AgentPattern, DialScope};
 use mesh_proto::name::{AgentName, NodeName};
 
 use super::{InvalidQuery, Observer};
+use crate::admin_api::{Agent, AgentEnd, AgentState, Agents, AgentsQuery, ServiceReport};
 use crate::proxy::absent::{Disconnect, DisconnectCause};
 use crate::proxy::session::DisconnectReason;
-use crate::report::{Agent, AgentEnd, AgentState, Agents, AgentsQuery, ServiceReport};
 
 /// The maximum number of agents in one answer.
 const AGENTS_MAX: usize = 10_000;

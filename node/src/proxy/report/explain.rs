@@ -16,11 +16,11 @@ use tokio::time::Instant;
 use super::Observer;
 use super::explain_backend::SiteUrl;
 use super::steps::{Progress, Steps, explain_hops};
+use crate::admin_api::{ExplainRequest, Explanation, StepState};
 use crate::config::AgentSelector;
 use crate::proxy::mesh::{is_active, state_name};
 use crate::proxy::router::{Destination, DialError, DialRequest, DialScope, Journal};
 use crate::proxy::{Phase, Stream};
-use crate::report::{ExplainRequest, Explanation, StepState};
 
 /// The longest deadline of a test dial, even if `proxy.dial_deadline` is higher, because a user waits for the
 /// answer.

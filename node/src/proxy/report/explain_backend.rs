@@ -10,9 +10,9 @@ use mesh_proto::principal::Principal;
 
 use super::Observer;
 use super::steps::Steps;
+use crate::admin_api::StepState;
 use crate::config::{Backend, IngressAuth, IngressProtocol, IngressSpec, Site, SiteScheme};
 use crate::proxy::router::{Condition, DialRequest};
-use crate::report::StepState;
 
 /// The maximum number of agent names in a step.
 const NAMED_MAX: usize = 8;

@@ -9,11 +9,11 @@ use mesh_proto::name::{AgentName, Group, NodeName};
 use mesh_proto::wire::MemberState;
 
 use super::Observer;
+use crate::admin_api::{Problem, ProblemKind};
 use crate::expiry::Lifetime;
 use crate::problems::expiring_certificates;
 use crate::proxy::Phase;
 use crate::proxy::mesh::{is_active, state_name};
-use crate::report::{Problem, ProblemKind};
 
 /// The maximum number of agents or proxies that one problem names.
 const NAMED_MAX: usize = 10;

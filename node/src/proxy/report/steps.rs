@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use crate::admin_api::{Step, StepState};
 use crate::proxy::router::{JournalEntry, NextHop};
-use crate::report::{Step, StepState};
 
 /// The remedy for a failed hop without a known cause.
 const SILENT: &str = "check the host at its other end and the log there: the process may hang, or the network between may be down";

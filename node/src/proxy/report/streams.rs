@@ -5,8 +5,8 @@ use std::cmp::Reverse;
 use mesh_proto::grant::{AgentPattern, PrincipalPattern};
 
 use super::{InvalidQuery, Observer, parse};
+use crate::admin_api::{StreamOrder, StreamReport, Streams, StreamsQuery};
 use crate::proxy::streams::{OpenStream, StreamPath};
-use crate::report::{StreamOrder, StreamReport, Streams, StreamsQuery};
 
 /// The default number of streams in one answer.
 const STREAMS_DEFAULT: usize = 100;

@@ -12,10 +12,10 @@ use tokio::time::Instant;
 
 use super::gauges::{Errors, Gauges, Operation};
 use super::{INVALID, TunnelRunner, TunnelState};
+use crate::admin_api::{Problem, ProblemKind, StoreReport, TunnelReport, Tunnels};
 use crate::changes::Changes;
 use crate::clock::WallClock;
 use crate::metrics::MetricsError;
-use crate::report::{Problem, ProblemKind, StoreReport, TunnelReport, Tunnels};
 use crate::store::{Change, Freshness, Revision, Store, StoreError, Update, WatchedPrefix};
 
 /// The maximum number of invalid or failing tunnels among the problems of a proxy.

@@ -11,10 +11,10 @@ use serde::Serialize;
 
 use super::order;
 use super::state::{self, AccountFile, NameState, SiteCertificate};
+use crate::admin_api::{Problem, ProblemKind};
 use crate::config::AcmeSettings;
 use crate::proxy::Phase;
 use crate::proxy::ingress::IngressContext;
-use crate::report::{Problem, ProblemKind};
 
 /// The longest time between two readings of the wall clock, which can jump, and between attempts to write a file.
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);

@@ -5,6 +5,7 @@ use utoipa::ToSchema;
 
 /// A problem that an operator should know about.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[non_exhaustive]
 pub struct Problem {
     /// The kind of the problem, which is also the label of `mesh_problems`.
     #[serde(default)]

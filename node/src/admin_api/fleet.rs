@@ -9,6 +9,7 @@ use super::AgentState;
 /// A summary of an agent. No field changes merely because time passes, so that an unchanged agent is not sent
 /// again.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct FleetAgent {
     /// The agent's name.
     pub name: String,

@@ -25,10 +25,6 @@ pub struct StreamsQuery {
     pub limit: Option<usize>,
 }
 
-/// Alias of [`StreamsQuery`].
-#[deprecated(note = "use `StreamsQuery`")]
-pub type StreamsAsk = StreamsQuery;
-
 /// The order of streams.
 #[derive(
     Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema, clap::ValueEnum,

@@ -24,12 +24,9 @@ pub struct AgentsQuery {
     pub limit: Option<usize>,
 }
 
-/// Alias of [`AgentsQuery`].
-#[deprecated(note = "use `AgentsQuery`")]
-pub type AgentsAsk = AgentsQuery;
-
 /// The agents of the cluster that a proxy knows, connected or not: `GET /api/v1/agents`
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[non_exhaustive]
 pub struct Agents {
     /// Sorted by name.
     pub agents: Vec<Agent>,
@@ -65,6 +62,7 @@ pub enum AgentState {
 
 /// An agent of the cluster.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[non_exhaustive]
 pub struct Agent {
     /// The agent's name.
     pub name: String,
@@ -145,10 +143,6 @@ pub struct ServicesQuery {
     pub agent: Option<String>,
 }
 
-/// Alias of [`ServicesQuery`].
-#[deprecated(note = "use `ServicesQuery`")]
-pub type ServicesAsk = ServicesQuery;
-
 /// The services of the agents that are connected to the queried proxy: `GET /api/v1/services`
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Services {
@@ -169,7 +163,3 @@ pub struct ServiceSummary {
     /// The names of these agents. A response has at most 10,000 names for all services together.
     pub agents: Vec<String>,
 }
-
-/// Alias of [`ServiceSummary`].
-#[deprecated(note = "use `ServiceSummary`")]
-pub type Offer = ServiceSummary;
