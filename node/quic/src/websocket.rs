@@ -6,6 +6,7 @@
 //!
 //! The connection outlives its WebSocket: see [`WebSocketEndpoint::redial_with`] and [`WebSocketEndpoint::replace`].
 
+mod framing;
 mod socket;
 
 use std::io;
@@ -17,12 +18,10 @@ use futures_util::future::BoxFuture;
 use mesh_proto::transport_selection::PacketTransport;
 use mesh_proto::wire::websocket::MESSAGE_BYTES_MAX;
 use quinn::{ClientConfig, Runtime, TransportConfig};
-use tokio::io::{AsyncRead, AsyncWrite};
-use tokio_tungstenite::WebSocketStream;
 pub use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
 pub use tokio_tungstenite::tungstenite::protocol::Role;
-use tokio_tungstenite::tungstenite::protocol::WebSocketConfig;
 
+pub use self::framing::WebSocket;
 use self::socket::{Redial, WebSocketTransport};
 use crate::driver::{Connecting, ServerConfigs};
 use crate::endpoint::{self, Shard};
@@ -34,37 +33,6 @@ use crate::{Connection, ConnectionError, Endpoint, congestion};
 /// The size of packets, in bytes. Four fill a message and a TLS record. With larger ones, the padded first packets
 /// exceed TCP's initial window.
 const PACKET_BYTES: u16 = 4000;
-
-/// The initial read buffer, in bytes. It grows to the size of a message on connections that carry bulk data.
-const READ_BUFFER_BYTES: usize = 8 << 10;
-
-trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
-
-impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
-
-/// An open WebSocket.
-pub struct WebSocket(Box<WebSocketStream<Box<dyn Io>>>);
-
-impl WebSocket {
-    /// Wraps a connection whose HTTP upgrade is complete. `read` has the bytes that were read beyond the head.
-    pub async fn new(
-        io: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
-        read: Vec<u8>,
-        role: Role,
-    ) -> Self {
-        let config = WebSocketConfig::default()
-            .read_buffer_size(READ_BUFFER_BYTES)
-            .write_buffer_size(0)
-            // One message, and answers to pings.
-            .max_write_buffer_size(MESSAGE_BYTES_MAX + 1024)
-            .max_message_size(Some(MESSAGE_BYTES_MAX))
-            .max_frame_size(Some(MESSAGE_BYTES_MAX));
-        let io: Box<dyn Io> = Box::new(io);
-        Self(Box::new(
-            WebSocketStream::from_partially_read(io, read, role, Some(config)).await,
-        ))
-    }
-}
 
 /// An endpoint for one connection over a WebSocket. At first, the connection ends with the WebSocket.
 #[derive(Debug, Clone)]

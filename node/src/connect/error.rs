@@ -135,6 +135,19 @@ pub(crate) enum HandshakeError {
 }
 
 impl HandshakeError {
+    /// Returns whether the proxy was reached, and the other transport would fail in the same way.
+    pub(super) fn is_rejection(&self) -> bool {
+        let kind = match self {
+            Self::Closed(error) => ConnectErrorKind::of(CloseReason::of(error)),
+            Self::Connect(error) => error.kind(),
+            Self::WebSocket(error) => error.kind(),
+        };
+        matches!(
+            kind,
+            ConnectErrorKind::Refused | ConnectErrorKind::Untrusted
+        )
+    }
+
     /// Returns whether the error has a more specific cause than an unreachable port.
     pub(super) fn is_answer(&self) -> bool {
         match self {

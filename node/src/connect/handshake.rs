@@ -5,7 +5,7 @@
 use std::io;
 use std::net::SocketAddr;
 use std::pin::pin;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use mesh_proto::close::CloseCode;
@@ -20,7 +20,7 @@ use crate::metrics::gauge_value;
 use crate::quic::endpoint::{self, EndpointError};
 use crate::quic::{ClientConfig, CloseReason, Connection, Endpoint, identity};
 
-/// The shortest and the longest time that the UDP handshake still gets once the WebSocket is open.
+/// The shortest and the longest time that the UDP handshake still gets once the proxy has answered over TCP.
 const SECOND_CHANCE: (Duration, Duration) =
     (Duration::from_millis(500), Duration::from_millis(1500));
 
@@ -90,7 +90,9 @@ impl Connector<'_> {
             } else {
                 self.over_websocket().await
             };
-            result.map_err(|error| *websocket_error = Some(error))
+            result.map_err(|error| WebSocketFailure {
+                is_rejection: websocket_error.insert(error).is_rejection(),
+            })
         });
         let both = async {
             if plan.first == Udp {
@@ -98,17 +100,24 @@ impl Connector<'_> {
                     return First::Udp(result);
                 }
             } else if let Ok(result) = timeout(plan.head_start, &mut websocket).await {
-                return First::WebSocket(result.ok());
+                return First::WebSocket(result);
             }
             tokio::select! {
                 biased;
                 result = &mut udp => First::Udp(result),
-                result = &mut websocket => First::WebSocket(result.ok()),
+                result = &mut websocket => First::WebSocket(result),
             }
         };
         match both.await {
-            First::Udp(Ok(dialled)) | First::WebSocket(Some(dialled)) => Ok(dialled),
-            First::WebSocket(None) => udp.await,
+            First::Udp(Ok(dialled)) | First::WebSocket(Ok(dialled)) => Ok(dialled),
+            First::WebSocket(Err(failure)) if failure.is_rejection => {
+                // Behind a load balancer, UDP may still reach another proxy.
+                self.proxy_runs.notify_waiters();
+                timeout(SECOND_CHANCE.1, udp)
+                    .await
+                    .unwrap_or_else(|_| Err(self.timed_out().into()))
+            }
+            First::WebSocket(Err(_)) => udp.await,
             First::Udp(Err(error)) if !error.is_answer() => websocket.await.or(Err(error)),
             First::Udp(Err(error)) if self.transports.udp_state() == UdpState::Working => {
                 Err(error)
@@ -205,6 +214,7 @@ impl Connector<'_> {
                     .name,
                 token,
                 timeout: self.config.handshake_timeout / 2,
+                replaced: Mutex::default(),
             });
             let silence = self.config.idle_timeout / 2;
             carrier.redial_with(&dialled.connection, silence, move || {
@@ -237,7 +247,12 @@ impl Connector<'_> {
 /// The handshake that ended first.
 enum First {
     Udp(Handshake),
-    WebSocket(Option<Dialled>),
+    WebSocket(Result<Dialled, WebSocketFailure>),
+}
+
+struct WebSocketFailure {
+    /// See [`HandshakeError::is_rejection`].
+    is_rejection: bool,
 }
 
 /// If this side has aborted the handshake, waits until the proxy is notified, because the process may exit next.

@@ -2,7 +2,7 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -20,15 +20,20 @@ use mesh_proto::wire::websocket::{HEAD_BYTES_MAX, PATH, PROXY_HEADER, SUBPROTOCO
 use mesh_quic::websocket::{Role, WebSocket, derive_accept_key};
 use rand::seq::IndexedRandom as _;
 use rustls_pki_types::ServerName;
+use tokio::time::Instant;
 use tokio_rustls::TlsConnector;
 
 use super::{Remote, Transports};
 use crate::config::HttpProxy;
 use crate::net::race::{Alternating, Race};
+use crate::net::rewound::Rewound;
 use crate::net::{Socket, resolve_address};
 
 /// The upper bounds of the waits between attempts to replace a TCP connection.
 const REDIAL: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(2));
+
+/// A WebSocket that breaks sooner counts as a failed attempt.
+const STABLE_AFTER: Duration = Duration::from_secs(2);
 
 /// How often the wait does not grow after another proxy has answered.
 const QUICK_RETRIES_MAX: u32 = 32;
@@ -142,8 +147,8 @@ pub(super) async fn open(
     let token = headers
         .remove(TOKEN_HEADER)
         .and_then(|token| HeaderValue::from_bytes(token.as_bytes()).ok());
-    let websocket =
-        WebSocket::new(parts.io.into_inner(), parts.read_buf.to_vec(), Role::Client).await;
+    let socket = Rewound::new(parts.read_buf.to_vec(), parts.io.into_inner());
+    let websocket = WebSocket::new(socket, Role::Client);
     Ok(OpenWebSocket {
         websocket,
         address,
@@ -167,6 +172,8 @@ pub(super) struct Resumption {
     pub(super) token: HeaderValue,
     /// The time limit of one attempt.
     pub(super) timeout: Duration,
+    /// When the last replacement was opened, and how many in a row have broken early before it.
+    pub(super) replaced: Mutex<Option<(Instant, u32)>>,
 }
 
 impl Resumption {
@@ -175,10 +182,18 @@ impl Resumption {
     pub(super) async fn redial(self: Arc<Self>) -> Option<WebSocket> {
         let (mut transports, mut backoff) = (&*self.transports, REDIAL);
         let (mut remote, mut quick_retries) = (self.remote.clone(), 0..QUICK_RETRIES_MAX);
+        let replaced = || self.replaced.lock().unwrap_or_else(PoisonError::into_inner);
+        let unstable = replaced().filter(|(at, _)| at.elapsed() < STABLE_AFTER);
+        if let Some((at, early_breaks)) = unstable {
+            let half = REDIAL.delay(early_breaks) / 2;
+            tokio::time::sleep_until(at + half + transports.up_to(half)).await;
+        }
         loop {
             let attempt = open(transports, &remote, Some(&self.token));
             match tokio::time::timeout(self.timeout, attempt).await {
                 Ok(Ok(opened)) => {
+                    let early_breaks = unstable.map_or(0, |(_, count)| count.saturating_add(1));
+                    *replaced() = Some((Instant::now(), early_breaks));
                     transports.tcp_replaced(&self.proxy);
                     return Some(opened.websocket);
                 }
@@ -261,6 +276,7 @@ async fn upgrade(
         .map_err(io::Error::other)?;
     let (mut client, connection) = hyper::client::conn::http1::Builder::new()
         .max_buf_size(HEAD_BYTES_MAX)
+        .max_header_size(HEAD_BYTES_MAX)
         .title_case_headers(true)
         .handshake(TokioIo::new(socket))
         .await

@@ -216,7 +216,9 @@ impl Proxy {
         // All listeners and tasks except the acceptors run on the first shard.
         let _entered = first.enter();
         let is_shared = prepared.iter().any(|ingress| ingress.accepts_nodes());
-        let listener = if is_shared { None } else { websocket.bind()? };
+        if !is_shared {
+            websocket.bind()?;
+        }
         ingresses.replace(prepared);
 
         let mut proxy = Self {
@@ -260,12 +262,9 @@ impl Proxy {
         };
         let acceptor = proxy.spawn_acceptors(&links, admission, &parts.shards);
         let peers = acceptor.peers.clone();
-        proxy.connections.spawn(websocket.run(
-            acceptor,
-            listener,
-            from_ingress,
-            parts.shards.clone(),
-        ));
+        proxy
+            .connections
+            .spawn(websocket.run(acceptor, from_ingress, parts.shards.clone()));
         proxy.spawn_monitors(links);
         proxy.spawn_tunnels(&parts.shards)?;
         proxy.spawn_mesh(peers);

@@ -4,6 +4,7 @@
 
 mod connection;
 mod pending;
+mod port;
 mod request;
 
 use std::collections::BTreeMap;
@@ -19,6 +20,7 @@ use tokio::sync::mpsc;
 use tracing::Instrument as _;
 
 use self::pending::PendingConnections;
+use self::port::WebSocketPort;
 use self::request::ConnectionToken;
 pub(super) use self::request::{AcceptedRequest, is_from_node};
 use super::accept::{self, QuicAcceptor};
@@ -30,10 +32,10 @@ use super::metrics::WebSocketResult;
 use super::settings::ProxySettings;
 use crate::config::{QuicConfig, WebSocketListen};
 use crate::live::Live;
-use crate::net::{Listener, Socket};
+use crate::net::Socket;
 use crate::quic::driver::ServerConfigs;
 use crate::quic::endpoint::EndpointError;
-use crate::tasks::{Tasks, or_pending};
+use crate::tasks::Tasks;
 
 /// The most TCP connections whose client is not authenticated. They also get at most a quarter of the open files.
 const PENDING_MAX: usize = 1024;
@@ -53,8 +55,7 @@ pub(super) struct WebSocketServer {
     settings: Arc<ProxySettings>,
     lifecycle: Arc<Lifecycle>,
     admission: Arc<Admission>,
-    /// The TCP address for nodes; `None` if the proxy accepts no WebSockets.
-    pub(super) address: Option<SocketAddr>,
+    pub(super) port: Arc<WebSocketPort>,
     tls: Arc<rustls::ServerConfig>,
     quic: Live<ServerConfigs>,
     /// The endpoints of authenticated connections.
@@ -73,12 +74,13 @@ impl WebSocketServer {
         quic_addr: SocketAddr,
     ) -> Result<(Arc<Self>, mpsc::Receiver<NodeSocket>), EndpointError> {
         let (from_ingress, receiver) = mpsc::channel(1);
+        let address = match settings.extensions.now().transport.websocket_listen {
+            WebSocketListen::SameAsQuic => Some(quic_addr),
+            WebSocketListen::Address(address) => Some(address),
+            WebSocketListen::Off => None,
+        };
         let server = Self {
-            address: match settings.extensions.now().transport.websocket_listen {
-                WebSocketListen::SameAsQuic => Some(quic_addr),
-                WebSocketListen::Address(address) => Some(address),
-                WebSocketListen::Off => None,
-            },
+            port: WebSocketPort::new(address, env.network.clone()),
             tls: Arc::new(certs::unauthenticated_server_config()?),
             quic: Live::new(server_config(
                 quic,
@@ -96,27 +98,16 @@ impl WebSocketServer {
 
     /// Binds the TCP port. A conflict at the default address is only a warning, because configs that use this port for
     /// something else must keep working.
-    pub(super) fn bind(&self) -> Result<Option<Box<dyn Listener>>, EndpointError> {
-        let Some(address) = self.address else {
-            return Ok(None);
-        };
-        let error = match self.env.network.listen(address) {
-            Ok(listener) => return Ok(Some(listener)),
-            Err(error) => error,
+    pub(super) fn bind(&self) -> Result<(), EndpointError> {
+        let (Some(address), Err(error)) = (self.port.address, self.port.bind()) else {
+            return Ok(());
         };
         if self.settings.extensions.now().transport.websocket_listen != WebSocketListen::SameAsQuic
         {
             return Err(EndpointError::websocket_bind(address, error));
         }
-        let why = if error.kind() == std::io::ErrorKind::AddrInUse {
-            "is in use".to_owned()
-        } else {
-            format!("cannot be bound ({error})")
-        };
-        tracing::warn!(
-            "no WebSocket listener: tcp {address} {why}; set quic.websocket_listen to a free address or \"off\""
-        );
-        Ok(None)
+        self.port.warn_unbound(&error);
+        Ok(())
     }
 
     /// Replaces the configuration of new QUIC connections.
@@ -147,7 +138,6 @@ impl WebSocketServer {
     pub(super) async fn run(
         self: Arc<Self>,
         acceptor: Arc<QuicAcceptor>,
-        listener: Option<Box<dyn Listener>>,
         mut from_ingress: mpsc::Receiver<NodeSocket>,
         shards: Vec<Handle>,
     ) {
@@ -165,7 +155,7 @@ impl WebSocketServer {
                 () = self.lifecycle.cut.cancelled() => break,
                 () = tasks.reap() => continue,
                 Some(node) = from_ingress.recv() => node,
-                node = or_pending(listener.as_deref().map(next_socket)) => node,
+                node = next_socket(&self.port, &self.lifecycle) => node,
             };
             let (span, guard) = (
                 accept::span(node.remote, PacketTransport::WebSocket),
@@ -182,7 +172,8 @@ impl WebSocketServer {
             // Lets an evicted connection close its socket before the next one is accepted.
             tokio::task::yield_now().await;
         }
-        drop((listener, from_ingress));
+        self.port.close();
+        drop(from_ingress);
         tasks.join_all().await;
     }
 
@@ -202,9 +193,9 @@ impl WebSocketServer {
     }
 }
 
-async fn next_socket(listener: &dyn Listener) -> NodeSocket {
+async fn next_socket(port: &WebSocketPort, lifecycle: &Lifecycle) -> NodeSocket {
     loop {
-        match listener.accept().await {
+        match port.accept(lifecycle).await {
             Ok(socket) => {
                 if let Some(remote) = socket.peer_addr() {
                     return NodeSocket {

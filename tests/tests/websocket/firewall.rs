@@ -12,8 +12,8 @@ use mesh_tests::sshd::Sshd;
 use tempfile::TempDir;
 
 use super::support::{
-    Cluster, Hosts, OVER_UDP, OVER_WEBSOCKET, SshSession, connect, file_server, filter, metric,
-    reaches, start, wait_for_metric,
+    Cluster, Hosts, OVER_UDP, OVER_WEBSOCKET, SshSession, UDP_ONLY, connect, file_server, filter,
+    metric, reaches, start, wait_for_metric,
 };
 
 const README: &str = include_str!("../../../README.md");
@@ -171,7 +171,7 @@ async fn forward_uses_websocket_and_returns_to_udp() -> Result {
     let sshd = Sshd::start_in(public)?;
     let proxy = cluster.proxy("proxy-1", "[admin]\nlisten = \"127.0.0.1:7480\"")?;
     let _proxy = start(public.moved(&proxy), "proxy started")?;
-    let _agent = connect(public.moved(&cluster.agent("a1", PROXY, "")?), "udp")?;
+    let _agent = connect(public.moved(&cluster.agent("a1", PROXY, UDP_ONLY)?), "udp")?;
     let forward = cluster.forward(PROXY, &format!("2222:a1/{}", sshd.addr()))?;
     let mut forward = start(private.moved(&forward), "ready: ")?;
     forward.wait_for_log("connected to proxy-1 at 203.0.113.10:7443 over WebSocket")?;
@@ -193,7 +193,7 @@ async fn proxies_connect_where_udp_is_dropped() -> Result {
     let _web = file_server(public, cluster.dir())?;
     let first = cluster.proxy("proxy-1", &format!("[quic]\nlisten = \"{PROXY}\""))?;
     let _first = start(public.moved(&first), "proxy started")?;
-    let agent = cluster.agent("a1", PROXY, "connection_count = 1")?;
+    let agent = cluster.agent("a1", PROXY, &format!("connection_count = 1\n{UDP_ONLY}"))?;
     let _agent = connect(public.moved(&agent), "udp")?;
     let config = format!(
         "[quic]\nlisten = \"203.0.113.20:7443\"\n[proxy]\npeers = [\"{PROXY}\"]\n\

@@ -11,7 +11,8 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
 use super::support::{
-    Cluster, OVER_UDP, OVER_WEBSOCKET, Ports, WEBSOCKET_ONLY, connect, requests, start, upgrade,
+    Cluster, OVER_UDP, OVER_WEBSOCKET, Ports, UDP_ONLY, WEBSOCKET_ONLY, connect, requests, start,
+    upgrade,
 };
 
 const PATH: &str = "/mesh-transport";
@@ -129,7 +130,7 @@ async fn a_full_proxy_accepts_no_new_connections() -> Result {
     let config = ports.config("connections_max = 2");
     let _proxy = start(cluster.proxy("proxy-1", &config)?, "proxy started")?;
     let address = ports.quic.to_string();
-    let _first = connect(cluster.agent("a1", &address, "")?, "udp")?;
+    let _first = connect(cluster.agent("a1", &address, UDP_ONLY)?, "udp")?;
     let second = connect(cluster.agent("a2", &address, WEBSOCKET_ONLY)?, "websocket")?;
     is_unavailable(&ports).await?;
     second.signal("TERM")?;
@@ -173,7 +174,7 @@ async fn several_shards_serve_both_transports() -> Result {
         ("a2", "https://", "", "websocket"),
         ("a3", "http://", "", "websocket"),
         ("a4", "https://", "[quic]\nshards = 2", "websocket"),
-        ("a5", "", "", "udp"),
+        ("a5", "", UDP_ONLY, "udp"),
     ] {
         let agent = cluster.agent(name, &format!("{scheme}{}", ports.quic), config)?;
         agents.push(connect(agent, transport)?);

@@ -7,7 +7,7 @@ use anyhow::ensure;
 use mesh_tests::binary::{self, Process, free_port};
 use mesh_tests::curl::{curl, curled};
 use mesh_tests::programs::run;
-use mesh_tests::{Result, web};
+use mesh_tests::{Result, probe, web};
 
 use super::support::{
     Cluster, OVER_WEBSOCKET, Ports, UPGRADE, WEBSOCKET_ONLY, connect, start, upgrade,
@@ -197,4 +197,70 @@ fn another_program_has_the_port() -> Result {
     starts_with_a_warning(&cluster, address, "")?.wait_for_log(&format!(
         "{NO_LISTENER}: tcp {address} is in use; set quic.websocket_listen to a free address or \"off\""
     ))
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_reload_gives_the_port_to_an_ingress_and_takes_it_back() -> Result {
+    let (cluster, ports, target) = (Cluster::new()?, Ports::new()?, web::start().await?);
+    let mut proxy = start(
+        cluster.proxy("proxy-1", &ports.config(""))?,
+        "proxy started",
+    )?;
+    let (shared, file) = (ports.quic.to_string(), cluster.dir().join("proxy-1.toml"));
+    let original = fs::read_to_string(&file)?;
+    let reload = |proxy: &Process, sections: &str| -> Result {
+        let new = file.with_extension("new");
+        fs::write(&new, format!("{original}{sections}"))?;
+        fs::rename(&new, &file)?;
+        proxy.signal("HUP")
+    };
+    let agent = |name| connect(cluster.agent(name, &shared, WEBSOCKET_ONLY)?, "websocket");
+    let serves_users = async |url: String| {
+        probe::eventually(&url, || async { curled(&["--fail", "--insecure", &url]) }).await
+    };
+    let has_own_listener = async || {
+        probe::eventually("the proxy's own listener", || async {
+            ensure!(
+                upgrade(ports.quic, "/prefix/mesh-transport", &[])
+                    .await?
+                    .status
+                    == 101
+            );
+            Ok(())
+        })
+        .await
+    };
+    let first = agent("a1")?;
+
+    let http = format!("[[ingress]]\nkind = \"http\"\nlisten = \"{shared}\"\n{TLS}\n");
+    reload(&proxy, &http)?;
+    serves_users(format!("https://{shared}/client/a1/http/{}/", target.addr)).await?;
+    let second = agent("a2")?;
+    reload(&proxy, "")?;
+    has_own_listener().await?;
+    ensure!(!proxy.log().contains(NO_LISTENER), "{}", proxy.log());
+
+    let tcp = |listen: SocketAddr| {
+        format!(
+            "[[ingress]]\nkind = \"tcp\"\nlisten = \"{listen}\"\nagent = \"a2\"\ntarget = \"{}\"\n",
+            target.addr
+        )
+    };
+    reload(&proxy, &tcp(ports.quic))?;
+    serves_users(format!("http://{shared}/")).await?;
+    proxy.wait_for_log(NO_LISTENER)?;
+    reload(&proxy, "")?;
+    has_own_listener().await?;
+
+    // This reload fails after its first ingress has bound the port.
+    reload(&proxy, &(http + &tcp(target.addr)))?;
+    proxy.wait_for_log(&format!("cannot listen for users on {}", target.addr))?;
+    has_own_listener().await?;
+    agent("a3")?;
+
+    for (name, agent) in [("a1", first), ("a2", second)] {
+        ports.download(name, target.addr, 1000)?;
+        assert_eq!(agent.log().matches("connected to a proxy").count(), 1);
+    }
+    Ok(())
 }

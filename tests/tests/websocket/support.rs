@@ -26,6 +26,9 @@ use tempfile::TempDir;
 pub(super) const OVER_UDP: &str = "mesh_transport_connections{transport=\"udp\"}";
 pub(super) const OVER_WEBSOCKET: &str = "mesh_transport_connections{transport=\"websocket\"}";
 
+/// The config of a node that stays on UDP, however slow the machine is.
+pub(super) const UDP_ONLY: &str = "[quic]\ntransport = \"udp\"\n";
+
 /// The config of a node that does not try UDP.
 pub(super) const WEBSOCKET_ONLY: &str = "[quic]\ntransport = \"websocket\"\n";
 

@@ -10,7 +10,6 @@ use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use futures_util::{SinkExt as _, StreamExt as _};
 use mesh_proto::wire::websocket::{MESSAGE_BYTES_MAX, PacketBatch};
 use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, UdpPoller};
@@ -96,10 +95,7 @@ impl State {
     /// Writes the rest of the last message. Returns whether the WebSocket accepts the next one.
     fn flush(&mut self) -> bool {
         if let Some(websocket) = self.websocket.as_mut().filter(|_| self.is_flushing) {
-            match websocket
-                .0
-                .poll_flush_unpin(&mut Context::from_waker(&self.driver))
-            {
+            match websocket.poll_flush(&mut Context::from_waker(&self.driver)) {
                 Poll::Ready(Ok(())) => self.is_flushing = false,
                 Poll::Ready(Err(_)) => self.set(None),
                 Poll::Pending => {}
@@ -110,13 +106,13 @@ impl State {
 
     /// Returns the next message if one has arrived.
     fn receive(&mut self, cx: &mut Context<'_>) -> Option<Message> {
-        match self.websocket.as_mut()?.0.poll_next_unpin(cx) {
+        match self.websocket.as_mut()?.poll_receive(cx) {
             Poll::Pending => None,
-            Poll::Ready(None | Some(Err(_) | Ok(Message::Close(_)))) => {
+            Poll::Ready(Err(_) | Ok(Message::Close(_))) => {
                 self.set(None);
                 None
             }
-            Poll::Ready(Some(Ok(message))) => Some(message),
+            Poll::Ready(Ok(message)) => Some(message),
         }
     }
 }
@@ -130,7 +126,7 @@ impl AsyncUdpSocket for WebSocketTransport {
         let packets = transmit.contents;
         let packet_bytes = u16::try_from(transmit.segment_size.unwrap_or(packets.len()))
             .map_err(io::Error::other)?;
-        let mut state = self.lock();
+        let state = &mut *self.lock();
         let (true, Some(websocket)) = (state.flush(), &mut state.websocket) else {
             return Err(io::ErrorKind::WouldBlock.into());
         };
@@ -141,7 +137,7 @@ impl AsyncUdpSocket for WebSocketTransport {
             }
             .encode(),
         );
-        match websocket.0.start_send_unpin(message) {
+        match websocket.start_send(&mut Context::from_waker(&state.driver), message) {
             Ok(()) => state.is_flushing = true,
             // QUIC repeats the packets on the next WebSocket.
             Err(_) => state.set(None),

@@ -140,7 +140,7 @@ impl Ingress {
     /// Returns whether nodes open their WebSockets on this port.
     fn accepts_nodes(&self) -> bool {
         let config = &self.settings().config;
-        self.context.websocket.address == Some(self.address) && config.can_accept_nodes()
+        self.context.websocket.port.address == Some(self.address) && config.can_accept_nodes()
     }
 
     /// Completes when the proxy drains, or when the ingress is removed from the config.

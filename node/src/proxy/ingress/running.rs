@@ -91,7 +91,6 @@ impl Ingresses {
     pub(in crate::proxy) fn replace(&mut self, prepared: Vec<PreparedIngress>) {
         let env = &self.context.env;
         let stays = |old| prepared.iter().any(|new| Arc::ptr_eq(&new.ingress, old));
-        let accepted_nodes = self.running.iter().any(|ingress| ingress.accepts_nodes());
         self.tasks.reap_ended();
         for ingress in self.running.iter().filter(|ingress| !stays(ingress)) {
             ingress.removed.cancel();
@@ -126,11 +125,11 @@ impl Ingresses {
             }
             self.running.push(ingress);
         }
-        if accepted_nodes && !self.running.iter().any(|ingress| ingress.accepts_nodes()) {
-            tracing::warn!(
-                "no WebSocket listener: no ingress accepts nodes at quic.websocket_listen any more; restart the proxy to listen there"
-            );
-        }
+        let accepts_nodes = self.running.iter().any(|ingress| ingress.accepts_nodes());
+        self.context
+            .websocket
+            .port
+            .ingresses_replaced(accepts_nodes);
         let settings: Vec<_> = self.running.iter().map(|it| it.settings()).collect();
         let configs = settings.iter().map(|settings| &settings.config);
         self.context.acme.configure(configs, &extensions.sites);
@@ -172,7 +171,7 @@ pub(super) struct ConfigEntry<'a> {
 impl ConfigEntry<'_> {
     /// Loads the TLS settings. For a new ingress, also binds a TCP listener that `S` will serve.
     pub(super) fn prepare<S: ServeConnection>(&self) -> Result<PreparedIngress, IngressError> {
-        let (env, address) = (&self.context.env, self.config.listen);
+        let address = self.config.listen;
         let serves_sites = self.config.serves_sites();
         let site_auths = self
             .sites
@@ -195,7 +194,8 @@ impl ConfigEntry<'_> {
             address,
             error,
         };
-        let listener = env.network.listen(address).map_err(bind_error)?;
+        let port = &self.context.websocket.port;
+        let listener = port.bind_ingress(address).map_err(bind_error)?;
         let address = listener.local_addr().map_err(bind_error)?;
         let ingress = Arc::new(Ingress {
             context: self.context.clone(),

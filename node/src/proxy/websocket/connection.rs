@@ -105,7 +105,7 @@ impl WebSocketServer {
         };
         Span::current().record("claimed_remote", request.claimed_remote);
         socket.tune_for_quic();
-        let websocket = WebSocket::new(socket, Vec::new(), Role::Server).await;
+        let websocket = WebSocket::new(socket, Role::Server);
         if let Some(carrier) = request.resumes {
             carrier.replace(websocket);
             self.count(WebSocketResult::Resumed);

@@ -5,7 +5,9 @@
 //! | `selection` | the choice between UDP and WebSocket |
 //! | `returns` | the return to UDP of agents, users, peers and tunnels |
 //! | `reconnects` | replaced TCP connections, restarted and draining proxies |
+//! | `dialer` | requests to servers that are not proxies, and their responses |
 
+mod dialer;
 mod reconnects;
 mod returns;
 mod selection;

@@ -1,7 +1,7 @@
 //! A QUIC connection outlives its TCP connections, and ends when its proxy does.
 
 use anyhow::ensure;
-use mesh_tests::sim::{Balancing, run};
+use mesh_tests::sim::{Balancing, Link, run};
 use mesh_tests::{Result, depth};
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
@@ -174,5 +174,33 @@ fn an_agent_without_udp_reconnects_soon_after_a_restart() -> Result {
         assert_eq!(world.connections(agent), 0);
         world.restart(proxy).await?;
         connected_within(world, CONNECT_BOUND, agent).await
+    })
+}
+
+#[test]
+fn websockets_that_break_at_once_are_replaced_with_pauses() -> Result {
+    let name = "websockets_that_break_at_once_are_replaced_with_pauses";
+    run(name, 1, async |world| {
+        let (proxy, agent) = pair_without_udp(world).await?;
+        world.net().set_path(agent, proxy, Link::latency(MS));
+        let mut stream = dial_echo(world, proxy, agent).await?;
+        let mut replaced = None;
+        for _ in 0..160 {
+            let now = gauge(world, agent, RECONNECTS)?;
+            if replaced.replace(now) != Some(now) {
+                world.net().reset_tcp(agent, proxy);
+            }
+            world.run_for(50 * MS).await;
+        }
+        ensure!(matches!(replaced, Some(5..=12)), "{replaced:?} in 8 s");
+        stream.exchange().await?;
+
+        // After a WebSocket that has lasted, the first attempt follows at once again.
+        world.run_for(3 * SECOND).await;
+        let before = gauge(world, agent, RECONNECTS)?;
+        world.net().reset_tcp(agent, proxy);
+        world.run_for(50 * MS).await;
+        assert_eq!(gauge(world, agent, RECONNECTS)?, before + 1);
+        stream.finish().await
     })
 }

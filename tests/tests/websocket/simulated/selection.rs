@@ -6,7 +6,7 @@ use node::config::{TransportMode, WebSocketListen};
 
 use super::support::{
     CONNECT_BOUND, MINUTE, MS, SECOND, UDP, WEBSOCKET, changes, connected_within, connections,
-    dial_echo, pair_without_udp, requests, start_agent,
+    connects, dial_echo, pair_without_udp, requests, start_agent,
 };
 use crate::agents::support::attempts;
 
@@ -168,6 +168,43 @@ fn a_seed_repeats_its_trace_over_websocket() -> Result {
     let first = trace()?;
     for _ in 0..3 {
         assert_eq!(trace()?, first);
+    }
+    Ok(())
+}
+
+#[test]
+fn a_rejection_over_websocket_ends_the_attempt() -> Result {
+    let name = "a_rejection_over_websocket_ends_the_attempt";
+    for (cause, result) in [
+        ("draining", "refused"),
+        ("full", "refused"),
+        ("expired", "untrusted"),
+    ] {
+        run(name, 1, async |world| {
+            let proxies = world.start_proxies_with(1, |_, plan| {
+                if cause == "full" {
+                    plan.config.common.quic.connections_max = 1;
+                }
+                Ok(())
+            });
+            let proxy = proxies.await?[0];
+            let first = start_agent(world, |_| ()).await?;
+            connected_within(world, CONNECT_BOUND, first).await?;
+            let _stream = dial_echo(world, proxy, first).await?;
+            let mut drain = tokio::task::JoinSet::new();
+            if cause == "draining" {
+                drain.spawn(world.leave(proxy)?);
+                world.run_for(6 * SECOND).await;
+            }
+            let late = start_agent(world, |_| ()).await?;
+            world.net().drop_udp(late, proxy);
+            if cause == "expired" {
+                world.set_clock_off(late, 20 * 365 * 86_400);
+            }
+            world.run_for(CONNECT_BOUND).await;
+            assert_eq!(connects(world, late, result)?, 1, "{cause}");
+            Ok(())
+        })?;
     }
     Ok(())
 }
