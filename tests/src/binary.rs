@@ -221,8 +221,13 @@ impl Process {
     /// As [`Self::wait_for_log`].
     pub fn wait_for_logs(&mut self, text: &str, times: usize) -> Result {
         let started = Instant::now();
-        while self.log().matches(text).count() < times {
-            if let Some(status) = self.child.try_wait()? {
+        loop {
+            // Before the log is read, because the text can be the last output.
+            let exited = self.child.try_wait()?;
+            if self.log().matches(text).count() >= times {
+                return Ok(());
+            }
+            if let Some(status) = exited {
                 bail!(
                     "the process exited ({status}) before it logged `{text}`:\n{}",
                     self.log()
@@ -233,7 +238,6 @@ impl Process {
             }
             thread::sleep(Duration::from_millis(20));
         }
-        Ok(())
     }
 
     /// Sends a signal. `name` is as for kill(1).

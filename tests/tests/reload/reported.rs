@@ -141,10 +141,14 @@ async fn expiring_certificates_are_reported() -> Result {
     ensure!(certificate.is_some_and(|found| found.expires == *expires));
     let table = binary::must(".".as_ref(), &["agents", "--admin", &url])?;
     let rows: Vec<&str> = table.lines().collect();
+    ensure!(rows[0].ends_with("  EXPIRES  TRANSPORT"), "{table}");
+    // Exactly five days are left during the second in which the certificate was issued.
+    let words: Vec<&str> = rows[1].split_whitespace().collect();
     ensure!(
-        rows[0].ends_with("  EXPIRES  TRANSPORT")
-            && rows[1].contains("d ")
-            && rows[1].ends_with("h   udp"),
+        matches!(
+            words[..],
+            [.., "5d", "0h", "udp"] | [.., "4d", "23h", "udp"]
+        ),
         "{table}"
     );
 
