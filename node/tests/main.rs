@@ -4,5 +4,6 @@
 
 mod config;
 mod documents;
+mod released;
 mod saved;
 mod transport;

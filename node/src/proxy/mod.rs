@@ -85,7 +85,7 @@ use std::time::Duration;
 
 use certs::Identity;
 use mesh_proto::close::CloseCode;
-use mesh_proto::name::{AgentName, Cluster, InvalidName, NodeName};
+use mesh_proto::name::{Cluster, InvalidName, NodeName};
 use mesh_proto::wire::{ALPN_AGENT, ALPN_PEER, ALPN_USER};
 use tokio::sync::watch;
 use tokio::time::Instant;
