@@ -6,12 +6,13 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use mesh_proto::name::AgentName;
+use mesh_proto::transport_selection::PacketTransport;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::CliError;
 use super::client::{self, AdminArgs, AdminClient, ClientError};
-use super::print::{print_while_read, render};
+use super::print::{print_while_read, remark, render};
 use super::table::{Tone, millis, or_dash, span, table, toned_table};
 use crate::admin_api::{InterceptReport, Peer, Route, Status};
 
@@ -159,7 +160,10 @@ pub(super) fn show_with<T: Serialize>(
             let printed = match fetch(client).await {
                 Ok(report) => render(&report, output.json, &mut text)?,
                 Err(error) if !output.watch => return Err(error.into()),
-                Err(_) if output.json => String::new(),
+                Err(error) if output.json => {
+                    remark(&format!("error: {error}\n"));
+                    String::new()
+                }
                 Err(error) => format!("{error}\n"),
             };
             if output.watch && !output.json && io::stdout().is_terminal() {
@@ -329,12 +333,11 @@ fn peers_text(peers: &[Peer]) -> String {
             or_dash(connection.map(|connection| span(connection.age_seconds))),
             or_dash(connection.map(|connection| millis(connection.rtt_seconds))),
             or_dash(peer.routes),
-            or_dash(connection.map(|connection| &connection.transport)),
             or_dash(error.map(|error| format!("{} ({} ago)", error.what, span(error.ago_seconds)))),
         ];
         (Tone::from_state(&peer.state), row)
     });
-    toned_table(
+    let mut text = toned_table(
         [
             "NAME",
             "STATE",
@@ -346,11 +349,18 @@ fn peers_text(peers: &[Peer]) -> String {
             "AGE",
             "RTT",
             "AGENTS",
-            "TRANSPORT",
             "LAST ERROR",
         ],
         rows,
-    )
+    );
+    // Not a column, because scripts count on the position of the last one, which has spaces.
+    for peer in peers {
+        let transport = peer.connection.as_ref().map(|link| link.transport.as_str());
+        if transport == Some(PacketTransport::WebSocket.as_str()) {
+            let _ = writeln!(text, "connected to {} over WebSocket", peer.name);
+        }
+    }
+    text
 }
 
 fn route_text(route: &Route) -> String {
@@ -371,4 +381,32 @@ fn route_text(route: &Route) -> String {
         ]
     });
     table(["PROXY", "PATH", "NEWEST SESSION", "PROCESSES"], rows)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn peers_keep_their_columns_and_name_websockets_below() {
+        let peers = [("p1", "udp"), ("p2", "websocket")].map(|(name, transport)| {
+            let connection = json!({
+                "remote": "127.0.0.1:7443", "transport": transport, "age_seconds": 1, "rtt_seconds": 0.001, "streams": 0,
+            });
+            let peer = json!({
+                "name": name, "group": "default", "generation": 0, "epoch": 1, "state": "alive", "state_seconds": 1,
+                "addresses": [], "connection": connection,
+            });
+            serde_json::from_value(peer).unwrap()
+        });
+        let text = peers_text(&peers);
+        let lines: Vec<&str> = text.lines().collect();
+        assert_eq!(
+            Vec::from_iter(lines[0].split_whitespace()).join(" "),
+            "NAME STATE FOR GROUP GEN EPOCH CONNECTED AGE RTT AGENTS LAST ERROR"
+        );
+        assert_eq!(lines[3..], ["connected to p2 over WebSocket"]);
+    }
 }

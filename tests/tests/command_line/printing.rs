@@ -1,4 +1,4 @@
-//! A reader that closes the pipe early, such as `head`, does not cause an error.
+//! The output of commands that other programs read.
 
 use std::process::{Command, Stdio};
 
@@ -54,5 +54,16 @@ fn a_closed_pipe_ends_every_command_quietly() -> Result {
         .stderr(writer)
         .status()?;
     ensure!(status.code() == Some(1), "{status}");
+    Ok(())
+}
+
+#[test]
+fn watching_as_json_reports_each_failure_and_continues() -> Result {
+    let admin = binary::free_port()?;
+    let url = format!("http://{admin}");
+    let args = ["status", "--watch", "--json", "--admin", &url];
+    let mut watching = binary::Process::start(".".as_ref(), &args)?;
+    watching.wait_for_logs("error: ", 2)?;
+    ensure!(watching.log().contains(&admin.to_string()));
     Ok(())
 }
