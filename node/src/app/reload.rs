@@ -1,0 +1,171 @@
+//! Applies a new config to a running node.
+
+use std::sync::Arc;
+
+use certs::Identity;
+
+use super::{Bound, Role};
+use crate::config::{ConfigErrors, Extensions, IngressAuth, NodeConfig, Reloaded};
+use crate::problems::Rejection;
+use crate::{agent, proxy};
+
+/// A reload was rejected. The node keeps its config.
+#[derive(Debug, thiserror::Error)]
+pub enum ReloadError {
+    /// The config is invalid.
+    #[error(transparent)]
+    Config(ConfigErrors),
+    /// The config is for the other role.
+    #[error("the role of a running node cannot change; restart it")]
+    Role,
+    /// The config's certificate is that of another node.
+    #[error(
+        "the identity of a running node cannot change, but the certificate is {is}, not {was}; restart it"
+    )]
+    Identity {
+        /// The identity of the running node.
+        was: Identity,
+        /// The identity in the config.
+        is: Identity,
+    },
+    /// The proxy cannot use the config's certificates.
+    #[error(transparent)]
+    Proxy(#[from] proxy::StartError),
+}
+
+impl ReloadError {
+    /// Returns the rejection that the admin API reports.
+    pub(crate) fn rejection(&self) -> Rejection {
+        match self {
+            Self::Config(errors) => Rejection::from_errors(errors),
+            Self::Role | Self::Identity { .. } | Self::Proxy(_) => {
+                Rejection::from_message(self.to_string())
+            }
+        }
+    }
+}
+
+impl Bound {
+    /// Applies the parts of a new config that a running node can change. The other parts take effect at the next
+    /// start. Open connections continue, except those to peers that the new config does not trust. An error
+    /// changes nothing.
+    ///
+    /// # Errors
+    /// Returns a [`ReloadError`] if the config is invalid or does not fit the running node.
+    pub fn reload(
+        &mut self,
+        loaded: Result<NodeConfig, ConfigErrors>,
+    ) -> Result<Reloaded, ReloadError> {
+        self.reload_and_record(loaded.map(|config| (config, None)))
+    }
+
+    /// Like [`Bound::reload`], and also replaces the extensions.
+    ///
+    /// # Errors
+    /// As [`Bound::reload`].
+    pub fn reload_extended(
+        &mut self,
+        loaded: Result<(NodeConfig, Extensions), ConfigErrors>,
+    ) -> Result<Reloaded, ReloadError> {
+        self.reload_and_record(loaded.map(|(config, extensions)| (config, Some(extensions))))
+    }
+
+    fn reload_and_record(
+        &mut self,
+        loaded: Result<(NodeConfig, Option<Extensions>), ConfigErrors>,
+    ) -> Result<Reloaded, ReloadError> {
+        let result = loaded
+            .map_err(ReloadError::Config)
+            .and_then(|(config, extensions)| self.apply_reload_keeping_renewal(config, extensions));
+        let rejection = result.as_ref().map(|_| ()).map_err(ReloadError::rejection);
+        self.revoker().reloaded(rejection);
+        result
+    }
+
+    /// Returns a handle that applies revocations while [`Bound::notice`] or [`Bound::shutdown`] runs.
+    pub(crate) fn revoker(&self) -> Revoker {
+        match &self.role {
+            Role::Proxy(proxy) => Revoker::Proxy(proxy.settings()),
+            Role::Agent(agent) => Revoker::Agent(agent.shared()),
+        }
+    }
+
+    /// Replaces the text that [`Parts::config_text`] set.
+    pub fn set_config_text(&self, text: String) {
+        self.config_text.replace(text);
+    }
+
+    pub(super) fn apply_reload(
+        &mut self,
+        config: NodeConfig,
+        extensions: Option<Extensions>,
+    ) -> Result<Reloaded, ReloadError> {
+        let is = config.common().credentials.identity();
+        let was = match &self.role {
+            Role::Proxy(proxy) => proxy.identity(),
+            Role::Agent(agent) => agent.identity(),
+        };
+        if is.kind == was.kind && *is != was {
+            return Err(ReloadError::Identity {
+                was,
+                is: is.clone(),
+            });
+        }
+        let admin = config.common().admin.as_ref();
+        let tokens = admin.and_then(|admin| match &admin.auth {
+            IngressAuth::Tokens(tokens) => Some(tokens.clone()),
+            IngressAuth::Open | IngressAuth::ClientCa(_) => None,
+        });
+        let log_filter = config.common().log.filter.clone();
+        let mut reloaded = match (&mut self.role, config) {
+            (Role::Proxy(proxy), NodeConfig::Proxy(config)) => proxy.reload(*config, extensions)?,
+            (Role::Agent(agent), NodeConfig::Agent(config)) => agent.reload(*config, extensions),
+            (Role::Proxy(_), NodeConfig::Agent(_)) | (Role::Agent(_), NodeConfig::Proxy(_)) => {
+                return Err(ReloadError::Role);
+            }
+        };
+        if let (Some(current), Some(tokens)) = (&self.admin_tokens, tokens) {
+            current.replace(tokens);
+        }
+        match &self.log {
+            Some(log) => {
+                if let Err(error) = log.configure(&log_filter) {
+                    tracing::error!(target: "node::app", %error, "invalid log filter; keeping the previous one");
+                }
+            }
+            // The application owns the log.
+            None => reloaded.changed.retain(|key| key != "log.level"),
+        }
+        Ok(reloaded)
+    }
+}
+
+/// Applies revocations from a config while the node drains, because a drain may take hours.
+#[derive(Debug)]
+pub(crate) enum Revoker {
+    Proxy(Arc<proxy::ProxySettings>),
+    Agent(Arc<agent::AgentContext>),
+}
+
+impl Revoker {
+    /// Stores the result of a reload of the config.
+    pub(crate) fn reloaded(&self, result: Result<(), Rejection>) {
+        match self {
+            Self::Proxy(proxy) => proxy.reloaded(result),
+            Self::Agent(agent) => agent.reloaded(result),
+        }
+    }
+
+    /// Applies the revocations in `new`, and returns the changed keys.
+    pub(crate) fn apply_reload(&self, new: NodeConfig, extensions: Extensions) -> Vec<String> {
+        match (self, new) {
+            (Self::Proxy(proxy), NodeConfig::Proxy(new)) => proxy.revoke(*new, extensions.deny),
+            (Self::Agent(agent), NodeConfig::Agent(new)) => {
+                agent.revoke(new.common.denied, extensions.deny)
+            }
+            (Self::Proxy(_), NodeConfig::Agent(_)) | (Self::Agent(_), NodeConfig::Proxy(_)) => {
+                Vec::new()
+            }
+        }
+    }
+}
