@@ -41,25 +41,41 @@ pub trait Socket: AsyncRead + AsyncWrite + Send + Unpin + fmt::Debug {
     /// Returns the peer's address, or `None` if it has no network address.
     fn peer_addr(&self) -> Option<SocketAddr>;
 
-    /// Returns the local address, or `None` if it is not known. The default returns `None`.
-    fn local_addr(&self) -> Option<SocketAddr> {
+    /// Returns the socket that this one wraps. The defaults of the following methods use it. The default returns `None`.
+    fn wrapped(&self) -> Option<&dyn Socket> {
         None
     }
 
-    /// Completes when the connection fails, for callers that neither read nor write at the moment. The default never
-    /// completes.
+    /// Returns the local address, or `None` if it is not known.
+    fn local_addr(&self) -> Option<SocketAddr> {
+        self.wrapped()?.local_addr()
+    }
+
+    /// Completes when the connection fails, for callers that neither read nor write at the moment. Without a wrapped
+    /// socket, the default never completes.
     fn broken(&self) -> BoxFuture<'static, ()> {
-        Box::pin(std::future::pending())
+        match self.wrapped() {
+            Some(socket) => socket.broken(),
+            None => Box::pin(std::future::pending()),
+        }
     }
 
     /// Completes when all written bytes were sent, or the connection has failed. Call it before a reset, which
-    /// discards unsent bytes. The caller must not write afterwards. The default completes immediately.
+    /// discards unsent bytes. The caller must not write afterwards. Without a wrapped socket, the default completes
+    /// immediately.
     fn sent(&self) -> BoxFuture<'static, ()> {
-        Box::pin(std::future::ready(()))
+        match self.wrapped() {
+            Some(socket) => socket.sent(),
+            None => Box::pin(std::future::ready(())),
+        }
     }
 
-    /// Prepares the socket for carrying QUIC packets. The default does nothing.
-    fn tune_for_quic(&self) {}
+    /// Prepares the socket for carrying QUIC packets.
+    fn tune_for_quic(&self) {
+        if let Some(socket) = self.wrapped() {
+            socket.tune_for_quic();
+        }
+    }
 
     /// Moves the socket to the caller's runtime.
     ///

@@ -435,28 +435,16 @@ impl AsyncWrite for UserIo {
 }
 
 impl Socket for UserIo {
+    fn wrapped(&self) -> Option<&dyn Socket> {
+        Some(&*self.socket)
+    }
+
     fn set_reset_on_close(&self, reset: bool) {
         self.socket.set_reset_on_close(reset);
     }
 
     fn peer_addr(&self) -> Option<SocketAddr> {
         self.socket.peer_addr()
-    }
-
-    fn local_addr(&self) -> Option<SocketAddr> {
-        self.socket.local_addr()
-    }
-
-    fn broken(&self) -> BoxFuture<'static, ()> {
-        self.socket.broken()
-    }
-
-    fn sent(&self) -> BoxFuture<'static, ()> {
-        self.socket.sent()
-    }
-
-    fn tune_for_quic(&self) {
-        self.socket.tune_for_quic();
     }
 
     fn rehome(self: Box<Self>) -> io::Result<Box<dyn Socket>> {

@@ -8,7 +8,7 @@ use std::task::{Context, Poll};
 use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use super::{BoxFuture, Socket};
+use super::Socket;
 
 /// Returns bytes that were already read, and then those of the socket.
 #[derive(Debug)]
@@ -34,6 +34,10 @@ impl Rewound {
 }
 
 impl Socket for Rewound {
+    fn wrapped(&self) -> Option<&dyn Socket> {
+        Some(&*self.socket)
+    }
+
     fn set_reset_on_close(&self, reset: bool) {
         self.socket.set_reset_on_close(reset);
     }
@@ -48,18 +52,6 @@ impl Socket for Rewound {
         self.addresses
             .map(|(_, local)| local)
             .or_else(|| self.socket.local_addr())
-    }
-
-    fn broken(&self) -> BoxFuture<'static, ()> {
-        self.socket.broken()
-    }
-
-    fn sent(&self) -> BoxFuture<'static, ()> {
-        self.socket.sent()
-    }
-
-    fn tune_for_quic(&self) {
-        self.socket.tune_for_quic();
     }
 
     fn rehome(mut self: Box<Self>) -> io::Result<Box<dyn Socket>> {

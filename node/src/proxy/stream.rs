@@ -9,7 +9,7 @@ use std::task::{Context, Poll, ready};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::metrics::StreamMeter;
-use crate::net::{BoxFuture, Socket};
+use crate::net::Socket;
 use crate::quic::TunnelStream;
 
 /// A connection to a target. It is reset if dropped before [`AsyncWrite::poll_shutdown`] has completed.
@@ -107,20 +107,16 @@ impl AsyncWrite for DirectStream {
 }
 
 impl Socket for DirectStream {
+    fn wrapped(&self) -> Option<&dyn Socket> {
+        Some(&*self.socket)
+    }
+
     fn set_reset_on_close(&self, reset: bool) {
         self.socket.set_reset_on_close(reset);
     }
 
     fn peer_addr(&self) -> Option<SocketAddr> {
         self.socket.peer_addr()
-    }
-
-    fn broken(&self) -> BoxFuture<'static, ()> {
-        self.socket.broken()
-    }
-
-    fn sent(&self) -> BoxFuture<'static, ()> {
-        self.socket.sent()
     }
 
     fn rehome(self: Box<Self>) -> io::Result<Box<dyn Socket>> {

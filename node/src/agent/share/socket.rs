@@ -8,7 +8,7 @@ use std::task::{Context, Poll, ready};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::requests::RequestLog;
-use crate::net::{BoxFuture, Socket};
+use crate::net::Socket;
 
 /// Passes all bytes unchanged, and shows them to a [`RequestLog`].
 #[derive(Debug)]
@@ -18,20 +18,16 @@ pub(super) struct ObservedSocket {
 }
 
 impl Socket for ObservedSocket {
+    fn wrapped(&self) -> Option<&dyn Socket> {
+        Some(&*self.socket)
+    }
+
     fn set_reset_on_close(&self, reset: bool) {
         self.socket.set_reset_on_close(reset);
     }
 
     fn peer_addr(&self) -> Option<SocketAddr> {
         self.socket.peer_addr()
-    }
-
-    fn broken(&self) -> BoxFuture<'static, ()> {
-        self.socket.broken()
-    }
-
-    fn sent(&self) -> BoxFuture<'static, ()> {
-        self.socket.sent()
     }
 
     fn rehome(mut self: Box<Self>) -> io::Result<Box<dyn Socket>> {

@@ -13,7 +13,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::store::{Entry, Message, Recording, detached};
 use crate::http::transparent::RelayBody;
-use crate::net::{BoxFuture, Socket};
+use crate::net::Socket;
 
 /// Selects the request or the response.
 type SelectMessage = fn(&mut Entry) -> &mut Message;
@@ -93,20 +93,16 @@ impl fmt::Debug for RecordedSocket {
 }
 
 impl Socket for RecordedSocket {
+    fn wrapped(&self) -> Option<&dyn Socket> {
+        Some(&*self.inner)
+    }
+
     fn set_reset_on_close(&self, reset: bool) {
         self.inner.set_reset_on_close(reset);
     }
 
     fn peer_addr(&self) -> Option<SocketAddr> {
         self.inner.peer_addr()
-    }
-
-    fn broken(&self) -> BoxFuture<'static, ()> {
-        self.inner.broken()
-    }
-
-    fn sent(&self) -> BoxFuture<'static, ()> {
-        self.inner.sent()
     }
 
     fn rehome(mut self: Box<Self>) -> io::Result<Box<dyn Socket>> {

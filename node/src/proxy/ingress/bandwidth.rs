@@ -15,7 +15,7 @@ use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep_until};
 
-use crate::net::{BoxFuture, Socket};
+use crate::net::Socket;
 
 /// How far transfers may be ahead of the schedule. It compensates for late timers.
 const BURST: Duration = Duration::from_millis(50);
@@ -229,24 +229,16 @@ impl AsyncWrite for LimitedSocket {
 }
 
 impl Socket for LimitedSocket {
+    fn wrapped(&self) -> Option<&dyn Socket> {
+        Some(&*self.socket)
+    }
+
     fn set_reset_on_close(&self, reset: bool) {
         self.socket.set_reset_on_close(reset);
     }
 
     fn peer_addr(&self) -> Option<SocketAddr> {
         self.socket.peer_addr()
-    }
-
-    fn local_addr(&self) -> Option<SocketAddr> {
-        self.socket.local_addr()
-    }
-
-    fn broken(&self) -> BoxFuture<'static, ()> {
-        self.socket.broken()
-    }
-
-    fn sent(&self) -> BoxFuture<'static, ()> {
-        self.socket.sent()
     }
 
     fn tune_for_quic(&self) {

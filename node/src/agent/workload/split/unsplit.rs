@@ -195,6 +195,10 @@ impl AsyncWrite for UnsplitSocket {
 }
 
 impl Socket for UnsplitSocket {
+    fn wrapped(&self) -> Option<&dyn Socket> {
+        Some(&*self.socket)
+    }
+
     fn set_reset_on_close(&self, reset: bool) {
         self.socket.set_reset_on_close(reset);
     }
@@ -214,10 +218,6 @@ impl Socket for UnsplitSocket {
                 std::future::pending::<()>().await;
             }
         })
-    }
-
-    fn sent(&self) -> BoxFuture<'static, ()> {
-        self.socket.sent()
     }
 
     fn rehome(self: Box<Self>) -> io::Result<Box<dyn Socket>> {
