@@ -2,8 +2,11 @@
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
 
+mod bodies;
+mod connections;
 mod endings;
 mod forwarding;
+mod refusals;
 mod secured;
 
 use std::net::SocketAddr;
