@@ -161,7 +161,7 @@ impl AgentServer {
             version,
             services,
             ..
-        } = hello;
+        } = hello.clone();
         let registration = self.directory.sessions.register(NewSession {
             agent: agent.clone(),
             proxy: agent.is_cluster().then(|| identity.name.clone()),
@@ -190,6 +190,10 @@ impl AgentServer {
             .routes_of(agent)
             .add_route(registration.session.agent.clone(), instance);
         route.confirmed().await;
+        if share.is_some() {
+            // Another share may have passed the first check at the same time, on another shard or at a peer.
+            self.check_unique(agent, &hello, &mut send).await?;
+        }
         let config = self.settings.config();
         let sent_members = self.mesh.view();
         let mut answer = self.env.hooks.encode(&Answer::Opened(Opened::default()))?;

@@ -3,10 +3,12 @@
 use std::fs;
 
 use anyhow::Context as _;
+use certs::Credentials;
+use mesh_proto::wire::{ALPN_AGENT, AgentFrame, AgentHello, Answer, Open, OpenControl};
 use mesh_tests::binary::{self, Process, free_port};
 use mesh_tests::curl::{curled, download};
 use mesh_tests::installation::{Installation, Site};
-use mesh_tests::{Result, web};
+use mesh_tests::{Result, quic, web};
 
 const SITE: &str = "[[site]]\nname = \"*.localhost\"\nagent = \"{}\"\ntarget = \"service:share\"\n";
 
@@ -192,6 +194,47 @@ fn share_rejects_invalid_arguments() -> Result {
             output.status.code() == Some(2) && error.contains(text),
             "{port}: {error}"
         );
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn simultaneous_shares_never_both_get_a_name() -> Result {
+    const ROUNDS: usize = 8;
+    let mut site = mesh_tests::mesh::Site::new(2, ROUNDS)?;
+    for index in 0..2 {
+        site.start_proxy(index, 1, "")?;
+    }
+    for index in 0..2 {
+        site.until_status(index, |status| {
+            status.contains("is serving") && status.contains("peers 1 of 1")
+        })?;
+    }
+    for round in 1..=ROUNDS {
+        let [ca, cert, key] = ["ca.pem", &format!("a{round}.pem"), &format!("a{round}.key")]
+            .map(|file| site.path().join(file));
+        let credentials = Credentials::load(&ca, &cert, &key)?;
+        let mut shares = Vec::new();
+        for proxy in &site.proxies {
+            let client = quic::connect(proxy.quic, &credentials, ALPN_AGENT).await?;
+            let (mut send, recv) = client.connection.open_bi().await?;
+            quic::write(&mut send, &Open::Control(OpenControl::default())).await?;
+            shares.push((client, send, recv));
+        }
+        for (_, send, _) in &mut shares {
+            let hello = AgentHello {
+                instance: node::random::Random::system().bytes(),
+                version: "test".into(),
+                services: Vec::new(),
+                ext: Vec::new(),
+            };
+            quic::write(send, &AgentFrame::Hello(hello.for_share())).await?;
+        }
+        let mut accepted = 0;
+        for (_, _, recv) in &mut shares {
+            accepted += u8::from(matches!(quic::read(recv).await, Ok(Answer::Opened(_))));
+        }
+        assert!(accepted <= 1, "round {round}");
     }
     Ok(())
 }
