@@ -237,6 +237,9 @@ pub(crate) fn split_host_port(text: &str) -> Result<(HostText<'_>, Option<&str>)
     }
     match text.split_once(':') {
         None => Ok((HostText::Other(text), None)),
+        Some((_, rest)) if rest.starts_with("//") => {
+            Err("it is a URL; write host:port, without scheme and path".into())
+        }
         Some((_, port)) if port.contains(':') => Err(format!("it has several colons; {V6_RULE}")),
         Some((host, port)) => Ok((HostText::Other(host), Some(port))),
     }

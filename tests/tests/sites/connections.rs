@@ -21,7 +21,7 @@ use tokio::task::JoinSet;
 use super::support::{Deployment, TOKEN_AUTH, site};
 
 /// Returns each request's body, with the peer address of its connection in `X-Connection`.
-async fn connection_echo() -> Result<Service> {
+pub(super) async fn connection_echo() -> Result<Service> {
     Service::start(|stream, _| async move {
         let peer = stream.peer_addr()?;
         let echo = service_fn(move |request: Request<Incoming>| async move {
@@ -134,4 +134,20 @@ async fn a_connection_survives_ambiguous_urls_but_not_the_wrong_client_ca() -> R
         .collect();
     assert_eq!(statuses, ["400", "400", "421"]);
     Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_misplaced_http_url_gets_a_remedy() -> Result {
+    let service = connection_echo().await?;
+    let mut mesh = Deployment::serving(&[site("shop", service.addr, "")])?;
+    let url = mesh.https("shop", "/").replace("https:", "http:");
+    assert_eq!(
+        mesh.curl(&url, &[])?.expect(400).body,
+        "this port requires TLS: use https://\n"
+    );
+    assert_eq!(service.accepted(), 0);
+
+    let wrong = site("blog", service.addr, "").replace("target = '", "target = 'http://");
+    mesh.write("conf.d/blog.toml", &wrong)?;
+    mesh.nodes[0].wait_for_log("it is a URL; write host:port")
 }

@@ -4,12 +4,19 @@
 use std::io;
 use std::sync::Arc;
 
+use tokio::io::AsyncWriteExt as _;
+
 use super::client_hello::{self, Opening};
 use super::tls::ClientTls;
 use super::{Ingress, IngressError, ServeConnection, http, tcp};
 use crate::config::{Backend, IngressAuth, SiteScheme};
 use crate::net::Socket;
 use crate::net::rewound::Rewound;
+
+/// The response to plain HTTP on a port with TLS. Clients would report a TLS alert as a malformed response.
+const USE_HTTPS: &[u8] =
+    b"HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain\r\nContent-Length: 37\r\n\
+    Connection: close\r\n\r\nthis port requires TLS: use https://\n";
 
 /// Serves a `sites` ingress.
 pub(super) struct Server {
@@ -30,14 +37,17 @@ impl Server {
             read = client_hello::read(&mut socket) => read.inspect_err(|_| socket.set_reset_on_close(true))?,
             () = self.ingress.leaving() => return Ok(None),
         };
-        let socket = Box::new(Rewound::new(read, socket));
+        let mut socket = Box::new(Rewound::new(read, socket));
         match opening {
             Opening::Silent => Ok(None),
-            Opening::Plain => {
-                // On an ingress with TLS, this fails and sends an alert.
-                let (socket, client) = self.ingress.accept_tls(socket).await?;
-                Ok(Some(SiteConnection::Http(socket, client)))
+            Opening::Plain if self.ingress.settings().tls.is_some() => {
+                socket.set_reset_on_close(false);
+                socket.write_all(USE_HTTPS).await?;
+                Err(io::Error::other(
+                    "the client did not begin with TLS: use https://, or set accept_proxy if a load balancer sends a PROXY header",
+                ))
             }
+            Opening::Plain => Ok(Some(SiteConnection::Http(socket, ClientTls::default()))),
             Opening::AcmeChallenge(name) => match self.ingress.context.acme.challenge(&name) {
                 Some(challenge) => challenge.answer(socket).await.map(|()| None),
                 // A passthrough site can order its own certificate.
