@@ -18,6 +18,7 @@ use super::leave::Leave;
 use super::udp_return::UdpReturn;
 use super::{AgentContext, serve};
 use crate::changes::Watcher;
+use crate::config::AgentConfig;
 use crate::connect::{CLOSE_GRACE, FrameStream};
 use crate::denied;
 use crate::quic::frames::FrameError;
@@ -130,6 +131,7 @@ impl Session<'_> {
         let mut reporter = foreign.is_none().then(|| ConnectionReporter::new(context));
         let mut trust_changes = foreign.map(|foreign| foreign.trust.changes());
         let mut config_changes = context.config.changes();
+        let mut config = context.config();
         let mut extension_changes = context.extensions.changes();
         let mut service_changes = context.kubernetes.services.changes();
         let mut health_changes = context.failing.changes();
@@ -194,7 +196,11 @@ impl Session<'_> {
                     settled_at = None;
                     context.pool.mark_settled(address, proxy);
                 }
-                () = config_changes.changed() => self.apply_config(true).await?,
+                () = config_changes.changed() => {
+                    let before = std::mem::replace(&mut config, context.config());
+                    // The dials of a tunnel depend on the config of its proxy, too.
+                    self.apply_config(foreign.is_some() || concerns_proxies(&before, &config)).await?;
+                }
                 // The idle connections of a proxy would bypass a new intercept.
                 () = intercept_changes.changed() => self.apply_config(true).await?,
                 () = extension_changes.changed() => self.apply_config(false).await?,
@@ -385,4 +391,11 @@ impl ConnectionReporter {
             }
         }
     }
+}
+
+/// Whether proxies must be notified of a reload. A needless notice would end the NTLM logins of their clients.
+fn concerns_proxies(before: &AgentConfig, now: &AgentConfig) -> bool {
+    before.allow != now.allow
+        || before.services != now.services
+        || before.common.credentials.chain() != now.common.credentials.chain()
 }

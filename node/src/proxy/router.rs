@@ -185,7 +185,8 @@ impl Refusal {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct DialVersion {
     settings: u64,
-    agent: u64,
+    /// The revision of the agent, or that of `proxy.allow` for a target of this proxy.
+    destination: u64,
 }
 
 /// Authorizes, connects and records all dials of a proxy.
@@ -246,8 +247,18 @@ impl Router {
             .and_then(|destination| destination.name());
         DialVersion {
             settings: self.settings.version(),
-            agent: name.map_or(0, |name| self.directory.changes.revision(&name)),
+            destination: match name {
+                Some(name) => self.directory.changes.revision(&name),
+                None => self.settings.allow_changes.version(),
+            },
         }
+    }
+
+    /// Whether a dial that succeeded at `version` would have the same result and path now, even after a reload.
+    pub(super) fn is_still_valid(&self, request: &DialRequest, version: DialVersion) -> bool {
+        let now = self.dial_version(&request.agent);
+        now == version
+            || (now.destination == version.destination && self.check_access(request).is_ok())
     }
 
     /// Subscribes to the agents whose [`DialVersion`] changes; `None` means any agent.

@@ -8,7 +8,7 @@ use mesh_proto::grant::Policy;
 use mesh_proto::name::{Cluster, NodeName};
 use rustls_pki_types::CertificateDer;
 
-use crate::changes::Watcher;
+use crate::changes::{Changes, Watcher};
 use crate::clock::WallClock;
 use crate::config::{DenyList, Extensions, ProxyConfig, TrustConfig};
 use crate::denied;
@@ -28,6 +28,8 @@ pub(crate) struct ProxySettings {
     pub(super) last_reload: LastReload,
     pub(crate) renewals: RenewalHistory,
     pub(super) extensions: Arc<Live<Extensions>>,
+    /// The changes of `proxy.allow`.
+    pub(super) allow_changes: Changes,
     config: Live<ProxyConfig>,
     policy: Live<Policy>,
     clock: WallClock,
@@ -49,6 +51,7 @@ impl ProxySettings {
             trust: Arc::new(Trust::new(config.trust.clone(), clock.clone())),
             last_reload: LastReload::new(),
             renewals: RenewalHistory::default(),
+            allow_changes: Changes::default(),
             policy: Live::new(policy(&config)),
             config: Live::new(config),
             extensions: Arc::new(Live::new(extensions)),
@@ -86,7 +89,10 @@ impl ProxySettings {
             .set_credentials(&config.common.credentials);
         self.policy.replace(policy(&config));
         self.set_trust(config.trust.clone());
-        self.config.replace(config);
+        let before = self.config.replace(config);
+        if before.allow != self.config().allow {
+            self.allow_changes.notify();
+        }
     }
 
     pub(super) fn set_credentials(&self, credentials: &Arc<Credentials>) {

@@ -12,5 +12,6 @@ mod forwarded;
 mod grpc;
 mod login;
 mod names;
+mod reloads;
 mod share;
 mod support;

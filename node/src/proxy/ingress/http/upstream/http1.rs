@@ -10,6 +10,7 @@ use hyper::body::Incoming;
 use hyper::client::conn::TrySendError;
 use hyper::client::conn::http1::SendRequest;
 use hyper::rt::Executor as _;
+use mesh_proto::grant::DialScope;
 use mesh_proto::name::AgentRef;
 use mesh_proto::refusal::Reason;
 use mesh_proto::wire::TraceContext;
@@ -22,7 +23,7 @@ use super::{
 use crate::config::AgentSelector;
 use crate::http::target_io::RequestLine;
 use crate::http::{client, relay, request_target};
-use crate::proxy::router::{DialError, DialVersion, Router};
+use crate::proxy::router::{DialError, DialRequest, DialVersion, Router};
 
 /// The maximum number of authenticated connections for one connection of a user.
 const RESERVED_CONNECTIONS_MAX: usize = 16;
@@ -49,6 +50,19 @@ impl Connection {
     pub(super) fn is_usable(&self, router: &Router) -> bool {
         !self.sender.is_closed() && router.dial_version(&self.key.agent) == self.dial_version
     }
+
+    /// Like [`Self::is_usable`], but ignores unrelated reloads, because a new connection needs a new login.
+    fn keeps_login(&self, router: &Router) -> bool {
+        let key = self.key.clone();
+        let dial = DialRequest::new(
+            key.agent,
+            key.target,
+            key.principal,
+            Duration::ZERO,
+            self.dialled_by,
+        );
+        !self.sender.is_closed() && router.is_still_valid(&dial, self.dial_version)
+    }
 }
 
 /// Connections to targets that are reserved for one connection of a user, because NTLM and
@@ -63,15 +77,21 @@ impl ReservedConnections {
 
     /// Returns the agent of a pattern through which the user has logged in.
     pub(super) fn agent_for(&self, route: &Route, router: &Router) -> Option<AgentRef> {
-        if let AgentSelector::One(_) = route.backend.agents {
+        let AgentSelector::Pattern(pattern) = &route.backend.agents else {
             return None;
-        }
+        };
+        // A reload may have changed the pattern.
+        let is_covered = |agent: &AgentRef| {
+            let name = agent.local_name(router.cluster());
+            name.is_some_and(|name| pattern.covers(DialScope::Agent(&name), router.cluster()))
+        };
         let connections = self.lock();
         let found = connections.iter().find(|reserved| {
             reserved.site == route.site
                 && reserved.key.target == route.backend.target
                 && reserved.key.principal == route.principal
-                && reserved.is_usable(router)
+                && is_covered(&reserved.key.agent)
+                && reserved.keeps_login(router)
         });
         found.map(|reserved| reserved.key.agent.clone())
     }
@@ -185,8 +205,12 @@ impl Upstream {
                         (pooled?, false)
                     }
                 };
-            let is_valid = self.router.dial_version(&key.agent) == connection.dial_version
-                && self.router.authorize(dial).await.is_ok();
+            let is_usable = if is_reserved {
+                connection.keeps_login(&self.router)
+            } else {
+                connection.is_usable(&self.router)
+            };
+            let is_valid = is_usable && self.router.authorize(dial).await.is_ok();
             // `ready` fails if the connection is closed.
             if is_valid && connection.sender.ready().await.is_ok() {
                 return Some((connection, is_reserved));
