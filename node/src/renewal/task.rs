@@ -163,7 +163,7 @@ impl<N: RenewingNode> Renewer<N> {
             && let Err(error) = self.save(&files, &renewed).await
         {
             tracing::warn!(
-                "cannot save the renewed certificate to {}, it is kept in memory until the next restart: {error}",
+                "cannot save the renewed certificate to {}, it is kept in memory until the next restart: {error}; move the file to a directory that the node may write (with systemd, /var/lib/mesh/NAME)",
                 files.cert().display()
             );
             state.unsaved = Some((renewed, Instant::now()));

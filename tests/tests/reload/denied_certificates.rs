@@ -409,19 +409,33 @@ async fn the_signer_renews_no_denied_certificate() -> Result {
     stream.read_exact(&mut status).await?;
     assert_eq!(&status, b"HTTP/1.1 403");
 
-    operator.deny(
+    let advice = operator.deny(
         "user:alice issued-before 2000-01-01T00:00:00Z",
         &quic,
         1,
         "may have a renewed certificate",
     )?;
+    ensure!(
+        advice.contains("also deny \"user:alice issued-before "),
+        "{advice}"
+    );
     let renew = |file| ["certs", "renew", file, "--proxy", address];
+    operator.run(&renew("signer.join"), 2, "renews its own join file")?;
+    // The certificate has escaped that entry, but not the suggested one.
     operator.run(&renew("alice.pem"), 0, "renewed")?;
+    let advice = operator.deny("serial 4f", &quic, 1, "also deny")?;
+    let suggested = advice
+        .split('"')
+        .nth(1)
+        .unwrap()
+        .replace("KIND:NAME", "user:alice");
+    operator.deny(&suggested, &quic, 1, "denied at the signer")?;
+    operator.run(&renew("alice.pem"), 1, "alice is denied by signer")?;
     operator.deny(
         "user:alice issued-before 2200-01-01T00:00:00Z",
         &quic,
         1,
-        "denied at the signer\nerror: not denied at p1",
+        "denied at the signer\nnote: issue the replacement after 2200-01-01T00:00:00Z, because an earlier one is denied too\nerror: not denied at p1",
     )?;
     operator.run(&renew("alice.pem"), 1, "alice is denied by signer")?;
     operator.run(&renew("admin.pem"), 0, "renewed").map(drop)

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use certs::format_utc;
 use clap::Args;
 use futures_util::{StreamExt as _, stream};
 use http::Method;
@@ -25,6 +26,9 @@ const CONCURRENT_PROXIES_MAX: usize = 32;
 /// The connections through `--proxy` for each proxy of the cluster. A load balancer that chooses at random misses a
 /// proxy in fewer than 1 of 2,900 runs.
 const BALANCER_ATTEMPTS_PER_PROXY: usize = 8;
+
+/// The time to enter a suggested entry and to deliver it to all proxies.
+const DELIVERY_MARGIN_SECS: i64 = 60;
 
 #[derive(Debug, Args)]
 pub(super) struct DenyArgs {
@@ -67,11 +71,6 @@ pub(super) fn run(args: &DenyArgs) -> Result<(), CliError> {
             ),
             None => {}
         }
-        if scope.signer.is_some() && misses_renewals(&entry) {
-            remark(
-                "note: with a signer, the thief may have a renewed certificate that this entry does not cover: check the signer's log, or use `issued-before` with a time one minute from now\n",
-            );
-        }
         let first = send_to(client, &scope.node, text).await;
         let mut results: BTreeMap<String, Delivery> = stream::iter(scope.proxies)
             .map(|(name, addresses)| async move {
@@ -85,7 +84,16 @@ pub(super) fn run(args: &DenyArgs) -> Result<(), CliError> {
         if let Some(user) = user {
             send_through_balancer(user, text, &mut results).await;
         }
-        report(&results)
+        let outcome = report(&results);
+        // The clock is read last, because a thief can renew until every proxy has the entry.
+        if let Some(note) = next_step(
+            &entry,
+            scope.signer.is_some(),
+            WallClock::system().unix_time(),
+        ) {
+            remark(&format!("note: {note}\n"));
+        }
+        outcome
     })
 }
 
@@ -121,13 +129,24 @@ async fn deny_at_signer(client: &AdminClient, text: &str) -> Result<(), CliError
     Ok(())
 }
 
-/// Whether a certificate that was renewed a moment ago escapes the entry.
-fn misses_renewals(entry: &DenyEntry) -> bool {
-    match entry {
-        DenyEntry::Identity(_) => false,
-        DenyEntry::IssuedBefore(_, time) => *time <= WallClock::system().unix_time(),
-        DenyEntry::Serial(_) => true,
-    }
+/// Returns advice if the entry misses a certificate that was just renewed, or covers a replacement that is issued now.
+fn next_step(entry: &DenyEntry, may_renew: bool, now: i64) -> Option<String> {
+    let (who, hint) = match entry {
+        DenyEntry::Identity(_) => return None,
+        DenyEntry::IssuedBefore(_, time) if *time > now => {
+            return Some(format!(
+                "issue the replacement after {}, because an earlier one is denied too",
+                format_utc(*time)
+            ));
+        }
+        DenyEntry::IssuedBefore(who, _) => (format!("{}:{}", who.kind, who.name), ""),
+        DenyEntry::Serial(_) => (
+            "KIND:NAME".into(),
+            ", with the kind and name of the certificate",
+        ),
+    };
+    let time = format_utc(now + DELIVERY_MARGIN_SECS);
+    may_renew.then(|| format!("with a signer, the thief may have a renewed certificate that this entry does not cover: also deny \"{who} issued-before {time}\"{hint}"))
 }
 
 async fn send(client: &AdminClient, entry: &str, signer: bool) -> Delivery {

@@ -10,7 +10,7 @@ use mesh_proto::name::NodeName;
 use crate::cli::connection::{self, Notice};
 use crate::cli::print::remark;
 use crate::cli::run::block_on;
-use crate::cli::{CliError, identity};
+use crate::cli::{CliError, identity, program};
 use crate::clock::WallClock;
 use crate::config::{CredentialFiles, DEFAULT_SIGNER, ReplacedCertificates};
 use crate::renewal;
@@ -34,6 +34,17 @@ pub(super) struct RenewArgs {
 
 /// Replaces both files and returns the output.
 pub(super) fn run(args: &RenewArgs) -> Result<String, CliError> {
+    if args
+        .file
+        .extension()
+        .is_some_and(|extension| extension == "join")
+    {
+        return Err(CliError::Usage(format!(
+            "{}: this command is for users' certificates, and a running node renews its own join file: to replace it now, use `{} certs bundle`",
+            args.file.display(),
+            program::name()
+        )));
+    }
     let proxies = identity::proxies(&args.proxy)?;
     let current = identity::load(&args.file, "certificate", "certs renew")?;
     let mut config = UserConfig::new(current.clone(), proxies);
