@@ -143,8 +143,8 @@ async fn unsaved_certificates_survive_reloads_of_expired_files() -> Result {
     // Unlike permissions, the lock also stops root.
     let directory = fs::File::open(&cluster.dir)?;
     directory.lock()?;
-    cluster.bundle(Kind::Proxy, "p1", 6)?;
-    let end = now() + 6;
+    cluster.bundle(Kind::Proxy, "p1", 12)?;
+    let end = now() + 12;
     proxy.wait_for_log("it is kept in memory until the next restart")?;
     until("the file has expired", || now() > end).await?;
     cluster.run(

@@ -56,9 +56,17 @@ impl Pebble {
             ])
             .current_dir(mesh.dir());
         let server = Daemon::start(server, address)?;
+        // This listener can open later than the other one.
         let root = mesh.curl(
             &format!("https://{control}/roots/0"),
-            &["--cacert", "pebble.pem"],
+            &[
+                "--cacert",
+                "pebble.pem",
+                "--retry",
+                "5",
+                "--retry-connrefused",
+                "--no-show-error",
+            ],
         )?;
         mesh.write("root.pem", &root.expect(200).body)?;
         Ok(Self {

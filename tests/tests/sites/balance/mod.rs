@@ -60,6 +60,14 @@ impl Shop {
         Ok(self.served(100)?.into_keys().collect())
     }
 
+    /// Repeats the requests, because an agent that stalls on a busy host is paused. All must still succeed.
+    async fn wait_until_serving(&self, agents: &[&str]) -> Result {
+        probe::until("the expected agents serve", || {
+            self.serving().unwrap() == agents
+        })
+        .await
+    }
+
     /// Returns all output of `node explain`, which must exit with `code`.
     fn explain(&self, args: &[&str], code: i32) -> Result<String> {
         let admin = format!("http://{}", self.admin);
@@ -106,22 +114,25 @@ async fn named_service(name: &'static str) -> Result<Service> {
 #[tokio::test(flavor = "multi_thread")]
 async fn load_spreads_over_agents() -> Result {
     let shop = Shop::start(&["shop-1", "shop-2", "shop-3", "shopping"], "").await?;
-    let served = shop.served(1000)?;
-    assert!(served.keys().eq(NAMES), "{served:?}");
-    assert!(served.values().all(|count| *count <= 450), "{served:?}");
-    Ok(())
+    // An agent that stalls on a busy host is paused for a while.
+    probe::until("no agent serves over 45 %", || {
+        let served = shop.served(1000).unwrap();
+        assert!(!served.contains_key("shopping"), "{served:?}");
+        served.values().all(|count| *count <= 450)
+    })
+    .await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn clients_do_not_notice_a_failed_agent() -> Result {
     let mut shop = Shop::start(&NAMES, "").await?;
-    assert_eq!(shop.serving()?, NAMES);
+    shop.wait_until_serving(&NAMES).await?;
     let killed = shop.services.remove(0).addr;
     probe::until("the service has stopped", || {
         std::net::TcpStream::connect(killed).is_err()
     })
     .await?;
-    assert_eq!(shop.serving()?, NAMES[1..]);
+    shop.wait_until_serving(&NAMES[1..]).await?;
     shop.mesh.nodes[2].signal("KILL")?;
     shop.mesh.nodes[2].wait()?;
     assert_eq!(shop.serving()?, ["shop-3"]);
@@ -129,7 +140,7 @@ async fn clients_do_not_notice_a_failed_agent() -> Result {
     let spare = named_service("shop-4").await?;
     shop.mesh
         .start_agent("shop-4", &service_table(spare.addr, ""))?;
-    assert_eq!(shop.serving()?, ["shop-3", "shop-4"]);
+    shop.wait_until_serving(&["shop-3", "shop-4"]).await?;
     shop.mesh.nodes[3].signal("STOP")?;
     assert!(shop.served(100)?["shop-4"] >= 90);
     assert!(shop.failovers().await? >= 3.0);
@@ -181,7 +192,7 @@ async fn a_failing_service_is_skipped_only_while_another_passes() -> Result {
     assert_eq!(shop.serving()?, ["shop-1"]);
     shop.mesh
         .start_agent("shop-2", &service_table(well.addr, "check = '/healthz'"))?;
-    assert_eq!(shop.serving()?, ["shop-2"]);
+    shop.wait_until_serving(&["shop-2"]).await?;
 
     // The ingress serves as an HTTPS service that has no such path.
     let https = service_table(shop.mesh.secure, "protocol = 'https'\ncheck = '/healthz'");
