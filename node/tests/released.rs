@@ -3,7 +3,12 @@
 //!
 //! If it does not compile, change the library: programs of users would break in the same way.
 
-#![allow(deprecated, unused_imports, unused_variables)]
+#![allow(
+    deprecated,
+    elided_lifetimes_in_paths,
+    unused_imports,
+    unused_variables
+)]
 
 /// Takes imports; or a type, its fields or variants in brackets, and its methods and constants.
 macro_rules! released {

@@ -1,19 +1,23 @@
 //! The order in which the streams of a fast connection send, and when bulk data yields to small writes.
 //!
-//! quinn-proto sends one packet of each stream in turn. That is right for a slow path. On a fast one the processors are
-//! the limit, and two things help:
+//! quinn-proto sends one packet of each stream in turn. That is right for a slow path, and for a long one, where
+//! retransmissions must not wait behind other streams. On a fast and short one the processors are the limit, and two
+//! things help:
 //!
 //! - **Streams send in runs.** The receiver then writes a few large pieces to its sockets, instead of a small one to
-//!   each. A run gets its priority from the number of bytes that the connection wrote before it, so runs leave in the
-//!   order in which they began, and none starves. Runs of small writes are placed before the waiting bulk data.
+//!   each. A run gets its priority from the number of bytes that the connection wrote before it, so older runs leave
+//!   first. Runs of small writes are placed before the waiting bulk data.
 //! - **Little data is in flight while there are small writes**, because they cannot overtake data that waits in the
 //!   peer's socket. This lowers the rate, so it ends soon after the last small write.
 
 use std::time::{Duration, Instant};
 
-/// A connection is fast if its streams wrote [`FAST_BYTES`] in the last period of this length: about 500 Mbit/s.
+/// A connection is fast if it sent [`FAST_BYTES`] in the last period of this length: about 500 Mbit/s.
 const PERIOD: Duration = Duration::from_millis(50);
 const FAST_BYTES: u64 = 3_000_000;
+
+/// A connection is never fast if its lowest round-trip time is above this.
+const FAST_RTT_MAX: Duration = Duration::from_millis(5);
 
 /// A stream keeps its priority for at least this many bytes.
 const RUN_BYTES: u64 = 128 << 10;
@@ -38,6 +42,9 @@ pub(super) struct SendSchedule {
     is_fast: bool,
     /// The bytes that were written while the connection was fast.
     position: u64,
+    /// Small writes are placed ahead until this many more bytes were sent, because bulk data of a fast period can still
+    /// wait when the rate has fallen.
+    lead_bytes_left: u64,
     bulk_at: Instant,
     yields_until: Instant,
     /// Bulk data has a small window, and takes short turns.
@@ -49,6 +56,7 @@ pub(super) struct SendSchedule {
 pub(super) struct Run {
     /// The offset in the stream at which the next run begins.
     ends_at: u64,
+    is_small: bool,
     priority: i32,
 }
 
@@ -59,39 +67,41 @@ impl SendSchedule {
             period_bytes: 0,
             is_fast: false,
             position: 0,
+            lead_bytes_left: 0,
             bulk_at: now,
             yields_until: now,
             is_yielding: false,
         }
     }
 
-    /// Returns the priority for a write at `offset` of a stream, if it changes.
+    /// Returns the priority for a write at `offset` of a stream, if it changes. It also applies to the stream's earlier
+    /// data, after one more packet.
     pub(super) fn priority(&self, run: &mut Run, offset: u64, is_small: bool) -> Option<i32> {
         let at = |position| i32::try_from(position / STEP_BYTES).map_or(i32::MIN, |steps| -steps);
-        // The second condition fails after a reset.
-        if offset < run.ends_at && run.priority >= at(self.position) {
+        // The last condition fails after a reset.
+        if offset < run.ends_at && is_small == run.is_small && run.priority >= at(self.position) {
             return None;
         }
-        let lead = if is_small && self.is_fast {
+        let lead = if is_small && self.lead_bytes_left > 0 {
             LEAD_BYTES
         } else {
             0
         };
         let priority = at(self.position.saturating_sub(lead));
-        run.ends_at = offset + RUN_BYTES;
-        (std::mem::replace(&mut run.priority, priority) != priority).then_some(priority)
+        let next = Run {
+            ends_at: offset + RUN_BYTES,
+
+            is_small,
+            priority,
+        };
+        (std::mem::replace(run, next).priority != priority).then_some(priority)
     }
 
-    /// Records a write. Returns whether bulk data yields, if that changes.
-    pub(super) fn written(&mut self, now: Instant, bytes: u64, is_small: bool) -> Option<bool> {
-        let elapsed = now.saturating_duration_since(self.period_since);
-        if elapsed >= PERIOD {
-            self.is_fast = self.period_bytes >= FAST_BYTES && elapsed < 2 * PERIOD;
-            (self.period_since, self.period_bytes) = (now, 0);
-        }
-        self.period_bytes += bytes;
+    /// Records a write of a stream.
+    pub(super) fn written(&mut self, now: Instant, bytes: u64, is_small: bool) {
         if self.is_fast {
             self.position += bytes;
+            self.lead_bytes_left = LEAD_BYTES;
         } else if now.saturating_duration_since(self.bulk_at) >= RESET_AFTER {
             self.position = 0;
         }
@@ -100,9 +110,25 @@ impl SendSchedule {
         } else {
             self.bulk_at = now;
         }
+    }
+
+    /// Begins a turn of sending. Returns whether bulk data yields, if that changes.
+    pub(super) fn begin_turn(&mut self, now: Instant, min_rtt: Duration) -> Option<bool> {
+        let elapsed = now.saturating_duration_since(self.period_since);
+        if elapsed >= PERIOD {
+            self.is_fast =
+                self.period_bytes >= FAST_BYTES && elapsed < 2 * PERIOD && min_rtt <= FAST_RTT_MAX;
+            (self.period_since, self.period_bytes) = (now, 0);
+        }
         let is_yielding = self.is_fast && now < self.yields_until;
         (std::mem::replace(&mut self.is_yielding, is_yielding) != is_yielding)
             .then_some(is_yielding)
+    }
+
+    /// Records packets that were sent.
+    pub(super) const fn sent(&mut self, bytes: u64) {
+        self.period_bytes += bytes;
+        self.lead_bytes_left = self.lead_bytes_left.saturating_sub(bytes);
     }
 }
 
@@ -113,14 +139,24 @@ mod tests {
     const MILLI: Duration = Duration::from_millis(1);
 
     /// Returns a schedule after a second of bulk data, and the time.
-    fn after_bulk(bytes_per_milli: u64) -> (SendSchedule, Instant) {
+    fn after_bulk(
+        written_per_milli: u64,
+        sent_per_milli: u64,
+        rtt: Duration,
+    ) -> (SendSchedule, Instant) {
         let mut now = tokio::time::Instant::now().into_std();
         let mut schedule = SendSchedule::new(now);
         for _ in 0..1000 {
             now += MILLI;
-            assert_eq!(schedule.written(now, bytes_per_milli, false), None);
+            schedule.written(now, written_per_milli, false);
+            assert_eq!(schedule.begin_turn(now, rtt), None);
+            schedule.sent(sent_per_milli);
         }
         (schedule, now)
+    }
+
+    fn fast() -> (SendSchedule, Instant) {
+        after_bulk(500_000, 500_000, MILLI)
     }
 
     fn first_priority(schedule: &SendSchedule, is_small: bool) -> i32 {
@@ -130,48 +166,83 @@ mod tests {
     }
 
     #[test]
-    fn streams_of_a_slow_connection_are_equal() {
-        let (mut schedule, now) = after_bulk(25_000);
-        assert_eq!(schedule.written(now, 64, true), None);
-        assert_eq!(
-            [true, false].map(|is_small| first_priority(&schedule, is_small)),
-            [0, 0]
-        );
+    fn streams_are_equal_on_slow_or_long_paths() {
+        for (written, sent, rtt) in [
+            (25_000, 25_000, MILLI),
+            (500_000, 25_000, MILLI),
+            (500_000, 500_000, 6 * MILLI),
+        ] {
+            let (mut schedule, now) = after_bulk(written, sent, rtt);
+            schedule.written(now, 64, true);
+            assert_eq!(schedule.begin_turn(now, rtt), None);
+            assert_eq!(
+                [true, false].map(|is_small| first_priority(&schedule, is_small)),
+                [0, 0]
+            );
+        }
+    }
+
+    #[test]
+    fn a_later_run_has_a_lower_priority() {
+        let (mut schedule, now) = fast();
+        let mut run = Run::default();
+        let first = schedule.priority(&mut run, 0, false).unwrap();
+        schedule.written(now, RUN_BYTES, false);
+        assert_eq!(schedule.priority(&mut run, RUN_BYTES - 1, false), None);
+        assert!(schedule.priority(&mut run, RUN_BYTES, false).unwrap() < first);
     }
 
     #[test]
     fn small_writes_overtake_bulk_data_but_cannot_starve_it() {
-        let (mut schedule, now) = after_bulk(500_000);
-        let mut run = Run::default();
-        let waiting = schedule.priority(&mut run, 0, false).unwrap();
+        let (mut schedule, now) = fast();
+        let waiting = first_priority(&schedule, false);
         schedule.written(now, RUN_BYTES, false);
-        assert_eq!(schedule.priority(&mut run, RUN_BYTES - 1, false), None);
-        assert!(schedule.priority(&mut run, RUN_BYTES, false).unwrap() < waiting);
         assert!(first_priority(&schedule, true) > waiting);
         schedule.written(now, LEAD_BYTES, true);
         assert!(first_priority(&schedule, true) < waiting);
     }
 
     #[test]
-    fn bulk_data_yields_only_after_a_small_write() {
-        let (mut schedule, now) = after_bulk(500_000);
-        assert_eq!(schedule.written(now, 64, true), Some(true));
+    fn the_priority_follows_the_kind_of_write() {
+        let (schedule, _) = fast();
+        let mut run = Run::default();
+        for (offset, is_small) in [(0, true), (100, false), (100_000, true)] {
+            let priority = schedule.priority(&mut run, offset, is_small);
+            assert_eq!(priority, Some(first_priority(&schedule, is_small)));
+        }
+    }
+
+    #[test]
+    fn small_writes_stay_ahead_until_the_backlog_has_left() {
+        let (mut schedule, now) = fast();
+        let waiting = first_priority(&schedule, false);
+        schedule.written(now, RUN_BYTES, false);
+        schedule.begin_turn(now + 2 * PERIOD, MILLI);
+        assert!(first_priority(&schedule, true) > waiting);
+        schedule.sent(LEAD_BYTES);
         assert_eq!(
-            schedule.written(now + YIELD_FOR - MILLI, FAST_BYTES, false),
-            None
-        );
-        assert_eq!(
-            schedule.written(now + YIELD_FOR, RUN_BYTES, false),
-            Some(false)
+            first_priority(&schedule, true),
+            first_priority(&schedule, false)
         );
     }
 
     #[test]
+    fn bulk_data_yields_only_after_a_small_write() {
+        let (mut schedule, now) = fast();
+        schedule.written(now, 64, true);
+        assert_eq!(schedule.begin_turn(now, MILLI), Some(true));
+        schedule.sent(FAST_BYTES);
+        assert_eq!(schedule.begin_turn(now + YIELD_FOR - MILLI, MILLI), None);
+        assert_eq!(schedule.begin_turn(now + YIELD_FOR, MILLI), Some(false));
+    }
+
+    #[test]
     fn exhausted_priorities_are_equal_and_start_anew_when_idle() {
-        let (mut schedule, now) = after_bulk(500_000);
+        let (mut schedule, now) = fast();
         schedule.written(now, 1 << 50, false);
         let mut run = Run::default();
         assert_eq!(schedule.priority(&mut run, 0, true), Some(i32::MIN));
+        schedule.begin_turn(now + RESET_AFTER, MILLI);
         schedule.written(now + RESET_AFTER, 1, true);
         assert_eq!(schedule.priority(&mut run, 1, true), Some(0));
     }

@@ -15,7 +15,6 @@ use super::connection::Connection;
 use super::room::{BlockedWriter, RecentWrites};
 use super::schedule::Run;
 use super::tail::reason;
-use crate::congestion;
 
 /// The sending half of a stream. Dropping it finishes the stream, as in quinn. If the data is incomplete, reset the
 /// stream first.
@@ -25,6 +24,8 @@ pub struct SendStream {
     id: StreamId,
     recent: RecentWrites,
     run: Run,
+    /// The last write was bulk data and did not fit, so the next one is its remainder.
+    has_remainder: bool,
     /// Number of bytes written.
     offset: u64,
 }
@@ -37,6 +38,7 @@ impl SendStream {
             id,
             recent,
             run: Run::default(),
+            has_remainder: false,
             offset: 0,
         }
     }
@@ -101,7 +103,7 @@ impl SendStream {
         if let Some(room) = state.room {
             room.before_write(&mut state.proto, is_small);
         }
-        let is_small = is_small && !self.recent.was_bulk();
+        let is_small = is_small && !self.recent.was_bulk() && !self.has_remainder;
         if let Some(priority) = state
             .schedule
             .priority(&mut self.run, self.offset, is_small)
@@ -110,11 +112,10 @@ impl SendStream {
             let _ = state.proto.send_stream(self.id).set_priority(priority);
         }
         let written = write(&mut state.proto.send_stream(self.id));
+        self.has_remainder = !is_small && !matches!(written, Ok((count, _)) if count == bytes);
         match written {
             Ok((bytes, written)) => {
-                if let Some(is_yielding) = state.schedule.written(now, bytes as u64, is_small) {
-                    congestion::set_yielding(state.proto.congestion_state(), is_yielding);
-                }
+                state.schedule.written(now, bytes as u64, is_small);
                 state.writes += 1;
                 self.recent.add(bytes, state.writes);
                 self.offset += bytes as u64;

@@ -8,6 +8,7 @@ use quinn_proto::Transmit;
 
 use super::connection::State;
 use super::drive::LOG_TARGET;
+use crate::congestion;
 
 /// Maximum bytes in one send call: the size of a UDP datagram, less some space for IP options.
 const DATAGRAM_BYTES_MAX: usize = 65_000;
@@ -46,6 +47,9 @@ pub(super) fn send(
         state.unsent = Some(unsent);
         return Sent::Blocked;
     }
+    if let Some(is_yielding) = state.schedule.begin_turn(now, state.proto.min_rtt()) {
+        congestion::set_yielding(state.proto.congestion_state(), is_yielding);
+    }
     let mut sent = 0;
     while sent < BYTES_PER_TURN {
         let segments = DATAGRAM_BYTES_MAX / usize::from(state.proto.current_mtu()).max(1);
@@ -56,6 +60,7 @@ pub(super) fn send(
         let Some(transmit) = state.proto.poll_transmit(now, segments.max(1), packets) else {
             return Sent::All;
         };
+        state.schedule.sent(transmit.size as u64);
         if !try_send(socket, &transmit, packets) {
             state.unsent = Some(Unsent {
                 packets: packets[..transmit.size].to_vec(),
