@@ -1,5 +1,6 @@
 //! Chromium without a window, controlled over its DevTools protocol.
 
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{fs, thread};
 
@@ -270,12 +271,25 @@ impl Browser {
         Ok(())
     }
 
-    /// Returns a screenshot of the window as PNG, with the preference for dark or light pages.
+    /// Saves the window as `NAME-light.png` and `NAME-dark.png` in [`pictures_directory`], if there is one.
     ///
     /// # Errors
-    /// If the browser returns none.
-    pub async fn picture(&mut self, dark: bool) -> Result<Vec<u8>> {
-        let scheme = if dark { "dark" } else { "light" };
+    /// If the browser returns no picture, or a file cannot be written.
+    pub async fn save_pictures(&mut self, name: &str) -> Result {
+        let Some(directory) = pictures_directory() else {
+            return Ok(());
+        };
+        self.value("document.activeElement.blur()").await?;
+        for scheme in ["light", "dark"] {
+            fs::write(
+                directory.join(format!("{name}-{scheme}.png")),
+                self.picture(scheme).await?,
+            )?;
+        }
+        Ok(())
+    }
+
+    async fn picture(&mut self, scheme: &str) -> Result<Vec<u8>> {
         let features = json!({"features": [{"name": "prefers-color-scheme", "value": scheme}]});
         self.call("Emulation.setEmulatedMedia", features).await?;
         let png = self
@@ -290,6 +304,12 @@ impl Browser {
     pub fn complaints(&self) -> &[String] {
         &self.complaints
     }
+}
+
+/// Returns the directory that `MESH_PICTURES` names, from the root of the repository.
+#[must_use]
+pub fn pictures_directory() -> Option<PathBuf> {
+    Some(Path::new("..").join(std::env::var_os("MESH_PICTURES")?))
 }
 
 /// Returns the Windows virtual-key code, which Chromium needs for keys without a text.

@@ -1,17 +1,13 @@
 //! The admin listener's page in a real browser.
-//!
-//! `MESH_PICTURES=docs/images cargo test -p mesh-tests page::` writes screenshots to that directory, as
-//! `page-light.png` and `page-dark.png`.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use mesh_tests::binary::free_port;
-use mesh_tests::browser::Browser;
+use mesh_tests::browser::{Browser, pictures_directory};
 use mesh_tests::fleet::{Node, Pair, agent_config, any_port, http_ingress, proxy_config, service};
 use mesh_tests::pki::Pki;
 use mesh_tests::services::Service;
@@ -117,15 +113,12 @@ async fn exchange_bytes(proxy: &Node, echo: &Service) -> Result<JoinSet<()>> {
 
 /// Saves screenshots if `MESH_PICTURES` is set, after a minute of traffic.
 async fn save_screenshots(browser: &mut Browser) -> Result {
-    let Some(dir) = std::env::var_os("MESH_PICTURES") else {
+    if pictures_directory().is_none() {
         return Ok(());
-    };
-    tokio::time::sleep(Duration::from_secs(60)).await;
-    for (dark, name) in [(false, "page-light.png"), (true, "page-dark.png")] {
-        let picture = browser.picture(dark).await?;
-        std::fs::write(Path::new("..").join(&dir).join(name), picture)?;
     }
-    Ok(())
+    browser.value("search.value = ''").await?;
+    tokio::time::sleep(Duration::from_secs(60)).await;
+    browser.save_pictures("page").await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -18,7 +18,14 @@ const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; st
 /// The path, content type and content of each file.
 const FILES: [(&str, &str, &str); 11] = [
     ("/", HTML, include_str!("page/index.html")),
-    ("/page/style.css", CSS, include_str!("page/style.css")),
+    (
+        "/page/style.css",
+        CSS,
+        concat!(
+            include_str!("page/base.css"),
+            include_str!("page/style.css")
+        ),
+    ),
     ("/page/icon.svg", SVG, include_str!("page/icon.svg")),
     ("/page/main.js", JS, include_str!("page/main.js")),
     ("/page/live.js", JS, include_str!("page/live.js")),

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use mesh_tests::Result;
 use mesh_tests::browser::Browser;
+use mesh_tests::probe::PATIENCE;
 use serde_json::{Value, json};
 use tokio::net::{TcpListener, UnixStream};
 use tokio::task::JoinSet;
@@ -17,6 +18,12 @@ const AGENT: &str = r#"
 [[service]]
 name = "web"
 address = "127.0.0.1:9000"
+port = 80
+protocol = "http"
+listen = "127.0.0.1:80"
+[[service]]
+name = "orders"
+address = "127.0.0.1:9001"
 port = 80
 protocol = "http"
 [[service]]
@@ -112,15 +119,18 @@ async fn inspector_shows_replays_and_exports_requests() -> Result {
         assert!(response.contains(expected), "{response}");
     }
 
-    let listener = TcpListener::bind("127.0.0.1:0").await?;
-    let url = format!("http://{}/#7", listener.local_addr()?);
-    let mut tasks = JoinSet::new();
-    tasks.spawn(bridge(listener, shared.join("run/page")));
-    let mut browser = Browser::open(&url, 1280, 800).await?;
+    let (mut browser, _bridge) = open_page(&office, "#7").await?;
     browser.wait_for("#response", r#""name": "own""#).await?;
     browser.wait_for("#response", r#""replay": "3""#).await?;
     browser.wait_for("#rows", "/large").await?;
-    browser.press("/").await?;
+    // The browser may drop keys just after it has loaded a page.
+    let focus = async {
+        while browser.value("document.activeElement.id").await? != "filter" {
+            browser.press("/").await?;
+        }
+        browser.value("filter.select()").await
+    };
+    tokio::time::timeout(PATIENCE, focus).await??;
     browser.write("post cart").await?;
     browser.until("rows.children.length == 2").await?;
     browser.value("rows.lastChild.click()").await?;
@@ -144,6 +154,47 @@ async fn inspector_shows_replays_and_exports_requests() -> Result {
     browser.wait_for("#empty", "No requests yet").await?;
     assert_eq!(get_json("http")?["requests"], json!([]));
     Ok(())
+}
+
+/// The screenshots in the docs show this session.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn inspector_shows_the_calls_that_intercepted_requests_cause() -> Result {
+    let office = Office::with(AGENT, "")?;
+    let (laptop, remote, shared) = (&office.laptop, &office.remote, office.shared.path());
+    fs::write(shared.join("echo.js"), include_str!("inspector.js"))?;
+    fs::write(shared.join("shop.js"), include_str!("shop.js"))?;
+    laptop.sh(ROOT, "chmod a+r /shared/*.js; mkdir -m 777 /shared/run")?;
+    let session = "mesh session exec a1/web --intercept 3000 -- nodejs /shared/shop.js 3000";
+    let _programs = [
+        remote.start(ROOT, "nodejs /shared/shop.js 9001", "listening")?,
+        laptop.start(DEV, session, "listening")?,
+        laptop.start(
+            DEV,
+            "nodejs /shared/echo.js page 0 /shared/run/page",
+            "listening",
+        )?,
+    ];
+    let flag = office.exec("printenv MESH_SESSION_FLAG")?;
+    for request in [
+        "/",
+        "/api/cart?currency=EUR",
+        r#"/api/checkout --json '{"cart":"c_81f2","coupon":"SUMMER"}'"#,
+        r#"/api/checkout --json '{"cart":"c_81f2","coupon":"WINTER"}'"#,
+        "/api/cart",
+    ] {
+        remote.sh(ROOT, &format!("curl -sS -A '' -H Accept: -H 'Host: web.shop' -u ann:secret -H 'X-Mesh-Session: {flag}' 127.0.0.1{request}"))?;
+    }
+    let (mut browser, _bridge) = open_page(&office, "#6").await?;
+    browser.wait_for("#response", r#""order": 10482"#).await?;
+    for (kind, rows) in [("in", 5), ("failed", 2), ("out", 5), ("all", 10)] {
+        browser
+            .value(&format!("kind.value = '{kind}'; kind.onchange()"))
+            .await?;
+        browser
+            .until(&format!("rows.children.length == {rows}"))
+            .await?;
+    }
+    browser.save_pictures("inspector").await
 }
 
 #[test]
@@ -173,6 +224,15 @@ fn inspector_rejects_other_users_and_sites() -> Result {
     }
     office.exec(&format!("eventually curl -f {API}/http"))?;
     Ok(())
+}
+
+/// Opens the inspector through the socket of `inspector.js`. The page works while the returned tasks run.
+async fn open_page(office: &Office, fragment: &str) -> Result<(Browser, JoinSet<Result>)> {
+    let listener = TcpListener::bind("127.0.0.1:0").await?;
+    let url = format!("http://{}/{fragment}", listener.local_addr()?);
+    let mut tasks = JoinSet::new();
+    tasks.spawn(bridge(listener, office.shared.path().join("run/page")));
+    Ok((Browser::open(&url, 1280, 800).await?, tasks))
 }
 
 /// Connects the browser to a socket of the laptop, which has a network of its own.

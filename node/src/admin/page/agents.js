@@ -51,7 +51,7 @@ function connections(agent, kind) {
   return [kind === "few" ? "some" : "good", text];
 }
 
-/** Returns the details of an agent, as lines of text. */
+/** Returns the details of an agent, as lines of text. They are loaded once; its row shows how long it has been gone. */
 function linesOf(agent) {
   const lines = [];
   for (const holder of agent.holders) {
@@ -62,7 +62,7 @@ function linesOf(agent) {
   }
   if (agent.services.length) lines.push(`Services: ${agent.services.map(({ name, protocol }) => `${name} (${protocol})`).join(", ")}`);
   const { end } = agent;
-  if (end) lines.push(`Last seen by ${end.proxy} ${time(end.ago_seconds)} ago${end.remote ? `, from ${end.remote} for ${time(end.lasted_seconds)}, version ${end.version}` : ""}`);
+  if (end) lines.push(`Last seen by ${end.proxy}${end.remote ? `, from ${end.remote} for ${time(end.lasted_seconds)}, version ${end.version}` : ""}`);
   return lines;
 }
 

@@ -72,7 +72,7 @@ function figures(fleet, agents) {
   shown.push(["Sent", now ? rate(now.sent) : "…", "into streams", rates.map((sample) => sample.sent)]);
   shown.push(["Received", now ? rate(now.received) : "…", "out of streams", rates.map((sample) => sample.received)]);
   const certificate = status.certificates.node;
-  const renewal = certificate.next_renewal ? `, renewal due ${certificate.next_renewal.slice(0, 10)}` : "";
+  const renewal = certificate.next_renewal ? `, renewal ${certificate.next_renewal.slice(0, 10)}` : "";
   shown.push(["Certificate", certificate.left_seconds < 0 ? "expired" : time(certificate.left_seconds), `until ${certificate.expires.slice(0, 10)}${renewal}`]);
   if (status.proxy) {
     const ok = now?.dials.get("ok") ?? 0;

@@ -27,7 +27,14 @@ const REPLAYS_MAX: usize = 64;
 /// The path, content type and content of each file of the page.
 const FILES: [(&str, &str, &str); 8] = [
     ("/", HTML, include_str!("page/index.html")),
-    ("/page/style.css", CSS, include_str!("page/style.css")),
+    (
+        "/page/style.css",
+        CSS,
+        concat!(
+            include_str!("../../admin/page/base.css"),
+            include_str!("page/style.css")
+        ),
+    ),
     ("/page/main.js", JS, include_str!("page/main.js")),
     ("/page/detail.js", JS, include_str!("page/detail.js")),
     ("/page/editor.js", JS, include_str!("page/editor.js")),
