@@ -9,7 +9,7 @@ use std::time::Duration;
 
 pub use self::rule::{
     BAGGAGE_KEY, FLAG_HEADER, Flag, HeaderMatch, InterceptRule, InvalidRule, PathPrefix,
-    SERVED_BY_HEADER, exposed_name,
+    SERVED_BY_HEADER, exposed_name, flags,
 };
 use crate::name::ServiceName;
 use crate::time::Time;
@@ -201,7 +201,7 @@ impl<T: Clone> InterceptTable<T> {
         path: &str,
         headers: &[(&str, &[u8])],
     ) -> Option<&T> {
-        let flags = rule::flags(headers);
+        let flags = flags(headers);
         self.iter()
             .filter(|entry| entry.rule.service == *service)
             .filter_map(|entry| Some((entry.rule.rank(&flags, path, headers)?, &entry.value)))

@@ -212,9 +212,10 @@ pub fn exposed_name(workload: &ServiceName, user: &NodeName) -> Result<ServiceNa
     format!("{workload}-{user}").parse()
 }
 
-/// Returns the flags of a request. [`FLAG_HEADER`] overrides the propagated ones, because a session adds its own flag
-/// as baggage to each request that leaves it.
-pub(super) fn flags<'a>(headers: &[(&str, &'a [u8])]) -> BTreeSet<&'a [u8]> {
+/// Returns the flags of a request. [`FLAG_HEADER`] overrides the propagated ones, so that a caller can select another
+/// session. Names in `headers` are in lower case.
+#[must_use]
+pub fn flags<'a>(headers: &[(&str, &'a [u8])]) -> BTreeSet<&'a [u8]> {
     let (mut explicit, mut propagated) = (BTreeSet::new(), BTreeSet::new());
     for &(name, value) in headers {
         let members = value.split(|byte| *byte == b',').map(<[u8]>::trim_ascii);

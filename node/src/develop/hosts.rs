@@ -1,4 +1,6 @@
 //! A session's block in a hosts file. All bytes outside the block stay as they are.
+//!
+//! Other programs sort and align the file, and remove its comment lines. Each line of a block therefore names its session.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File, TryLockError};
@@ -26,33 +28,64 @@ pub(super) fn block(file: &[u8], id: &str, entries: &str) -> String {
         None | Some(b'\n') => ("", ""),
         Some(_) => ("\n", ADDED_LINE_END),
     };
+    let entries = tagged(id, entries);
     format!("{line_end}# BEGIN mesh session {id}{note}\n{entries}# END mesh session {id}\n")
+}
+
+/// Returns whether the block of a session in this machine's hosts file has `entries`, unchanged.
+pub(super) fn has_entries(id: &str, entries: &str) -> bool {
+    String::from_utf8_lossy(&fs::read(PATH).unwrap_or_default())
+        .contains(&format!("\n{}", tagged(id, entries)))
+}
+
+fn tagged(id: &str, entries: &str) -> String {
+    entries.replace('\n', &format!(" # mesh session {id}\n"))
+}
+
+/// The kinds of lines in a block.
+#[derive(PartialEq)]
+enum BlockLine {
+    Begin { added_line_end: bool },
+    Entry,
+    End,
+}
+
+/// Returns the session that has written `line`, and the kind of the line.
+fn parse_line(line: &[u8]) -> Option<(&str, BlockLine)> {
+    let words: Vec<_> = str::from_utf8(line).ok()?.split_whitespace().collect();
+    match words[..] {
+        ["#", "BEGIN", "mesh", "session", id, ref note @ ..] => {
+            let added_line_end = !note.is_empty();
+            Some((id, BlockLine::Begin { added_line_end }))
+        }
+        ["#", "END", "mesh", "session", id] => Some((id, BlockLine::End)),
+        [.., "#", "mesh", "session", id] => Some((id, BlockLine::Entry)),
+        _ => None,
+    }
 }
 
 /// Returns `file` without the block of a session. Lines that other programs have put into the block stay.
 fn without_block(file: &[u8], id: &str) -> Vec<u8> {
-    let (begin, end) = (
-        format!("# BEGIN mesh session {id}"),
-        format!("# END mesh session {id}"),
-    );
     let (mut kept, mut is_inside, mut added_line_end_at) = (Vec::new(), false, None);
     for line in file.split_inclusive(|byte| *byte == b'\n') {
-        if let Some(note) = line.strip_prefix(begin.as_bytes()) {
-            is_inside = true;
-            added_line_end_at = note
-                .starts_with(ADDED_LINE_END.as_bytes())
-                .then_some(kept.len());
-        } else if line.starts_with(end.as_bytes()) {
-            is_inside = false;
-        } else if !is_inside
-            && added_line_end_at == Some(kept.len())
-            && line.starts_with(b"# BEGIN mesh session")
-        {
+        match parse_line(line).map(|(session, kind)| (session == id, kind)) {
+            Some((true, BlockLine::Begin { added_line_end })) => {
+                is_inside = true;
+                added_line_end_at = added_line_end.then_some(kept.len());
+            }
+            Some((true, kind)) => is_inside &= kind != BlockLine::End,
             // The next block takes over the added line end.
-            kept.extend([line.trim_ascii_end(), ADDED_LINE_END.as_bytes(), b"\n"].concat());
-        } else if !(is_inside && line.starts_with(b"127.1.")) {
-            is_inside &= !line.starts_with(b"# BEGIN mesh session");
-            kept.extend_from_slice(line);
+            Some((false, BlockLine::Begin { .. }))
+                if !is_inside && added_line_end_at == Some(kept.len()) =>
+            {
+                kept.extend([line.trim_ascii_end(), ADDED_LINE_END.as_bytes(), b"\n"].concat());
+            }
+            // An entry that has lost its comment.
+            None if is_inside && line.starts_with(b"127.1.") => {}
+            other => {
+                is_inside &= other.is_none();
+                kept.extend_from_slice(line);
+            }
         }
     }
     if added_line_end_at == Some(kept.len()) {
@@ -71,14 +104,9 @@ pub(super) fn is_session_id(id: &str) -> bool {
 }
 
 /// Returns the ids of the sessions in the mode "host" that have a block in `file`.
-pub(super) fn host_sessions(file: &[u8]) -> Vec<String> {
-    String::from_utf8_lossy(file)
-        .lines()
-        .filter_map(|line| {
-            line.strip_prefix("# BEGIN mesh session host-")?
-                .split(' ')
-                .next()
-        })
+pub(super) fn host_sessions(file: &[u8]) -> BTreeSet<String> {
+    file.split(|byte| *byte == b'\n')
+        .filter_map(|line| parse_line(line)?.0.strip_prefix("host-"))
         .filter(|id| is_session_id(id))
         .map(str::to_owned)
         .collect()
@@ -127,7 +155,7 @@ impl OtherEntries {
             match line.split_once(ORIGIN_COMMENT) {
                 None => entries.in_use.extend(words),
                 // Both entries lead to the same service, and either session may end first.
-                Some((_, other)) if other == origin => {}
+                Some((_, other)) if other.split(" # ").next() == Some(origin) => {}
                 Some(_) => entries.of_other_origins.extend(words),
             }
         }

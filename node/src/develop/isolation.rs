@@ -99,7 +99,7 @@ impl Support {
 }
 
 /// Returns the user who has started this process with `sudo`.
-pub(super) fn sudo_user() -> Option<u32> {
+pub(crate) fn sudo_user() -> Option<u32> {
     std::env::var("SUDO_UID")
         .ok()
         .filter(|_| Uid::effective().is_root())?

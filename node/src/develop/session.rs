@@ -126,6 +126,7 @@ impl Session {
             namespace: (mode == Mode::Namespace).then(|| directory.path.clone()),
             moved: moved.clone(),
             recorder: inspector.recorder(),
+            inspector_port: inspector.address().port(),
             warnings: warn,
         });
         let (sender, updates) = mpsc::channel(1);

@@ -3,6 +3,7 @@
 
 mod body;
 mod detect;
+mod half_close;
 mod upstream;
 
 use std::error::Error;
@@ -11,7 +12,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::header::CONNECTION;
+use http::header::{CONNECTION, UPGRADE};
 use http::{Method, Request, Response, StatusCode, Version};
 use hyper::body::Incoming;
 use hyper::service::service_fn;
@@ -21,6 +22,8 @@ use tokio_util::sync::CancellationToken;
 use self::body::ExchangeProgress;
 pub(crate) use self::body::{RelayBody, full};
 use self::detect::{ClientProtocol, detect};
+pub(crate) use self::half_close::ClientEnd;
+use self::half_close::ClientSocket;
 pub(crate) use self::upstream::{Upstream, send_once};
 use super::connection::{ConnectionState, UserIo};
 use super::executor::TrackedExecutor;
@@ -95,6 +98,7 @@ async fn run(
         handler,
         target: Upstream::new(target, executor.clone()),
         state: ConnectionState::new(protocol == ClientProtocol::Http1),
+        client_end: ClientEnd::default(),
         upgrade: OnceLock::new(),
         first_request: CancellationToken::new(),
         last_response: CancellationToken::new(),
@@ -116,6 +120,7 @@ struct RelayedConnection<H> {
     handler: H,
     target: Upstream,
     state: Arc<ConnectionState>,
+    client_end: ClientEnd,
     /// The sides of the client and of the target, after the target has accepted an upgrade.
     upgrade: OnceLock<(OnUpgrade, OnUpgrade)>,
     /// Cancelled when a request has arrived.
@@ -132,7 +137,8 @@ impl<H: Handler> RelayedConnection<H> {
         leaving: impl Future<Output = ()> + Send,
     ) -> io::Result<()> {
         let broken = client.broken();
-        let io = UserIo::new(client, read, self.state.clone());
+        let client = ClientSocket::new(client, self.state.clone(), self.client_end.clone());
+        let io = UserIo::new(Box::new(client), read, self.state.clone());
         let relay = self.clone();
         let service = service_fn(move |request| relay.clone().exchange(request));
         let closing = async {
@@ -155,6 +161,10 @@ impl<H: Handler> RelayedConnection<H> {
         let (mut head, body) = request.into_parts();
         let (progress, body) = ExchangeProgress::begin(self.state.clone(), body);
         let (method, upgrade) = (head.method.clone(), head.extensions.remove::<OnUpgrade>());
+        // After an upgrade, the half-close must follow the client's remaining bytes.
+        if method != Method::CONNECT && !head.headers.contains_key(UPGRADE) {
+            head.extensions.insert(self.client_end.clone());
+        }
         let response = self
             .handler
             .exchange(Request::from_parts(head, body), &self.target)

@@ -1,5 +1,6 @@
 //! `start --names` with the real sudo. The hosts file and the tables are those of the test's laptop.
 
+use anyhow::Context as _;
 use mesh_tests::Result;
 use mesh_tests::binary::Process;
 
@@ -81,6 +82,7 @@ fn names_serve_the_developers_programs_outside_the_session() -> Result {
     )?;
     for change in [
         "nft flush ruleset",
+        "sed -i /users/d /etc/hosts",
         "cp /etc/hosts.before /etc/new; mv /etc/new /etc/hosts",
     ] {
         laptop.sh(ROOT, &format!("{change}; eventually curl users"))?;
@@ -179,4 +181,63 @@ fn failed_start_with_names_changes_nothing() -> Result {
             .contains("ok       --names")
     );
     assert_restored(laptop)
+}
+
+#[test]
+fn reformatted_hosts_file_keeps_no_line_of_the_session() -> Result {
+    let office = with_sudo()?;
+    let laptop = &office.laptop;
+    for edit in [
+        "sed '/^#/d'",
+        r"sed 's/ /\t/g'",
+        "sed 's/^/  /'",
+        "sed 's/ # .*//'",
+        r"sed 's/^127\.1\./# &/'",
+        r"sed 's/$/\r/'",
+        "sort",
+    ] {
+        laptop.sh(ROOT, r"printf '# own\n127.0.0.1 localhost %s\n127.1.0.1 own\n' $(uname -n) | tee /etc/hosts >/etc/hosts.before")?;
+        let mut sudo = start(laptop, "a1/web")?;
+        laptop.sh(ROOT, &format!("for file in /etc/hosts /etc/hosts.before; do {edit} $file >/etc/new; mv /etc/new $file; done"))?;
+        sudo.signal("INT")?;
+        assert!(sudo.wait()?.success());
+        assert_restored(laptop).context(edit)?;
+    }
+    Ok(())
+}
+
+#[test]
+fn volumes_are_mounted_as_the_developer() -> Result {
+    let mut office = with_sudo()?;
+    office.reconfigure("secrets_for", "volumes = [{ name = 'data', path = '/srv/users', mount = '/data', write = true }]\nsecrets_for")?;
+    let (laptop, mount) = (&office.laptop, "mesh session mount data data --write");
+    for end in ["mesh session close", "kill -9 $session"] {
+        let mut sudo = start(laptop, "a1/web")?;
+        for (verb, code) in [("mount data data", 1), ("list", 0), ("close", 0)] {
+            laptop.exits(
+                DEV,
+                &format!("sudo -E mesh session {verb}"),
+                code,
+                "only the sessions of root",
+            )?;
+        }
+        assert_eq!(
+            laptop.sh(
+                DEV,
+                &format!("{mount} >&2; cp data/index.html data/copy; stat -c %u data/copy")
+            )?,
+            "2001"
+        );
+        assert_eq!(
+            office.remote.sh(ROOT, "cd /srv/users; cat copy; rm copy")?,
+            "users"
+        );
+        laptop.exits(DEV, mount, 1, "end it with --stop first")?;
+        laptop.exits(OTHER, "cat data/index.html", 1, "Permission denied")?;
+        laptop.sh(DEV, &format!("{}; {end}", pids(&sudo)))?;
+        sudo.wait()?;
+        assert_eq!(laptop.sh(DEV, "mesh session list >&2; ls")?, "bin");
+        assert_restored(laptop)?;
+    }
+    Ok(())
 }

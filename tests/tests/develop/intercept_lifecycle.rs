@@ -16,7 +16,13 @@ fn lost_developer_delays_at_most_one_request() -> Result {
         staging.wait_for_response(&request, "alice")?;
         let before = staging.intercepted("original")?;
         alice.session.signal(signal)?;
-        assert_eq!(staging.curl(&request)?, "original");
+        // More at once than there are idle reverse connections.
+        assert_eq!(
+            staging.curl(&format!(
+                "-Z --parallel-immediate {request}'/[1-12]' | grep -c original"
+            ))?,
+            "12"
+        );
         // The agent waits only for active sessions.
         assert_ne!(
             intercept(&staging)?["activity"]["state"].as_str().unwrap(),
@@ -28,7 +34,7 @@ fn lost_developer_delays_at_most_one_request() -> Result {
             ))?,
             "200"
         );
-        assert_eq!(staging.intercepted("original")? - before, 201);
+        assert_eq!(staging.intercepted("original")? - before, 212);
     }
     assert!(!alice.session.log().contains("received /1"));
     Ok(())
@@ -134,9 +140,25 @@ fn verbs_change_the_intercepts_of_a_running_session() -> Result {
         ("3001 --all", "alice"),
         ("3003 --all", "outside"),
         ("web --stop", "original"),
+        ("3001 --all", "alice"),
+        ("--stop", "original"),
     ] {
         laptop.sh(DEV, &format!("mesh session intercept {arguments}"))?;
         assert_eq!(staging.curl(A1)?, expected, "{arguments}");
+    }
+    let stopped = laptop.sh(DEV, "mesh session expose 3001; mesh session expose --stop")?;
+    assert!(
+        stopped.contains("stopped: requests to web-alice"),
+        "{stopped}"
+    );
+    for verb in ["intercept", "expose"] {
+        laptop.exits(DEV, &format!("mesh session {verb}"), 2, "PORT")?;
+        laptop.exits(
+            DEV,
+            &format!("mesh session {verb} 4040"),
+            1,
+            "this session's inspector",
+        )?;
     }
     assert_eq!(
         laptop.sh(
@@ -146,6 +168,55 @@ fn verbs_change_the_intercepts_of_a_running_session() -> Result {
         "alice"
     );
     staging.wait_for_response(A1, "original")
+}
+
+#[test]
+fn programs_notice_that_a_caller_has_left() -> Result {
+    let mut staging = Staging::start()?;
+    let mut alice = staging.developer("alice", "a1/web --intercept 3001")?;
+    let (remote, laptop) = (&staging.office.remote, &staging.office.laptop);
+    let flagged = format!("curl {} {A1}", alice.header()?);
+    let programs = [&mut staging.original, &mut alice.session];
+    let mut calls = Vec::new();
+    for (host, curl, program) in [
+        (remote, format!("curl {A1}"), 0),
+        (remote, flagged, 1),
+        (laptop, "mesh session exec a1/web -- curl web".into(), 1),
+    ] {
+        for version in ["--http1.1", "--http2-prior-knowledge"] {
+            for (kind, ready) in [("poll", "> GET"), ("stream", "event")] {
+                let path = format!("/endless/{}/{kind}", calls.len());
+                let caller = host.start(DEV, &format!("{curl}{path} -svN {version}"), ready)?;
+                programs[program].wait_for_log(&format!("began {path}"))?;
+                caller.signal("TERM")?;
+                calls.push((program, path, caller));
+            }
+        }
+    }
+    for (program, path, _caller) in calls {
+        programs[program].wait_for_log(&format!("abandoned {path}"))?;
+    }
+    Ok(())
+}
+
+#[test]
+fn developer_learns_why_requests_do_not_arrive() -> Result {
+    let staging = Staging::start()?;
+    let mut alice = staging.developer("alice", "a1/web --intercept 3001 --all --expose 3001")?;
+    for options in ["--intercept 3002 --all", "--expose 3002"] {
+        // As on a second machine, which does not find the running session.
+        let second =
+            format!("XDG_STATE_HOME=$HOME/other mesh session exec a1/web {options} -- true");
+        staging
+            .office
+            .laptop
+            .exits(DEV, &second, 125, "if it was killed, try again")?;
+    }
+    let callers = format!(
+        "sh -c 'echo calling; curl -sZ --parallel-immediate --parallel-max 70 \"{A1}/stall/alice#[1-99999]\"'"
+    );
+    let _callers = staging.office.remote.start(ROOT, &callers, "calling")?;
+    alice.session.wait_for_log("uses all 64 connections")
 }
 
 #[test]

@@ -189,6 +189,56 @@ fn flags_belong_to_their_user() -> Result {
 }
 
 #[test]
+fn requests_keep_their_flag_through_another_session() -> Result {
+    let staging = Staging::start()?;
+    let bob = staging.developer("bob", "a1/web --intercept 3002 --path /headers")?;
+    // The newer intercept would win a request with both flags.
+    let _alice = staging.developer("alice", "a1/web --intercept 3001 --path /headers --all")?;
+    let own = staging.office.exec("printenv MESH_SESSION_FLAG")?;
+    let other = bob.flag()?;
+    for carrier in [
+        "X-Mesh-Session: ",
+        "baggage: mesh-session=",
+        "tracestate: mesh=",
+    ] {
+        let call = |flag| {
+            staging
+                .office
+                .exec(&format!("curl -sS -H '{carrier}{flag}' web/headers"))
+        };
+        let seen = call(&other)?;
+        assert!(seen.starts_with("bob ") && !seen.contains(&own), "{seen}");
+        let seen = call(&own)?;
+        assert!(seen.contains(&format!("mesh-session={own}")), "{seen}");
+    }
+    // With --all, a program stands in for the original, and must propagate the flags of others.
+    let seen = staging.curl(&format!(
+        "-H 'baggage: mesh-session=carol-aaaaaaaa' {A1}/headers"
+    ))?;
+    assert!(
+        seen.starts_with("alice ") && seen.contains("carol-aaaaaaaa"),
+        "{seen}"
+    );
+    Ok(())
+}
+
+#[test]
+fn host_header_matches_in_every_http_version() -> Result {
+    let staging = Staging::start()?;
+    let _alice = staging.developer(
+        "alice",
+        "a1/web --intercept 3001 --all --header Host:beta.shop",
+    )?;
+    for version in ["--http1.0", "--http1.1", "--http2-prior-knowledge"] {
+        for (host, expected) in [("beta.shop", "alice"), ("web.shop", "original")] {
+            let request = format!("{version} -H 'Host: {host}' {A1}");
+            assert_eq!(staging.curl(&request)?, expected, "{request}");
+        }
+    }
+    Ok(())
+}
+
+#[test]
 fn intercepts_need_the_rights_of_a_workload() -> Result {
     let mut staging = Staging::start()?;
     let mut alice = staging.developer("alice", "a1/web --intercept 3001 --all")?;

@@ -4,6 +4,11 @@ const hash = (algorithm, data, encoding) => require("crypto").createHash(algorit
 
 function respond(request, response) {
   if (request.url === `/stall/${name}`) return console.log("stalled");
+  if (request.url.startsWith("/endless/")) {
+    response.on("close", () => console.log(`abandoned ${request.url}`));
+    if (request.url.endsWith("/stream")) response.write("event\n");
+    return console.log(`began ${request.url}`);
+  }
   const chunks = [];
   request.on("data", (chunk) => chunks.push(chunk)).on("end", () => {
     const body = Buffer.concat(chunks);

@@ -118,7 +118,7 @@ impl Developer {
         let port = self.authorize(&rule)?;
         let agent = &self.agent.name;
         self.agent.intercepts.open(&rule, port).map_err(|error| match error {
-            OpenError::Conflict(other) => RequestError(StatusCode::CONFLICT, conflict(&other)),
+            OpenError::Conflict(other) => RequestError(StatusCode::CONFLICT, conflict(&other, &rule)),
             OpenError::Ended(EndReason::Operator) => RequestError(StatusCode::GONE, format!("the operator of {agent} ended this intercept")),
             OpenError::Ended(_) => RequestError(StatusCode::GONE, "the session ended this intercept".into()),
             OpenError::Limit | _ => RequestError(
@@ -233,17 +233,22 @@ fn has_http_options(rule: &InterceptRule) -> bool {
     rule.header.is_some() || rule.path.is_some() || rule.copy
 }
 
-fn conflict(other: &Intercept) -> String {
+fn conflict(other: &Intercept, rule: &InterceptRule) -> String {
+    let remedy = if other.user() == rule.flag.user() {
+        "end that session first; if it was killed, try again in 20 s"
+    } else if rule.expose {
+        "end that session first"
+    } else {
+        "leave out --all, or narrow it with --path"
+    };
     let other = other.report();
     let (who, service) = (&other.who, &other.service);
     let since = certs::format_utc(i64::try_from(other.since).unwrap_or(i64::MAX));
     let since = since.rsplit('T').next().unwrap_or_default();
     if other.expose {
-        return format!("{who} exposes {service} since {since}: end that session first");
+        return format!("{who} exposes {service} since {since}: {remedy}");
     }
-    format!(
-        "{who} intercepts all requests to {service} since {since}: leave out --all, or narrow it with --path"
-    )
+    format!("{who} intercepts all requests to {service} since {since}: {remedy}")
 }
 
 fn bad_request(message: String) -> RequestError {

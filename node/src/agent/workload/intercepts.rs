@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use http::HeaderMap;
+use http::Request;
 use mesh_proto::intercept::{EndReason, InterceptRule, InterceptState, InterceptTable, OpenError};
 use mesh_proto::name::ServiceName;
 use mesh_proto::time::Time;
@@ -15,6 +15,7 @@ use crate::admin_api::{InterceptActivity, InterceptReport};
 use crate::agent::metrics::AgentMetrics;
 use crate::changes::{Changes, Watcher};
 use crate::clock::WallClock;
+use crate::http::request_target;
 
 type Table = InterceptTable<Arc<Intercept>>;
 
@@ -59,18 +60,30 @@ impl Intercepts {
             .is_some()
     }
 
-    /// Returns the intercept that gets a request. A TCP connection has an empty path and no headers.
-    pub(crate) fn select(
+    /// Returns the intercept that gets a request.
+    pub(crate) fn select<B>(
         &self,
         service: &ServiceName,
-        path: &str,
-        headers: &HeaderMap,
+        request: &Request<B>,
     ) -> Option<Arc<Intercept>> {
-        let headers: Vec<_> = headers
+        let uri = request.uri();
+        // In HTTP/2, the authority replaces the header `Host`.
+        let host = uri
+            .authority()
+            .map(|authority| ("host", authority.as_str().as_bytes()));
+        let headers: Vec<_> = request
+            .headers()
             .iter()
             .map(|(name, value)| (name.as_str(), value.as_bytes()))
+            .chain(host)
             .collect();
-        self.lock().select(service, path, &headers).cloned()
+        let path = request_target::readable(uri.path());
+        self.lock().select(service, &path, &headers).cloned()
+    }
+
+    /// Returns the intercept that gets the connections of a service that is not HTTP.
+    pub(crate) fn select_tcp(&self, service: &ServiceName) -> Option<Arc<Intercept>> {
+        self.lock().select(service, "", &[]).cloned()
     }
 
     /// Returns the exposed port with this name.

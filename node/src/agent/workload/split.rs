@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::header::{CONTENT_TYPE, UPGRADE};
-use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode};
+use http::{HeaderValue, Method, Request, Response, StatusCode};
 use mesh_proto::intercept::SERVED_BY_HEADER;
 use mesh_proto::name::ServiceName;
 use mesh_proto::refusal::Reason;
@@ -29,7 +29,6 @@ use super::reverse_connection_pool::{ConnectError, Intercept};
 use crate::agent::AgentContext;
 use crate::agent::serve::connect_target;
 use crate::changes::Watcher;
-use crate::http::request_target;
 use crate::http::transparent::{self, Handler, RelayBody, Upstream, full, send_once};
 use crate::net::{BoxFuture, Socket, pipe};
 
@@ -84,9 +83,7 @@ pub(in crate::agent) async fn connect(
         });
     }
     if !service.is_http
-        && let Some(intercept) = agent
-            .intercepts
-            .select(&service.name, "", &HeaderMap::new())
+        && let Some(intercept) = agent.intercepts.select_tcp(&service.name)
     {
         return match connect_session(&intercept).await? {
             Some(connection) => Ok(connection),
@@ -189,7 +186,7 @@ impl InterceptWatch for SplitService {
             return intercepts.is_intercepted(&self.name);
         }
         // A TCP connection may have state, so it is not closed for a session that cannot replace it.
-        let selected = intercepts.select(&self.name, "", &HeaderMap::new());
+        let selected = intercepts.select_tcp(&self.name);
         selected.is_some_and(|intercept| intercepts.is_active(intercept.id))
     }
 
@@ -224,11 +221,7 @@ impl Handler for SplitService {
         mut request: Request<RelayBody>,
         original: &Upstream,
     ) -> io::Result<Response<RelayBody>> {
-        let selected = self.agent.intercepts.select(
-            &self.name,
-            &request_target::readable(request.uri().path()),
-            request.headers(),
-        );
+        let selected = self.agent.intercepts.select(&self.name, &request);
         // A tunnel would give the developer all later requests of a connection that callers share.
         let Some(intercept) = selected.filter(|_| request.method() != Method::CONNECT) else {
             return self.send_to_original(request, original).await;

@@ -8,7 +8,7 @@ use mesh_proto::intercept::{HeaderMatch, PathPrefix};
 use serde_json::json;
 
 use super::messages::intercept_text;
-use super::{SessionOptions, target};
+use super::{SessionOptions, manage, target};
 use crate::cli::CliError;
 use crate::cli::print::{print, render};
 use crate::develop::control::{self, ControlRequest, SessionInfo};
@@ -19,8 +19,8 @@ use crate::develop::processes::SESSION_VARIABLE;
 pub(super) struct InterceptArgs {
     /// The service and your port, as web=8080. By default, the service has the workload's name, and the port is that
     /// of the original.
-    #[arg(value_name = "SERVICE[=PORT]|PORT", value_parser = parse_intercept)]
-    intercept: InterceptSpec,
+    #[arg(value_name = "SERVICE[=PORT]|PORT", value_parser = parse_intercept, required_unless_present = "stop")]
+    intercept: Option<InterceptSpec>,
     #[command(flatten)]
     requests: RequestOptions,
     #[command(flatten)]
@@ -30,8 +30,8 @@ pub(super) struct InterceptArgs {
 #[derive(Debug, Args)]
 pub(super) struct ExposeArgs {
     /// Your port.
-    #[arg(value_parser = parse_expose)]
-    port: InterceptSpec,
+    #[arg(value_parser = parse_expose, required_unless_present = "stop")]
+    port: Option<InterceptSpec>,
     #[command(flatten)]
     change: ChangeOptions,
 }
@@ -108,11 +108,16 @@ pub(super) struct ChangeOptions {
 }
 
 pub(super) async fn intercept(args: &InterceptArgs, options: &SessionOptions) -> Result<()> {
-    change(args.requests.apply(&args.intercept), &args.change, options).await
+    let spec = args.intercept.clone().unwrap_or_default();
+    change(args.requests.apply(&spec), &args.change, options).await
 }
 
 pub(super) async fn expose(args: &ExposeArgs, options: &SessionOptions) -> Result<()> {
-    change(args.port.clone(), &args.change, options).await
+    let spec = InterceptSpec {
+        expose: true,
+        ..args.port.clone().unwrap_or_default()
+    };
+    change(spec, &args.change, options).await
 }
 
 async fn change(
@@ -184,6 +189,9 @@ pub(super) async fn select(
             "several sessions are running ({}): select one with --session; see `node session list`",
             ids.join(", ")
         )));
+    }
+    if sessions.is_empty() {
+        manage::warn_of_sudo();
     }
     match (sessions.pop(), id) {
         (Some((directory, state)), _) => Ok((directory, state.info)),

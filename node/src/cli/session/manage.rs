@@ -16,7 +16,7 @@ use crate::cli::CliError;
 use crate::cli::print::{print, remark, render};
 use crate::cli::table::table;
 use crate::develop::control::{self, ControlRequest, SessionInfo, SessionState};
-use crate::develop::isolation::{Mode, Support};
+use crate::develop::isolation::{Mode, Support, sudo_user};
 use crate::develop::undo_journal::recover;
 
 /// The longest wait until a closed session has ended, and the interval of the checks.
@@ -44,6 +44,15 @@ pub(super) async fn running() -> Result<Vec<(PathBuf, SessionState)>> {
     Ok(join_all(states).await.into_iter().flatten().collect())
 }
 
+/// Explains why a verb has found no session, if it runs under `sudo`.
+pub(super) fn warn_of_sudo() {
+    if sudo_user().is_some() {
+        warn(
+            "sudo finds only the sessions of root: leave it out for your own, also for those with --names",
+        );
+    }
+}
+
 pub(super) async fn list(json: bool) -> Result<()> {
     let sessions: Vec<_> = running()
         .await?
@@ -52,6 +61,7 @@ pub(super) async fn list(json: bool) -> Result<()> {
         .collect();
     let text = |_: &_| {
         if sessions.is_empty() {
+            warn_of_sudo();
             return "no session is running\n".to_owned();
         }
         let rows = sessions.iter().map(|info| {
@@ -144,6 +154,7 @@ pub(super) async fn close(args: &CloseArgs, json: bool) -> Result<()> {
     }
     let text = |_: &_| {
         if ids.is_empty() {
+            warn_of_sudo();
             "no such session is running\n".into()
         } else {
             format!("closed {}\n", ids.join(", "))

@@ -59,6 +59,17 @@ pub(super) async fn run(args: &MountArgs, options: &SessionOptions) -> Result<()
             "{agent}/{workload} has no volume \"{name}\": write {}",
             names.join(" or ")
         );
+        if let Some(mounted) = before
+            .volumes
+            .iter()
+            .find(|volume| volume.outside && volume.path == path)
+        {
+            bail!(
+                "{} is already mounted at {}: end it with --stop first",
+                mounted.name,
+                path.display()
+            );
+        }
         let volume = VolumeInfo {
             name: name.clone(),
             path,

@@ -71,7 +71,7 @@ impl HostChanges {
         }
     }
 
-    pub(super) fn has_block(&self) -> bool {
+    fn has_block(&self) -> bool {
         hosts::host_sessions(&fs::read(hosts::PATH).unwrap_or_default()).contains(&self.id)
     }
 

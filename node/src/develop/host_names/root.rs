@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 
 use super::changes::{self, HostChanges};
-use crate::develop::hosts::HostsFile;
+use crate::develop::hosts::{self, HostsFile};
 use crate::develop::redirects;
 use crate::develop::services::{LocalService, hosts_entries};
 use crate::workload::is_host_name;
@@ -110,7 +110,10 @@ impl NamesServer {
         self.locked = None;
         if let (Some((changes, _)), Some(names)) = (&self.changes, &self.names)
             && !names.services.is_empty()
-            && !(changes.has_block() && redirects::exists(&changes.table).await)
+            && !(hosts::has_entries(
+                &changes.block,
+                &hosts_entries(&names.services, &names.origin),
+            ) && redirects::exists(&changes.table).await)
         {
             // The next attempt follows.
             let _ = self.apply().await;

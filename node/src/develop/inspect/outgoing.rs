@@ -6,7 +6,7 @@ use std::sync::Arc;
 use futures_util::FutureExt as _;
 use http::{HeaderMap, HeaderValue};
 use hyper::rt::Executor as _;
-use mesh_proto::intercept::BAGGAGE_KEY;
+use mesh_proto::intercept::{BAGGAGE_KEY, flags};
 
 use super::{Connect, Direction, Recorder, Route, tap};
 use crate::forward;
@@ -100,6 +100,14 @@ impl RecordedService {
 
 /// Adds `flag` to the baggage, unless that has a flag. The result is one field, because many servers read only one.
 pub(super) fn add_flag(headers: &mut HeaderMap, flag: &str) {
+    let fields: Vec<_> = headers
+        .iter()
+        .map(|(name, value)| (name.as_str(), value.as_bytes()))
+        .collect();
+    // A request for another session must neither reveal this flag to it, nor be diverted by it at a later service.
+    if flags(&fields).iter().any(|other| *other != flag.as_bytes()) {
+        return;
+    }
     let member = format!("{BAGGAGE_KEY}={flag}");
     let mut values: Vec<_> = headers
         .get_all(BAGGAGE)

@@ -49,6 +49,7 @@ pub(super) struct InterceptContext {
     pub(super) namespace: Option<PathBuf>,
     pub(super) moved: Arc<Notify>,
     pub(super) recorder: Recorder,
+    pub(super) inspector_port: u16,
     pub(super) warnings: mpsc::Sender<String>,
 }
 
@@ -139,6 +140,11 @@ impl SessionIntercepts {
         let port = spec.local_port(workload).with_context(|| {
             format!("{} has no service \"{service}\" with a port: check the name, or write {service}=PORT", context.api.agent)
         })?;
+        // Callers would connect as the developer, and could read all recorded requests.
+        ensure!(
+            port != context.inspector_port,
+            "port {port} is this session's inspector: choose another port, or name this one when the session starts"
+        );
         self.last_serial += 1;
         let query = ReverseQuery {
             flag: context.flag.clone(),

@@ -171,7 +171,12 @@ impl ReversePool {
             if self.idle.len() < IDLE_MIN / 2 {
                 self.wanted = IDLE_MAX.min(self.wanted + 1);
             }
-            return self.busy.spawn(connection.serve(self.intercept.clone()));
+            self.busy.spawn(connection.serve(self.intercept.clone()));
+            if self.busy.len() >= CONNECTIONS_MAX {
+                let (intercept, agent) = (&self.intercept, &self.api.agent);
+                intercept.warn(format!("{intercept} at {agent} uses all {CONNECTIONS_MAX} connections: you get no further request until one ends"));
+            }
+            return;
         }
         self.close(connection);
         if is_current {

@@ -198,6 +198,54 @@ async fn a_half_closed_client_gets_its_response_while_the_relay_leaves() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_half_close_follows_the_whole_request_and_slow_responses_still_arrive() {
+    let large = format!(
+        "PUT /once HTTP/1.1\r\nContent-Length: 100000\r\n\r\n{}",
+        "a".repeat(100_000)
+    );
+    let chunked = "PUT / HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n1\r\na\r\n0\r\n\r\n";
+    for requests in [
+        &[GET][..],
+        &[chunked],
+        &[large.as_str()],
+        &[GET, POST, POST],
+    ] {
+        let (mut client, mut targets) = start(std::future::pending());
+        let call = async {
+            client
+                .write_all(requests.concat().as_bytes())
+                .await
+                .unwrap();
+            client.shutdown().await.unwrap();
+        };
+        let answer = async {
+            for request in requests {
+                let mut target = targets.recv().await.unwrap();
+                sleep(PATIENCE).await;
+                assert!(rest(&mut target).await.unwrap() == *request);
+                target.write_all(OK.as_bytes()).await.unwrap();
+            }
+        };
+        timeout(PATIENCE * 10, futures_util::future::join(call, answer))
+            .await
+            .unwrap();
+        assert_eq!(rest(&mut client).await.unwrap(), OK.repeat(requests.len()));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_abandoned_request_is_not_repeated() {
+    let (mut client, mut targets) = start(std::future::pending());
+    let mut target = open(&mut client, &mut targets, GET).await;
+    pass(&mut target, &mut client, OK).await;
+    pass(&mut client, &mut target, GET).await;
+    drop(client);
+    assert_eq!(rest(&mut target).await.unwrap(), "");
+    drop(target);
+    assert!(targets.recv().await.is_none());
+}
+
+#[tokio::test(start_paused = true)]
 async fn closed_connections_are_replaced_and_only_idempotent_requests_are_repeated() {
     let (mut client, mut targets) = start(std::future::pending());
     pass(

@@ -12,6 +12,7 @@ use tokio::sync::OnceCell;
 
 use super::Handler;
 use super::body::{RelayBody, full, received};
+use super::half_close::{HalfClose, TargetSocket};
 use crate::http::executor::TrackedExecutor;
 use crate::http::target_io::RequestLine;
 use crate::http::{client, request_target};
@@ -76,6 +77,7 @@ impl Upstream {
     ) -> io::Result<Response<RelayBody>> {
         for _ in 0..ATTEMPTS_MAX {
             let kept = self.lock().http1.take();
+            let kept = kept.filter(|sender| !sender.half_close.has_begun());
             // A target may close a kept connection while a request is on its way (RFC 9112, section 9.3.1).
             let (head, body) = request.into_parts();
             let may_repeat = kept.is_some() && head.method.is_idempotent() && body.is_end_stream();
@@ -91,7 +93,7 @@ impl Upstream {
                 }
                 Err(mut error) => error
                     .take_message()
-                    .or(repetition)
+                    .or(repetition.filter(|_| !sender.half_close.has_begun()))
                     .ok_or_else(|| io::Error::other(error.into_error()))?,
             };
         }
@@ -161,18 +163,25 @@ pub(crate) async fn send_once(
 struct Http1Sender {
     sender: http1::SendRequest<RelayBody>,
     request_line: RequestLine,
+    half_close: HalfClose,
 }
 
 impl Http1Sender {
     async fn start(socket: Box<dyn Socket>, executor: &TrackedExecutor) -> io::Result<Self> {
         // This has no effect after both sides have closed in order.
         socket.set_reset_on_close(true);
+        let half_close = HalfClose::default();
+        let socket: Box<dyn Socket> = Box::new(TargetSocket {
+            socket,
+            half_close: half_close.clone(),
+        });
         let (sender, request_line) = client::http1(socket, executor)
             .await
             .map_err(io::Error::other)?;
         Ok(Self {
             sender,
             request_line,
+            half_close,
         })
     }
 
@@ -189,6 +198,7 @@ impl Http1Sender {
         {
             self.request_line.restore_next();
         }
+        let request = self.half_close.follow(request);
         self.sender.try_send_request(request).await
     }
 }

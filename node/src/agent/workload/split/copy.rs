@@ -16,7 +16,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::http::executor::TrackedExecutor;
-use crate::http::transparent::{RelayBody, full, send_once};
+use crate::http::transparent::{ClientEnd, RelayBody, full, send_once};
 use crate::net::Socket;
 
 /// The memory for all waiting copies of an agent, in bytes.
@@ -67,7 +67,9 @@ impl Copies {
         let cut = CancellationToken::new();
         let (head, body) = request.into_parts();
         let (body, copied) = self.tee(body, &cut);
-        let copy = Request::from_parts(head.clone(), copied);
+        let mut copy = Request::from_parts(head.clone(), copied);
+        // The copy continues after the client has got its response and left.
+        copy.extensions_mut().remove::<ClientEnd>();
         let executor = TrackedExecutor::new(cut.clone());
         let deliver = Box::pin(async move {
             let mut body = send_once(session.await?, copy, &executor)
