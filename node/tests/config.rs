@@ -762,3 +762,22 @@ fn a_file_store_is_in_the_state_directory() {
         );
     }
 }
+
+#[test]
+fn booleans_do_not_name_a_signer() {
+    let files = Files::new();
+    let load_with = |value| {
+        load(&Sources {
+            env: pairs(&[("MESH__TLS__RENEW", value)]),
+            ..file(files.write("node.toml", PROXY))
+        })
+    };
+    for value in ["true", "false", "yes", "no", "on"] {
+        let error = load_with(value).unwrap_err().to_string();
+        assert!(
+            error.contains("tls.renew") && error.contains("write \"off\""),
+            "{error}"
+        );
+    }
+    assert_eq!(load_with("off").unwrap().extensions.renewal.signer, None);
+}

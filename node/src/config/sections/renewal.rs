@@ -107,7 +107,16 @@ impl ReplacedCertificates {
 /// An agent's name, or `"off"`.
 pub(super) fn signer() -> Setting<Option<NodeName>> {
     name::<NodeName>("an agent's name, or \"off\"")
-        .map(|name| (name.as_str() != OFF).then_some(name))
+        .and_then(|check, key, name| match name.as_str() {
+            OFF => Some(None),
+            // As a name, these would silently select a signer that does not exist.
+            "true" | "false" | "yes" | "no" | "on" => check.reject(
+                key,
+                format!("\"{name}\" is not the name of a signer"),
+                "write \"off\", or remove the key to renew through the agent \"signer\"",
+            ),
+            _ => Some(Some(name)),
+        })
         .shown(|name| name.as_ref().map_or(OFF, NodeName::as_str).to_owned())
         .or(RenewalSettings::default().signer)
 }
