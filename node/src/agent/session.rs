@@ -198,8 +198,9 @@ impl Session<'_> {
                 }
                 () = config_changes.changed() => {
                     let before = std::mem::replace(&mut config, context.config());
-                    // The dials of a tunnel depend on the config of its proxy, too.
-                    self.apply_config(foreign.is_some() || concerns_proxies(&before, &config)).await?;
+                    // A tunnel's proxy and an authorizer have rules of their own, which may have changed too.
+                    let has_other_rules = foreign.is_some() || context.hooks.authorizer.is_some();
+                    self.apply_config(has_other_rules || concerns_proxies(&before, &config)).await?;
                 }
                 // The idle connections of a proxy would bypass a new intercept.
                 () = intercept_changes.changed() => self.apply_config(true).await?,
