@@ -151,7 +151,7 @@ fn errors_name_the_part_and_the_remedy() {
         ("80:a1/2001:db8::7:80", "the target", "in brackets"),
         ("80:a1/unix:db", "the target \"unix:db\"", "absolute"),
         ("80:a1/service:", "the target", "1 to 63"),
-        ("80:a1/http://web:80", "the target", "in brackets"),
+        ("80:a1/http://web:80", "the target", "write host:port"),
         ("unix:/tmp/x", "the agent is missing", "as 5432:a1"),
         ("unix:x:a1/web:80", "the local path \"x\"", "absolute"),
         (
