@@ -211,7 +211,7 @@ fn requests_keep_their_flag_through_another_session() -> Result {
         let seen = call(&own)?;
         assert!(seen.contains(&format!("mesh-session={own}")), "{seen}");
     }
-    // With --all, a program stands in for the original, and must propagate the flags of others.
+    // With --all, a program replaces the original, and must propagate the flags of others.
     let seen = staging.curl(&format!(
         "-H 'baggage: mesh-session=carol-aaaaaaaa' {A1}/headers"
     ))?;
