@@ -84,14 +84,24 @@ pub(crate) fn to_user(headers: &mut HeaderMap, status: StatusCode, version: Vers
     }
 }
 
+/// Removes a `Content-Length` that `Transfer-Encoding` overrides (RFC 9112, section 6.3). The next recipient would
+/// cut the body at that length.
+pub(crate) fn remove_overridden_length(headers: &mut HeaderMap) {
+    if headers.contains_key(TRANSFER_ENCODING) {
+        headers.remove(CONTENT_LENGTH);
+    }
+}
+
 /// Whether a body has a transfer coding other than `chunked`, which would be forwarded without its
-/// header field.
+/// header field. hyper also decodes no chunks if the list ends with an empty element.
 pub(crate) fn has_unknown_coding(headers: &HeaderMap) -> bool {
     let codings = headers.get_all(TRANSFER_ENCODING).iter();
-    codings
+    let mut codings = codings
         .flat_map(|value| value.as_bytes().split(|byte| *byte == b','))
-        .map(<[u8]>::trim_ascii)
-        .any(|coding| !coding.is_empty() && !coding.eq_ignore_ascii_case(b"chunked"))
+        .map(<[u8]>::trim_ascii);
+    let is_other = |coding: &[u8]| !coding.eq_ignore_ascii_case(b"chunked");
+    codings.next_back().is_some_and(is_other)
+        || codings.any(|coding| !coding.is_empty() && is_other(coding))
 }
 
 /// Returns how long a target keeps idle connections open, if it specifies that.
@@ -107,8 +117,8 @@ pub(crate) fn keep_alive_timeout(headers: &HeaderMap) -> Option<Duration> {
     })
 }
 
-/// Returns the protocol that a user wants to switch to. Upgrades to HTTP/2 are ignored (RFC 9113,
-/// section 3.1), and the request is served with HTTP/1.1.
+/// Returns the protocols that a user wants to switch to. Unless all of them may be forwarded, the field is ignored, and
+/// the request is served with HTTP/1.1.
 pub(crate) fn wanted_upgrade(headers: &HeaderMap, version: Version) -> Option<HeaderValue> {
     if version != Version::HTTP_11 || !list_has(headers, &CONNECTION, "upgrade") {
         return None;
@@ -116,7 +126,25 @@ pub(crate) fn wanted_upgrade(headers: &HeaderMap, version: Version) -> Option<He
     let mut upgrades = headers.get_all(UPGRADE).iter();
     let upgrade = upgrades.next()?;
     let one = upgrades.next().is_none();
-    (one && !upgrade.as_bytes().eq_ignore_ascii_case(b"h2c")).then(|| upgrade.clone())
+    let mut protocols = upgrade.to_str().ok()?.split(',').map(str::trim_ascii);
+    (one && protocols.all(may_upgrade_to)).then(|| upgrade.clone())
+}
+
+/// Whether `protocol` is well-formed (RFC 9110, section 7.8), and carries no further HTTP requests, which would reach
+/// the target without a check of their paths and fields. Targets repair malformed names in different ways.
+fn may_upgrade_to(protocol: &str) -> bool {
+    let is_token = |text: &str| {
+        let is_allowed =
+            |byte: u8| byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&byte);
+        !text.is_empty() && text.bytes().all(is_allowed)
+    };
+    let protocol = protocol.to_ascii_lowercase();
+    // Without a version or a draft number, as in `TLS/1.2` (RFC 2817) and `h2-14`.
+    let name = protocol.split(['/', '-']).next().unwrap_or_default();
+    protocol.splitn(2, '/').all(is_token)
+        && !matches!(name, "h2" | "http" | "tls")
+        // A target may search for the name instead of comparing it.
+        && !protocol.contains("h2c")
 }
 
 /// Whether a request is part of an authentication that applies to its connection.
@@ -144,6 +172,7 @@ pub(crate) fn is_grpc(headers: &HeaderMap, version: Version) -> bool {
 
 /// Removes hop-by-hop fields, including those that `Connection` lists.
 fn strip_hop_by_hop(headers: &mut HeaderMap) {
+    remove_overridden_length(headers);
     let named: Vec<HeaderName> = headers
         .get_all(CONNECTION)
         .iter()
@@ -193,6 +222,25 @@ mod tests {
     #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
 
     use super::*;
+
+    #[test]
+    fn upgrades_cannot_carry_unchecked_requests() {
+        let is_forwarded = |value: &[u8]| {
+            let headers = HeaderMap::from_iter([
+                (CONNECTION, HeaderValue::from_static("upgrade")),
+                (UPGRADE, HeaderValue::from_bytes(value).unwrap()),
+            ]);
+            wanted_upgrade(&headers, Version::HTTP_11).is_some()
+        };
+        for value in ["WebSocket", "SPDY/3.1", "tcp", "a-b/1, websocket"] {
+            assert!(is_forwarded(value.as_bytes()), "{value}");
+        }
+        let ignored = b"H2C|h2c,|,h2c|websocket, h2c|h2c\xa0|\x85h2c|h2c;a|\"h2c\"|h2c/1|h2c-14|h2|h2-14|HTTP/2.0|\
+            TLS/1.2, HTTP/1.1|web socket|websocket\xa0|a/|a/1/2|";
+        for value in ignored.split(|byte| *byte == b'|') {
+            assert!(!is_forwarded(value), "{}", value.escape_ascii());
+        }
+    }
 
     #[test]
     fn authentication_of_connections() {
