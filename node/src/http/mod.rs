@@ -7,6 +7,7 @@
 //! | `connection` | that socket, as hyper sees it |
 //! | `client` | HTTP/1 and HTTP/2 to a target |
 //! | `target_io` | the socket of a target, as hyper sees it |
+//! | `body` | received bodies, which fail if they are incomplete |
 //! | `relay` | hop-by-hop header fields, and the protocol that a request needs |
 //! | `request_target` | URLs that `http::Uri` rejects |
 //! | `upgrade` | the sockets after `101 Switching Protocols` |
@@ -14,6 +15,7 @@
 //! | `scanner` | finds HTTP/1 messages in bytes that are only copied |
 //! | `executor` | the tasks that hyper spawns |
 
+pub(crate) mod body;
 pub(crate) mod client;
 pub(crate) mod connection;
 pub(crate) mod executor;

@@ -19,7 +19,7 @@ use hyper::service::service_fn;
 use hyper::upgrade::OnUpgrade;
 use tokio_util::sync::CancellationToken;
 
-use self::body::ExchangeProgress;
+use self::body::{ExchangeProgress, received};
 pub(crate) use self::body::{RelayBody, full};
 use self::detect::{ClientProtocol, detect};
 pub(crate) use self::half_close::ClientEnd;
@@ -159,7 +159,8 @@ impl<H: Handler> RelayedConnection<H> {
     ) -> Result<Response<RelayBody>, h2::Error> {
         self.first_request.cancel();
         let (mut head, body) = request.into_parts();
-        let (progress, body) = ExchangeProgress::begin(self.state.clone(), body);
+        let (progress, body) =
+            ExchangeProgress::begin(self.state.clone(), received(body, head.version));
         let (method, upgrade) = (head.method.clone(), head.extensions.remove::<OnUpgrade>());
         // After an upgrade, the half-close must follow the client's remaining bytes.
         if method != Method::CONNECT && !head.headers.contains_key(UPGRADE) {

@@ -6,11 +6,13 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
+use http::Version;
 use http_body::{Body, Frame, SizeHint};
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt as _, Full};
 use hyper::body::Incoming;
 
+use crate::http::body::ReceivedBody;
 use crate::http::connection::ConnectionState;
 
 /// The body of a request or a response. A wrapper must keep `is_end_stream` and `size_hint`.
@@ -23,19 +25,21 @@ pub(crate) fn full(bytes: impl Into<Bytes>) -> RelayBody {
         .boxed_unsync()
 }
 
-pub(super) fn received(body: Incoming) -> RelayBody {
-    body.map_err(io::Error::other).boxed_unsync()
+pub(super) fn received(body: Incoming, version: Version) -> RelayBody {
+    ReceivedBody::new(body, version)
+        .map_err(io::Error::other)
+        .boxed_unsync()
 }
 
 /// Reports the progress of one request and its response to the client's socket.
 pub(super) struct ExchangeProgress(Arc<ConnectionState>);
 
 impl ExchangeProgress {
-    pub(super) fn begin(state: Arc<ConnectionState>, body: Incoming) -> (Arc<Self>, RelayBody) {
+    pub(super) fn begin(state: Arc<ConnectionState>, body: RelayBody) -> (Arc<Self>, RelayBody) {
         state.request_began(body.is_end_stream());
         let progress = Arc::new(Self(state));
         let body = ReportingBody {
-            inner: received(body),
+            inner: body,
             progress: progress.clone(),
             is_request: true,
         };

@@ -324,3 +324,52 @@ async fn a_connection_that_closed_before_its_first_use_is_replaced() {
     ));
     expect(&mut targets.recv().await.unwrap(), POST).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn chunks_override_a_length_in_both_directions() {
+    let chunks = "Transfer-Encoding: chunked\r\n\r\nB\r\nhello world\r\n0\r\n\r\n";
+    let (mut client, mut targets) = start(std::future::pending());
+    let request = format!("PUT / HTTP/1.1\r\nContent-Length: 5\r\n{chunks}");
+    client.write_all(request.as_bytes()).await.unwrap();
+    let mut target = targets.recv().await.unwrap();
+    expect(&mut target, &format!("PUT / HTTP/1.1\r\n{chunks}")).await;
+    let response = format!("HTTP/1.1 200 OK\r\nContent-Length: 5\r\n{chunks}");
+    target.write_all(response.as_bytes()).await.unwrap();
+    let received = rest(&mut client).await.unwrap();
+    assert!(
+        received.ends_with("\r\nB\r\nhello world\r\n0\r\n\r\n"),
+        "{received}"
+    );
+    assert!(!received.contains("Content-Length"), "{received}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_end_stream_completes_an_http2_body() {
+    for (is_upload, is_complete) in [(true, false), (false, false), (false, true)] {
+        let (client, mut targets) = start(std::future::pending());
+        let (mut sender, connection) = h2::client::handshake(client).await.unwrap();
+        tokio::spawn(connection);
+        let request = Request::post("http://web/").body(()).unwrap();
+        let (response, upload) = sender.send_request(request, false).unwrap();
+        let target = targets.recv().await.unwrap();
+        let mut target = h2::server::handshake(target).await.unwrap();
+        let (request, mut respond) = target.accept().await.unwrap().unwrap();
+        tokio::spawn(async move { target.accept().await.map(drop) });
+        let download = respond.send_response(Response::new(()), false).unwrap();
+        let mut directions = [
+            (download, response.await.unwrap().into_body()),
+            (upload, request.into_body()),
+        ];
+        let (sent, received) = &mut directions[usize::from(is_upload)];
+        sent.send_data(Bytes::from("part"), is_complete).unwrap();
+        assert_eq!(received.data().await.unwrap().unwrap(), "part");
+        sent.send_reset(h2::Reason::NO_ERROR);
+        match received.data().await {
+            None => assert!(is_complete),
+            Some(data) => {
+                assert!(!is_complete);
+                assert_ne!(data.unwrap_err().reason(), Some(h2::Reason::NO_ERROR));
+            }
+        }
+    }
+}

@@ -3,7 +3,6 @@
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use http::header::{CONTENT_LENGTH, TRANSFER_ENCODING};
 use http::{Request, Response, Version};
 use http_body::Body as _;
 use hyper::body::Incoming;
@@ -15,7 +14,7 @@ use super::body::{RelayBody, full, received};
 use super::half_close::{HalfClose, TargetSocket};
 use crate::http::executor::TrackedExecutor;
 use crate::http::target_io::RequestLine;
-use crate::http::{client, request_target};
+use crate::http::{client, relay, request_target};
 use crate::net::Socket;
 
 /// The most connections that one request is tried on.
@@ -214,9 +213,7 @@ async fn start_http2(
 }
 
 fn relayed(mut response: Response<Incoming>) -> Response<RelayBody> {
-    // RFC 9112, section 6.3.
-    if response.headers().contains_key(TRANSFER_ENCODING) {
-        response.headers_mut().remove(CONTENT_LENGTH);
-    }
-    response.map(received)
+    relay::remove_overridden_length(response.headers_mut());
+    let version = response.version();
+    response.map(|body| received(body, version))
 }

@@ -6,19 +6,18 @@ use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};
-use hyper::body::Incoming;
 
 use super::access::AccessLogEntry;
 use super::login::IdentityFields;
 use super::upstream::Http2Lease;
+use crate::http::body::{BodyError, ReceivedBody};
 use crate::quic::StreamError;
 
 /// The request's body is incomplete, because the user disconnected or violated the protocol.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum UserBodyError {
-    /// hyper reported an error.
     #[error("the request's body ended early: {0}")]
-    Broken(hyper::Error),
+    Broken(BodyError),
     /// The connection was closed, so a truncated body cannot be distinguished from a complete one.
     #[error("the request's connection was closed before its body had ended")]
     Closed,
@@ -28,13 +27,13 @@ pub(super) enum UserBodyError {
 #[derive(Debug)]
 pub(super) struct RequestBody {
     /// `None` without a body, as in a repeated request.
-    inner: Option<Incoming>,
+    inner: Option<ReceivedBody>,
     removed_trailers: IdentityFields,
     access: Arc<AccessLogEntry>,
 }
 
 impl RequestBody {
-    pub(super) fn new(inner: Option<Incoming>, access: Arc<AccessLogEntry>) -> Self {
+    pub(super) fn new(inner: Option<ReceivedBody>, access: Arc<AccessLogEntry>) -> Self {
         Self {
             inner,
             removed_trailers: IdentityFields::default(),
@@ -103,7 +102,7 @@ pub(super) struct ResponseBody {
 
 #[derive(Debug)]
 enum Inner {
-    Target(Incoming),
+    Target(ReceivedBody),
     /// `None` after the end of any body, and in the response to a HEAD request.
     Text(Option<Bytes>),
 }
@@ -111,7 +110,7 @@ enum Inner {
 impl ResponseBody {
     /// Returns the body of a target's response.
     pub(super) fn target(
-        inner: Incoming,
+        inner: ReceivedBody,
         lease: Option<Http2Lease>,
         access: Arc<AccessLogEntry>,
     ) -> Self {
@@ -145,12 +144,12 @@ impl ResponseBody {
 
 impl Body for ResponseBody {
     type Data = Bytes;
-    type Error = hyper::Error;
+    type Error = BodyError;
 
     fn poll_frame(
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, hyper::Error>>> {
+    ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
         let this = self.get_mut();
         let frame = match &mut this.inner {
             Inner::Target(inner) => ready!(Pin::new(inner).poll_frame(cx)),

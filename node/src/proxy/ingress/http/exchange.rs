@@ -22,6 +22,7 @@ use super::respond::ErrorResponse;
 use super::route::Route;
 use super::upgrade::{AfterHttp, Upgrade};
 use super::upstream::{ReservedConnections, SendError};
+use crate::http::body::ReceivedBody;
 use crate::http::connection::ConnectionState;
 use crate::http::relay;
 use crate::proxy::ingress::tls::ClientTls;
@@ -195,7 +196,7 @@ impl Server {
         identity: HeaderMap,
         is_grpc: bool,
         access: &Arc<AccessLogEntry>,
-    ) -> Result<Response<Incoming>, ErrorResponse> {
+    ) -> Result<Response<ReceivedBody>, ErrorResponse> {
         let version = request.version();
         let upgrade = relay::wanted_upgrade(request.headers(), version);
         let user_upgrade = Some(hyper::upgrade::on(&mut request)).filter(|_| upgrade.is_some());
@@ -228,7 +229,7 @@ impl Server {
                 ErrorResponse::bad_request(format!("the URL cannot be forwarded: {error}"))
             })?;
         }
-        let body = RequestBody::new(Some(body), access.clone())
+        let body = RequestBody::new(Some(ReceivedBody::new(body, version)), access.clone())
             .without_trailers(route.identity_fields.clone());
         let request = Request::from_parts(head, body);
         let reserved = (version < Version::HTTP_2).then_some(&connection.reserved);
@@ -251,7 +252,7 @@ fn finish(
     access: &Arc<AccessLogEntry>,
     user_upgrade: Option<OnUpgrade>,
     version: Version,
-) -> Result<Response<Incoming>, ErrorResponse> {
+) -> Result<Response<ReceivedBody>, ErrorResponse> {
     if response.status() == StatusCode::SWITCHING_PROTOCOLS {
         let Some(user) = user_upgrade else {
             let why = format!("{target} answered with an upgrade that was not requested");
@@ -273,8 +274,8 @@ fn finish(
     let status = response.status();
     headers::to_user(response.headers_mut(), status, version);
     // The version of the target does not affect that of the user's connection.
-    *response.version_mut() = Version::HTTP_11;
-    Ok(response)
+    let target_version = std::mem::replace(response.version_mut(), Version::HTTP_11);
+    Ok(response.map(|body| ReceivedBody::new(body, target_version)))
 }
 
 /// Converts an error to a response.

@@ -6,6 +6,7 @@ mod bodies;
 mod connections;
 mod endings;
 mod forwarding;
+mod framing;
 mod refusals;
 mod secured;
 
