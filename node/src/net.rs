@@ -77,6 +77,14 @@ pub trait Socket: AsyncRead + AsyncWrite + Send + Unpin + fmt::Debug {
         }
     }
 
+    /// Keeps the queue of unsent bytes short, so that writes complete at the pace at which the peer reads. Without a
+    /// wrapped socket, the default does nothing.
+    fn limit_unsent_bytes(&self) {
+        if let Some(socket) = self.wrapped() {
+            socket.limit_unsent_bytes();
+        }
+    }
+
     /// Moves the socket to the caller's runtime.
     ///
     /// # Errors

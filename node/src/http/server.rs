@@ -36,8 +36,18 @@ pub(super) const HEADERS_MAX: usize = 128;
 /// The maximum number of concurrent requests on an HTTP/2 connection.
 const HTTP2_STREAMS_MAX: u32 = 256;
 
-/// The interval of HTTP/2 pings, and the timeout of their responses.
-const HTTP2_PING: Duration = Duration::from_secs(20);
+/// The interval of HTTP/2 pings. Their responses show that a client with a quiet stream still exists.
+const HTTP2_PING_INTERVAL: Duration = Duration::from_secs(20);
+
+/// hyper's timeout for the response to a ping, which cannot be disabled. It must not expire, because a ping waits
+/// behind all data that a slow client has not read yet.
+const HTTP2_PING_TIMEOUT: Duration = Duration::from_secs(365 * 24 * 3600);
+
+/// The interval at which an HTTP/2 connection is checked for progress.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(30);
+
+/// The number of consecutive checks without progress after which it is closed: 5 min.
+const STALLED_CHECKS_MAX: u32 = 10;
 
 /// The first bytes of an HTTP/2 connection (RFC 9113, section 3.4).
 pub(crate) const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
@@ -47,6 +57,7 @@ pub(crate) const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 pub(crate) struct HttpServer {
     http1: http1::Builder,
     http2: http2::Builder<TrackedExecutor>,
+    sends_pings: bool,
 }
 
 impl HttpServer {
@@ -71,9 +82,13 @@ impl HttpServer {
             .initial_stream_window_size(HTTP2_STREAM_WINDOW_BYTES)
             .initial_connection_window_size(HTTP2_CONNECTION_WINDOW_BYTES)
             .max_send_buf_size(HTTP2_SEND_BUFFER_BYTES_MAX)
-            .keep_alive_interval(HTTP2_PING)
-            .keep_alive_timeout(HTTP2_PING);
-        Self { http1, http2 }
+            .keep_alive_interval(HTTP2_PING_INTERVAL)
+            .keep_alive_timeout(HTTP2_PING_TIMEOUT);
+        Self {
+            http1,
+            http2,
+            sends_pings: true,
+        }
     }
 
     /// Adds no `Date`, and sends no pings, which a client in a debugger would miss. HTTP/1 does not read while it waits
@@ -85,6 +100,7 @@ impl HttpServer {
             .http2
             .auto_date_header(false)
             .keep_alive_interval(None);
+        server.sends_pings = false;
         server
     }
 
@@ -103,8 +119,8 @@ impl HttpServer {
         B: Body<Data = Bytes> + Send + 'static,
         B::Error: Into<Box<dyn Error + Send + Sync>>,
     {
-        let io = TokioIo::new(io);
         if state.is_http1() {
+            let io = TokioIo::new(io);
             let mut connection = Box::pin(self.http1.serve_connection(io, service).with_upgrades());
             return Box::pin(async move {
                 tokio::select! {
@@ -115,8 +131,9 @@ impl HttpServer {
                 connection.await
             });
         }
-        let mut connection = Box::pin(self.http2.serve_connection(io, service));
-        Box::pin(async move {
+        io.limit_unsent_bytes();
+        let mut connection = Box::pin(self.http2.serve_connection(TokioIo::new(io), service));
+        let served = async move {
             tokio::select! {
                 served = connection.as_mut() => return served,
                 () = leaving => {}
@@ -124,7 +141,30 @@ impl HttpServer {
             }
             connection.as_mut().graceful_shutdown();
             connection.await
+        };
+        let sends_pings = self.sends_pings;
+        Box::pin(async move {
+            tokio::select! {
+                biased;
+                served = served => served,
+                () = stalled(state, sends_pings) => {
+                    tracing::debug!("closed an HTTP/2 connection whose client neither reads nor responds");
+                    Ok(())
+                }
+            }
         })
+    }
+}
+
+/// Completes when no byte has passed in either direction for [`STALLED_CHECKS_MAX`] checks. This also limits a graceful
+/// shutdown, which waits for the client. Without pings, the silence of an open request proves nothing.
+async fn stalled(state: &ConnectionState, sends_pings: bool) {
+    let mut checks = 0;
+    while checks < STALLED_CHECKS_MAX {
+        let before = state.totals();
+        tokio::time::sleep(PROGRESS_INTERVAL).await;
+        let is_stalled = state.totals() == before && (sends_pings || state.idle_since().is_some());
+        checks = if is_stalled { checks + 1 } else { 0 };
     }
 }
 
@@ -158,3 +198,6 @@ pub(crate) async fn preface(socket: &mut dyn Socket) -> io::Result<Option<(Bytes
         }
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -279,6 +279,14 @@ impl Socket for SystemSocket {
         }
     }
 
+    #[cfg(target_os = "linux")]
+    fn limit_unsent_bytes(&self) {
+        if let Self::Tcp(tcp) = self {
+            // The kernel would queue megabytes, and accept more only after a third of them was sent.
+            let _ = SockRef::from(&tcp.stream).set_tcp_notsent_lowat(128 << 10);
+        }
+    }
+
     fn rehome(self: Box<Self>) -> io::Result<Box<dyn Socket>> {
         let moved = match *self {
             Self::Tcp(tcp) => Self::Tcp(tcp.rehome()?),
