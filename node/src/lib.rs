@@ -41,6 +41,7 @@ mod denied;
 mod develop;
 mod dial;
 pub mod doctor;
+mod escape;
 mod expiry;
 pub mod forward;
 pub mod hooks;

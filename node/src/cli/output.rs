@@ -14,6 +14,7 @@ use std::thread;
 use tracing::Level;
 
 use super::{CliError, as_typed, print};
+use crate::escape;
 use crate::log::{LineQueue, count_dropped_lines, journal};
 
 static QUEUE: LineQueue = LineQueue::new(count_dropped_lines);
@@ -42,7 +43,7 @@ pub(super) fn start(report: fn(u64)) -> Result<FlushOnDrop, CliError> {
 
 /// Queues whole lines, or drops them if the queue is full.
 pub(super) fn write(lines: &str) {
-    QUEUE.push(as_typed(lines).as_bytes());
+    QUEUE.push(escape::output(&as_typed(lines)).as_bytes());
 }
 
 /// Waits until the lines are written, as long as the reader makes progress.

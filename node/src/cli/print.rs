@@ -7,6 +7,7 @@ use std::io::{self, Write};
 use serde::Serialize;
 
 use super::{CliError, as_typed};
+use crate::escape;
 
 /// Prints a text, with colours if they are enabled.
 ///
@@ -49,7 +50,27 @@ pub(super) fn remark(text: &str) {
     let _ = write(&mut io::stderr().lock(), text);
 }
 
+/// Like [`remark`], in place of the current line of a terminal.
+pub(super) fn replace_remark(text: &str) {
+    let mut stderr = io::stderr().lock();
+    // Return to the start of the line, and clear it.
+    let _ = stderr.write_all(b"\r\x1b[K");
+    let _ = write(&mut stderr, text);
+}
+
 fn write(out: &mut impl Write, text: &str) -> io::Result<()> {
-    out.write_all(as_typed(text).as_bytes())?;
+    out.write_all(escape::output(&as_typed(text)).as_bytes())?;
     out.flush()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn output_is_escaped() {
+        let mut out = Vec::new();
+        write(&mut out, "a\x1b]0;title\x07\n").unwrap();
+        assert_eq!(out, b"a\\u001b]0;title\\u0007\n");
+    }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::print::remark;
+use super::print::{remark, replace_remark};
 
 /// The shortest interval between two progress lines in a log.
 const LOG_INTERVAL: Duration = Duration::from_secs(5);
@@ -45,8 +45,7 @@ impl Progress {
             return;
         }
         if self.is_terminal {
-            // Return to the start of the line, and clear it.
-            remark(&format!("\r\x1b[K{text}"));
+            replace_remark(&text);
         } else {
             remark(&format!("{text}\n"));
         }

@@ -5,6 +5,8 @@
 use anstyle::{AnsiColor, Style};
 use comfy_table::{Table, presets};
 
+use crate::escape;
+
 /// The colour of a state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Tone {
@@ -62,7 +64,7 @@ pub(super) fn toned_table<const N: usize>(
     let mut tones = vec![Tone::Plain];
     for (tone, row) in rows {
         // Each row is one line, so rows and lines can be paired.
-        table.add_row(row.map(|cell| cell.replace(['\n', '\r'], " ")));
+        table.add_row(row.map(|cell| escape::line(&cell.replace(['\n', '\r'], " ")).into_owned()));
         tones.push(tone);
     }
     // Without padding on the left, the first column starts at the margin.
@@ -146,6 +148,15 @@ mod tests {
                 "5.0GiB",
                 "16384.0PiB"
             ]
+        );
+    }
+
+    #[test]
+    fn cells_are_escaped() {
+        let rows = [["\x1b[31m\u{202e}".to_owned(), "1".to_owned()]];
+        assert_eq!(
+            table(["NAME", "N"], rows),
+            "NAME              N\n\\u001b[31m\\u202e  1\n"
         );
     }
 

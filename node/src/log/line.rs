@@ -1,17 +1,19 @@
 //! Formats the time and the fields of a log line.
 //!
-//! A busy proxy logs each connection, so formatting is a large part of its own work. This writes the same output as
-//! the subscriber's default format in less time, because most fields need no styles. Messages and errors still go
-//! through the default format, which escapes terminal control sequences.
+//! Clients choose parts of many values. The subscriber's default format writes them as they are, so that they could
+//! add fields and lines, or control a terminal.
 
-use std::fmt;
+use std::fmt::{self, Write as _};
 use std::time::UNIX_EPOCH;
 
+use anstyle::Style;
 use tracing::field::{Field, Visit};
-use tracing_subscriber::field::{RecordFields, VisitFmt as _, VisitOutput as _};
+use tracing_subscriber::field::RecordFields;
 use tracing_subscriber::fmt::FormatFields;
-use tracing_subscriber::fmt::format::{DefaultVisitor, Writer};
+use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::time::FormatTime;
+
+use crate::escape;
 
 /// The current time in UTC in RFC 3339 format, with microseconds.
 #[derive(Debug, Clone, Copy)]
@@ -29,66 +31,104 @@ impl FormatTime for Utc {
     }
 }
 
-/// Fields without colours: `message name=value name="text"`.
+/// Fields as `message name=word name="any text"`. Strings are always quoted, and other values unless they are one word.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct PlainFields;
+pub(super) struct TextFields;
 
-impl<'line> FormatFields<'line> for PlainFields {
+impl<'line> FormatFields<'line> for TextFields {
     fn format_fields<R: RecordFields>(&self, line: Writer<'line>, fields: R) -> fmt::Result {
-        let mut visitor = Plain {
-            default: DefaultVisitor::new(line, true),
+        let mut visitor = FieldWriter {
+            line,
+            value: String::new(),
             is_empty: true,
             result: Ok(()),
         };
         fields.record(&mut visitor);
-        visitor.result.and(visitor.default.finish())
+        visitor.result
     }
 }
 
-/// Writes simple fields itself, and passes others to the subscriber's default visitor.
-struct Plain<'line> {
-    default: DefaultVisitor<'line>,
+struct FieldWriter<'line> {
+    line: Writer<'line>,
+    /// The text of the current value. All fields of a line share the buffer.
+    value: String,
     is_empty: bool,
     result: fmt::Result,
 }
 
-impl Plain<'_> {
-    /// Returns whether the default visitor must write this field, because it omits or formats it specially. This
-    /// includes the first field of a line, from which the default visitor learns that the line is not empty.
-    fn is_special(&mut self, name: &str) -> bool {
+impl FieldWriter<'_> {
+    fn write(&mut self, name: &str, value: &dyn fmt::Debug) -> fmt::Result {
+        // The metadata of lines from the crate `log`, which the subscriber writes itself.
         if name.starts_with("log.") {
-            return true;
+            return Ok(());
         }
-        std::mem::take(&mut self.is_empty) || name == "message" || name.starts_with("r#")
+        if !std::mem::take(&mut self.is_empty) {
+            self.line.write_char(' ')?;
+        }
+        self.value.clear();
+        write!(self.value, "{value:?}")?;
+        if name == "message" {
+            return self.line.write_str(&escape::line(&self.value));
+        }
+        let name = name.strip_prefix("r#").unwrap_or(name);
+        if self.line.has_ansi_escapes() {
+            let style = Style::new().italic();
+            write!(self.line, "{style}{name}{style:#}")?;
+        } else {
+            self.line.write_str(name)?;
+        }
+        self.line.write_char('=')?;
+        if is_word(&self.value) || is_quoted(&self.value) {
+            self.line.write_str(&self.value)
+        } else {
+            write!(self.line, "{:?}", self.value)
+        }
     }
 }
 
-impl Visit for Plain<'_> {
+impl Visit for FieldWriter<'_> {
     fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
-        let name = field.name();
-        if self.is_special(name) {
-            return self.default.record_debug(field, value);
-        }
-        let line = self.default.writer();
-        self.result = self
-            .result
-            .and_then(|()| line.write_str(" "))
-            .and_then(|()| line.write_str(name))
-            .and_then(|()| write!(line, "={value:?}"));
+        self.result = self.result.and_then(|()| self.write(field.name(), value));
     }
 
     fn record_str(&mut self, field: &Field, value: &str) {
         if field.name() == "message" {
-            self.is_empty = false;
-            return self.default.record_str(field, value);
+            self.record_debug(field, &format_args!("{value}"));
+        } else {
+            self.record_debug(field, &value);
         }
-        self.record_debug(field, &value);
     }
 
     fn record_error(&mut self, field: &Field, value: &(dyn std::error::Error + 'static)) {
-        self.is_special(field.name());
-        self.default.record_error(field, value);
+        let causes = std::iter::successors(Some(value), |&error| error.source());
+        let causes: Vec<_> = causes.map(ToString::to_string).collect();
+        self.record_str(field, &causes.join(": "));
     }
+}
+
+/// Whether a value needs no quotes. Braces delimit the fields of a span.
+fn is_word(value: &str) -> bool {
+    let is_plain =
+        |byte: u8| byte.is_ascii_graphic() && !matches!(byte, b'"' | b'\\' | b'=' | b'{' | b'}');
+    !value.is_empty() && value.bytes().all(is_plain)
+}
+
+/// Whether a value is exactly one quoted and escaped text, as `Debug` writes strings and paths.
+fn is_quoted(value: &str) -> bool {
+    let Some(inner) = value
+        .strip_prefix('"')
+        .and_then(|value| value.strip_suffix('"'))
+    else {
+        return false;
+    };
+    let mut is_escaped = false;
+    for character in inner.chars() {
+        if escape::is_unprintable(character) || (character == '"' && !is_escaped) {
+            return false;
+        }
+        is_escaped = character == '\\' && !is_escaped;
+    }
+    !is_escaped
 }
 
 #[cfg(test)]
@@ -97,10 +137,6 @@ mod tests {
 
     use std::io;
     use std::sync::{Arc, Mutex};
-
-    use tracing_subscriber::fmt::format::DefaultFields;
-    use tracing_subscriber::layer::SubscriberExt as _;
-    use tracing_subscriber::{Layer, Registry, fmt as layer};
 
     use super::*;
 
@@ -117,71 +153,65 @@ mod tests {
         }
     }
 
-    /// Returns the output of [`PlainFields`] and of the default format for the same log calls.
-    fn both(log: impl Fn()) -> [String; 2] {
-        fn layer_of<F>(lines: &Lines, fields: F) -> impl Layer<Registry> + use<F>
-        where
-            F: for<'line> FormatFields<'line> + Send + Sync + 'static,
-        {
-            let lines = lines.clone();
-            layer::layer()
-                .fmt_fields(fields)
-                .with_ansi(false)
+    /// Returns the lines without time, level, target and styles, which must be the same with and without colours.
+    fn written(log: impl Fn()) -> String {
+        let [plain, styled] = [false, true].map(|has_colours| {
+            let lines = Lines::default();
+            let writer = lines.clone();
+            let subscriber = tracing_subscriber::fmt()
+                .with_ansi(has_colours)
+                .fmt_fields(TextFields)
                 .without_time()
-                .with_writer(move || lines.clone())
-        }
-        let written = [Lines::default(), Lines::default()];
-        let layers: [Box<dyn Layer<Registry> + Send + Sync>; 2] = [
-            Box::new(layer_of(&written[0], PlainFields)),
-            Box::new(layer_of(&written[1], DefaultFields::new())),
-        ];
-        for layer in layers {
-            tracing::subscriber::with_default(tracing_subscriber::registry().with(layer), &log);
-        }
-        written.map(|lines| String::from_utf8(lines.0.lock().unwrap().clone()).unwrap())
+                .with_level(false)
+                .with_target(false)
+                .with_writer(move || writer.clone());
+            tracing::subscriber::with_default(subscriber.finish(), &log);
+            String::from_utf8(lines.0.lock().unwrap().clone()).unwrap()
+        });
+        assert_eq!(plain, anstream::adapter::strip_str(&styled).to_string());
+        plain
     }
 
     #[test]
-    fn output_equals_the_default_format() {
-        let [ours, default] = both(|| {
-            let error = io::Error::other(fmt::Error);
-            let error: &(dyn std::error::Error + 'static) = &error;
-            let none: Option<u64> = None;
-            tracing::info!("a message");
-            tracing::info!("with\x1b[31m an escape {}", "\x07");
-            tracing::info!(
-                number = 7_u64,
-                part = 0.5,
-                less = -3_i64,
-                is = true,
-                "a message"
-            );
-            tracing::info!(text = "it's \"quoted\"\n", shown = %"as it is", kept = ?Some("x"), "a message");
-            tracing::info!(none, some = Some(4), "a message");
-            tracing::info!(none, some = Some(4), r#type = "a", r#fn = 3);
-            tracing::info!(r#type = "a", number = 3, r#type = "b");
-            tracing::info!(first = "no message", second = 2_u128);
-            tracing::info!(error, number = 2, "a message");
-            tracing::info!(error, number = 2);
-            tracing::info!(number = 2, error, after = "it");
-            tracing::info!(log.error = error, number = 2, after = "it");
-            tracing::info!(log.line = 3, number = 2, log.file = "x", other = 5);
-            let span = tracing::info_span!(
-                "span",
-                number = 1,
-                text = "a",
-                later = tracing::field::Empty
-            );
-            span.record("later", 5);
-            span.in_scope(|| tracing::warn!(target: "other", number = 2, "a message"));
+    fn words_and_numbers_have_no_quotes() {
+        let text = written(|| {
+            let error = anyhow::anyhow!("cause").context("failed");
+            let error: &(dyn std::error::Error + 'static) = error.as_ref();
+            let (none, path) = (None::<u64>, std::path::Path::new("/a b"));
+            tracing::info!(number = -3, none, text = "a", word = %"[::1]:80", ?path, "a message");
+            tracing::info!(log.line = 3, r#type = true, error);
         });
-        assert_eq!(ours, default);
-        assert_eq!(ours.lines().count(), 14, "{ours}");
-        assert!(
-            ours.contains("a message number=7 part=0.5 less=-3 is=true\n"),
-            "{ours}"
+        assert_eq!(
+            text,
+            "a message number=-3 text=\"a\" word=[::1]:80 path=\"/a b\"\ntype=true error=\"failed: cause\"\n"
         );
-        assert!(!ours.contains('\x1b'), "{ours}");
+    }
+
+    #[test]
+    fn a_value_cannot_add_fields_or_lines() {
+        for (value, expected) in [
+            ("/x principal=user:alice", r#""/x principal=user:alice""#),
+            ("a=b", r#""a=b""#),
+            ("a}:", r#""a}:""#),
+            ("", r#""""#),
+            ("\"", r#""\"""#),
+            (r#""a" b="c""#, r#""\"a\" b=\"c\"""#),
+            (r#""a\""#, r#""\"a\\\"""#),
+            ("\"\n\"", r#""\"\n\"""#),
+            (
+                "\x1b\u{9b}\u{2028}\u{202e}",
+                r#""\u{1b}\u{9b}\u{2028}\u{202e}""#,
+            ),
+        ] {
+            let text = written(|| {
+                let span = tracing::info_span!("conn", %value);
+                span.in_scope(|| tracing::info!(%value, "one\n<3>two\r"));
+            });
+            assert_eq!(
+                text,
+                format!("conn{{value={expected}}}: one\\n<3>two\\u000d value={expected}\n")
+            );
+        }
     }
 
     #[test]

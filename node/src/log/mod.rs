@@ -16,7 +16,7 @@ use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
 use tracing_subscriber::{EnvFilter, Layer, Registry, fmt, reload};
 
-use self::line::{PlainFields, Utc};
+use self::line::{TextFields, Utc};
 pub(crate) use self::queue::LineQueue;
 pub(crate) use self::recent::LastLines;
 use self::recent::{LineFormat, LogWriter};
@@ -92,8 +92,7 @@ impl Log {
             .with_ansi(has_colours)
             .with_timer(Utc);
         let lines = match config.format {
-            LogFormat::Text if has_colours => lines.boxed(),
-            LogFormat::Text => lines.fmt_fields(PlainFields).boxed(),
+            LogFormat::Text => lines.fmt_fields(TextFields).boxed(),
             // Fields are not flattened, because a field may have the name of one of the line's own keys (`target`),
             // and parsers disagree about duplicate keys. Outer spans are omitted, because spans are nested only where
             // the line itself has more details.

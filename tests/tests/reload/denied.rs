@@ -72,7 +72,7 @@ async fn revoked_identity_is_cut() -> Result {
     // An invalid line is reported with its place, and the previous list stays in force.
     p1.replace_file("denied.txt", "agent:a1\nalice\n")?;
     p1.process
-        .wait_for_log("denied.txt:2: \"alice\" is not an identity")?;
+        .wait_for_log(r#"denied.txt:2: \"alice\" is not an identity"#)?;
     other.check().await.context("the stream of a2")?;
 
     p1.replace_file("denied.txt", "")?;

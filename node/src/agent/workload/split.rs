@@ -29,6 +29,7 @@ use super::reverse_connection_pool::{ConnectError, Intercept};
 use crate::agent::AgentContext;
 use crate::agent::serve::connect_target;
 use crate::changes::Watcher;
+use crate::escape;
 use crate::http::transparent::{self, Handler, RelayBody, Upstream, full, send_once};
 use crate::net::{BoxFuture, Socket, pipe};
 
@@ -269,7 +270,7 @@ impl Handler for SplitService {
 }
 
 fn bad_gateway(why: &str) -> Response<RelayBody> {
-    let mut response = Response::new(full(format!("{why}\n")));
+    let mut response = Response::new(full(format!("{}\n", escape::line(why))));
     *response.status_mut() = StatusCode::BAD_GATEWAY;
     response.headers_mut().insert(
         CONTENT_TYPE,

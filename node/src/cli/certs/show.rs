@@ -10,6 +10,7 @@ use serde_json::json;
 
 use super::{failed, now_secs};
 use crate::cli::CliError;
+use crate::escape;
 
 #[derive(Debug, Args)]
 pub(super) struct ShowArgs {
@@ -43,7 +44,7 @@ fn as_text(certificate: &Inspection, now: i64) -> String {
     let mut line = |label: &str, value: &str| {
         if !value.is_empty() {
             // Writing to a String cannot fail.
-            let _ = writeln!(text, "{label:<12} {value}");
+            let _ = writeln!(text, "{label:<12} {}", escape::line(value));
         }
     };
     match &certificate.subject {
@@ -70,12 +71,12 @@ fn as_text(certificate: &Inspection, now: i64) -> String {
         "until",
         &format!("{until} ({})", remaining(certificate, now)),
     );
-    line("uri", &printable(&certificate.uris.join(", ")));
-    line("dns", &printable(&certificate.dns.join(", ")));
+    line("uri", &certificate.uris.join(", "));
+    line("dns", &certificate.dns.join(", "));
     line("ip", &ip_texts(certificate).join(", "));
     line("usage", &certificate.usages.join(", "));
     line("key", &certificate.key);
-    line("issuer", &printable(&certificate.issuer));
+    line("issuer", &certificate.issuer);
     line("serial", &certificate.serial);
     line("sha256", &certificate.sha256);
     text
@@ -130,12 +131,4 @@ fn remaining(certificate: &Inspection, now: i64) -> String {
         1 => "1 day left".to_owned(),
         days => format!("{days} days left"),
     }
-}
-
-/// Removes control characters, because the file may come from an untrusted source and the text goes to
-/// a terminal.
-pub(super) fn printable(text: &str) -> String {
-    text.chars()
-        .map(|c| if c.is_control() { '\u{fffd}' } else { c })
-        .collect()
 }

@@ -7,7 +7,6 @@ use certs::Credentials;
 use clap::Parser;
 use serde_json::json;
 
-use super::show::printable;
 use super::*;
 
 #[derive(Debug, Parser)]
@@ -212,9 +211,4 @@ fn failures_name_the_file() {
         matches!(&error, CliError::Failed(text) if text.contains("x.pem: contains no certificate")),
         "{error}"
     );
-}
-
-#[test]
-fn control_characters_do_not_reach_the_terminal() {
-    assert_eq!(printable("a\u{1b}[2Jb"), "a\u{fffd}[2Jb");
 }

@@ -13,7 +13,7 @@ use super::headers::{X_MESH_ERROR, X_MESH_TRACE};
 use super::path::FORM;
 use crate::proxy::ingress::auth::AuthError;
 use crate::proxy::router::DialError;
-use crate::web;
+use crate::{escape, web};
 
 /// The ASCII characters that are percent-encoded in `grpc-message`.
 const GRPC_ESCAPED: &AsciiSet = &CONTROLS.add(b'%');
@@ -156,9 +156,10 @@ impl ErrorResponse {
 
     /// Returns the text of the response, usually one line.
     pub(super) fn body(&self) -> String {
+        let text = escape::output(&self.text);
         match self.reason {
-            Some(reason) => format!("{reason}: {}\n", self.text),
-            None => format!("{}\n", self.text),
+            Some(reason) => format!("{reason}: {text}\n"),
+            None => format!("{text}\n"),
         }
     }
 
@@ -274,6 +275,12 @@ mod tests {
                 )
             );
         }
+    }
+
+    #[test]
+    fn requested_text_is_escaped() {
+        let body = ErrorResponse::no_site("a/\u{9b}2J\u{202e}").body();
+        assert_eq!(body, "no site for a/\\u009b2J\\u202e\n");
     }
 
     #[test]
