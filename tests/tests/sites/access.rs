@@ -52,6 +52,45 @@ async fn the_auth_of_a_site_replaces_that_of_the_ingress() -> Result {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_path_of_a_name_receives_its_tokens() -> Result {
+    const BOB: &str = "the-token-of-bob-0123456789";
+    let web = web::start().await?;
+    let mut mesh = Deployment::new()?;
+    mesh.write("bob.txt", &format!("bob:{BOB}\n"))?;
+    mesh.start(&[
+        ingress(mesh.secure, &format!("{TLS}\n{TOKEN_AUTH}")),
+        site("app", web.addr, "open = true"),
+        site("app", web.addr, "path = '/alice'"),
+        site(
+            "app",
+            web.addr,
+            "path = '/bob'\nauth = { tokens_file = 'bob.txt' }",
+        ),
+    ])?;
+    let own = format!("X-Mesh-Token: {TOKEN}");
+    for path in ["/", "/alice"] {
+        for (secret, is_forwarded) in [(TOKEN, false), (BOB, false), ("of-the-target", true)] {
+            for (option, prefix) in [("-H", "Authorization: Bearer "), ("-u", "any:")] {
+                let args = ["-H", &own, option, &format!("{prefix}{secret}")];
+                let request = mesh.curl(&mesh.https("app", path), &args)?.echoed();
+                let authorization = &request["headers"]["authorization"];
+                assert_eq!(!authorization.is_null(), is_forwarded, "{request}");
+            }
+        }
+    }
+    Ok(())
+}
+
+#[test]
+fn a_path_stays_one_value_in_the_log() -> Result {
+    let mut mesh = Deployment::serving(&[])?;
+    let path = "/\"principal=user:alice\u{9b}2J\u{202e}";
+    mesh.curl(&mesh.http("app", "/"), &["--request-target", path])?
+        .expect(404);
+    mesh.nodes[0].wait_for_log(r#" path="/\"principal=user:alice\u{9b}2J\u{202e}" status=404"#)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn requests_on_the_wrong_tls_connection_get_421() -> Result {
     let (web, protected) = (web::start().await?, web::start().await?);
     let mesh = Deployment::serving(&[

@@ -4,7 +4,7 @@ use http::header::{AUTHORIZATION, ORIGIN};
 use http::{HeaderMap, HeaderValue, Method};
 use mesh_proto::principal::Principal;
 
-use crate::config::TokenTable;
+use crate::config::{IngressAuth, TokenTable};
 use crate::web;
 
 /// The preferred header for the token, because `Authorization` may be meant for the target.
@@ -78,6 +78,31 @@ pub(super) fn by_token_or_password(
         headers.remove(AUTHORIZATION);
     }
     Ok(principal)
+}
+
+/// Removes each `Authorization` that contains a token of one of `auths`, whether or not the request needs it. A browser
+/// sends its password to all paths of a name.
+pub(super) fn remove_tokens<'a>(
+    auths: impl IntoIterator<Item = &'a IngressAuth>,
+    headers: &mut HeaderMap,
+) {
+    let values: Vec<_> = headers.get_all(AUTHORIZATION).iter().cloned().collect();
+    if values.is_empty() {
+        return;
+    }
+    let auths: Vec<_> = auths.into_iter().collect();
+    headers.remove(AUTHORIZATION);
+    for value in values {
+        let field = HeaderMap::from_iter([(AUTHORIZATION, value.clone())]);
+        let password = web::browser_password(&field);
+        let secret = password.as_deref().or(web::presented_token(&field));
+        let is_token = secret.is_some_and(|secret| {
+            auths.iter().any(|auth| matches!(auth, IngressAuth::Tokens(tokens) if tokens.matches(secret).is_some()))
+        });
+        if !is_token {
+            headers.append(AUTHORIZATION, value);
+        }
+    }
 }
 
 /// Whether a page of another origin has caused the request, other than by a link.

@@ -146,6 +146,7 @@ impl Lookup<'_> {
             }
         };
         access.set_principal(&principal);
+        auth::remove_tokens([&settings.config.auth], request.headers_mut());
 
         let path = path::parse(requested(request)).map_err(|error| match error {
             PathError::NotClient => ErrorResponse::not_found(),
@@ -222,6 +223,8 @@ impl Lookup<'_> {
         let principal = self.authenticate(request, site, name)?;
         self.access.set_principal(&principal);
         let config = &self.settings.config;
+        let auths = found.sites().filter_map(|site| site.auth.as_ref());
+        auth::remove_tokens(auths.chain([&config.auth]), request.headers_mut());
         let login = site.login_at(config);
         let query = login.map(|login| {
             LoginQuery::new(
