@@ -14,9 +14,10 @@ use mesh_proto::target::{HostName, Target};
 use mesh_proto::wire::Refused;
 use tokio::time::Instant;
 
-use crate::config::ServiceConfig;
+use crate::config::{ServiceConfig, WorkloadConfig};
 use crate::net::race::{Addresses as _, Alternating, Race};
 use crate::net::{Network, Socket};
+use crate::workload::paths::PathResolver;
 
 /// The most addresses of one name that are tried.
 const ADDRESSES_MAX: usize = 16;
@@ -27,6 +28,8 @@ pub(crate) struct Targets<'a> {
     pub(crate) network: &'a dyn Network,
     pub(crate) allow: &'a AllowList,
     pub(crate) services: &'a [ServiceConfig],
+    /// Their developers may be able to replace a Unix socket with a link.
+    pub(crate) workloads: &'a [WorkloadConfig],
     /// The name of this node in messages to users: "the agent a1".
     pub(crate) node: &'a str,
     /// The name of the allow list in messages to users.
@@ -53,7 +56,7 @@ impl Targets<'_> {
                 connected.map_err(|error| self.failed(&target.to_string(), &error))
             }
             Target::Unix(path) if self.allow.permits_unix(path) => {
-                let connected = self.network.connect_unix(Path::new(path.as_str())).await;
+                let connected = self.connect_unix(Path::new(path.as_str())).await;
                 connected.map_err(|error| unix_failure(target, &error))
             }
             Target::Address(_) | Target::Unix(_) => Err(self.not_allowed(target, "")),
@@ -63,6 +66,20 @@ impl Targets<'_> {
                 "a service's address must not be another service",
             )),
         }
+    }
+
+    async fn connect_unix(&self, path: &Path) -> io::Result<Box<dyn Socket>> {
+        let mut paths = PathResolver::new(self.workloads);
+        if !paths.has_writable_volumes() {
+            return self.network.connect_unix(path).await;
+        }
+        let path = path.to_owned();
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "a slow file system must not stop the shard"
+        )]
+        let socket = tokio::task::spawn_blocking(move || paths.socket(&path)).await??;
+        self.network.connect_unix(&socket.path).await
     }
 
     /// Returns the address of a service, and other targets unchanged.

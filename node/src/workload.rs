@@ -1,5 +1,7 @@
 //! The workload API, between a developer session and an agent: its documents and limits. See docs/WIRE.md.
 
+pub(crate) mod paths;
+
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Component, Path, PathBuf};

@@ -75,10 +75,12 @@ async fn check(
     let until = Instant::now() + TIMEOUT;
     let late = || format!("{} did not answer within {TIMEOUT:?}", service.address);
     let config = context.config();
+    let extensions = context.extensions.now();
     let targets = Targets {
         network: &*context.network,
         allow: &config.allow,
         services: &[],
+        workloads: &extensions.sessions.workloads,
         node: "the agent",
         list: "agent.allow in its config",
         reveals_dns: true,

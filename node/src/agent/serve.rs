@@ -260,10 +260,12 @@ pub(super) async fn connect_target(
         .map(|service| &service.config)
         .find(|service| matches!(target, Target::Service(name) if *name == service.name))
         .filter(|found| config.services.iter().all(|own| own.name != found.name));
+    let extensions = context.extensions.now();
     let targets = Targets {
         network: &*context.network,
         allow: &config.allow,
         services: found.map_or(&config.services[..], std::slice::from_ref),
+        workloads: &extensions.sessions.workloads,
         node: &node,
         list: "agent.allow in its config",
         reveals_dns: true,

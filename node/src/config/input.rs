@@ -70,7 +70,7 @@ pub(crate) fn read_bounded(path: &Path, bytes_max: u64) -> Result<Vec<u8>, Strin
 }
 
 /// The problem of a file that cannot be opened or read.
-pub(super) fn describe(error: &io::Error) -> String {
+pub(crate) fn describe(error: &io::Error) -> String {
     if error.kind() == io::ErrorKind::NotFound {
         "does not exist".to_owned()
     } else {
@@ -79,8 +79,15 @@ pub(super) fn describe(error: &io::Error) -> String {
 }
 
 fn read_any(path: &Path, bytes_max: u64) -> Result<Vec<u8>, String> {
+    read_open(
+        File::open(path).map_err(|error| describe(&error))?,
+        bytes_max,
+    )
+}
+
+/// As [`read_bounded`], for a file that is open.
+pub(crate) fn read_open(file: File, bytes_max: u64) -> Result<Vec<u8>, String> {
     let mut bytes = Vec::new();
-    let file = File::open(path).map_err(|error| describe(&error))?;
     file.take(bytes_max + 1)
         .read_to_end(&mut bytes)
         .map_err(|error| describe(&error))?;

@@ -1,17 +1,19 @@
 //! Builds the document of a workload from the config and the files that it names.
 
 use std::collections::BTreeMap;
-use std::fs;
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
+use certs::decode_text;
 use mesh_proto::principal::Principal;
 use mesh_proto::target::Target;
 use mesh_proto::wire::Protocol;
 
 use super::env_file;
 use crate::agent::kubernetes::{DiscoveredWorkload, Variable};
-use crate::config::input::{read_bounded, read_text};
+use crate::config::input::{describe, read_open};
 use crate::config::{AgentConfig, ServiceConfig, SessionsConfig, WorkloadConfig};
+use crate::workload::paths::PathResolver;
 use crate::workload::{
     VALUE_BYTES_MAX, VARIABLES_BYTES_MAX, Workload, WorkloadService, WorkloadVolume,
     is_variable_name, is_variable_value,
@@ -37,8 +39,9 @@ pub(super) fn read(
     user: &Principal,
     discovered: DiscoveredWorkload,
 ) -> Result<Document, String> {
-    let mut values = read_sources(&workload.env_dirs, &workload.env_files)?;
-    let mut secrets = read_sources(&workload.secret_dirs, &workload.secret_files)?;
+    let paths = &mut PathResolver::new(&sessions.workloads);
+    let mut values = read_sources(paths, &workload.env_dirs, &workload.env_files)?;
+    let mut secrets = read_sources(paths, &workload.secret_dirs, &workload.secret_files)?;
     values.extend(secrets.clone());
     for (name, value) in &workload.env {
         secrets.remove(name);
@@ -109,23 +112,38 @@ fn check_size(bytes: usize) -> Result<(), String> {
 }
 
 /// Later sources override earlier ones.
-fn read_sources(directories: &[PathBuf], files: &[PathBuf]) -> Result<Values, String> {
+fn read_sources(
+    paths: &mut PathResolver,
+    directories: &[PathBuf],
+    files: &[PathBuf],
+) -> Result<Values, String> {
     let mut values = Values::new();
     for path in directories {
-        values
-            .extend(read_directory(path).map_err(|error| format!("{}: {error}", path.display()))?);
+        values.extend(
+            read_directory(paths, path).map_err(|error| format!("{}: {error}", path.display()))?,
+        );
     }
     for path in files {
-        values.extend(read_file(path).map_err(|error| format!("{}: {error}", path.display()))?);
+        values.extend(
+            read_file(paths, path).map_err(|error| format!("{}: {error}", path.display()))?,
+        );
     }
     Ok(values)
 }
 
-fn read_file(path: &Path) -> Result<Values, String> {
-    let text = read_text(path, VARIABLES_BYTES_MAX as u64).map_err(|error| match error.remedy {
-        Some(remedy) => format!("{}; {remedy}", error.what),
-        None => error.what,
-    })?;
+/// Returns the content of a regular file, or the problem.
+pub(super) fn read_bytes(
+    paths: &mut PathResolver,
+    path: &Path,
+    bytes_max: usize,
+) -> Result<Vec<u8>, String> {
+    let file = paths.file(path).map_err(|error| describe(&error))?;
+    read_open(file.ok_or("is not a file")?, bytes_max as u64)
+}
+
+fn read_file(paths: &mut PathResolver, path: &Path) -> Result<Values, String> {
+    let text = decode_text(&read_bytes(paths, path, VARIABLES_BYTES_MAX)?)
+        .map_err(|error| format!("{error}; {}", error.remedy()))?;
     let variables = env_file::parse(&text).map_err(|error| error.to_string())?;
     Ok(variables
         .into_iter()
@@ -133,9 +151,11 @@ fn read_file(path: &Path) -> Result<Values, String> {
         .collect())
 }
 
-fn read_directory(path: &Path) -> Result<Values, String> {
+fn read_directory(paths: &mut PathResolver, path: &Path) -> Result<Values, String> {
     let (mut values, mut bytes) = (Values::new(), 0);
-    for (index, entry) in fs::read_dir(path)
+    for (index, entry) in paths
+        .directory(path)
+        .and_then(|directory| directory.entries())
         .map_err(|error| error.to_string())?
         .enumerate()
     {
@@ -145,17 +165,22 @@ fn read_directory(path: &Path) -> Result<Values, String> {
         let entry = entry.map_err(|error| error.to_string())?;
         let name = entry.file_name().to_string_lossy().into_owned();
         // This also skips `..data` of Kubernetes, and the backups of editors.
-        if is_variable_name(&name) && entry.path().is_file() {
-            // Not `read_text`, which changes line ends.
-            let content = read_bounded(&entry.path(), VALUE_BYTES_MAX as u64).ok();
-            let value = content
-                .as_deref()
-                .and_then(|bytes| str::from_utf8(bytes).ok())
-                .map(without_editor_marks);
-            bytes += value.as_ref().map_or(0, String::len);
-            check_size(bytes)?;
-            values.insert(name, value);
+        if !is_variable_name(&name) {
+            continue;
         }
+        let content = match paths.file(&path.join(&name)) {
+            Ok(Some(file)) => read_open(file, VALUE_BYTES_MAX as u64).ok(),
+            Err(error) if error.kind() != ErrorKind::NotFound => None,
+            Ok(None) | Err(_) => continue,
+        };
+        // Not `decode_text`, which changes line ends.
+        let value = content
+            .as_deref()
+            .and_then(|bytes| str::from_utf8(bytes).ok())
+            .map(without_editor_marks);
+        bytes += value.as_ref().map_or(0, String::len);
+        check_size(bytes)?;
+        values.insert(name, value);
     }
     Ok(values)
 }

@@ -49,10 +49,10 @@ use super::connections::ProxyConnection;
 use super::{AgentContext, kubernetes};
 use crate::admin_api::ApiError;
 use crate::config::WorkloadConfig;
-use crate::config::input::read_bounded;
 use crate::denied;
 use crate::net::{Socket, pipe};
 use crate::quic::TunnelStream;
+use crate::workload::paths::PathResolver;
 use crate::workload::{ALPN, EVENTS_DURATION, FILE_BYTES_MAX, SERVICE, Workload, WorkloadList};
 
 /// The longest time for one request and its response.
@@ -328,6 +328,10 @@ impl Developer {
         Ok(document)
     }
 
+    fn paths(&self) -> PathResolver {
+        PathResolver::new(&self.agent.extensions.now().sessions.workloads)
+    }
+
     async fn read_files<T: Send + 'static>(
         &self,
         read: impl FnOnce() -> Result<T, String> + Send + 'static,
@@ -440,8 +444,9 @@ async fn file(
             "the path is not in workload.files".into(),
         )
     })?;
+    let mut paths = developer.paths();
     let read = move || {
-        read_bounded(&path, FILE_BYTES_MAX as u64)
+        document::read_bytes(&mut paths, &path, FILE_BYTES_MAX)
             .map_err(|why| format!("{}: {why}", path.display()))
     };
     let content = developer.read_files(read).await?;

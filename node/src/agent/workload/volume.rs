@@ -215,9 +215,10 @@ pub(super) async fn open(
     let config = key
         .authorize(&developer.agent)
         .inspect_err(|RequestError(_, why)| key.audit(Some(why), "refused"))?;
-    let path = config.path.clone();
+    let (path, mut paths) = (config.path.clone(), developer.paths());
     let open_root = move || {
-        Dir::open_ambient_dir(&path, cap_std::ambient_authority())
+        paths
+            .directory(&path)
             .map_err(|error| format!("{}: {error}", path.display()))
     };
     let root = developer.read_files(open_root).await?;

@@ -45,6 +45,7 @@ impl Router {
             network: &*self.env.network,
             allow: &allow,
             services: &[],
+            workloads: &[],
             node: &node,
             list: &list,
             reveals_dns,
