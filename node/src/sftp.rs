@@ -22,6 +22,12 @@ const PACKET_BYTES_MAX: usize = 256 << 10;
 /// The least room for one read from a stream, in bytes.
 const READ_BYTES: usize = 64 << 10;
 
+/// Types of packets.
+#[cfg(target_os = "linux")]
+const READ: u8 = 5;
+#[cfg(target_os = "linux")]
+const DATA: u8 = 103;
+
 /// The longest target of a link, in bytes. sshfs would cut a longer one.
 const TARGET_BYTES_MAX: usize = 4095;
 
@@ -95,6 +101,19 @@ impl RawPacket {
         }
         buffer.reserve(READ_BYTES);
         Ok(None)
+    }
+
+    /// Returns whether this is a request to read a file, without copying the data of other packets.
+    #[cfg(target_os = "linux")]
+    pub(crate) fn is_read(&self) -> bool {
+        self.bytes[4] == READ
+    }
+
+    /// Returns whether this response to a read has data, or reports the end of the file.
+    #[cfg(target_os = "linux")]
+    pub(crate) fn is_data_or_eof(&self) -> bool {
+        self.bytes[4] == DATA
+            || matches!(self.decode(), Ok(Packet::Status(status)) if status.status_code == StatusCode::Eof)
     }
 
     pub(crate) fn decode(&self) -> Result<Packet, SftpError> {

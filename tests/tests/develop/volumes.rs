@@ -233,3 +233,134 @@ fn containers_mount_volumes_if_they_can() -> Result {
         "volume data (sshfs is not installed",
     )
 }
+
+#[test]
+fn failed_write_fails_the_command() -> Result {
+    let office =
+        office("mkdir full; mount -t tmpfs -o size=4k full full; head -c 4k /dev/zero >full/fill")?;
+    let laptop = &office.laptop;
+    // The shell ignores the result of `close`.
+    laptop.exits(
+        DEV,
+        &writing("bash -c 'echo x >full/new'"),
+        1,
+        "Input/output error",
+    )?;
+    let script = "exec 3>out; echo opened; eventually test -e /shared/stopped; echo x >&3";
+    let mut command = laptop.start(DEV, &writing(script), "opened")?;
+    office.agent.signal("STOP")?;
+    office.remote.sh(ROOT, "touch /shared/stopped")?;
+    assert_eq!(command.wait()?.code(), Some(1), "{}", command.log());
+    Ok(())
+}
+
+#[test]
+fn replaced_file_is_read_whole() -> Result {
+    let office = office("seq 1000 >state")?;
+    // Each version is read at once after the previous one, whose size is cached. The last is replaced while it is open.
+    let script = "for n in 2000 3000 4000; do cat state >/dev/null; echo want $n; eventually test -e /shared/$n; seq $n | cmp - state; done
+        exec 3<state; echo want 1; eventually test -e /shared/1
+        eventually '[ $(stat -c %Y state) = 1 ]'; ls -l >&2; [ \"$(cat <&3)\" = \"$(seq 4000)\" ]";
+    let mut command = office.laptop.start(DEV, &writing(script), "want")?;
+    for lines in [2000, 3000, 4000, 1] {
+        command.wait_for_log(&format!("want {lines}"))?;
+        office.remote.sh(
+            ROOT,
+            &format!("cd /srv/data; seq {lines} >new; touch -d @{lines} new; mv new state; touch /shared/{lines}"),
+        )?;
+    }
+    assert!(command.wait()?.success(), "{}", command.log());
+    Ok(())
+}
+
+#[test]
+fn read_waits_for_an_unreachable_agent() -> Result {
+    let office = office("seq 1000000 >big")?;
+    // A mapped file is read without a query of its size, which would fail first.
+    let script = r#"python3 -c "
+import mmap, os, time
+file = open('big'); mapped = mmap.mmap(file.fileno(), 0, prot=mmap.PROT_READ); print('opened', flush=True)
+while not os.path.exists('/shared/stopped'): time.sleep(0.1)
+print('reading', flush=True); print(mapped[-8:])""#;
+    let mut command = office.laptop.start(DEV, &writing(script), "opened")?;
+    office.agent.signal("STOP")?;
+    office.remote.sh(ROOT, "touch /shared/stopped")?;
+    command.wait_for_log("reading")?;
+    office.laptop.exits(
+        DEV,
+        &in_session("ls /var/lib/web/absent"),
+        2,
+        "Input/output error",
+    )?;
+    office.agent.signal("CONT")?;
+    command.wait_for_log("b'1000000\\n'")
+}
+
+#[test]
+fn failed_read_is_an_error_and_the_volume_returns() -> Result {
+    // Reading this file fails at the agent, although it has a size.
+    let office = office("touch broken; mount --bind /sys/class/net/lo/speed broken")?;
+    let script = "cd /; if cat /var/lib/web/broken; then exit 9; fi; eventually touch /var/lib/web/new; cat /var/lib/web/dir/file";
+    assert_eq!(office.laptop.sh(DEV, &writing(script))?, "content");
+    office.laptop.sh(ROOT, "mkdir -p /run/mount")?;
+    let mut session = office.session(DEV)?;
+    office.laptop.sh(DEV, "mesh session mount data m --write")?;
+    let script = "if cat m/broken; then exit 9; fi; eventually cat m/new; cat m/dir/file";
+    assert_eq!(office.laptop.sh(DEV, script)?, "content");
+    session.wait_for_log("volume data: a read failed")
+}
+
+#[test]
+fn links_of_developers_do_not_redirect_the_agent() -> Result {
+    let mut office = office(
+        "mkdir uploads variables conf /srv/conf; echo A=1 | tee env conf/env >file; mount --bind conf /srv/conf
+        mkdir -p /srv/private; echo SECRET=leaked >/srv/private/env",
+    )?;
+    office.reconfigure(
+        "[[workload]] # The second.",
+        "[[service]]
+        name = 'socket'
+        address = 'unix:/srv/data/socket'
+        port = 81
+        [[workload]]
+        name = 'env'
+        who = ['user:alice']
+        env_files = ['/srv/data/env']
+        [[workload]]
+        name = 'bound'
+        who = ['user:alice']
+        secret_files = ['/srv/conf/env']
+        [[workload]]
+        name = 'file'
+        who = ['user:alice']
+        files = ['/srv/data/file']
+        [[workload]]
+        name = 'other'
+        who = ['user:alice']
+        env_dirs = ['/srv/data/variables']
+        volumes = [{ name = 'uploads', path = '/srv/data/uploads', mount = '/uploads' }]
+        [[workload]]",
+    )?;
+    let laptop = &office.laptop;
+    let exec = |workload| format!("mesh session exec a1/{workload} -- true");
+    for workload in ["env", "bound", "file"] {
+        laptop.sh(DEV, &exec(workload))?;
+    }
+    // Each link stays in the volume where it is created.
+    let plant = "mkdir -p a/b/c; rmdir uploads
+        plant() { ln -s $1 a/b/c/link; mv -T a/b/c/link $2; }
+        plant ../private/env env; plant ../private/env file; plant ../private/env conf/env; plant ../private/env socket
+        plant ../../private/env variables/LINK; plant ../private uploads";
+    laptop.sh(DEV, &writing(plant))?;
+    let refusal = "leads out of a writable volume";
+    for workload in ["env", "bound", "file"] {
+        laptop.exits(DEV, &exec(workload), 125, refusal)?;
+    }
+    for message in [refusal, "LINK (is not a readable text"] {
+        let script = "mesh session exec a1/other -- sh -c 'test -z \"$LINK\" -a ! -e /uploads/env'";
+        laptop.exits(DEV, script, 0, message)?;
+    }
+    let mut session = office.session(DEV)?;
+    office.exec("curl -s socket:81 || true")?;
+    session.wait_for_log(refusal)
+}

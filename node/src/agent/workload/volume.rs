@@ -3,6 +3,7 @@
 
 mod attributes;
 mod files;
+mod open_paths;
 #[cfg(test)]
 mod tests;
 

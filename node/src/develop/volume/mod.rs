@@ -2,6 +2,7 @@
 //!
 //! The session's process must never access a path in one of them: its only thread would wait for itself.
 
+mod mount;
 mod relay;
 mod sshfs;
 
@@ -19,17 +20,15 @@ use tokio::sync::{Notify, mpsc};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-use self::relay::SftpRelay;
+use self::mount::{MountPoint, RemoteMount};
 pub(super) use self::sshfs::unmount;
 pub(crate) use self::sshfs::{LaunchSshfs, problem};
 use super::api::WorkloadApi;
 use super::files;
-use super::intercept::AgentConnection;
 use super::isolation::Mode;
 use super::namespace::Namespaces;
 use super::undo_journal::{Change, SessionDir};
 use crate::random::Random;
-use crate::sftp::UPGRADE;
 use crate::tasks::Tasks;
 use crate::workload::{VOLUMES_MAX, WorkloadVolume};
 
@@ -38,9 +37,6 @@ const MOUNTS_MAX: usize = 2 * VOLUMES_MAX;
 
 /// The longest wait for the agent, and for sshfs.
 const START_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// The time in which programs can close their files in an unmounted volume.
-const CLOSE_GRACE: Duration = Duration::from_secs(2);
 
 /// The longest wait until a mount has ended.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -209,21 +205,14 @@ impl SessionVolumes {
             bail!(problem);
         }
         let context = self.context.clone();
-        let VolumeInfo {
-            name, path, write, ..
-        } = info.clone();
-        let id = u64::from_be_bytes(Random::system().bytes());
-        let uri = format!(
-            "/v1/workloads/{}/volumes/{name}?mount={id}&write={write}",
-            context.workload
+        let (name, path) = (&info.name, info.path.clone());
+        let remote = timeout(START_TIMEOUT, RemoteMount::open(&context, &info))
+            .await
+            .with_context(|| format!("{} does not respond", context.api.agent))??;
+        let source = format!(
+            "mesh-{name}-{:08x}",
+            u32::from_be_bytes(Random::system().bytes())
         );
-        let (mut connection, _) = timeout(
-            START_TIMEOUT,
-            AgentConnection::upgrade(&context.api, &uri, UPGRADE),
-        )
-        .await
-        .with_context(|| format!("{} does not respond", context.api.agent))??;
-        let source = format!("mesh-{name}-{:08x}", id >> 32);
         let join = match &mut namespaces {
             Some(namespaces) => {
                 namespaces.add_directory(&path).await?;
@@ -238,49 +227,24 @@ impl SessionVolumes {
                 None
             }
         };
-        let log = directory.path.join("sshfs.log");
-        let (mut child, socket) = sshfs::spawn(&info, &source, join, &log)?;
-        let mut relay = SftpRelay::new(socket);
-        if !matches!(timeout(START_TIMEOUT, relay.receive()).await, Ok(Ok(()))) {
-            let log = fs::read_to_string(log).unwrap_or_default();
-            bail!(
-                "sshfs cannot mount {}: {}",
-                path.display(),
-                log.lines().last().unwrap_or("it does not respond")
-            );
-        }
-        let (stop, top) = (CancellationToken::new(), path.clone());
+        let point = MountPoint {
+            context,
+            volume: info.clone(),
+            source,
+            join,
+            log: directory.path.join("sshfs.log"),
+        };
+        let (sshfs, stop) = (point.start().await?, CancellationToken::new());
         let mut mount = LocalMount {
             info,
             stop: stop.clone(),
             task: Tasks::new("volume"),
         };
-        mount.task.spawn(async move {
-            let mut relaying = Box::pin(relay.run(&context, &name, &uri, &mut connection));
-            if stop.run_until_cancelled(&mut relaying).await.is_some() {
-                context.warn(format!(
-                    "volume {name} is no longer mounted: sshfs has exited"
-                ));
-            } else if join.is_none() {
-                // Programs outside the session may still have open files. sshfs exits when they have closed them.
-                let closed = futures_util::future::join(unmount(&path, &source), &mut relaying);
-                if timeout(CLOSE_GRACE, closed).await.is_err() {
-                    context.warn(format!("volume {name} was unmounted while in use"));
-                }
-            }
-            drop(relaying);
-            // Fails if it has exited.
-            let _ = child.kill().await;
-            if let Err(error) = unmount(&path, &source).await {
-                context.warn(format!("cannot unmount {path:?}: {error}"));
-            }
-            stop.cancel();
-            connection.close().await;
-        });
+        mount.task.spawn(Box::pin(point.run(sshfs, remote, stop)));
         self.mounts.push(mount);
         match namespaces {
-            // This makes the kernel fetch the owner of the mount's top. Until then, it permits no new entry there.
-            Some(namespaces) => namespaces.add_directory(&top).await,
+            // Commands must not start before the kernel has fetched the owner of the mount's top.
+            Some(namespaces) => namespaces.add_directory(&path).await,
             None => Ok(()),
         }
     }

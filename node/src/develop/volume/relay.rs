@@ -1,5 +1,8 @@
 //! Relays SFTP between sshfs and the agent. sshfs never sees a connection end, so its mount, the working directories
 //! in it and its open files outlast each one.
+//!
+//! sshfs reports a failed read to programs as the end of the file, or as zeros. So it never gets one: reads wait for the
+//! agent, and if they cannot succeed, the relay ends, and its owner kills sshfs.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -36,11 +39,11 @@ const RENEWAL_MAX: Duration = Duration::from_secs(10);
 /// The longest wait for the next response of a reachable agent, whose file system may be stuck.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 
-const BACKOFF_FIRST: Duration = Duration::from_millis(100);
-const BACKOFF_MAX: Duration = Duration::from_secs(2);
+pub(super) const BACKOFF_FIRST: Duration = Duration::from_millis(100);
+pub(super) const BACKOFF_MAX: Duration = Duration::from_secs(2);
 
 /// Longer, because the agent logs each refusal.
-const REFUSED_BACKOFF_MAX: Duration = Duration::from_secs(60);
+pub(super) const REFUSED_BACKOFF_MAX: Duration = Duration::from_secs(60);
 
 pub(super) struct SftpRelay {
     sshfs: UnixStream,
@@ -51,6 +54,10 @@ pub(super) struct SftpRelay {
     closes: Vec<RawPacket>,
     /// The time from which requests fail instead of waiting for the agent.
     fail_at: Instant,
+    /// The time at which the pending reads count as failed.
+    reads_fail_at: Option<Instant>,
+    /// Whether the agent has refused the last connection.
+    is_refused: bool,
 }
 
 impl SftpRelay {
@@ -61,7 +68,15 @@ impl SftpRelay {
             pending: VecDeque::new(),
             closes: Vec::new(),
             fail_at: Instant::now(),
+            reads_fail_at: None,
+            is_refused: false,
         }
+    }
+
+    /// Returns whether [`Self::run`] has ended because of a read. sshfs must then be killed before this is dropped.
+    pub(super) fn has_failed_read(&self) -> bool {
+        self.reads_fail_at
+            .is_some_and(|time| time <= Instant::now())
     }
 
     /// Waits for bytes from sshfs, which sends the first ones when it has mounted the volume. Cancel-safe.
@@ -75,7 +90,7 @@ impl SftpRelay {
         Ok(())
     }
 
-    /// Runs until sshfs has exited.
+    /// Runs until sshfs has exited, or a read has failed.
     pub(super) async fn run(
         &mut self,
         context: &VolumeContext,
@@ -92,6 +107,9 @@ impl SftpRelay {
             {
                 self.fail_at = Instant::now() + RENEWAL_MAX;
             } else {
+                if self.has_failed_read() {
+                    return Err(ErrorKind::TimedOut.into());
+                }
                 // The agent may have executed a change, so it cannot be repeated.
                 if !self.pending.iter().all(is_repeatable) {
                     self.fail_pending().await?;
@@ -117,6 +135,9 @@ impl SftpRelay {
             if sent == 0 {
                 progress_at = Instant::now();
             } else if progress_at.elapsed() > RESPONSE_TIMEOUT {
+                if self.pending.iter().any(RawPacket::is_read) {
+                    self.reads_fail_at = Some(Instant::now());
+                }
                 self.fail_pending().await?;
                 return Err(ErrorKind::TimedOut.into());
             }
@@ -160,6 +181,13 @@ impl SftpRelay {
             .pending
             .pop_front_if(|request| request.id == response.id)
             .ok_or(ErrorKind::InvalidData)?;
+        if request.is_read() {
+            if !response.is_data_or_eof() {
+                self.reads_fail_at = Some(Instant::now());
+                return Err(ErrorKind::InvalidData.into());
+            }
+            self.reads_fail_at = None;
+        }
         // A link from the agent must not lead to the developer's own files.
         if let Ok(Packet::ReadLink(link)) = request.decode()
             && !is_safe_link(&link.path, response)
@@ -183,7 +211,9 @@ impl SftpRelay {
         let mut is_reported = false;
         loop {
             let attempt = Box::pin(AgentConnection::upgrade(&context.api, uri, UPGRADE));
-            let (why, patience, pause) = match self.while_disconnected(attempt).await? {
+            let attempt = self.while_disconnected(attempt).await?;
+            self.is_refused = matches!(attempt, Err(ApiFailure::Final(_)));
+            let (why, patience, pause) = match attempt {
                 Ok((connection, _)) => {
                     if is_reported {
                         context.warn(format!(
@@ -204,22 +234,38 @@ impl SftpRelay {
         }
     }
 
-    /// Runs `work`. Meanwhile, requests wait until `fail_at`.
+    /// Runs `work`. Meanwhile, reads wait until `reads_fail_at`, and other requests until `fail_at`.
     async fn while_disconnected<T>(&mut self, work: impl Future<Output = T>) -> io::Result<T> {
         let mut work = pin!(work);
         loop {
             let (pending, fail_at) = (self.pending.len(), self.fail_at);
+            let reads = self
+                .pending
+                .iter()
+                .filter(|request| request.is_read())
+                .count();
+            if reads > 0 && self.is_refused {
+                self.reads_fail_at = Some(Instant::now());
+            } else if reads > 0 && self.reads_fail_at.is_none() {
+                self.reads_fail_at = Some(Instant::now() + RESPONSE_TIMEOUT);
+            }
             tokio::select! {
                 output = &mut work => return Ok(output),
-                () = sleep_until(fail_at), if pending > 0 => self.fail_pending().await?,
+                () = crate::tasks::sleep_until(self.reads_fail_at) => return Err(ErrorKind::TimedOut.into()),
+                () = sleep_until(fail_at), if pending > reads => self.fail_pending().await?,
                 received = self.receive(), if pending < PENDING_MAX => received?,
             }
         }
     }
 
+    /// Fails all requests but reads.
     async fn fail_pending(&mut self) -> io::Result<()> {
-        while let Some(request) = self.pending.pop_front() {
-            if matches!(request.decode(), Ok(Packet::Close(_))) && self.closes.len() < HANDLES_MAX {
+        for request in std::mem::take(&mut self.pending) {
+            if request.is_read() {
+                self.pending.push_back(request);
+            } else if matches!(request.decode(), Ok(Packet::Close(_)))
+                && self.closes.len() < HANDLES_MAX
+            {
                 self.closes.push(request);
             } else {
                 self.sshfs

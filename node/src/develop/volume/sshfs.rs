@@ -22,8 +22,12 @@ use crate::develop::processes::{self, Launch};
 
 const DEVICE: &str = "/dev/fuse";
 
-/// By default, sshfs would hide the workload's changes for 20 s.
-const OPTIONS: &str = "passive,no_check_root,dcache_timeout=1,subtype=mesh";
+/// `dcache_timeout`: by default, sshfs would hide the workload's changes for 20 s.
+/// `attr_timeout`: the kernel would cut a replaced file to its previous size. It now queries the cache of sshfs, which
+/// each `open` renews.
+/// `sshfs_sync`: a failed write would be reported only by `close`, whose result most programs ignore.
+const OPTIONS: &str =
+    "passive,no_check_root,dcache_timeout=1,attr_timeout=0,sshfs_sync,subtype=mesh";
 
 /// The paths of sshfs and fusermount3, found before the first mount, because `PATH` may lead into a volume.
 static PROGRAMS: OnceLock<(Option<PathBuf>, Option<PathBuf>)> = OnceLock::new();
@@ -154,6 +158,11 @@ impl LaunchSshfs {
 
     /// Mounts in the namespaces, so that sshfs needs no capability. It inherits the returned device.
     fn mount(&self) -> nix::Result<OwnedFd> {
+        // The mount of a killed sshfs.
+        if fs::metadata(&self.directory).is_err_and(|error| error.kind() == ErrorKind::NotConnected)
+        {
+            umount2(&self.directory, MntFlags::MNT_DETACH)?;
+        }
         let device = nix::fcntl::open(DEVICE, OFlag::O_RDWR, nix::sys::stat::Mode::empty())?;
         let mut flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
         flags.set(MsFlags::MS_RDONLY, !self.write);

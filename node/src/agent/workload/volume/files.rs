@@ -17,12 +17,13 @@ use russh_sftp::extensions::{
     FSYNC, FsyncExtension, HARDLINK, HardlinkExtension, STATVFS, Statvfs,
 };
 use russh_sftp::protocol::{
-    Attrs, Data, Extended, ExtendedReply, File as Entry, Handle, Name, OpenFlags, Packet,
-    StatusCode, Version,
+    Attrs, Data, Extended, ExtendedReply, File as Entry, FileAttributes, Handle, Name, OpenFlags,
+    Packet, StatusCode, Version,
 };
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::attributes::{self, describe};
+use super::open_paths::OpenPaths;
 use crate::config::VolumeConfig;
 use crate::sftp::{HANDLES_MAX, RawPacket, SftpError, encode, exact_text, relative, stays_inside};
 
@@ -42,6 +43,7 @@ enum OpenFile {
 pub(super) struct VolumeFiles {
     config: VolumeConfig,
     open: BTreeMap<String, (OpenFile, [OwnedSemaphorePermit; 2])>,
+    paths: OpenPaths,
     /// The limits of the agent and of the user.
     permits: [Arc<Semaphore>; 2],
     last_handle: u64,
@@ -57,6 +59,7 @@ impl VolumeFiles {
         Self {
             config,
             open: BTreeMap::new(),
+            paths: OpenPaths::default(),
             permits,
             last_handle: first_handle,
         }
@@ -89,7 +92,7 @@ impl VolumeFiles {
             }
             Packet::Open(open) if self.config.write || OpenFlags::READ.contains(open.pflags) => {
                 let (path, mode) = (relative(&open.filename)?, attributes::mode(&open.attrs));
-                self.add(id, || {
+                self.add(id, path, || {
                     let file = open_file(root, path, open.pflags, mode)?;
                     // The handle of a directory would bypass the rules for its mode.
                     let is_file = file.metadata()?.is_file();
@@ -99,10 +102,12 @@ impl VolumeFiles {
                 })?
             }
             Packet::OpenDir(open) => {
-                self.add(id, || open_directory(root, relative(&open.path)?))?
+                let path = relative(&open.path)?;
+                self.add(id, path, || open_directory(root, path))?
             }
             Packet::Close(close) => {
                 self.open.remove(&close.handle);
+                self.paths.close(&close.handle);
                 done()
             }
             Packet::Read(range) => Packet::Data(Data {
@@ -115,7 +120,9 @@ impl VolumeFiles {
             }
             Packet::Lstat(stat) => {
                 let path = relative(&stat.path)?;
-                attributes(describe(&root.symlink_metadata(path)?, Some(path)))
+                let mut found = describe(&root.symlink_metadata(path)?, Some(path));
+                self.keep_open_size(path, &mut found);
+                attributes(found)
             }
             Packet::Fstat(stat) => attributes(describe(
                 &Metadata::from_file(self.file(&stat.handle)?)?,
@@ -152,7 +159,7 @@ impl VolumeFiles {
         clippy::wildcard_enum_match_arm,
         reason = "sshfs sends no other request"
     )]
-    fn change(&self, root: &Dir, request: Packet) -> Result<(), SftpError> {
+    fn change(&mut self, root: &Dir, request: Packet) -> Result<(), SftpError> {
         match request {
             Packet::Write(write) => self
                 .file(&write.handle)?
@@ -175,7 +182,9 @@ impl VolumeFiles {
             }
             Packet::Extended(extended) if extended.request == RENAME => {
                 let HardlinkExtension { oldpath, newpath } = arguments(extended)?;
-                root.rename(relative(&oldpath)?, root, relative(&newpath)?)?;
+                let (old, new) = (relative(&oldpath)?, relative(&newpath)?);
+                root.rename(old, root, new)?;
+                self.paths.rename(old, new);
             }
             Packet::Extended(extended) if extended.request == HARDLINK => {
                 let HardlinkExtension { oldpath, newpath } = arguments(extended)?;
@@ -190,6 +199,7 @@ impl VolumeFiles {
     fn add(
         &mut self,
         id: u32,
+        path: &Path,
         open: impl FnOnce() -> Result<OpenFile, SftpError>,
     ) -> Result<Packet, SftpError> {
         let permits = self.permits.clone().map(Semaphore::try_acquire_owned);
@@ -199,6 +209,7 @@ impl VolumeFiles {
         self.last_handle = self.last_handle.wrapping_add(1);
         let handle = format!("{:x}", self.last_handle);
         self.open.insert(handle.clone(), (open()?, [agent, user]));
+        self.paths.add(handle.clone(), path);
         Ok(Packet::Handle(Handle { id, handle }))
     }
 
@@ -209,13 +220,28 @@ impl VolumeFiles {
         }
     }
 
+    /// Replaces the size of a path with that of the file that is open there, so that its reads are not cut.
+    fn keep_open_size(&self, path: &Path, attributes: &mut FileAttributes) {
+        if let Some(handle) = self.paths.handle(path)
+            && let Ok(Ok(open)) = self.file(handle).map(File::metadata)
+        {
+            attributes.size = Some(open.len());
+        }
+    }
+
     fn read_directory(&mut self, handle: &str) -> Result<Vec<Entry>, SftpError> {
         let Some((OpenFile::Directory(entries), _)) = self.open.get_mut(handle) else {
             return Err(SftpError::Io);
         };
-        let entries = entries.take(ENTRIES_MAX).collect::<Result<Vec<_>, _>>()?;
+        let mut entries = entries.take(ENTRIES_MAX).collect::<Result<Vec<_>, _>>()?;
         if entries.is_empty() {
             return Err(SftpError::EOF);
+        }
+        if let Some(directory) = self.paths.path(handle) {
+            for entry in &mut entries {
+                let path = directory.join(&entry.filename);
+                self.keep_open_size(path.strip_prefix(".").unwrap_or(&path), &mut entry.attrs);
+            }
         }
         Ok(entries)
     }

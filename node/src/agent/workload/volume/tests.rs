@@ -202,3 +202,34 @@ fn handles_are_limited_and_not_reused() {
     assert!(fixture.open("dir/file").is_some());
     fixture.check(request!(Fstat, handle: handle), SftpError::Io);
 }
+
+#[test]
+fn path_has_the_size_of_its_open_file() {
+    let mut fixture = Fixture::new(true, HANDLES_MAX);
+    let size = |fixture: &mut Fixture, path: &str| {
+        let Ok(Packet::Attrs(found)) = fixture.send(request!(Lstat, path: path)).decode() else {
+            panic!("{path} has no attributes");
+        };
+        found.attrs.size.unwrap()
+    };
+    let old = fixture.open("/dir/file").unwrap();
+    fixture.root.write("new", "abc").unwrap();
+    fixture
+        .root
+        .rename("new", &fixture.root, "dir/file")
+        .unwrap();
+    assert_eq!(size(&mut fixture, "/dir/file"), 10);
+    let new = fixture.open("/dir/file").unwrap();
+    assert_eq!(size(&mut fixture, "/dir/file"), 3);
+    fixture.send(request!(Close, handle: new));
+
+    let data = russh_sftp::ser::to_bytes(&HardlinkExtension {
+        oldpath: "/dir".into(),
+        newpath: "/moved".into(),
+    })
+    .unwrap();
+    fixture.send(request!(Extended, request: files::RENAME, data: data[..]));
+    assert_eq!(size(&mut fixture, "/moved/file"), 10);
+    fixture.send(request!(Close, handle: old));
+    assert_eq!(size(&mut fixture, "/moved/file"), 3);
+}
