@@ -51,6 +51,89 @@ const RUN_CODE: &[&str] = &[
     "JDK_JAVA_OPTIONS",
     "_JAVA_OPTIONS",
     "GIT_*",
+    "BASH_ALIASES",
+    "BASH_CMDS",
+    "BASH_LOADABLES_PATH",
+    "BASHOPTS",
+    "SHELLOPTS",
+    "FCEDIT",
+    "FPATH",
+    "HISTFILE",
+    "INPUTRC",
+    "MODULE_PATH",
+    "NULLCMD",
+    "READNULLCMD",
+    "STTY",
+    "fpath",
+    "module_path",
+    "path",
+    "chpwd_functions",
+    "periodic_functions",
+    "precmd_functions",
+    "preexec_functions",
+    "zshaddhistory_functions",
+    "zshexit_functions",
+];
+
+/// Variables whose value bash, zsh or ksh evaluates as arithmetic. That runs the commands in an index, also in that of
+/// another variable which the value names.
+const ARITHMETIC: &[&str] = &[
+    "BASHPID",
+    "BAUD",
+    "COLUMNS",
+    "DIRSTACKSIZE",
+    "EGID",
+    "ERRNO",
+    "EUID",
+    "FUNCNEST",
+    "GID",
+    "HISTCMD",
+    "HISTSIZE",
+    "JOBMAX",
+    "KEYTIMEOUT",
+    "KSHEGID",
+    "KSHGID",
+    "KSHUID",
+    "LINENO",
+    "LINES",
+    "LISTMAX",
+    "LOGCHECK",
+    "MAILCHECK",
+    "MENUSCROLL",
+    "OPTIND",
+    "PERIOD",
+    "PGRP",
+    "PPID",
+    "RANDOM",
+    "REPORTMEMORY",
+    "REPORTTIME",
+    "SAVEHIST",
+    "SECONDS",
+    "SHLVL",
+    "SRANDOM",
+    "TMOUT",
+    "TRY_BLOCK_*",
+    "UID",
+    "USER_ID",
+    "ZLE_RPROMPT_INDENT",
+];
+
+/// Variables in whose value an interactive shell substitutes commands.
+const EXPANDED: &[&str] = &[
+    "MAILPATH",
+    "PROMPT",
+    "PROMPT2",
+    "PROMPT3",
+    "PROMPT4",
+    "PROMPT_EOL_MARK",
+    "PS3",
+    "RPROMPT",
+    "RPROMPT2",
+    "RPS1",
+    "RPS2",
+    "SPROMPT",
+    "mailpath",
+    "prompt",
 ];
 
 /// The developer's exceptions from the rules.
@@ -68,6 +151,8 @@ pub(crate) struct Environment {
     pub(crate) variables: BTreeMap<String, String>,
     /// The variables that are not set, each with the reason.
     pub(crate) withheld: BTreeMap<String, String>,
+    /// The variables that are set, but not exactly for all readers of a format; each with those readers.
+    pub(crate) inexact: BTreeMap<String, String>,
 }
 
 impl VariableFilter {
@@ -96,8 +181,11 @@ impl VariableFilter {
 }
 
 fn runs_code(name: &str, value: &str) -> bool {
-    // Shells expand ENV and run that file, but `ENV=production` is common.
-    is_listed(RUN_CODE, name) || (name == "ENV" && value.contains(['/', '$', '`']))
+    is_listed(RUN_CODE, name)
+        || (is_listed(ARITHMETIC, name) && !value.bytes().all(|byte| byte.is_ascii_digit()))
+        || (is_listed(EXPANDED, name) && value.contains(['$', '`']))
+        // Shells expand ENV and run that file, but `ENV=production` is common.
+        || (name == "ENV" && value.contains(['/', '$', '`']))
 }
 
 fn is_listed(patterns: &[&str], name: &str) -> bool {
@@ -125,6 +213,10 @@ mod tests {
             ("log.level", "x", set),
             ("ENV", "production", set),
             ("GIT_SHA", "x", set),
+            ("PERIOD", "60", set),
+            ("PROMPT", "Be brief.", set),
+            ("PERIOD", "OTHER", withheld),
+            ("PROMPT", "`id`", withheld),
             ("PORT", "x", kept),
             ("PATH", "x", kept),
             ("LC_ALL", "x", kept),

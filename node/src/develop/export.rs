@@ -1,5 +1,8 @@
 //! Writes variables as text, and into files.
 
+mod env_format;
+
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, Read as _, Write as _};
 use std::path::{Path, PathBuf};
@@ -16,12 +19,81 @@ const MARKER: &str = "# Written by a mesh session. It may contain secrets. Do no
 /// The same for JSON, which has no comments.
 const JSON_MARKER: &str = "{\n  \"MESH_SESSION_FILE\": \"1\"";
 
+/// Variables that bash, dash, ksh or zsh maintains itself. Setting one fails, has no effect, or changes the shell.
+const SHELL_RESERVED: &[&str] = &[
+    "_",
+    "ARGC",
+    "ARGV0",
+    "BASHOPTS",
+    "BASHPID",
+    "BASH_ALIASES",
+    "BASH_ARGC",
+    "BASH_ARGV",
+    "BASH_ARGV0",
+    "BASH_CMDS",
+    "BASH_COMMAND",
+    "BASH_LINENO",
+    "BASH_SOURCE",
+    "BASH_SUBSHELL",
+    "BASH_VERSINFO",
+    "BASH_XTRACEFD",
+    "DIRSTACK",
+    "EPOCHREALTIME",
+    "EPOCHSECONDS",
+    "EUID",
+    "FUNCNAME",
+    "GROUPS",
+    "HISTCHARS",
+    "HISTCMD",
+    "IFS",
+    "KEYBOARD_HACK",
+    "KSH_VERSION",
+    "LINENO",
+    "OPTIND",
+    "PIPESTATUS",
+    "PPID",
+    "RANDOM",
+    "SECONDS",
+    "SHELLOPTS",
+    "SRANDOM",
+    "TTYIDLE",
+    "UID",
+    "ZSH_EVAL_CONTEXT",
+    "ZSH_SUBSHELL",
+    "histchars",
+    "zsh_eval_context",
+];
+
+/// Variables that only zsh maintains, and that workloads may well have.
+const ZSH_RESERVED: &[&str] = &[
+    "EGID",
+    "GID",
+    "USERNAME",
+    "aliases",
+    "argv",
+    "cdpath",
+    "commands",
+    "fignore",
+    "functions",
+    "history",
+    "mailpath",
+    "manpath",
+    "modules",
+    "options",
+    "parameters",
+    "pipestatus",
+    "psvar",
+    "signals",
+    "status",
+    "watch",
+];
+
 /// A notation for variables.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
 pub(crate) enum Format {
     /// `export NAME='value'`, for POSIX shells.
     Sh,
-    /// `NAME=value`, for systemd, Docker Compose and IDEs.
+    /// `NAME=value`, for systemd, Docker Compose and dotenv libraries.
     Env,
     /// One object.
     Json,
@@ -44,28 +116,59 @@ pub(crate) struct ExportFile {
     pub(crate) export: Export,
 }
 
+impl Format {
+    /// Returns the readers that do not get the exact value, or the reason for which the variable is left out.
+    fn inexact_for(self, name: &str, value: &str) -> Result<Vec<&'static str>, &'static str> {
+        match self {
+            Self::Sh if name.contains(['.', '-']) => Err("shells do not allow this name"),
+            Self::Sh if SHELL_RESERVED.contains(&name) => Err("shells reserve this name"),
+            Self::Sh if ZSH_RESERVED.contains(&name) => Ok(vec!["zsh"]),
+            Self::Env => Ok(env_format::line(name, value)?.inexact_for),
+            Self::Sh | Self::Json | Self::Yaml => Ok(Vec::new()),
+        }
+    }
+}
+
+/// Returns the warning about a variable that these readers of a format do not get exactly.
+pub(crate) fn inexact_warning(name: &str, readers: &str) -> String {
+    format!(
+        "this format cannot express {name} for {readers}: use `node session exec`, or --format json"
+    )
+}
+
 impl Export {
     pub(crate) fn environment(&self, workload: &Workload) -> Environment {
         let mut environment = self.filter.apply(workload);
-        if self.format == Format::Sh {
-            for (name, _) in environment
-                .variables
-                .extract_if(.., |name, _| name.contains(['.', '-']))
-            {
-                environment.withheld.insert(
-                    name,
-                    "shells do not allow this name: use another --format".into(),
-                );
-            }
-        }
+        environment
+            .variables
+            .retain(|name, value| match self.format.inexact_for(name, value) {
+                Ok(readers) => {
+                    if !readers.is_empty() {
+                        environment.inexact.insert(name.clone(), readers.join(", "));
+                    }
+                    true
+                }
+                Err(why) => {
+                    environment
+                        .withheld
+                        .insert(name.clone(), format!("{why}: use another --format"));
+                    false
+                }
+            });
         environment
     }
 
     pub(crate) fn text(&self, workload: &Workload) -> String {
-        let variables = self.environment(workload).variables;
+        let mut variables = Vec::from_iter(self.environment(workload).variables);
+        if self.format == Format::Sh {
+            // zsh ends `eval` at the first assignment that fails.
+            variables.sort_by_key(|(name, _)| ZSH_RESERVED.contains(&name.as_str()));
+        }
         let entries = variables.iter().map(|(name, value)| match self.format {
             Format::Sh => format!("export {name}='{}'\n", value.replace('\'', r"'\''")),
-            Format::Env => format!("{name}={}\n", env_quoted(value)),
+            Format::Env => env_format::line(name, value)
+                .map(|line| line.text)
+                .unwrap_or_default(),
             Format::Json => format!("\n  \"{name}\": {}", json_quoted(value)),
             Format::Yaml => format!("\"{name}\": {}\n", json_quoted(value)),
         });
@@ -78,6 +181,25 @@ impl Export {
 }
 
 impl ExportFile {
+    /// Returns a warning for each variable that the format cannot express since the workload `old`.
+    pub(super) fn new_warnings(&self, old: &Workload, new: &Workload) -> Vec<String> {
+        let warnings = |workload| {
+            let variables = self.export.filter.apply(workload).variables;
+            variables
+                .into_iter()
+                .filter_map(|(name, value)| {
+                    let text = match self.export.format.inexact_for(&name, &value) {
+                        Ok(readers) if readers.is_empty() => return None,
+                        Ok(readers) => inexact_warning(&name, &readers.join(", ")),
+                        Err(why) => format!("withheld: {name} ({why})"),
+                    };
+                    Some(format!("{}: {text}", self.path.display()))
+                })
+                .collect::<BTreeSet<_>>()
+        };
+        warnings(new).difference(&warnings(old)).cloned().collect()
+    }
+
     /// Replaces the file atomically, with mode 0600.
     pub(crate) fn write(&self, workload: &Workload) -> Result<()> {
         let path = &self.path;
@@ -128,23 +250,6 @@ fn is_ours(path: &Path) -> bool {
             .any(|marker| start.starts_with(marker.as_bytes()))
 }
 
-/// Quotes only where necessary, because `docker run --env-file` keeps quotes.
-fn env_quoted(value: &str) -> String {
-    if value
-        .chars()
-        .all(|c| c.is_alphanumeric() || "_-.,:/@+=%?".contains(c))
-    {
-        return value.to_owned();
-    }
-    if !value.contains('\'') {
-        return format!("'{value}'");
-    }
-    let escaped = value
-        .chars()
-        .flat_map(|c| "\"\\`$".contains(c).then_some('\\').into_iter().chain([c]));
-    format!("\"{}\"", escaped.collect::<String>())
-}
-
 /// Returns a JSON string that is also a YAML scalar. YAML forbids or folds some characters that JSON allows.
 fn json_quoted(value: &str) -> String {
     let mut quoted = String::new();
@@ -156,4 +261,27 @@ fn json_quoted(value: &str) -> String {
         }
     }
     quoted
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reserved_names_do_not_stop_a_shell() {
+        let export = Export {
+            format: Format::Sh,
+            filter: VariableFilter::default(),
+        };
+        let workload = Workload {
+            variables: ["GID", "UID", "Z"]
+                .map(|name| (name.into(), "1".into()))
+                .into(),
+            ..Workload::default()
+        };
+        assert_eq!(export.text(&workload), "export Z='1'\nexport GID='1'\n");
+        let environment = export.environment(&workload);
+        assert!(environment.withheld["UID"].starts_with("shells reserve"));
+        assert_eq!(environment.inexact["GID"], "zsh");
+    }
 }

@@ -242,6 +242,11 @@ impl Session {
                 Some(update) = self.updates.recv() => match update {
                     Ok(workload) if differs_only_in_intercepts(&workload, &self.state.workload) => self.state.workload = workload,
                     Ok(workload) => {
+                        for file in self.exports.values() {
+                            for text in file.new_warnings(&self.state.workload, &workload) {
+                                report(SessionEvent::Warning(text));
+                            }
+                        }
                         self.state.workload = workload;
                         self.apply(&mut retry_at, &report).await.unwrap_or_else(failed);
                     }

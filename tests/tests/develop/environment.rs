@@ -9,6 +9,14 @@ use rand::seq::IndexedRandom as _;
 
 use super::support::{DEV, Office, ROOT, in_session};
 
+/// Parses the output of `env -0`.
+fn parse_variables(output: &str) -> BTreeMap<String, String> {
+    let entries = output.split('\0').filter_map(|entry| entry.split_once('='));
+    entries
+        .map(|(name, value)| (name.into(), value.into()))
+        .collect()
+}
+
 #[test]
 fn variables_survive_every_shell() -> Result {
     let office = Office::start()?;
@@ -54,17 +62,19 @@ fn variables_survive_every_shell() -> Result {
         "mesh session exec a1/web -- env -0",
         r#"dash -c 'eval "$(mesh session env a1/web)"; env -0'"#,
         "mesh session env a1/web file; bash -c '. ./file; env -0'",
-        "mesh session env a1/web --format env file; set -a; . ./file; env -0",
     ] {
         let output = office.laptop.sh(DEV, script)?;
-        let entries = output.split('\0').filter_map(|entry| entry.split_once('='));
-        check(
-            entries
-                .map(|(name, value)| (name.into(), value.into()))
-                .collect(),
-            script,
-        );
+        check(parse_variables(&output), script);
     }
+    let export = "mesh session env a1/web --format env file 2>&1";
+    let messages = office.laptop.sh(DEV, export)?;
+    let mut found = parse_variables(&office.laptop.sh(DEV, "set -a; . ./file; env -0")?);
+    for (name, value) in &expected {
+        if messages.contains(&format!(" {name} (has quotes")) {
+            assert_eq!(found.insert(name.clone(), value.clone()), None);
+        }
+    }
+    check(found, export);
     for rest in ["", "file; cat file"] {
         let text = |format| {
             office.laptop.sh(
@@ -224,4 +234,54 @@ fn file_of_variables_follows_the_session() -> Result {
         "own.env\nmine"
     );
     Ok(())
+}
+
+#[test]
+fn eval_runs_no_value() -> Result {
+    let office = Office::start()?;
+    // Every variable that bash knows, and those that it only reads.
+    let own = office
+        .laptop
+        .sh(DEV, "env -i bash --norc -ic 'compgen -v'")?;
+    for name in own
+        .lines()
+        .chain(["MAILPATH", "PS0", "PROMPT_COMMAND", "PLAIN"])
+    {
+        let path = office.shared.path().join("variables").join(name);
+        fs::write(path, format!("x[$(>/home/dev/ran-{name})0]"))?;
+    }
+    for shell in ["bash", "bash --posix", "bash --norc -i", "dash"] {
+        let script = format!(
+            r#"printf '%s\n' 'eval "$(mesh session env a1/web)"' 'echo "$PLAIN"' | {shell}; ls"#
+        );
+        assert_eq!(
+            office.laptop.sh(DEV, &script)?,
+            "x[$(>/home/dev/ran-PLAIN)0]",
+            "{shell}"
+        );
+    }
+    Ok(())
+}
+
+#[test]
+fn inexpressible_values_are_named() -> Result {
+    let office = Office::start()?;
+    let set = |name, value| fs::write(office.shared.path().join("variables").join(name), value);
+    set("END", "abc\\")?;
+    set("LINES_", "it's \"\nINJECTED=1\n")?;
+    let mut session = office.session(DEV)?;
+    for message in [
+        "cannot express END for Node.js",
+        "withheld: LINES_ (has quotes",
+    ] {
+        office
+            .laptop
+            .exits(DEV, "mesh session env a1/web --format env file", 0, message)?;
+    }
+    assert_eq!(
+        office.laptop.sh(DEV, "grep -e ^END -e INJECTED file")?,
+        r#"END="abc\\""#
+    );
+    set("LATER", "${HOME}")?;
+    session.wait_for_log("/home/dev/file: this format cannot express LATER for python-dotenv")
 }

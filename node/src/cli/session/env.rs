@@ -12,7 +12,7 @@ use super::target::{MeshClient, WorkloadRef};
 use crate::cli::output;
 use crate::develop::control::{self, ControlRequest};
 use crate::develop::environment::VariableFilter;
-use crate::develop::export::{Export, ExportFile, Format};
+use crate::develop::export::{Export, ExportFile, Format, inexact_warning};
 use crate::workload::Workload;
 
 #[derive(Debug, Args)]
@@ -48,7 +48,11 @@ pub(super) async fn run(args: &EnvArgs, options: &SessionOptions) -> Result<()> 
         Some((directory, state)) => (Some(directory), state.workload),
         None => (None, fetch(&args.workload, options, &messages).await?),
     };
-    messages.withheld(&export.environment(&workload).withheld);
+    let environment = export.environment(&workload);
+    messages.withheld(&environment.withheld);
+    for (name, readers) in &environment.inexact {
+        messages.warning(&inexact_warning(name, readers));
+    }
     let Some(path) = &args.file else {
         // Not `print`, which removes escape sequences and replaces the name of the program.
         return match io::stdout().write_all(export.text(&workload).as_bytes()) {
