@@ -139,6 +139,12 @@ impl StateDir {
 
 const KEYS: &str = "quic.key";
 const EPOCH: &str = "epoch";
+const LOCK: &str = "lock";
+
+/// Whether a proxy has used this directory. A running proxy holds the lock of the directory itself.
+pub(crate) fn is_state_dir(path: &Path) -> bool {
+    path.join(LOCK).exists()
+}
 
 /// Locks that keep other processes out of the directory.
 #[derive(Debug, Default)]
@@ -172,7 +178,7 @@ impl Locks {
             }
         }
         if self.file.is_none() {
-            let path = path.join("lock");
+            let path = path.join(LOCK);
             let file = OpenOptions::new()
                 .write(true)
                 .create(true)

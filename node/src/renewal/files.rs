@@ -11,6 +11,7 @@ use rustls_pki_types::pem::PemObject as _;
 
 use crate::config::join::JoinFile;
 use crate::config::{CredentialFiles, ReplacedCertificates};
+use crate::quic::state_dir::is_state_dir;
 
 const LOCK_ATTEMPTS_MAX: u32 = 50;
 const LOCK_RETRY: Duration = Duration::from_millis(100);
@@ -38,7 +39,9 @@ pub(crate) async fn save(
         }
         tokio::time::sleep(LOCK_RETRY).await;
     }
-    Err(io::Error::other("another process has locked its directory"))
+    Err(io::Error::other(
+        "another process has locked it or its directory",
+    ))
 }
 
 fn write(
@@ -46,7 +49,7 @@ fn write(
     renewed: &Renewed,
     replaced: &ReplacedCertificates,
 ) -> io::Result<bool> {
-    let _lock = lock_directory(files.cert())?;
+    let _locks = lock_files(files.cert())?;
     let is_replaced = |pem: &[u8]| {
         let leaf = CertificateDer::from_pem_slice(pem).map_err(io::Error::other)?;
         io::Result::Ok(replaced.contains_leaf(&leaf))
@@ -85,11 +88,20 @@ fn write(
 
 /// Processes that share files renew at the same time. Without a lock, they could leave the key of one beside the
 /// certificate of the other.
-fn lock_directory(file: &Path) -> io::Result<File> {
-    let directory = File::open(file.canonicalize()?.with_file_name(""))?;
-    match directory.try_lock() {
+///
+/// The certificate is replaced last, so a process that locks its previous or its new file finds a complete pair.
+fn lock_files(cert: &Path) -> io::Result<(File, Option<File>)> {
+    let directory = cert.canonicalize()?.with_file_name("");
+    // Earlier versions lock only the directory. They never write to the state directory of a running proxy.
+    let directory = (!is_state_dir(&directory)).then(|| lock(&directory));
+    Ok((lock(cert)?, directory.transpose()?))
+}
+
+fn lock(path: &Path) -> io::Result<File> {
+    let file = File::open(path)?;
+    match file.try_lock() {
         Err(TryLockError::WouldBlock) => Err(io::ErrorKind::WouldBlock.into()),
-        // Some network file systems cannot lock directories.
-        Ok(()) | Err(TryLockError::Error(_)) => Ok(directory),
+        // Some network file systems cannot lock directories, or files that are open for reading.
+        Ok(()) | Err(TryLockError::Error(_)) => Ok(file),
     }
 }

@@ -5,6 +5,7 @@ mod containers;
 mod kubernetes;
 mod manual;
 mod notify;
+mod renewal;
 mod sources;
 mod systemd;
 mod tutorial;
