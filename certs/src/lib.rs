@@ -47,7 +47,7 @@ pub use inspect::{InspectError, Inspection, Subject, inspect_file, inspect_pem};
 pub use keys::KeyKind;
 pub use leaf::AltNameError;
 pub use provider::provider;
-pub use renewal::{Renewal, RenewalError, RenewalRequest, Renewed};
+pub use renewal::{Renewal, RenewalError, RenewalRequest, Renewed, select_key};
 pub use text::{EncodingError, decode_pem, decode_text};
 pub use tls::{
     TlsError, agent_server_config, client_config, client_verifier, foreign_client_config,

@@ -218,15 +218,21 @@ impl Renewed {
         let read = |path| read_pem(path).map_err(io::Error::other);
         let (_, previous) = certify(Pem::new(cert, &read(cert)?), Pem::new(key, &read(key)?))
             .map_err(io::Error::other)?;
-        let label = match previous {
-            PrivateKeyDer::Pkcs1(_) => "RSA PRIVATE KEY",
-            PrivateKeyDer::Sec1(_) => "EC PRIVATE KEY",
-            PrivateKeyDer::Pkcs8(_) | _ => "PRIVATE KEY",
-        };
         // The new key comes first, because other programs read only one.
-        let both = format!("{}{}", self.key_pem, encode(label, previous.secret_der()));
+        let both = format!("{}{}", self.key_pem, key_pem(&previous));
         replace_file(key, both.as_bytes())?;
         replace_file(cert, self.cert_pem.as_bytes())
+    }
+}
+
+/// Returns the key that belongs to `cert`, of the two that [`Renewed::save`] leaves in a file. All are in PEM. If none
+/// does, returns `keys` unchanged, so that the caller reports the error.
+#[must_use]
+pub fn select_key(cert: &[u8], keys: Vec<u8>) -> Vec<u8> {
+    let path = Path::new("");
+    match certify(Pem::new(path, cert), Pem::new(path, &keys)) {
+        Ok((_, key)) => key_pem(&key).into_bytes(),
+        Err(_) => keys,
     }
 }
 
@@ -288,6 +294,15 @@ fn chain_pem(credentials: &Credentials) -> String {
         .iter()
         .map(|der| encode("CERTIFICATE", der))
         .collect()
+}
+
+fn key_pem(key: &PrivateKeyDer<'_>) -> String {
+    let label = match key {
+        PrivateKeyDer::Pkcs1(_) => "RSA PRIVATE KEY",
+        PrivateKeyDer::Sec1(_) => "EC PRIVATE KEY",
+        PrivateKeyDer::Pkcs8(_) | _ => "PRIVATE KEY",
+    };
+    encode(label, key.secret_der())
 }
 
 fn encode(label: &str, der: &[u8]) -> String {

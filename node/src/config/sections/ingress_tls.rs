@@ -125,10 +125,14 @@ fn load_files(
     let key_path = section
         .key?
         .or_else(|| check.missing(&at_key, &IngressTlsSection::key().key.remedy()));
+    let pem = cert_path
+        .as_ref()
+        .and_then(|path| check.read_pem(&at_cert, path));
     let chain = cert_path
         .as_ref()
-        .and_then(|path| load_certificates(check, &at_cert, path));
-    let key = load_private_key(check, &at_key, key_path.as_ref()?)?;
+        .zip(pem.as_ref())
+        .and_then(|(path, pem)| parse_certificates(check, &at_cert, path, pem));
+    let key = load_private_key(check, &at_key, key_path.as_ref()?, &pem.unwrap_or_default())?;
     let (chain, cert_path, key_path) = (chain?, cert_path?, key_path?);
     let (cert_path, key_path) = (cert_path.display(), key_path.display());
 
@@ -157,7 +161,7 @@ fn load_files(
         };
         return check.reject(&at, what, "name a certificate and its own key");
     }
-    // `load_certificates` has checked that the leaf exists and can be inspected.
+    // `parse_certificates` has checked that the leaf exists and can be inspected.
     let not_after = Inspection::from_der(chain.first()?).ok()?.not_after;
     check.warn_if_expiring(&at_cert, not_after, "renew it");
     Some(IngressTls {
@@ -174,7 +178,16 @@ pub(super) fn load_certificates(
     path: &Path,
 ) -> Option<Vec<CertificateDer<'static>>> {
     let pem = check.read_pem(key, path)?;
-    let parsed = CertificateDer::pem_slice_iter(&pem).take(CERTIFICATES_MAX + 1);
+    parse_certificates(check, key, path, &pem)
+}
+
+fn parse_certificates(
+    check: &mut Checker<'_>,
+    key: &str,
+    path: &Path,
+    pem: &[u8],
+) -> Option<Vec<CertificateDer<'static>>> {
+    let parsed = CertificateDer::pem_slice_iter(pem).take(CERTIFICATES_MAX + 1);
     let why = match parsed.collect::<Result<Vec<_>, _>>() {
         Err(error) => error.to_string(),
         Ok(all) if all.is_empty() => "it contains none".into(),
@@ -194,8 +207,10 @@ fn load_private_key(
     check: &mut Checker<'_>,
     key: &str,
     path: &Path,
+    cert_pem: &[u8],
 ) -> Option<PrivateKeyDer<'static>> {
-    let pem = check.read_pem(key, path)?;
+    // An ingress may serve the node's own certificate, whose renewal leaves two keys.
+    let pem = certs::select_key(cert_pem, check.read_pem(key, path)?);
     check.warn_if_readable(key, path);
     PrivateKeyDer::from_pem_slice(&pem).ok().or_else(|| {
         let what = format!("{} holds no private key", path.display());

@@ -312,6 +312,7 @@ async fn read_tls(files: &TlsFiles) -> Result<TlsOptions, StoreError> {
     };
     if let Some((cert, key)) = &files.identity {
         let (cert, key) = (read_pem(cert).await?, read_pem(key).await?);
+        let key = certs::select_key(&cert, key);
         tls = tls.identity(Identity::from_pem(cert, key));
     }
     if let Some(name) = &files.server_name {
