@@ -23,6 +23,12 @@ pub(super) fn get_words(ext: &Ext, tag: u16) -> impl Iterator<Item = &str> {
     text.unwrap_or_default().split_terminator(' ')
 }
 
+/// Adds or replaces the entry with this tag.
+pub(super) fn set(ext: &mut Ext, tag: u16, value: &[u8]) {
+    ext.retain(|entry| entry.0 != tag);
+    ext.push((tag, value.to_vec()));
+}
+
 /// Replaces the entry with this tag by the words, with spaces between them. Without words, there is no entry.
 pub(super) fn set_words<'a>(ext: &mut Ext, tag: u16, words: impl Iterator<Item = &'a str>) {
     ext.retain(|entry| entry.0 != tag);

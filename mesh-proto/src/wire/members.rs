@@ -28,7 +28,23 @@ pub struct Members {
 /// The tag of a [`Members`] with the URLs of the receiver's share.
 const SHARE_URLS: u16 = 1;
 
+/// The tag of a [`Members`] with the hash of the sender's current certificate.
+const CERTIFICATE: u16 = 2;
+
 impl Members {
+    /// Adds the SHA-256 hash of the sender's current certificate, which may be newer than that of the connection.
+    #[must_use]
+    pub fn with_certificate(mut self, hash: [u8; 32]) -> Self {
+        ext::set(&mut self.ext, CERTIFICATE, &hash);
+        self
+    }
+
+    /// The hash of the sender's current certificate. Earlier versions do not report it.
+    #[must_use]
+    pub fn certificate(&self) -> Option<[u8; 32]> {
+        ext::get_array(&self.ext, CERTIFICATE)
+    }
+
     /// Adds the URLs of the receiver's share: the first [`SHARE_URLS_MAX`] of those that are at most
     /// [`SHARE_URL_BYTES_MAX`] printable ASCII characters.
     #[must_use]

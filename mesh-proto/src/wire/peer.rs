@@ -64,7 +64,38 @@ pub struct TakenForDead {
 /// The tag in a [`PeerChanged`] of the agents whose config has changed.
 const RECONFIGURED: u16 = 1;
 
+/// The tag in a [`PeerHello`] or [`PeerChanged`] of the hash of the sender's current certificate.
+const CERTIFICATE: u16 = 2;
+
+impl PeerHello {
+    /// Adds the SHA-256 hash of the sender's current certificate, which may be newer than that of the connection.
+    #[must_use]
+    pub fn with_certificate(mut self, hash: [u8; 32]) -> Self {
+        ext::set(&mut self.ext, CERTIFICATE, &hash);
+        self
+    }
+
+    /// The hash of the sender's current certificate, if the frame reports it.
+    #[must_use]
+    pub fn certificate(&self) -> Option<[u8; 32]> {
+        ext::get_array(&self.ext, CERTIFICATE)
+    }
+}
+
 impl PeerChanged {
+    /// Adds the SHA-256 hash of the sender's current certificate, which may be newer than that of the connection.
+    #[must_use]
+    pub fn with_certificate(mut self, hash: [u8; 32]) -> Self {
+        ext::set(&mut self.ext, CERTIFICATE, &hash);
+        self
+    }
+
+    /// The hash of the sender's current certificate, if the frame reports it.
+    #[must_use]
+    pub fn certificate(&self) -> Option<[u8; 32]> {
+        ext::get_array(&self.ext, CERTIFICATE)
+    }
+
     /// Reports that the config of agents connected to the sender has changed, and thus possibly their answers to
     /// dials. An empty list means any agent.
     #[must_use]

@@ -1,8 +1,10 @@
-//! The `ext` entries for shares and health checks.
+//! The `ext` entries for shares, health checks and certificates.
 
-use mesh_proto::wire::{AgentFrame, AgentHello, Ext, Members, ProxyFrame, Services};
+use mesh_proto::wire::{
+    AgentFrame, AgentHello, Ext, Members, PeerChanged, PeerFrame, ProxyFrame, Services,
+};
 
-use super::pinned;
+use super::{LEAVING_PROFILE, leaving_profile, pinned};
 
 fn members(ext: Ext) -> Members {
     Members {
@@ -44,6 +46,37 @@ fn failing_services() {
             "00",
             "02 01 08 0000000000000000",
             "02 04 61206462",
+        ],
+    );
+}
+
+#[test]
+fn certificate_of_a_proxy() {
+    assert_eq!(members(vec![(2, vec![7; 31])]).certificate(), None);
+    let frame = members(Ext::new()).with_certificate([7; 32]);
+    assert_eq!(frame.certificate(), Some([7; 32]));
+    pinned(
+        &ProxyFrame::Members(frame),
+        &["00000026 0304", "00 00 00", "01 02 20", &"07".repeat(32)],
+    );
+}
+
+#[test]
+fn certificate_of_a_peer() {
+    let changed = PeerChanged {
+        profile: leaving_profile(),
+        ext: Ext::new(),
+    };
+    assert_eq!(changed.certificate(), None);
+    let changed = changed.with_certificate([7; 32]);
+    assert_eq!(changed.certificate(), Some([7; 32]));
+    pinned(
+        &PeerFrame::Changed(changed),
+        &[
+            "00000044 0402",
+            LEAVING_PROFILE,
+            "01 02 20",
+            &"07".repeat(32),
         ],
     );
 }

@@ -14,8 +14,8 @@ use crate::mesh::support::{MS, SECOND, is_meshed, peers, reaches};
 /// A frame type that only the later version knows.
 const LATER_KIND: u16 = 0x7e01;
 
-/// An `ext` with one entry that only the later version knows: tag 0x7e02, three bytes.
-const LATER_EXT: [u8; 8] = [1, 0xfb, 0x02, 0x7e, 3, 0xaa, 0xbb, 0xcc];
+/// An entry of `ext` that only the later version knows: tag 0x7e02, three bytes.
+const LATER_ENTRY: [u8; 7] = [0xfb, 0x02, 0x7e, 3, 0xaa, 0xbb, 0xcc];
 
 /// Simulates the next version: it sends an unknown optional frame before each frame, and adds an unknown entry to the
 /// `ext` of each frame.
@@ -44,15 +44,17 @@ fn with_later_additions(frame: Vec<u8>, sent: &Mutex<BTreeSet<u16>>) -> Vec<u8> 
     let Some((header, body)) = frame.split_first_chunk::<FRAME_HEADER_BYTES>() else {
         return frame;
     };
-    // Every body ends with its `ext`, which this version leaves empty: one byte, a count of 0. A frame with another end
-    // is sent unchanged, and the check at the end of the test reports its type as missing.
-    let Some((0, rest)) = body.split_last() else {
-        return frame;
+    // Every body ends with its `ext`, which is empty or has the hash of a certificate. A frame with another end is sent
+    // unchanged, and the check at the end of the test reports its type as missing.
+    let (rest, count, entries) = match (body.split_last_chunk::<35>(), body.split_last()) {
+        (Some((rest, ext @ [1, 2, 32, ..])), _) => (rest, 1, &ext[1..]),
+        (_, Some((0, rest))) => (rest, 0, &[][..]),
+        _ => return frame,
     };
     let Ok(header) = FrameHeader::decode(*header, body.len()) else {
         return frame;
     };
-    let body = [rest, &LATER_EXT].concat();
+    let body = [rest, &[count + 1], entries, &LATER_ENTRY].concat();
     let unknown = b"of a later version";
     let extra = FrameHeader {
         kind: LATER_KIND,
