@@ -6,11 +6,13 @@
 //! | shake hands, over UDP or WebSocket | [`Connector::connect`] |
 //! | open the control stream | [`FrameStream::request`] |
 //! | record the result, and leave WebSocket again | [`Transports::accepted`], [`Transports::return_to_udp`] |
+//! | replace an open connection | [`Transports::replace`] |
 //! | handle a failure | [`Connector::classify`], [`close`] |
 
 mod error;
 mod handshake;
 mod remote;
+mod replacement;
 mod transports;
 mod websocket;
 
@@ -29,6 +31,9 @@ pub(crate) use self::error::HandshakeError;
 pub use self::error::{ConnectError, ConnectErrorKind};
 pub(crate) use self::handshake::Dialled;
 pub(crate) use self::remote::{AddressUse, Remote};
+pub(crate) use self::replacement::{
+    Fingerprint, HandshakeCertificates, ReplaceReason, check_room, fingerprint, log_replacement,
+};
 pub(crate) use self::transports::{TransportGuard, Transports, log_return};
 pub(crate) use self::websocket::WebSocketError;
 use crate::config::QuicConfig;

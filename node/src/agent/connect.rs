@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use certs::Credentials;
 use futures_util::stream::FuturesUnordered;
 use mesh_proto::close::CloseCode;
 use mesh_proto::name::NodeName;
@@ -18,9 +19,10 @@ use super::AgentContext;
 use super::failures::FailureKind;
 use crate::connect::{
     self, AddressUse, ClientRole, ConnectError, ConnectErrorKind, Connector, Dialled, FrameStream,
-    HandshakeError, Remote,
+    HandshakeCertificates, HandshakeError, Remote, fingerprint,
 };
 use crate::denied;
+use crate::expiry::Lifetime;
 use crate::quic::endpoint::EndpointParts;
 use crate::quic::{CloseReason, Connection, ConnectionError, identity};
 
@@ -38,6 +40,9 @@ pub(super) struct NewSession {
     pub(super) hello: ProxyHello,
     /// The services that were announced to the proxy.
     pub(super) services: Vec<Service>,
+    pub(super) certificates: HandshakeCertificates,
+    /// The validity of the agent's certificate in the handshake.
+    pub(super) lifetime: Lifetime,
 }
 
 /// A failed attempt, as it is counted and logged.
@@ -92,9 +97,8 @@ impl FailedAttempt {
 /// Connects to the first address that responds and accepts this agent. If `proxy` is set, accepts only that proxy.
 pub(super) async fn connect(
     context: &AgentContext,
-    addresses: &[String],
+    addresses: &[(String, AddressUse)],
     proxy: Option<&NodeName>,
-    usage: AddressUse,
 ) -> Result<NewSession, FailedAttempt> {
     let config = context.config();
     let parts = EndpointParts {
@@ -121,7 +125,7 @@ pub(super) async fn connect(
     let end = Instant::now() + timeout * ATTEMPT_TIMEOUTS;
     let names: FuturesUnordered<_> = addresses
         .iter()
-        .map(|address| resolve(context, address, usage, timeout))
+        .map(|(address, usage)| resolve(context, address, *usage, timeout))
         .collect();
     let handshake = |remote| {
         let mut connector = Connector::new(&context.transports, parts, role, remote);
@@ -131,9 +135,11 @@ pub(super) async fn connect(
     };
     let no_address =
         || FailedAttempt::new(ConnectErrorKind::Failed, "it advertises no address".into());
-    connect::race_then_greet(names, handshake, |pending| pending.greet(context))
-        .await
-        .map_err(|failed| failed.unwrap_or_else(no_address))
+    connect::race_then_greet(names, handshake, |pending| {
+        pending.greet(context, parts.credentials)
+    })
+    .await
+    .map_err(|failed| failed.unwrap_or_else(no_address))
 }
 
 /// Resolves a name, and selects the addresses to try.
@@ -228,7 +234,11 @@ impl<'a> PendingSession<'a> {
         })
     }
 
-    async fn greet(self, context: &AgentContext) -> Result<NewSession, FailedAttempt> {
+    async fn greet(
+        self,
+        context: &AgentContext,
+        credentials: &Credentials,
+    ) -> Result<NewSession, FailedAttempt> {
         let (connection, remote) = (&self.dialled.connection, &self.connector.remote);
         let services = announced_services(context);
         let exchanged =
@@ -236,6 +246,8 @@ impl<'a> PendingSession<'a> {
         let failed = match (exchanged, connection.close_reason()) {
             (Ok(Ok((control, hello))), _) => {
                 return Ok(NewSession {
+                    certificates: HandshakeCertificates::new(fingerprint(credentials), connection),
+                    lifetime: Lifetime::of(credentials),
                     dialled: self.dialled,
                     control,
                     hello,

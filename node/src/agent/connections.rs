@@ -76,6 +76,11 @@ impl ProxyConnections {
         self.lock().by_proxy.all()
     }
 
+    /// Returns the connections to one proxy, oldest first.
+    pub(super) fn of(&self, proxy: &NodeName) -> Vec<Arc<ProxyConnection>> {
+        self.lock().by_proxy.get(proxy).to_vec()
+    }
+
     /// Returns the open connections in the order in which a dial should try them: by round-trip time, but draining and
     /// unresponsive proxies last.
     pub(super) fn by_preference(&self) -> Vec<Arc<ProxyConnection>> {

@@ -25,6 +25,7 @@ use crate::clock::WallClock;
 use crate::config::{AgentConfig, DenyList, Extensions, ServiceConfig};
 use crate::connect::Transports;
 use crate::denied::{self, AddEntryError};
+use crate::expiry::Lifetime;
 use crate::hooks::Hooks;
 use crate::live::Live;
 use crate::metrics::NodeMetrics;
@@ -70,6 +71,8 @@ pub(crate) struct AgentContext {
     pub(super) share: ShareState,
     pub(super) signer: Option<Arc<Signer>>,
     pub(crate) renewals: RenewalHistory,
+    /// The validity of the certificate in the agent's files, while a renewed one is only in memory.
+    pub(super) outdated_files: Live<Option<Lifetime>>,
     pub(super) copies: Copies,
     /// Limits the streams to the workload API.
     pub(super) workload_streams: tokio::sync::Semaphore,
@@ -126,6 +129,7 @@ impl AgentContext {
             ),
             signer: Signer::new(&parts.extensions.now().renewal),
             renewals: RenewalHistory::default(),
+            outdated_files: Live::new(None),
             extensions: parts.extensions,
             failing: Live::new(Vec::new()),
             kubernetes: KubernetesState::new(),

@@ -108,11 +108,15 @@ impl Dialer {
             return Err(DialerError::Leaving);
         }
         let mut last = None;
-        for connection in self.context.connections.by_preference() {
+        let mut tried = Vec::new();
+        // The list is read again for each attempt, because a connection may have been replaced meanwhile.
+        while let Some(connection) = self.next_connection(&tried) {
+            tried.push(connection.clone());
             let proxy = &connection.proxy;
             let Some(in_use) = connection.acquire() else {
                 let message = format!("this agent is leaving the proxy {proxy}");
-                last = Some((Reason::Draining, message));
+                // The answer on another connection is the better reason.
+                last.get_or_insert((Reason::Draining, message));
                 continue;
             };
             let tokens = (in_use, self.context.earlier_streams.token());
@@ -139,6 +143,11 @@ impl Dialer {
             reason,
             message,
         }))
+    }
+
+    fn next_connection(&self, tried: &[Arc<ProxyConnection>]) -> Option<Arc<ProxyConnection>> {
+        let mut connections = self.context.connections.by_preference().into_iter();
+        connections.find(|next| !tried.iter().any(|other| Arc::ptr_eq(next, other)))
     }
 
     /// Dials through one proxy.

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `pool.rs`, `connect.rs` | maintains the connections that `mesh_proto::pool` requests; one attempt to connect |
 //! | `context.rs`, `lease.rs` | the state of the agent, and that of its pool |
-//! | `session.rs`, `udp_return.rs` | one connection, and its control stream; its return from WebSocket to UDP |
+//! | `session.rs`, `replacement.rs` | one connection, and its control stream; its replacement, for UDP or a new certificate |
 //! | `serve.rs`, `access.rs` | from a dial to a connected socket; the access log |
 //! | `health.rs` | health checks of services |
 //! | `renewal.rs`, `signer.rs` | renews the agent's certificate; signs those of others |
@@ -42,13 +42,13 @@ mod leave;
 pub mod metrics;
 mod pool;
 mod renewal;
+mod replacement;
 mod report;
 mod serve;
 mod session;
 pub(crate) mod share;
 mod signer;
 pub(crate) mod tunnel;
-mod udp_return;
 mod workload;
 
 use std::sync::Arc;

@@ -67,13 +67,17 @@ async fn connect_and_serve(
     } else {
         AddressUse::Configured
     };
+    let addresses: Vec<_> = addresses
+        .into_iter()
+        .map(|address| (address, usage))
+        .collect();
     let mut leaving = context.leaving.subscribe();
     let attempt = tokio::select! {
         biased;
         // A leaving agent opens no connections.
         _ = leaving.wait_for(Option::is_some) => return,
         () = context.cut.cancelled() => return,
-        attempt = connect(&context, &addresses, proxy.as_ref(), usage) => attempt,
+        attempt = connect(&context, &addresses, proxy.as_ref()) => attempt,
     };
     match attempt {
         Ok(connected) => match lease.connected(&connected.hello) {

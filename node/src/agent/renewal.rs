@@ -9,6 +9,7 @@ use mesh_proto::name::NodeName;
 use super::{AgentContext, Dialer};
 use crate::changes::Watcher;
 use crate::config::RenewalSettings;
+use crate::expiry::Lifetime;
 use crate::quic::TunnelStream;
 use crate::renewal::{self, Renewer, RenewingNode};
 
@@ -59,5 +60,9 @@ impl RenewingNode for RenewingAgent {
             .config
             .edit(|config| config.common.credentials = credentials.clone());
         Ok(())
+    }
+
+    fn set_outdated_files(&self, lifetime: Option<Lifetime>) {
+        self.0.outdated_files.replace(lifetime);
     }
 }

@@ -3,10 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
 use mesh_proto::close::CloseCode;
-use mesh_proto::transport_selection::PacketTransport;
 use mesh_proto::wire::{AgentFrame, Connections, ProxyFrame, Service, Services};
-use tokio::sync::oneshot;
+use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
 use super::connect::{NewSession, announced_services};
@@ -15,12 +16,13 @@ use super::disconnect::DisconnectReason;
 use super::failures::FailureKind;
 use super::lease::Lease;
 use super::leave::Leave;
-use super::udp_return::UdpReturn;
+use super::replacement::{Replacement, Successor};
 use super::{AgentContext, serve};
 use crate::changes::Watcher;
 use crate::config::AgentConfig;
-use crate::connect::{CLOSE_GRACE, FrameStream};
+use crate::connect::{AddressUse, CLOSE_GRACE, FrameStream, fingerprint};
 use crate::denied;
+use crate::expiry::Lifetime;
 use crate::quic::frames::FrameError;
 use crate::quic::transport::StreamLimit;
 use crate::tasks::{Tasks, or_pending, sleep_until};
@@ -31,30 +33,36 @@ const SETTLED_AFTER: Duration = Duration::from_secs(60);
 /// How long changes of the agent's connections are collected before they are reported to a proxy.
 const REPORT_DELAY: Duration = Duration::from_secs(1);
 
+/// How long a replaced connection stays open at least, for dials whose first packet was lost.
+const REPLACED_GRACE: Duration = Duration::from_secs(1);
+
 /// Serves the connection until it ends, or until the agent has left it, because the agent shuts down or the pool
 /// released the connection. `address` is the configured address or the name that was dialled.
 ///
-/// A connection over WebSocket tries UDP at the `dialled` addresses, too. Once that works, both connections are served.
+/// Also serves the connections that replace it, for which the `dialled` addresses are tried again.
 pub(super) async fn run(
     context: &Arc<AgentContext>,
     new: NewSession,
     lease: Lease,
     address: &str,
-    dialled: Vec<String>,
+    dialled: Vec<(String, AddressUse)>,
 ) {
-    let (sender, successor) = oneshot::channel();
-    let is_websocket = new.dialled.connection.transport() == PacketTransport::WebSocket;
-    let udp_return =
-        is_websocket.then(|| UdpReturn::new(context.clone(), &new.hello, dialled, sender));
-    let over_udp = async {
-        if let Ok((new, lease)) = successor.await {
-            Box::pin(run_connection(context, new, lease, address, None)).await;
-        }
+    let (sender, mut successors) = mpsc::channel(1);
+    let serve = |new: NewSession, lease, registering| {
+        let replacement = Replacement::new(context.clone(), &new, dialled.clone(), sender.clone());
+        run_connection(context, new, lease, address, replacement, registering)
     };
-    tokio::join!(
-        run_connection(context, new, lease, address, udp_return),
-        over_udp
-    );
+    let mut connections = FuturesUnordered::new();
+    connections.push(serve(new, lease, None));
+    while !connections.is_empty() {
+        tokio::select! {
+            biased;
+            Some(Successor { new, lease, registering }) = successors.recv() => {
+                connections.push(serve(new, lease, Some(registering)));
+            }
+            _ = connections.next() => {}
+        }
+    }
 }
 
 async fn run_connection(
@@ -62,7 +70,8 @@ async fn run_connection(
     new: NewSession,
     lease: Lease,
     address: &str,
-    udp_return: Option<UdpReturn>,
+    replacement: Replacement,
+    registering: Option<oneshot::Sender<()>>,
 ) {
     let transport = context.transports.accepted(&new.hello.name, &new.dialled);
     if transport.has_changed {
@@ -75,16 +84,18 @@ async fn run_connection(
     let mut session = Session {
         context,
         lease: &mut lease,
-        udp_return,
+        replacement: Some(replacement),
         connection: context
             .connections
             .insert(new.hello.name, new.dialled.connection),
         control: new.control,
         services: new.services,
+        lifetime: new.lifetime,
         sent_leave: None,
         // Applies if the task is aborted or panics.
         disconnect: DisconnectReason::TransportError,
     };
+    drop(registering);
     let result = session.serve(&mut streams, address).await;
     session.close(result).await;
     drop(transport);
@@ -96,13 +107,16 @@ async fn run_connection(
 /// A registered connection. Dropping it removes the connection, and counts its end.
 struct Session<'a> {
     context: &'a Arc<AgentContext>,
-    /// `None` after a connection over UDP has replaced this one.
+    /// `None` after another connection has replaced this one.
     lease: &'a mut Option<Lease>,
-    udp_return: Option<UdpReturn>,
+    /// `None` once either side leaves the connection.
+    replacement: Option<Replacement>,
     connection: Arc<ProxyConnection>,
     control: FrameStream,
     /// The services that were announced last.
     services: Vec<Service>,
+    /// The validity that the proxy knows of the agent's certificate.
+    lifetime: Lifetime,
     sent_leave: Option<Leave>,
     disconnect: DisconnectReason,
 }
@@ -136,9 +150,11 @@ impl Session<'_> {
         let mut service_changes = context.kubernetes.services.changes();
         let mut health_changes = context.failing.changes();
         let mut intercept_changes = context.intercepts.changes();
+        let mut file_changes = context.outdated_files.changes();
         let mut leaving = context.leaving.subscribe();
         let mut settled_at = Some(Instant::now() + SETTLED_AFTER);
         let mut released = false;
+        let mut grace_until = None;
         // Trust and config may have changed between the handshake and the start of the watches.
         self.enforce_trust();
         self.apply_config(!context.failing.now().is_empty()).await?;
@@ -147,7 +163,7 @@ impl Session<'_> {
             self.announce_leave(agent_leaves).await?;
             tokio::select! {
                 biased;
-                () = quic.streams.wait(), if released && streams.len() == 0 => return Ok(()),
+                () = quic.streams.wait(), if released && streams.len() == 0 && grace_until.is_none() => return Ok(()),
                 () = context.cut.cancelled() => return Ok(()),
                 frame = self.control.next() => match frame? {
                     ProxyFrame::Released(_) => {
@@ -157,8 +173,8 @@ impl Session<'_> {
                     ProxyFrame::Members(members) => {
                         quic.count_packets(&context.node_metrics);
                         context.share.members(&members);
-                        if let Some(udp_return) = &self.udp_return {
-                            udp_return.members(&members);
+                        if let Some(replacement) = &self.replacement {
+                            replacement.members(&members);
                         }
                         if let Some(lease) = self.lease {
                             lease.members(&context.metrics, proxy, members, quic.rtt());
@@ -166,7 +182,7 @@ impl Session<'_> {
                     }
                     ProxyFrame::Draining(draining) => {
                         connection.set_draining();
-                        self.udp_return = None;
+                        self.replacement = None;
                         if let Some(lease) = self.lease {
                             lease.draining(Duration::from_millis(draining.deadline_ms));
                         }
@@ -205,15 +221,18 @@ impl Session<'_> {
                 // The idle connections of a proxy would bypass a new intercept.
                 () = intercept_changes.changed() => self.apply_config(true).await?,
                 () = extension_changes.changed() => self.apply_config(false).await?,
+                () = file_changes.changed() => self.apply_config(false).await?,
                 () = service_changes.changed() => self.apply_config(true).await?,
                 () = health_changes.changed() => self.apply_config(true).await?,
                 () = or_pending(trust_changes.as_mut().map(Watcher::changed)) => self.enforce_trust(),
                 _ = leaving.changed(), if self.sent_leave.is_none_or(|leave| leave.accepts_dials) => {}
-                new = or_pending(self.udp_return.as_mut().map(|udp| &mut udp.connected)) => {
-                    if let Some((udp_return, lease)) = self.udp_return.take().zip(self.lease.take()) {
-                        udp_return.hand_over(new, lease);
+                new = or_pending(self.replacement.as_mut().map(|next| &mut next.connected)) => {
+                    if let Some((replacement, lease)) = self.replacement.take().zip(self.lease.take()) {
+                        replacement.hand_over(new, lease).await;
+                        grace_until = Some(Instant::now() + REPLACED_GRACE);
                     }
                 }
+                () = sleep_until(grace_until) => grace_until = None,
                 Ok(()) = or_pending(self.lease.as_mut().map(|lease| lease.release.changed())), if self.sent_leave.is_none() => {}
                 () = sleep_until(self.sent_leave.and_then(|leave| leave.until)) => return Ok(()),
             }
@@ -247,7 +266,7 @@ impl Session<'_> {
             return Ok(());
         }
         self.sent_leave = Some(leave);
-        self.udp_return = None;
+        self.replacement = None;
         self.connection.quic.streams.close();
         self.send(&AgentFrame::Leaving(leave.frame(Instant::now())))
             .await?;
@@ -265,16 +284,38 @@ impl Session<'_> {
         {
             tracing::warn!(remote = %quic.remote_address(), why, "ending a connection to a proxy");
             quic.close(CloseCode::Untrusted.code().into(), why.as_bytes());
+            self.close_predecessors(&why);
         }
+        let credentials = &config.common.credentials;
+        if let Some(replacement) = &self.replacement {
+            replacement.certificates.check_own(fingerprint(credentials));
+        }
+        // The operator must see at the proxy from when on this agent cannot restart.
+        let in_files = *self.context.outdated_files.now();
+        let lifetime = in_files.unwrap_or_else(|| Lifetime::of(credentials));
         let services = announced_services(self.context);
-        if services == self.services && !must_send {
+        if services == self.services && lifetime == self.lifetime && !must_send {
             return Ok(());
         }
         self.services.clone_from(&services);
-        let services = Services::new(services, config.common.credentials.not_after())
-            .with_certificate_start(config.common.credentials.not_before())
-            .with_failing(&self.context.failing.now());
+        self.lifetime = lifetime;
+        let mut services = Services::new(services, lifetime.not_after);
+        if let Some(start) = lifetime.not_before {
+            services = services.with_certificate_start(start);
+        }
+        let services = services.with_failing(&self.context.failing.now());
         self.send(&AgentFrame::Services(services)).await
+    }
+
+    /// Closes the connections that this one has replaced. They lead to the same proxy, with its earlier certificates.
+    fn close_predecessors(&self, why: &str) {
+        let all = self.context.connections.of(&self.connection.proxy);
+        let is_earlier = |other: &&Arc<ProxyConnection>| !Arc::ptr_eq(other, &self.connection);
+        for earlier in all.iter().take_while(is_earlier) {
+            earlier
+                .quic
+                .close(CloseCode::Untrusted.code().into(), why.as_bytes());
+        }
     }
 
     /// Closes the connection of a tunnel if its proxy is not trusted any more, even while the agent is leaving it.
@@ -325,7 +366,7 @@ impl Session<'_> {
         };
         let (cluster, proxy) = (&context.cluster, &self.connection.proxy);
         if self.lease.is_none() {
-            tracing::info!(%cluster, %proxy, %reason, "the replaced connection over WebSocket has ended");
+            tracing::info!(%cluster, %proxy, %reason, "the replaced connection has ended");
         } else if self.disconnect == DisconnectReason::Left {
             tracing::info!(%cluster, %proxy, %reason, "left the proxy");
         } else if self.disconnect == DisconnectReason::ProxyLeft {

@@ -30,6 +30,7 @@ use super::settings::ProxySettings;
 use super::spread::spread_ms;
 use super::{Phase, check, grants};
 use crate::config::DuplicateNames;
+use crate::connect::Fingerprint;
 use crate::hooks::Connected;
 use crate::metrics::GaugeGuard;
 use crate::quic::frames::{FrameError, FrameReader};
@@ -46,6 +47,8 @@ struct ControlStream {
     reader: FrameReader,
     /// The members that this agent has received last.
     sent_members: Vec<Member>,
+    /// The certificate of this proxy that the agent knows of.
+    sent_certificate: Fingerprint,
     /// The route that announces the agent to peers.
     route: Option<RouteGuard>,
     /// The name of the agent, if it is a share.
@@ -207,7 +210,8 @@ impl AgentServer {
             version: env!("CARGO_PKG_VERSION").into(),
             ext: Vec::new(),
         }))?);
-        let members = self.members(sent_members.clone(), share.as_ref());
+        let sent_certificate = self.settings.fingerprint();
+        let members = self.members(sent_members.clone(), share.as_ref(), sent_certificate);
         answer.extend(self.env.hooks.encode(&members)?);
         send.write_all(&answer).await?;
         reader.skip_without_limit();
@@ -218,6 +222,7 @@ impl AgentServer {
             recv,
             reader,
             sent_members,
+            sent_certificate,
             route: Some(route),
             share,
         };
@@ -339,7 +344,11 @@ impl AgentServer {
                     // A rollout of proxies causes many changes, which are sent together.
                     notify_at = Some(Instant::now() + COALESCE_INTERVAL);
                 }
-                () = config_changes.changed(), if control.share.is_some() => notify_at = Some(Instant::now()),
+                () = config_changes.changed() => {
+                    if control.share.is_some() || control.sent_certificate != self.settings.fingerprint() {
+                        notify_at = Some(Instant::now());
+                    }
+                }
                 () = tokio::time::sleep_until(notify_at.unwrap_or(refresh)) => {
                     let all = self.mesh.view();
                     let updates: Vec<Member> = match notify_at.take() {
@@ -355,7 +364,9 @@ impl AgentServer {
                         session.set_cloned(false);
                         cloned = None;
                     }
-                    if self.send(&mut control.send, &self.members(updates, control.share.as_ref())).await.is_err() {
+                    control.sent_certificate = self.settings.fingerprint();
+                    let members = self.members(updates, control.share.as_ref(), control.sent_certificate);
+                    if self.send(&mut control.send, &members).await.is_err() {
                         return write_failure(connection);
                     }
                 }
@@ -383,7 +394,12 @@ impl AgentServer {
     }
 
     /// Encodes `members` for agents, with the settings that agents receive beside them.
-    fn members(&self, members: Vec<Member>, share: Option<&AgentName>) -> ProxyFrame {
+    fn members(
+        &self,
+        members: Vec<Member>,
+        share: Option<&AgentName>,
+        certificate: Fingerprint,
+    ) -> ProxyFrame {
         let config = self.settings.config();
         let agents = u64::try_from(self.env.metrics.agents.get()).unwrap_or(0);
         let urls = share.map(|agent| share::urls(&self.settings, agent));
@@ -394,7 +410,8 @@ impl AgentServer {
             reconnect_spread_ms: spread_ms(agents, config.reconnects_per_second),
             ext: Vec::new(),
         };
-        ProxyFrame::Members(members.with_share_urls(&urls.unwrap_or_default()))
+        let members = members.with_share_urls(&urls.unwrap_or_default());
+        ProxyFrame::Members(members.with_certificate(certificate))
     }
 
     async fn send(&self, stream: &mut SendStream, frame: &ProxyFrame) -> Result<(), HelloError> {

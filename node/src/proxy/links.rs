@@ -12,6 +12,7 @@ use tokio::time::Instant;
 
 use crate::admin_api::PeerFailure;
 use crate::changes::{Changes, Watcher};
+use crate::connect::{Fingerprint, HandshakeCertificates};
 use crate::connections::{ConnectionMap, TrackedConnection};
 use crate::metrics::gauge_value;
 use crate::quic::{Connection, SendDatagramError};
@@ -30,6 +31,8 @@ pub(super) struct PeerLink {
     pub(super) epoch: u64,
     pub(super) connection: TrackedConnection,
     pub(super) since: Instant,
+    /// Set if this proxy has dialled it.
+    pub(super) dialled: Option<HandshakeCertificates>,
     /// Whether the proxy with the lower name has dialled it. Of two connections of one transport and the same two starts, both
     /// sides keep that one without further messages.
     by_lower_name: bool,
@@ -38,6 +41,13 @@ pub(super) struct PeerLink {
 }
 
 impl PeerLink {
+    /// Handles the certificate that the peer reports.
+    pub(super) fn check_reported(&self, certificate: Option<Fingerprint>) {
+        if let Some(certificates) = &self.dialled {
+            certificates.check_reported(certificate);
+        }
+    }
+
     pub(super) fn is_udp(&self) -> bool {
         self.connection.transport() == PacketTransport::Udp
     }
@@ -79,16 +89,17 @@ impl PeerLinks {
         self.by_name.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Adds a connection until the guard is dropped. `dialled`: whether this proxy has dialled it.
+    /// Adds a connection until the guard is dropped. `dialled` is set if this proxy has dialled it.
     pub(super) fn join<'a>(
         &'a self,
         name: NodeName,
         epoch: u64,
         connection: Connection,
-        dialled: bool,
+        dialled: Option<HandshakeCertificates>,
     ) -> LinkGuard<'a> {
         let link = Arc::new(PeerLink {
-            by_lower_name: dialled == (self.own < name),
+            by_lower_name: dialled.is_some() == (self.own < name),
+            dialled,
             name,
             epoch,
             connection: TrackedConnection::new(connection),
@@ -143,6 +154,11 @@ impl PeerLinks {
         let by_name = self.lock();
         let names = by_name.names();
         names.filter_map(|name| best(by_name.get(name))).collect()
+    }
+
+    /// All connections to a peer, oldest first.
+    pub(super) fn of(&self, name: &NodeName) -> Vec<Arc<PeerLink>> {
+        self.lock().get(name).to_vec()
     }
 
     /// All connections, including superfluous ones.

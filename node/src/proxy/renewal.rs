@@ -11,6 +11,7 @@ use super::websocket::WebSocketServer;
 use super::{ALPNS, Proxy, ProxySettings, Stream};
 use crate::changes::Watcher;
 use crate::config::RenewalSettings;
+use crate::connect::{Fingerprint, fingerprint};
 use crate::quic::keys::EndpointKeys;
 use crate::quic::{Endpoint, endpoint};
 use crate::renewal::{Renewer, RenewingNode};
@@ -32,6 +33,13 @@ impl Proxy {
         };
         self.background
             .spawn_until(&self.lifecycle.cut, renewer.run());
+    }
+}
+
+impl ProxySettings {
+    /// The fingerprint of this proxy's current certificate.
+    pub(super) fn fingerprint(&self) -> Fingerprint {
+        fingerprint(&self.config().common.credentials)
     }
 }
 

@@ -32,6 +32,9 @@ pub(super) async fn enforce_trust(settings: Arc<ProxySettings>, sessions: Arc<Se
 
 /// Closes the connections of denied agents and peers after each change of the config. The
 /// tasks of users' connections do the same for users.
+///
+/// The connections that a denied one has replaced are closed too: they belong to the same process, with its earlier
+/// certificates.
 pub(super) async fn enforce_denials(
     settings: Arc<ProxySettings>,
     sessions: Arc<Sessions>,
@@ -45,10 +48,22 @@ pub(super) async fn enforce_denials(
             tokio::task::coop::consume_budget().await;
             if let Err(why) = settings.check_connection(&session.connection) {
                 session.distrust(&why);
+                for other in sessions.of(&session.agent) {
+                    if other.id < session.id && other.instance == session.instance {
+                        other.distrust(&why);
+                    }
+                }
             }
         }
         for link in links.including_superfluous() {
-            enforce_denial(&settings, &link.connection);
+            if let Err(why) = settings.check_connection(&link.connection) {
+                // Oldest first, because the end of a connection puts the previous one back into use.
+                for other in links.of(&link.name) {
+                    if other.epoch == link.epoch && other.since <= link.since {
+                        close_denied(&other.connection, &why);
+                    }
+                }
+            }
         }
     }
 }
@@ -56,7 +71,11 @@ pub(super) async fn enforce_denials(
 /// Closes a connection to a node or user of this cluster if its identity or certificate is denied.
 pub(super) fn enforce_denial(settings: &ProxySettings, connection: &Connection) {
     if let Err(why) = settings.check_connection(connection) {
-        tracing::warn!(remote = %connection.remote_address(), why, "closed the connection of a denied identity");
-        connection.close(CloseCode::Untrusted.code().into(), why.as_bytes());
+        close_denied(connection, &why);
     }
+}
+
+fn close_denied(connection: &Connection, why: &str) {
+    tracing::warn!(remote = %connection.remote_address(), why, "closed the connection of a denied identity");
+    connection.close(CloseCode::Untrusted.code().into(), why.as_bytes());
 }

@@ -15,7 +15,7 @@ use super::{RenewalHistory, renew, save, schedule};
 use crate::changes::Watcher;
 use crate::clock::WallClock;
 use crate::config::{CredentialFiles, RenewalSettings, expired_text};
-use crate::expiry;
+use crate::expiry::{self, Lifetime};
 use crate::metrics::NodeMetrics;
 use crate::throttle::Throttle;
 
@@ -41,8 +41,11 @@ pub(crate) trait RenewingNode: Send + Sync {
 
     fn dial(&self, signer: &NodeName) -> impl Future<Output = Result<Self::Stream, String>> + Send;
 
-    /// Uses these credentials for new connections.
+    /// Uses these credentials from now on.
     fn install(&self, credentials: Arc<Credentials>) -> Result<(), String>;
+
+    /// Receives the validity of the certificate in the files when they lack the renewed one, and `None` when that ends.
+    fn set_outdated_files(&self, _lifetime: Option<Lifetime>) {}
 }
 
 /// The task that renews a node's certificate.
@@ -78,18 +81,19 @@ impl<N: RenewingNode> Renewer<N> {
     pub(crate) async fn run(self) {
         let mut changes = self.node.changes();
         let mut state = CertificateState::new(self.node.credentials());
-        let mut saved_until = state.credentials.not_after();
+        let mut saved = Lifetime::of(&state.credentials);
+        let mut outdated_files = None;
         loop {
             let (current, settings) = (self.node.credentials(), self.node.settings());
             if current.chain() != state.credentials.chain() {
                 state = CertificateState::new(current);
             }
-            // The next start needs the certificate in the files, so its expiry must remain visible.
-            if state.unsaved.is_some() {
-                self.metrics.set_cert_expiry("saved", saved_until);
-            } else if saved_until != state.credentials.not_after() {
-                saved_until = state.credentials.not_after();
-                self.metrics.forget_certificate("saved");
+            if state.unsaved.is_none() {
+                saved = Lifetime::of(&state.credentials);
+            }
+            let outdated = state.unsaved.is_some().then_some(saved);
+            if std::mem::replace(&mut outdated_files, outdated) != outdated {
+                self.report_outdated_files(outdated);
             }
             let now = self.clock.unix_time();
             let is_expired = now > state.credentials.not_after();
@@ -129,6 +133,15 @@ impl<N: RenewingNode> Renewer<N> {
                 .min(CLOCK_INTERVAL);
             let _ = tokio::time::timeout(wait, changes.changed()).await;
         }
+    }
+
+    /// The next start needs the certificate in the files, so its expiry must remain visible.
+    fn report_outdated_files(&self, lifetime: Option<Lifetime>) {
+        match lifetime {
+            Some(lifetime) => self.metrics.set_cert_expiry("saved", lifetime.not_after),
+            None => self.metrics.forget_certificate("saved"),
+        }
+        self.node.set_outdated_files(lifetime);
     }
 
     /// Requests a certificate and installs it. Returns `None` if a reload has brought another one meanwhile.

@@ -83,3 +83,42 @@ fn openssl_verifies_renewed_certificates() -> Result {
     }
     Ok(())
 }
+
+#[test]
+fn the_proxy_reports_an_unsaved_renewal() -> Result {
+    let (site, _signer) = start()?;
+    let (proxy, path) = (
+        site.proxies[0].quic.to_string(),
+        site.path().join("a1.join"),
+    );
+    let original = overdue_join_file(&Authority::load(site.path())?, "a1", &proxy)?;
+    fs::write(&path, &original)?;
+    // Unlike permissions, this also stops root.
+    let lock = fs::File::open(&path)?;
+    lock.lock()?;
+    let mut agent = Process::start(site.path(), &["--join", "a1.join"])?;
+    agent.wait_for_log("cannot save the renewed certificate")?;
+    agent.wait_for_log("the replaced connection has ended")?;
+    site.until_status(0, |status| status.contains("a1 expires in 4 days"))?;
+    ensure!(fs::read_to_string(&path)? == original);
+
+    let bundle = format!("certs bundle agent a1 --dir . --proxy {proxy} --output new.join");
+    binary::must(site.path(), &bundle.split(' ').collect::<Vec<_>>())?;
+    fs::rename(site.path().join("new.join"), path)?;
+    site.until_status(0, |status| {
+        status.contains("agents 2 in 2 sessions") && !status.contains("expires")
+    })
+}
+
+#[test]
+fn a_proxy_starts_after_a_crash_between_the_writes() -> Result {
+    let mut site = Site::new(2, 0)?;
+    let read = |name| fs::read_to_string(site.path().join(name));
+    let keys = read("proxy-2.key")? + &read("proxy-1.key")?;
+    fs::write(site.path().join("proxy-1.key"), keys)?;
+    let ingress = format!(
+        "[[ingress]]\nkind = \"http\"\nlisten = \"{}\"\ntls = {{ cert = \"proxy-1.pem\", key = \"proxy-1.key\" }}\n",
+        binary::free_port()?
+    );
+    site.start_proxy(0, 1, &ingress)
+}

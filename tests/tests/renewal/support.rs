@@ -83,6 +83,14 @@ pub(super) fn save(world: &mut World, node: NodeId) -> Result {
     Ok(())
 }
 
+/// Adds an entry to the deny list of a node.
+pub(super) fn deny(world: &mut World, node: NodeId, entry: &str) -> Result {
+    let mut extensions = world.extensions(node).clone();
+    extensions.deny(common(world, node), entry)?;
+    *world.extensions(node) = extensions;
+    world.reload(node)
+}
+
 /// Denies all present certificates of an agent at every proxy, and restarts `owner` with a new one.
 pub(super) async fn replace_identity(world: &mut World, owner: NodeId) -> Result {
     world.run_for(Duration::from_secs(2)).await;
@@ -93,10 +101,7 @@ pub(super) async fn replace_identity(world: &mut World, owner: NodeId) -> Result
     );
     let proxies = world.proxies().to_vec();
     for proxy in proxies {
-        let mut extensions = world.extensions(proxy).clone();
-        extensions.deny(common(world, proxy), &entry)?;
-        *world.extensions(proxy) = extensions;
-        world.reload(proxy)?;
+        deny(world, proxy, &entry)?;
     }
     common(world, owner).credentials = issue(world, name.as_str(), DAYS)?;
     world.restart(owner).await

@@ -52,7 +52,7 @@ fn a_year_of_renewals_loses_no_agent() -> Result {
                     replace_identity(world, victim).await?;
                     denied = Some((thief, world.bound(thief)?.credentials().not_after()));
                 }
-                // Only new handshakes show that the renewed certificates are in use.
+                // The proxies start with their renewed certificates.
                 120 | 240 | 364 | 365 => {
                     let proxy = proxies[usize::from(day == 240 || day == 365)];
                     save(world, proxy)?;
@@ -73,7 +73,12 @@ fn a_year_of_renewals_loses_no_agent() -> Result {
                 let least = least_left(world, &nodes)?;
                 ensure!(least > LIFE_SECS / 4, "day {day}: {least} s are left");
             }
-            ensure!(connected(world), "a connection was lost on day {day}");
+            // A replaced connection may still be open.
+            let has_all = |agent: &NodeId| world.connections(*agent) >= PROXIES;
+            ensure!(
+                agents.iter().all(has_all),
+                "a connection was lost on day {day}"
+            );
             if let Some((thief, end)) = denied {
                 ensure!(world.connections(thief) == 0, "day {day}");
                 ensure!(world.bound(thief)?.credentials().not_after() == end);

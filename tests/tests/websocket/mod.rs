@@ -6,6 +6,6 @@ mod http_proxy;
 mod inspection;
 mod listener;
 mod ports;
-mod simulated;
+pub(crate) mod simulated;
 mod support;
 mod unauthenticated;

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use super::Peers;
 use super::hello::{PeerError, PeerHandshake};
-use crate::connect::FrameStream;
+use crate::connect::{Fingerprint, FrameStream, HandshakeCertificates};
 use crate::proxy::links::{LinkGuard, PeerLink};
 use crate::proxy::{Start, routing, trusted};
 use crate::quic::frames::FrameReader;
@@ -36,16 +36,20 @@ type DeadReport = Option<(u64, u32)>;
 
 impl Peers {
     /// Registers the peer among the links while the connection is open. Returns why it ended.
+    ///
+    /// `dialled` is set if this proxy has dialled the connection, and must therefore replace it.
     pub(super) async fn serve_link(
         self: &Arc<Self>,
         hellos: PeerHandshake,
-        dialled: bool,
+        dialled: Option<HandshakeCertificates>,
     ) -> PeerError {
         let PeerHandshake {
             ref connection,
             mut control,
             peer,
             sent_profile,
+            sent_certificate,
+            reported_certificate,
         } = hellos;
         if let Some(later) = self.mesh.start().waits_for() {
             return self.query_later_start(later, control).await;
@@ -64,6 +68,7 @@ impl Peers {
         let guard = self
             .links
             .join(name.clone(), epoch, connection.clone(), dialled);
+        guard.link.check_reported(reported_certificate);
         tracing::info!(target: LOG_TARGET, peer = %name, epoch, remote = %connection.remote_address(), "connected to a peer");
         // The list of denied identities may have changed since the hello. Later changes find this connection among the
         // links.
@@ -76,6 +81,7 @@ impl Peers {
             guard.link.clone(),
             send,
             sent_profile,
+            sent_certificate,
             dead_changes,
         ));
         for kind in routing::RouteKind::ALL {
@@ -146,15 +152,17 @@ impl Peers {
         }
     }
 
-    /// Sends the peer the changes of this proxy's profile. Ends with the connection.
+    /// Sends the peer the changes of this proxy's profile and certificate. Ends with the connection.
     async fn send_changes(
         self: Arc<Self>,
         link: Arc<PeerLink>,
         mut send: SendStream,
         mut sent_profile: Profile,
+        mut sent_certificate: Fingerprint,
         mut dead: watch::Receiver<DeadReport>,
     ) {
         let mut changes = self.mesh.changes();
+        let mut config_changes = self.settings.changes();
         let mut reconfigured = self.directory.changes.subscribe_reconfigured();
         let mut agents: Option<Vec<AgentName>> = None;
         loop {
@@ -170,12 +178,17 @@ impl Peers {
                 let changed = PeerFrame::Changed(PeerChanged::reconfigured(own.clone(), &agents));
                 bytes.extend(self.env.hooks.encode(&changed).unwrap_or_default());
             }
-            if own != sent_profile {
-                sent_profile = own.clone();
-                let changed = PeerFrame::Changed(PeerChanged {
+            let certificate = self.settings.fingerprint();
+            if let Some(certificates) = &link.dialled {
+                certificates.check_own(certificate);
+            }
+            if own != sent_profile || certificate != sent_certificate {
+                (sent_profile, sent_certificate) = (own.clone(), certificate);
+                let changed = PeerChanged {
                     profile: own,
                     ext: Vec::new(),
-                });
+                };
+                let changed = PeerFrame::Changed(changed.with_certificate(certificate));
                 bytes.extend(self.env.hooks.encode(&changed).unwrap_or_default());
             }
             if dead.has_changed().unwrap_or(false)
@@ -200,6 +213,7 @@ impl Peers {
                 biased;
                 _ = link.connection.closed() => break,
                 () = changes.changed() => {}
+                () = config_changes.changed() => {}
                 changed = dead.changed() => if changed.is_err() { break },
                 agent = reconfigured.recv() => agents = Some(match agent {
                     Ok(agent) => vec![agent],
@@ -256,6 +270,7 @@ impl Peers {
                 error = epoch_ended(&mut starts, own_epoch) => return error,
                 frame = reader.next::<PeerFrame>(&mut recv) => match frame {
                     Ok(PeerFrame::Changed(changed)) => {
+                        link.check_reported(changed.certificate());
                         match changed.reconfigured_agents() {
                             Some(agents) if agents.is_empty() => self.directory.changes.notify_all(),
                             Some(agents) => {

@@ -1,8 +1,10 @@
-//! Connects to the address of a peer and exchanges hellos. Returns such a connection from WebSocket to UDP.
+//! Connects to the address of a peer and exchanges hellos. Replaces such a connection when necessary.
 
+use std::pin::pin;
 use std::sync::Arc;
 
-use futures_util::stream;
+use futures_util::StreamExt as _;
+use futures_util::stream::{self, FuturesUnordered};
 use mesh_proto::name::NodeName;
 use mesh_proto::transport_selection::PacketTransport;
 use tokio::time::{Instant, timeout_at};
@@ -12,10 +14,13 @@ use super::Peers;
 use super::hello::{PeerError, PeerHandshake};
 use super::maintain::{LOG_TARGET, peer_addresses};
 use crate::connect::{
-    AddressUse, ClientRole, Connector, Dialled, Remote, TransportGuard, log_return, race_then_greet,
+    AddressUse, ClientRole, Connector, Dialled, HandshakeCertificates, Remote, ReplaceReason,
+    TransportGuard, check_room, fingerprint, log_replacement, race_then_greet,
 };
+use crate::proxy::Phase;
 use crate::quic::keys::EndpointKeys;
-use crate::quic::{Endpoint, identity};
+use crate::quic::{Connection, Endpoint, identity};
+use crate::tasks::or_pending;
 
 /// The endpoints from which peers are dialled.
 pub(super) struct DialEndpoints {
@@ -28,6 +33,7 @@ pub(super) struct DialEndpoints {
 /// A connection that this proxy has dialled, after both hellos.
 pub(super) struct DialledPeer {
     pub(super) hellos: PeerHandshake,
+    certificates: HandshakeCertificates,
     transport: TransportGuard,
 }
 
@@ -40,11 +46,23 @@ impl Peers {
         usage: AddressUse,
         name: Option<&NodeName>,
     ) -> Result<DialledPeer, PeerError> {
+        self.dial_for(None, source, address, usage, name).await
+    }
+
+    /// Like [`Self::dial`]. With a `reason`, the connection replaces an open one.
+    async fn dial_for(
+        &self,
+        reason: Option<ReplaceReason>,
+        source: &DialEndpoints,
+        address: &str,
+        usage: AddressUse,
+        name: Option<&NodeName>,
+    ) -> Result<DialledPeer, PeerError> {
         let timeout = self.settings.handshake_timeout();
         let resolved = self.transports.resolve(address, usage, timeout).await?;
         let until = Instant::now() + timeout;
         let handshake = |remote| Box::pin(self.handshake(source, remote, name, false, until));
-        let greet = |dialled| self.greet_if_new(dialled, usage, until);
+        let greet = |dialled| self.greet_if_new(dialled, reason, until);
         race_then_greet(stream::iter([Ok(resolved)]), handshake, greet)
             .await
             .map_err(|error| error.unwrap_or_else(|| PeerError::NoAddress(address.to_owned())))
@@ -59,73 +77,137 @@ impl Peers {
     ) -> Result<DialledPeer, PeerError> {
         let until = Instant::now() + self.settings.handshake_timeout();
         let dialled = Box::pin(self.handshake(source, remote, None, fresh, until)).await?;
-        self.greet_if_new(dialled, AddressUse::Configured, until)
-            .await
+        self.greet_if_new(dialled, None, until).await
     }
 
-    /// Serves a connection to `address`, and those over UDP that replace it, until all have ended.
+    /// Serves a connection to `address`, and those that replace it, until all have ended.
     pub(super) async fn serve_dialled(
         self: &Arc<Self>,
         source: &DialEndpoints,
         address: &str,
         peer: DialledPeer,
     ) -> PeerError {
-        let (connection, name) = (
-            peer.hellos.connection.clone(),
-            peer.hellos.peer.name.clone(),
-        );
-        let returns = async {
-            let mut last_error = None;
-            while connection.transport() == PacketTransport::WebSocket {
-                let returned = tokio::select! {
+        let name = peer.hellos.peer.name.clone();
+        let mut open = vec![(peer.hellos.connection.clone(), peer.certificates.clone())];
+        let mut serving = FuturesUnordered::new();
+        serving.push(self.serve_connection(peer));
+        loop {
+            // A replaced connection is used again if its successor ends first.
+            open.retain(|(connection, _)| connection.close_reason().is_none());
+            let newest = open.last().cloned();
+            let mut successor = pin!(or_pending(newest.as_ref().map(
+                |(connection, certificates)| {
+                    self.successor(source, address, &name, connection, certificates)
+                }
+            )));
+            loop {
+                tokio::select! {
                     biased;
-                    _ = connection.closed() => break,
-                    returned = self.transports.return_to_udp(&name, || self.dial_udp(source, address, &name)) => returned,
-                };
-                log_return(&name, &returned.hellos.connection);
-                last_error = Some(Box::pin(self.serve_connection(returned)).await);
+                    Some(error) = serving.next() => {
+                        if serving.is_empty() {
+                            return error;
+                        }
+                        if newest.as_ref().is_some_and(|(newest, _)| newest.close_reason().is_some()) {
+                            break;
+                        }
+                    }
+                    peer = &mut successor => {
+                        open.push((peer.hellos.connection.clone(), peer.certificates.clone()));
+                        serving.push(self.serve_connection(peer));
+                        break;
+                    }
+                }
             }
-            last_error
+        }
+    }
+
+    /// Completes with the connection that replaces `connection`, which was dialled at `address`.
+    async fn successor(
+        &self,
+        source: &DialEndpoints,
+        address: &str,
+        name: &NodeName,
+        connection: &Connection,
+        certificates: &HandshakeCertificates,
+    ) -> DialledPeer {
+        let outdated = async {
+            certificates.outdated().await;
+            let mut links = self.links.changes();
+            // If the peer has dialled the connection in use, the peer replaces it.
+            while self.lifecycle.phase() == Phase::Draining
+                || self
+                    .links
+                    .best(name)
+                    .is_none_or(|best| best.dialled.is_none())
+            {
+                links.changed().await;
+            }
         };
-        let (error, last_error) = tokio::join!(Box::pin(self.serve_connection(peer)), returns);
-        last_error.unwrap_or(error)
+        let transport = connection.transport();
+        let attempt = |reason| self.dial_again(source, address, name, transport, reason);
+        let (peer, reason) = self
+            .transports
+            .replace(name, transport, outdated, attempt)
+            .await;
+        log_replacement(name, &peer.hellos.connection, reason);
+        peer
     }
 
     /// Each log line has the peer's address and name.
     async fn serve_connection(self: &Arc<Self>, peer: DialledPeer) -> PeerError {
-        let DialledPeer { hellos, transport } = peer;
+        let DialledPeer {
+            hellos,
+            certificates,
+            transport,
+        } = peer;
         let connection = hellos.connection.clone();
         let span = tracing::info_span!(target: LOG_TARGET, "conn", remote = %connection.remote_address(), transport = connection.transport().as_str(), proxy = %hellos.peer.name);
-        let error = self.serve_link(hellos, true).instrument(span).await;
+        let error = self
+            .serve_link(hellos, Some(certificates))
+            .instrument(span)
+            .await;
         self.close(&connection, &error);
         drop(transport);
         error
     }
 
-    /// Dials a peer over UDP: at the addresses that it advertises, and at the one that was `dialled`.
-    async fn dial_udp(
+    /// Dials a peer that is connected over `transport`: at the addresses that it advertises, and at the one that was
+    /// `dialled`.
+    async fn dial_again(
         &self,
         source: &DialEndpoints,
         dialled: &str,
         name: &NodeName,
-    ) -> Option<DialledPeer> {
-        let member = self
-            .mesh
-            .members()
-            .into_iter()
-            .find(|known| known.profile.name == *name)?;
+        transport: PacketTransport,
+        reason: ReplaceReason,
+    ) -> Result<DialledPeer, String> {
+        check_room(self.links.of(name).len())?;
+        let mut members = self.mesh.members().into_iter();
+        let member = members.find(|known| known.profile.name == *name);
+        let member = member.ok_or("it is not a member of the mesh")?;
         let mut addresses = peer_addresses(&member.profile).to_vec();
         addresses.retain(|address| address != dialled);
         addresses.push(dialled.to_owned());
+        let mut last_error = String::new();
         for address in addresses {
-            if let Ok(peer) = self
-                .dial(source, &address, AddressUse::ReturnToUdp, Some(name))
+            // Both proxies prefer UDP, so that a WebSocket cannot replace it.
+            let usage = if reason == ReplaceReason::ReturnToUdp || transport == PacketTransport::Udp
+            {
+                AddressUse::ReturnToUdp
+            } else if self.settings.config().peers.contains(&address) {
+                AddressUse::Configured
+            } else {
+                AddressUse::Advertised
+            };
+            match self
+                .dial_for(Some(reason), source, &address, usage, Some(name))
                 .await
             {
-                return Some(peer);
+                Ok(peer) => return Ok(peer),
+                Err(error) => last_error = format!("{address}: {error}"),
             }
         }
-        None
+        Err(last_error)
     }
 
     async fn handshake(
@@ -135,19 +217,22 @@ impl Peers {
         name: Option<&NodeName>,
         fresh: bool,
         until: Instant,
-    ) -> Result<Dialled, PeerError> {
+    ) -> Result<(Dialled, HandshakeCertificates), PeerError> {
         let config = self.settings.config();
         let parts = self.env.endpoint_parts(&config.common, &source.keys);
         let mut connector = Connector::new(&self.transports, parts, ClientRole::Peer, remote);
         connector.proxy = name;
         connector.listener = (!fresh).then_some(&source.endpoint);
-        Ok(connector.connect(until).await?)
+        let dialled = connector.connect(until).await?;
+        let own = fingerprint(&config.common.credentials);
+        let certificates = HandshakeCertificates::new(own, &dialled.connection);
+        Ok((dialled, certificates))
     }
 
     async fn greet_if_new(
         &self,
-        dialled: Dialled,
-        usage: AddressUse,
+        (dialled, certificates): (Dialled, HandshakeCertificates),
+        reason: Option<ReplaceReason>,
         until: Instant,
     ) -> Result<DialledPeer, PeerError> {
         let connection = &dialled.connection;
@@ -156,7 +241,11 @@ impl Peers {
         if self
             .links
             .best(&certified)
-            .is_some_and(|best| best.is_udp() || usage != AddressUse::ReturnToUdp)
+            .is_some_and(|best| match reason {
+                None => true,
+                Some(ReplaceReason::ReturnToUdp) => best.is_udp(),
+                Some(ReplaceReason::Certificate) => best.dialled.is_none(),
+            })
         {
             // Closing now could end the connection within the peer's handshake, which the peer would report as
             // abandoned.
@@ -171,6 +260,7 @@ impl Peers {
         match greeted {
             Ok(hellos) => Ok(DialledPeer {
                 hellos,
+                certificates,
                 transport: self.transports.accepted(&certified, &dialled),
             }),
             Err(error) => {

@@ -9,7 +9,7 @@ use mesh_proto::wire::{
 };
 
 use super::Peers;
-use crate::connect::{ConnectError, FrameStream, HandshakeError};
+use crate::connect::{ConnectError, Fingerprint, FrameStream, HandshakeError};
 use crate::proxy::check;
 use crate::quic::frames::{FrameError, FrameReader};
 use crate::quic::{CloseReason, Connection, ConnectionError, WriteError, identity, transport};
@@ -151,28 +151,38 @@ pub(super) struct PeerHandshake {
     pub(super) peer: Profile,
     /// The profile in the hello of this proxy.
     pub(super) sent_profile: Profile,
+    /// The certificate in the hello of this proxy.
+    pub(super) sent_certificate: Fingerprint,
+    /// The certificate in the hello of the peer. It may be newer than that of the handshake.
+    pub(super) reported_certificate: Option<Fingerprint>,
 }
 
 impl Peers {
     /// Sends the first hello on a connection that this proxy has dialled.
     pub(super) async fn greet(&self, connection: &Connection) -> Result<PeerHandshake, PeerError> {
-        let sent_profile = self.mesh.own();
+        let (sent_profile, sent_certificate) = (self.mesh.own(), self.settings.fingerprint());
         let mut bytes = self
             .env
             .hooks
             .encode(&Open::Control(OpenControl::default()))?;
-        bytes.extend(self.env.hooks.encode(&hello(sent_profile.clone()))?);
+        bytes.extend(
+            self.env
+                .hooks
+                .encode(&hello(sent_profile.clone(), sent_certificate))?,
+        );
         let (mut control, answer) = FrameStream::request(connection, &bytes).await?;
         if let Answer::Refused(refused) = answer {
             return Err(PeerError::Refused(refused.message));
         }
-        let peer = self.read_hello(connection, &mut control).await?;
+        let (peer, reported_certificate) = self.read_hello(connection, &mut control).await?;
         self.admit(connection);
         Ok(PeerHandshake {
             connection: connection.clone(),
             control,
             peer,
             sent_profile,
+            sent_certificate,
+            reported_certificate,
         })
     }
 
@@ -190,10 +200,14 @@ impl Peers {
             control.send.write_all(&check::answer(&self.env)?).await?;
             return Err(PeerError::CheckOnly);
         }
-        let peer = self.read_hello(connection, &mut control).await?;
-        let sent_profile = self.mesh.own();
+        let (peer, reported_certificate) = self.read_hello(connection, &mut control).await?;
+        let (sent_profile, sent_certificate) = (self.mesh.own(), self.settings.fingerprint());
         let mut bytes = self.env.hooks.encode(&Answer::Opened(Opened::default()))?;
-        bytes.extend(self.env.hooks.encode(&hello(sent_profile.clone()))?);
+        bytes.extend(
+            self.env
+                .hooks
+                .encode(&hello(sent_profile.clone(), sent_certificate))?,
+        );
         control.send.write_all(&bytes).await?;
         self.admit(connection);
         Ok(PeerHandshake {
@@ -201,6 +215,8 @@ impl Peers {
             control,
             peer,
             sent_profile,
+            sent_certificate,
+            reported_certificate,
         })
     }
 
@@ -215,10 +231,11 @@ impl Peers {
         &self,
         connection: &Connection,
         control: &mut FrameStream,
-    ) -> Result<Profile, PeerError> {
-        let PeerFrame::Hello(PeerHello { profile, .. }) = control.next().await? else {
+    ) -> Result<(Profile, Option<Fingerprint>), PeerError> {
+        let PeerFrame::Hello(hello) = control.next().await? else {
             return Err(PeerError::Protocol("its first message is not a hello"));
         };
+        let (certificate, profile) = (hello.certificate(), hello.profile);
         control.reader.skip_without_limit();
         self.settings
             .check_connection(connection)
@@ -239,13 +256,14 @@ impl Peers {
                 PeerError::SameName(profile.name)
             });
         }
-        Ok(profile)
+        Ok((profile, certificate))
     }
 }
 
-fn hello(profile: Profile) -> PeerFrame {
-    PeerFrame::Hello(PeerHello {
+fn hello(profile: Profile, certificate: Fingerprint) -> PeerFrame {
+    let hello = PeerHello {
         profile,
         ext: Vec::new(),
-    })
+    };
+    PeerFrame::Hello(hello.with_certificate(certificate))
 }

@@ -3,7 +3,7 @@
 //! | file | contents |
 //! |---|---|
 //! | `maintain.rs` | dials the configured peers and the members of the mesh |
-//! | `dial.rs` | connects to an address and exchanges hellos |
+//! | `dial.rs` | connects to an address, exchanges hellos, and replaces the connection |
 //! | `hello.rs` | the hellos at the start of a connection |
 //! | `connection.rs` | the control stream, gossip and streams of an open connection |
 //! | `streams.rs` | the requests of a peer, one per stream |
@@ -12,7 +12,7 @@
 //!
 //! The proxy with the lower name dials, and the other one only if no connection arrives within a second. If both have
 //! dialled, the connection of the lower name is kept; the other one gets no new streams, and is closed when it is idle.
-//! A connection over UDP replaces one over WebSocket in the same way.
+//! The dialer of a connection replaces it in the same way: to return to UDP, and when either proxy has a new certificate.
 //!
 //! Gossip is sent in datagrams, which can be lost. A proxy therefore also sends changes of its own profile on the control
 //! stream, and the end of a connection starts a suspicion at once.
@@ -63,7 +63,7 @@ impl Peers {
             .await
             .unwrap_or(Err(PeerError::Timeout(timeout)));
         let error = match hellos {
-            Ok(hellos) => self.serve_link(hellos, false).await,
+            Ok(hellos) => self.serve_link(hellos, None).await,
             Err(PeerError::CheckOnly) => return check::keep_open(&connection).await,
             Err(error) => error.or_close_reason(&connection),
         };

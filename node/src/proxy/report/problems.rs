@@ -241,7 +241,7 @@ fn agent_certificates_problem(
     Some(Problem {
         kind: ProblemKind::AgentCertificates,
         what,
-        remedy: "check the signer, if the cluster has one, or issue them again and replace the files of the agents, which then use the new ones at once; `node agents` lists when each expires".into(),
+        remedy: "check the signer, if the cluster has one, or issue them again and replace the files of the agents, which then use the new ones at once; an agent that cannot save its renewed certificate reports the one in its files: move them to a directory that it can write to; `node agents` lists when each expires".into(),
     })
 }
 

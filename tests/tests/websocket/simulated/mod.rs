@@ -11,4 +11,4 @@ mod dialer;
 mod reconnects;
 mod returns;
 mod selection;
-mod support;
+pub(crate) mod support;

@@ -20,7 +20,7 @@ pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(15);
 pub(super) const CONNECT_BOUND: Duration = Duration::from_secs(5);
 
 /// The address of the echo service on the host of an agent.
-pub(super) const ECHO: &str = "127.0.0.1:7";
+pub(crate) const ECHO: &str = "127.0.0.1:7";
 
 /// The numbers of a node's open connections by transport.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -81,7 +81,7 @@ pub(super) fn requests(world: &World, proxy: NodeId, result: &str) -> Result<usi
 }
 
 /// Starts an agent with a service at [`ECHO`].
-pub(super) async fn start_agent(
+pub(crate) async fn start_agent(
     world: &mut World,
     mut change: impl FnMut(&mut AgentPlan),
 ) -> Result<NodeId> {
@@ -122,14 +122,14 @@ pub(super) async fn dial_echo(
 }
 
 /// An open stream to an echo service.
-pub(super) struct EchoStream<S> {
+pub(crate) struct EchoStream<S> {
     stream: S,
     sent_bytes: u64,
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> EchoStream<S> {
     /// Checks that the stream reaches the service.
-    pub(super) async fn new(stream: S) -> Result<Self> {
+    pub(crate) async fn new(stream: S) -> Result<Self> {
         let mut echo = Self {
             stream,
             sent_bytes: 0,
@@ -139,7 +139,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> EchoStream<S> {
     }
 
     /// Sends more bytes than one WebSocket message carries, and checks that exactly these return.
-    pub(super) async fn exchange(&mut self) -> Result {
+    pub(crate) async fn exchange(&mut self) -> Result {
         let sent = pattern(self.sent_bytes, 40_000);
         let mut received = vec![0; sent.len()];
         let (mut read, mut write) = tokio::io::split(&mut self.stream);
@@ -158,7 +158,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> EchoStream<S> {
     }
 
     /// Checks that the stream still works, and that it ends in order.
-    pub(super) async fn finish(mut self) -> Result {
+    pub(crate) async fn finish(mut self) -> Result {
         self.exchange().await?;
         self.stream.shutdown().await?;
         let read = tokio::time::timeout(MINUTE, self.stream.read(&mut [0])).await??;

@@ -1,0 +1,242 @@
+//! After a change of either certificate, new streams use a new connection, and open streams continue.
+
+use std::time::Duration;
+
+use anyhow::{Context as _, ensure};
+use certs::{Inspection, Kind};
+use mesh_tests::Result;
+use mesh_tests::pki::Pki;
+use mesh_tests::sim::{self, Balancing, Link, NodeId, Service, World, echoes};
+use node::proxy::Stream;
+
+use super::support::{common, deny, issue, left, skip_hours, start_signer};
+use crate::clusters::support::{A, trust, tunnel};
+use crate::websocket::simulated::support::{ECHO, EchoStream, start_agent};
+
+const SECOND: Duration = Duration::from_secs(1);
+
+/// The two ends of a connection, and a way to open streams through it.
+struct Hop {
+    ends: [NodeId; 2],
+    /// The proxy at which streams are opened, and the name that it dials.
+    entry: (NodeId, String),
+    /// The authority of an end in another cluster.
+    foreign: Option<(NodeId, Pki)>,
+}
+
+impl Hop {
+    async fn open(&self, world: &World) -> Result<Stream> {
+        let (proxy, name) = &self.entry;
+        Ok(world.proxy(*proxy)?.dialer(name)?.dial(ECHO).await?)
+    }
+
+    /// Reloads `node` with a new certificate, and dials while its connection is replaced.
+    async fn change_certificate(&self, world: &mut World, node: NodeId) -> Result {
+        let foreign = self.foreign.as_ref().filter(|(end, _)| *end == node);
+        let pki = foreign.map_or(world.pki(), |(_, pki)| pki);
+        let identity = world.bound(node)?.credentials().identity().clone();
+        common(world, node).credentials = pki.issue(identity.kind, identity.name.as_str())?;
+        world.reload(node)?;
+        let world = &*world;
+        let dials = (0..400).map(async |number| {
+            world.run_for(SECOND / 50 * number).await;
+            echoes(self.open(world).await?, b"ping").await
+        });
+        let dialled = futures_util::future::try_join_all(dials).await;
+        dialled.map(drop).context("a dial during the move")
+    }
+
+    async fn check(&self, world: &mut World, renewed: NodeId, judge: NodeId) -> Result {
+        world.run_for(30 * SECOND).await;
+        let first = serial_entry(world, renewed)?;
+        let old = EchoStream::new(self.open(world).await?).await?;
+        self.change_certificate(world, renewed).await?;
+        let mut second = EchoStream::new(self.open(world).await?).await?;
+        // No drain deadline applies.
+        world.run_for(600 * SECOND).await;
+        old.finish().await.context("the stream from before")?;
+
+        deny(world, judge, &first)?;
+        world.run_for(10 * SECOND).await;
+        let moved = second.exchange().await;
+        moved.context("a new stream depends on the first certificate")?;
+
+        self.change_certificate(world, renewed).await?;
+        let mut third = EchoStream::new(self.open(world).await?).await?;
+        second.exchange().await.context("after the next change")?;
+        deny(world, judge, &serial_entry(world, renewed)?)?;
+        world.run_for(SECOND).await;
+        ensure!(third.exchange().await.is_err(), "a stream continues");
+        ensure!(second.exchange().await.is_err(), "an older one continues");
+        world.run_for(10 * SECOND).await;
+        ensure!(self.open(world).await.is_err(), "dials continue");
+        Ok(())
+    }
+}
+
+fn serial_entry(world: &World, node: NodeId) -> Result<String> {
+    let credentials = world.bound(node)?.credentials();
+    let serial = Inspection::from_der(&credentials.chain()[0])?.serial;
+    Ok(format!("serial {serial}"))
+}
+
+/// Checks a hop over both transports, with a new certificate at either end.
+fn check_each(name: &str, start: impl AsyncFn(&mut World) -> Result<Hop> + Sync) -> Result {
+    for (has_udp, end) in [(true, 0), (true, 1), (false, 0), (false, 1)] {
+        sim::run(name, 1, async |world| {
+            world.net().set_default_link(Link::latency(SECOND / 40));
+            let hop = start(world).await?;
+            if !has_udp {
+                world.net().drop_udp(hop.ends[0], hop.ends[1]);
+            }
+            hop.check(world, hop.ends[end], hop.ends[1 - end]).await
+        })
+        .with_context(|| format!("UDP: {has_udp}, new certificate at end {end}"))?;
+    }
+    Ok(())
+}
+
+async fn agent_hop(world: &mut World) -> Result<Hop> {
+    let proxy = world.start_proxies(1).await?[0];
+    let agent = start_agent(world, |_| ()).await?;
+    Ok(Hop {
+        ends: [agent, proxy],
+        entry: (proxy, world.name(agent).to_owned()),
+        foreign: None,
+    })
+}
+
+#[test]
+fn agents_move_to_new_certificates() -> Result {
+    check_each("agents_move_to_new_certificates", agent_hop)
+}
+
+/// The names of two proxies decide which of their connections remains, so each of them is the dialer once.
+#[test]
+fn peers_move_to_new_certificates() -> Result {
+    for name in ["proxy-0", "proxy-2"] {
+        check_each("peers_move_to_new_certificates", async |world| {
+            let holder = world.start_proxies(1).await?[0];
+            let agent = start_agent(world, |plan| plan.config.connection_count = Some(1)).await?;
+            let connected = |world: &World| world.sessions(holder) == 1;
+            world.until("the agent is connected", connected).await?;
+            let credentials = world.pki().issue(Kind::Proxy, name)?;
+            let proxies = world.start_proxies_with(1, |_, plan| {
+                plan.config.common.name = credentials.identity().name.clone();
+                plan.config.common.credentials = credentials.clone();
+                Ok(())
+            });
+            let entry = proxies.await?[0];
+            world.cut(agent, entry);
+            Ok(Hop {
+                ends: [entry, holder],
+                entry: (entry, world.name(agent).to_owned()),
+                foreign: None,
+            })
+        })
+        .with_context(|| format!("{name} dials proxy-1"))?;
+    }
+    Ok(())
+}
+
+#[test]
+fn tunnels_move_to_new_certificates() -> Result {
+    check_each("tunnels_move_to_new_certificates", async |world| {
+        let pki = Pki::new(A)?;
+        let own = trust(world.pki(), &[])?;
+        let proxies = world.start_proxies_with(2, |index, plan| {
+            let config = &mut plan.config;
+            config.peers.clear();
+            if index == 0 {
+                config.trust = vec![trust(&pki, &[ECHO.into()])?];
+            } else {
+                config.common.credentials = pki.issue(Kind::Proxy, "proxy-2")?;
+                config.common.cluster = A.parse()?;
+                config.trust = vec![own.clone()];
+            }
+            Ok(())
+        });
+        let proxies = proxies.await?;
+        let (keeper, foreign) = (proxies[0], proxies[1]);
+        world.serve_loopback(keeper, 7, Service::Echo)?;
+        let wanted = tunnel(A, &[world.quic_addr(foreign)], 0)?;
+        world.proxy(keeper)?.tunnels().apply(vec![wanted]);
+        Ok(Hop {
+            ends: [keeper, foreign],
+            entry: (foreign, world.cluster().to_owned()),
+            foreign: Some((foreign, pki)),
+        })
+    })
+}
+
+#[test]
+fn the_serial_of_a_renewed_agent_is_denied() -> Result {
+    let name = "the_serial_of_a_renewed_agent_is_denied";
+    sim::run(name, 1, async |world| {
+        let proxy = world.start_proxies(1).await?[0];
+        start_signer(world).await?;
+        let token = issue(world, "a-2", 1)?;
+        let agent = start_agent(world, |plan| plan.config.common.credentials = token.clone());
+        let agent = agent.await?;
+        world.run_for(5 * SECOND).await;
+        skip_hours(world, 17).await;
+        skip_hours(world, 8).await;
+        ensure!(left(world, agent)? > 0);
+        echoes(world.dial(proxy, agent, ECHO).await?, b"ping").await?;
+        deny(world, proxy, &serial_entry(world, agent)?)?;
+        world.run_for(SECOND).await;
+        ensure!(world.connections(agent) == 0);
+        ensure!(world.dial(proxy, agent, ECHO).await.is_err());
+        Ok(())
+    })
+}
+
+/// The connection may be the only access to a host that was given the wrong file.
+#[test]
+fn a_rejected_certificate_does_not_end_the_connection() -> Result {
+    let name = "a_rejected_certificate_does_not_end_the_connection";
+    sim::run(name, 1, async |world| {
+        let hop = agent_hop(world).await?;
+        let [agent, _] = hop.ends;
+        world.run_for(5 * SECOND).await;
+        let stream = EchoStream::new(hop.open(world).await?).await?;
+        common(world, agent).credentials = Pki::new(world.cluster())?.issue(Kind::Agent, "a-1")?;
+        world.reload(agent)?;
+        world.run_for(600 * SECOND).await;
+        echoes(hop.open(world).await?, b"ping").await?;
+        stream.finish().await
+    })
+}
+
+#[test]
+fn agents_move_behind_a_load_balancer() -> Result {
+    sim::run("agents_move_behind_a_load_balancer", 1, async |world| {
+        let balancer = world.net().add_balancer(7443, Balancing::FourTuple);
+        let proxies = world.start_proxies_with(3, |_, plan| {
+            let quic = &mut plan.config.common.quic;
+            quic.peer_advertise = quic.advertise.first().cloned();
+            quic.advertise = vec!["192.0.2.1:7443".into()];
+            Ok(())
+        });
+        let proxies = proxies.await?;
+        for proxy in &proxies {
+            world.net().add_backend(balancer, world.quic_addr(*proxy));
+        }
+        let address = world.net().balancer_address(balancer).to_string();
+        let agent = start_agent(world, |plan| plan.config.proxies = vec![address.clone()]).await?;
+        let connected = |world: &World| world.connections(agent) == 3;
+        world.until("three connections", connected).await?;
+        let first = serial_entry(world, agent)?;
+        common(world, agent).credentials = world.pki().issue(Kind::Agent, "a-1")?;
+        world.reload(agent)?;
+        world.run_for(300 * SECOND).await;
+        for proxy in proxies {
+            deny(world, proxy, &first)?;
+        }
+        world.run_for(SECOND / 2).await;
+        ensure!(connected(world));
+        let lost = r#"mesh_agent_disconnects_total{reason="left"}"#;
+        ensure!(world.metrics(agent)?.get(lost)? == 3.0);
+        Ok(())
+    })
+}
