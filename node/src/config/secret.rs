@@ -43,7 +43,8 @@ impl TokenTable {
         }
     }
 
-    /// Parses a tokens file: one `name:token` per line, `#` comments, blank lines.
+    /// Parses a tokens file: one `name:token` per line, `#` comments, blank lines. A file without tokens is valid,
+    /// because an error would keep the last removed token in force.
     ///
     /// # Errors
     /// All invalid lines at once; the errors contain no token.
@@ -113,13 +114,6 @@ impl TokenTable {
                 break;
             }
             table.by_digest.insert(digest, name);
-        }
-        if faults.is_empty() && table.by_digest.is_empty() {
-            faults.push(TokenFault::at(
-                1,
-                "there is no token in the file".into(),
-                "add a line `name:token`",
-            ));
         }
         if faults.is_empty() {
             Ok(table)
@@ -445,8 +439,11 @@ mod tests {
     }
 
     #[test]
-    fn files_without_tokens_are_rejected() {
-        assert!(TokenTable::from_text("# none yet\n").is_err());
+    fn files_without_tokens_match_nothing() {
+        for text in ["", "# none yet\n"] {
+            let table = TokenTable::from_text(text).unwrap();
+            assert!(table.is_empty() && table.matches(b"").is_none());
+        }
     }
 
     #[test]

@@ -135,12 +135,30 @@ impl AuthFiles {
                 load_tokens(check, &format!("{table}.auth.tokens_file"), path)
             }
             AuthFile::ClientCa(path) => {
-                load_certificates(check, &format!("{table}.auth.client_ca"), path)
-                    .map(IngressAuth::ClientCa)
+                load_client_ca(check, &format!("{table}.auth.client_ca"), path)
             }
         });
         auth.clone()
     }
+}
+
+/// A file without content is valid, because an error would keep the last removed authority in force.
+pub(super) fn load_client_ca(
+    check: &mut Checker<'_>,
+    key: &str,
+    path: &Path,
+) -> Option<IngressAuth> {
+    let pem = check.read_pem(key, path)?;
+    let mut lines = pem.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii);
+    if lines.any(|line| !line.is_empty() && !line.starts_with(b"#")) {
+        return load_certificates(check, key, path).map(IngressAuth::ClientCa);
+    }
+    let path = path.display();
+    check.warn(
+        key,
+        &format!("{path} has no authority, so every client is rejected: add its certificate"),
+    );
+    Some(IngressAuth::ClientCa(Vec::new()))
 }
 
 /// Loads the tokens file that `key` names.
@@ -150,6 +168,14 @@ pub(super) fn load_tokens(check: &mut Checker<'_>, key: &str, path: &Path) -> Op
     let path = path.display();
     match TokenTable::from_text(&text) {
         Ok(table) => {
+            if table.is_empty() {
+                check.warn(
+                    key,
+                    &format!(
+                        "{path} has no token, so every client is rejected: add a line `name:token`"
+                    ),
+                );
+            }
             for line in quoted_lines(&text) {
                 check.warn(key, &format!("{path}:{line}: the token is in quotes, which clients must send as a part of it: remove the quotes"));
             }

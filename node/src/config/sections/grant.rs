@@ -56,12 +56,24 @@ impl GrantSection {
             }
         }
         let who = self.who?;
+        // The kinds in `who` lose their default right to dial. Without them, removing a name would widen access.
+        if who.is_empty() && may.contains(&Permission::Dial) {
+            let remedy = "name the kind that may no longer dial, as in who = [\"user:*\"] with agents = []; or remove the grant, after which a kind that no other grant names may dial everything";
+            return check.reject(
+                &full_key(table, "who"),
+                "is empty in a grant of \"dial\"",
+                remedy,
+            );
+        }
         let user_rights: Vec<String> = may
             .iter()
             .filter(|right| **right != Permission::Dial)
             .map(|right| format!("\"{right}\""))
             .collect();
-        if !user_rights.is_empty() && !who.iter().any(|pattern| pattern.kind() == "user") {
+        if !user_rights.is_empty()
+            && !who.is_empty()
+            && !who.iter().any(|pattern| pattern.kind() == "user")
+        {
             let rights = user_rights.join(", ");
             let warning = format!("only users can use {rights}, and this grant names no user");
             check.warn(&full_key(table, "who"), &warning);
@@ -75,11 +87,18 @@ impl GrantSection {
     }
 }
 
-/// An empty list is rejected: it would match nothing, while an absent one matches everything.
+/// An empty list is valid, because an error would keep the last removed entry in force.
 pub(super) fn patterns<T: FromStr<Err = InvalidPattern> + Display + 'static>(
     noun: &'static str,
 ) -> Setting<Vec<T>> {
-    pattern_list(noun).not_empty()
+    pattern_list(noun)
+        .and_then(|check, key, patterns| {
+            if patterns.is_empty() {
+                check.warn(key, "is empty, so it matches nothing");
+            }
+            Some(patterns)
+        })
+        .shown(|patterns| strings(patterns))
 }
 
 pub(super) fn pattern_list<T: FromStr<Err = InvalidPattern> + Display + 'static>(

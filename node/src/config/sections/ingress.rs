@@ -5,10 +5,12 @@ use std::sync::Arc;
 
 use mesh_proto::target::HostName;
 
-use super::auth::{AUTH_FORMS, AuthFile, AuthMethod, IngressAuth, IngressAuthSection, load_tokens};
+use super::auth::{
+    AUTH_FORMS, AuthFile, AuthMethod, IngressAuth, IngressAuthSection, load_client_ca, load_tokens,
+};
 use super::ingress_kind::{IngressKind, KindSection, KindSpec};
 use super::ingress_spec::{IngressProtocol, IngressSpec};
-use super::ingress_tls::{self, IngressTls, TlsEntry, load_certificates};
+use super::ingress_tls::{self, IngressTls, TlsEntry};
 use super::login::LoginService;
 use crate::config::checker::Checker;
 use crate::config::declare::{Section, settings};
@@ -212,13 +214,13 @@ impl IngressSection {
             }
             AuthMethod::File(AuthFile::ClientCa(path)) => {
                 let key = key("auth.client_ca");
-                let authorities = load_certificates(check, &key, &path);
+                let auth = load_client_ca(check, &key, &path);
                 if self.is_plain() {
                     let what =
                         "needs tls: a client presents its certificate during the TLS handshake";
                     return check.reject(&key, what, "add tls = { cert = \"…\", key = \"…\" }");
                 }
-                Some((IngressAuth::ClientCa(authorities?), None))
+                Some((auth?, None))
             }
         }
     }
