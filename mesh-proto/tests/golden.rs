@@ -4,6 +4,7 @@
 mod kinds;
 mod routes;
 mod sites;
+mod users;
 
 use std::fmt::Debug;
 

@@ -19,6 +19,7 @@
 //! | `gossip.rs` | datagrams between proxies: [`Gossip`], [`Profile`], [`RoutesHead`] |
 //! | `websocket.rs` | QUIC packets in WebSocket messages |
 //! | `control.rs` | the control stream between agent and proxy: [`AgentFrame`] and [`ProxyFrame`] |
+//! | `user.rs` | the control stream between user and proxy: [`UserFrame`] |
 
 pub(crate) mod codec;
 pub mod control;
@@ -31,6 +32,7 @@ pub mod members;
 pub mod peer;
 pub mod routes;
 pub mod stream;
+mod user;
 pub mod websocket;
 
 pub use control::{
@@ -53,3 +55,4 @@ pub use stream::{
     Answer, Dial, InvalidTraceContext, Open, OpenAdmin, OpenControl, Opened, Refused, TraceContext,
     TraceId, clean_message,
 };
+pub use user::{Isolation, UserFrame};

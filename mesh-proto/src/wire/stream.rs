@@ -170,7 +170,23 @@ pub struct Opened {
 /// The tag of the current time in an [`Opened`]. Its value is Unix milliseconds, as a big-endian u64.
 const CLOCK: u16 = 1;
 
+/// The tag in an [`Opened`] of a user's control stream that the proxy is isolated. Its value is empty.
+const ISOLATED: u16 = 3;
+
 impl Opened {
+    /// Marks the answer as that of an isolated proxy, until an [`Isolation`](super::Isolation) follows.
+    #[must_use]
+    pub fn by_isolated_proxy(mut self) -> Self {
+        self.ext.push((ISOLATED, Vec::new()));
+        self
+    }
+
+    /// Whether the answering proxy is isolated. Earlier versions do not report it.
+    #[must_use]
+    pub fn is_by_isolated_proxy(&self) -> bool {
+        ext::get(&self.ext, ISOLATED).is_some()
+    }
+
     /// Adds the time of the answering node's clock, in Unix milliseconds.
     #[must_use]
     pub fn with_clock(unix_ms: u64) -> Self {

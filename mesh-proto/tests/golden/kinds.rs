@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use mesh_proto::wire::{
     AgentFrame, Answer, Frame, FrameHeader, Gossip, Member, MemberState, Members, Open, PeerFrame,
-    ProxyFrame, RoutesFrame, RoutesReaderFrame, WireError,
+    ProxyFrame, RoutesFrame, RoutesReaderFrame, UserFrame, WireError,
 };
 
 use super::{MEMBER, member, pinned};
@@ -35,6 +35,7 @@ fn every_frame_is_pinned() {
         known::<ProxyFrame>(),
         [0x0301, 0x0302, 0x0303, 0x0304].into()
     );
+    assert_eq!(known::<UserFrame>(), [0x0302, 0x0306].into());
     assert_eq!(known::<PeerFrame>(), [0x0401, 0x0402, 0x0403].into());
     assert_eq!(known::<Gossip>(), [0x0501].into());
     assert_eq!(known::<RoutesFrame>(), [0x0501, 0x0502, 0x0503].into());
