@@ -16,7 +16,7 @@ pub(crate) use self::reload::Revoker;
 use crate::admin::{self, AdminError, DrainControl, Readiness};
 use crate::agent::{self, Agent, AgentParts};
 use crate::clock::WallClock;
-use crate::config::{Extensions, NodeConfig};
+use crate::config::{Extensions, NodeConfig, Restrictions};
 use crate::hooks::Hooks;
 use crate::live::Live;
 use crate::log::Log;
@@ -121,6 +121,8 @@ pub struct Bound {
     servers: Tasks,
     stop_servers: CancellationToken,
     drain: DrainControl,
+    /// Those of the last config that came from [`crate::config::load`].
+    restrictions: Arc<Restrictions>,
 }
 
 #[derive(Debug)]
@@ -142,7 +144,8 @@ pub async fn build(config: NodeConfig) -> Result<Bound, BuildError> {
 /// # Errors
 /// Returns a [`BuildError`] if the node cannot start.
 pub async fn build_with(config: NodeConfig, parts: Parts) -> Result<Bound, BuildError> {
-    build_extended(config, Extensions::default(), parts).await
+    let extensions = Extensions::restricting(config.common());
+    build_extended(config, extensions, parts).await
 }
 
 /// Like [`build_with`], with the settings that are not part of `config`: [`crate::config::Loaded::extensions`].
@@ -182,7 +185,11 @@ pub async fn build_extended(
                 shards: runtimes.shards,
             };
             let proxy = Proxy::start_extended(*config, extensions, parts).await?;
-            let readiness = Readiness::Proxy(proxy.readiness(), proxy.starts());
+            let readiness = Readiness::Proxy {
+                phase: proxy.readiness(),
+                start: proxy.starts(),
+                is_isolated: proxy.isolation(),
+            };
             let node = admin::Node::Proxy(proxy.observer());
             (Role::Proxy(Box::new(proxy)), readiness, node)
         }
@@ -259,6 +266,7 @@ pub async fn build_extended(
         servers,
         stop_servers,
         drain,
+        restrictions: Restrictions::of(&common).unwrap_or_default(),
     })
 }
 

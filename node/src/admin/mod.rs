@@ -76,7 +76,11 @@ pub enum AdminError {
 #[derive(Debug, Clone)]
 pub(crate) enum Readiness {
     /// A proxy is ready while it serves and is not superseded.
-    Proxy(watch::Receiver<Phase>, watch::Receiver<Start>),
+    Proxy {
+        phase: watch::Receiver<Phase>,
+        start: watch::Receiver<Start>,
+        is_isolated: watch::Receiver<bool>,
+    },
     /// An agent is ready while it has at least one connection.
     Agent(watch::Receiver<usize>),
 }
@@ -84,7 +88,7 @@ pub(crate) enum Readiness {
 impl Readiness {
     pub(crate) fn check(&self) -> Result<&'static str, &'static str> {
         match self {
-            Self::Proxy(phase, start) => match *phase.borrow() {
+            Self::Proxy { phase, start, .. } => match *phase.borrow() {
                 Phase::Joining | Phase::Serving if start.borrow().is_superseded() => {
                     Err("superseded: peers know a later start of this proxy; see `node status`\n")
                 }
@@ -97,10 +101,21 @@ impl Readiness {
         }
     }
 
+    /// Like [`Self::check`], and also fails while a proxy is isolated. Agents must still reach such a proxy.
+    fn check_for_users(&self) -> Result<&'static str, &'static str> {
+        let ready = self.check()?;
+        match self {
+            Self::Proxy { is_isolated, .. } if *is_isolated.borrow() => {
+                Err("isolated: no peer and no agent responds\n")
+            }
+            Self::Proxy { .. } | Self::Agent(_) => Ok(ready),
+        }
+    }
+
     /// Whether the node may stay unready until another node changes its state.
     pub(crate) fn depends_on_other_nodes(&self) -> bool {
         match self {
-            Self::Proxy(_, start) => start.borrow().is_superseded(),
+            Self::Proxy { start, .. } => start.borrow().is_superseded(),
             Self::Agent(_) => true,
         }
     }
@@ -108,7 +123,7 @@ impl Readiness {
     /// Completes when the state may have changed. Never completes after the node has stopped.
     pub(crate) async fn changed(&mut self) {
         let changed = match self {
-            Self::Proxy(phase, start) => tokio::select! {
+            Self::Proxy { phase, start, .. } => tokio::select! {
                 biased;
                 changed = phase.changed() => changed,
                 changed = start.changed() => changed,
@@ -271,16 +286,22 @@ impl Listeners {
 /// Returns the routes of both listeners.
 fn routes(registry: &Registry, readiness: &Readiness) -> Router {
     let (registry, readiness) = (registry.clone(), readiness.clone());
+    let for_users = readiness.clone();
     Router::new()
         .route("/healthz", get(async || "ok\n"))
+        .route("/readyz", get(async move || health(readiness.check())))
         .route(
-            "/readyz",
-            get(async move || match readiness.check() {
-                Ok(ready) => ready.into_response(),
-                Err(reason) => (StatusCode::SERVICE_UNAVAILABLE, reason).into_response(),
-            }),
+            "/readyz/users",
+            get(async move || health(for_users.check_for_users())),
         )
         .route("/metrics", get(async move || metrics(&registry)))
+}
+
+fn health(checked: Result<&'static str, &'static str>) -> Response {
+    match checked {
+        Ok(ready) => ready.into_response(),
+        Err(reason) => (StatusCode::SERVICE_UNAVAILABLE, reason).into_response(),
+    }
 }
 
 fn metrics(registry: &Registry) -> Response {

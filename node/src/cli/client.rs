@@ -144,7 +144,7 @@ impl RemoteProxy {
                 latest.replace(texts.collect());
             }
             Notice::Warning(warning) => remark(&format!("warning: {warning}\n")),
-            Notice::Event(..) | Notice::ReturnedToUdp { .. } => {}
+            Notice::Event(..) | Notice::Replaced { .. } => {}
         })
     }
 }

@@ -7,15 +7,21 @@ use mesh_proto::transport_selection::PacketTransport;
 use super::config::variables;
 use crate::config::TransportSettings;
 use crate::live::Live;
-use crate::user::{Event, StartError, TransportEvent, UserClient, UserConfig, UserParts};
+use crate::user::{
+    Event, ReplaceReason, StartError, TransportEvent, UserClient, UserConfig, UserParts,
+};
 
 /// What a verb reports about its connection.
 pub(super) enum Notice<'a> {
     /// An event, with the transport of the latest connection.
     Event(&'a Event, PacketTransport),
-    ReturnedToUdp {
+    /// A connection that still works was replaced. Without a reason, UDP works again.
+    Replaced {
+        from: &'a str,
         proxy: &'a str,
         remote: String,
+        transport: PacketTransport,
+        why: Option<ReplaceReason>,
     },
     Warning(&'a str),
 }
@@ -25,7 +31,7 @@ impl Notice<'_> {
     pub(super) fn is_move(&self) -> bool {
         matches!(
             self,
-            Self::Event(Event::Moved { .. }, _) | Self::ReturnedToUdp { .. }
+            Self::Event(Event::Moved { .. }, _) | Self::Replaced { .. }
         )
     }
 
@@ -53,9 +59,25 @@ pub(super) fn start(
         TransportEvent::Selected(transport) => {
             selected.replace(*transport);
         }
-        TransportEvent::ReturnedToUdp { proxy, remote } => report(&Notice::ReturnedToUdp {
+        TransportEvent::ReturnedToUdp { proxy, remote } => report(&Notice::Replaced {
+            from: proxy.as_str(),
             proxy: proxy.as_str(),
             remote: remote.to_string(),
+            transport: PacketTransport::Udp,
+            why: None,
+        }),
+        TransportEvent::Replaced {
+            from,
+            proxy,
+            remote,
+            transport,
+            why,
+        } => report(&Notice::Replaced {
+            from: from.as_str(),
+            proxy: proxy.as_str(),
+            remote: remote.to_string(),
+            transport: *transport,
+            why: Some(*why),
         }),
     });
     let parts = UserParts {

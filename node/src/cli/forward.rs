@@ -4,7 +4,7 @@ pub(super) mod output;
 mod stdio;
 
 use std::collections::BTreeSet;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
@@ -12,7 +12,7 @@ use clap::Args;
 use self::output::Output;
 use super::CliError;
 use super::connection::{self, Notice};
-use super::identity::{identity, proxies};
+use super::identity::{follow, identity, proxies};
 use super::run::{Signals, single_threaded};
 use crate::net::SystemNetwork;
 use crate::user::forward::Forwarder;
@@ -94,7 +94,16 @@ pub fn run(args: &ForwardArgs) -> Result<(), CliError> {
     let outcome = runtime.block_on(async {
         match &remote {
             Some(request) => stdio::run(config, request, &output).await,
-            None => serve(config, &forwards, connections_max, &output).await,
+            None => {
+                serve(
+                    config,
+                    args.identity.as_deref(),
+                    &forwards,
+                    connections_max,
+                    &output,
+                )
+                .await
+            }
         }
     });
     // Dropping the runtime would wait for a resolver that does not answer.
@@ -115,6 +124,7 @@ fn start_client(
 
 async fn serve(
     config: UserConfig,
+    cert: Option<&Path>,
     forwards: &[ForwardSpec],
     connections_max: usize,
     output: &Output,
@@ -123,6 +133,8 @@ async fn serve(
     let proxies = config.proxies.clone();
     let printer = output.printer();
     let client = start_client(config, move |notice| printer.notice(notice))?;
+    let printer = output.printer();
+    let mut following = follow(cert, client.dialer(), move |notice| printer.notice(notice));
     let forwarder = Forwarder::start(&client, &SystemNetwork, forwards, connections_max)
         .map_err(|error| CliError::Failed(error.to_string()))?;
     let printer = output.printer();
@@ -153,11 +165,13 @@ async fn serve(
         biased;
         name = signals.next() => name,
         gave_up = work => {
+            following.shutdown(Duration::ZERO).await;
             forwarder.shutdown(Duration::ZERO).await;
             client.shutdown().await;
             return Err(CliError::Failed(gave_up.to_string()));
         }
     };
+    following.shutdown(Duration::ZERO).await;
     forwarder.stop();
     let open = forwarder.open();
     if open > 0 {

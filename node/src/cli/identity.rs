@@ -1,15 +1,23 @@
 //! `--proxy` and `--identity`: the proxies and the credentials of a verb.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use certs::{Credentials, Kind};
+use tokio::runtime::Handle;
 
 use super::CliError;
-use crate::user::spec;
+use super::connection::Notice;
+use super::watch::FileWatch;
+use crate::tasks::Tasks;
+use crate::user::{UserDialer, spec};
 
 /// The maximum number of proxies of one command.
 const PROXIES_MAX: usize = 16;
+
+/// The longest time between two reads of an identity's files, because network file systems report no changes.
+const REREAD_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Parses the proxies of `--proxy`.
 ///
@@ -61,8 +69,7 @@ pub(super) fn load(cert: &Path, argument: &str, verb: &str) -> Result<Arc<Creden
             cert.with_extension("pem").display()
         )));
     }
-    let key = cert.with_extension("key");
-    let ca = cert.with_file_name("ca.pem");
+    let [ca, _, key] = files(cert);
     let credentials = Credentials::load(&ca, cert, &key)
         .map_err(|error| CliError::Usage(format!("{argument}: {error}")))?;
     let identity = credentials.identity();
@@ -73,4 +80,62 @@ pub(super) fn load(cert: &Path, argument: &str, verb: &str) -> Result<Arc<Creden
         )));
     }
     Ok(Arc::new(credentials))
+}
+
+/// Gives a client the credentials of `--identity` whenever their files change, until the result is dropped.
+pub(super) fn follow(
+    cert: Option<&Path>,
+    client: UserDialer,
+    report: impl Fn(&Notice<'_>) + Send + 'static,
+) -> Tasks {
+    let mut tasks = Tasks::new("files of an identity");
+    let cert = cert.and_then(|cert| std::path::absolute(cert).ok());
+    let Some(files) = cert.as_deref().map(files) else {
+        return tasks;
+    };
+    tasks.spawn(async move {
+        let mut watch = FileWatch::new(&Handle::current());
+        let mut reported = None;
+        loop {
+            let files = files.clone();
+            #[expect(
+                clippy::disallowed_methods,
+                reason = "files may be on a slow disk, and this thread serves connections"
+            )]
+            let read = tokio::task::spawn_blocking(move || {
+                // Watches first, so that no change is lost.
+                watch.watch(&files, i128::MAX);
+                let [ca, cert, key] = &files;
+                (watch, Credentials::load(ca, cert, key))
+            });
+            let Ok((returned, loaded)) = read.await else {
+                return;
+            };
+            watch = returned;
+            let error = match loaded {
+                Ok(new) => client
+                    .set_credentials(&new)
+                    .err()
+                    .map(|error| error.to_string()),
+                Err(error) => Some(error.to_string()),
+            };
+            if let Some(error) = error.as_ref().filter(|_| error != reported) {
+                report(&Notice::Warning(&format!(
+                    "--identity: {error}; keeping the previous certificate"
+                )));
+            }
+            reported = error;
+            let _ = tokio::time::timeout(REREAD_INTERVAL, watch.changed()).await;
+        }
+    });
+    tasks
+}
+
+/// Returns the files of the authority, the certificate and the key.
+fn files(cert: &Path) -> [PathBuf; 3] {
+    [
+        cert.with_file_name("ca.pem"),
+        cert.to_owned(),
+        cert.with_extension("key"),
+    ]
 }

@@ -56,6 +56,7 @@ pub(super) enum ApiFailure {
 #[derive(Clone)]
 pub(crate) struct WorkloadApi {
     pub(crate) dialer: UserDialer,
+    /// The user at the start. Handshakes use the current credentials of `dialer`.
     pub(crate) credentials: Arc<Credentials>,
     pub(crate) agent: NodeName,
 }
@@ -135,7 +136,7 @@ impl WorkloadApi {
         stream: S,
     ) -> Result<TlsStream<S>> {
         let tls = certs::user_to_agent_config(
-            &self.credentials,
+            &self.dialer.credentials(),
             ALPN,
             &self.agent,
             certs::system_time(),

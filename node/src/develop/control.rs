@@ -85,10 +85,27 @@ pub(crate) struct SessionState {
     pub(crate) init_pid: Option<u32>,
 }
 
-/// Identifies a user's certificate. Its names do not, because two meshes may use the same.
+impl SessionInfo {
+    /// Whether the session belongs to this user. Sessions of earlier versions report the hash of the certificate.
+    pub(crate) fn has_identity(&self, credentials: &certs::Credentials) -> bool {
+        let leaf = credentials.chain().first();
+        self.certificate == fingerprint(credentials)
+            || leaf.is_some_and(|leaf| self.certificate == short_hash(leaf))
+    }
+}
+
+/// Identifies a user across renewals. Its names alone do not, because two meshes may use the same.
 pub(crate) fn fingerprint(credentials: &certs::Credentials) -> String {
-    let leaf = credentials.chain().first().map_or(&[][..], |leaf| leaf);
-    super::undo_journal::sha256(leaf).chars().take(16).collect()
+    let mut bytes = credentials.identity().to_string().into_bytes();
+    bytes.extend(credentials.authority_keys().flatten());
+    short_hash(&bytes)
+}
+
+fn short_hash(bytes: &[u8]) -> String {
+    super::undo_journal::sha256(bytes)
+        .chars()
+        .take(16)
+        .collect()
 }
 
 /// Sends a request to the session with this directory. Returns `None` if it is ending.

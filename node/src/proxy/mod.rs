@@ -25,6 +25,7 @@
 //! | `peers/`, `tunnels/` | other proxies; other clusters |
 //! | `ingress/`, `dialer.rs` | listeners for users; dials of an embedding application |
 //! | `join.rs`, `trusted.rs`, `epoch.rs` | readiness; closes untrusted connections; stores the epoch |
+//! | `isolation.rs` | detects that no peer and no agent responds |
 //! | `renewal.rs`, `deny.rs` | renews the proxy's certificate; adds the entries of `node certs deny` |
 //! | `report.rs` | the reports of the admin API |
 //!
@@ -55,6 +56,7 @@ mod environment;
 mod epoch;
 mod grants;
 pub mod ingress;
+mod isolation;
 mod join;
 mod lifecycle;
 mod links;
@@ -195,6 +197,11 @@ impl Proxy {
         self.lifecycle.phases()
     }
 
+    /// Whether no peer and no agent responds.
+    pub(crate) fn isolation(&self) -> watch::Receiver<bool> {
+        self.users.is_isolated.clone()
+    }
+
     /// This start of the proxy: its epoch, and whether a later start has superseded it.
     pub(crate) fn starts(&self) -> watch::Receiver<Start> {
         self.mesh.starts()
@@ -279,6 +286,11 @@ impl Proxy {
     /// The settings, which can still be changed during a drain.
     pub(crate) fn settings(&self) -> Arc<ProxySettings> {
         self.settings.clone()
+    }
+
+    /// The current extensions.
+    pub(crate) fn extensions(&self) -> Arc<Extensions> {
+        self.settings.extensions.now()
     }
 
     /// The identity of the node.

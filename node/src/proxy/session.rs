@@ -314,9 +314,14 @@ impl Sessions {
             .collect()
     }
 
+    /// Subscribes to the number of sessions.
+    pub(super) fn count(&self) -> watch::Receiver<usize> {
+        self.count.subscribe()
+    }
+
     /// Completes when no agent is connected.
     pub(super) async fn none(&self) {
-        let mut count = self.count.subscribe();
+        let mut count = self.count();
         // Cannot fail: `self` owns the sender.
         let _ = count.wait_for(|count| *count == 0).await;
     }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use mesh_proto::wire::{Profile, ProfileError};
 use prometheus::Registry;
 use tokio::runtime::Handle;
+use tokio::sync::watch;
 
 use super::accept::QuicAcceptor;
 use super::administer::AdminApi;
@@ -14,6 +15,7 @@ use super::control::AgentServer;
 use super::directory::AgentDirectory;
 use super::environment::Environment;
 use super::ingress::{self, IngressContext, Ingresses};
+use super::isolation::IsolationMonitor;
 use super::join::JoinMonitor;
 use super::lifecycle::Lifecycle;
 use super::links::PeerLinks;
@@ -123,7 +125,8 @@ impl Proxy {
     /// # Errors
     /// [`StartError`].
     pub async fn start_with(config: ProxyConfig, parts: ProxyParts) -> Result<Self, StartError> {
-        Self::start_extended(config, Extensions::default(), parts).await
+        let extensions = Extensions::restricting(&config.common);
+        Self::start_extended(config, extensions, parts).await
     }
 
     /// Like [`Proxy::start_with`], with the settings that are not part of `config`.
@@ -135,6 +138,7 @@ impl Proxy {
         extensions: Extensions,
         parts: ProxyParts,
     ) -> Result<Self, StartError> {
+        let extensions = extensions.with_deny_list_of(&config.common);
         let mut rng = parts.random.generator();
         let mut state_dir = match &config.state_dir {
             Some(path) => Some(StateDir::open(path, &mut rng)?),
@@ -221,6 +225,13 @@ impl Proxy {
         }
         ingresses.replace(prepared);
 
+        let isolation = IsolationMonitor {
+            settings: settings.clone(),
+            mesh: mesh.clone(),
+            links: links.clone(),
+            sessions: directory.sessions.clone(),
+            is_isolated: watch::Sender::new(true),
+        };
         let mut proxy = Self {
             users: Arc::new(UserServer {
                 settings: settings.clone(),
@@ -228,6 +239,8 @@ impl Proxy {
                 router: router.clone(),
                 node_metrics: env.node_metrics.clone(),
                 admin_api: AdminApi::default(),
+                clock: env.clock.clone(),
+                is_isolated: isolation.is_isolated.subscribe(),
             }),
             observer: Observer {
                 env: env.clone(),
@@ -265,7 +278,7 @@ impl Proxy {
         proxy
             .connections
             .spawn(websocket.run(acceptor, from_ingress, parts.shards.clone()));
-        proxy.spawn_monitors(links);
+        proxy.spawn_monitors(links, isolation);
         proxy.spawn_tunnels(&parts.shards)?;
         proxy.spawn_mesh(peers);
         let orders = proxy.ingresses.order_certificates();
@@ -329,8 +342,8 @@ impl Proxy {
         acceptor
     }
 
-    /// Watches for stalled streams, revoked trust and missing agents.
-    fn spawn_monitors(&mut self, links: Arc<PeerLinks>) {
+    /// Watches for stalled streams, revoked trust, missing agents and isolation.
+    fn spawn_monitors(&mut self, links: Arc<PeerLinks>, isolation: IsolationMonitor) {
         let (tasks, cut) = (&mut self.background, &self.lifecycle.cut);
         let (settings, sessions) = (self.settings.clone(), self.directory.sessions.clone());
         tasks.spawn(self.router.budget.clone().enforce());
@@ -341,6 +354,7 @@ impl Proxy {
         );
         tasks.spawn_until(cut, directory.count_missing(self.lifecycle.clone(), gauge));
         tasks.spawn_until(cut, enforce_denials(settings, sessions, links));
+        tasks.spawn_until(cut, isolation.run());
     }
 
     fn spawn_tunnels(&mut self, shards: &[Handle]) -> Result<(), MetricsError> {

@@ -3,18 +3,21 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use certs::format_utc;
 use mesh_proto::name::NodeName;
 use mesh_proto::principal::Principal;
 use mesh_proto::refusal::Reason;
-use mesh_proto::wire::Open;
+use mesh_proto::wire::{Isolation, Open, Opened, UserFrame};
+use tokio::sync::watch;
 
 use super::lifecycle::Lifecycle;
 use super::router::{DialScope, InboundStream, Router};
 use super::settings::ProxySettings;
 use super::{Phase, administer, trusted};
+use crate::clock::WallClock;
 use crate::metrics::{NodeMetrics, Packets};
 use crate::quic::transport::StreamLimit;
-use crate::quic::{Connection, RecvStream, SendStream, frames};
+use crate::quic::{Connection, RecvStream, SendStream, frames, identity};
 use crate::tasks::Tasks;
 
 /// Serves the connections of users.
@@ -25,11 +28,16 @@ pub(super) struct UserServer {
     pub(super) router: Arc<Router>,
     pub(super) node_metrics: NodeMetrics,
     pub(super) admin_api: administer::AdminApi,
+    pub(super) clock: WallClock,
+    pub(super) is_isolated: watch::Receiver<bool>,
 }
 
 /// A user's connection.
 struct User {
     name: NodeName,
+    /// When the certificate of the handshake expires, in Unix seconds.
+    not_after: Option<i64>,
+    is_expiry_logged: AtomicBool,
     /// Whether it has a control stream.
     has_control_stream: AtomicBool,
     /// Its open requests to the admin API.
@@ -47,6 +55,8 @@ impl UserServer {
         tracing::debug!(%user, remote = %connection.remote_address(), "user connected");
         let user = Arc::new(User {
             name: user,
+            not_after: identity::not_after(&connection),
+            is_expiry_logged: AtomicBool::new(false),
             has_control_stream: AtomicBool::new(false),
             admin_requests: administer::AdminRequests::default(),
         });
@@ -84,6 +94,9 @@ impl UserServer {
         let Some((inbound, open)) = self.router.accept(who, send, recv).await else {
             return;
         };
+        if let Some(message) = self.expiry_message(&user) {
+            return inbound.refuse(Reason::NotAllowed, &message).await;
+        }
         match open {
             // The certificate decides the principal; the one in the frame is ignored.
             Open::Dial(dial) => {
@@ -101,8 +114,21 @@ impl UserServer {
         }
     }
 
-    /// Notifies the user when this proxy is about to leave. It still serves then, so that a client can switch to
-    /// another proxy without a failure. The stream stays open as long as the connection.
+    /// Returns the refusal for a user whose certificate has expired since the handshake.
+    fn expiry_message(&self, user: &User) -> Option<String> {
+        let not_after = user.not_after.filter(|end| self.clock.unix_time() > *end)?;
+        let expired = format_utc(not_after);
+        if !user.is_expiry_logged.swap(true, Ordering::AcqRel) {
+            tracing::warn!(user = %user.name, expired, "refusing new requests of a user whose certificate has expired");
+        }
+        Some(format!(
+            "the certificate of user:{} expired at {expired}: replace its files with new ones of `node certs issue user`",
+            user.name
+        ))
+    }
+
+    /// Notifies the user when this proxy is isolated or about to leave. It still serves then, so that a client can
+    /// switch to another proxy without a failure. The stream stays open as long as the connection.
     async fn control(&self, user: &User, inbound: InboundStream<'_>) {
         if user.has_control_stream.swap(true, Ordering::AcqRel) {
             let message = "this connection has a control stream already";
@@ -112,23 +138,35 @@ impl UserServer {
             let message = "this proxy is about to leave: connect to another one";
             return inbound.refuse(Reason::Draining, message).await;
         }
-        let Some((mut send, _recv)) = inbound.opened().await else {
+        let mut isolation = self.is_isolated.clone();
+        let mut opened = Opened::default();
+        if *isolation.borrow_and_update() {
+            opened = opened.by_isolated_proxy();
+        }
+        let Some((mut send, _recv)) = inbound.opened_with(opened).await else {
             return;
         };
-        tokio::select! {
-            biased;
-            // Otherwise this task would keep the slot of a closed connection until the proxy ends.
-            _ = send.stopped() => return,
-            () = self.lifecycle.wait_for(Phase::is_leaving) => {}
-        }
-        let notice = self
-            .lifecycle
-            .draining_frame(self.settings.config().common.drain_deadline);
-        if let Ok(notice) = frames::encode(&notice)
-            && send.write_all(&notice).await.is_ok()
-        {
-            // The stream stays open after the notice, because clients may depend on it.
-            let _ = send.stopped().await;
+        // The stream stays open after the notice of a drain, because clients may depend on it.
+        let mut is_drain_announced = false;
+        loop {
+            let notice = tokio::select! {
+                biased;
+                // Otherwise this task would keep the slot of a closed connection until the proxy ends.
+                _ = send.stopped() => return,
+                () = self.lifecycle.wait_for(Phase::is_leaving), if !is_drain_announced => {
+                    is_drain_announced = true;
+                    let deadline = self.settings.config().common.drain_deadline;
+                    frames::encode(&self.lifecycle.draining_frame(deadline))
+                }
+                Ok(()) = isolation.changed() => frames::encode(&UserFrame::Isolation(Isolation {
+                    is_isolated: *isolation.borrow_and_update(),
+                    ext: Vec::new(),
+                })),
+            };
+            let Ok(notice) = notice else { return };
+            if send.write_all(&notice).await.is_err() {
+                return;
+            }
         }
     }
 }

@@ -1,8 +1,11 @@
 //! One round of attempts to connect: tries the candidates, a short delay apart, until a proxy has accepted this user.
 
-use certs::Kind;
+use std::sync::Arc;
+
+use certs::{Credentials, Kind};
 use futures_util::stream::FuturesUnordered;
 use mesh_proto::close::CloseCode;
+use mesh_proto::name::NodeName;
 use mesh_proto::refusal::Reason;
 use mesh_proto::wire::{Answer, Open, OpenControl};
 use tokio::time::{Instant, timeout_at};
@@ -25,11 +28,12 @@ const INCOMING_STREAMS_MAX: u32 = 1;
 pub(super) type Accepted = (UserConnection, FrameStream);
 
 /// Returns the first connection that succeeds, or all failures. The other attempts are dropped, which closes their
-/// sockets.
+/// sockets. To replace the proxy `isolated`, only another proxy that is not isolated counts as a success.
 pub(super) async fn round(
     context: &ClientContext,
     candidates: &mut Candidates<Remote>,
     usage: AddressUse,
+    isolated: Option<&NodeName>,
 ) -> Result<Accepted, Vec<ConnectFailure>> {
     candidates.begin();
     let config = &context.config;
@@ -44,7 +48,7 @@ pub(super) async fn round(
                 .map_err(|error| failure(address.clone(), &error))
         })
         .collect();
-    let attempt = |remote| Box::pin(attempt(context, remote));
+    let attempt = |remote| Box::pin(attempt(context, remote, isolated));
     Race::QUIC.run(candidates, names, attempt).await
 }
 
@@ -56,11 +60,16 @@ fn failure(at: String, error: &ConnectError) -> ConnectFailure {
     }
 }
 
-async fn attempt(context: &ClientContext, remote: Remote) -> Result<Accepted, ConnectFailure> {
+async fn attempt(
+    context: &ClientContext,
+    remote: Remote,
+    isolated: Option<&NodeName>,
+) -> Result<Accepted, ConnectFailure> {
+    let credentials = context.credentials.now();
     let at = remote.to_string();
     let connector = Connector::new(
         &context.transports,
-        context.endpoint_parts(),
+        context.endpoint_parts(&credentials),
         ClientRole::User,
         remote,
     );
@@ -77,7 +86,11 @@ async fn attempt(context: &ClientContext, remote: Remote) -> Result<Accepted, Co
             });
         }
     };
-    let error = match timeout_at(until, establish(context, &connector, &dialled)).await {
+    let established = establish(context, &connector, &dialled, &credentials);
+    let error = match timeout_at(until, established).await {
+        Ok(Ok((new, _))) if isolated.is_some_and(|old| new.is_isolated() || new.proxy == *old) => {
+            ConnectError::Refused("no peer and no agent responds to it".into())
+        }
         Ok(Ok(accepted)) => return Ok(accepted),
         Ok(Err(error)) => error,
         Err(_) => connector.timed_out(),
@@ -95,6 +108,7 @@ async fn establish(
     context: &ClientContext,
     connector: &Connector<'_>,
     dialled: &Dialled,
+    credentials: &Arc<Credentials>,
 ) -> Result<Accepted, ConnectError> {
     let connection = &dialled.connection;
     let open = Open::Control(OpenControl::default());
@@ -119,12 +133,12 @@ async fn establish(
     }
     transport::admit(connection, &context.config.quic, INCOMING_STREAMS_MAX);
     control.reader.skip_without_limit();
-    let announces_leaving = matches!(answer, Answer::Opened(_));
     let connection = UserConnection::new(
         dialled.clone(),
         connector.remote.clone(),
         proxy.name,
-        announces_leaving,
+        credentials.clone(),
+        &answer,
     );
     Ok((connection, control))
 }

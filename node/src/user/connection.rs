@@ -1,11 +1,13 @@
 //! A user's connection to a proxy.
 
 use std::net::SocketAddr;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use certs::Credentials;
 use mesh_proto::close::CloseCode;
 use mesh_proto::name::NodeName;
+use mesh_proto::wire::Answer;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -15,6 +17,23 @@ use crate::connections::TrackedConnection;
 
 /// A connection counts as alive if the proxy has answered within this time.
 const FRESH_FOR: Duration = Duration::from_secs(2);
+
+/// Whether a proxy reaches other nodes, as it has announced.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum ProxyReach {
+    /// It has not announced isolation.
+    Connected,
+    /// None of its peers and agents responds.
+    Isolated,
+    /// It is isolated, and a round of attempts has found no better proxy.
+    WithoutAlternative,
+}
+
+impl ProxyReach {
+    pub(super) fn is_isolated(self) -> bool {
+        self != Self::Connected
+    }
+}
 
 /// A connection that the proxy has accepted. It has its own endpoint.
 #[derive(Debug)]
@@ -26,6 +45,9 @@ pub(super) struct UserConnection {
     pub(super) announces_leaving: bool,
     pub(super) dialled: Dialled,
     pub(super) candidate: Remote,
+    /// The credentials of the handshake.
+    pub(super) credentials: Arc<Credentials>,
+    reach: watch::Sender<ProxyReach>,
     leave: watch::Sender<Option<MoveReason>>,
     answered_at: Mutex<Instant>,
 }
@@ -35,13 +57,20 @@ impl UserConnection {
         dialled: Dialled,
         candidate: Remote,
         proxy: NodeName,
-        announces_leaving: bool,
+        credentials: Arc<Credentials>,
+        answer: &Answer,
     ) -> Self {
+        let reach = match answer {
+            Answer::Opened(opened) if opened.is_by_isolated_proxy() => ProxyReach::Isolated,
+            Answer::Opened(_) | Answer::Refused(_) => ProxyReach::Connected,
+        };
         Self {
             remote: dialled.connection.remote_address(),
             quic: TrackedConnection::new(dialled.connection.clone()),
             proxy,
-            announces_leaving,
+            announces_leaving: matches!(answer, Answer::Opened(_)),
+            credentials,
+            reach: watch::Sender::new(reach),
             dialled,
             candidate,
             leave: watch::Sender::new(None),
@@ -57,7 +86,41 @@ impl UserConnection {
     /// Returns whether the proxy has answered recently and the connection is not to be replaced. A draining proxy
     /// closes the connection as soon as it has no streams.
     pub(super) fn is_fresh(&self) -> bool {
-        self.leave.borrow().is_none() && self.answered_at().elapsed() < FRESH_FOR
+        self.leave.borrow().is_none()
+            && !self.is_isolated()
+            && self.answered_at().elapsed() < FRESH_FOR
+    }
+
+    pub(super) fn is_isolated(&self) -> bool {
+        self.reach.borrow().is_isolated()
+    }
+
+    /// Records an announcement of the proxy.
+    pub(super) fn set_isolated(&self, is_isolated: bool) {
+        self.reach.send_replace(if is_isolated {
+            ProxyReach::Isolated
+        } else {
+            ProxyReach::Connected
+        });
+    }
+
+    /// Records that no proxy is better than this isolated one.
+    pub(super) fn mark_without_alternative(&self) {
+        self.reach.send_modify(|reach| {
+            if reach.is_isolated() {
+                *reach = ProxyReach::WithoutAlternative;
+            }
+        });
+    }
+
+    /// Completes when the proxy's reach satisfies `condition`.
+    pub(super) async fn wait_for_reach(&self, condition: impl Fn(ProxyReach) -> bool) {
+        // Cannot fail: `self` owns the sender.
+        let _ = self
+            .reach
+            .subscribe()
+            .wait_for(|reach| condition(*reach))
+            .await;
     }
 
     /// Requests that the connection is replaced for new streams. Only the first reason counts.

@@ -12,7 +12,7 @@ use mesh_proto::wire::Dial;
 use tokio::time::Instant;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
-use super::connection::UserConnection;
+use super::connection::{ProxyReach, UserConnection};
 use super::event::MoveReason;
 use super::{ClientContext, ClientState, GaveUp};
 use crate::dial::{DialFailure, EarlyBytes, PendingDial};
@@ -25,6 +25,9 @@ const ATTEMPTS_MAX: usize = 4;
 /// A connection counts as silent if no packet arrives for this long after a dial was sent. The proxy acknowledges the
 /// dial immediately, even if the answer takes longer.
 const SILENCE: Duration = Duration::from_secs(3);
+
+/// The longest that a dial waits for another proxy after an isolated one has refused it.
+const REPLACEMENT_WAIT: Duration = Duration::from_secs(3);
 
 /// How long after the deadline the client still waits, because the proxy's refusal at the deadline contains the cause.
 const DEADLINE_GRACE: Duration = Duration::from_secs(1);
@@ -147,7 +150,13 @@ pub(super) async fn dial(
             if proxy_leaves {
                 connection.leave(MoveReason::Draining);
             }
-            proxy_leaves
+            // A proxy reads the payload of a user's dial only after it has accepted the dial, so no target has
+            // received any.
+            let found_no_path = matches!(
+                refused.reason,
+                Reason::NoAgent | Reason::Lost | Reason::Timeout
+            );
+            proxy_leaves || (found_no_path && is_replaced_soon(context, &connection).await)
         } else {
             failure.reason() == Reason::Lost && !early.were_sent()
         };
@@ -157,6 +166,20 @@ pub(super) async fn dial(
         }
     }
     Err(error)
+}
+
+/// Returns whether a connection to an isolated proxy has been replaced, after a short wait for the search.
+async fn is_replaced_soon(context: &ClientContext, connection: &Arc<UserConnection>) -> bool {
+    if !connection.is_isolated() || context.config.takes_leaving {
+        return false;
+    }
+    let except = Arc::downgrade(connection);
+    tokio::select! {
+        biased;
+        other = acquire(context, &except) => other.is_ok(),
+        () = connection.wait_for_reach(|reach| reach != ProxyReach::Isolated) => false,
+        () = tokio::time::sleep(REPLACEMENT_WAIT) => false,
+    }
 }
 
 /// Waits for an open connection other than `except`. The token keeps it open if it is replaced.
@@ -186,7 +209,7 @@ pub(super) async fn acquire(
 /// Dials on one connection.
 async fn attempt(
     context: &ClientContext,
-    connection: &UserConnection,
+    connection: &Arc<UserConnection>,
     request: &Request,
     early: &mut EarlyBytes<'_>,
 ) -> Result<TunnelStream, DialFailure> {
@@ -205,8 +228,15 @@ async fn attempt(
     };
     let (silent, meter) = (connection.quic.silent_for(SILENCE), pending.meter().clone());
     let silence = async {
-        silent.await;
-        connection.leave(MoveReason::Silent);
+        let left_isolated_proxy = async {
+            connection.wait_for_reach(ProxyReach::is_isolated).await;
+            let _ = acquire(context, &Arc::downgrade(connection)).await;
+        };
+        tokio::select! {
+            biased;
+            () = silent => connection.leave(MoveReason::Silent),
+            () = left_isolated_proxy => {}
+        }
         // A dial that cannot be repeated keeps waiting, because the connection may recover.
         if meter.totals().sent_bytes > 0 {
             std::future::pending::<()>().await;

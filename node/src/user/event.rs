@@ -16,7 +16,7 @@ pub type OnEvent = Arc<dyn Fn(&Event) + Send + Sync>;
 /// Called for each [`TransportEvent`]. It runs on the client's task and must not block.
 pub type OnTransport = Arc<dyn Fn(&TransportEvent) + Send + Sync>;
 
-/// An event about the transport of the client's connection.
+/// An event about the transport of the client's connection, or its replacement while it still works.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub enum TransportEvent {
@@ -29,6 +29,30 @@ pub enum TransportEvent {
         /// The proxy's address.
         remote: SocketAddr,
     },
+    /// New streams use another connection. Open streams continue on the previous one.
+    #[non_exhaustive]
+    Replaced {
+        /// The previous proxy.
+        from: NodeName,
+        /// The new proxy's name in its certificate.
+        proxy: NodeName,
+        /// The new proxy's address.
+        remote: SocketAddr,
+        /// The transport of the new connection.
+        transport: PacketTransport,
+        /// The reason for the replacement.
+        why: ReplaceReason,
+    },
+}
+
+/// Why a connection that still works is replaced.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ReplaceReason {
+    /// None of the proxy's peers and agents responds.
+    Isolated,
+    /// The client has another certificate.
+    NewCertificate,
 }
 
 /// An event that is worth showing to a user at a terminal.

@@ -5,6 +5,7 @@
 //! | `candidates.rs` | which address to try next |
 //! | `connect.rs` | one round of attempts at all addresses |
 //! | `reconnect.rs` | maintains the connection: replaces it if it is lost, draining or silent |
+//! | `replace.rs` | finds a better connection: with new credentials, or to a proxy that is not isolated |
 //! | `connection.rs` | an accepted connection |
 //! | `dial.rs` | a stream to a target, with retries on other connections |
 //! | `administer.rs` | a stream to the proxy's admin API |
@@ -23,6 +24,7 @@ mod event;
 pub mod forward;
 mod reconnect;
 mod refusals;
+mod replace;
 pub mod spec;
 
 use std::fmt;
@@ -37,7 +39,9 @@ use tokio_util::sync::CancellationToken;
 pub use self::administer::AdminStream;
 use self::connection::UserConnection;
 pub use self::dial::{DialError, Request};
-pub use self::event::{ConnectFailure, Event, MoveReason, OnEvent, OnTransport, TransportEvent};
+pub use self::event::{
+    ConnectFailure, Event, MoveReason, OnEvent, OnTransport, ReplaceReason, TransportEvent,
+};
 use crate::clock::WallClock;
 use crate::config::{Extensions, QuicConfig, TransportSettings};
 use crate::connect::{CLOSE_GRACE, Transports};
@@ -72,7 +76,7 @@ pub struct UserConfig {
     pub dial_deadline: Duration,
     /// The longest that a dial waits for a connection to a proxy.
     pub wait_max: Duration,
-    /// Whether to accept a proxy that is about to leave, for clients that need this proxy and not only a path.
+    /// Whether to accept a proxy that is about to leave or isolated, for clients that need this proxy and not only a path.
     pub takes_leaving: bool,
 }
 
@@ -144,6 +148,17 @@ pub enum StartError {
     Metrics(#[from] MetricsError),
 }
 
+/// New credentials are those of another identity than the client's.
+#[derive(Debug, thiserror::Error)]
+#[error("the certificate is now that of {is}, not {was}: restart to change the identity")]
+#[non_exhaustive]
+pub struct OtherIdentity {
+    /// The identity of the client.
+    pub was: Identity,
+    /// The identity in the new certificate.
+    pub is: Identity,
+}
+
 /// Why the client stopped trying to connect: a further attempt cannot succeed.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum GaveUp {
@@ -166,6 +181,8 @@ enum ClientState {
 /// The state that all parts of a client share.
 struct ClientContext {
     config: UserConfig,
+    /// The credentials for new connections. Those in `config` are the first.
+    credentials: Live<Credentials>,
     network: Arc<dyn Network>,
     random: Random,
     clock: WallClock,
@@ -182,11 +199,11 @@ struct ClientContext {
 
 impl ClientContext {
     /// Returns the dependencies of endpoints.
-    fn endpoint_parts(&self) -> EndpointParts<'_> {
+    fn endpoint_parts<'a>(&'a self, credentials: &'a Credentials) -> EndpointParts<'a> {
         EndpointParts {
             network: &*self.network,
             random: &self.random,
-            credentials: &self.config.credentials,
+            credentials,
             config: &self.config.quic,
             keys: &self.keys,
             clock: &self.clock,
@@ -258,6 +275,7 @@ impl UserClient {
                 metrics.clone(),
             ),
             on_transport,
+            credentials: Live::new(Credentials::clone(&config.credentials)),
             network: parts.network,
             on_event: parts.on_event,
             keys: EndpointKeys::random(&mut parts.random.generator()),
@@ -274,7 +292,7 @@ impl UserClient {
             config,
         });
         // All attempts do this, so an invalid configuration is reported now.
-        endpoint::user_client_config(&context.endpoint_parts())?;
+        endpoint::user_client_config(&context.endpoint_parts(&context.config.credentials))?;
         let mut tasks = Tasks::new("connection of a user");
         tasks.spawn(reconnect::run(context.clone()));
         tasks.spawn_until(&context.cut, context.budget.clone().enforce());
@@ -370,6 +388,26 @@ impl UserDialer {
     /// Returns a [`DialError`] if the stream cannot be opened.
     pub async fn administer(&self) -> Result<(mesh_proto::name::NodeName, AdminStream), DialError> {
         administer::administer(&self.0).await
+    }
+
+    /// Replaces the client's credentials. If the certificate differs, new streams move to a connection with it, and
+    /// open streams continue on the previous one.
+    ///
+    /// # Errors
+    /// Returns [`OtherIdentity`], and changes nothing, if the identity differs.
+    pub fn set_credentials(&self, credentials: &Credentials) -> Result<(), Box<OtherIdentity>> {
+        let (was, is) = (self.0.config.credentials.identity(), credentials.identity());
+        if was != is {
+            let (was, is) = (was.clone(), is.clone());
+            return Err(Box::new(OtherIdentity { was, is }));
+        }
+        self.0.credentials.replace(credentials.clone());
+        Ok(())
+    }
+
+    /// Returns the credentials that new connections use.
+    pub(crate) fn credentials(&self) -> Arc<Credentials> {
+        self.0.credentials.now()
     }
 
     fn report(&self, event: &Event) {

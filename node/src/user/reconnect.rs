@@ -8,7 +8,7 @@ use std::time::Duration;
 use mesh_proto::backoff::Backoff;
 use mesh_proto::close::CloseCode;
 use mesh_proto::transport_selection::PacketTransport;
-use mesh_proto::wire::ProxyFrame;
+use mesh_proto::wire::UserFrame;
 use rand::Rng as _;
 use rand::rngs::StdRng;
 use tokio::time::Instant;
@@ -16,18 +16,18 @@ use tokio::time::Instant;
 use super::candidates::Candidates;
 use super::connect::{self, Accepted};
 use super::connection::UserConnection;
-use super::event::{ConnectFailure, Event, MoveReason, TransportEvent};
-use super::{ClientContext, ClientState, GaveUp};
+use super::event::{ConnectFailure, Event, MoveReason, ReplaceReason, TransportEvent};
+use super::{ClientContext, ClientState, GaveUp, replace};
 use crate::connect::{AddressUse, CLOSE_GRACE, ConnectErrorKind, FrameStream, Remote};
 use crate::quic::ConnectionError;
 use crate::tasks::Tasks;
 use crate::throttle::Throttle;
 
 /// The upper bound of the wait after the first failure. It doubles with each further failure.
-const BACKOFF_FIRST: Duration = Duration::from_millis(250);
+pub(super) const BACKOFF_FIRST: Duration = Duration::from_millis(250);
 
 /// The largest upper bound. It is less than the time that a local connection waits for a proxy.
-const BACKOFF_MAX: Duration = Duration::from_secs(10);
+pub(super) const BACKOFF_MAX: Duration = Duration::from_secs(10);
 
 /// A connection that was open this long resets the backoff.
 const SETTLED_AFTER: Duration = Duration::from_secs(30);
@@ -78,11 +78,11 @@ struct Reconnector {
 impl Reconnector {
     async fn maintain(&mut self) -> GaveUp {
         let context = self.context.clone();
-        let mut returned = None;
+        let mut replacing = None;
         'connections: loop {
-            let accepted = match returned.take() {
-                Some(accepted) => Ok(accepted),
-                None => self.connect().await,
+            let (accepted, why) = match replacing.take() {
+                Some((accepted, why)) => (Ok(accepted), why),
+                None => (self.connect().await, None),
             };
             let (connection, mut control) = match accepted {
                 Ok((connection, control)) => (Arc::new(connection), control),
@@ -91,7 +91,7 @@ impl Reconnector {
             let _transport = context
                 .transports
                 .accepted(&connection.proxy, &connection.dialled);
-            self.adopt(&connection);
+            self.adopt(&connection, why);
             let is_websocket = connection.quic.transport() == PacketTransport::WebSocket;
             let mut over_udp = pin!(context.transports.return_to_udp(
                 &connection.proxy,
@@ -100,22 +100,29 @@ impl Reconnector {
                         &context,
                         &mut Candidates::default(),
                         AddressUse::ReturnToUdp,
+                        None,
                     )
                     .await
                     .ok()
+                    .filter(|(new, _)| !new.is_isolated() || connection.is_isolated())
                 }
             ));
+            let mut replacement = pin!(replace::find(&context, &connection));
             let since = Instant::now();
             let left = loop {
                 tokio::select! {
                     biased;
                     error = connection.quic.closed() => break Err(error),
                     why = connection.leave_requested() => break Ok(why),
-                    () = draining(&mut control) => connection.leave(MoveReason::Draining),
+                    () = receive_notice(&mut control, &connection) => {}
+                    (accepted, why) = &mut replacement => {
+                        replacing = Some((accepted, Some(why)));
+                        continue 'connections;
+                    }
                     accepted = &mut over_udp, if is_websocket => {
                         // Counts as a return for this proxy, even if another one has answered.
                         drop(context.transports.accepted(&connection.proxy, &accepted.0.dialled));
-                        returned = Some(accepted);
+                        replacing = Some((accepted, None));
                         continue 'connections;
                     }
                     () = self.tasks.reap() => {}
@@ -145,7 +152,12 @@ impl Reconnector {
             if let Err(error) = self.check_time() {
                 return Err(GaveUp::Expired(error));
             }
-            let round = connect::round(&self.context, &mut self.candidates, AddressUse::Configured);
+            let round = connect::round(
+                &self.context,
+                &mut self.candidates,
+                AddressUse::Configured,
+                None,
+            );
             let outcome = watch_current(&self.context, &mut self.current, round).await;
             let failures = match outcome {
                 Ok(accepted) => return Ok(accepted),
@@ -167,7 +179,7 @@ impl Reconnector {
     }
 
     /// Uses a connection for all new streams, and retires the previous one.
-    fn adopt(&mut self, connection: &Arc<UserConnection>) {
+    fn adopt(&mut self, connection: &Arc<UserConnection>, replaced: Option<ReplaceReason>) {
         let previous = self.current.replace((connection.clone(), None));
         let (proxy, remote) = (connection.proxy.clone(), connection.remote);
         let report = |event| {
@@ -184,10 +196,16 @@ impl Reconnector {
                 remote,
                 why: *why,
             }),
-            // Only a return to UDP replaces a connection that works.
-            Some((_, None)) => {
-                (self.context.on_transport)(&TransportEvent::ReturnedToUdp { proxy, remote });
-            }
+            Some((previous, None)) => (self.context.on_transport)(&match replaced {
+                Some(why) => TransportEvent::Replaced {
+                    from: previous.proxy.clone(),
+                    proxy,
+                    remote,
+                    transport: connection.quic.transport(),
+                    why,
+                },
+                None => TransportEvent::ReturnedToUdp { proxy, remote },
+            }),
             None => report(Event::Connected { proxy, remote }),
         }
         self.was_connected = true;
@@ -247,14 +265,13 @@ impl Reconnector {
         }
     }
 
-    /// Checks that the client's certificate is still valid. The certificate is read only once, so no attempt can
-    /// succeed after it has expired.
+    /// Checks that the client's certificate is still valid, because no attempt can succeed after it has expired.
     fn check_time(&self) -> Result<(), String> {
         match self.context.clock.provider().current_time() {
             Some(now) => self
                 .context
-                .config
                 .credentials
+                .now()
                 .check_time(now)
                 .map_err(|error| error.to_string()),
             None => Ok(()),
@@ -292,15 +309,14 @@ fn lost(context: &ClientContext, connection: &UserConnection, error: &Connection
     });
 }
 
-/// Completes when the proxy announces that it is about to leave. Cancel safe. It never completes for older proxies,
-/// which refuse the control stream; they refuse dials when they leave.
-async fn draining(control: &mut FrameStream) {
-    loop {
-        match control.next().await {
-            Ok(ProxyFrame::Draining(_)) => return,
-            Ok(ProxyFrame::Hello(_) | ProxyFrame::Released(_) | ProxyFrame::Members(_)) => {}
-            Err(_) => std::future::pending().await,
-        }
+/// Applies the next announcement of the proxy. Cancel safe. It never completes for older proxies, which refuse the
+/// control stream; they refuse dials when they leave.
+async fn receive_notice(control: &mut FrameStream, connection: &UserConnection) {
+    match control.next().await {
+        Ok(UserFrame::Draining(_)) => connection.leave(MoveReason::Draining),
+        Ok(UserFrame::Isolation(notice)) => connection.set_isolated(notice.is_isolated),
+        Ok(_) => {}
+        Err(_) => std::future::pending().await,
     }
 }
 
@@ -314,7 +330,7 @@ fn list(failures: &[ConnectFailure]) -> String {
 }
 
 /// Returns the wait after a failed round, with full jitter.
-fn retry_delay(backoff: &mut Backoff, rng: &mut StdRng) -> Duration {
+pub(super) fn retry_delay(backoff: &mut Backoff, rng: &mut StdRng) -> Duration {
     rng.random_range(Duration::ZERO..=backoff.next_delay())
 }
 

@@ -28,6 +28,25 @@ async fn until_status(listener: SocketAddr, path: &str, wanted: u16) -> Result {
     .await
 }
 
+#[tokio::test]
+async fn an_isolated_proxy_is_ready_only_for_agents() -> Result {
+    let site = Site::new()?;
+    let mut proxy = site.start("proxy", &site.proxy_config("300s", "600s", ""))?;
+    proxy.wait_for_log("proxy started")?;
+    until_status(site.metrics, "/readyz", 200).await?;
+    ensure!(status(site.metrics, "/readyz/users").await? == 503);
+    let agent = site.start("agent", &site.agent_config(""))?;
+    until_status(site.metrics, "/readyz/users", 200).await?;
+    agent.signal("TERM")?;
+    until_status(site.metrics, "/readyz/users", 503).await?;
+    ensure!(status(site.metrics, "/readyz").await? == 200);
+
+    let _agent = site.start("agent", &site.agent_config(""))?;
+    until_status(site.metrics, "/readyz/users", 200).await?;
+    proxy.signal("TERM")?;
+    until_status(site.metrics, "/readyz/users", 503).await
+}
+
 /// An agent is ready while it has a connection. A proxy is ready until it begins to drain, but continues to serve until
 /// a balancer has noticed.
 #[tokio::test]

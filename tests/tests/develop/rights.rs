@@ -35,6 +35,24 @@ fn a_denied_certificate_gets_no_workload() -> Result {
 }
 
 #[test]
+fn a_session_continues_with_a_renewed_certificate() -> Result {
+    let mut office = Office::start()?;
+    let mut session = office.session(DEV)?;
+    let id = office.exec("echo $MESH_SESSION")?;
+    let renew = r#"cd /shared
+        echo serial $(openssl x509 -noout -serial -in alice.pem | cut -d= -f2) >denied
+        mv renewed/alice.key renewed/alice.pem ."#;
+    office.remote.sh(ROOT, renew)?;
+    session.wait_for_log("the certificate was replaced")?;
+    office.reconfigure("[tls]", "[tls]\ndeny = 'denied'")?;
+    office.reconfigure("\"info\"", "\"trace\"")?;
+    let changed = "eventually 'mesh session env a1/web | grep LOG_LEVEL.*trace'";
+    office.laptop.sh(DEV, changed)?;
+    assert_eq!(office.exec("echo $MESH_SESSION")?, id);
+    Ok(())
+}
+
+#[test]
 fn secrets_are_withheld() -> Result {
     let mut office = Office::start()?;
     let env =

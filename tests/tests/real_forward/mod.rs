@@ -2,6 +2,7 @@
 
 mod endings;
 mod failover;
+mod identity;
 mod programs;
 mod refusals;
 mod stdio;

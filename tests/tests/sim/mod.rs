@@ -9,4 +9,6 @@ mod reuse;
 mod sockets;
 mod traffic;
 pub(crate) mod users;
+mod users_certificates;
+mod users_isolated;
 mod users_leaving;

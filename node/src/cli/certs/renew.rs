@@ -83,7 +83,7 @@ async fn request(config: UserConfig, signer: &NodeName) -> anyhow::Result<Renewe
             }
         }
         Notice::Warning(warning) => remark(&format!("warning: {warning}\n")),
-        Notice::Event(..) | Notice::ReturnedToUdp { .. } => {}
+        Notice::Event(..) | Notice::Replaced { .. } => {}
     })?;
     let request = Request {
         agent: signer.clone().into(),

@@ -12,7 +12,7 @@ use crate::cli::connection::Notice;
 use crate::cli::{CliError, as_typed};
 use crate::user::forward::Listening;
 use crate::user::spec::Local;
-use crate::user::{ConnectFailure, Event};
+use crate::user::{ConnectFailure, Event, ReplaceReason};
 
 /// The most lines that are queued; further ones are dropped, because a stopped terminal or a program
 /// that does not read must not block the connections.
@@ -153,7 +153,7 @@ impl Printer {
         match notice {
             Notice::Event(Event::Refused { .. } | Event::AcceptFailed { .. }, _)
             | Notice::Warning(_) => self.line(true, text, &object),
-            Notice::Event(..) | Notice::ReturnedToUdp { .. } => {
+            Notice::Event(..) | Notice::Replaced { .. } => {
                 self.progress(!notice.is_success(), text, &object);
             }
         }
@@ -164,13 +164,30 @@ impl Printer {
 pub(in crate::cli) fn describe(notice: &Notice<'_>) -> (String, Value) {
     match notice {
         Notice::Event(event, transport) => describe_event(event, *transport),
-        Notice::ReturnedToUdp { proxy, remote } => {
+        Notice::Replaced {
+            from,
+            proxy,
+            remote,
+            transport,
+            why,
+        } => {
+            let (why, text) = match why {
+                None => ("udp_works", "UDP works again".to_owned()),
+                Some(ReplaceReason::Isolated) => (
+                    "isolated",
+                    format!("{from} reaches no agent and no other proxy"),
+                ),
+                Some(ReplaceReason::NewCertificate) => {
+                    ("new_certificate", "the certificate was replaced".to_owned())
+                }
+            };
             let object = json!({
-                "event": "moved", "from": proxy, "proxy": proxy, "remote": remote,
-                "why": "udp_works", "transport": PacketTransport::Udp.as_str(),
+                "event": "moved", "from": from, "proxy": proxy, "remote": remote,
+                "why": why, "transport": transport.as_str(),
             });
+            let over = over(*transport);
             (
-                format!("moved to {proxy} at {remote}: UDP works again"),
+                format!("moved to {proxy} at {remote}{over}: {text}"),
                 object,
             )
         }
@@ -181,12 +198,16 @@ pub(in crate::cli) fn describe(notice: &Notice<'_>) -> (String, Value) {
     }
 }
 
-fn describe_event(event: &Event, transport: PacketTransport) -> (String, Value) {
-    let over = if transport == PacketTransport::WebSocket {
+fn over(transport: PacketTransport) -> &'static str {
+    if transport == PacketTransport::WebSocket {
         " over WebSocket"
     } else {
         ""
-    };
+    }
+}
+
+fn describe_event(event: &Event, transport: PacketTransport) -> (String, Value) {
+    let over = over(transport);
     match event {
         Event::Connected { proxy, remote } => {
             let object = json!({

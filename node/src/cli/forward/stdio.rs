@@ -38,7 +38,7 @@ pub(super) async fn run(
         // Without errors, only ssh writes to the terminal.
         if !matches!(
             notice,
-            Notice::Event(Event::Connected { .. }, _) | Notice::ReturnedToUdp { .. }
+            Notice::Event(Event::Connected { .. }, _) | Notice::Replaced { .. }
         ) {
             printer.notice(notice);
         }

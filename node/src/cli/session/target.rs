@@ -17,7 +17,8 @@ use crate::admin_api::Services;
 use crate::cli::{CliError, connection, identity};
 use crate::develop::agents;
 use crate::develop::api::WorkloadApi;
-use crate::develop::control::{SessionState, fingerprint};
+use crate::develop::control::SessionState;
+use crate::tasks::Tasks;
 use crate::user::{UserClient, UserConfig};
 
 /// The most agents that are suggested for a workload.
@@ -87,12 +88,11 @@ pub(super) async fn own_sessions(options: &SessionOptions) -> Result<Vec<(PathBu
     let credentials = names_mesh
         .then(|| identity::identity(options.identity.as_deref(), "session"))
         .transpose()?;
-    let identity = credentials.as_deref().map(fingerprint);
     let mut sessions = manage::running().await?;
     sessions.retain(|(_, state)| {
-        identity
+        credentials
             .as_ref()
-            .is_none_or(|identity| *identity == state.info.certificate)
+            .is_none_or(|credentials| state.info.has_identity(credentials))
     });
     Ok(sessions)
 }
@@ -102,6 +102,8 @@ pub(super) struct MeshClient {
     pub(super) client: UserClient,
     pub(super) moved: Arc<Notify>,
     credentials: Arc<certs::Credentials>,
+    /// Follows the files of the identity.
+    following: Tasks,
 }
 
 impl MeshClient {
@@ -110,13 +112,15 @@ impl MeshClient {
         let config = UserConfig::new(credentials.clone(), identity::proxies(&options.proxy)?);
         let moved = Arc::new(Notify::new());
         let (notify, messages) = (moved.clone(), messages.clone());
-        let client = connection::start(config, move |notice| {
+        let report = move |notice: &connection::Notice<'_>| {
             if notice.is_move() {
                 notify.notify_waiters();
             }
             messages.connection(notice);
-        })?;
+        };
+        let client = connection::start(config, report.clone())?;
         Ok(Self {
+            following: identity::follow(options.identity.as_deref(), client.dialer(), report),
             client,
             moved,
             credentials,
@@ -152,7 +156,8 @@ impl MeshClient {
         self.agent_name(workload).filter(|name| name.contains('*'))
     }
 
-    pub(super) async fn close(self) {
+    pub(super) async fn close(mut self) {
+        self.following.shutdown(Duration::ZERO).await;
         let _ = tokio::time::timeout(CLOSE_TIMEOUT, self.client.shutdown()).await;
     }
 

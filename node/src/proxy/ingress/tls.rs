@@ -30,6 +30,8 @@ pub(super) struct ClientTls {
     pub(super) identity: Option<Principal>,
     /// The client's own certificate.
     pub(super) certificate: Option<CertificateDer<'static>>,
+    /// When that certificate expires, in Unix seconds.
+    pub(super) not_after: Option<i64>,
     /// The authorities against which the client was verified.
     pub(super) client_ca: Option<Arc<[CertificateDer<'static>]>>,
 }
@@ -102,6 +104,7 @@ pub(super) fn acceptor<'a>(
     };
     for auth in site_auths.chain([&config.auth]) {
         if let IngressAuth::ClientCa(authorities) = auth
+            && !authorities.is_empty()
             && !acceptor.by_client_ca.contains_key(&authorities[..])
         {
             let verifying = with_verifier(client_verifier(authorities)?);
@@ -143,7 +146,7 @@ impl Acceptor {
                 .by_client_ca
                 .get_key_value(&authorities[..])
                 .map(|(client_ca, acceptor)| (Some(client_ca.clone()), acceptor))
-                .ok_or_else(|| io::Error::other("auth.client_ca is not loaded"))?,
+                .ok_or_else(|| io::Error::other("auth.client_ca has no authority"))?,
             IngressAuth::Open | IngressAuth::Tokens(_) => (None, &self.anonymous),
         };
         // A reset could discard the alert that reports the cause.
@@ -156,11 +159,15 @@ impl Acceptor {
         let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
         let identity = self.users.principal(chain);
         let certificate = chain.first().cloned();
+        let leaf = chain
+            .first()
+            .and_then(|leaf| certs::Inspection::from_der(leaf).ok());
         Ok((
             Box::new(TlsStream::from(stream)),
             ClientTls {
                 identity,
                 certificate,
+                not_after: leaf.map(|leaf| leaf.not_after),
                 client_ca,
             },
         ))

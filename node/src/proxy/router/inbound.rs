@@ -92,13 +92,16 @@ impl InboundStream<'_> {
     }
 
     /// Accepts the request. The returned halves carry its data, and a drain no longer waits for them.
-    pub(in crate::proxy) async fn opened(mut self) -> Option<(SendStream, RecvStream)> {
-        let answer = self
-            .router
-            .env
-            .hooks
-            .encode(&Answer::Opened(Opened::default()))
-            .ok()?;
+    pub(in crate::proxy) async fn opened(self) -> Option<(SendStream, RecvStream)> {
+        self.opened_with(Opened::default()).await
+    }
+
+    /// Like [`Self::opened`], with this answer.
+    pub(in crate::proxy) async fn opened_with(
+        mut self,
+        opened: Opened,
+    ) -> Option<(SendStream, RecvStream)> {
+        let answer = self.router.env.hooks.encode(&Answer::Opened(opened)).ok()?;
         self.send.write_all(&answer).await.ok()?;
         Some((self.send, self.recv))
     }
@@ -129,7 +132,8 @@ impl InboundStream<'_> {
             )
         };
         let mut send = TunnelSend::new(send, meter.clone());
-        // The dial ends if the client cancels the stream.
+        // The dial ends if the client cancels the stream. Its payload is not read yet, because users repeat a
+        // refused dial at another proxy.
         let dialled = tokio::select! {
             biased;
             dialled = router.dial(&request, scope, None) => dialled,

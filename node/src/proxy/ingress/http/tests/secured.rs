@@ -20,7 +20,16 @@ fn issue(
     kind: Kind,
     name: &str,
 ) -> (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>) {
-    let mut request = Request::new(kind, name.parse().unwrap(), Validity::days(1).unwrap());
+    issue_for(authority, kind, name, Validity::days(1).unwrap())
+}
+
+fn issue_for(
+    authority: &Authority,
+    kind: Kind,
+    name: &str,
+    validity: Validity,
+) -> (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>) {
+    let mut request = Request::new(kind, name.parse().unwrap(), validity);
     request.dns = vec!["localhost".into()];
     request.ips = vec![[127, 0, 0, 1].into()];
     let issued = authority.issue(&request).unwrap();
@@ -47,17 +56,23 @@ async fn connect(
     alice_of: Option<&Authority>,
     alpn: &[&[u8]],
 ) -> std::io::Result<tokio_rustls::client::TlsStream<TcpStream>> {
+    let alice = alice_of.map(|authority| issue(authority, Kind::User, "alice"));
+    connect_as(mesh, alice, alpn).await
+}
+
+async fn connect_as(
+    mesh: &Mesh,
+    client: Option<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>)>,
+    alpn: &[&[u8]],
+) -> std::io::Result<tokio_rustls::client::TlsStream<TcpStream>> {
     let mut roots = RootCertStore::empty();
     roots.add(ca(&mesh.authority)).unwrap();
     let builder = ClientConfig::builder_with_provider(certs::provider())
         .with_safe_default_protocol_versions()
         .unwrap()
         .with_root_certificates(roots);
-    let mut config = match alice_of {
-        Some(authority) => {
-            let (chain, key) = issue(authority, Kind::User, "alice");
-            builder.with_client_auth_cert(chain, key).unwrap()
-        }
+    let mut config = match client {
+        Some((chain, key)) => builder.with_client_auth_cert(chain, key).unwrap(),
         None => builder.with_no_client_auth(),
     };
     config.alpn_protocols = alpn.iter().map(|protocol| protocol.to_vec()).collect();
@@ -266,5 +281,50 @@ async fn https_targets_are_verified() {
         answer.contains("X-Mesh-Error: unreachable\r\n") && answer.contains("upstream_ca"),
         "{answer}"
     );
+    mesh.stop().await;
+}
+
+#[tokio::test]
+async fn requests_after_the_expiry_of_a_client_certificate_are_rejected() {
+    let mesh = Mesh::start_with(|authority, ingress| {
+        serve_tls(authority, ingress);
+        ingress.auth = IngressAuth::ClientCa(vec![ca(authority)]);
+    })
+    .await;
+    let target = Target::mirror("\r\n\r\n").await;
+    let request = mesh.fill(
+        target.addr,
+        "GET TARGET/ HTTP/1.1\r\nHOST\r\nConnection: close\r\n\r\n",
+    );
+    let now = || crate::clock::WallClock::system().unix_time();
+    // On a busy host, the certificate may expire before the handshake.
+    let answer = loop {
+        let end = now() + 2;
+        let validity = Validity::between(end - 60, end).unwrap();
+        let alice = issue_for(&mesh.authority, Kind::User, "alice", validity);
+        let mut stream = connect_as(&mesh, Some(alice), &[]).await.unwrap();
+        while now() <= end {
+            tokio::time::sleep(std::time::Duration::from_millis(100)).await;
+        }
+        let _ = stream.write_all(request.as_bytes()).await;
+        if let Ok(answer) = read_all(&mut stream).await {
+            break answer;
+        }
+    };
+    assert!(answer.starts_with("HTTP/1.1 421 "), "{answer}");
+    assert_eq!(target.accepted(), 0);
+    mesh.stop().await;
+}
+
+#[tokio::test]
+async fn an_ingress_without_authorities_rejects_every_client() {
+    let mesh = Mesh::start_with(|authority, ingress| {
+        serve_tls(authority, ingress);
+        ingress.auth = IngressAuth::ClientCa(Vec::new());
+    })
+    .await;
+    for authority in [Some(&mesh.authority), None] {
+        assert!(connect(&mesh, authority, &[]).await.is_err());
+    }
     mesh.stop().await;
 }

@@ -1,0 +1,77 @@
+//! Looks for a replacement of a connection that still works: after the credentials have changed, and while its proxy
+//! is isolated. The connection stays in use until there is a better one.
+
+use mesh_proto::backoff::Backoff;
+
+use super::ClientContext;
+use super::candidates::Candidates;
+use super::connect::{self, Accepted};
+use super::connection::{ProxyReach, UserConnection};
+use super::event::{Event, ReplaceReason};
+use super::reconnect::{BACKOFF_FIRST, BACKOFF_MAX, retry_delay};
+use crate::connect::AddressUse;
+
+/// Completes with a connection that should replace `current`.
+pub(super) async fn find(
+    context: &ClientContext,
+    current: &UserConnection,
+) -> (Accepted, ReplaceReason) {
+    tokio::select! {
+        biased;
+        accepted = with_new_credentials(context, current) => (accepted, ReplaceReason::NewCertificate),
+        accepted = away_from_isolation(context, current) => (accepted, ReplaceReason::Isolated),
+    }
+}
+
+async fn with_new_credentials(context: &ClientContext, current: &UserConnection) -> Accepted {
+    let mut changes = context.credentials.changes();
+    let mut backoff = Backoff::new(BACKOFF_FIRST, BACKOFF_MAX);
+    let mut candidates = Candidates::default();
+    loop {
+        if context.credentials.now().chain() == current.credentials.chain() {
+            changes.changed().await;
+            backoff.reset();
+            continue;
+        }
+        let round = connect::round(context, &mut candidates, AddressUse::Configured, None);
+        let failures = match Box::pin(round).await {
+            Ok(accepted) => return accepted,
+            Err(failures) => failures,
+        };
+        let retry_in = retry_delay(&mut backoff, &mut context.random.generator());
+        if backoff.attempts() == 1 {
+            context.report(&Event::Unreachable { failures, retry_in });
+        }
+        tokio::time::sleep(retry_in).await;
+    }
+}
+
+async fn away_from_isolation(context: &ClientContext, current: &UserConnection) -> Accepted {
+    if context.config.takes_leaving {
+        return std::future::pending().await;
+    }
+    loop {
+        current.wait_for_reach(ProxyReach::is_isolated).await;
+        tokio::select! {
+            biased;
+            () = current.wait_for_reach(|reach| !reach.is_isolated()) => {}
+            accepted = other_proxy(context, current) => return accepted,
+        }
+    }
+}
+
+/// Also tries the current address, because a load balancer may select another proxy there.
+async fn other_proxy(context: &ClientContext, current: &UserConnection) -> Accepted {
+    let mut backoff = Backoff::new(BACKOFF_FIRST, BACKOFF_MAX);
+    let mut candidates = Candidates::default();
+    loop {
+        candidates.mark_used(current.candidate.clone());
+        let isolated = Some(&current.proxy);
+        let round = connect::round(context, &mut candidates, AddressUse::Configured, isolated);
+        if let Ok(accepted) = Box::pin(round).await {
+            return accepted;
+        }
+        current.mark_without_alternative();
+        tokio::time::sleep(retry_delay(&mut backoff, &mut context.random.generator())).await;
+    }
+}
