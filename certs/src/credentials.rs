@@ -4,6 +4,7 @@ mod anchors;
 mod error;
 mod pem;
 
+use std::any::Any;
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -34,6 +35,7 @@ pub struct Credentials {
     not_after: i64,
     ca_path: PathBuf,
     cert_path: PathBuf,
+    attachment: Option<Arc<dyn Any + Send + Sync>>,
 }
 
 impl Credentials {
@@ -187,6 +189,25 @@ impl Credentials {
         Ok(credentials)
     }
 
+    /// The public keys of the authorities, in DER.
+    pub fn authority_keys(&self) -> impl Iterator<Item = &[u8]> {
+        let roots = self.anchors.roots.roots.iter();
+        roots.map(|root| root.subject_public_key_info.as_ref())
+    }
+
+    /// Stores settings that were loaded together with these credentials.
+    #[doc(hidden)]
+    pub fn attach(&mut self, settings: Arc<dyn Any + Send + Sync>) {
+        self.attachment = Some(settings);
+    }
+
+    /// Returns the settings of [`Self::attach`], if they have this type.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn attachment<T: Any + Send + Sync>(&self) -> Option<Arc<T>> {
+        self.attachment.clone()?.downcast().ok()
+    }
+
     /// Returns another certificate and key with these authorities.
     pub(crate) fn with_certificate(
         &self,
@@ -253,6 +274,7 @@ impl Credentials {
             not_after,
             ca_path: ca.to_owned(),
             cert_path: cert.path.to_owned(),
+            attachment: None,
         };
         credentials.check_chain()?;
         Ok(credentials)

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use certs::Identity;
 
 use super::{Bound, Role};
-use crate::config::{ConfigErrors, Extensions, IngressAuth, NodeConfig, Reloaded};
+use crate::config::{ConfigErrors, Extensions, IngressAuth, NodeConfig, Reloaded, Restrictions};
 use crate::problems::Rejection;
 use crate::{agent, proxy};
 
@@ -76,10 +76,34 @@ impl Bound {
     ) -> Result<Reloaded, ReloadError> {
         let result = loaded
             .map_err(ReloadError::Config)
-            .and_then(|(config, extensions)| self.apply_reload_keeping_renewal(config, extensions));
+            .and_then(|(config, extensions)| {
+                self.apply_reload_with_restrictions(config, extensions)
+            });
         let rejection = result.as_ref().map(|_| ()).map_err(ReloadError::rejection);
         self.revoker().reloaded(rejection);
         result
+    }
+
+    /// Applies a config together with its [`Restrictions`], also without the extensions that were loaded with it.
+    fn apply_reload_with_restrictions(
+        &mut self,
+        config: NodeConfig,
+        extensions: Option<Extensions>,
+    ) -> Result<Reloaded, ReloadError> {
+        let Some(restrictions) = Restrictions::of(config.common()) else {
+            return self.apply_reload_keeping_renewal(config, extensions);
+        };
+        let extensions = extensions.unwrap_or_else(|| {
+            let running = match &self.role {
+                Role::Proxy(proxy) => proxy.extensions(),
+                Role::Agent(agent) => agent.extensions(),
+            };
+            Extensions::clone(&running).with_changes(&self.restrictions, &restrictions)
+        });
+        let extensions = extensions.with_deny_list_of(config.common());
+        let reloaded = self.apply_reload_keeping_renewal(config, Some(extensions))?;
+        self.restrictions = restrictions;
+        Ok(reloaded)
     }
 
     /// Returns a handle that applies revocations while [`Bound::notice`] or [`Bound::shutdown`] runs.

@@ -10,6 +10,7 @@ use super::errors::ConfigErrors;
 use super::extensions::Extensions;
 use super::layers::Layers;
 use super::origins::{Origin, Origins};
+use super::restrictions::Restrictions;
 use super::role::Role;
 use super::sections::renewal::ReplacedCertificates;
 use super::sections::{self, NodeConfig, ROOT};
@@ -37,7 +38,8 @@ pub struct Sources {
 /// A validated configuration.
 #[derive(Debug, Clone)]
 pub struct Loaded {
-    /// The configuration.
+    /// The configuration. A node that is started with it alone still applies `tls.deny`, `tls.renew` and the
+    /// transport settings, unless the program replaces its credentials.
     pub config: NodeConfig,
     /// The settings that `config` has no fields for.
     pub extensions: Extensions,
@@ -163,12 +165,13 @@ fn load_layers(
     });
     let (effective, mut warnings) = check.finish();
     let misspelt = environment::misspelt(&sources.env);
-    let Some((config, extensions)) = config.filter(|_| report.errors.is_empty()) else {
+    let Some((mut config, extensions)) = config.filter(|_| report.errors.is_empty()) else {
         // A misspelt variable may be the reason for a missing value.
         return Err(report.into_errors().and(misspelt));
     };
     warnings.extend(misspelt.iter().map(ToString::to_string));
     warnings.extend(ignored_variable);
+    Restrictions::attach(&mut config, &extensions);
     Ok(Loaded {
         config,
         extensions,

@@ -15,7 +15,7 @@
 //! |---|---|
 //! | `sections` | **the declaration of every key**, and the rules between keys |
 //! | [`model`] | the structs that the sections declare, which the rest of the crate uses |
-//! | `extensions`, `http_proxy` | the settings beside these structs |
+//! | `extensions`, `restrictions`, `http_proxy` | the settings beside these structs |
 //! | `declare`, `setting`, `values`, `key` | the parts of a declaration |
 //! | `load` | loads the sources into a configuration |
 //! | `layers`, `include`, `environment`, `origins` | merges the layers, and keeps the origin of each value |
@@ -51,6 +51,7 @@ pub mod model;
 mod origins;
 mod parse;
 mod reload;
+mod restrictions;
 mod role;
 mod schema;
 pub mod secret;
@@ -76,6 +77,7 @@ pub use load::{Loaded, Sources, load};
 pub use model::*;
 pub use origins::Origin;
 pub use reload::Reloaded;
+pub(crate) use restrictions::Restrictions;
 pub use role::Role;
 pub use schema::schema;
 pub use secret::TokenTable;

@@ -2,6 +2,8 @@
 
 mod denied;
 mod denied_certificates;
+mod embedded;
+mod emptied;
 mod files;
 mod reported;
 mod rotation;
