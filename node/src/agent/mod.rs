@@ -157,7 +157,8 @@ impl Agent {
     /// # Errors
     /// Returns a [`StartError`] if the agent cannot start.
     pub async fn start_with(config: AgentConfig, parts: AgentParts) -> Result<Self, StartError> {
-        Self::start_extended(config, Extensions::default(), parts).await
+        let extensions = Extensions::restricting(&config.common);
+        Self::start_extended(config, extensions, parts).await
     }
 
     /// Like [`Agent::start_with`], with the settings that are not part of `config`.
@@ -173,6 +174,7 @@ impl Agent {
         extensions: Extensions,
         parts: AgentParts,
     ) -> Result<Self, StartError> {
+        let extensions = extensions.with_deny_list_of(&config.common);
         Self::spawn(config, extensions, parts, None)
     }
 
@@ -275,6 +277,11 @@ impl Agent {
     /// Returns the shared state.
     pub(crate) fn shared(&self) -> Arc<AgentContext> {
         self.context.clone()
+    }
+
+    /// Returns the current extensions.
+    pub(crate) fn extensions(&self) -> Arc<Extensions> {
+        self.context.extensions.now()
     }
 
     /// Returns the node's identity.

@@ -184,6 +184,8 @@ impl Office {
         for user in ["alice", "bob", "carol"] {
             pki.write(dir, Kind::User, user)?;
         }
+        fs::create_dir(dir.join("renewed"))?;
+        pki.write(&dir.join("renewed"), Kind::User, "alice")?;
         for number in [1, 2] {
             let config = format!(
                 "[quic]\nlisten = '10.99.0.1:744{number}'\n[proxy]\ndrain_notice = '0s'\n{}",

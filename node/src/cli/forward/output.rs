@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 
 use crate::cli::connection::Notice;
 use crate::cli::{CliError, as_typed};
+use crate::escape;
 use crate::user::forward::Listening;
 use crate::user::spec::Local;
 use crate::user::{ConnectFailure, Event, ReplaceReason};
@@ -76,8 +77,10 @@ fn write(lines: &Receiver<Line>) {
     while let Ok(line) = lines.recv() {
         // A closed pipe (`node forward … | head`) does not end the forwards.
         let _ = match line {
-            Line::Out(text) => writeln!(io::stdout().lock(), "{text}"),
-            Line::Error(text) => writeln!(io::stderr().lock(), "{}", as_typed(&text)),
+            Line::Out(text) => writeln!(io::stdout().lock(), "{}", escape::output(&text)),
+            Line::Error(text) => {
+                writeln!(io::stderr().lock(), "{}", escape::output(&as_typed(&text)))
+            }
         };
     }
 }

@@ -65,6 +65,18 @@ impl Server {
         let settings = self.ingress.settings();
         let config = &settings.config;
         let is_sites = matches!(config.protocol, IngressProtocol::Sites { .. });
+        let clock = &self.ingress.context.env.clock;
+        if connection
+            .tls
+            .not_after
+            .is_some_and(|end| clock.unix_time() > end)
+        {
+            // The client may have a new certificate for its next handshake.
+            connection.closing.cancel();
+            return Err(ErrorResponse::misdirected(
+                "a client whose certificate has expired",
+            ));
+        }
         if request.method() == Method::CONNECT {
             return Err(ErrorResponse::connect(if is_sites {
                 "the URL of a site"
