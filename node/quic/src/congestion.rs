@@ -4,7 +4,7 @@
 //! - If packets are large, the window holds at least a few of them.
 //! - The window is limited to what the path can carry and a small surplus. More data would wait in the peer's socket
 //!   buffer and delay everything behind it.
-//! - A closed connection sends its close immediately, even if the window is full.
+//! - The close of a connection and probes of a silent peer are sent immediately, even if the window is full.
 
 mod loss;
 mod rate;
@@ -73,12 +73,11 @@ pub(super) fn factory(congestion: Algorithm) -> Arc<dyn ControllerFactory + Send
     })
 }
 
-/// Lets a closed connection send its close immediately. quinn-proto applies the congestion window to this packet too. If
-/// unacknowledged data fills the window, the packet would never be sent, because nothing is acknowledged after the
-/// close. The peer would notice the end only by its idle timeout, without the reason.
-pub(super) fn lift_window(controller: &dyn Controller) {
+/// Sets whether packets are sent regardless of the window. quinn-proto applies the window to the close of a connection
+/// and to pings too. If data that will not be acknowledged fills the window, they would never be sent.
+pub(super) fn lift_window(controller: &dyn Controller, is_lifted: bool) {
     if let Some(signals) = signals(controller) {
-        signals.is_closed.store(true, Ordering::Relaxed);
+        signals.is_lifted.store(is_lifted, Ordering::Relaxed);
     }
 }
 
@@ -92,7 +91,7 @@ pub(super) fn set_yielding(controller: &dyn Controller, is_yielding: bool) {
 /// What the driver reports to a controller. quinn-proto gives access only to clones, which share this.
 #[derive(Default)]
 struct Signals {
-    is_closed: AtomicBool,
+    is_lifted: AtomicBool,
     is_yielding: AtomicBool,
 }
 
@@ -255,7 +254,7 @@ impl Controller for Governor {
     }
 
     fn window(&self) -> u64 {
-        if self.signals.is_closed.load(Ordering::Relaxed) {
+        if self.signals.is_lifted.load(Ordering::Relaxed) {
             return UNLIMITED_WINDOW;
         }
         let least = if self.mtu > ETHERNET_MTU {
@@ -384,7 +383,7 @@ mod tests {
     fn closed_connection_has_no_window_limit() {
         let governor = governor(&EventCounter::default());
         let after_a_move = governor.clone_box();
-        lift_window(&governor);
+        lift_window(&governor, true);
         assert_eq!(governor.window(), UNLIMITED_WINDOW);
         assert_eq!(after_a_move.window(), UNLIMITED_WINDOW);
     }

@@ -27,6 +27,7 @@ mod recv;
 mod room;
 mod schedule;
 mod send;
+mod silence;
 mod tail;
 mod transmit;
 

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use mesh_proto::transport_selection::PacketTransport;
 use quinn::{IdleTimeout, MtuDiscoveryConfig, TransportConfig, VarInt};
 
 use super::congestion;
@@ -73,19 +74,12 @@ pub fn transport(limits: &Limits) -> TransportConfig {
         .datagram_receive_buffer_size(Some(DATAGRAM_BYTES_MAX))
         .datagram_send_buffer_size(DATAGRAM_BYTES_MAX)
         .keep_alive_interval(Some(limits.keepalive))
-        .max_idle_timeout(IdleTimeout::try_from(quic_idle_timeout(limits)).ok())
+        .max_idle_timeout(IdleTimeout::try_from(limits.idle_timeout).ok())
         .congestion_controller_factory(congestion::factory(limits.congestion));
     let mut discovery = MtuDiscoveryConfig::default();
     discovery.upper_bound(limits.mtu_max);
     transport.mtu_discovery_config(Some(discovery));
     transport
-}
-
-/// Returns QUIC's own idle timeout. It restarts with the first packet sent after one was received (RFC 9000, section
-/// 10.1), which is a keepalive. It is therefore shorter by one keepalive interval, so that a silent peer is noticed
-/// within `idle_timeout`.
-fn quic_idle_timeout(limits: &Limits) -> Duration {
-    limits.idle_timeout.saturating_sub(limits.keepalive)
 }
 
 /// Raises the limits of a connection once the peer is known. The peer may open `streams` streams, and
@@ -96,6 +90,10 @@ pub fn admit(connection: &Connection, limits: &Limits, streams: u32) {
     let window = stream_window_bytes(limits);
     connection.set_stream_window(usize::try_from(window).unwrap_or(usize::MAX));
     connection.set_send_room(window * SEND_WINDOWS, window);
+    // A silent WebSocket is replaced instead, which needs the time that QUIC's own timer leaves.
+    if connection.transport() == PacketTransport::Udp {
+        connection.watch_silence(limits.keepalive, limits.idle_timeout);
+    }
 }
 
 /// The limit on streams that the peer of one connection may open. It grows with their use, because quinn allocates

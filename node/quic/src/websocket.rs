@@ -131,8 +131,6 @@ fn transport(limits: &Limits) -> Arc<TransportConfig> {
     let mut transport = transport::transport(limits);
     transport
         .congestion_controller_factory(Arc::new(congestion::Unlimited))
-        // Not shortened by the keepalive, because a silent TCP connection is replaced only after half of this time.
-        .max_idle_timeout(limits.idle_timeout.try_into().ok())
         .mtu_discovery_config(None)
         .initial_mtu(PACKET_BYTES)
         // Otherwise quinn takes a broken TCP connection for an MTU black hole, and stays at 1,200 bytes.

@@ -21,6 +21,7 @@ use super::recv::RecvStream;
 use super::room::{BlockedWriter, SendRoom};
 use super::schedule::SendSchedule;
 use super::send::SendStream;
+use super::silence::SilenceTimer;
 use super::tail::Tail;
 use super::transmit::Unsent;
 
@@ -64,6 +65,8 @@ pub(super) struct State {
     /// Limits for unacknowledged data. Until they are set, quinn's own limit applies.
     pub(super) room: Option<SendRoom>,
     pub(super) schedule: SendSchedule,
+    /// Until it is set, only QUIC's own idle timer applies.
+    pub(super) silence: Option<SilenceTimer>,
     /// When the endpoint's task will next check the timers of this connection.
     pub(super) scheduled: Option<Instant>,
     /// Packets that did not fit into the kernel's send buffer.
@@ -96,6 +99,7 @@ impl ConnectionInner {
                 stopped: HashMap::default(),
                 room: None,
                 schedule: SendSchedule::new(runtime.now()),
+                silence: None,
                 scheduled: None,
                 unsent: None,
                 is_blocked: false,
@@ -190,6 +194,7 @@ impl ConnectionInner {
     /// Marks the connection as ended, and wakes all tasks that wait for it.
     pub(super) fn end(&self, state: &mut State, why: ConnectionError) {
         state.ended.get_or_insert(why);
+        state.silence = None;
         let writers = state.writers.drain().map(|(_, writer)| writer.waker);
         for waker in state.readers.drain().map(|(_, waker)| waker).chain(writers) {
             waker.wake();
@@ -444,6 +449,12 @@ impl Connection {
         self.state().proto.crypto_session().peer_identity()
     }
 
+    /// Sends a packet that the peer acknowledges.
+    pub fn ping(&self) {
+        self.state().proto.ping();
+        self.shared().wake_driver();
+    }
+
     /// Sets how many streams the peer may have open at a time. Each uses memory, whether it is open or not.
     pub fn set_max_concurrent_bi_streams(&self, count: VarInt) {
         self.state()
@@ -462,6 +473,15 @@ impl Connection {
     /// the last bytes of a stream that breaks off may be lost.
     pub fn set_stream_window(&self, bytes: usize) {
         self.state().stream_window_bytes = bytes;
+    }
+
+    /// Ends the connection after `idle_timeout` without a packet, and probes the path once a keepalive is overdue.
+    pub(crate) fn watch_silence(&self, keepalive: Duration, idle_timeout: Duration) {
+        let timer = SilenceTimer::new(keepalive, idle_timeout, self.shared().now());
+        let mut state = self.state();
+        state.silence = state.ended.is_none().then_some(timer);
+        drop(state);
+        self.shared().wake_driver();
     }
 
     /// Sets how many bytes of all streams together may wait to be read.

@@ -10,7 +10,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::Pin;
 use std::sync::{Arc, MutexGuard, Weak};
 use std::task::{Context, Poll};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
 use quinn::udp::RecvMeta;
@@ -19,7 +19,8 @@ use quinn_proto::{DatagramEvent, EcnCodepoint, EndpointEvent, TransportError};
 
 use super::connection::{ConnectionInner, State};
 use super::endpoint::{EndpointGuard, EndpointInner};
-use super::transmit::{Sent, respond, send};
+use super::silence::SilenceAction;
+use super::transmit::{Sent, respond, send, send_probe};
 use super::{PATH_ENDED, PATH_REPLACED};
 use crate::congestion;
 
@@ -41,6 +42,9 @@ const PIECE_BYTES: usize = 8 << 10;
 
 /// Connections served in one turn before the socket is read.
 const CONNECTIONS_PER_TURN: usize = 64;
+
+/// A time after which all timers of quinn-proto have expired. It has no other way to end a connection without a packet.
+const PAST_ALL_TIMERS: Duration = Duration::from_secs(24 * 3600);
 
 thread_local! {
     /// Buffers for the packets that endpoints of this thread receive and send.
@@ -166,7 +170,7 @@ impl Driver {
             return self.discard_broken(connection);
         }
         if state.proto.is_closed() {
-            congestion::lift_window(state.proto.congestion_state());
+            congestion::lift_window(state.proto.congestion_state(), true);
         }
         // Connections must wait behind those that are already blocked.
         let sent = if self.blocked.is_empty() {
@@ -188,6 +192,18 @@ impl Driver {
         if state.proto.poll_timeout().is_some_and(|due| due <= now) {
             state.proto.handle_timeout(now);
             connection.wake_driver();
+        }
+        let rtt = state.proto.rtt();
+        match state
+            .silence
+            .as_mut()
+            .and_then(|timer| timer.poll(now, rtt))
+        {
+            Some(SilenceAction::Probe) => {
+                send_probe(&mut state, &*self.shared.socket, now, packets);
+            }
+            Some(SilenceAction::TimeOut) => state.proto.handle_timeout(now + PAST_ALL_TIMERS),
+            None => {}
         }
         connection.forward_events(&mut state);
         let mut events = Vec::new();
@@ -233,7 +249,9 @@ impl Driver {
     /// Schedules the next check of the timers of `connection`. An earlier scheduled time stays, because most
     /// deadlines are postponed repeatedly and rarely expire.
     fn schedule(&mut self, connection: &Arc<ConnectionInner>, state: &mut State) {
-        let due = state.proto.poll_timeout();
+        let rtt = state.proto.rtt();
+        let silence = state.silence.as_ref().map(|timer| timer.due(rtt));
+        let due = state.proto.poll_timeout().into_iter().chain(silence).min();
         if let (Some(noted), Some(due)) = (state.scheduled, due)
             && noted <= due
         {
@@ -342,6 +360,10 @@ impl Driver {
                         {
                             let handled = catch_panic(|| state.proto.handle_event(event));
                             state.is_broken = handled.is_none();
+                            // A forged packet postpones only this timer, and not that of QUIC.
+                            if let Some(timer) = &mut state.silence {
+                                timer.received(now);
+                            }
                         }
                     }
                     Some(DatagramEvent::NewConnection(incoming)) => {

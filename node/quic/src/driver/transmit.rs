@@ -76,6 +76,23 @@ pub(super) fn send(
     Sent::More
 }
 
+/// Sends one packet that the peer must acknowledge, even if lost packets fill the congestion window.
+pub(super) fn send_probe(
+    state: &mut State,
+    socket: &dyn AsyncUdpSocket,
+    now: Instant,
+    packets: &mut Vec<u8>,
+) {
+    state.proto.ping();
+    congestion::lift_window(state.proto.congestion_state(), true);
+    packets.clear();
+    if let Some(transmit) = state.proto.poll_transmit(now, 1, packets) {
+        // If the kernel's send buffer is full, the packet counts as lost.
+        let _ = try_send(socket, &transmit, packets);
+    }
+    congestion::lift_window(state.proto.congestion_state(), false);
+}
+
 /// Returns `false` if the kernel's send buffer is full. After any other error, the packets count as lost.
 fn try_send(socket: &dyn AsyncUdpSocket, transmit: &Transmit, packets: &[u8]) -> bool {
     let transmit = udp::Transmit {
