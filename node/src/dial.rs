@@ -5,10 +5,12 @@ mod early;
 #[cfg(test)]
 mod tests;
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io};
 
+use futures_util::FutureExt as _;
 use mesh_proto::close::ResetCode;
 use mesh_proto::refusal::Reason;
 use mesh_proto::wire::{Answer, Dial, Open, Refused, WireError};
@@ -63,8 +65,8 @@ impl<'a, 's> PendingDial<'a, 's> {
         self.send.meter()
     }
 
-    /// Requests the dial, and waits for the answer until `until` or until `silence` completes. On success, all bytes
-    /// that were read from the local socket have been written to the stream.
+    /// Requests the dial, and waits for the answer until `until`. Gives up earlier when `silence` completes, if the dial
+    /// can be repeated. On success, all bytes that were read from the local socket have been written to the stream.
     pub(crate) async fn request(
         mut self,
         dial: Dial,
@@ -75,9 +77,8 @@ impl<'a, 's> PendingDial<'a, 's> {
         let open = frames::encode(&Open::Dial(dial)).map_err(DialFailure::Encode)?;
         let result = tokio::select! {
             biased;
-            result = self.exchange(&open) => result,
+            result = self.exchange(&open, silence) => result,
             () = tokio::time::sleep_until(until) => Err(DialFailure::Timeout),
-            () = silence => Err(DialFailure::Silent),
         };
         if let Err(DialFailure::Timeout | DialFailure::Silent) = result {
             self.send.reset(ResetCode::DeadlinePassed);
@@ -93,13 +94,29 @@ impl<'a, 's> PendingDial<'a, 's> {
         Ok(stream)
     }
 
-    async fn exchange(&mut self, open: &[u8]) -> Result<(), DialFailure> {
-        self.send.write_frame(open).await?;
-        let mut reader = FrameReader::default();
-        let answer = tokio::select! {
+    async fn exchange(
+        &mut self,
+        open: &[u8],
+        silence: impl Future<Output = ()>,
+    ) -> Result<(), DialFailure> {
+        let mut silence = pin!(silence.fuse());
+        tokio::select! {
             biased;
-            answer = reader.next(&mut self.recv) => answer?,
-            error = self.early.forward(&mut self.send) => return Err(DialFailure::Local(error)),
+            written = self.send.write_frame(open) => written?,
+            () = &mut silence => return Err(DialFailure::Silent),
+        }
+        let mut reader = FrameReader::default();
+        let mut answer = pin!(reader.next(&mut self.recv));
+        let answer = loop {
+            tokio::select! {
+                biased;
+                answer = &mut answer => break answer?,
+                error = self.early.forward(&mut self.send) => return Err(DialFailure::Local(error)),
+                // A dial that cannot be repeated keeps waiting, because the connection may recover.
+                () = &mut silence => if !self.early.were_sent() {
+                    return Err(DialFailure::Silent);
+                },
+            }
         };
         match answer {
             Answer::Opened(_) => match self.early.flush(&mut self.send).await {

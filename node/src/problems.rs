@@ -10,11 +10,12 @@ use certs::format_utc;
 use prometheus::{IntGaugeVec, Opts, Registry};
 use tokio::time::Instant;
 
-use crate::admin_api::{Problem, ProblemKind};
+use crate::admin_api::{Problem, ProblemKind, SLOW_READERS};
 use crate::config::ConfigErrors;
 use crate::expiry::Lifetime;
 use crate::live::Live;
 use crate::metrics::{self, MetricsError, gauge_value};
+use crate::quic::stall::StallBudget;
 use crate::throttle::Throttle;
 
 /// How often the problems of a node with a metrics or admin listener are counted.
@@ -97,11 +98,7 @@ impl Rejection {
                 "correct it (`node config check` lists all errors): until then, no change of the config or of a file that it names takes effect, and the node would not start again",
             )
         };
-        Problem {
-            kind: self.kind,
-            what,
-            remedy: remedy.into(),
-        }
+        Problem::new(self.kind, what, remedy.into())
     }
 }
 
@@ -167,13 +164,30 @@ pub(crate) fn expiring_certificates(
                 "get a new one and replace its files: the running node uses it at once",
             ),
         };
-        Some(Problem {
-            kind: ProblemKind::Certificates,
-            what: format!("{subject} {expires}"),
-            remedy: remedy.into(),
-        })
+        Some(Problem::new(
+            ProblemKind::Certificates,
+            format!("{subject} {expires}"),
+            remedy.into(),
+        ))
     };
     lifetimes.iter().filter_map(problem).collect()
+}
+
+/// Returns the problem if `budget` has reset streams recently.
+pub(crate) fn slow_readers(budget: &StallBudget) -> Option<Problem> {
+    let resets = budget.recent_resets()?;
+    let (limit, client) = (resets.limit, resets.client);
+    let streams = match resets.streams {
+        1 => "1 stream was".to_owned(),
+        count => format!("{count} streams were"),
+    };
+    Some(Problem::named(
+        SLOW_READERS,
+        format!(
+            "{streams} reset because slow readers reached their share of {limit}; {client} held the most"
+        ),
+        format!("find that client in the access log; if such readers are normal, raise {limit}"),
+    ))
 }
 
 /// Registers `mesh_problems`, with a series for each kind.
@@ -186,8 +200,8 @@ pub(crate) fn gauge(registry: &Registry) -> Result<IntGaugeVec, MetricsError> {
         &["kind"],
     )?;
     let gauge = metrics::registered(registry, gauge)?;
-    for kind in ProblemKind::ALL {
-        gauge.with_label_values(&[kind.as_str()]);
+    for kind in Problem::kind_names() {
+        gauge.with_label_values(&[kind]);
     }
     Ok(gauge)
 }
@@ -202,10 +216,12 @@ pub(crate) async fn watch(list: impl Fn() -> Vec<Problem>, gauge: IntGaugeVec, h
     let mut throttles = throttles(Instant::now());
     loop {
         let problems = list();
-        for kind in ProblemKind::ALL {
-            let count = problems.iter().filter(|problem| problem.kind == kind);
+        for kind in Problem::kind_names() {
+            let count = problems
+                .iter()
+                .filter(|problem| problem.kind_name() == kind);
             gauge
-                .with_label_values(&[kind.as_str()])
+                .with_label_values(&[kind])
                 .set(gauge_value(count.count()));
         }
         for problem in due(&problems, &mut throttles, Instant::now()) {
@@ -320,11 +336,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_lasting_problem_is_logged_once_a_day() {
-        let problem = |kind| Problem {
-            kind,
-            what: String::new(),
-            remedy: String::new(),
-        };
+        let problem = |kind| Problem::new(kind, String::new(), String::new());
         let problems = [
             problem(ProblemKind::Generation),
             problem(ProblemKind::Peers),

@@ -1,5 +1,7 @@
 //! The start of each stream: an [`Open`], answered with `Opened` or `Refused`. Raw bytes follow.
 
+use std::net::IpAddr;
+
 use std::fmt;
 use std::str::FromStr;
 
@@ -105,7 +107,28 @@ pub struct Dial {
 /// The extension that marks a dial as a probe.
 const PROBE: u16 = 1;
 
+/// The extension with the address of the client.
+const CLIENT: u16 = 2;
+
 impl Dial {
+    /// Adds the address of the ingress's client, so that a peer can distinguish the clients of one principal.
+    #[must_use]
+    pub fn with_client(mut self, address: IpAddr) -> Self {
+        let bytes = match address {
+            IpAddr::V4(address) => address.octets().to_vec(),
+            IpAddr::V6(address) => address.octets().to_vec(),
+        };
+        self.ext.push((CLIENT, bytes));
+        self
+    }
+
+    /// The address of the ingress's client. Ignore it unless a proxy of the same cluster sent the dial.
+    #[must_use]
+    pub fn client(&self) -> Option<IpAddr> {
+        let v4 = ext::get_array::<4>(&self.ext, CLIENT).map(IpAddr::from);
+        v4.or_else(|| ext::get_array::<16>(&self.ext, CLIENT).map(IpAddr::from))
+    }
+
     /// Marks this dial as a probe: only its answer matters, and nodes exclude it from the metrics of user dials.
     #[must_use]
     pub fn as_probe(mut self) -> Self {

@@ -107,3 +107,24 @@ fn share_urls_are_bounded_and_printable() {
     let sent = members(Ext::new()).with_share_urls(&urls);
     assert_eq!(sent.ext, [(1, expected.join(" ").into_bytes())]);
 }
+
+#[test]
+fn client_of_a_dial() {
+    let dial = mesh_proto::wire::Dial {
+        target: "service:web".parse().unwrap(),
+        agent: "a1".parse().unwrap(),
+        principal: "token:ci".parse().unwrap(),
+        hops_left: 0,
+        deadline_ms: 0,
+        trace: None,
+        ext: Ext::new(),
+    };
+    assert_eq!(dial.client(), None);
+    let mut v6 = vec![0; 16];
+    v6[15] = 1;
+    for (address, bytes) in [("192.0.2.7", vec![192, 0, 2, 7]), ("::1", v6)] {
+        let dial = dial.clone().with_client(address.parse().unwrap());
+        assert_eq!(dial.client(), address.parse().ok());
+        assert_eq!(dial.ext, [(2, bytes)]);
+    }
+}

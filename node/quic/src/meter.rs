@@ -3,13 +3,14 @@
 mod blocked;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 
 use mesh_proto::close::ResetCode;
 use prometheus::{IntCounter, IntCounterVec, IntGauge, Opts, Registry};
 use tokio::sync::Notify;
 
 use self::blocked::{BlockedCollector, BlockedTime};
+use crate::stall::StreamClient;
 
 /// The metrics of all streams of a node. Clones share the counters.
 #[derive(Debug, Clone)]
@@ -119,6 +120,7 @@ pub struct StreamMeter {
     blocked: AtomicBool,
     cut: OnceLock<&'static str>,
     on_end: OnceLock<OnEnd>,
+    client: Mutex<Option<Weak<dyn StreamClient>>>,
 }
 
 impl std::fmt::Debug for StreamMeter {
@@ -141,12 +143,33 @@ impl StreamMeter {
             blocked: AtomicBool::new(false),
             cut: OnceLock::new(),
             on_end: OnceLock::new(),
+            client: Mutex::default(),
         })
     }
 
     /// Sets the callback for the end of the stream. Only the first call has an effect.
     pub fn on_end(&self, on_end: OnEnd) {
         let _ = self.on_end.set(on_end);
+    }
+
+    /// Sets the client that the stream serves from now on. The meter does not keep it alive.
+    pub fn set_client(&self, client: &Arc<impl StreamClient + 'static>) {
+        let client = Arc::downgrade(client);
+        *self.client_slot() = Some(client);
+    }
+
+    /// Sets the client to that of `other`.
+    pub fn share_client_of(&self, other: &Self) {
+        let client = other.client_slot().clone();
+        *self.client_slot() = client;
+    }
+
+    pub(crate) fn client(&self) -> Option<Arc<dyn StreamClient>> {
+        self.client_slot().as_ref()?.upgrade()
+    }
+
+    fn client_slot(&self) -> MutexGuard<'_, Option<Weak<dyn StreamClient>>> {
+        self.client.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns the totals so far.

@@ -1,23 +1,28 @@
 //! Limits the memory that all stalled streams of a node use together.
 //!
-//! QUIC's windows limit each stream and each connection. A node with many connections needs one more limit, because
-//! enough stalled readers would fill its memory. A receiving half is *holding* from its start, or from a read that
-//! returned data, until a read that finds none. A holding half that was not read for a while is stalled, and quinn
-//! keeps at most one stream window for it. If all stalled halves could exceed the node's budget, the longest-stalled
-//! ones are reset.
+//! QUIC's window limits each stream, and that of a connection is so large that slow readers do not block other
+//! streams. A node therefore needs one more limit, because enough slow readers would fill its memory. A receiving
+//! half is *holding* from its start, or from a read that returned data, until a read that finds none. A holding half
+//! that makes little progress for a while is stalled, and quinn keeps at most one stream window for it. If all
+//! stalled halves could exceed the node's budget, some are reset: the longest-stalled of the client that has the most.
+//! The same happens if stalled halves take too many of the streams that their connection may have.
 //!
-//! As long as the open streams together cannot exceed the budget, nothing is checked.
+//! As long as the open streams together cannot exceed a limit, nothing is checked.
+
+mod victims;
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use mesh_proto::close::ResetCode;
 use prometheus::IntCounter;
 use tokio::sync::Notify;
+use tokio::time::Instant;
 
 use super::driver::RecvStream;
+use crate::meter::StreamMeter;
 
 /// Interval between checks of the streams, while they could exceed the budget.
 pub const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -26,19 +31,58 @@ pub const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 #[deprecated(note = "renamed to `CHECK_INTERVAL`")]
 pub const LOOK_INTERVAL: Duration = CHECK_INTERVAL;
 
-/// Number of checks without a read after which a holding half counts as stalled.
+/// Number of checks without progress after which a holding half counts as stalled.
 const STALLED_CHECKS: u64 = 2;
+
+/// A reader makes progress when it has read this fraction of a stream window. One that reads less keeps the window full.
+const PROGRESS_DIVISOR: u64 = 4;
+
+/// How long resets are reported after the last one.
+const REPORT_DURATION: Duration = Duration::from_secs(300);
+
+/// The name for streams without a [`StreamClient`].
+const UNNAMED_CLIENT: &str = "this process";
+
+/// The client that a stream serves. At the limit, the client with the most stalled streams loses some.
+pub trait StreamClient: Send + Sync {
+    /// Returns the name for logs. Streams count together if their clients have the same name.
+    fn name(&self) -> String;
+
+    /// Returns whether the reader has a buffer of its own, and stops reading only while data waits there.
+    fn has_buffer(&self) -> bool {
+        false
+    }
+
+    /// Called after the stream was reset, for a reader that does not watch [`TunnelRecv::cut`](crate::TunnelRecv::cut).
+    fn stream_was_cut(&self) {}
+}
+
+/// The streams that a [`StallBudget`] has reset recently.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RecentResets {
+    /// Their number.
+    pub streams: u64,
+    /// The client that had the most stalled streams at the last reset.
+    pub client: String,
+    /// The key of the config whose limit caused the last reset.
+    pub limit: &'static str,
+}
 
 /// The receiving half of a stream, shared by its reader and the budget.
 #[derive(Debug)]
 pub(super) struct RecvSlot {
     stream: Mutex<RecvStream>,
-    /// The number of the last check before data was read, or [`WAITING`] while there is none to read.
+    /// The number of the last check before the reader made progress, or [`WAITING`] while there is nothing to read.
     held_since: AtomicU64,
+    /// Bytes read since then.
+    read_bytes: AtomicU64,
     cut: AtomicBool,
     cut_notice: Notify,
     id: u64,
     budget: Arc<StallBudget>,
+    /// Weak, because the stream ends with its halves.
+    meter: Weak<StreamMeter>,
 }
 
 const WAITING: u64 = u64::MAX;
@@ -49,11 +93,17 @@ impl RecvSlot {
         self.stream.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn mark_holding(&self) {
-        self.held_since.store(
-            self.budget.checks.load(Ordering::Relaxed),
-            Ordering::Relaxed,
-        );
+    /// Records a read of `bytes`. Only the reader may call this, because the update is not atomic.
+    pub(super) fn mark_holding(&self, bytes: usize) {
+        let mut read = self.read_bytes.load(Ordering::Relaxed) + bytes as u64;
+        if read >= self.budget.stream_window_bytes / PROGRESS_DIVISOR
+            || self.held_since.load(Ordering::Relaxed) == WAITING
+        {
+            read = 0;
+            let now = self.budget.checks.load(Ordering::Relaxed);
+            self.held_since.store(now, Ordering::Relaxed);
+        }
+        self.read_bytes.store(read, Ordering::Relaxed);
     }
 
     pub(super) fn mark_waiting(&self) {
@@ -75,12 +125,19 @@ impl RecvSlot {
         }
     }
 
+    fn client(&self) -> Option<Arc<dyn StreamClient>> {
+        self.meter.upgrade()?.client()
+    }
+
     fn cut_now(&self) {
         self.cut.store(true, Ordering::Release);
         // Frees the data that quinn holds for the stream, and returns its window to the connection. Fails if the
         // stream has ended meanwhile.
         let _ = self.stream().stop(ResetCode::StalledTooLong.code().into());
         self.cut_notice.notify_waiters();
+        if let Some(client) = self.client() {
+            client.stream_was_cut();
+        }
     }
 }
 
@@ -95,10 +152,13 @@ impl Drop for RecvSlot {
 pub struct StallBudget {
     stream_window_bytes: u64,
     buffer_bytes_max: u64,
+    stalled_per_connection_max: AtomicUsize,
     checks: AtomicU64,
     slots: Mutex<Slots>,
     wake: Notify,
     cut: IntCounter,
+    /// With the time of the last one.
+    resets: Mutex<Option<(Instant, RecentResets)>>,
 }
 
 #[derive(Debug, Default)]
@@ -115,14 +175,27 @@ impl StallBudget {
         Arc::new(Self {
             stream_window_bytes: stream_window_bytes.into(),
             buffer_bytes_max,
+            stalled_per_connection_max: AtomicUsize::new(usize::MAX),
             checks: AtomicU64::new(0),
             slots: Mutex::default(),
             wake: Notify::new(),
             cut,
+            resets: Mutex::default(),
         })
     }
 
-    pub(super) fn watch(self: &Arc<Self>, stream: RecvStream) -> Arc<RecvSlot> {
+    /// Keeps stalled streams from taking more than half of a connection's `streams_max`.
+    pub fn set_streams_max(&self, streams_max: u32) {
+        let half = usize::try_from(streams_max.div_ceil(2)).unwrap_or(usize::MAX);
+        self.stalled_per_connection_max
+            .store(half, Ordering::Relaxed);
+    }
+
+    pub(super) fn watch(
+        self: &Arc<Self>,
+        stream: RecvStream,
+        meter: &Arc<StreamMeter>,
+    ) -> Arc<RecvSlot> {
         let mut slots = self.slots();
         let id = slots.next_id;
         slots.next_id += 1;
@@ -130,10 +203,12 @@ impl StallBudget {
             stream: Mutex::new(stream),
             // Holding until a read finds no data, because a half that is never read holds its window too.
             held_since: AtomicU64::new(self.checks.load(Ordering::Relaxed)),
+            read_bytes: AtomicU64::new(0),
             cut: AtomicBool::new(false),
             cut_notice: Notify::new(),
             id,
             budget: self.clone(),
+            meter: Arc::downgrade(meter),
         });
         slots.by_id.insert(id, Arc::downgrade(&slot));
         if self.could_exceed(slots.by_id.len()) {
@@ -152,6 +227,7 @@ impl StallBudget {
 
     fn could_exceed(&self, streams: usize) -> bool {
         (streams as u64).saturating_mul(self.stream_window_bytes) > self.buffer_bytes_max
+            || streams > self.stalled_per_connection_max.load(Ordering::Relaxed)
     }
 
     /// Enforces the budget while it is polled. Sleeps while the budget cannot be exceeded.
@@ -172,7 +248,84 @@ impl StallBudget {
         self.enforce().await;
     }
 
+    /// Returns the streams that were reset, if the last one was reset in the last five minutes.
+    pub fn recent_resets(&self) -> Option<RecentResets> {
+        let (last, resets) = self.resets().clone()?;
+        (last.elapsed() < REPORT_DURATION).then_some(resets)
+    }
+
+    fn resets(&self) -> MutexGuard<'_, Option<(Instant, RecentResets)>> {
+        self.resets.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     fn check(&self) {
+        let stalled = self.stalled();
+        if !self.could_exceed(stalled.len()) {
+            return;
+        }
+        let with_data = stalled.iter().filter(|slot| slot.stream().has_data());
+        let windows = self.buffer_bytes_max / self.stream_window_bytes.max(1);
+        let windows = usize::try_from(windows).unwrap_or(usize::MAX);
+        self.reset_excess(with_data.collect(), windows, "quic.buffer_bytes_max");
+
+        let mut by_connection: BTreeMap<usize, Vec<&Arc<RecvSlot>>> = BTreeMap::new();
+        for slot in stalled.iter().filter(|slot| !slot.is_cut()) {
+            let has_buffer = slot.client().is_some_and(|client| client.has_buffer());
+            let mut stream = slot.stream();
+            if has_buffer || stream.has_data() {
+                by_connection
+                    .entry(stream.connection_id())
+                    .or_default()
+                    .push(slot);
+            }
+        }
+        let allowed = self.stalled_per_connection_max.load(Ordering::Relaxed);
+        for stalled in by_connection.into_values() {
+            self.reset_excess(stalled, allowed, "quic.streams_max");
+        }
+    }
+
+    /// Resets all but `allowed` of `stalled`, which has the longest-stalled first. `limit` is the key of the config.
+    fn reset_excess(&self, stalled: Vec<&Arc<RecvSlot>>, allowed: usize, limit: &'static str) {
+        let count = stalled.len();
+        if count <= allowed {
+            return;
+        }
+        let named = stalled.into_iter().map(|slot| {
+            let name = slot.client().map(|client| client.name());
+            (name.unwrap_or_else(|| UNNAMED_CLIENT.to_owned()), slot)
+        });
+        let Some(victims) = victims::select(named, count - allowed) else {
+            return;
+        };
+        let cut = victims.streams.len() as u64;
+        let streams = self.recent_resets().map_or(0, |earlier| earlier.streams) + cut;
+        tracing::warn!(
+            target: "node::quic::stall",
+            cut,
+            stalled = count,
+            client = victims.largest_client,
+            buffer_bytes_max = self.buffer_bytes_max,
+            "slow readers have reached their share of {limit}; the longest-stalled streams of the client with the \
+             most were reset: raise the limit"
+        );
+        let client = victims.largest_client;
+        *self.resets() = Some((
+            Instant::now(),
+            RecentResets {
+                streams,
+                client,
+                limit,
+            },
+        ));
+        self.cut.inc_by(cut);
+        for slot in victims.streams {
+            slot.cut_now();
+        }
+    }
+
+    /// Begins the next interval, and returns the halves without recent progress, the longest-stalled first.
+    fn stalled(&self) -> Vec<Arc<RecvSlot>> {
         let now = self.checks.fetch_add(1, Ordering::Relaxed) + 1;
         // Collected before any is dropped, because dropping the last reference to a slot takes the lock.
         let open: Vec<Arc<RecvSlot>> = self
@@ -190,27 +343,7 @@ impl StallBudget {
                 is_stalled.then_some((since, slot))
             })
             .collect();
-        let allowed = usize::try_from(self.buffer_bytes_max / self.stream_window_bytes.max(1))
-            .unwrap_or(usize::MAX);
-        let Some(excess) = stalled
-            .len()
-            .checked_sub(allowed)
-            .filter(|excess| *excess > 0)
-        else {
-            return;
-        };
         stalled.sort_by_key(|(since, slot)| (*since, slot.id));
-        for (_, slot) in &stalled[..excess] {
-            slot.cut_now();
-        }
-        self.cut.inc_by(excess as u64);
-        tracing::warn!(
-            target: "node::quic::stall",
-            cut = excess,
-            stalled = stalled.len(),
-            buffer_bytes_max = self.buffer_bytes_max,
-            "stalled readers held more than quic.buffer_bytes_max; the longest-stalled \
-             streams were reset: raise the limit, or find the readers in the access log"
-        );
+        stalled.into_iter().map(|(_, slot)| slot).collect()
     }
 }

@@ -29,7 +29,9 @@ pub enum StreamError {
     #[error("the connection was lost: {0}")]
     ConnectionLost(quinn::ConnectionError),
     /// This node reset the stream, see [`StallBudget`].
-    #[error("the stream was not read for too long while the node exceeded quic.buffer_bytes_max")]
+    #[error(
+        "the stream was not read for too long while the node was at quic.buffer_bytes_max or quic.streams_max"
+    )]
     Stalled,
     /// This side has already ended the stream.
     #[error("the stream was closed on this side")]
@@ -318,7 +320,7 @@ impl TunnelRecv {
     #[must_use]
     pub fn new(stream: RecvStream, meter: Arc<StreamMeter>, budget: &Arc<StallBudget>) -> Self {
         Self {
-            slot: budget.watch(stream),
+            slot: budget.watch(stream, &meter),
             meter,
         }
     }
@@ -343,9 +345,9 @@ impl TunnelRecv {
                 Poll::Pending
             }
             Poll::Ready(Ok(Some(filled))) => {
-                self.slot.mark_holding();
-                self.meter
-                    .add_received(chunks[..filled].iter().map(Bytes::len).sum());
+                let read = chunks[..filled].iter().map(Bytes::len).sum();
+                self.slot.mark_holding(read);
+                self.meter.add_received(read);
                 Poll::Ready(Ok(Some(filled)))
             }
             // The budget has reset the stream meanwhile, which also ends it: the data must not look complete.
@@ -413,7 +415,7 @@ impl AsyncRead for TunnelRecv {
                 if read == 0 {
                     this.slot.mark_waiting();
                 } else {
-                    this.slot.mark_holding();
+                    this.slot.mark_holding(read);
                     this.meter.add_received(read);
                 }
                 Poll::Ready(Ok(()))

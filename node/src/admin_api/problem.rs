@@ -5,18 +5,92 @@ use utoipa::ToSchema;
 
 /// A problem that an operator should know about.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(from = "ProblemJson", into = "ProblemJson")]
 #[non_exhaustive]
 pub struct Problem {
-    /// The kind of the problem, which is also the label of `mesh_problems`.
+    /// The kind of the problem, which is also the label of `mesh_problems`. Later versions add kinds.
     #[serde(default)]
+    #[schema(value_type = String)]
     pub kind: ProblemKind,
     /// The description of the problem.
     pub what: String,
     /// What to do.
     pub remedy: String,
+    /// The name of a kind without a variant.
+    #[serde(skip)]
+    other_kind: Option<String>,
 }
 
-/// The kinds of problems. Later versions add kinds, which earlier versions parse as [`ProblemKind::Other`].
+/// The kind for streams that were reset because they were stalled.
+pub(crate) const SLOW_READERS: &str = "slow_readers";
+
+impl Problem {
+    pub(crate) fn new(kind: ProblemKind, what: String, remedy: String) -> Self {
+        Self {
+            kind,
+            what,
+            remedy,
+            other_kind: None,
+        }
+    }
+
+    /// Creates a problem whose kind may have no variant.
+    pub(crate) fn named(name: &str, what: String, remedy: String) -> Self {
+        match ProblemKind::ALL
+            .into_iter()
+            .find(|kind| kind.as_str() == name)
+        {
+            Some(kind) => Self::new(kind, what, remedy),
+            None => Self {
+                other_kind: Some(name.to_owned()),
+                ..Self::new(ProblemKind::Other, what, remedy)
+            },
+        }
+    }
+
+    /// Returns the names of all kinds that this version reports.
+    pub(crate) fn kind_names() -> impl Iterator<Item = &'static str> {
+        ProblemKind::ALL
+            .map(ProblemKind::as_str)
+            .into_iter()
+            .chain([SLOW_READERS])
+    }
+
+    /// Returns the kind as JSON and metrics name it, also for [`ProblemKind::Other`].
+    #[must_use]
+    pub fn kind_name(&self) -> &str {
+        self.other_kind.as_deref().unwrap_or(self.kind.as_str())
+    }
+}
+
+#[derive(Serialize, Deserialize)]
+struct ProblemJson {
+    kind: Option<String>,
+    what: String,
+    remedy: String,
+}
+
+impl From<ProblemJson> for Problem {
+    fn from(json: ProblemJson) -> Self {
+        match json.kind {
+            Some(name) => Self::named(&name, json.what, json.remedy),
+            None => Self::new(ProblemKind::Other, json.what, json.remedy),
+        }
+    }
+}
+
+impl From<Problem> for ProblemJson {
+    fn from(problem: Problem) -> Self {
+        Self {
+            kind: Some(problem.kind_name().to_owned()),
+            what: problem.what,
+            remedy: problem.remedy,
+        }
+    }
+}
+
+/// The kinds of problems. Programs match it exhaustively, so that later kinds are [`ProblemKind::Other`], and have only a
+/// [name](Problem::kind_name).
 #[derive(
     Debug,
     Clone,
@@ -59,14 +133,14 @@ pub enum ProblemKind {
     Tunnels,
     /// An agent is connected to fewer proxies than it should be.
     Connections,
-    /// A kind that this version does not know.
+    /// A kind without a variant.
     #[default]
     #[serde(other)]
     Other,
 }
 
 impl ProblemKind {
-    /// All kinds that this version reports.
+    /// All variants except `Other`.
     pub const ALL: [Self; 13] = [
         Self::DenyList,
         Self::Config,
@@ -117,6 +191,17 @@ mod tests {
             let json = serde_json::to_string(&kind).unwrap();
             assert_eq!(json, format!("\"{}\"", kind.as_str()));
         }
+    }
+
+    #[test]
+    fn kinds_without_a_variant_keep_their_name() {
+        let json = r#"{"kind":"slow_readers","what":"a","remedy":"b"}"#;
+        let problem: Problem = serde_json::from_str(json).unwrap();
+        assert_eq!(
+            (problem.kind, problem.kind_name()),
+            (ProblemKind::Other, SLOW_READERS)
+        );
+        assert_eq!(serde_json::to_string(&problem).unwrap(), json);
     }
 
     /// `node status` may have another version than the node.

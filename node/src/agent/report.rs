@@ -7,7 +7,7 @@ use mesh_proto::transport_selection::PacketTransport;
 use super::AgentContext;
 use crate::admin_api::{AgentStatus, ConfiguredService, Problem, ProblemKind, Status, Traffic};
 use crate::denied::AddEntryError;
-use crate::problems::expiring_certificates;
+use crate::problems::{expiring_certificates, slow_readers};
 
 /// The admin API's handle to a running agent.
 #[derive(Debug, Clone)]
@@ -93,15 +93,16 @@ impl Observer {
         let (counts, failing) = (context.pool.counts(), context.pool.current_failure());
         if !self.is_leaving() && counts.connected < counts.desired {
             let why = failing.map_or_else(String::new, |why| format!(": {why}"));
-            problems.push(Problem {
-                kind: ProblemKind::Connections,
-                what: format!(
+            problems.push(Problem::new(
+                ProblemKind::Connections,
+                format!(
                     "connected to {} of {} proxies{why}",
                     counts.connected, counts.desired
                 ),
-                remedy: "the agent continues to try; check that the proxies run and that UDP or TCP reaches them, and read the log".into(),
-            });
+                "the agent continues to try; check that the proxies run and that UDP or TCP reaches them, and read the log".into(),
+            ));
         }
+        problems.extend(slow_readers(&context.budget));
         let lifetimes = context.node_metrics.certificate_lifetimes();
         problems.extend(expiring_certificates(&lifetimes, context.clock.unix_time()));
         problems

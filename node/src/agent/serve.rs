@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures_util::future::OptionFuture;
 use mesh_proto::close::ResetCode;
+use mesh_proto::principal::Principal;
 use mesh_proto::refusal::Reason;
 use mesh_proto::target::Target;
 use mesh_proto::wire::{Answer, Dial, Open, Opened, Refused, WireError};
@@ -22,6 +23,7 @@ use crate::hooks::DialInfo;
 use crate::metrics::StreamMeter;
 use crate::net::Socket;
 use crate::quic::frames::{self, FrameError, FrameReader};
+use crate::quic::stall::StreamClient;
 use crate::quic::{RecvStream, SendStream, TunnelRecv, TunnelSend, TunnelStream};
 use crate::renewal;
 use crate::targets::Targets;
@@ -79,6 +81,8 @@ pub(super) async fn stream(
     if !answer(&mut send, &Answer::Opened(Opened::default())).await {
         return;
     }
+    let client = Arc::new(Uploader(dial.principal.clone(), dial.target.clone()));
+    meter.set_client(&client);
     let recv = TunnelRecv::new(recv, meter, &context.budget);
     match destination {
         Destination::Socket(socket) => {
@@ -104,6 +108,15 @@ pub(super) async fn stream(
             ))
             .await;
         }
+    }
+}
+
+/// The sender of the data that an agent holds. The slow reader is the target, so that each target counts separately.
+struct Uploader(Principal, Target);
+
+impl StreamClient for Uploader {
+    fn name(&self) -> String {
+        format!("{} to {}", self.0, self.1)
     }
 }
 

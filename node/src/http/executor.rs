@@ -1,9 +1,28 @@
 //! The tasks that hyper spawns.
 
 use futures_util::FutureExt as _;
+use futures_util::future::{AbortHandle, Abortable};
 use tokio_util::future::FutureExt as _;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
+
+tokio::task_local! {
+    static ABORT: AbortHandle;
+}
+
+/// Lets code inside `work` end it from outside, with [`abort_handle`].
+pub(crate) fn abortable<F: Future<Output = ()>>(work: F) -> impl Future<Output = ()> {
+    let (handle, registration) = AbortHandle::new_pair();
+    ABORT
+        .scope(handle, Abortable::new(work, registration))
+        .map(drop)
+}
+
+/// Returns the handle that ends the current HTTP/2 request or HTTP/1 connection. An error of the response's body
+/// cannot do that, because hyper does not poll the body while the client does not read.
+pub(crate) fn abort_handle() -> Option<AbortHandle> {
+    ABORT.try_with(AbortHandle::clone).ok()
+}
 
 /// Runs hyper's tasks, so that their owner can wait for them. Cancels them when the node is cut.
 #[derive(Debug, Clone)]
@@ -32,7 +51,7 @@ where
     F: Future<Output = ()> + Send + 'static,
 {
     fn execute(&self, task: F) {
-        let task = std::panic::AssertUnwindSafe(task).catch_unwind();
+        let task = std::panic::AssertUnwindSafe(abortable(task)).catch_unwind();
         let task = task.with_cancellation_token_owned(self.cut.clone());
         // Not an async block, for the same reason as in `Tasks::spawn_until`.
         self.tasks.spawn(task.map(|ended| {

@@ -17,14 +17,14 @@ const RETRY: Duration = Duration::from_secs(60);
 /// Stores the epoch, and sets `problem` if that fails. Blocks.
 pub(super) fn store(directory: &mut StateDir, epoch: u64, problem: &Live<Option<Problem>>) {
     let failure = directory.store(epoch).err();
-    let now = failure.as_ref().map(|error| Problem {
-        kind: ProblemKind::StateDir,
-        what: format!("the state of this proxy cannot be stored: {error}"),
-        remedy: format!(
+    let now = failure.as_ref().map(|error| Problem::new(
+        ProblemKind::StateDir,
+        format!("the state of this proxy cannot be stored: {error}"),
+        format!(
             "{}; it is stored within a minute then. Until then, agents may take up to quic.idle_timeout to notice a restart",
             error.remedy()
         ),
-    });
+    ));
     if *problem.now() == now {
         return;
     }

@@ -71,6 +71,7 @@ pub mod router;
 mod routing;
 pub mod session;
 mod settings;
+mod source;
 mod spread;
 mod start;
 mod stream;

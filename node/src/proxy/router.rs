@@ -2,7 +2,7 @@
 //!
 //! The router tries the agent's live sessions at this proxy, newest first; then each peer that claims the agent,
 //! once; then the sessions here of processes that are about to leave. If none of these exist, it queries all peers
-//! whether they hold the agent. A dial that a peer has forwarded goes only to a session here: with one hop at
+//! whether they hold the agent. If a hop was silent, it starts again. A dial that a peer has forwarded goes only to a session here: with one hop at
 //! most, no dial can loop. A dial for another cluster goes to a session of that cluster in the same way, and may
 //! take one more hop there; that cluster does not forward it to a third one.
 //!
@@ -32,6 +32,7 @@ mod search;
 mod signer;
 mod usage;
 
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -94,6 +95,8 @@ pub struct DialRequest {
     pub trace: TraceContext,
     /// For a dial from another cluster: the principal there, as that cluster claims. Only for the log.
     pub claimed: Option<Principal>,
+    /// The address of the ingress's client, which distinguishes clients of one principal.
+    pub(super) client: Option<IpAddr>,
     /// A probe: its result is logged, but it is not counted, and a refusal is not remembered.
     pub(super) is_probe: bool,
     /// Records the hops that the dial tries, if the caller needs them.
@@ -121,6 +124,7 @@ impl DialRequest {
             deadline,
             trace,
             claimed: None,
+            client: None,
             is_probe: false,
             journal: None,
             has_alternatives: false,
@@ -218,11 +222,13 @@ impl Router {
     ) -> Self {
         let quic = &settings.config().common.quic;
         let stalled = env.node_metrics.cut_as_stalled.clone();
+        let budget = StallBudget::new(quic.stream_window_bytes, quic.buffer_bytes_max, stalled);
+        budget.set_streams_max(quic.streams_max);
         Self {
             lookups: PeerLookups::new(),
             chooser: Chooser::default(),
             usage: Arc::default(),
-            budget: StallBudget::new(quic.stream_window_bytes, quic.buffer_bytes_max, stalled),
+            budget,
             traces: Traces::new(&env.random),
             refusals: Refusals::default(),
             streams: Arc::default(),
@@ -358,41 +364,59 @@ impl Router {
             let connected = self.connect_directly(request, early.header()).await;
             return (Path::Local, connected);
         };
-        let sessions = self
-            .directory
-            .sessions
-            .live(&name)
-            .into_iter()
-            .map(NextHop::Session);
-        let leaving = self.directory.sessions.last_resorts(&name);
-        let leaving = leaving.into_iter().map(NextHop::Session);
         let mut search = Search::new(self, request, scope, early);
         match scope {
-            DialScope::Here => search.all(sessions.chain(leaving).collect()).await,
-            DialScope::Mesh => {
-                let peers = self.claimants(&name).into_iter().map(NextHop::Peer);
-                search
-                    .all(sessions.chain(peers).chain(leaving).collect())
-                    .await;
-                // A peer does not claim an agent that has just connected or is about to leave.
-                while search.is_missing() {
-                    let (started, peers) = (Instant::now(), self.links.all().len());
-                    let found = self.query_peers(&name, &search.tried, search.until).await;
-                    if let Some(journal) = &request.journal {
-                        journal.record(JournalEntry::QueriedPeers {
-                            peers: peers.saturating_sub(search.tried.len()),
-                            took: started.elapsed(),
-                            found: found.is_some(),
-                        });
-                    }
-                    let Some(found) = found else {
-                        break;
-                    };
-                    search.found(found).await;
+            DialScope::Here => search.all(self.hops(&name, scope)).await,
+            DialScope::Mesh => loop {
+                self.search_mesh(&mut search, &name, request).await;
+                if !search.next_round() {
+                    break;
                 }
-            }
+            },
         }
         search.end(&name)
+    }
+
+    /// Returns the known hops towards an agent, in the order in which to try them.
+    fn hops(&self, name: &AgentName, scope: DialScope) -> Vec<NextHop> {
+        let sessions = &self.directory.sessions;
+        let mut hops = Vec::from_iter(sessions.live(name).into_iter().map(NextHop::Session));
+        if scope == DialScope::Mesh {
+            hops.extend(self.claimants(name).into_iter().map(NextHop::Peer));
+        }
+        hops.extend(
+            sessions
+                .last_resorts(name)
+                .into_iter()
+                .map(NextHop::Session),
+        );
+        hops
+    }
+
+    /// Tries the known hops, and then the peers that answer that they hold the agent.
+    async fn search_mesh(
+        &self,
+        search: &mut Search<'_, '_>,
+        name: &AgentName,
+        request: &DialRequest,
+    ) {
+        search.all(self.hops(name, DialScope::Mesh)).await;
+        // A peer does not claim an agent that has just connected or is about to leave.
+        while search.is_missing() {
+            let (started, peers) = (Instant::now(), self.links.all().len());
+            let found = self.query_peers(name, &search.tried, search.until).await;
+            if let Some(journal) = &request.journal {
+                journal.record(JournalEntry::QueriedPeers {
+                    peers: peers.saturating_sub(search.tried.len()),
+                    took: started.elapsed(),
+                    found: found.is_some(),
+                });
+            }
+            let Some(found) = found else {
+                break;
+            };
+            search.found(found).await;
+        }
     }
 }
 

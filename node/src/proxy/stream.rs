@@ -37,6 +37,13 @@ impl DirectStream {
 }
 
 impl Stream {
+    pub(super) fn meter(&self) -> &Arc<StreamMeter> {
+        match self {
+            Self::Tunnel(stream) => stream.meter(),
+            Self::Direct(stream) => &stream.meter,
+        }
+    }
+
     /// Marks the stream for one request only, because the agent may wait for its end before it leaves.
     pub(super) fn set_single_use(&mut self) {
         if let Self::Tunnel(stream) = self {

@@ -1,15 +1,19 @@
 //! The open streams of dials at this proxy, for the reports of the admin API.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::ops::{Bound, Deref};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use mesh_proto::name::NodeName;
+use mesh_proto::principal::Principal;
 use tokio::time::Instant;
 
 use super::router::DialRequest;
+use super::source::source_of;
 use crate::metrics::{StreamMeter, StreamTotals};
+use crate::quic::stall::StreamClient;
 
 /// The connection that carries a stream.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -35,6 +39,21 @@ impl OpenStream {
     /// The transferred bytes; `None` if the stream has just ended.
     pub(super) fn totals(&self) -> Option<StreamTotals> {
         self.meter.upgrade().map(|meter| meter.totals())
+    }
+}
+
+impl StreamClient for OpenStream {
+    fn name(&self) -> String {
+        client_name(&self.request.principal, self.request.client)
+    }
+}
+
+/// Returns the name under which the stalled streams of a client count together.
+pub(super) fn client_name(principal: &Principal, address: Option<IpAddr>) -> String {
+    match address.map(source_of) {
+        Some(IpAddr::V6(network)) => format!("{principal} from {network}/64"),
+        Some(address) => format!("{principal} from {address}"),
+        None => principal.to_string(),
     }
 }
 
@@ -64,6 +83,7 @@ impl Streams {
             since: Instant::now(),
             meter: Arc::downgrade(meter),
         });
+        meter.set_client(&stream);
         self.open().insert(id, stream.clone());
         StreamGuard {
             streams: self.clone(),

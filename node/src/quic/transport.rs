@@ -9,9 +9,12 @@ use crate::config::{Congestion, QuicConfig};
 
 impl From<&QuicConfig> for Limits {
     fn from(config: &QuicConfig) -> Self {
+        // Slow readers must reach the node's budget, which resets some of them, before they block a connection.
+        let budget_streams = config.buffer_bytes_max / u64::from(config.stream_window_bytes.max(1));
+        let budget_streams = u32::try_from(budget_streams).unwrap_or(u32::MAX);
         Self {
             stream_window_bytes: config.stream_window_bytes,
-            stalled_streams_max: config.stalled_streams_max,
+            stalled_streams_max: config.stalled_streams_max.max(budget_streams),
             streams_max: config.streams_max,
             keepalive: config.keepalive,
             idle_timeout: config.idle_timeout,

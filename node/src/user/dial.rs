@@ -226,7 +226,7 @@ async fn attempt(
         trace: None,
         ext: Vec::new(),
     };
-    let (silent, meter) = (connection.quic.silent_for(SILENCE), pending.meter().clone());
+    let silent = connection.quic.silent_for(SILENCE);
     let silence = async {
         let left_isolated_proxy = async {
             connection.wait_for_reach(ProxyReach::is_isolated).await;
@@ -236,10 +236,6 @@ async fn attempt(
             biased;
             () = silent => connection.leave(MoveReason::Silent),
             () = left_isolated_proxy => {}
-        }
-        // A dial that cannot be repeated keeps waiting, because the connection may recover.
-        if meter.totals().sent_bytes > 0 {
-            std::future::pending::<()>().await;
         }
     };
     let until = Instant::now() + deadline + DEADLINE_GRACE;

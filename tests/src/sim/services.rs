@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use anyhow::ensure;
+use http_body_util::{BodyExt as _, Full};
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper::{Request, Response};
@@ -33,6 +34,8 @@ pub enum Service {
     Silent,
     /// Responds to each HTTP/1.1 request with the body of the request.
     HttpEcho,
+    /// Responds to each HTTP/1.1 request with this number of bytes of [`pattern`], in one chunk.
+    HttpSource(usize),
 }
 
 /// The counters of a service.
@@ -194,6 +197,16 @@ async fn serve(service: Service, mut socket: Box<dyn Socket>, stats: &Stats) -> 
             };
             hyper::server::conn::http1::Builder::new()
                 .serve_connection(TokioIo::new(socket), service_fn(echo))
+                .await
+                .map_err(io::Error::other)
+        }
+        Service::HttpSource(bytes) => {
+            let source = |_: Request<Incoming>| async move {
+                let body = Full::new(bytes::Bytes::from(pattern(0, bytes)));
+                Ok::<_, Infallible>(Response::new(body.map_frame(|frame| frame)))
+            };
+            hyper::server::conn::http1::Builder::new()
+                .serve_connection(TokioIo::new(socket), service_fn(source))
                 .await
                 .map_err(io::Error::other)
         }

@@ -1,6 +1,6 @@
 //! Where an agent is connected, as each proxy knows it.
 
-use anyhow::ensure;
+use anyhow::{Context as _, ensure};
 use mesh_tests::Result;
 use mesh_tests::sim::{Link, run};
 use node::proxy::Phase;
@@ -71,15 +71,19 @@ fn ghost_route_ends() -> Result {
         let started = world.elapsed();
         let error = world.dial(proxies[1], agent, &echo.rule()).await;
         let took = world.elapsed() - started;
-        ensure!(error.is_err(), "a dial reached a dead agent");
+        let text = format!("{:#}", error.err().context("a dial reached a dead agent")?);
+        ensure!(
+            text.contains("lost: no packets arrive from the agent"),
+            "{text}"
+        );
         ensure!(took <= 11 * SECOND, "{took:?}");
         let dials = |index: usize| -> Result<f64> {
             let metrics = world.metrics(proxies[index])?;
             Ok(metrics.sum("mesh_dials_total"))
         };
-        // One peer forwarded the dial once, so there is no loop.
+        // One peer forwarded the dial once in each of five rounds, so there is no loop.
         let before = [dials(0)?, dials(1)?, dials(2)?];
-        ensure!(before[0] == 2.0 && before[1] == 2.0, "{before:?}");
+        ensure!(before[0] == 6.0 && before[1] == 2.0, "{before:?}");
         ensure!(before[2] == 0.0, "{before:?}");
 
         // Without the route, every proxy refuses the dial at once, for the same reason.

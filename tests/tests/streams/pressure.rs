@@ -321,20 +321,20 @@ async fn buffer_budget_cuts_the_longest_stalled() -> Result {
     expect_broken(&mut first).await?;
     ping_pong(&mut live, 50).await?;
 
-    // The fifth exceeds the budget again, and the second has now been blocked longest.
+    // The fifth exceeds the budget again. The proxy's process now has the most, and its reader gets the reason.
     let mut fifth = dialer.dial(&endless.rule()).await?;
     probe::until("two streams are cut", || cut().is_ok_and(|cut| cut >= 2.0)).await?;
-    expect_broken(&mut second).await?;
-    // The sixth exceeds it too, and a reader in the proxy's process gets the reason.
+    let why = expect_broken(&mut third).await?.to_string();
+    ensure!(why.contains("quic.buffer_bytes_max"), "{why}");
     let mut sixth = dialer.dial(&endless.rule()).await?;
     probe::until("three streams are cut", || {
         cut().is_ok_and(|cut| cut >= 3.0)
     })
     .await?;
-    let why = expect_broken(&mut third).await?.to_string();
-    ensure!(why.contains("quic.buffer_bytes_max"), "{why}");
+    expect_broken(&mut fourth).await?;
 
-    for stream in [&mut fourth, &mut fifth, &mut sixth] {
+    second.read_exact(&mut vec![0; 4 * WINDOW as usize]).await?;
+    for stream in [&mut fifth, &mut sixth] {
         stream.read_exact(&mut vec![0; 4 * WINDOW as usize]).await?;
     }
     ping_pong(&mut live, 50).await?;

@@ -3,7 +3,7 @@
 use std::future::poll_fn;
 use std::io;
 use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
 use quinn::{ClosedStream, ReadError, ReadToEndError, StreamId, VarInt};
@@ -58,7 +58,7 @@ impl RecvStream {
         if buffer.remaining() == 0 {
             return Poll::Ready(Ok(()));
         }
-        self.poll_chunks(cx, |next| {
+        self.poll_chunks(Some(cx.waker()), |next| {
             let before = buffer.remaining();
             while buffer.remaining() > 0 {
                 match next(buffer.remaining()) {
@@ -79,7 +79,7 @@ impl RecvStream {
         chunks: &mut [Bytes],
         bytes_max: usize,
     ) -> Poll<Result<Option<usize>, ReadError>> {
-        let polled = self.poll_chunks(cx, |next| {
+        let polled = self.poll_chunks(Some(cx.waker()), |next| {
             let mut room = bytes_max;
             for (filled, slot) in chunks.iter_mut().enumerate() {
                 if room == 0 {
@@ -118,11 +118,25 @@ impl RecvStream {
         Ok(all)
     }
 
+    /// Returns a number that is the same for all streams of an open connection, and for no other.
+    pub(crate) fn connection_id(&self) -> usize {
+        std::sync::Arc::as_ptr(self.connection.shared()).addr()
+    }
+
+    /// Returns whether data waits to be read.
+    pub(crate) fn has_data(&mut self) -> bool {
+        let polled = self.poll_chunks(None, |next| match next(0) {
+            Ok(_) => (1, None),
+            Err(end) => (0, Some(end)),
+        });
+        matches!(polled, Poll::Ready(Ok(1)))
+    }
+
     /// Calls `take` with a function that returns the next chunk, or the reason why there is none. `take` returns how
     /// much it took, and that reason. Returns 0 at the end of the stream.
     fn poll_chunks(
         &mut self,
-        cx: &mut Context<'_>,
+        waker: Option<&Waker>,
         take: impl FnOnce(&mut dyn FnMut(usize) -> Result<Bytes, End>) -> (usize, Option<End>),
     ) -> Poll<Result<usize, ReadError>> {
         if let Some(code) = self.reset {
@@ -137,7 +151,7 @@ impl RecvStream {
         // Forwarding polls both directions whenever one of them has data. As long as this waker is registered,
         // nothing has arrived here.
         if let Some(waiting) = state.readers.get(&self.id)
-            && waiting.will_wake(cx.waker())
+            && waker.is_none_or(|waker| waiting.will_wake(waker))
         {
             return Poll::Pending;
         }
@@ -180,8 +194,8 @@ impl RecvStream {
                 }
             }
             Some(End::Blocked) => {
-                if state.ended.is_none() {
-                    state.readers.insert(self.id, cx.waker().clone());
+                if let Some(waker) = waker.filter(|_| state.ended.is_none()) {
+                    state.readers.insert(self.id, waker.clone());
                 }
                 match &state.ended {
                     _ if taken > 0 => Poll::Ready(Ok(taken)),

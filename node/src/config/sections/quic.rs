@@ -48,7 +48,7 @@ settings! {
         stream_window_bytes: u32 = 2 << 20 => size(64 * KIB..=4 * MIB).named("stream_window"),
         /// The number of stalled streams that do not block the others of their connection.
         ///
-        /// The window of a connection is this number times that of a stream.
+        /// The window of a connection holds this many stream windows, or `buffer_bytes_max` if that is more.
         stalled_streams_max: u32 = 128 => integer(1..=4096).live_for_new_connections(),
         /// The most streams that a node accepts on one connection.
         ///
@@ -56,7 +56,8 @@ settings! {
         streams_max: u32 = 4096 => integer(1..=65_536).live_for_new_connections(),
         /// The most bytes that all stalled streams of the node buffer together.
         ///
-        /// Above it, the streams that have stalled longest are reset. At least `stream_window`.
+        /// Each counts as one `stream_window`, which is also the minimum. Above it, the client with the most
+        /// stalled streams loses those that have stalled longest.
         buffer_bytes_max: u64 = GIB => size(64 * KIB..=16 * 1024 * GIB),
         /// The interval of keep-alive packets, which also keep NAT mappings open.
         ///
@@ -64,8 +65,8 @@ settings! {
         keepalive: Duration = seconds(5) => duration(millis(100)..=seconds(600)).live_for_new_connections(),
         /// The time without a packet from the peer after which a connection is lost.
         ///
-        /// The smaller value of the two sides applies. QUIC's own timer starts with a keep-alive packet,
-        /// so it is set shorter by `keepalive`.
+        /// The smaller value of the two sides applies. On an idle connection, the last packet may precede an
+        /// outage by `keepalive`.
         idle_timeout: Duration = seconds(15) =>
             duration(seconds(1)..=seconds(3600)).live_for_new_connections(),
         /// The time limit from the first packet to a complete hello.

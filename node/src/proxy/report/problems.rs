@@ -11,7 +11,7 @@ use mesh_proto::wire::MemberState;
 use super::Observer;
 use crate::admin_api::{Problem, ProblemKind};
 use crate::expiry::Lifetime;
-use crate::problems::expiring_certificates;
+use crate::problems::{expiring_certificates, slow_readers};
 use crate::proxy::Phase;
 use crate::proxy::mesh::{is_active, state_name};
 
@@ -60,6 +60,7 @@ impl Observer {
             problems.extend(self.peer_problems(members));
         }
         problems.extend(missing_agents_problem(missing));
+        problems.extend(slow_readers(&self.router.budget));
         problems.extend(self.acme.problems());
         problems.extend(expiring_certificates(
             &self.env.node_metrics.certificate_lifetimes(),
@@ -91,40 +92,36 @@ impl Observer {
         if let Some(tunnels) = &self.tunnels {
             problems.extend(tunnels.problems());
         }
-        problems.extend(self.clones().into_iter().map(|(agent, instances)| Problem {
-            kind: ProblemKind::AgentsCloned,
-            what: format!("{instances} live processes have the identity of the agent {agent}"),
-            remedy: "two machines share one identity, or a former process still runs: issue each its own certificate, or stop one".into(),
-        }));
+        problems.extend(self.clones().into_iter().map(|(agent, instances)| Problem::new(
+            ProblemKind::AgentsCloned,
+            format!("{instances} live processes have the identity of the agent {agent}"),
+            "two machines share one identity, or a former process still runs: issue each its own certificate, or stop one".into(),
+        )));
         problems
     }
 
     fn superseded(&self) -> Option<Problem> {
         let start = self.mesh.start();
         let later = start.superseded_by?;
-        Some(Problem {
-            kind: ProblemKind::Superseded,
-            what: format!(
+        Some(Problem::new(
+            ProblemKind::Superseded,
+            format!(
                 "peers report a later start of {}, with epoch {later} (this one: {}): this proxy takes no part in the mesh",
                 self.settings.name, start.epoch
             ),
-            remedy: if start.waits_for().is_some() {
+            if start.waits_for().is_some() {
                 "if another proxy runs under this name, give each its own name, certificate and proxy.state_dir; if that start has ended, this proxy replaces it within a minute"
             } else {
                 "give each proxy its own name, certificate and proxy.state_dir, and restart"
             }
             .into(),
-        })
+        ))
     }
 
     fn peer_problems(&self, members: &[KnownMember]) -> Vec<Problem> {
         let mut problems = Vec::new();
         let mut problem = |what: String, remedy: &str| {
-            problems.push(Problem {
-                kind: ProblemKind::Peers,
-                what,
-                remedy: remedy.into(),
-            });
+            problems.push(Problem::new(ProblemKind::Peers, what, remedy.into()));
         };
         if self.links.all().is_empty() && !self.settings.config().peers.is_empty() {
             let failure = self.links.failures().into_iter().next();
@@ -211,11 +208,11 @@ fn missing_agents_problem(missing: &[NodeName]) -> Option<Problem> {
         1 => format!("an expected agent is connected to no proxy: {names}"),
         count => format!("{count} expected agents are connected to no proxy: {names}"),
     };
-    Some(Problem {
-        kind: ProblemKind::AgentsMissing,
+    Some(Problem::new(
+        ProblemKind::AgentsMissing,
         what,
-        remedy: "check that they run, and read their logs; `node agents` shows when and why they were lost; remove the names of former agents from proxy.expected_agents_file".into(),
-    })
+        "check that they run, and read their logs; `node agents` shows when and why they were lost; remove the names of former agents from proxy.expected_agents_file".into(),
+    ))
 }
 
 /// `now` is in Unix seconds.
@@ -238,11 +235,11 @@ fn agent_certificates_problem(
         1 => format!("the certificate of a connected agent ends soon: {texts}"),
         count => format!("the certificates of {count} connected agents end soon: {texts}"),
     };
-    Some(Problem {
-        kind: ProblemKind::AgentCertificates,
+    Some(Problem::new(
+        ProblemKind::AgentCertificates,
         what,
-        remedy: "check the signer, if the cluster has one, or issue them again and replace the files of the agents, which then use the new ones at once; an agent that cannot save its renewed certificate reports the one in its files: move them to a directory that it can write to; `node agents` lists when each expires".into(),
-    })
+        "check the signer, if the cluster has one, or issue them again and replace the files of the agents, which then use the new ones at once; an agent that cannot save its renewed certificate reports the one in its files: move them to a directory that it can write to; `node agents` lists when each expires".into(),
+    ))
 }
 
 /// Reports generations below the highest of their group, because agents leave those proxies.
@@ -260,15 +257,15 @@ fn generation_problems(proxies: &[Rollout<'_>]) -> Vec<Problem> {
         let left: Vec<String> = left
             .map(|proxy| format!("{} ({})", proxy.name, proxy.generation.0))
             .collect();
-        (!left.is_empty()).then(|| Problem {
-            kind: ProblemKind::Generation,
-            what: format!(
+        (!left.is_empty()).then(|| Problem::new(
+            ProblemKind::Generation,
+            format!(
                 "agents leave proxies of the group {group} whose generation is below its highest, {}: {}",
                 highest.0,
                 list_first(&left)
             ),
-            remedy: "finish the rollout: set the same proxy.generation on all proxies of the group, and restart those that differ".into(),
-        })
+            "finish the rollout: set the same proxy.generation on all proxies of the group, and restart those that differ".into(),
+        ))
     };
     highest.into_iter().filter_map(group_problem).collect()
 }

@@ -33,6 +33,7 @@ pub(in crate::proxy) struct Attempts<'a> {
     target: &'a Target,
     principal: &'a Principal,
     sticky: Option<IpAddr>,
+    client: Option<IpAddr>,
     trace: Option<TraceContext>,
     is_probe: bool,
     /// The part of the deadline that earlier attempts have not used.
@@ -67,6 +68,7 @@ impl Router {
             target,
             principal,
             sticky,
+            client: None,
             trace: None,
             is_probe: false,
             time_left: self.settings.config().dial_deadline,
@@ -84,7 +86,9 @@ impl Router {
         mut early: EarlyBytes<'_>,
     ) -> Result<(Stream, TraceContext), DialError> {
         let sticky = client.filter(|_| backend.sticky);
-        let mut attempts = self.candidates(&backend.agents, &backend.target, &principal, sticky);
+        let mut attempts = self
+            .candidates(&backend.agents, &backend.target, &principal, sticky)
+            .with_client(client);
         loop {
             let mut attempt = attempts.next()?;
             // The stream keeps a copy of its request, and so counts as load until it ends.
@@ -128,6 +132,12 @@ impl Attempts<'_> {
     /// Continues this trace in all attempts.
     pub(in crate::proxy) fn with_trace(mut self, trace: TraceContext) -> Self {
         self.trace = Some(trace);
+        self
+    }
+
+    /// Sets the address of the client for all attempts.
+    pub(in crate::proxy) fn with_client(mut self, client: Option<IpAddr>) -> Self {
+        self.client = client;
         self
     }
 
@@ -207,6 +217,7 @@ impl Attempts<'_> {
         Attempt {
             request: DialRequest {
                 is_probe: self.is_probe,
+                client: self.client,
                 ..DialRequest::new(agent, target, principal, self.time_left, trace)
             },
             started: Instant::now(),

@@ -90,7 +90,7 @@ impl NextHop {
         self.connection().silent_for(timeout)
     }
 
-    /// Tries this hop once. Gives up after `silence_timeout` without a received packet, so that another hop can be tried.
+    /// Tries this hop once. Gives up after `silence_timeout` without a received packet, if another hop can be tried.
     pub(super) async fn open(
         &self,
         router: &Router,
@@ -101,19 +101,24 @@ impl NextHop {
     ) -> Result<Stream, DialFailure> {
         let connection = self.connection();
         let in_use = connection.streams.token();
+        // Bytes that went to a silent hop could not be sent to another one.
+        if connection.is_silent() {
+            early.defer(true);
+        }
         let pending = PendingDial::open(connection, until, &router.env.node_metrics, early).await?;
         let meter = pending.meter().clone();
-        let silence = or_pending(silence_timeout.map(|timeout| self.silent_for(timeout)));
+        let silent = or_pending(silence_timeout.map(|timeout| self.silent_for(timeout)));
+        let silence = async {
+            silent.await;
+            let destination = router.resolve(&request.agent);
+            if let Some(agent) = destination.and_then(|destination| destination.name()) {
+                router.directory.changes.notify(&agent);
+            }
+        };
         let dial = self.dial_frame(request, until);
-        let result = pending.request(dial, until, silence, &router.budget).await;
-        if matches!(result, Err(DialFailure::Silent))
-            && let Some(agent) = router
-                .resolve(&request.agent)
-                .and_then(|destination| destination.name())
-        {
-            router.directory.changes.notify(&agent);
-        }
-        let stream = result?;
+        let stream = pending
+            .request(dial, until, silence, &router.budget)
+            .await?;
         let open = router.streams.add(request, self.stream_path(), &meter);
         let path = self.path();
         meter.on_end(Box::new(move |totals| {
@@ -137,6 +142,10 @@ impl NextHop {
             deadline_ms: u64::try_from(remaining.as_millis()).unwrap_or(u64::MAX),
             trace: Some(request.trace),
             ext: Vec::new(),
+        };
+        let dial = match (self, request.client) {
+            (Self::Peer(_), Some(client)) => dial.with_client(client),
+            _ => dial,
         };
         if request.is_probe {
             dial.as_probe()

@@ -119,10 +119,12 @@ impl InboundStream<'_> {
             Duration::from_millis(dial.deadline_ms).min(router.settings.config().dial_deadline);
         // Only the proxies of this cluster forward dials, and with them probes.
         let is_probe = scope == DialScope::Here && dial.is_probe();
+        let client = dial.client().filter(|_| scope == DialScope::Here);
         let claimed = matches!(principal, Principal::Cluster(_)).then_some(dial.principal);
         let request = DialRequest {
             claimed,
             is_probe,
+            client,
             ..DialRequest::new(
                 dial.agent,
                 dial.target,
@@ -151,6 +153,7 @@ impl InboundStream<'_> {
                 if send.write_frame(&answer).await.is_err() {
                     return;
                 }
+                meter.share_client_of(tunnel.meter());
                 let recv = TunnelRecv::new(recv, meter, &router.budget);
                 let client = TunnelStream::of(send, recv);
                 let forwarded = match tunnel {

@@ -11,10 +11,13 @@ use tokio::time::Instant;
 
 use super::hop::NextHop;
 use super::{DialRequest, DialScope, Refusal, Router};
-use crate::dial::EarlyBytes;
+use crate::dial::{DialFailure, EarlyBytes};
 use crate::proxy::links::PeerLink;
 use crate::proxy::metrics::Path;
 use crate::proxy::stream::Stream;
+
+/// The most times that one dial tries the same hops. The last hop of a round takes half of the time that is left.
+const ROUNDS_MAX: u32 = 8;
 
 /// The search of one dial.
 pub(super) struct Search<'a, 'e> {
@@ -23,10 +26,13 @@ pub(super) struct Search<'a, 'e> {
     scope: DialScope,
     pub(super) until: Instant,
     early: &'a mut EarlyBytes<'e>,
-    /// Peers that were tried. Each is tried once.
+    /// Peers that were tried. Each is tried once in a round.
     pub(super) tried: BTreeSet<NodeName>,
     /// The refusals of the hops that failed.
     refusals: Vec<(Path, Refusal)>,
+    rounds: u32,
+    /// In this round, a hop was silent, or the agent behind it.
+    has_silent_hop: bool,
     /// The deadline passed before all hops were tried.
     is_timed_out: bool,
     /// The final result, once there is one.
@@ -48,6 +54,8 @@ impl<'a, 'e> Search<'a, 'e> {
             early,
             tried: BTreeSet::new(),
             refusals: Vec::new(),
+            rounds: 1,
+            has_silent_hop: false,
             is_timed_out: false,
             end: None,
         }
@@ -60,6 +68,19 @@ impl<'a, 'e> Search<'a, 'e> {
             && self.refusals.iter().all(|(path, refusal)| {
                 *path == Path::Peer && matches!(refusal.reason, Reason::NoAgent | Reason::Lost)
             })
+    }
+
+    /// Begins another round if the agent may only be paused, so that a dial with several hops waits as long as a dial
+    /// with one. Returns whether it did.
+    pub(super) fn next_round(&mut self) -> bool {
+        let may_recover = std::mem::take(&mut self.has_silent_hop) && self.end.is_none();
+        let is_patient = !self.request.has_alternatives && !self.request.is_probe;
+        if !(may_recover && is_patient && self.has_time_left() && self.rounds < ROUNDS_MAX) {
+            return false;
+        }
+        self.rounds += 1;
+        self.tried.clear();
+        true
     }
 
     fn has_time_left(&self) -> bool {
@@ -99,8 +120,13 @@ impl<'a, 'e> Search<'a, 'e> {
                     silence_timeout,
                     self.early,
                 )
-                .await
-                .map_err(|failure| hop.refusal(&failure, self.request.deadline));
+                .await;
+            self.has_silent_hop |= match &result {
+                Err(DialFailure::Refused(refused)) => refused.reason == Reason::Lost,
+                Err(failure) => matches!(failure, DialFailure::Silent),
+                Ok(_) => false,
+            };
+            let result = result.map_err(|failure| hop.refusal(&failure, self.request.deadline));
             if let Some(journal) = &self.request.journal {
                 journal.hop(&hop, result.as_ref().err());
             }
@@ -113,6 +139,10 @@ impl<'a, 'e> Search<'a, 'e> {
                         stream.set_single_use();
                     }
                     self.end = Some((path, Ok(stream)));
+                }
+                // The refusals of the earlier rounds have the cause.
+                Err(refusal) if self.rounds > 1 && refusal.reason == Reason::Timeout => {
+                    self.until = Instant::now();
                 }
                 Err(refusal) if self.is_final(path, &refusal) => {
                     self.end = Some((path, Err(refusal)));
@@ -140,8 +170,9 @@ impl<'a, 'e> Search<'a, 'e> {
     fn is_final(&self, path: Path, refusal: &Refusal) -> bool {
         let reason = refusal.reason;
         match reason {
-            // The target may have received the bytes that follow `Open`. They must not be sent twice.
-            Reason::Lost => self.early.were_sent(),
+            // The target may have received the bytes that follow `Open`. They must not be sent twice. A proxy that
+            // refuses has not forwarded them.
+            Reason::Lost => self.early.were_sent() && !refusal.by_other_side,
             // The route of a peer may be outdated.
             Reason::NoAgent => path != Path::Peer || refusal.by_other_cluster,
             Reason::BadTarget

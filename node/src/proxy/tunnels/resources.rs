@@ -340,15 +340,15 @@ impl Resources {
         let mut problems = Vec::new();
         if let Some(error) = &store.error {
             let since = Duration::from_secs(store.stale_seconds.unwrap_or_default() as u64);
-            problems.push(Problem {
-                kind: ProblemKind::Store,
-                what: format!(
+            problems.push(Problem::new(
+                ProblemKind::Store,
+                format!(
                     "the store of tunnels {} cannot be read for {}: {error}",
                     store.url,
                     humantime::format_duration(since)
                 ),
-                remedy: "tunnels stay as they are meanwhile; check that the store runs and can be reached from here".into(),
-            });
+                "tunnels stay as they are meanwhile; check that the store runs and can be reached from here".into(),
+            ));
         }
         let faulty = tunnels.iter().filter_map(|tunnel| {
             let (what, remedy) = match (tunnel.state.as_str(), &tunnel.why) {
@@ -362,11 +362,11 @@ impl Resources {
                 ),
                 _ => return None,
             };
-            Some(Problem {
-                kind: ProblemKind::Tunnels,
+            Some(Problem::new(
+                ProblemKind::Tunnels,
                 what,
                 remedy,
-            })
+            ))
         });
         problems.extend(faulty.take(PROBLEMS_MAX));
         problems

@@ -3,7 +3,7 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv6Addr};
+use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -12,6 +12,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::proxy::admission::HandshakeRate;
+use crate::proxy::source::source_of;
 use crate::throttle::Throttle;
 
 /// The least time between two warnings about evictions.
@@ -75,11 +76,7 @@ impl PendingConnections {
 
     /// Adds a connection. At the limit, evicts another one first.
     pub(super) fn insert(self: &Arc<Self>, address: IpAddr) -> PendingGuard {
-        let source = match address.to_canonical() {
-            // A host can use all addresses of its /64.
-            IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
-            address @ IpAddr::V4(_) => address,
-        };
+        let source = source_of(address);
         let mut table = self.table();
         if table.connections >= self.connections_max {
             table.evict();

@@ -208,22 +208,22 @@ impl OrderManager {
             if let Some(wait) = &known.wait
                 && problems.len() < PROBLEMS_MAX
             {
-                problems.push(Problem {
-                    kind: ProblemKind::Certificates,
-                    what: format!("the ACME order for {name} failed: {}", wait.error),
-                    remedy: format!(
+                problems.push(Problem::new(
+                    ProblemKind::Certificates,
+                    format!("the ACME order for {name} failed: {}", wait.error),
+                    format!(
                         "check that port 443 of this name leads to the ingress; the next order is at {}, or after you remove {} and reload",
                         format_utc(wait.until),
                         self.path(name, WAIT).display()
                     ),
-                });
+                ));
             }
         }
-        problems.extend(self.save_error.iter().map(|error| Problem {
-            kind: ProblemKind::StateDir,
-            what: format!("the state of ACME cannot be stored: {error}"),
-            remedy: "make the directory writable before the next restart; the proxy retries every minute".into(),
-        }));
+        problems.extend(self.save_error.iter().map(|error| Problem::new(
+            ProblemKind::StateDir,
+            format!("the state of ACME cannot be stored: {error}"),
+            "make the directory writable before the next restart; the proxy retries every minute".into(),
+        )));
         self.context.acme.certificates.replace(certificates);
         self.context.acme.problems.replace(problems);
     }

@@ -4,6 +4,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
+use futures_util::future::AbortHandle;
 use http::Method;
 use mesh_proto::name::AgentRef;
 use mesh_proto::principal::Principal;
@@ -13,9 +14,12 @@ use mesh_proto::wire::TraceContext;
 use tokio::time::Instant;
 
 use crate::http::connection::ConnectionState;
-use crate::http::request_target;
+use crate::http::{executor, request_target};
 use crate::proxy::metrics::ProxyMetrics;
 use crate::proxy::router::LoadGuard;
+use crate::proxy::streams::client_name;
+use crate::quic::StreamError;
+use crate::quic::stall::StreamClient;
 
 /// The log entry of a request. It is written when the last reference is dropped, and therefore
 /// exactly once. The bodies of request and response hold a reference, and so does an upgraded connection.
@@ -46,6 +50,7 @@ pub(super) struct AccessLogEntry {
     received_bytes: AtomicU64,
     complete: AtomicBool,
     cut: OnceLock<&'static str>,
+    abort: Option<AbortHandle>,
 }
 
 impl AccessLogEntry {
@@ -80,6 +85,7 @@ impl AccessLogEntry {
             received_bytes: AtomicU64::new(0),
             complete: AtomicBool::new(false),
             cut: OnceLock::new(),
+            abort: executor::abort_handle(),
         }
     }
 
@@ -171,6 +177,27 @@ impl AccessLogEntry {
     /// More data follows the response, because the connection was upgraded.
     pub(super) fn continue_after_response(&self) {
         self.complete.store(false, Ordering::Relaxed);
+    }
+}
+
+impl StreamClient for AccessLogEntry {
+    fn name(&self) -> String {
+        let address = self.client.get().copied();
+        let address = address.or(self.peer.map(|peer| peer.ip()));
+        let name = |principal| client_name(principal, address);
+        self.principal.get().map(name).unwrap_or_default()
+    }
+
+    fn has_buffer(&self) -> bool {
+        true
+    }
+
+    /// Ends the request, which would otherwise keep its buffers and one of the agent's streams.
+    fn stream_was_cut(&self) {
+        self.cut(StreamError::Stalled.cause());
+        if let Some(abort) = &self.abort {
+            abort.abort();
+        }
     }
 }
 

@@ -53,7 +53,7 @@ use super::tls::ClientTls;
 use super::{Ingress, IngressError, ServeConnection};
 use crate::config::IngressProtocol;
 use crate::http::connection::{ConnectionState, HEAD_TIMEOUT, UserIo};
-use crate::http::executor::TrackedExecutor;
+use crate::http::executor::{TrackedExecutor, abortable};
 use crate::http::server::{HttpServer, preface};
 use crate::net::Socket;
 
@@ -86,7 +86,9 @@ impl Server {
                 let certificate = tls.certificate.clone();
                 let state = ConnectionState::new(!is_http2);
                 let user = Arc::new(UserConnection::new(state.clone(), peer, tls));
-                let served = Box::pin(self.serve_requests(UserIo::new(socket, first, state), user));
+                let served = Box::pin(abortable(
+                    self.serve_requests(UserIo::new(socket, first, state), user),
+                ));
                 tokio::select! {
                     // A denied certificate must not get its first request through.
                     biased;

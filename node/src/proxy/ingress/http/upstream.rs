@@ -129,6 +129,7 @@ impl Upstream {
         let mut attempts = self
             .router
             .candidates(agents, &backend.target, &route.principal, sticky)
+            .with_client(route.client.address)
             .with_trace(access.trace);
         loop {
             let mut attempt = attempts.next()?;
@@ -266,10 +267,10 @@ impl Upstream {
     }
 }
 
-/// Whether the stream must be closed after its first request.
-fn is_single_use(transport: &Transport) -> bool {
+/// Returns the stream below TLS.
+fn stream_of(transport: &Transport) -> &Stream {
     match transport {
-        Either::Left(stream) => stream.is_single_use(),
-        Either::Right(stream) => stream.get_ref().0.is_single_use(),
+        Either::Left(stream) => stream,
+        Either::Right(stream) => stream.get_ref().0,
     }
 }

@@ -1,6 +1,6 @@
 //! Requests to targets over HTTP/1.1.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use http::uri::PathAndQuery;
@@ -18,11 +18,12 @@ use tokio::time::Instant;
 
 use super::{
     AccessLogEntry, Delivery, DeliveryError, IdleConnections, PoolKey, RequestBody, Route,
-    Upstream, is_single_use,
+    Upstream, stream_of,
 };
 use crate::config::AgentSelector;
 use crate::http::target_io::RequestLine;
 use crate::http::{client, relay, request_target};
+use crate::metrics::StreamMeter;
 use crate::proxy::router::{DialError, DialRequest, DialVersion, Router};
 
 /// The maximum number of authenticated connections for one connection of a user.
@@ -33,6 +34,7 @@ const RESERVED_CONNECTIONS_MAX: usize = 16;
 pub(super) struct Connection {
     sender: SendRequest<RequestBody>,
     request_line: RequestLine,
+    meter: Weak<StreamMeter>,
     key: PoolKey,
     /// The site for which it was dialled. A reserved connection serves no other.
     site: Option<String>,
@@ -234,6 +236,9 @@ impl Upstream {
         ) {
             connection.request_line.restore_next();
         }
+        if let Some(meter) = connection.meter.upgrade() {
+            meter.set_client(delivery.access);
+        }
         let response = connection.sender.try_send_request(request).await?;
         if response.status() == StatusCode::SWITCHING_PROTOCOLS {
             return Ok(response);
@@ -271,13 +276,15 @@ impl Upstream {
         let transport = self
             .dial(key.scheme, &[b"http/1.1"], dial, opened + dial.deadline)
             .await?;
-        let is_single_use = is_single_use(&transport);
+        let is_single_use = stream_of(&transport).is_single_use();
+        let meter = Arc::downgrade(stream_of(&transport).meter());
         let (sender, request_line) = client::http1(transport, &self.executor)
             .await
             .map_err(|error| dial.error(Reason::Internal, error.to_string()))?;
         Ok(Connection {
             sender,
             request_line,
+            meter,
             key: key.clone(),
             site: delivery.site.map(str::to_owned),
             dial_version,

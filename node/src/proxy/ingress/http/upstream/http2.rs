@@ -11,7 +11,7 @@ use mesh_proto::wire::TraceContext;
 use tokio::sync::OnceCell;
 use tokio::time::Instant;
 
-use super::{Delivery, DeliveryError, Pool, RequestBody, Transport, Upstream, is_single_use};
+use super::{Delivery, DeliveryError, Pool, RequestBody, Transport, Upstream, stream_of};
 use crate::http::client::{self, HTTP2_REQUESTS_MAX};
 use crate::http::relay;
 use crate::proxy::router::{DialError, DialVersion, Router};
@@ -151,7 +151,7 @@ impl Upstream {
         {
             return Err(unsupported());
         }
-        let is_single_use = is_single_use(&transport);
+        let is_single_use = stream_of(&transport).is_single_use();
         match tokio::time::timeout_at(until, client::http2(transport, &self.executor)).await {
             Ok(Some(requests)) => Ok(Http2Sender { requests, dialled_by: dial.trace, is_single_use }),
             Ok(None) => Err(unsupported()),

@@ -1,0 +1,127 @@
+//! Short outages of an agent or its network break no connection.
+
+use std::time::Duration;
+
+use anyhow::{Context as _, ensure};
+use mesh_tests::Result;
+use mesh_tests::fleet::tcp_ingress;
+use mesh_tests::sim::{NodeId, Service, World, echoes, run};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+use crate::mesh::support::{SECOND, connected_agent_at, mesh};
+
+/// Freezes `node` now, and thaws it after `time`.
+async fn pause(world: &World, node: NodeId, time: Duration) {
+    world.freeze(node);
+    world.run_for(time).await;
+    world.thaw(node);
+}
+
+/// The client sends first, so that its bytes are under way when the agent falls silent.
+#[test]
+fn new_connections_wait_for_a_paused_agent() -> Result {
+    for (proxies, connections) in [(1, 1), (2, 2), (3, 3), (2, 1)] {
+        run(
+            "new_connections_wait_for_a_paused_agent",
+            1,
+            async |world| {
+                let host = world.net().add_host("service");
+                let echo = world.serve(host, 7, Service::Echo)?;
+                let client = world.net().add_host("client");
+                let started = world
+                    .start_proxies_with(proxies, |_, plan| {
+                        let mut ingress = tcp_ingress("paused", &echo.rule())?;
+                        ingress.listen = "0.0.0.0:2222".parse()?;
+                        plan.config.ingresses = vec![ingress];
+                        Ok(())
+                    })
+                    .await?;
+                let credentials = world.pki().issue(certs::Kind::Agent, "paused")?;
+                let agents = world
+                    .start_agents_with(1, |_, plan| {
+                        let old = plan.config.clone();
+                        plan.config =
+                            node::config::AgentConfig::new(credentials.clone(), old.proxies);
+                        plan.config.common.quic = old.common.quic;
+                        plan.config.connection_count = Some(connections);
+                        plan.allow(&[echo.rule()])
+                    })
+                    .await?;
+                world.run_for(20 * SECOND).await;
+                for (proxy, seconds) in started.iter().flat_map(|proxy| [(proxy, 3), (proxy, 8)]) {
+                    let mut ingress = world.quic_addr(*proxy);
+                    ingress.set_port(2222);
+                    let talk = async {
+                        let socket = world.connect(client, ingress).await?;
+                        echoes(socket, b"hello").await
+                    };
+                    // Recent packets keep the pause apart from the idle timeout.
+                    echoes(world.connect(client, ingress).await?, b"before").await?;
+                    let ((), talked) =
+                        tokio::join!(biased; pause(world, agents[0], seconds * SECOND), talk);
+                    talked.with_context(|| {
+                        format!("{seconds} s, {connections} connections to {proxies} proxies")
+                    })?;
+                    world.run_for(20 * SECOND).await;
+                }
+                Ok(())
+            },
+        )?;
+    }
+    Ok(())
+}
+
+/// In the large transfer, lost packets fill the congestion windows of both sides.
+#[test]
+fn busy_connections_survive_until_the_idle_timeout() -> Result {
+    run(
+        "busy_connections_survive_until_the_idle_timeout",
+        1,
+        async |world| {
+            let proxy = mesh(world, 1).await?[0];
+            let (agent, echo) = connected_agent_at(world, proxy).await?;
+            for (bytes, seconds) in [(1, 11), (1, 14), (4 << 20, 11), (4 << 20, 14)] {
+                let stream = world.dial(proxy, agent, &echo.rule()).await?;
+                let (mut read, mut write) = tokio::io::split(stream);
+                let sent = vec![7; bytes + 1];
+                let receive = async {
+                    read.read_exact(&mut [0]).await?;
+                    world.cut(proxy, agent);
+                    world.run_for(seconds * SECOND).await;
+                    world.heal(proxy, agent);
+                    read.read_exact(&mut vec![0; bytes + 1]).await
+                };
+                let send = async {
+                    write.write_all(&sent).await?;
+                    world.run_for(SECOND).await;
+                    write.write_all(&[7]).await
+                };
+                tokio::try_join!(receive, send)
+                    .with_context(|| format!("{bytes} bytes, {seconds} s"))?;
+            }
+            Ok(())
+        },
+    )
+}
+
+#[test]
+fn silent_connections_end_at_the_idle_timeout() -> Result {
+    run(
+        "silent_connections_end_at_the_idle_timeout",
+        1,
+        async |world| {
+            let proxy = mesh(world, 1).await?[0];
+            let (agent, echo) = connected_agent_at(world, proxy).await?;
+            world.run_for(3 * SECOND).await;
+            echoes(world.dial(proxy, agent, &echo.rule()).await?, b"last").await?;
+            // Each side has received the other's last packet, and next sends a keepalive.
+            world.run_for(SECOND).await;
+            world.cut(proxy, agent);
+            world.run_for(13 * SECOND).await;
+            ensure!((world.sessions(proxy), world.connections(agent)) == (1, 1));
+            world.run_for(3 * SECOND / 2).await;
+            ensure!((world.sessions(proxy), world.connections(agent)) == (0, 0));
+            Ok(())
+        },
+    )
+}
