@@ -146,13 +146,15 @@ fn a_backup_restores_a_host() -> Result {
     let [backup, restore] = &blocks[..] else {
         bail!("{blocks:?}");
     };
+    // As on a host with a disk for data.
+    machine.must("mv /etc/mesh /etc/mesh-disk && ln -s mesh-disk /etc/mesh")?;
     machine.must(&format!("set -e\n{backup}"))?;
     machine.must(
         "set -e
         test $(stat -c %a mesh-*.tar.gz) = 600
-        mv mesh-*.tar.gz mesh-2026-12-20.tar.gz || true
+        mv mesh-*.tar.gz mesh-2026-12-20T030000.tar.gz || true
         systemctl disable --now mesh@p1 mesh-signer
-        rm -r /etc/mesh /var/lib/mesh /var/lib/mesh-signer /etc/systemd/system/mesh@p1.service.d
+        rm -r /etc/mesh /etc/mesh-disk /var/lib/mesh /var/lib/mesh-signer /etc/systemd/system/mesh@p1.service.d
         deploy/install",
     )?;
     machine.must(&format!("set -e\n{restore}"))?;
