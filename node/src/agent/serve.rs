@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use futures_util::future::OptionFuture;
 use mesh_proto::close::ResetCode;
-use mesh_proto::principal::Principal;
 use mesh_proto::refusal::Reason;
 use mesh_proto::target::Target;
 use mesh_proto::wire::{Answer, Dial, Open, Opened, Refused, WireError};
@@ -47,24 +46,26 @@ pub(super) async fn stream(
     context.node_metrics.rtt.observe(rtt.as_secs_f64());
     let mut send = TunnelSend::new(send, meter.clone());
     let dial = match read_request(&context, &mut recv).await {
-        Some(Ok(dial)) => dial,
+        Some(Ok(dial)) => Arc::new(ServedDial(dial)),
         Some(Err(refused)) => {
             context.metrics.dialled(Some(&refused));
             return refuse(&mut send, &mut recv, refused).await;
         }
         None => return,
     };
+    meter.set_client(&dial);
+    let dial = &dial.0;
     let mut access = AccessEntry {
         agent: &context.name,
         proxy: &connection.proxy,
-        dial: &dial,
+        dial,
         meter: meter.clone(),
         started: Instant::now(),
         result: None,
     };
     let connected = tokio::select! {
         biased;
-        connected = connect(&context, &dial) => connected,
+        connected = connect(&context, dial) => connected,
         // The user has disconnected.
         () = send.stopped() => return,
     };
@@ -81,8 +82,6 @@ pub(super) async fn stream(
     if !answer(&mut send, &Answer::Opened(Opened::default())).await {
         return;
     }
-    let client = Arc::new(Uploader(dial.principal.clone(), dial.target.clone()));
-    meter.set_client(&client);
     let recv = TunnelRecv::new(recv, meter, &context.budget);
     match destination {
         Destination::Socket(socket) => {
@@ -111,12 +110,12 @@ pub(super) async fn stream(
     }
 }
 
-/// The sender of the data that an agent holds. The slow reader is the target, so that each target counts separately.
-struct Uploader(Principal, Target);
+/// The slow reader at an agent is the target, so that each target of a principal counts as a client.
+struct ServedDial(Dial);
 
-impl StreamClient for Uploader {
+impl StreamClient for ServedDial {
     fn name(&self) -> String {
-        format!("{} to {}", self.0, self.1)
+        format!("{} to {}", self.0.principal, self.0.target)
     }
 }
 

@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use anyhow::ensure;
-use http_body_util::{BodyExt as _, Full};
-use hyper::body::Incoming;
+use http_body_util::StreamBody;
+use hyper::body::{Frame, Incoming};
 use hyper::service::service_fn;
 use hyper::{Request, Response};
 use hyper_util::rt::TokioIo;
@@ -34,7 +34,7 @@ pub enum Service {
     Silent,
     /// Responds to each HTTP/1.1 request with the body of the request.
     HttpEcho,
-    /// Responds to each HTTP/1.1 request with this number of bytes of [`pattern`], in one chunk.
+    /// Responds to each HTTP/1.1 request with this number of bytes of [`pattern`], in four equal chunks.
     HttpSource(usize),
 }
 
@@ -202,8 +202,12 @@ async fn serve(service: Service, mut socket: Box<dyn Socket>, stats: &Stats) -> 
         }
         Service::HttpSource(bytes) => {
             let source = |_: Request<Incoming>| async move {
-                let body = Full::new(bytes::Bytes::from(pattern(0, bytes)));
-                Ok::<_, Infallible>(Response::new(body.map_frame(|frame| frame)))
+                let chunk = |at: usize| {
+                    let data = pattern((at * bytes / 4) as u64, bytes / 4);
+                    Ok::<_, Infallible>(Frame::data(bytes::Bytes::from(data)))
+                };
+                let chunks = futures_util::stream::iter([0, 1, 2, 3].map(chunk));
+                Ok::<_, Infallible>(Response::new(StreamBody::new(chunks)))
             };
             hyper::server::conn::http1::Builder::new()
                 .serve_connection(TokioIo::new(socket), service_fn(source))

@@ -1,9 +1,11 @@
 //! The next hop towards an agent: one of its sessions here, or a peer that holds it.
 
 use std::fmt;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use mesh_proto::wire::Dial;
 use tokio::time::Instant;
 
@@ -108,13 +110,13 @@ impl NextHop {
         let pending = PendingDial::open(connection, until, &router.env.node_metrics, early).await?;
         let meter = pending.meter().clone();
         let silent = or_pending(silence_timeout.map(|timeout| self.silent_for(timeout)));
-        let silence = async {
-            silent.await;
+        // Pinned here, because each function that takes the future itself would reserve memory for it.
+        let silence = pin!(silent.map(|()| {
             let destination = router.resolve(&request.agent);
             if let Some(agent) = destination.and_then(|destination| destination.name()) {
                 router.directory.changes.notify(&agent);
             }
-        };
+        }));
         let dial = self.dial_frame(request, until);
         let stream = pending
             .request(dial, until, silence, &router.budget)
