@@ -11,7 +11,7 @@ mod rate;
 
 use std::any::Any;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use quinn::congestion::{BbrConfig, Controller, ControllerFactory, ControllerMetrics, CubicConfig};
@@ -88,11 +88,17 @@ pub(super) fn set_yielding(controller: &dyn Controller, is_yielding: bool) {
     }
 }
 
-/// What the driver reports to a controller. quinn-proto gives access only to clones, which share this.
+/// Returns how many ACK frames have acknowledged new packets, or `None` for [`Unlimited`].
+pub(super) fn acknowledgements(controller: &dyn Controller) -> Option<u64> {
+    signals(controller).map(|signals| signals.acknowledgements.load(Ordering::Relaxed))
+}
+
+/// What the driver and a controller report to each other. quinn-proto gives access only to clones, which share this.
 #[derive(Default)]
 struct Signals {
     is_lifted: AtomicBool,
     is_yielding: AtomicBool,
+    acknowledgements: AtomicU64,
 }
 
 fn signals(controller: &dyn Controller) -> Option<Arc<Signals>> {
@@ -224,6 +230,9 @@ impl Controller for Governor {
         app_limited: bool,
         largest_packet_num_acked: Option<u64>,
     ) {
+        self.signals
+            .acknowledgements
+            .fetch_add(1, Ordering::Relaxed);
         self.inner
             .on_end_acks(now, in_flight, app_limited, largest_packet_num_acked);
     }

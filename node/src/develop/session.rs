@@ -335,7 +335,10 @@ impl Session {
             }
         }
         self.list_intercepts();
-        Ok(self.state.clone())
+        let mut state = self.state.clone();
+        // The authority may have been replaced since the start.
+        state.info.certificate = control::fingerprint(&self.api.dialer.credentials());
+        Ok(state)
     }
 
     fn list_intercepts(&mut self) {

@@ -42,9 +42,11 @@ impl IsolationMonitor {
     pub(super) async fn run(self) {
         let (mut members, mut links) = (self.mesh.changes(), self.links.changes());
         let (mut config, mut sessions) = (self.settings.changes(), self.sessions.count());
+        let mut serves_agents = false;
         loop {
             let had_sessions = *sessions.borrow_and_update() > 0;
-            let (is_isolated, checks_again) = self.check().await;
+            serves_agents |= had_sessions;
+            let (is_isolated, checks_again) = self.check(serves_agents).await;
             self.set(is_isolated);
             tokio::select! {
                 biased;
@@ -58,13 +60,15 @@ impl IsolationMonitor {
         }
     }
 
-    /// Returns whether the proxy is isolated, and whether that can change without an event.
-    async fn check(&self) -> (bool, bool) {
+    /// Returns whether the proxy is isolated, and whether that can change without an event. `serves_agents`: an agent
+    /// has connected since the start.
+    async fn check(&self, serves_agents: bool) -> (bool, bool) {
         let mut peers: Vec<_> = self.mesh.members().iter().map(|peer| peer.state).collect();
         peers.retain(|state| *state != MemberState::Left);
         let config = self.settings.config();
-        // A single proxy with targets of its own needs no other node.
-        if peers.is_empty() && config.peers.is_empty() && !config.allow.0.is_empty() {
+        // A proxy with targets of its own needs no other node, unless it shares agents with peers.
+        let is_single = peers.is_empty() && config.peers.is_empty();
+        if !config.allow.0.is_empty() && (is_single || !serves_agents) {
             return (false, false);
         }
         let links = self.links.all();
@@ -114,8 +118,10 @@ async fn any_responds(connections: &[&Connection]) -> bool {
 
 async fn responds_within(connections: &[&Connection], wait: Duration) -> bool {
     let received = || -> u64 {
-        let stats = connections.iter().map(|connection| connection.stats());
-        stats.map(|stats| stats.udp_rx.datagrams).sum()
+        connections
+            .iter()
+            .map(|connection| connection.responses())
+            .sum()
     };
     let before = received();
     for connection in connections {

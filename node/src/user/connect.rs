@@ -27,13 +27,41 @@ const INCOMING_STREAMS_MAX: u32 = 1;
 /// A connection with its control stream.
 pub(super) type Accepted = (UserConnection, FrameStream);
 
+/// The proxies that a round accepts.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Acceptable<'a> {
+    Any,
+    NotIsolated,
+    /// Neither isolated nor this one, which has reported its isolation.
+    OtherThan(&'a NodeName),
+}
+
+impl Acceptable<'_> {
+    /// Accepts no proxy that is worse than that of `current`.
+    pub(super) fn as_good_as(current: &UserConnection) -> Self {
+        if current.is_isolated() {
+            Self::Any
+        } else {
+            Self::NotIsolated
+        }
+    }
+
+    fn includes(self, new: &UserConnection) -> bool {
+        match self {
+            Self::Any => true,
+            Self::NotIsolated => !new.is_isolated(),
+            Self::OtherThan(old) => !new.is_isolated() && new.proxy != *old,
+        }
+    }
+}
+
 /// Returns the first connection that succeeds, or all failures. The other attempts are dropped, which closes their
-/// sockets. To replace the proxy `isolated`, only another proxy that is not isolated counts as a success.
+/// sockets.
 pub(super) async fn round(
     context: &ClientContext,
     candidates: &mut Candidates<Remote>,
     usage: AddressUse,
-    isolated: Option<&NodeName>,
+    acceptable: Acceptable<'_>,
 ) -> Result<Accepted, Vec<ConnectFailure>> {
     candidates.begin();
     let config = &context.config;
@@ -48,7 +76,7 @@ pub(super) async fn round(
                 .map_err(|error| failure(address.clone(), &error))
         })
         .collect();
-    let attempt = |remote| Box::pin(attempt(context, remote, isolated));
+    let attempt = |remote| Box::pin(attempt(context, remote, acceptable));
     Race::QUIC.run(candidates, names, attempt).await
 }
 
@@ -63,7 +91,7 @@ fn failure(at: String, error: &ConnectError) -> ConnectFailure {
 async fn attempt(
     context: &ClientContext,
     remote: Remote,
-    isolated: Option<&NodeName>,
+    acceptable: Acceptable<'_>,
 ) -> Result<Accepted, ConnectFailure> {
     let credentials = context.credentials.now();
     let at = remote.to_string();
@@ -88,7 +116,7 @@ async fn attempt(
     };
     let established = establish(context, &connector, &dialled, &credentials);
     let error = match timeout_at(until, established).await {
-        Ok(Ok((new, _))) if isolated.is_some_and(|old| new.is_isolated() || new.proxy == *old) => {
+        Ok(Ok((new, _))) if !acceptable.includes(&new) => {
             ConnectError::Refused("no peer and no agent responds to it".into())
         }
         Ok(Ok(accepted)) => return Ok(accepted),

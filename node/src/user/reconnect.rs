@@ -14,7 +14,7 @@ use rand::rngs::StdRng;
 use tokio::time::Instant;
 
 use super::candidates::Candidates;
-use super::connect::{self, Accepted};
+use super::connect::{self, Acceptable, Accepted};
 use super::connection::UserConnection;
 use super::event::{ConnectFailure, Event, MoveReason, ReplaceReason, TransportEvent};
 use super::{ClientContext, ClientState, GaveUp, replace};
@@ -100,11 +100,10 @@ impl Reconnector {
                         &context,
                         &mut Candidates::default(),
                         AddressUse::ReturnToUdp,
-                        None,
+                        Acceptable::as_good_as(&connection),
                     )
                     .await
                     .ok()
-                    .filter(|(new, _)| !new.is_isolated() || connection.is_isolated())
                 }
             ));
             let mut replacement = pin!(replace::find(&context, &connection));
@@ -156,7 +155,7 @@ impl Reconnector {
                 &self.context,
                 &mut self.candidates,
                 AddressUse::Configured,
-                None,
+                Acceptable::Any,
             );
             let outcome = watch_current(&self.context, &mut self.current, round).await;
             let failures = match outcome {

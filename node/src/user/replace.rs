@@ -5,7 +5,7 @@ use mesh_proto::backoff::Backoff;
 
 use super::ClientContext;
 use super::candidates::Candidates;
-use super::connect::{self, Accepted};
+use super::connect::{self, Acceptable, Accepted};
 use super::connection::{ProxyReach, UserConnection};
 use super::event::{Event, ReplaceReason};
 use super::reconnect::{BACKOFF_FIRST, BACKOFF_MAX, retry_delay};
@@ -33,7 +33,8 @@ async fn with_new_credentials(context: &ClientContext, current: &UserConnection)
             backoff.reset();
             continue;
         }
-        let round = connect::round(context, &mut candidates, AddressUse::Configured, None);
+        let acceptable = Acceptable::as_good_as(current);
+        let round = connect::round(context, &mut candidates, AddressUse::Configured, acceptable);
         let failures = match Box::pin(round).await {
             Ok(accepted) => return accepted,
             Err(failures) => failures,
@@ -66,8 +67,8 @@ async fn other_proxy(context: &ClientContext, current: &UserConnection) -> Accep
     let mut candidates = Candidates::default();
     loop {
         candidates.mark_used(current.candidate.clone());
-        let isolated = Some(&current.proxy);
-        let round = connect::round(context, &mut candidates, AddressUse::Configured, isolated);
+        let acceptable = Acceptable::OtherThan(&current.proxy);
+        let round = connect::round(context, &mut candidates, AddressUse::Configured, acceptable);
         if let Ok(accepted) = Box::pin(round).await {
             return accepted;
         }

@@ -41,6 +41,8 @@ async fn an_isolated_proxy_is_ready_only_for_agents() -> Result {
     until_status(site.metrics, "/readyz/users", 503).await?;
     ensure!(status(site.metrics, "/readyz").await? == 200);
 
+    // The first process may still have the port for metrics.
+    drop(agent);
     let _agent = site.start("agent", &site.agent_config(""))?;
     until_status(site.metrics, "/readyz/users", 200).await?;
     proxy.signal("TERM")?;
@@ -288,4 +290,20 @@ async fn the_admin_listener_on_a_unix_socket() -> Result {
     ensure!(proxy.wait()?.code() == Some(0), "{}", proxy.log());
     ensure!(!socket.exists());
     Ok(())
+}
+
+/// Its only peer has stopped, and it serves targets of its own.
+#[tokio::test]
+async fn a_proxy_that_needs_no_agent_is_ready_for_users() -> Result {
+    let site = Site::new()?;
+    let keys = format!(
+        "[proxy]\nallow = [\"127.0.0.1:*\"]\npeers = [\"{}\"]\njoin_deadline = \"1s\"\n",
+        free_port()?
+    );
+    let config = site
+        .proxy_config("0s", "1s", "")
+        .replace("[proxy]\n", &keys);
+    let mut proxy = site.start("proxy", &config)?;
+    proxy.wait_for_log("proxy started")?;
+    until_status(site.metrics, "/readyz/users", 200).await
 }

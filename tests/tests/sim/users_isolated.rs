@@ -53,6 +53,37 @@ fn users_leave_an_isolated_proxy() -> Result {
     Ok(())
 }
 
+/// The packets of the others still arrive. A new certificate does not lead the user back.
+#[test]
+fn users_leave_a_proxy_whose_packets_are_lost() -> Result {
+    run(
+        "users_leave_a_proxy_whose_packets_are_lost",
+        1,
+        async |world| {
+            world.net().set_default_link(Link::latency(10 * MS));
+            let (proxies, agent, echo, host) = fleet(world, 2).await?;
+            let forward = format!("0:a-1/{}", echo.address);
+            let user = User::start(world, host, addresses(world, &proxies), &forward)?;
+            user.echoes(b"hello").await?;
+            world.run_for(20 * SECOND).await;
+            for other in [proxies[1], agent] {
+                world.net().cut_one_way(proxies[0], other);
+            }
+            world
+                .within(3 * SECOND, "the user moves", |_| user.proxy() == "proxy-2")
+                .await?;
+            let renewed = world.pki().issue(certs::Kind::User, "alice")?;
+            user.client.dialer().set_credentials(&renewed)?;
+            for _ in 0..200 {
+                world.run_for(10 * MS).await;
+                ensure!(user.proxy() == "proxy-2");
+            }
+            user.stop().await;
+            Ok(())
+        },
+    )
+}
+
 /// The dial is sent with its first bytes, or without them after an idle time.
 #[test]
 fn a_dial_at_an_isolated_proxy_reaches_its_target_once() -> Result {

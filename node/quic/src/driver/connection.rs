@@ -24,6 +24,7 @@ use super::send::SendStream;
 use super::silence::SilenceTimer;
 use super::tail::Tail;
 use super::transmit::Unsent;
+use crate::congestion;
 
 /// A value for each stream.
 type PerStream<T> = HashMap<StreamId, T, FxBuildHasher>;
@@ -447,6 +448,15 @@ impl Connection {
     #[must_use]
     pub fn peer_identity(&self) -> Option<Box<dyn Any>> {
         self.state().proto.crypto_session().peer_identity()
+    }
+
+    /// Returns a number that changes when the peer acknowledges new packets. Over UDP, other packets of the peer do not
+    /// count, because they also arrive if only the path towards it is broken.
+    #[must_use]
+    pub fn responses(&self) -> u64 {
+        let state = self.state();
+        congestion::acknowledgements(state.proto.congestion_state())
+            .unwrap_or_else(|| state.proto.stats().udp_rx.datagrams)
     }
 
     /// Sends a packet that the peer acknowledges.

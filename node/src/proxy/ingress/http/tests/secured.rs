@@ -298,8 +298,9 @@ async fn requests_after_the_expiry_of_a_client_certificate_are_rejected() {
     );
     let now = || crate::clock::WallClock::system().unix_time();
     // On a busy host, the certificate may expire before the handshake.
+    let mut lives = [2, 4, 8, 16].into_iter();
     let answer = loop {
-        let end = now() + 2;
+        let end = now() + lives.next().expect("an answer, and not a reset");
         let validity = Validity::between(end - 60, end).unwrap();
         let alice = issue_for(&mesh.authority, Kind::User, "alice", validity);
         let mut stream = connect_as(&mesh, Some(alice), &[]).await.unwrap();
