@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use crate::config::{ServiceConfig, WorkloadConfig};
 use crate::net::race::{Addresses as _, Alternating, Race};
 use crate::net::{Network, Socket};
-use crate::workload::paths::PathResolver;
+use crate::workload::paths::{PathResolver, run_blocking};
 
 /// The most addresses of one name that are tried.
 const ADDRESSES_MAX: usize = 16;
@@ -73,12 +73,8 @@ impl Targets<'_> {
         if !paths.has_writable_volumes() {
             return self.network.connect_unix(path).await;
         }
-        let path = path.to_owned();
-        #[expect(
-            clippy::disallowed_methods,
-            reason = "a slow file system must not stop the shard"
-        )]
-        let socket = tokio::task::spawn_blocking(move || paths.socket(&path)).await??;
+        let owned = path.to_owned();
+        let socket = run_blocking(path, move || paths.socket(&owned)).await??;
         self.network.connect_unix(&socket.path).await
     }
 

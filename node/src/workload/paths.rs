@@ -6,6 +6,7 @@
 mod mounts;
 #[cfg(test)]
 mod tests;
+mod threads;
 
 use std::collections::BTreeSet;
 use std::ffi::{OsStr, OsString};
@@ -19,10 +20,14 @@ use nix::errno::Errno;
 use nix::fcntl::{OFlag, openat};
 use nix::sys::stat::Mode;
 
+pub(crate) use self::threads::run_blocking;
 use crate::config::WorkloadConfig;
 
 /// The most links in one path, as in Linux.
 const LINKS_MAX: usize = 40;
+
+/// The most directories above a link.
+const DEPTH_MAX: usize = 256;
 
 /// Opens a file without the right to read it, where the system can.
 #[cfg(target_os = "linux")]
@@ -33,7 +38,7 @@ const LOCATE: OFlag = OFlag::O_RDONLY;
 /// The device and inode of a directory.
 type DirectoryId = (u64, u64);
 
-/// Resolves paths for one request. Its methods block.
+/// Resolves paths for one request. Its methods block: see [`run_blocking`].
 pub(crate) struct PathResolver {
     /// The paths of the writable volumes of all workloads.
     volumes: BTreeSet<PathBuf>,
@@ -50,7 +55,8 @@ pub(crate) struct SocketPath {
 
 /// The end of a path.
 struct Resolved {
-    /// From the root to the directory that contains the entry, each with its path without links.
+    /// From the root, or from the target of a kernel link, to the directory that contains the entry. Each has its path
+    /// without links.
     directories: Vec<(Dir, PathBuf)>,
     entry: Entry,
 }
@@ -99,35 +105,30 @@ impl PathResolver {
     /// Returns a path to the socket that developers cannot redirect.
     pub(crate) fn socket(&mut self, path: &Path) -> io::Result<SocketPath> {
         use std::os::fd::AsRawFd as _;
-        let resolved = self.resolve(path)?;
-        if !self.is_writable_above(&resolved)? {
+        let mut resolved = self.resolve(path)?;
+        // This needs no access to the volumes, one of which may hang.
+        if cfg!(target_os = "linux") && Path::new("/proc/self/fd").exists() {
+            // If a link has just replaced the socket, this opens the link itself, which accepts no connection.
+            let socket = resolved.open(LOCATE)?;
             return Ok(SocketPath {
-                path: path.into(),
-                _socket: None,
+                path: format!("/proc/self/fd/{}", socket.as_raw_fd()).into(),
+                _socket: Some(socket),
             });
         }
-        if !cfg!(target_os = "linux") {
+        if self.innermost_volume(&mut resolved.directories)?.is_some() {
             return Err(io::Error::new(
                 ErrorKind::PermissionDenied,
                 "the socket is in a writable volume: move it elsewhere",
             ));
         }
-        // If a link has just replaced the socket, this opens the link itself, which accepts no connection.
-        let socket = resolved.open(LOCATE)?;
         Ok(SocketPath {
-            path: format!("/proc/self/fd/{}", socket.as_raw_fd()).into(),
-            _socket: Some(socket),
+            path: path.into(),
+            _socket: None,
         })
     }
 
     fn resolve(&mut self, path: &Path) -> io::Result<Resolved> {
-        let root = openat(
-            nix::fcntl::AT_FDCWD,
-            "/",
-            LOCATE | OFlag::O_CLOEXEC,
-            Mode::empty(),
-        )?;
-        let mut directories = vec![(Dir::from_std_file(root.into()), PathBuf::from("/"))];
+        let mut directories = vec![root()?];
         let mut names = reversed_names(&std::path::absolute(path)?);
         // After a link of developers: the index of the directory that the rest of the path must not leave, and the link.
         let mut confinement: Option<(usize, PathBuf)> = None;
@@ -138,13 +139,17 @@ impl PathResolver {
             if name == ".." {
                 match &confinement {
                     Some((top, link)) if *top == depth => return Err(leaves_volume(link)),
-                    _ => directories.truncate(depth.max(1)),
+                    _ if depth > 0 || add_parent(&mut directories)? => drop(directories.pop()),
+                    _ => {}
                 }
                 continue;
             }
             let (directory, place) = &directories[depth];
-            let (metadata, place) = (directory.symlink_metadata(&name)?, place.join(&name));
+            let (metadata, mut place) = (directory.symlink_metadata(&name)?, place.join(&name));
             let is_kernel_link = metadata.is_symlink() && is_in_proc(&metadata);
+            if is_kernel_link && let Some((_, link)) = &confinement {
+                return Err(leaves_volume(link));
+            }
             if !metadata.is_symlink() || is_kernel_link {
                 let entry = Entry {
                     name,
@@ -155,6 +160,12 @@ impl PathResolver {
                     return Ok(Resolved { directories, entry });
                 }
                 let next = entry.open(directory, LOCATE | OFlag::O_DIRECTORY)?;
+                if is_kernel_link {
+                    let target = directory.read_link_contents(&entry.name)?;
+                    place.pop();
+                    place.push(target);
+                    directories.clear();
+                }
                 directories.push((Dir::from_std_file(next), place));
                 continue;
             }
@@ -163,7 +174,7 @@ impl PathResolver {
                 return Err(Errno::ELOOP.into());
             }
             let mut target = directory.read_link_contents(&name)?;
-            if let Some((top, volume)) = self.innermost_volume(&directories)? {
+            if let Some((top, volume)) = self.innermost_volume(&mut directories)? {
                 if target.is_absolute() {
                     target = [&directories[top].1, &volume]
                         .into_iter()
@@ -177,28 +188,27 @@ impl PathResolver {
                 // The volume has moved meanwhile.
                 return Err(leaves_volume(link));
             } else if target.is_absolute() {
-                directories.truncate(1);
+                directories = vec![root()?];
             }
             names.extend(reversed_names(&target));
         }
     }
 
-    fn is_writable_above(&mut self, resolved: &Resolved) -> io::Result<bool> {
-        Ok(self.innermost_volume(&resolved.directories)?.is_some())
-    }
-
     /// Returns the index and the configured path of the last writable volume among `directories`. An outer volume may
-    /// have other developers.
+    /// have other developers. First extends `directories` up to the root.
     fn innermost_volume(
         &mut self,
-        directories: &[(Dir, PathBuf)],
+        directories: &mut Vec<(Dir, PathBuf)>,
     ) -> io::Result<Option<(usize, PathBuf)>> {
+        if self.volumes.is_empty() {
+            return Ok(None);
+        }
+        while add_parent(directories)? {}
         if self.writable.is_none() {
             self.writable = Some(find_writable(&self.volumes)?);
         }
         for (index, (directory, _)) in directories.iter().enumerate().rev() {
-            let metadata = directory.dir_metadata()?;
-            let id = (metadata.dev(), metadata.ino());
+            let id = directory_id(directory)?;
             let mut writable = self.writable.iter().flatten();
             if let Some((_, path)) = writable.find(|(other, _)| *other == id) {
                 return Ok(Some((index, path.clone())));
@@ -223,14 +233,39 @@ impl Entry {
     }
 }
 
+fn root() -> io::Result<(Dir, PathBuf)> {
+    let root = nix::fcntl::open("/", LOCATE | OFlag::O_CLOEXEC, Mode::empty())?;
+    Ok((Dir::from_std_file(root.into()), "/".into()))
+}
+
+/// Inserts the parent of the first directory. Returns `false` if that is a root.
+fn add_parent(directories: &mut Vec<(Dir, PathBuf)>) -> io::Result<bool> {
+    if directories.len() > DEPTH_MAX {
+        return Err(Errno::ENAMETOOLONG.into());
+    }
+    let (first, place) = directories.first().ok_or(ErrorKind::NotFound)?;
+    let parent = openat(first, "..", LOCATE | OFlag::O_CLOEXEC, Mode::empty())?;
+    let parent = Dir::from_std_file(parent.into());
+    // A directory that is mounted on its own child has the id of its parent too.
+    if place.parent().is_none() && directory_id(&parent)? == directory_id(first)? {
+        return Ok(false);
+    }
+    let place = place.parent().unwrap_or(place).to_owned();
+    directories.insert(0, (parent, place));
+    Ok(true)
+}
+
+fn directory_id(directory: &Dir) -> io::Result<DirectoryId> {
+    let metadata = directory.dir_metadata()?;
+    Ok((metadata.dev(), metadata.ino()))
+}
+
 /// Returns the volumes, and the other places at which their content is mounted.
 fn find_writable(volumes: &BTreeSet<PathBuf>) -> io::Result<Vec<(DirectoryId, PathBuf)>> {
     let mut paths = volumes.clone();
-    if !volumes.is_empty() {
-        let table = mounts::MountTable::read()?;
-        for volume in volumes.iter().filter_map(|path| path.canonicalize().ok()) {
-            paths.extend(table.other_places(&volume));
-        }
+    let table = mounts::MountTable::read()?;
+    for volume in volumes.iter().filter_map(|path| path.canonicalize().ok()) {
+        paths.extend(table.other_places(&volume));
     }
     // Developers cannot write to a directory that the agent cannot find.
     let with_id = |path: PathBuf| {

@@ -52,7 +52,7 @@ use crate::config::WorkloadConfig;
 use crate::denied;
 use crate::net::{Socket, pipe};
 use crate::quic::TunnelStream;
-use crate::workload::paths::PathResolver;
+use crate::workload::paths::{PathResolver, run_blocking};
 use crate::workload::{ALPN, EVENTS_DURATION, FILE_BYTES_MAX, SERVICE, Workload, WorkloadList};
 
 /// The longest time for one request and its response.
@@ -319,7 +319,7 @@ impl Developer {
         let extensions = self.agent.extensions.now();
         let read =
             move || document::read(&config, &extensions.sessions, &workload, &user, discovered);
-        let mut document = self.read_files(read).await?;
+        let mut document = self.read_files(name, read).await?;
         let intercepts = self.agent.intercepts.all();
         document.workload.intercepts = intercepts
             .iter()
@@ -334,14 +334,11 @@ impl Developer {
 
     async fn read_files<T: Send + 'static>(
         &self,
+        subject: impl AsRef<std::path::Path>,
         read: impl FnOnce() -> Result<T, String> + Send + 'static,
     ) -> Result<T, RequestError> {
-        #[expect(
-            clippy::disallowed_methods,
-            reason = "a slow file system must not stop the shard"
-        )]
-        let result = tokio::task::spawn_blocking(read).await;
-        result
+        run_blocking(subject.as_ref(), read)
+            .await
             .unwrap_or_else(|error| Err(error.to_string()))
             .map_err(|why| {
                 let message = format!(
@@ -449,7 +446,7 @@ async fn file(
         document::read_bytes(&mut paths, &path, FILE_BYTES_MAX)
             .map_err(|why| format!("{}: {why}", path.display()))
     };
-    let content = developer.read_files(read).await?;
+    let content = developer.read_files(&query.path, read).await?;
     tracing::info!(target: "audit", who = %developer.user, action = %"workload-file", workload = %name, path = ?query.path, "sent a file of a workload");
     Ok(content)
 }

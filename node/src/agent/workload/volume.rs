@@ -222,7 +222,7 @@ pub(super) async fn open(
             .directory(&path)
             .map_err(|error| format!("{}: {error}", path.display()))
     };
-    let root = developer.read_files(open_root).await?;
+    let root = developer.read_files(&config.path, open_root).await?;
     // The channel has room for the only request of this socket.
     let _ = upgraded.try_send(VolumeStream::new(&developer.agent, key, config, root)?);
     let headers = [(header::CONNECTION, "upgrade"), (header::UPGRADE, UPGRADE)];

@@ -115,6 +115,50 @@ fn links_of_proc_lead_to_their_files() {
 
 #[cfg(target_os = "linux")]
 #[test]
+fn paths_behind_links_of_proc_keep_their_parents() {
+    use std::os::fd::AsRawFd as _;
+    let (top, mut resolver) = fixture(&[
+        ("app/v1/out", "../../outside/file"),
+        ("app/v1/absolute_out", "TOP/outside/file"),
+        ("app/v1/up", "../file"),
+        ("app/v1/absolute", "TOP/app/file"),
+        ("outside/absolute", "TOP/app/v1/file"),
+    ]);
+    let directory = File::open(top.path().join("app/v1")).unwrap();
+    let start = PathBuf::from(format!("/proc/self/fd/{}", directory.as_raw_fd()));
+    for path in ["out", "absolute_out", "../v1/out"] {
+        let error = read(&mut resolver, &start.join(path)).unwrap_err();
+        assert!(
+            error.to_string().contains("leads out of"),
+            "{path}: {error}"
+        );
+    }
+    for (path, directory) in [
+        ("up", "app"),
+        ("absolute", "app"),
+        ("../file", "app"),
+        ("../../outside/absolute", "app/v1"),
+    ] {
+        assert_eq!(
+            read(&mut resolver, &start.join(path)).unwrap(),
+            directory,
+            "{path}"
+        );
+    }
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn path_without_links_needs_no_access_to_volumes() {
+    let (top, mut resolver) = fixture(&[]);
+    let path = top.path().canonicalize().unwrap().join("outside/file");
+    resolver.socket(&path).unwrap();
+    resolver.file(&path).unwrap();
+    assert!(resolver.writable.is_none());
+}
+
+#[cfg(target_os = "linux")]
+#[test]
 fn resolved_socket_cannot_be_replaced() {
     use std::os::unix::net::{UnixListener, UnixStream};
     let (top, mut resolver) = fixture(&[("app/link", "../outside/file")]);
