@@ -300,14 +300,49 @@ print('reading', flush=True); print(mapped[-8:])""#;
 fn failed_read_is_an_error_and_the_volume_returns() -> Result {
     // Reading this file fails at the agent, although it has a size.
     let office = office("touch broken; mount --bind /sys/class/net/lo/speed broken")?;
-    let script = "cd /; if cat /var/lib/web/broken; then exit 9; fi; eventually touch /var/lib/web/new; cat /var/lib/web/dir/file";
-    assert_eq!(office.laptop.sh(DEV, &writing(script))?, "content");
-    office.laptop.sh(ROOT, "mkdir -p /run/mount")?;
+    // The first dead mount stays below the current one.
+    let script = "cd /; for n in 1 2 3; do if cat /var/lib/web/broken; then exit 9; fi; eventually touch /var/lib/web/new; done
+        cat /var/lib/web/dir/file; grep -c ^mesh-data /proc/mounts";
+    assert_eq!(office.laptop.sh(DEV, &writing(script))?, "content\n2");
+    Ok(())
+}
+
+#[test]
+fn failed_outside_mount_accepts_no_write() -> Result {
+    let office = office("touch broken; mount --bind /sys/class/net/lo/speed broken")?;
+    let laptop = &office.laptop;
+    laptop.sh(ROOT, "mkdir -p /run/mount")?;
     let mut session = office.session(DEV)?;
-    office.laptop.sh(DEV, "mesh session mount data m --write")?;
-    let script = "if cat m/broken; then exit 9; fi; eventually cat m/new; cat m/dir/file";
-    assert_eq!(office.laptop.sh(DEV, script)?, "content");
-    session.wait_for_log("volume data: a read failed")
+    let kill = format!("kill -9 $(pgrep -n -P {} sshfs)", session.id());
+    for (failure, why) in [
+        ("! cat m/broken", "a read failed"),
+        (kill.as_str(), "sshfs has exited"),
+    ] {
+        laptop.sh(DEV, "mesh session mount data m --write; touch m/new")?;
+        laptop.sh(DEV, failure)?;
+        session.wait_for_log(&format!("volume data: {why}, so it rejects all operations"))?;
+        laptop.exits(DEV, "touch m/lost", 1, "not connected")?;
+        laptop.exits(ROOT, "touch /home/dev/m/lost", 1, "cannot touch")?;
+        assert_eq!(
+            laptop.sh(DEV, "mesh session mount data m --stop; ls m")?,
+            "unmounted /home/dev/m"
+        );
+    }
+    Ok(())
+}
+
+#[test]
+fn open_old_version_does_not_cut_a_longer_one() -> Result {
+    let office = office("seq 10 >state")?;
+    let script = "exec 3<state; echo opened; eventually '[ $(stat -c %Y state) = 1 ]'
+        [ $(stat -c %s state) = 48894 ]; cat <&3 >~/old; seq 10 | cmp - ~/old; seq 10000 | cmp - state";
+    let mut command = office.laptop.start(DEV, &writing(script), "opened")?;
+    office.remote.sh(
+        ROOT,
+        "cd /srv/data; seq 10000 >new; touch -d @1 new; mv new state",
+    )?;
+    assert!(command.wait()?.success(), "{}", command.log());
+    Ok(())
 }
 
 #[test]

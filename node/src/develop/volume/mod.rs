@@ -71,7 +71,7 @@ impl VolumeContext {
 
 struct LocalMount {
     info: VolumeInfo,
-    /// Also cancelled when sshfs has exited.
+    /// Also cancelled when the mount has ended by itself.
     stop: CancellationToken,
     task: Tasks,
 }
@@ -234,7 +234,7 @@ impl SessionVolumes {
             join,
             log: directory.path.join("sshfs.log"),
         };
-        let (sshfs, stop) = (point.start().await?, CancellationToken::new());
+        let (sshfs, stop) = (point.start(false).await?, CancellationToken::new());
         let mut mount = LocalMount {
             info,
             stop: stop.clone(),

@@ -12,7 +12,7 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::relay::{BACKOFF_FIRST, BACKOFF_MAX, REFUSED_BACKOFF_MAX, SftpRelay};
-use super::sshfs::{self, unmount};
+use super::sshfs::{self, is_mounted, unmount};
 use super::{START_TIMEOUT, VolumeContext, VolumeInfo};
 use crate::develop::api::ApiFailure;
 use crate::develop::intercept::AgentConnection;
@@ -60,9 +60,18 @@ pub(super) struct Sshfs {
     relay: SftpRelay,
 }
 
+/// The reason for which an sshfs no longer runs.
+enum Ending {
+    Stopped,
+    Exited,
+    FailedRead,
+}
+
 impl MountPoint {
-    pub(super) async fn start(&self) -> Result<Sshfs> {
-        let (child, socket) = sshfs::spawn(&self.volume, &self.source, self.join, &self.log)?;
+    /// With `replace`, it first removes the uppermost mount in the namespaces.
+    pub(super) async fn start(&self, replace: bool) -> Result<Sshfs> {
+        let (child, socket) =
+            sshfs::spawn(&self.volume, &self.source, self.join, replace, &self.log)?;
         let mut relay = SftpRelay::new(socket);
         if !matches!(timeout(START_TIMEOUT, relay.receive()).await, Ok(Ok(()))) {
             let log = fs::read_to_string(&self.log).unwrap_or_default();
@@ -75,7 +84,10 @@ impl MountPoint {
         Ok(Sshfs { child, relay })
     }
 
-    /// Serves the mount until `stop`, and removes it. After a failed read, it mounts the volume again.
+    /// Serves the mount until `stop`, and removes it.
+    ///
+    /// The mount of a killed sshfs rejects all operations. It stays, because writes to the directory below it would
+    /// succeed without reaching the volume. In the namespaces, a new mount covers it; fusermount3 refuses to do that.
     pub(super) async fn run(
         self,
         mut sshfs: Sshfs,
@@ -83,41 +95,56 @@ impl MountPoint {
         stop: CancellationToken,
     ) {
         let VolumeInfo { name, path, .. } = &self.volume;
-        while self.serve(sshfs, &mut remote, &stop).await {
+        let mut is_covered = false;
+        let failure = loop {
+            match self.serve(sshfs, &mut remote, &stop).await {
+                Ending::Stopped => break None,
+                Ending::Exited => break Some("sshfs has exited".to_owned()),
+                Ending::FailedRead if self.join.is_none() => break Some("a read failed".into()),
+                Ending::FailedRead => {}
+            }
             self.context.warn(format!(
                 "volume {name}: a read failed, so all its open files and working directories are now invalid; mounting it again"
             ));
-            // Until then, the dead mount rejects all operations, and hides the directory below it.
             let Some(next) = stop.run_until_cancelled(Box::pin(self.reopen())).await else {
-                break;
+                break None;
             };
             remote = next;
-            // If this fails, so does the start.
-            let _ = unmount(path, &self.source).await;
-            sshfs = match self.start().await {
+            sshfs = match self.start(is_covered).await {
                 Ok(sshfs) => sshfs,
-                Err(error) => {
-                    self.context
-                        .warn(format!("volume {name} is no longer mounted: {error:#}"));
-                    break;
-                }
+                Err(error) => break Some(format!("{error:#}")),
             };
-        }
-        if let Err(error) = unmount(path, &self.source).await {
-            self.context
-                .warn(format!("cannot unmount {path:?}: {error}"));
-        }
-        stop.cancel();
-        remote.connection.close().await;
+            is_covered = true;
+        };
+        let remove = async {
+            match failure {
+                Some(why) if self.join.is_none() && is_mounted(&self.source).unwrap_or(true) => {
+                    self.context.warn(format!(
+                        "volume {name}: {why}, so it rejects all operations: end the programs that use it, run `node session mount {name} {path:?} --stop`, and mount it again"
+                    ));
+                    stop.cancelled().await;
+                }
+                Some(why) => self
+                    .context
+                    .warn(format!("volume {name} is no longer mounted: {why}")),
+                None => {}
+            }
+            if let Err(error) = unmount(path, &self.source).await {
+                self.context
+                    .warn(format!("cannot unmount {path:?}: {error}"));
+            }
+            stop.cancel();
+        };
+        tokio::join!(remove, remote.connection.close());
     }
 
-    /// Relays for one sshfs, and kills it. Returns whether a read has failed.
+    /// Relays for one sshfs, and kills it.
     async fn serve(
         &self,
         mut sshfs: Sshfs,
         remote: &mut RemoteMount,
         stop: &CancellationToken,
-    ) -> bool {
+    ) -> Ending {
         let (context, VolumeInfo { name, path, .. }) = (&self.context, &self.volume);
         let mut relaying = Box::pin(sshfs.relay.run(
             context,
@@ -142,13 +169,11 @@ impl MountPoint {
         drop(relaying);
         // Fails if it has exited.
         let _ = sshfs.child.kill().await;
-        let has_failed_read = sshfs.relay.has_failed_read();
-        if has_ended && !has_failed_read {
-            context.warn(format!(
-                "volume {name} is no longer mounted: sshfs has exited"
-            ));
+        match (has_ended, sshfs.relay.has_failed_read()) {
+            (false, _) => Ending::Stopped,
+            (true, false) => Ending::Exited,
+            (true, true) => Ending::FailedRead,
         }
-        has_ended && has_failed_read
     }
 
     /// Makes the kernel fetch the owner of the mount's top. In the namespaces, it permits no new entry there until then.

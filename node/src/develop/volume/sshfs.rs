@@ -49,6 +49,7 @@ pub(super) fn spawn(
     volume: &VolumeInfo,
     source: &str,
     join: Option<u32>,
+    replace: bool,
     log: &Path,
 ) -> Result<(Child, UnixStream)> {
     let (program, _) =
@@ -58,6 +59,7 @@ pub(super) fn spawn(
     let child = processes::hidden_verb("launch-sshfs")?
         .arg(format!("--parent={}", Pid::this()))
         .args(join.map(|pid| format!("--join={pid}")))
+        .args(replace.then_some("--replace"))
         .args(volume.write.then_some("--write"))
         .args(["--source", source, "--directory"])
         .arg(&volume.path)
@@ -73,17 +75,19 @@ pub(super) fn spawn(
     Ok((child, UnixStream::from_std(near)?))
 }
 
+/// Returns whether a mount with this source exists outside the namespaces.
+pub(super) fn is_mounted(source: &str) -> io::Result<bool> {
+    let start = format!("{source} ");
+    Ok(fs::read("/proc/self/mounts")?
+        .split(|byte| *byte == b'\n')
+        .any(|line| line.starts_with(start.as_bytes())))
+}
+
 /// Removes the mount with this source from `path`, if it exists outside the namespaces.
 pub(crate) async fn unmount(path: &Path, source: &str) -> io::Result<()> {
-    let start = format!("{source} ");
-    let is_mounted = || {
-        fs::read("/proc/self/mounts").map(|table| {
-            table
-                .split(|byte| *byte == b'\n')
-                .any(|line| line.starts_with(start.as_bytes()))
-        })
-    };
-    if !is_mounted()? || umount2(path, MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW).is_ok() {
+    if !is_mounted(source)?
+        || umount2(path, MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW).is_ok()
+    {
         return Ok(());
     }
     let program = PROGRAMS
@@ -91,7 +95,7 @@ pub(crate) async fn unmount(path: &Path, source: &str) -> io::Result<()> {
         .map_or_else(|| find_program("fusermount3"), |(_, found)| found.clone())
         .ok_or_else(|| io::Error::other("fusermount3 is not installed"))?;
     let output = Command::new(program).arg("-uz").arg(path).output().await?;
-    if is_mounted()? {
+    if is_mounted(source)? {
         return Err(io::Error::other(
             String::from_utf8_lossy(&output.stderr).trim(),
         ));
@@ -108,6 +112,9 @@ pub(crate) struct LaunchSshfs {
     directory: PathBuf,
     #[arg(long)]
     write: bool,
+    /// First remove the uppermost mount at the directory.
+    #[arg(long)]
+    replace: bool,
     #[command(flatten)]
     launch: Launch,
 }
@@ -158,9 +165,7 @@ impl LaunchSshfs {
 
     /// Mounts in the namespaces, so that sshfs needs no capability. It inherits the returned device.
     fn mount(&self) -> nix::Result<OwnedFd> {
-        // The mount of a killed sshfs.
-        if fs::metadata(&self.directory).is_err_and(|error| error.kind() == ErrorKind::NotConnected)
-        {
+        if self.replace {
             umount2(&self.directory, MntFlags::MNT_DETACH)?;
         }
         let device = nix::fcntl::open(DEVICE, OFlag::O_RDWR, nix::sys::stat::Mode::empty())?;

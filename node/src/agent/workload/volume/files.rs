@@ -110,10 +110,13 @@ impl VolumeFiles {
                 self.paths.close(&close.handle);
                 done()
             }
-            Packet::Read(range) => Packet::Data(Data {
-                id,
-                data: read(self.file(&range.handle)?, range.offset, range.len)?,
-            }),
+            Packet::Read(range) => {
+                let length = READ_BYTES_MAX.min(range.len as usize);
+                let data = read(self.file(&range.handle)?, range.offset, length);
+                let is_at_end = !data.as_ref().is_ok_and(|data| data.len() == length);
+                self.paths.record_read(&range.handle, is_at_end);
+                Packet::Data(Data { id, data: data? })
+            }
             Packet::Stat(stat) => {
                 let path = relative(&stat.path)?;
                 attributes(describe(&root.metadata(path)?, Some(path)))
@@ -121,7 +124,7 @@ impl VolumeFiles {
             Packet::Lstat(stat) => {
                 let path = relative(&stat.path)?;
                 let mut found = describe(&root.symlink_metadata(path)?, Some(path));
-                self.keep_open_size(path, &mut found);
+                self.adjust_size(path, &mut found);
                 attributes(found)
             }
             Packet::Fstat(stat) => attributes(describe(
@@ -220,12 +223,12 @@ impl VolumeFiles {
         }
     }
 
-    /// Replaces the size of a path with that of the file that is open there, so that its reads are not cut.
-    fn keep_open_size(&self, path: &Path, attributes: &mut FileAttributes) {
-        if let Some(handle) = self.paths.handle(path)
-            && let Ok(Ok(open)) = self.file(handle).map(File::metadata)
+    /// Adjusts the size of a path to the file that is open there, which the workload may have replaced.
+    fn adjust_size(&self, path: &Path, attributes: &mut FileAttributes) {
+        if let Some(open) = self.paths.last_at(path)
+            && let Ok(Ok(file)) = self.file(&open.handle).map(File::metadata)
         {
-            attributes.size = Some(open.len());
+            attributes.size = attributes.size.map(|size| open.size(file.len(), size));
         }
     }
 
@@ -240,7 +243,7 @@ impl VolumeFiles {
         if let Some(directory) = self.paths.path(handle) {
             for entry in &mut entries {
                 let path = directory.join(&entry.filename);
-                self.keep_open_size(path.strip_prefix(".").unwrap_or(&path), &mut entry.attrs);
+                self.adjust_size(path.strip_prefix(".").unwrap_or(&path), &mut entry.attrs);
             }
         }
         Ok(entries)
@@ -343,8 +346,8 @@ fn open_directory(root: &Dir, path: &Path) -> Result<OpenFile, SftpError> {
 }
 
 /// Reads less than `length` only at the end of the file, as sshfs expects.
-fn read(file: &File, offset: u64, length: u32) -> Result<Vec<u8>, SftpError> {
-    let (mut data, mut filled) = (vec![0; READ_BYTES_MAX.min(length as usize)], 0);
+fn read(file: &File, offset: u64, length: usize) -> Result<Vec<u8>, SftpError> {
+    let (mut data, mut filled) = (vec![0; length], 0);
     while filled < data.len() {
         match file.read_at(&mut data[filled..], offset.saturating_add(filled as u64))? {
             0 if filled == 0 => return Err(SftpError::EOF),

@@ -203,15 +203,31 @@ fn handles_are_limited_and_not_reused() {
     fixture.check(request!(Fstat, handle: handle), SftpError::Io);
 }
 
-#[test]
-fn path_has_the_size_of_its_open_file() {
-    let mut fixture = Fixture::new(true, HANDLES_MAX);
-    let size = |fixture: &mut Fixture, path: &str| {
-        let Ok(Packet::Attrs(found)) = fixture.send(request!(Lstat, path: path)).decode() else {
-            panic!("{path} has no attributes");
-        };
-        found.attrs.size.unwrap()
+fn size(fixture: &mut Fixture, path: &str) -> u64 {
+    let Ok(Packet::Attrs(found)) = fixture.send(request!(Lstat, path: path)).decode() else {
+        panic!("{path} has no attributes");
     };
+    found.attrs.size.unwrap()
+}
+
+#[tokio::test(start_paused = true)]
+async fn longer_replacement_has_its_size_unless_the_old_file_is_being_read() {
+    let mut fixture = Fixture::new(true, HANDLES_MAX);
+    let old = fixture.open("/dir/file").unwrap();
+    fixture.root.remove_file("dir/file").unwrap();
+    fixture.root.write("dir/file", [0; 99]).unwrap();
+    assert_eq!(size(&mut fixture, "/dir/file"), 99);
+    for (len, expected) in [(4_u32, 10), (11, 99), (4, 10)] {
+        fixture.send(request!(Read, handle: old.clone(), offset: 0_u64, len: len));
+        assert_eq!(size(&mut fixture, "/dir/file"), expected);
+    }
+    tokio::time::advance(open_paths::READ_PAUSE_MAX).await;
+    assert_eq!(size(&mut fixture, "/dir/file"), 99);
+}
+
+#[test]
+fn shorter_replacement_does_not_cut_the_open_file() {
+    let mut fixture = Fixture::new(true, HANDLES_MAX);
     let old = fixture.open("/dir/file").unwrap();
     fixture.root.write("new", "abc").unwrap();
     fixture
