@@ -24,6 +24,12 @@ const LOCAL: &[&str] = &[
     "MESH_IDENTITY",
     "MESH_SESSION*",
     "MESH_WORKLOAD",
+    // Shells delete history according to these.
+    "HISTCONTROL",
+    "HISTFILESIZE",
+    "HISTORY_IGNORE",
+    "HISTSIZE",
+    "SAVEHIST",
 ];
 
 /// Variables that make programs load or run code.
@@ -51,6 +57,10 @@ const RUN_CODE: &[&str] = &[
     "JDK_JAVA_OPTIONS",
     "_JAVA_OPTIONS",
     "GIT_*",
+];
+
+/// Settings with which a shell loads or runs code.
+const SHELL_SETTINGS: &[&str] = &[
     "BASH_ALIASES",
     "BASH_CMDS",
     "BASH_LOADABLES_PATH",
@@ -88,7 +98,6 @@ const ARITHMETIC: &[&str] = &[
     "FUNCNEST",
     "GID",
     "HISTCMD",
-    "HISTSIZE",
     "JOBMAX",
     "KEYTIMEOUT",
     "KSHEGID",
@@ -107,14 +116,12 @@ const ARITHMETIC: &[&str] = &[
     "RANDOM",
     "REPORTMEMORY",
     "REPORTTIME",
-    "SAVEHIST",
     "SECONDS",
     "SHLVL",
     "SRANDOM",
     "TMOUT",
     "TRY_BLOCK_*",
     "UID",
-    "USER_ID",
     "ZLE_RPROMPT_INDENT",
 ];
 
@@ -141,8 +148,11 @@ const EXPANDED: &[&str] = &[
 pub(crate) struct VariableFilter {
     /// Variables that keep the developer's value.
     pub(crate) keep: Vec<String>,
-    /// Variables that are set although they run code.
+    /// Variables that are set although they run code, or spoil a file for some of its readers.
     pub(crate) accept: Vec<String>,
+    /// Whether the variables reach a shell that evaluates its own settings. An export derives it from its format.
+    #[serde(skip)]
+    pub(crate) is_for_shell: bool,
 }
 
 /// The variables to set.
@@ -169,7 +179,7 @@ impl VariableFilter {
                 environment
                     .withheld
                     .insert(name, "is not a valid variable".into());
-            } else if runs_code(&name, &value) && !self.accept.contains(&name) {
+            } else if self.runs_code(&name, &value) && !self.accept.contains(&name) {
                 let reason = format!("makes programs run code: --accept {name}");
                 environment.withheld.insert(name, reason);
             } else {
@@ -178,14 +188,19 @@ impl VariableFilter {
         }
         environment
     }
+
+    fn runs_code(&self, name: &str, value: &str) -> bool {
+        is_listed(RUN_CODE, name)
+            // Shells expand ENV and run that file, but `ENV=production` is common.
+            || (name == "ENV" && value.contains(['/', '$', '`']))
+            || (self.is_for_shell && runs_code_in_shell(name, value))
+    }
 }
 
-fn runs_code(name: &str, value: &str) -> bool {
-    is_listed(RUN_CODE, name)
+fn runs_code_in_shell(name: &str, value: &str) -> bool {
+    is_listed(SHELL_SETTINGS, name)
         || (is_listed(ARITHMETIC, name) && !value.bytes().all(|byte| byte.is_ascii_digit()))
         || (is_listed(EXPANDED, name) && value.contains(['$', '`']))
-        // Shells expand ENV and run that file, but `ENV=production` is common.
-        || (name == "ENV" && value.contains(['/', '$', '`']))
 }
 
 fn is_listed(patterns: &[&str], name: &str) -> bool {
@@ -206,6 +221,7 @@ mod tests {
         let filter = VariableFilter {
             keep: vec!["PORT".into()],
             accept: vec!["GIT_SHA".into(), "PATH".into()],
+            is_for_shell: true,
         };
         let (set, kept, withheld) = ((1, 0), (0, 0), (0, 1));
         for (name, value, expected) in [
@@ -217,6 +233,10 @@ mod tests {
             ("PROMPT", "Be brief.", set),
             ("PERIOD", "OTHER", withheld),
             ("PROMPT", "`id`", withheld),
+            ("USER_ID", "usr_42", set),
+            ("HISTFILESIZE", "0", kept),
+            ("HISTSIZE", "0", kept),
+            ("SAVEHIST", "0", kept),
             ("PORT", "x", kept),
             ("PATH", "x", kept),
             ("LC_ALL", "x", kept),

@@ -116,19 +116,6 @@ pub(crate) struct ExportFile {
     pub(crate) export: Export,
 }
 
-impl Format {
-    /// Returns the readers that do not get the exact value, or the reason for which the variable is left out.
-    fn inexact_for(self, name: &str, value: &str) -> Result<Vec<&'static str>, &'static str> {
-        match self {
-            Self::Sh if name.contains(['.', '-']) => Err("shells do not allow this name"),
-            Self::Sh if SHELL_RESERVED.contains(&name) => Err("shells reserve this name"),
-            Self::Sh if ZSH_RESERVED.contains(&name) => Ok(vec!["zsh"]),
-            Self::Env => Ok(env_format::line(name, value)?.inexact_for),
-            Self::Sh | Self::Json | Self::Yaml => Ok(Vec::new()),
-        }
-    }
-}
-
 /// Returns the warning about a variable that these readers of a format do not get exactly.
 pub(crate) fn inexact_warning(name: &str, readers: &str) -> String {
     format!(
@@ -138,20 +125,23 @@ pub(crate) fn inexact_warning(name: &str, readers: &str) -> String {
 
 impl Export {
     pub(crate) fn environment(&self, workload: &Workload) -> Environment {
-        let mut environment = self.filter.apply(workload);
+        let filter = VariableFilter {
+            // Scripts also source files of the format `env`.
+            is_for_shell: matches!(self.format, Format::Sh | Format::Env),
+            ..self.filter.clone()
+        };
+        let mut environment = filter.apply(workload);
         environment
             .variables
-            .retain(|name, value| match self.format.inexact_for(name, value) {
+            .retain(|name, value| match self.inexact_for(name, value) {
                 Ok(readers) => {
                     if !readers.is_empty() {
                         environment.inexact.insert(name.clone(), readers.join(", "));
                     }
                     true
                 }
-                Err(why) => {
-                    environment
-                        .withheld
-                        .insert(name.clone(), format!("{why}: use another --format"));
+                Err(reason) => {
+                    environment.withheld.insert(name.clone(), reason);
                     false
                 }
             });
@@ -159,23 +149,49 @@ impl Export {
     }
 
     pub(crate) fn text(&self, workload: &Workload) -> String {
-        let mut variables = Vec::from_iter(self.environment(workload).variables);
+        let Environment {
+            variables,
+            withheld,
+            ..
+        } = self.environment(workload);
+        let mut variables = Vec::from_iter(variables);
         if self.format == Format::Sh {
             // zsh ends `eval` at the first assignment that fails.
             variables.sort_by_key(|(name, _)| ZSH_RESERVED.contains(&name.as_str()));
         }
         let entries = variables.iter().map(|(name, value)| match self.format {
             Format::Sh => format!("export {name}='{}'\n", value.replace('\'', r"'\''")),
-            Format::Env => env_format::line(name, value)
-                .map(|line| line.text)
-                .unwrap_or_default(),
+            Format::Env => env_format::line(name, value).text,
             Format::Json => format!("\n  \"{name}\": {}", json_quoted(value)),
             Format::Yaml => format!("\"{name}\": {}\n", json_quoted(value)),
         });
         match self.format {
             Format::Json => format!("{{{}\n}}\n", entries.collect::<Vec<_>>().join(",")),
             Format::Yaml if variables.is_empty() => "{}\n".into(),
-            Format::Sh | Format::Env | Format::Yaml => entries.collect(),
+            Format::Env => {
+                let comments = withheld
+                    .iter()
+                    .map(|(name, reason)| env_format::withheld_comment(name, reason));
+                entries.chain(comments).collect()
+            }
+            Format::Sh | Format::Yaml => entries.collect(),
+        }
+    }
+
+    /// Returns the readers that do not get the exact value, or the reason for which the variable is left out.
+    fn inexact_for(&self, name: &str, value: &str) -> Result<Vec<&'static str>, String> {
+        let withheld = |why| Err(format!("{why}: use another --format"));
+        match self.format {
+            Format::Sh if name.contains(['.', '-']) => withheld("shells do not allow this name"),
+            Format::Sh if SHELL_RESERVED.contains(&name) => withheld("shells reserve this name"),
+            Format::Sh if ZSH_RESERVED.contains(&name) => Ok(vec!["zsh"]),
+            Format::Env => match env_format::hazard(value) {
+                Some(why) if !self.filter.accept.iter().any(|accepted| accepted == name) => {
+                    Err(format!("{why}: use another --format, or --accept {name}"))
+                }
+                _ => Ok(env_format::line(name, value).inexact_for),
+            },
+            Format::Sh | Format::Json | Format::Yaml => Ok(Vec::new()),
         }
     }
 }
@@ -183,18 +199,24 @@ impl Export {
 impl ExportFile {
     /// Returns a warning for each variable that the format cannot express since the workload `old`.
     pub(super) fn new_warnings(&self, old: &Workload, new: &Workload) -> Vec<String> {
-        let warnings = |workload| {
-            let variables = self.export.filter.apply(workload).variables;
-            variables
-                .into_iter()
-                .filter_map(|(name, value)| {
-                    let text = match self.export.format.inexact_for(&name, &value) {
-                        Ok(readers) if readers.is_empty() => return None,
-                        Ok(readers) => inexact_warning(&name, &readers.join(", ")),
-                        Err(why) => format!("withheld: {name} ({why})"),
-                    };
-                    Some(format!("{}: {text}", self.path.display()))
-                })
+        let warnings = |workload: &Workload| {
+            let Environment {
+                mut withheld,
+                inexact,
+                ..
+            } = self.export.environment(workload);
+            // The session reports these itself.
+            let everywhere = VariableFilter::default().apply(workload).withheld;
+            withheld.retain(|name, reason| everywhere.get(name) != Some(reason));
+            let withheld = withheld
+                .iter()
+                .map(|(name, reason)| format!("withheld: {name} ({reason})"));
+            let inexact = inexact
+                .iter()
+                .map(|(name, readers)| inexact_warning(name, readers));
+            withheld
+                .chain(inexact)
+                .map(|text| format!("{}: {text}", self.path.display()))
                 .collect::<BTreeSet<_>>()
         };
         warnings(new).difference(&warnings(old)).cloned().collect()

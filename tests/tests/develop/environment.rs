@@ -282,6 +282,40 @@ fn inexpressible_values_are_named() -> Result {
         office.laptop.sh(DEV, "grep -e ^END -e INJECTED file")?,
         r#"END="abc\\""#
     );
+    office
+        .laptop
+        .sh(DEV, "grep '^# withheld: LINES_ .*--accept LINES_' file")?;
+    let script =
+        r#"mesh session env a1/web --format env --accept LINES_ >all; . ./all; echo "$LINES_.""#;
+    assert_eq!(office.laptop.sh(DEV, script)?, "it's \"\nINJECTED=1\n.");
     set("LATER", "${HOME}")?;
     session.wait_for_log("/home/dev/file: this format cannot express LATER for python-dotenv")
+}
+
+#[test]
+fn settings_of_shells_are_withheld_only_from_shells() -> Result {
+    let office = Office::start()?;
+    for (name, value) in [
+        ("USER_ID", "usr_42"),
+        ("PERIOD", "daily"),
+        ("PROMPT", "Under $5"),
+        ("FPATH", "/f"),
+        ("HISTFILESIZE", "0"),
+    ] {
+        fs::write(office.shared.path().join("variables").join(name), value)?;
+    }
+    let laptop = &office.laptop;
+    let show = "echo $USER_ID,$PERIOD,$PROMPT,$FPATH";
+    assert_eq!(office.exec(show)?, "usr_42,daily,Under $5,/f");
+    let script = format!("echo '{show}' | SHELL=/bin/sh mesh session exec a1/web");
+    assert_eq!(laptop.sh(DEV, &script)?, "usr_42,,,");
+    for (format, count) in [("json", "3"), ("yaml", "3"), ("sh", "1"), ("env", "1")] {
+        let script = format!(
+            "mesh session env a1/web --format {format} | grep -c -e usr_42 -e daily -e Under"
+        );
+        assert_eq!(laptop.sh(DEV, &script)?, count, "{format}");
+    }
+    let script = r#"seq 3 >.bash_history; echo 'eval "$(mesh session env a1/web)"' | bash --norc -i; head -3 .bash_history"#;
+    assert_eq!(laptop.sh(DEV, script)?, "1\n2\n3");
+    Ok(())
 }

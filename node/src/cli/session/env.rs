@@ -25,7 +25,7 @@ pub(super) struct EnvArgs {
     /// The notation; by default sh, and json with --json.
     #[arg(long)]
     format: Option<Format>,
-    /// Accept a variable that makes programs run code, such as NODE_OPTIONS; may be repeated.
+    /// Accept a variable that makes programs run code, such as NODE_OPTIONS, or that --format env withholds; may be repeated.
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     accept: Vec<String>,
 }
@@ -40,8 +40,8 @@ pub(super) async fn run(args: &EnvArgs, options: &SessionOptions) -> Result<()> 
             Format::Sh
         }),
         filter: VariableFilter {
-            keep: Vec::new(),
             accept: args.accept.clone(),
+            ..VariableFilter::default()
         },
     };
     let (session, workload) = match args.workload.running(options).await? {

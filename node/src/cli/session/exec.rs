@@ -3,6 +3,7 @@
 use std::ffi::OsString;
 use std::io::ErrorKind;
 use std::os::unix::process::ExitStatusExt as _;
+use std::path::Path;
 
 use anyhow::{Context as _, Result};
 use clap::Args;
@@ -24,6 +25,8 @@ use crate::develop::undo_journal::lock_starts;
 const SESSION_FAILED: i32 = 125;
 const CANNOT_EXECUTE: i32 = 126;
 const NOT_FOUND: i32 = 127;
+
+const SHELLS: &[&str] = &["sh", "ash", "bash", "dash", "ksh", "mksh", "zsh"];
 
 #[derive(Debug, Args)]
 pub(super) struct ExecArgs {
@@ -51,6 +54,7 @@ pub(super) async fn run(args: &ExecArgs, options: &SessionOptions) -> Result<i32
     let filter = VariableFilter {
         keep: args.keep.clone(),
         accept: args.accept.clone(),
+        is_for_shell: is_interactive_shell(&args.command),
     };
     let spawn = |state: &SessionState| {
         messages.ready(state, &filter);
@@ -142,6 +146,28 @@ pub(super) fn exit(outcome: Result<i32, CliError>) -> Result<(), CliError> {
     std::process::exit(code)
 }
 
+/// Returns whether the command is the default one, or a shell with `-i` or without a script.
+fn is_interactive_shell(command: &[OsString]) -> bool {
+    let Some((program, arguments)) = command.split_first() else {
+        return true;
+    };
+    let name = Path::new(program).file_name().unwrap_or_default();
+    if !SHELLS.iter().any(|shell| name == *shell) {
+        return false;
+    }
+    let mut arguments = arguments.iter().map(|argument| argument.to_string_lossy());
+    while let Some(argument) = arguments.next() {
+        match &*argument {
+            "-o" | "+o" | "-O" | "+O" | "--rcfile" | "--init-file" => drop(arguments.next()),
+            long if long.starts_with("--") => {}
+            script if !script.starts_with(['-', '+']) => return false,
+            short if short.contains('i') => return true,
+            _ => {}
+        }
+    }
+    true
+}
+
 fn spawn(command: &[OsString], state: &SessionState, filter: &VariableFilter) -> Result<Child> {
     let shell = std::env::var_os("SHELL")
         .filter(|shell| !shell.is_empty())
@@ -184,4 +210,25 @@ async fn wait(child: &mut Child, signals: &mut SessionSignals) -> Result<i32> {
 
 fn is_in_foreground() -> bool {
     std::fs::File::open("/dev/tty").is_ok_and(|terminal| tcgetpgrp(terminal) == Ok(getpgrp()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn interactive_shells_are_recognized() {
+        for (command, expected) in [
+            ("", true),
+            ("/bin/zsh -l", true),
+            ("bash --rcfile file -o vi", true),
+            ("bash -ic make", true),
+            ("bash --login -c make", false),
+            ("sh script -i", false),
+            ("python3 -i", false),
+        ] {
+            let words: Vec<_> = command.split_whitespace().map(OsString::from).collect();
+            assert_eq!(is_interactive_shell(&words), expected, "{command}");
+        }
+    }
 }

@@ -16,22 +16,34 @@ pub(super) struct Line {
     pub(super) inexact_for: Vec<&'static str>,
 }
 
-/// Returns the line of a variable, or the reason for which it would spoil the other variables.
-pub(super) fn line(name: &str, value: &str) -> Result<Line, &'static str> {
+/// Returns the reason for which a value would spoil the other variables for some reader.
+pub(super) fn hazard(value: &str) -> Option<&'static str> {
+    let has_lines_after_quote = value
+        .split_once('"')
+        .is_some_and(|(_, rest)| rest.contains('\n'));
     if value.chars().any(is_rejected_by_systemd) {
-        return Err("has a character for which systemd rejects the file");
+        Some("has a character for which systemd rejects the file")
+    } else if has_lines_after_quote && !fits_single_quotes(value) {
+        Some("has quotes after which Node.js would read its lines as variables")
+    } else {
+        None
     }
+}
+
+/// Returns the comment in place of a variable. The agent may have chosen both texts, which must not end the comment.
+pub(super) fn withheld_comment(name: &str, reason: &str) -> String {
+    let is_safe = |c: char| c.is_ascii_alphanumeric() || " _-.,:;/()".contains(c);
+    let text = format!("withheld: {name} ({reason})").replace(|c| !is_safe(c), "?");
+    format!("# {text}\n")
+}
+
+pub(super) fn line(name: &str, value: &str) -> Line {
     let is_plain = |c: char| c.is_alphanumeric() || "_-.,:/@+=%?".contains(c);
     let (quoted, has_escapes) = if value.chars().all(is_plain) {
         // Without quotes, because `docker run --env-file` keeps them.
         (value.to_owned(), false)
-    } else if !value.contains('\'') && !value.ends_with('\\') {
+    } else if fits_single_quotes(value) {
         (format!("'{value}'"), false)
-    } else if value
-        .split_once('"')
-        .is_some_and(|(_, rest)| rest.contains('\n'))
-    {
-        return Err("has quotes after which Node.js would read its lines as variables");
     } else {
         let escaped: String = value
             .chars()
@@ -44,7 +56,10 @@ pub(super) fn line(name: &str, value: &str) -> Result<Line, &'static str> {
         || value.contains("${")
         || value.contains('\r');
     let readers = [
-        ("systemd", name.contains(['.', '-'])),
+        (
+            "systemd",
+            name.contains(['.', '-']) || value.chars().any(is_rejected_by_systemd),
+        ),
         ("Docker Compose", has_escapes && value.contains('`')),
         ("Node.js", has_escapes || value.contains('\r')),
         ("python-dotenv", python_changes),
@@ -58,7 +73,11 @@ pub(super) fn line(name: &str, value: &str) -> Result<Line, &'static str> {
         // These quotes also keep npm's dotenv from continuing a value that ends with `\\"` into the next variable.
         text += &format!("# \"{name}\" is not exact for {}\n", inexact_for.join(", "));
     }
-    Ok(Line { text, inexact_for })
+    Line { text, inexact_for }
+}
+
+fn fits_single_quotes(value: &str) -> bool {
+    !value.contains('\'') && !value.ends_with('\\')
 }
 
 /// The byte-order mark, and the noncharacters of Unicode.
@@ -69,6 +88,14 @@ fn is_rejected_by_systemd(c: char) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn comment_stays_on_its_line() {
+        assert_eq!(
+            withheld_comment("A\nB=1", "\"\r\\"),
+            "# withheld: A?B?1 (???)\n"
+        );
+    }
 
     #[test]
     fn values_are_quoted_and_their_inexact_readers_named() {
@@ -85,13 +112,14 @@ mod tests {
             ("'$", r#""'\$""#, "Node.js, python-dotenv"),
             ("'`", r#""'\`""#, "Docker Compose, Node.js, python-dotenv"),
         ] {
-            let line = line("A", value).unwrap();
+            let line = line("A", value);
+            assert_eq!(hazard(value), None, "{value}");
             assert!(line.text.starts_with(&format!("A={quoted}\n")), "{value}");
             assert_eq!(line.inexact_for.join(", "), readers, "{value}");
         }
-        assert_eq!(line("a.b", "1").unwrap().inexact_for, ["systemd"]);
+        assert_eq!(line("a.b", "1").inexact_for, ["systemd"]);
         for value in ["'\"\nNODE_OPTIONS=x", "\u{ffff}"] {
-            assert!(line("A", value).is_err(), "{value}");
+            assert!(hazard(value).is_some(), "{value}");
         }
     }
 }
