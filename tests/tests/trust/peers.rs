@@ -8,7 +8,8 @@ use mesh_proto::close::CloseCode;
 use mesh_proto::name::NodeName;
 use mesh_proto::refusal::Reason;
 use mesh_proto::wire::{
-    ALPN_AGENT, ALPN_PEER, Answer, Open, OpenControl, PeerFrame, PeerHello, Profile,
+    ALPN_AGENT, ALPN_PEER, Answer, Open, OpenControl, OpenRoutes, PeerFrame, PeerHello, Profile,
+    RoutesFrame,
 };
 use mesh_tests::fleet::{Bystander, Node, proxy_config};
 use mesh_tests::hostile::{careless_tls, identity};
@@ -117,6 +118,37 @@ fn hello(name: &NodeName) -> Result<PeerFrame> {
         },
         ext: Vec::new(),
     }))
+}
+
+/// A peer of an earlier version reads routes until their stream ends.
+#[tokio::test]
+async fn routes_end_on_a_replaced_connection() -> Result {
+    let bystander = Bystander::start().await?;
+    // The proxy leaves the close of a replaced connection to a peer with a lower name.
+    let credentials = bystander.pair.pki.issue(Kind::Proxy, "a9")?;
+    let connect = async || -> Result<_> {
+        let raw = quic::connect(bystander.quic_addr()?, &credentials, ALPN_PEER).await?;
+        let (mut send, mut recv) = raw.connection.open_bi().await?;
+        quic::write(&mut send, &Open::Control(OpenControl::default())).await?;
+        quic::write(&mut send, &hello(&"a9".parse()?)?).await?;
+        quic::read::<Answer>(&mut recv).await?;
+        Ok((raw, send, recv))
+    };
+    let open = Open::Routes(OpenRoutes {
+        have: None,
+        ext: Vec::new(),
+    });
+    let (first, _send, _recv) = connect().await?;
+    let (_, _confirmations, mut routes) = quic::ask(&first.connection, &open).await?;
+    quic::read::<RoutesFrame>(&mut routes).await?;
+
+    let _second = connect().await?;
+    let ended = async { while quic::read::<RoutesFrame>(&mut routes).await.is_ok() {} };
+    tokio::time::timeout(probe::PATIENCE, ended).await?;
+
+    // A peer that still prefers the first connection is served there.
+    let (_, _confirmations, mut routes) = quic::ask(&first.connection, &open).await?;
+    quic::read::<RoutesFrame>(&mut routes).await.map(drop)
 }
 
 /// A proxy with a valid certificate is refused if its hello has another name, or if it sends a dial before the hello.

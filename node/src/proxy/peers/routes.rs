@@ -207,7 +207,7 @@ impl Peers {
         }
     }
 
-    /// Sends the own routes to a peer while its stream is open.
+    /// Sends the own routes to a peer while its stream is open, and the connection is not replaced.
     pub(super) async fn serve_routes(
         &self,
         link: &PeerLink,
@@ -218,8 +218,20 @@ impl Peers {
         let routing = self.directory.routes(kind);
         let cursor = routing.own().cursor(open.have);
         let reader = RouteReader::new(routing, cursor);
+        let mut links = self.links.changes();
+        // A peer of an earlier version would read on both connections, and apply each change twice. Checked only after a
+        // change: if the peer still prefers this connection, it opens the stream again and is served.
+        let replaced = async {
+            loop {
+                links.changed().await;
+                if self.links.is_superfluous(link) {
+                    break;
+                }
+            }
+        };
         let Err(error) = tokio::select! {
             biased;
+            () = replaced => return,
             result = read_confirmations(&reader, recv) => result,
             result = self.send_rows(&reader, send) => result,
         };
