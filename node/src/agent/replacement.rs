@@ -56,16 +56,11 @@ impl Replacement {
         let transport = current.dialled.connection.transport();
         let certificates = current.certificates.clone();
         let connected = Box::pin(async move {
-            let outdated = async {
-                certificates.outdated().await;
-                // A new certificate of the proxy concerns all its agents at once.
-                let spread = latest.borrow().spread;
-                let wait = context
-                    .random
-                    .generator()
-                    .random_range(Duration::ZERO..=spread);
-                tokio::time::sleep(wait).await;
-            };
+            let spread = || latest.borrow().spread;
+            let outdated = certificates.outdated(|| {
+                let mut random = context.random.generator();
+                random.random_range(Duration::ZERO..=spread())
+            });
             let attempt = |reason| {
                 let addresses = addresses(&latest.borrow().addresses, &dialled, reason);
                 let (context, proxy) = (&context, &proxy);
@@ -81,7 +76,7 @@ impl Replacement {
             };
             let transports = &context.transports;
             let (new, reason) = transports
-                .replace(&proxy, transport, outdated, attempt)
+                .replace(&proxy, transport, outdated, spread, attempt)
                 .await;
             log_replacement(&proxy, &new.dialled.connection, reason);
             new

@@ -27,6 +27,9 @@ const AGE_MIN: Duration = Duration::from_secs(1);
 /// The waits between attempts. They start short, because a load balancer may lead most attempts to other proxies.
 const RETRY: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(30));
 
+/// The number of failed attempts after which the waits grow to the proxy's spread, because all its agents may be failing.
+const SPREAD_AFTER_ATTEMPTS: u32 = 4;
+
 /// The number of failed attempts after which a warning is logged.
 const WARN_AFTER_ATTEMPTS: u32 = 8;
 
@@ -61,7 +64,8 @@ pub(crate) struct HandshakeCertificates {
     own: Fingerprint,
     peer: Option<Fingerprint>,
     since: Instant,
-    outdated: CancellationToken,
+    own_changed: CancellationToken,
+    peer_changed: CancellationToken,
 }
 
 impl HandshakeCertificates {
@@ -71,14 +75,15 @@ impl HandshakeCertificates {
             own,
             peer: identity::certificate(connection).map(|leaf| hash(&leaf)),
             since: Instant::now(),
-            outdated: CancellationToken::new(),
+            own_changed: CancellationToken::new(),
+            peer_changed: CancellationToken::new(),
         }
     }
 
     /// Compares the current certificate of this node with that of the handshake.
     pub(crate) fn check_own(&self, current: Fingerprint) {
         if current != self.own {
-            self.outdated.cancel();
+            self.own_changed.cancel();
         }
     }
 
@@ -86,13 +91,18 @@ impl HandshakeCertificates {
     /// causes a new handshake.
     pub(crate) fn check_reported(&self, reported: Option<Fingerprint>) {
         if reported.is_some() && reported != self.peer {
-            self.outdated.cancel();
+            self.peer_changed.cancel();
         }
     }
 
-    /// Completes when the connection should be replaced.
-    pub(crate) async fn outdated(&self) {
-        self.outdated.cancelled().await;
+    /// Completes when the connection should be replaced: at once for a new certificate of this node, and after `delay`
+    /// for one of the peer, which concerns all its dialers at the same time.
+    pub(crate) async fn outdated(&self, delay: impl FnOnce() -> Duration) {
+        let peer_changed = async {
+            self.peer_changed.cancelled().await;
+            tokio::time::sleep(delay()).await;
+        };
+        self.own_changed.run_until_cancelled(peer_changed).await;
         tokio::time::sleep_until(self.since + AGE_MIN).await;
     }
 }
@@ -117,12 +127,14 @@ pub(crate) fn log_replacement(proxy: &NodeName, connection: &Connection, reason:
 
 impl Transports {
     /// Calls `attempt` until it returns the successor of a connection to `proxy`: according to the schedule for UDP if
-    /// the connection uses WebSocket, and when `outdated` has completed.
+    /// the connection uses WebSocket, and when `outdated` has completed. `spread` returns the duration over which the
+    /// proxy's dialers spread their dials.
     pub(crate) async fn replace<T, F: Future<Output = Result<T, String>>>(
         self: &Arc<Self>,
         proxy: &NodeName,
         transport: PacketTransport,
         outdated: impl Future<Output = ()>,
+        spread: impl Fn() -> Duration,
         attempt: impl Fn(ReplaceReason) -> F,
     ) -> (T, ReplaceReason) {
         // The proxy uses a connection from its hello on, so the success of one attempt must not cancel another.
@@ -149,7 +161,10 @@ impl Transports {
                     Ok(new) => return new,
                     Err(error) => error,
                 };
-                let wait = retry.next_delay();
+                let mut wait = retry.next_delay();
+                if retry.attempts() >= SPREAD_AFTER_ATTEMPTS {
+                    wait = wait.max(spread());
+                }
                 if retry.attempts() == WARN_AFTER_ATTEMPTS {
                     tracing::warn!(%proxy, "cannot replace a connection after a change of a certificate; keeping it and retrying: {error}");
                 } else {

@@ -3,6 +3,7 @@
 mod checks;
 mod moves;
 mod processes;
+mod spread;
 mod support;
 mod tokens;
 mod year;

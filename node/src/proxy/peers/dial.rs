@@ -2,6 +2,7 @@
 
 use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::{self, FuturesUnordered};
@@ -131,7 +132,7 @@ impl Peers {
         certificates: &HandshakeCertificates,
     ) -> DialledPeer {
         let outdated = async {
-            certificates.outdated().await;
+            certificates.outdated(|| Duration::ZERO).await;
             let mut links = self.links.changes();
             // If the peer has dialled the connection in use, the peer replaces it.
             while self.lifecycle.phase() == Phase::Draining
@@ -147,7 +148,7 @@ impl Peers {
         let attempt = |reason| self.dial_again(source, address, name, transport, reason);
         let (peer, reason) = self
             .transports
-            .replace(name, transport, outdated, attempt)
+            .replace(name, transport, outdated, || Duration::ZERO, attempt)
             .await;
         log_replacement(name, &peer.hellos.connection, reason);
         peer
