@@ -3,15 +3,17 @@
 use std::borrow::Borrow;
 use std::collections::BTreeMap;
 use std::ops::{Bound, Deref};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use certs::Inspection;
+use rustls_pki_types::CertificateDer;
 use tokio::runtime::Handle;
 use tokio_util::task::TaskTracker;
 
 use crate::metrics::{NodeMetrics, Packets};
-use crate::quic::Connection;
+use crate::quic::{Connection, identity};
 
 /// The value of `silent_at` for a connection that is not marked.
 const NOT_SILENT: u64 = u64::MAX;
@@ -27,6 +29,8 @@ pub(crate) struct TrackedConnection {
     packets: Packets,
     /// The number of received datagrams when the connection was marked as silent.
     silent_at: AtomicU64,
+    /// The newest certificate that the remote node has used in a later handshake.
+    later_certificate: Mutex<Option<CertificateDer<'static>>>,
 }
 
 impl TrackedConnection {
@@ -38,11 +42,36 @@ impl TrackedConnection {
             streams: TaskTracker::new(),
             packets: Packets::default(),
             silent_at: AtomicU64::new(NOT_SILENT),
+            later_certificate: Mutex::default(),
         }
     }
 
     pub(crate) fn is_open(&self) -> bool {
         self.close_reason().is_none()
+    }
+
+    /// Records the certificate of `successor`, so that its denial also ends this connection.
+    ///
+    /// Ignores that of another identity, and an older one, with which a thief could disconnect the owner.
+    pub(crate) fn record_successor(&self, successor: &Connection) {
+        let later = self.later_certificate.lock();
+        let mut later = later.unwrap_or_else(PoisonError::into_inner);
+        let known = match &*later {
+            Some(certificate) => Inspection::from_der(certificate).ok(),
+            None => identity::inspect(&self.connection),
+        };
+        if let Some((known, new)) = known.zip(identity::inspect(successor))
+            && new.subject == known.subject
+            && new.not_before >= known.not_before
+        {
+            *later = identity::certificate(successor);
+        }
+    }
+
+    /// The certificate that [`Self::record_successor`] has recorded last.
+    pub(crate) fn later_certificate(&self) -> Option<CertificateDer<'static>> {
+        let later = self.later_certificate.lock();
+        later.unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Adds the packets since the last call to the metrics.

@@ -9,6 +9,7 @@ use rustls_pki_types::CertificateDer;
 
 pub(crate) use self::add::{AddEntryError, add_entry};
 use crate::config::{CommonConfig, Extensions};
+use crate::connections::TrackedConnection;
 use crate::quic::{Connection, identity};
 
 /// The path at which the signer accepts an entry from a proxy.
@@ -69,6 +70,22 @@ pub(crate) fn check_connection(
     }
     let certificate = identity::certificate(connection).ok_or("the peer sent no certificate")?;
     check_certificate(common, extensions, &certificate)
+}
+
+/// Like [`check_connection`], and also checks the certificate of the connection's successor, which may have ended.
+///
+/// # Errors
+/// Returns the reason, for both sides to read.
+pub(crate) fn check_with_successor(
+    common: &CommonConfig,
+    extensions: &Extensions,
+    connection: &TrackedConnection,
+) -> Result<(), String> {
+    check_connection(common, extensions, connection)?;
+    let later = connection.later_certificate();
+    later.map_or(Ok(()), |later| {
+        check_certificate(common, extensions, &later)
+    })
 }
 
 /// Like [`check`], for the principal of a request that another node forwards.

@@ -218,6 +218,12 @@ impl<'a> PendingSession<'a> {
                     FailedAttempt::new(error.kind(), format!("{remote}: {}", error.explain()))
                 }
             })?;
+        if let Ok(proxy) = identity::identity(&dialled.connection) {
+            for earlier in context.connections.of(&proxy.name) {
+                earlier.quic.record_successor(&dialled.connection);
+                earlier.enforce_denial(&context.config().common, &context.extensions.now());
+            }
+        }
         if let Err(why) = denied::check_connection(
             &context.config().common,
             &context.extensions.now(),

@@ -3,6 +3,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use mesh_proto::close::CloseCode;
 use mesh_proto::name::NodeName;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -10,7 +11,9 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use crate::admin_api::ConnectedProxy;
+use crate::config::{CommonConfig, Extensions};
 use crate::connections::{ConnectionMap, TrackedConnection};
+use crate::denied;
 use crate::quic::Connection;
 
 /// All connections whose hello has arrived.
@@ -45,6 +48,7 @@ impl ProxyConnections {
             since: Instant::now(),
             draining: AtomicBool::new(false),
             timed_out: AtomicBool::new(false),
+            is_counted: AtomicBool::new(true),
         });
         self.lock().by_proxy.insert(proxy, connection.clone());
         self.count.send_modify(|count| *count += 1);
@@ -52,21 +56,28 @@ impl ProxyConnections {
     }
 
     pub(super) fn remove(&self, connection: &Arc<ProxyConnection>) {
-        let mut inner = self.lock();
-        inner.by_proxy.remove(&connection.proxy, connection);
-        if inner.by_proxy.names().len() == 0 {
-            inner.down_since = Instant::now();
-        }
-        drop(inner);
-        self.count.send_modify(|count| *count -= 1);
+        self.lock().by_proxy.remove(&connection.proxy, connection);
+        self.stop_counting(connection);
     }
 
-    /// Watches the number of connections.
+    /// Removes a connection from [`Self::count`], because it was replaced or has ended.
+    pub(super) fn stop_counting(&self, connection: &ProxyConnection) {
+        if connection.is_counted.swap(false, Ordering::Relaxed) {
+            self.count.send_modify(|count| {
+                *count -= 1;
+                if *count == 0 {
+                    self.lock().down_since = Instant::now();
+                }
+            });
+        }
+    }
+
+    /// Watches the number of connections, without replaced ones, which carry no new dials.
     pub(super) fn count(&self) -> watch::Receiver<usize> {
         self.count.subscribe()
     }
 
-    /// Returns when the last connection ended, or the agent started.
+    /// Returns when the last counted connection ended, or the agent started.
     pub(super) fn down_since(&self) -> Instant {
         self.lock().down_since
     }
@@ -110,6 +121,7 @@ pub(super) struct ProxyConnection {
     since: Instant,
     draining: AtomicBool,
     timed_out: AtomicBool,
+    is_counted: AtomicBool,
 }
 
 impl ProxyConnection {
@@ -118,6 +130,15 @@ impl ProxyConnection {
         // Taken before the check, so that a session that starts to leave meanwhile sees it.
         let token = self.quic.streams.token();
         (!self.quic.streams.is_closed()).then_some(token)
+    }
+
+    /// Closes the connection if its proxy is denied.
+    pub(super) fn enforce_denial(&self, common: &CommonConfig, extensions: &Extensions) {
+        if let Err(why) = denied::check_with_successor(common, extensions, &self.quic) {
+            tracing::warn!(remote = %self.quic.remote_address(), why, "ending a connection to a proxy");
+            self.quic
+                .close(CloseCode::Untrusted.code().into(), why.as_bytes());
+        }
     }
 
     /// Sets whether the proxy failed to answer the last dial in time.

@@ -248,7 +248,7 @@ impl Agent {
         })
     }
 
-    /// Returns the number of open connections to proxies, as a watch. `/readyz` uses it.
+    /// Returns the number of open connections to proxies, without replaced ones, as a watch. `/readyz` uses it.
     #[must_use]
     pub fn connected(&self) -> watch::Receiver<usize> {
         self.context.connections.count()

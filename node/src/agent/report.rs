@@ -49,7 +49,7 @@ impl Observer {
             version: env!("CARGO_PKG_VERSION").into(),
             state: if self.is_leaving() {
                 "leaving"
-            } else if !connections.is_empty() {
+            } else if *context.connections.count().borrow() > 0 {
                 "connected"
             } else {
                 "connecting"

@@ -21,7 +21,6 @@ use super::{AgentContext, serve};
 use crate::changes::Watcher;
 use crate::config::AgentConfig;
 use crate::connect::{AddressUse, CLOSE_GRACE, FrameStream, fingerprint};
-use crate::denied;
 use crate::expiry::Lifetime;
 use crate::quic::frames::FrameError;
 use crate::quic::transport::StreamLimit;
@@ -229,6 +228,7 @@ impl Session<'_> {
                 new = or_pending(self.replacement.as_mut().map(|next| &mut next.connected)) => {
                     if let Some((replacement, lease)) = self.replacement.take().zip(self.lease.take()) {
                         replacement.hand_over(new, lease).await;
+                        context.connections.stop_counting(&connection);
                         grace_until = Some(Instant::now() + REPLACED_GRACE);
                     }
                 }
@@ -278,14 +278,8 @@ impl Session<'_> {
     /// is set. The proxy then closes idle connections through this agent, because their targets may have moved or
     /// may not be allowed any more.
     async fn apply_config(&mut self, must_send: bool) -> Result<(), ControlError> {
-        let (config, quic) = (self.context.config(), &self.connection.quic);
-        if let Err(why) =
-            denied::check_connection(&config.common, &self.context.extensions.now(), quic)
-        {
-            tracing::warn!(remote = %quic.remote_address(), why, "ending a connection to a proxy");
-            quic.close(CloseCode::Untrusted.code().into(), why.as_bytes());
-            self.close_predecessors(&why);
-        }
+        let (config, extensions) = (self.context.config(), self.context.extensions.now());
+        self.connection.enforce_denial(&config.common, &extensions);
         let credentials = &config.common.credentials;
         if let Some(replacement) = &self.replacement {
             replacement.certificates.check_own(fingerprint(credentials));
@@ -305,17 +299,6 @@ impl Session<'_> {
         }
         let services = services.with_failing(&self.context.failing.now());
         self.send(&AgentFrame::Services(services)).await
-    }
-
-    /// Closes the connections that this one has replaced. They lead to the same proxy, with its earlier certificates.
-    fn close_predecessors(&self, why: &str) {
-        let all = self.context.connections.of(&self.connection.proxy);
-        let is_earlier = |other: &&Arc<ProxyConnection>| !Arc::ptr_eq(other, &self.connection);
-        for earlier in all.iter().take_while(is_earlier) {
-            earlier
-                .quic
-                .close(CloseCode::Untrusted.code().into(), why.as_bytes());
-        }
     }
 
     /// Closes the connection of a tunnel if its proxy is not trusted any more, even while the agent is leaving it.

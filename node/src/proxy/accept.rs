@@ -7,11 +7,11 @@ use std::time::Duration;
 use certs::Identity;
 use mesh_proto::close::CloseCode;
 use mesh_proto::transport_selection::PacketTransport;
+use mesh_proto::wire::{AgentFrame, Open, PeerFrame};
 use tokio::sync::OwnedSemaphorePermit;
 use tracing::field::{Empty, display};
 use tracing::{Instrument as _, Span};
 
-use super::Phase;
 use super::admission::Admission;
 use super::control::AgentServer;
 use super::lifecycle::Lifecycle;
@@ -19,10 +19,12 @@ use super::metrics::{HandshakeRefusal, ProxyMetrics};
 use super::peers::Peers;
 use super::settings::ProxySettings;
 use super::users::UserServer;
+use super::{Phase, trusted};
 use crate::metrics::{GaugeGuard, NodeMetrics};
 use crate::quic::driver::Connecting;
+use crate::quic::frames::FrameReader;
 use crate::quic::identity::{self, Purpose};
-use crate::quic::{CloseReason, Connection, ConnectionError};
+use crate::quic::{CloseReason, Connection, ConnectionError, RecvStream, SendStream};
 use crate::tasks::Tasks;
 
 /// Passes each authenticated connection to the server for its protocol.
@@ -153,6 +155,10 @@ impl QuicAcceptor {
         if let Err(why) = self.settings.check_connection(&connection) {
             self.metrics.refused(HandshakeRefusal::Denied);
             tracing::warn!(%remote, reason = HandshakeRefusal::Denied.as_str(), why, "refused a connection");
+            // Boxed, so that accepted connections do not hold its memory.
+            let ending = Box::pin(self.end_predecessors(&connection, purpose, &identity));
+            // Dropped after the close, so that the client receives the reason before the end of the stream.
+            let _control = tokio::time::timeout(timeout, ending).await;
             connection.close(CloseCode::Untrusted.code().into(), why.as_bytes());
             return None;
         }
@@ -161,6 +167,45 @@ impl QuicAcceptor {
             purpose,
             identity,
         })
+    }
+
+    /// Ends the connections that a `denied` one was to replace. Only its hello distinguishes the process from others of
+    /// the same name. Returns the control stream, on which nothing is sent.
+    async fn end_predecessors(
+        &self,
+        denied: &Connection,
+        purpose: Purpose,
+        identity: &Identity,
+    ) -> Option<(SendStream, RecvStream)> {
+        let (sessions, links) = (&self.agents.directory.sessions, &self.peers.links);
+        let agent = self.agents.name_of(identity);
+        let is_connected = match purpose {
+            Purpose::Agent => !sessions.of(&agent).is_empty(),
+            Purpose::Peer => !links.of(&identity.name).is_empty(),
+            Purpose::User => false,
+        };
+        if !is_connected {
+            return None;
+        }
+        let (send, mut recv) = denied.accept_bi().await.ok()?;
+        let mut reader = FrameReader::default();
+        let open = reader.next(&mut recv).await;
+        if matches!(open, Ok(Open::Control(open)) if !open.is_check_only()) {
+            if purpose == Purpose::Peer {
+                if let Ok(PeerFrame::Hello(hello)) = reader.next(&mut recv).await {
+                    trusted::record_peer_successor(&self.settings, links, &hello.profile, denied);
+                }
+            } else if let Ok(AgentFrame::Hello(hello)) = reader.next(&mut recv).await {
+                trusted::record_agent_successor(
+                    &self.settings,
+                    sessions,
+                    &agent,
+                    hello.instance,
+                    denied,
+                );
+            }
+        }
+        Some((send, recv))
     }
 
     /// Serves a connection until it ends.

@@ -28,7 +28,7 @@ use super::routing::RouteGuard;
 use super::session::{DisconnectReason, NewSession, Registration, Session};
 use super::settings::ProxySettings;
 use super::spread::spread_ms;
-use super::{Phase, check, grants};
+use super::{Phase, check, grants, trusted};
 use crate::config::DuplicateNames;
 use crate::connect::Fingerprint;
 use crate::hooks::Connected;
@@ -69,15 +69,8 @@ pub(super) struct AgentServer {
 impl AgentServer {
     /// Serves an agent's connection, or that of another cluster's proxy, until it ends.
     pub(super) async fn serve(&self, connection: Connection, identity: Identity) {
-        // The certificate alone decides the name. The proxies of another cluster share the name of that cluster.
-        let (agent, proxy) = if identity.cluster == self.settings.cluster {
-            (AgentName::from(&identity.name), None)
-        } else {
-            (
-                AgentName::from(&identity.cluster),
-                Some(identity.name.clone()),
-            )
-        };
+        let agent = self.name_of(&identity);
+        let proxy = agent.is_cluster().then(|| identity.name.clone());
         let timeout = self.settings.handshake_timeout();
         let hellos = tokio::time::timeout(timeout, self.greet(&connection, &agent, identity))
             .await
@@ -137,6 +130,15 @@ impl AgentServer {
         dials.join_all().await;
     }
 
+    /// The certificate alone decides the name. The proxies of another cluster share the name of that cluster.
+    pub(super) fn name_of(&self, identity: &Identity) -> AgentName {
+        if identity.cluster == self.settings.cluster {
+            AgentName::from(&identity.name)
+        } else {
+            AgentName::from(&identity.cluster)
+        }
+    }
+
     /// Exchanges hellos. The agent is registered before it receives the answer, so that dials work as soon as it knows
     /// that it is connected.
     async fn greet(
@@ -157,6 +159,14 @@ impl AgentServer {
         let AgentFrame::Hello(hello) = reader.next(&mut recv).await? else {
             return Err(HelloError::NotHello);
         };
+        let sessions = &self.directory.sessions;
+        trusted::record_agent_successor(
+            &self.settings,
+            sessions,
+            agent,
+            hello.instance,
+            connection,
+        );
         self.check_unique(agent, &hello, &mut send).await?;
         let share = (hello.is_share() && !agent.is_cluster()).then(|| agent.clone());
         let AgentHello {
@@ -165,7 +175,7 @@ impl AgentServer {
             services,
             ..
         } = hello.clone();
-        let registration = self.directory.sessions.register(NewSession {
+        let registration = sessions.register(NewSession {
             agent: agent.clone(),
             proxy: agent.is_cluster().then(|| identity.name.clone()),
             instance,
@@ -309,6 +319,7 @@ impl AgentServer {
                     }
                     Ok(AgentFrame::Leaving(leaving)) => {
                         if leaving.deadline_ms == u64::MAX {
+                            session.set_replaced();
                             tracing::info!(agent = %session.agent, session = session.id, "the agent has replaced a connection; its streams continue");
                         } else if !session.is_leaving() {
                             tracing::info!(agent = %session.agent, session = session.id, deadline_ms = leaving.deadline_ms, "agent leaves");

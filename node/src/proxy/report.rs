@@ -81,7 +81,8 @@ impl Observer {
         let config = self.settings.config();
         let common = &config.common;
         let sessions = self.directory.sessions.all();
-        let agents: BTreeSet<_> = sessions.iter().map(|session| &session.agent).collect();
+        let in_use = sessions.iter().filter(|session| !session.is_replaced());
+        let agents: BTreeSet<_> = in_use.map(|session| &session.agent).collect();
         let members = self.mesh.members();
         let phase = self.lifecycle.phase();
         let missing = self.missing_agents();

@@ -47,6 +47,8 @@ pub struct Session {
     leaving: AtomicBool,
     /// The agent leaves and accepts no more dials.
     released: AtomicBool,
+    /// The agent has replaced the connection, which only finishes its streams.
+    replaced: AtomicBool,
     /// Another process of the same name has been connected for a while.
     cloned: AtomicBool,
     /// How and why this proxy ended it, if it did.
@@ -138,6 +140,15 @@ impl Session {
             self.released.store(true, Ordering::Release);
         }
         self.leaving.store(true, Ordering::Release);
+    }
+
+    pub(super) fn set_replaced(&self) {
+        self.replaced.store(true, Ordering::Release);
+    }
+
+    /// Whether the agent has replaced the connection. It then does not count as a connection of the agent.
+    pub(super) fn is_replaced(&self) -> bool {
+        self.replaced.load(Ordering::Acquire)
     }
 
     /// Sets whether another process of the same name is connected for longer than a restart takes.
@@ -236,6 +247,7 @@ impl Sessions {
             connections: Mutex::default(),
             leaving: AtomicBool::new(false),
             released: AtomicBool::new(false),
+            replaced: AtomicBool::new(false),
             cloned: AtomicBool::new(false),
             ended: OnceLock::new(),
         });
@@ -288,12 +300,18 @@ impl Sessions {
 
     /// Whether the agent is connected and about to leave.
     pub(super) fn is_leaving(&self, agent: &AgentName) -> bool {
-        self.of(agent).iter().any(|session| session.is_leaving())
+        let sessions = self.of(agent);
+        sessions
+            .iter()
+            .any(|session| session.is_leaving() && !session.is_replaced())
     }
 
     /// Whether the agent is connected.
     pub(super) fn has(&self, agent: &AgentName) -> bool {
-        !self.read().get(agent).is_empty()
+        self.read()
+            .get(agent)
+            .iter()
+            .any(|session| !session.is_replaced())
     }
 
     /// All sessions of an agent, the newest one first.

@@ -11,6 +11,7 @@ use rustls_pki_types::CertificateDer;
 use crate::changes::{Changes, Watcher};
 use crate::clock::WallClock;
 use crate::config::{DenyList, Extensions, ProxyConfig, TrustConfig};
+use crate::connections::TrackedConnection;
 use crate::denied;
 use crate::live::Live;
 use crate::metrics::NodeMetrics;
@@ -136,6 +137,14 @@ impl ProxySettings {
     /// Checks the peer of a connection against `tls.deny`. An error is the reason.
     pub(super) fn check_connection(&self, connection: &Connection) -> Result<(), String> {
         denied::check_connection(&self.config().common, &self.extensions.now(), connection)
+    }
+
+    /// See [`denied::check_with_successor`].
+    pub(super) fn check_with_successor(
+        &self,
+        connection: &TrackedConnection,
+    ) -> Result<(), String> {
+        denied::check_with_successor(&self.config().common, &self.extensions.now(), connection)
     }
 
     /// Completes with the reason when `tls.deny` denies the client certificate of an ingress connection. Never

@@ -4,9 +4,11 @@
 use std::sync::Arc;
 
 use mesh_proto::close::CloseCode;
+use mesh_proto::name::AgentName;
+use mesh_proto::wire::Profile;
 
-use super::links::PeerLinks;
-use super::session::Sessions;
+use super::links::{PeerLink, PeerLinks};
+use super::session::{Session, Sessions};
 use super::settings::ProxySettings;
 use crate::quic::Connection;
 use crate::trust::Side;
@@ -32,9 +34,6 @@ pub(super) async fn enforce_trust(settings: Arc<ProxySettings>, sessions: Arc<Se
 
 /// Closes the connections of denied agents and peers after each change of the config. The
 /// tasks of users' connections do the same for users.
-///
-/// The connections that a denied one has replaced are closed too: they belong to the same process, with its earlier
-/// certificates.
 pub(super) async fn enforce_denials(
     settings: Arc<ProxySettings>,
     sessions: Arc<Sessions>,
@@ -46,25 +45,55 @@ pub(super) async fn enforce_denials(
         for session in sessions.all() {
             // Each check may parse a certificate.
             tokio::task::coop::consume_budget().await;
-            if let Err(why) = settings.check_connection(&session.connection) {
-                session.distrust(&why);
-                for other in sessions.of(&session.agent) {
-                    if other.id < session.id && other.instance == session.instance {
-                        other.distrust(&why);
-                    }
-                }
-            }
+            check_session(&settings, &session);
         }
+        // Oldest first, because the end of a connection puts the previous one back into use.
         for link in links.including_superfluous() {
-            if let Err(why) = settings.check_connection(&link.connection) {
-                // Oldest first, because the end of a connection puts the previous one back into use.
-                for other in links.of(&link.name) {
-                    if other.epoch == link.epoch && other.since <= link.since {
-                        close_denied(&other.connection, &why);
-                    }
-                }
-            }
+            check_link(&settings, &link);
         }
+    }
+}
+
+/// Records a new connection of an agent's process on its open sessions. Ends them if its certificate is denied.
+pub(super) fn record_agent_successor(
+    settings: &ProxySettings,
+    sessions: &Sessions,
+    agent: &AgentName,
+    instance: [u8; 16],
+    successor: &Connection,
+) {
+    for session in sessions.of(agent) {
+        if session.instance == instance {
+            session.connection.record_successor(successor);
+            check_session(settings, &session);
+        }
+    }
+}
+
+/// Like [`record_agent_successor`], for the peer that has sent `profile` in its hello.
+pub(super) fn record_peer_successor(
+    settings: &ProxySettings,
+    links: &PeerLinks,
+    profile: &Profile,
+    successor: &Connection,
+) {
+    for link in links.of(&profile.name) {
+        if link.epoch == profile.epoch {
+            link.connection.record_successor(successor);
+            check_link(settings, &link);
+        }
+    }
+}
+
+fn check_session(settings: &ProxySettings, session: &Session) {
+    if let Err(why) = settings.check_with_successor(&session.connection) {
+        session.distrust(&why);
+    }
+}
+
+fn check_link(settings: &ProxySettings, link: &PeerLink) {
+    if let Err(why) = settings.check_with_successor(&link.connection) {
+        close_denied(&link.connection, &why);
     }
 }
 

@@ -1,13 +1,15 @@
 //! After a change of either certificate, new streams use a new connection, and open streams continue.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use certs::{Inspection, Kind};
+use certs::{Credentials, Inspection, Kind, Validity};
+use mesh_proto::refusal::Reason;
 use mesh_tests::Result;
 use mesh_tests::pki::Pki;
 use mesh_tests::sim::{self, Balancing, Link, NodeId, Service, World, echoes};
-use node::proxy::Stream;
+use node::proxy::{DialerError, Stream};
 
 use super::support::{common, deny, issue, left, skip_hours, start_signer};
 use crate::clusters::support::{A, trust, tunnel};
@@ -30,13 +32,25 @@ impl Hop {
         Ok(world.proxy(*proxy)?.dialer(name)?.dial(ECHO).await?)
     }
 
-    /// Reloads `node` with a new certificate, and dials while its connection is replaced.
-    async fn change_certificate(&self, world: &mut World, node: NodeId) -> Result {
+    /// Issues `node` a certificate that counts as a minute newer than its current one.
+    fn next_certificate(&self, world: &World, node: NodeId) -> Result<Arc<Credentials>> {
         let foreign = self.foreign.as_ref().filter(|(end, _)| *end == node);
         let pki = foreign.map_or(world.pki(), |(_, pki)| pki);
-        let identity = world.bound(node)?.credentials().identity().clone();
-        common(world, node).credentials = pki.issue(identity.kind, identity.name.as_str())?;
-        world.reload(node)?;
+        let current = world.bound(node)?.credentials();
+        let validity = Validity::between(current.not_before() + 60, current.not_after())?;
+        let identity = current.identity();
+        pki.issue_for(identity.kind, identity.name.as_str(), &validity)
+    }
+
+    /// The numbers of open connections of both ends.
+    fn connections(&self, world: &World) -> Result<[f64; 2]> {
+        let [a, b] = self.ends.map(|end| world.metrics(end));
+        Ok([a?, b?].map(|metrics| metrics.sum("mesh_transport_connections")))
+    }
+
+    /// Reloads `node` with a new certificate, and dials while its connection is replaced.
+    async fn change_certificate(&self, world: &mut World, node: NodeId) -> Result {
+        load(world, node, self.next_certificate(world, node)?)?;
         let world = &*world;
         let dials = (0..400).map(async |number| {
             world.run_for(SECOND / 50 * number).await;
@@ -49,12 +63,18 @@ impl Hop {
     async fn check(&self, world: &mut World, renewed: NodeId, judge: NodeId) -> Result {
         world.run_for(30 * SECOND).await;
         let first = serial_entry(world, renewed)?;
+        let connections = self.connections(world)?;
         let old = EchoStream::new(self.open(world).await?).await?;
         self.change_certificate(world, renewed).await?;
         let mut second = EchoStream::new(self.open(world).await?).await?;
         // No drain deadline applies.
         world.run_for(600 * SECOND).await;
         old.finish().await.context("the stream from before")?;
+        world.run_for(10 * SECOND).await;
+        ensure!(
+            self.connections(world)? == connections,
+            "the replaced connection is still open"
+        );
 
         deny(world, judge, &first)?;
         world.run_for(10 * SECOND).await;
@@ -72,10 +92,41 @@ impl Hop {
         ensure!(self.open(world).await.is_err(), "dials continue");
         Ok(())
     }
+
+    /// The new certificate is denied before its first handshake.
+    async fn check_refusal(&self, world: &mut World, renewed: NodeId, judge: NodeId) -> Result {
+        world.run_for(30 * SECOND).await;
+        let first = world.bound(renewed)?.credentials();
+        load(world, renewed, self.next_certificate(world, renewed)?)?;
+        world.run_for(10 * SECOND).await;
+        let mut stream = EchoStream::new(self.open(world).await?).await?;
+        let third = self.next_certificate(world, renewed)?;
+        deny(world, judge, &entry_of(&first)?)?;
+        deny(world, judge, &entry_of(&third)?)?;
+
+        load(world, renewed, first)?;
+        world.run_for(10 * SECOND).await;
+        let kept = stream.exchange().await;
+        kept.context("an older certificate has ended the connection")?;
+
+        load(world, renewed, third)?;
+        world.run_for(40 * SECOND).await;
+        ensure!(stream.exchange().await.is_err(), "a stream continues");
+        ensure!(self.open(world).await.is_err(), "dials continue");
+        Ok(())
+    }
+}
+
+fn load(world: &mut World, node: NodeId, credentials: Arc<Credentials>) -> Result {
+    common(world, node).credentials = credentials;
+    world.reload(node)
 }
 
 fn serial_entry(world: &World, node: NodeId) -> Result<String> {
-    let credentials = world.bound(node)?.credentials();
+    entry_of(&*world.bound(node)?.credentials())
+}
+
+fn entry_of(credentials: &Credentials) -> Result<String> {
     let serial = Inspection::from_der(&credentials.chain()[0])?.serial;
     Ok(format!("serial {serial}"))
 }
@@ -83,15 +134,24 @@ fn serial_entry(world: &World, node: NodeId) -> Result<String> {
 /// Checks a hop over both transports, with a new certificate at either end.
 fn check_each(name: &str, start: impl AsyncFn(&mut World) -> Result<Hop> + Sync) -> Result {
     for (has_udp, end) in [(true, 0), (true, 1), (false, 0), (false, 1)] {
-        sim::run(name, 1, async |world| {
-            world.net().set_default_link(Link::latency(SECOND / 40));
-            let hop = start(world).await?;
-            if !has_udp {
-                world.net().drop_udp(hop.ends[0], hop.ends[1]);
-            }
-            hop.check(world, hop.ends[end], hop.ends[1 - end]).await
-        })
-        .with_context(|| format!("UDP: {has_udp}, new certificate at end {end}"))?;
+        for is_refused in [false, true] {
+            sim::run(name, 1, async |world| {
+                world.net().set_default_link(Link::latency(SECOND / 40));
+                let hop = start(world).await?;
+                if !has_udp {
+                    world.net().drop_udp(hop.ends[0], hop.ends[1]);
+                }
+                let (renewed, judge) = (hop.ends[end], hop.ends[1 - end]);
+                if is_refused {
+                    hop.check_refusal(world, renewed, judge).await
+                } else {
+                    hop.check(world, renewed, judge).await
+                }
+            })
+            .with_context(|| {
+                format!("UDP: {has_udp}, new certificate at end {end}, refused: {is_refused}")
+            })?;
+        }
     }
     Ok(())
 }
@@ -188,6 +248,68 @@ fn the_serial_of_a_renewed_agent_is_denied() -> Result {
         ensure!(world.connections(agent) == 0);
         ensure!(world.dial(proxy, agent, ECHO).await.is_err());
         Ok(())
+    })
+}
+
+#[test]
+fn a_replaced_connection_without_its_successor_is_still_denied() -> Result {
+    let name = "a_replaced_connection_without_its_successor_is_still_denied";
+    for end in [0, 1] {
+        sim::run(name, 1, async |world| {
+            let hop = agent_hop(world).await?;
+            let [agent, proxy] = hop.ends;
+            world.run_for(5 * SECOND).await;
+            let mut stream = EchoStream::new(hop.open(world).await?).await?;
+            let (renewed, judge) = (hop.ends[end], hop.ends[1 - end]);
+            hop.change_certificate(world, renewed).await?;
+            let entry = serial_entry(world, renewed)?;
+
+            // The agent releases the successor of a proxy that has a later generation beside it.
+            let later = world.start_proxies_with(1, |_, plan| {
+                plan.config.generation.0 += 1;
+                Ok(())
+            });
+            let later = later.await?[0];
+            world.run_for(120 * SECOND).await;
+            ensure!(world.sessions(proxy) == 1 && world.sessions(later) == 1);
+            // With this certificate, the agent cannot return to the first proxy.
+            load(
+                world,
+                agent,
+                Pki::new(world.cluster())?.issue(Kind::Agent, "a-1")?,
+            )?;
+            world.stop(later).await?;
+            world.run_for(60 * SECOND).await;
+
+            stream.exchange().await?;
+            ensure!(world.sessions(proxy) == 1 && world.connections(agent) == 0);
+            let refusal = hop.open(world).await.err().context("a dial succeeded")?;
+            ensure!(matches!(refusal.downcast()?, DialerError::Dial(error) if error.reason == Reason::NoAgent));
+            deny(world, judge, &entry)?;
+            world.run_for(SECOND).await;
+            ensure!(stream.exchange().await.is_err(), "the stream continues");
+            Ok(())
+        })
+        .with_context(|| format!("new certificate at end {end}"))?;
+    }
+    Ok(())
+}
+
+#[test]
+fn a_denied_process_does_not_disconnect_another_one() -> Result {
+    let name = "a_denied_process_does_not_disconnect_another_one";
+    sim::run(name, 1, async |world| {
+        let hop = agent_hop(world).await?;
+        let [agent, proxy] = hop.ends;
+        world.run_for(5 * SECOND).await;
+        let stream = EchoStream::new(hop.open(world).await?).await?;
+        let stolen = hop.next_certificate(world, agent)?;
+        deny(world, proxy, &entry_of(&stolen)?)?;
+        super::support::start_agent(world, stolen).await?;
+        world.run_for(60 * SECOND).await;
+        let refused = r#"mesh_proxy_handshakes_refused_total{reason="denied"}"#;
+        ensure!(world.metrics(proxy)?.get(refused)? > 0.0);
+        stream.finish().await
     })
 }
 

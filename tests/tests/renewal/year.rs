@@ -73,12 +73,18 @@ fn a_year_of_renewals_loses_no_agent() -> Result {
                 let least = least_left(world, &nodes)?;
                 ensure!(least > LIFE_SECS / 4, "day {day}: {least} s are left");
             }
-            // A replaced connection may still be open.
             let has_all = |agent: &NodeId| world.connections(*agent) >= PROXIES;
             ensure!(
                 agents.iter().all(has_all),
                 "a connection was lost on day {day}"
             );
+            let has_thief = thief.is_some() && denied.is_none();
+            let nodes = agents.len() + usize::from(!OUTAGE.contains(&day)) + usize::from(has_thief);
+            let one_each =
+                |world: &World| proxies.iter().all(|proxy| world.sessions(*proxy) == nodes);
+            world
+                .until(&format!("one session of each agent on day {day}"), one_each)
+                .await?;
             if let Some((thief, end)) = denied {
                 ensure!(world.connections(thief) == 0, "day {day}");
                 ensure!(world.bound(thief)?.credentials().not_after() == end);
@@ -88,13 +94,7 @@ fn a_year_of_renewals_loses_no_agent() -> Result {
             let renewed = renewals(&world.metrics(*agent)?, "ok")?;
             ensure!((17.0..=23.0).contains(&renewed), "{renewed} renewals");
         }
-        world
-            .until("the proxies have all agents and the signer", |world| {
-                proxies
-                    .iter()
-                    .all(|proxy| world.sessions(*proxy) == agents.len() + 1)
-            })
-            .await
+        Ok(())
     })
 }
 

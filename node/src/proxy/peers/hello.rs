@@ -10,7 +10,7 @@ use mesh_proto::wire::{
 
 use super::Peers;
 use crate::connect::{ConnectError, Fingerprint, FrameStream, HandshakeError};
-use crate::proxy::check;
+use crate::proxy::{check, trusted};
 use crate::quic::frames::{FrameError, FrameReader};
 use crate::quic::{CloseReason, Connection, ConnectionError, WriteError, identity, transport};
 
@@ -237,6 +237,7 @@ impl Peers {
         };
         let (certificate, profile) = (hello.certificate(), hello.profile);
         control.reader.skip_without_limit();
+        trusted::record_peer_successor(&self.settings, &self.links, &profile, connection);
         self.settings
             .check_connection(connection)
             .map_err(PeerError::Denied)?;

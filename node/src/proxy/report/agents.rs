@@ -137,17 +137,19 @@ impl Observer {
         let agent = AgentName::from(name);
         let sessions = self.directory.sessions.of(&agent);
         let holders = self.holders(&agent, &sessions);
-        let end = if holders.is_empty() {
-            self.directory.absent.last_disconnect(name)
-        } else {
+        let is_connected = holders.iter().any(|holder| !holder.here)
+            || sessions.iter().any(|session| !session.is_replaced());
+        let end = if is_connected {
             None
+        } else {
+            self.directory.absent.last_disconnect(name)
         };
         let can_be_dialled = holders
             .iter()
             .any(|holder| !holder.here || holder.sessions.iter().any(|session| !session.leaving));
         let state = match &end {
             _ if can_be_dialled => AgentState::Connected,
-            _ if !holders.is_empty() => AgentState::Leaving,
+            _ if is_connected => AgentState::Leaving,
             Some(_) => AgentState::Gone,
             None if expected => AgentState::Missing,
             None => return None,

@@ -56,7 +56,7 @@ impl Observer {
         let mut fleet = Fleet::default();
         // Oldest first, by name.
         for session in self.directory.sessions.all() {
-            let Some(name) = session.agent.node() else {
+            let Some(name) = session.agent.node().filter(|_| !session.is_replaced()) else {
                 continue;
             };
             let Some(agent) = fleet.entry(&name) else {
