@@ -299,13 +299,16 @@ fn settings_of_shells_are_withheld_only_from_shells() -> Result {
         ("USER_ID", "usr_42"),
         ("PERIOD", "daily"),
         ("PROMPT", "Under $5"),
-        ("FPATH", "/f"),
+        ("FCEDIT", "/f"),
+        // With it, a script would succeed without running.
+        ("SHELLOPTS", "noexec"),
         ("HISTFILESIZE", "0"),
     ] {
         fs::write(office.shared.path().join("variables").join(name), value)?;
     }
     let laptop = &office.laptop;
-    let show = "echo $USER_ID,$PERIOD,$PROMPT,$FPATH";
+    let show = "echo $USER_ID,$PERIOD,$PROMPT,$FCEDIT";
+    assert_eq!(office.exec("bash -c \"echo runs\"")?, "runs");
     assert_eq!(office.exec(show)?, "usr_42,daily,Under $5,/f");
     let script = format!("echo '{show}' | SHELL=/bin/sh mesh session exec a1/web");
     assert_eq!(laptop.sh(DEV, &script)?, "usr_42,,,");
