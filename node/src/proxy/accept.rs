@@ -8,7 +8,7 @@ use certs::Identity;
 use mesh_proto::close::CloseCode;
 use mesh_proto::transport_selection::PacketTransport;
 use mesh_proto::wire::{AgentFrame, Open, PeerFrame};
-use tokio::sync::OwnedSemaphorePermit;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tracing::field::{Empty, display};
 use tracing::{Instrument as _, Span};
 
@@ -27,6 +27,9 @@ use crate::quic::identity::{self, Purpose};
 use crate::quic::{CloseReason, Connection, ConnectionError, RecvStream, SendStream};
 use crate::tasks::Tasks;
 
+/// The most denied connections whose hello is awaited. Further ones are closed at once.
+pub(super) const DENIED_HELLOS_MAX: usize = 16;
+
 /// Passes each authenticated connection to the server for its protocol.
 #[derive(Debug)]
 pub(super) struct QuicAcceptor {
@@ -35,6 +38,7 @@ pub(super) struct QuicAcceptor {
     pub(super) metrics: Arc<ProxyMetrics>,
     pub(super) node_metrics: NodeMetrics,
     pub(super) admission: Arc<Admission>,
+    pub(super) denied_hellos: Semaphore,
     pub(super) agents: AgentServer,
     pub(super) users: Arc<UserServer>,
     pub(super) peers: Arc<Peers>,
@@ -187,6 +191,7 @@ impl QuicAcceptor {
         if !is_connected {
             return None;
         }
+        let _waiting = self.denied_hellos.try_acquire().ok()?;
         let (send, mut recv) = denied.accept_bi().await.ok()?;
         let mut reader = FrameReader::default();
         let open = reader.next(&mut recv).await;

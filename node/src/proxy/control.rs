@@ -318,8 +318,10 @@ impl AgentServer {
                         session.set_connections(connections.desired, connections.connected);
                     }
                     Ok(AgentFrame::Leaving(leaving)) => {
-                        if leaving.deadline_ms == u64::MAX {
-                            session.set_replaced();
+                        // Reports omit a replaced connection, so that one in use must not count as such.
+                        let is_replaced = leaving.deadline_ms == u64::MAX && !leaving.accepts_dials();
+                        if is_replaced && !session.is_leaving() {
+                            session.set_replaced(true);
                             tracing::info!(agent = %session.agent, session = session.id, "the agent has replaced a connection; its streams continue");
                         } else if !session.is_leaving() {
                             tracing::info!(agent = %session.agent, session = session.id, deadline_ms = leaving.deadline_ms, "agent leaves");
@@ -347,7 +349,10 @@ impl AgentServer {
                     }
                 },
                 stream = connection.accept_bi() => match stream {
-                    Ok((send, recv)) => dials.spawn_until(&self.lifecycle.cut, grants::serve(self.router.clone(), session.agent.clone(), send, recv)),
+                    Ok((send, recv)) => {
+                        session.set_replaced(false);
+                        dials.spawn_until(&self.lifecycle.cut, grants::serve(self.router.clone(), session.agent.clone(), send, recv));
+                    }
                     Err(error) => return DisconnectReason::of(&error),
                 },
                 () = dials.reap() => {}

@@ -84,6 +84,7 @@ impl IsolationMonitor {
         let links = links.iter().map(|link| (link.since, &*link.connection));
         let sessions = sessions
             .iter()
+            .filter(|session| !session.is_replaced())
             .map(|session| (session.since, &*session.connection));
         let (since, connections): (Vec<_>, Vec<_>) = links.chain(sessions).unzip();
         if connections.is_empty() {

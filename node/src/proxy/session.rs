@@ -142,8 +142,8 @@ impl Session {
         self.leaving.store(true, Ordering::Release);
     }
 
-    pub(super) fn set_replaced(&self) {
-        self.replaced.store(true, Ordering::Release);
+    pub(super) fn set_replaced(&self, is_replaced: bool) {
+        self.replaced.store(is_replaced, Ordering::Release);
     }
 
     /// Whether the agent has replaced the connection. It then does not count as a connection of the agent.

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use mesh_proto::wire::{Profile, ProfileError};
 use prometheus::Registry;
 use tokio::runtime::Handle;
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 
-use super::accept::QuicAcceptor;
+use super::accept::{DENIED_HELLOS_MAX, QuicAcceptor};
 use super::administer::AdminApi;
 use super::admission::Admission;
 use super::control::AgentServer;
@@ -311,6 +311,7 @@ impl Proxy {
             metrics: self.env.metrics.clone(),
             node_metrics: self.env.node_metrics.clone(),
             admission,
+            denied_hellos: Semaphore::new(DENIED_HELLOS_MAX),
             agents: AgentServer {
                 env: self.env.clone(),
                 settings: self.settings.clone(),

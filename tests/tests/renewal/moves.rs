@@ -123,7 +123,7 @@ fn load(world: &mut World, node: NodeId, credentials: Arc<Credentials>) -> Resul
 }
 
 fn serial_entry(world: &World, node: NodeId) -> Result<String> {
-    entry_of(&*world.bound(node)?.credentials())
+    entry_of(&world.bound(node)?.credentials())
 }
 
 fn entry_of(credentials: &Credentials) -> Result<String> {

@@ -248,6 +248,20 @@ pub(crate) async fn further_streams(bystander: &Bystander) -> Result {
     dialled.1?;
     let text = dialled.0.err().context("the dial succeeded")?.to_string();
     ensure!(text.contains("not today"), "{text}");
+
+    // A connection that claims to be replaced is reported again when it dials, and stays so.
+    let replaced = AgentFrame::Leaving(Leaving {
+        deadline_ms: u64::MAX,
+        ext: Vec::new(),
+    });
+    for expected in [1, 2] {
+        quic::write(&mut session.send, &replaced).await?;
+        released(&mut session.recv).await?;
+        let status = proxy.as_proxy()?.status().proxy.context("no status")?;
+        ensure!(status.agents == expected, "{} agents", status.agents);
+        let (_send, mut recv) = ask(&connection, &dial).await?;
+        refusal(&mut recv).await?;
+    }
     let leaving = AgentFrame::Leaving(Leaving {
         deadline_ms: 0,
         ext: Vec::new(),
