@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use mesh_tests::Result;
 use mesh_tests::fleet::tcp_ingress;
-use mesh_tests::sim::{NodeId, Service, World, echoes, run};
+use mesh_tests::sim::{HostId, NodeId, Service, World, echoes, run};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use crate::mesh::support::{SECOND, connected_agent_at, mesh};
@@ -17,7 +17,48 @@ async fn pause(world: &World, node: NodeId, time: Duration) {
     world.thaw(node);
 }
 
-/// The client sends first, so that its bytes are under way when the agent falls silent.
+/// Proxies with a `tcp` ingress for the echo service of one agent, and the host of a client.
+struct Fleet {
+    proxies: Vec<NodeId>,
+    agent: NodeId,
+    client: HostId,
+}
+
+impl Fleet {
+    async fn start(world: &mut World, proxies: usize, connections: u32) -> Result<Self> {
+        let host = world.net().add_host("service");
+        let echo = world.serve(host, 7, Service::Echo)?;
+        let proxies = world
+            .start_proxies_with(proxies, |_, plan| {
+                let mut ingress = tcp_ingress("a-1", &echo.rule())?;
+                ingress.listen = "0.0.0.0:2222".parse()?;
+                plan.config.ingresses = vec![ingress];
+                Ok(())
+            })
+            .await?;
+        let agents = world
+            .start_agents_with(1, |_, plan| {
+                plan.config.connection_count = Some(connections);
+                plan.allow(&[echo.rule()])
+            })
+            .await?;
+        world.run_for(20 * SECOND).await;
+        let client = world.net().add_host("client");
+        Ok(Self {
+            proxies,
+            agent: agents[0],
+            client,
+        })
+    }
+
+    /// The client sends first, so that its bytes may follow the dial.
+    async fn echoes(&self, world: &World, proxy: NodeId) -> Result {
+        let mut ingress = world.quic_addr(proxy);
+        ingress.set_port(2222);
+        echoes(world.connect(self.client, ingress).await?, b"hello").await
+    }
+}
+
 #[test]
 fn new_connections_wait_for_a_paused_agent() -> Result {
     for (proxies, connections) in [(1, 1), (2, 2), (3, 3), (2, 1)] {
@@ -25,41 +66,17 @@ fn new_connections_wait_for_a_paused_agent() -> Result {
             "new_connections_wait_for_a_paused_agent",
             1,
             async |world| {
-                let host = world.net().add_host("service");
-                let echo = world.serve(host, 7, Service::Echo)?;
-                let client = world.net().add_host("client");
-                let started = world
-                    .start_proxies_with(proxies, |_, plan| {
-                        let mut ingress = tcp_ingress("paused", &echo.rule())?;
-                        ingress.listen = "0.0.0.0:2222".parse()?;
-                        plan.config.ingresses = vec![ingress];
-                        Ok(())
-                    })
-                    .await?;
-                let credentials = world.pki().issue(certs::Kind::Agent, "paused")?;
-                let agents = world
-                    .start_agents_with(1, |_, plan| {
-                        let old = plan.config.clone();
-                        plan.config =
-                            node::config::AgentConfig::new(credentials.clone(), old.proxies);
-                        plan.config.common.quic = old.common.quic;
-                        plan.config.connection_count = Some(connections);
-                        plan.allow(&[echo.rule()])
-                    })
-                    .await?;
-                world.run_for(20 * SECOND).await;
-                for (proxy, seconds) in started.iter().flat_map(|proxy| [(proxy, 3), (proxy, 8)]) {
-                    let mut ingress = world.quic_addr(*proxy);
-                    ingress.set_port(2222);
-                    let talk = async {
-                        let socket = world.connect(client, ingress).await?;
-                        echoes(socket, b"hello").await
-                    };
+                let fleet = Fleet::start(world, proxies, connections).await?;
+                for (&proxy, seconds) in fleet
+                    .proxies
+                    .iter()
+                    .flat_map(|proxy| [(proxy, 3), (proxy, 8)])
+                {
                     // Recent packets keep the pause apart from the idle timeout.
-                    echoes(world.connect(client, ingress).await?, b"before").await?;
-                    let ((), talked) =
-                        tokio::join!(biased; pause(world, agents[0], seconds * SECOND), talk);
-                    talked.with_context(|| {
+                    fleet.echoes(world, proxy).await?;
+                    let paused = pause(world, fleet.agent, seconds * SECOND);
+                    let ((), echoed) = tokio::join!(biased; paused, fleet.echoes(world, proxy));
+                    echoed.with_context(|| {
                         format!("{seconds} s, {connections} connections to {proxies} proxies")
                     })?;
                     world.run_for(20 * SECOND).await;
@@ -67,6 +84,37 @@ fn new_connections_wait_for_a_paused_agent() -> Result {
                 Ok(())
             },
         )?;
+    }
+    Ok(())
+}
+
+/// No earlier dial has shown that the path is broken.
+#[test]
+fn the_first_connection_avoids_a_broken_path() -> Result {
+    for connections in [2, 3] {
+        for (first, second) in [(0, 1), (0, 2), (1, 2)] {
+            run(
+                "the_first_connection_avoids_a_broken_path",
+                1,
+                async |world| {
+                    let fleet = Fleet::start(world, 3, connections).await?;
+                    let ends = [fleet.proxies[first], fleet.proxies[second]];
+                    // With two connections, the third proxy dials through peers.
+                    let other = if connections == 2 {
+                        ends[1]
+                    } else {
+                        fleet.agent
+                    };
+                    world.cut(ends[0], other);
+                    world.run_for(3 * SECOND).await;
+                    // Twice, because peers take turns.
+                    for proxy in [ends, ends].concat() {
+                        fleet.echoes(world, proxy).await?;
+                    }
+                    Ok(())
+                },
+            )?;
+        }
     }
     Ok(())
 }

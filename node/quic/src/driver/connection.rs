@@ -66,6 +66,8 @@ pub(super) struct State {
     /// Limits for unacknowledged data. Until they are set, quinn's own limit applies.
     pub(super) room: Option<SendRoom>,
     pub(super) schedule: SendSchedule,
+    /// When the last packet arrived.
+    pub(super) last_received: Instant,
     /// Until it is set, only QUIC's own idle timer applies.
     pub(super) silence: Option<SilenceTimer>,
     /// When the endpoint's task will next check the timers of this connection.
@@ -100,6 +102,7 @@ impl ConnectionInner {
                 stopped: HashMap::default(),
                 room: None,
                 schedule: SendSchedule::new(runtime.now()),
+                last_received: runtime.now(),
                 silence: None,
                 scheduled: None,
                 unsent: None,
@@ -448,6 +451,13 @@ impl Connection {
     #[must_use]
     pub fn peer_identity(&self) -> Option<Box<dyn Any>> {
         self.state().proto.crypto_session().peer_identity()
+    }
+
+    /// Returns the time since the last packet of the peer.
+    #[must_use]
+    pub fn quiet_time(&self) -> Duration {
+        let now = self.shared().now();
+        now.saturating_duration_since(self.state().last_received)
     }
 
     /// Returns a number that changes when the peer acknowledges new packets. Over UDP, other packets of the peer do not

@@ -360,6 +360,7 @@ impl Driver {
                         {
                             let handled = catch_panic(|| state.proto.handle_event(event));
                             state.is_broken = handled.is_none();
+                            state.last_received = now;
                             // A forged packet postpones only this timer, and not that of QUIC.
                             if let Some(timer) = &mut state.silence {
                                 timer.received(now);

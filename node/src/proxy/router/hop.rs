@@ -26,6 +26,9 @@ const SILENCE_MIN: Duration = Duration::from_secs(1);
 /// The same minimum, in round-trip times.
 const SILENCE_RTTS: u32 = 4;
 
+/// The time without a packet after which the first bytes of a dial wait for the answer, if there are other hops.
+const QUIET_MAX: Duration = Duration::from_secs(2);
+
 /// How long before the deadline the answer must be sent, besides one round-trip time.
 const ANSWER_MARGIN: Duration = Duration::from_millis(20);
 
@@ -92,6 +95,12 @@ impl NextHop {
         self.connection().silent_for(timeout)
     }
 
+    /// Whether the connection may be dead, although it is still open.
+    pub(super) fn is_doubtful(&self) -> bool {
+        let connection = self.connection();
+        connection.is_silent() || connection.quiet_time() > QUIET_MAX
+    }
+
     /// Tries this hop once. Gives up after `silence_timeout` without a received packet, if another hop can be tried.
     pub(super) async fn open(
         &self,
@@ -103,10 +112,6 @@ impl NextHop {
     ) -> Result<Stream, DialFailure> {
         let connection = self.connection();
         let in_use = connection.streams.token();
-        // Bytes that went to a silent hop could not be sent to another one.
-        if connection.is_silent() {
-            early.defer(true);
-        }
         let pending = PendingDial::open(connection, until, &router.env.node_metrics, early).await?;
         let meter = pending.meter().clone();
         let silent = or_pending(silence_timeout.map(|timeout| self.silent_for(timeout)));

@@ -111,7 +111,12 @@ impl<'a, 'e> Search<'a, 'e> {
             {
                 continue;
             }
-            let silence_timeout = self.silence_timeout(&hop, count - index - 1);
+            let others = count - index - 1;
+            // Bytes that went to a dead hop could not be sent to another one.
+            if others > 0 && hop.is_doubtful() {
+                self.early.defer(true);
+            }
+            let silence_timeout = self.silence_timeout(&hop, others);
             let result = hop
                 .open(
                     self.router,
