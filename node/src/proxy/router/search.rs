@@ -19,6 +19,9 @@ use crate::proxy::stream::Stream;
 /// The most times that one dial tries the same hops. The last hop of a round takes half of the time that is left.
 const ROUNDS_MAX: u32 = 8;
 
+/// An agent closes a session that it does not need within this time: the wait for the peers, and a round trip.
+const DUPLICATE_LIFETIME_MAX: Duration = Duration::from_secs(2);
+
 /// The search of one dial.
 pub(super) struct Search<'a, 'e> {
     router: &'a Router,
@@ -113,7 +116,7 @@ impl<'a, 'e> Search<'a, 'e> {
             }
             let others = count - index - 1;
             // Bytes that went to a dead hop could not be sent to another one.
-            if others > 0 && hop.is_doubtful() {
+            if (others > 0 && hop.is_doubtful()) || self.may_be_duplicate(&hop, others) {
                 self.early.defer(true);
             }
             let silence_timeout = self.silence_timeout(&hop, others);
@@ -155,6 +158,16 @@ impl<'a, 'e> Search<'a, 'e> {
                 Err(refusal) => self.refusals.push((path, refusal)),
             }
         }
+    }
+
+    /// Whether the hop is a new session of an agent that has other ones. The agent closes it if it does not need it.
+    fn may_be_duplicate(&self, hop: &NextHop, others: usize) -> bool {
+        let NextHop::Session(session) = hop else {
+            return false;
+        };
+        let routes = self.router.directory.routes_of(&session.agent);
+        session.since.elapsed() < DUPLICATE_LIFETIME_MAX
+            && (others > 0 || !routes.holders(&session.agent).is_empty())
     }
 
     /// How long a hop may be silent, which is short if there are other hops or agents. After the last peer, this proxy queries
