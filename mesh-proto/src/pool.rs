@@ -14,6 +14,8 @@
 //!   proxy of an old generation is released when at least as many proxies of the new generation are
 //!   connected and settled as old ones are connected, at least as many new ones are known as old ones, and
 //!   enough connections remain. A canary of a new generation therefore does not attract the whole fleet.
+//! - While a desired proxy cannot be reached and connections are missing, proxies of older generations
+//!   stand in for it.
 //! - When many agents lose a proxy or learn of a new one at the same time, each waits for a part of the
 //!   *spread*, a duration announced by the proxies: a random part after a loss, and a part derived from the
 //!   agent's name for a new proxy. The bound of the wait after a failure is at least twice the spread. While
@@ -21,6 +23,8 @@
 //!   rate of connections at each proxy to the one that it chose.
 //! - Surplus connections are closed one by one, the slowest first, after the view has been stable for a
 //!   while.
+//! - With [`Pool::set_rebalancing`], connections move to the agent's highest-ranked proxies, and the
+//!   lowest-ranked connection is the surplus one.
 //!
 //! The pool is a pure state machine: inputs are methods that take the time, [`Pool::poll`] returns the
 //! next action, and [`Pool::next_wake`] the time of the next poll. Each dial must end in exactly one call
@@ -39,6 +43,7 @@ mod dial;
 mod ignored;
 mod limits;
 mod member;
+mod rebalance;
 mod release;
 mod rendezvous;
 #[cfg(test)]
@@ -51,8 +56,9 @@ pub use ignored::{Ignored, IgnoredCounts, can_be_dialled};
 pub use limits::Limits;
 use member::KnownProxy;
 pub use member::{Member, MemberState};
+use rebalance::Rebalancing;
 pub use release::ReleaseReason;
-pub use rendezvous::sticky_score;
+pub use rendezvous::{rank, sticky_score};
 
 /// The former name of [`DialDestination`].
 #[deprecated(note = "use `DialDestination`")]
@@ -110,6 +116,8 @@ pub struct Pool {
     wanted: usize,
     /// When a proxy first sent a list of members.
     first_members_at: Option<Time>,
+    /// `None` if connections do not move.
+    rebalancing: Option<Rebalancing>,
 }
 
 impl Pool {
@@ -145,6 +153,7 @@ impl Pool {
             view_changed: Time::ZERO,
             wanted: 0,
             first_members_at: None,
+            rebalancing: None,
         }
     }
 
@@ -162,9 +171,12 @@ impl Pool {
         }
     }
 
+    fn count(&self) -> u32 {
+        self.configured_count.or(self.announced_count).unwrap_or(0)
+    }
+
     fn set_count(&mut self) {
-        let count = self.configured_count.or(self.announced_count).unwrap_or(0);
-        self.tracker.set_connection_count(count);
+        self.tracker.set_connection_count(self.count());
     }
 
     /// Handles an announcement of the proxy at the other end of `from`: how many connections an agent keeps
@@ -229,6 +241,7 @@ impl Pool {
         let has_others = self.in_use().next().is_some();
         let proxy = reached.proxy.clone();
         self.supersede(&reached);
+        let (is_move, is_accepted) = (self.is_move(lease), self.accepts(lease, &proxy));
         let connection = PooledConnection {
             draining: self.record_reached(now, &reached),
             reached,
@@ -239,7 +252,7 @@ impl Pool {
             released: false,
             spread: Duration::ZERO,
         };
-        let is_claimed = self.tracker.claim(lease, &[proxy.as_str()]);
+        let is_claimed = is_accepted && self.tracker.claim(lease, &[proxy.as_str()]);
         if is_claimed {
             self.connections.insert(lease, connection);
         }
@@ -247,13 +260,19 @@ impl Pool {
             self.tracker.release(lease);
             self.connections.remove(&lease);
             match directed {
-                Some(directed) if !self.tracker.is_claimed(&[directed.as_str()]) => {
+                Some(directed) if !self.is_connected(&directed) => {
                     self.cool_down(now, &directed, jitter);
                 }
-                Some(_) => {}
-                None => self.configured_duplicate(now, jitter),
+                None if !is_move => self.configured_duplicate(now, jitter),
+                Some(_) | None => {}
+            }
+            if is_move {
+                self.move_failed(now);
             }
             return Verdict::Duplicate;
+        }
+        if is_move {
+            self.move_connected();
         }
         if let Some(known) = self.members.get_mut(&proxy) {
             known.cooldown.lift();
@@ -301,14 +320,20 @@ impl Pool {
                 }
                 self.cool_down(now, &proxy, jitter);
             }
-            Some(None) => self.configured_failed(now, jitter),
-            None => {}
+            // A search must not delay the dials after a loss.
+            Some(None) if !self.is_move(lease) => self.configured_failed(now, jitter),
+            Some(None) | None => {}
+        }
+        if self.is_move(lease) {
+            self.move_failed(now);
         }
         // A connection without a claim was released, or replaced by a newer start: its end is not a loss.
         if let Some(connection) = self.connections.remove(&lease)
             && was_claimed
         {
             self.connection_lost(now, &connection, jitter);
+            let reached = &connection.reached;
+            self.record_setback(now, &reached.proxy, reached.generation);
         }
     }
 
@@ -328,7 +353,10 @@ impl Pool {
             self.wanted = want;
             self.view_changed = now;
         }
-        self.poll_release(now).or_else(|| self.poll_dial(now))
+        self.update_moves(now);
+        self.poll_release(now)
+            .or_else(|| self.poll_dial(now))
+            .or_else(|| self.poll_move(now))
     }
 
     /// When to call [`Pool::poll`] next if there is no other input before.
@@ -356,6 +384,7 @@ impl Pool {
         .chain(cooling)
         .chain(expiries)
         .chain(settling)
+        .chain(self.move_times())
         .filter(|time| *time > now)
         .min()
     }
@@ -377,9 +406,7 @@ impl Pool {
                 .members
                 .iter()
                 .filter(|(name, known)| {
-                    known.is_alive()
-                        && known.cooldown.until() > now
-                        && !self.tracker.is_claimed(&[name.as_str()])
+                    known.is_alive() && known.cooldown.until() > now && !self.is_connected(name)
                 })
                 .count(),
         }
@@ -405,8 +432,21 @@ impl Pool {
             .map(|(lease, connection)| (*lease, connection))
     }
 
+    /// Those of [`Self::in_use`] whose proxies are neither draining nor reported as gone.
+    fn serving(&self) -> impl Iterator<Item = &PooledConnection> {
+        let connections = self.in_use().map(|(_, connection)| connection);
+        connections.filter(|connection| {
+            let known = self.members.get(&connection.reached.proxy);
+            !connection.draining && known.is_some_and(KnownProxy::is_alive)
+        })
+    }
+
     fn connected_to(&self, lease: LeaseId) -> Option<&ReachedProxy> {
         Some(&self.connections.get(&lease)?.reached)
+    }
+
+    fn is_connected(&self, proxy: &NodeName) -> bool {
+        self.tracker.is_claimed(&[proxy.as_str()])
     }
 
     fn is_desired(&self, proxy: &NodeName) -> bool {
@@ -450,13 +490,16 @@ impl Pool {
 
     fn poll_release(&mut self, now: Time) -> Option<Action> {
         let (lease, why) = self.find_release(now)?;
-        if let Some(connection) = self.connections.get_mut(&lease) {
-            connection.released = true;
+        let connection = self.connections.get_mut(&lease)?;
+        connection.released = true;
+        if matches!(why, ReleaseReason::Stale | ReleaseReason::Drained) {
+            let reached = connection.reached.clone();
+            self.record_setback(now, &reached.proxy, reached.generation);
         }
         // Only connections in use claim a proxy. If this proxy is wanted again while the last streams end,
         // the pool dials it again.
         self.tracker.release(lease);
-        if why == ReleaseReason::Surplus {
+        if why == ReleaseReason::Surplus && !self.has_moved() {
             // Close them one by one: the remaining ones may become necessary meanwhile.
             self.view_changed = now;
         }

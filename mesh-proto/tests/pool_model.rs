@@ -4,5 +4,6 @@ mod faults;
 mod fleet;
 mod leases;
 mod mesh;
+mod rebalance;
 mod rollout;
 mod world;

@@ -1,13 +1,17 @@
 //! The choice of the next dial, and the waits before it.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use crate::name::NodeName;
 use crate::time::Time;
+use crate::tracker::LeaseId;
 
 use super::cooldown::{DelayBounds, JitterSource};
 use super::member::KnownProxy;
 use super::{Action, DialDestination, Pool, PooledConnection, rendezvous};
+
+type Candidate<'a> = (&'a NodeName, &'a KnownProxy);
 
 impl Pool {
     /// The next dial, if one more connection is wanted and a proxy or address may be dialled.
@@ -16,7 +20,28 @@ impl Pool {
             return None;
         }
         let whom = self.choose_destination(now)?;
-        let lease = self.tracker.acquire(now)?;
+        let lease = if self.is_dialling_for_move() {
+            // That dial may take long, and must not delay the replacement of a lost connection.
+            self.acquire_one_more(now)?
+        } else {
+            self.tracker.acquire(now)?
+        };
+        Some(self.begin_dial(lease, whom))
+    }
+
+    /// Requests a lease as though the connection count were one higher.
+    pub(super) fn acquire_one_more(&mut self, now: Time) -> Option<LeaseId> {
+        if self.count() > 0 {
+            let count = self.count().saturating_add(1);
+            self.tracker.set_connection_count(count);
+        }
+        let lease = self.tracker.acquire(now);
+        self.set_count();
+        lease
+    }
+
+    /// Records a dial, and returns its action.
+    pub(super) fn begin_dial(&mut self, lease: LeaseId, whom: DialDestination) -> Action {
         let directed = match &whom {
             DialDestination::Directed { proxy, .. } => Some(proxy.clone()),
             DialDestination::Configured { .. } => {
@@ -25,7 +50,7 @@ impl Pool {
             }
         };
         self.dials.insert(lease, directed);
-        Some(Action::Dial { lease, whom })
+        Action::Dial { lease, whom }
     }
 
     /// Chooses the destination of the next dial.
@@ -33,28 +58,9 @@ impl Pool {
         if self.dials.len() >= self.limits.parallel_dials_max {
             return None;
         }
-        let is_dialled = |name| self.dials.values().flatten().any(|proxy| proxy == name);
-        let candidates: Vec<(&NodeName, &KnownProxy)> = self
-            .tracker
-            .desired()
-            .filter(|name| !self.tracker.is_claimed(&[name]))
-            .filter_map(|name| self.members.get_key_value(&**name))
-            .filter(|(_, known)| !known.addresses.is_empty())
-            .collect();
-        let best = |is_unreachable: bool| {
-            candidates
-                .iter()
-                .filter(|(name, known)| {
-                    known.is_unreachable == is_unreachable
-                        && known.cooldown.until() <= now
-                        && !is_dialled(*name)
-                })
-                .max_by_key(|(name, _)| (rendezvous::score(&self.agent, name), *name))
-                .map(|(name, known)| DialDestination::Directed {
-                    proxy: (*name).clone(),
-                    addresses: known.addresses.clone(),
-                })
-        };
+        let (candidates, stand_ins) = (self.candidates(), self.stand_ins());
+        let best = |is_unreachable| self.best_of(now, &candidates, is_unreachable);
+        let stand_in = |is_unreachable| self.best_of(now, &stand_ins, is_unreachable);
         let configured = || {
             // One at a time: two dials through one load balancer may reach the same proxy.
             let is_in_progress = self.dials.values().any(Option::is_none);
@@ -74,11 +80,84 @@ impl Pool {
             .iter()
             .filter(|(_, known)| known.is_unreachable)
             .count();
+        let untried = || stand_in(false).or_else(|| best(false));
+        let failed = || {
+            // The one that has waited longest, so that neither generation keeps the other from being dialled.
+            let until = |whom: &DialDestination| match whom {
+                DialDestination::Directed { proxy, .. } => {
+                    self.members.get(proxy).map(|known| known.cooldown.until())
+                }
+                DialDestination::Configured { .. } => None,
+            };
+            best(true)
+                .into_iter()
+                .chain(stand_in(true))
+                .min_by_key(until)
+        };
         if unreachable >= self.limits.parallel_dials_max {
-            configured().or_else(|| best(false)).or_else(|| best(true))
+            configured().or_else(untried).or_else(failed)
         } else {
-            best(false).or_else(configured).or_else(|| best(true))
+            untried().or_else(configured).or_else(failed)
         }
+    }
+
+    /// The desired proxies that are not connected and advertise an address.
+    fn candidates(&self) -> Vec<Candidate<'_>> {
+        self.tracker
+            .desired()
+            .filter_map(|name| self.members.get_key_value(&**name))
+            .filter(|(name, known)| !self.is_connected(name) && !known.addresses.is_empty())
+            .collect()
+    }
+
+    /// Whether proxies of older generations may stand in for desired ones, because one of those has failed, or
+    /// none can be dialled directly.
+    pub(super) fn allows_stand_ins(&self) -> bool {
+        let candidates = self.candidates();
+        candidates.is_empty() || candidates.iter().any(|(_, known)| known.is_unreachable)
+    }
+
+    /// The proxies of older generations that may be dialled for missing connections.
+    fn stand_ins(&self) -> Vec<Candidate<'_>> {
+        let dialled = self.dials.values().flatten();
+        let dialled = dialled.filter(|proxy| !self.is_desired(proxy));
+        if self.serving().count() + dialled.count() >= self.tracker.want()
+            || !self.allows_stand_ins()
+        {
+            return Vec::new();
+        }
+        let desired: BTreeSet<&str> = self.tracker.desired().map(|name| &**name).collect();
+        self.members
+            .iter()
+            .filter(|(name, known)| {
+                known.is_alive()
+                    && !desired.contains(name.as_str())
+                    && !self.is_connected(name)
+                    && !known.addresses.is_empty()
+            })
+            .collect()
+    }
+
+    /// The highest-ranked candidate that may be dialled now, among those whose last dial has or has not failed.
+    fn best_of(
+        &self,
+        now: Time,
+        candidates: &[Candidate<'_>],
+        is_unreachable: bool,
+    ) -> Option<DialDestination> {
+        let is_dialled = |name| self.dials.values().flatten().any(|proxy| proxy == name);
+        candidates
+            .iter()
+            .filter(|(name, known)| {
+                known.is_unreachable == is_unreachable
+                    && known.cooldown.until() <= now
+                    && !is_dialled(*name)
+            })
+            .max_by_key(|(name, _)| (rendezvous::rank(&self.agent, name), *name))
+            .map(|(name, known)| DialDestination::Directed {
+                proxy: (*name).clone(),
+                addresses: known.addresses.clone(),
+            })
     }
 
     /// Delays all dials by `wait`. A wait that has already begun is not extended: repeated losses would

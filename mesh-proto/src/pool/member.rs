@@ -182,7 +182,7 @@ impl Pool {
         if let Some(known) = self.members.get_mut(&member.name) {
             known.epoch = member.epoch;
         }
-        was_alive && self.tracker.is_claimed(&[member.name.as_str()])
+        was_alive && self.is_connected(&member.name)
     }
 
     fn apply_alive_member(
@@ -231,7 +231,7 @@ impl Pool {
         if is_changed {
             self.view_changed = now;
         }
-        is_changed && !self.tracker.is_claimed(&[member.name.as_str()])
+        is_changed && !self.is_connected(&member.name)
     }
 
     /// Records a proxy that has just answered as alive, whatever other proxies have reported, so that no

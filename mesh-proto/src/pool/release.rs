@@ -6,7 +6,7 @@ use crate::name::{Generation, Group};
 use crate::time::Time;
 use crate::tracker::LeaseId;
 
-use super::{Pool, PooledConnection};
+use super::{Pool, PooledConnection, rendezvous};
 
 /// Why a connection is released: the proxy is notified, and the connection closed after its last stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -17,7 +17,8 @@ pub enum ReleaseReason {
     Drained,
     /// A newer generation has replaced its proxy's.
     OldGeneration,
-    /// There are more connections than wanted, and this is the slowest.
+    /// There are more connections than wanted, and this is the slowest, or the lowest-ranked one of a pool that
+    /// rebalances.
     Surplus,
 }
 
@@ -44,11 +45,12 @@ impl Pool {
     }
 
     /// Whether a new connection is unnecessary: its proxy is not a desired one, and there are enough other
-    /// connections.
+    /// connections to proxies that are not draining.
     pub(super) fn is_superfluous(&self, lease: LeaseId) -> bool {
         let others = self
             .in_use()
             .filter(|(other, _)| *other != lease && self.tracker.claimed_by(*other).is_some())
+            .filter(|(_, connection)| !connection.draining)
             .count();
         others >= self.tracker.want().max(1)
             && self
@@ -64,8 +66,11 @@ impl Pool {
 
     fn find_drained(&self) -> Option<(LeaseId, ReleaseReason)> {
         let (lease, _) = self.in_use().find(|(_, connection)| connection.draining)?;
-        self.is_replaced()
-            .then_some((lease, ReleaseReason::Drained))
+        let has_stand_ins = || {
+            let settled = self.serving().filter(|connection| connection.settled);
+            settled.count() >= self.tracker.want().max(1) && self.allows_stand_ins()
+        };
+        (self.is_replaced() || has_stand_ins()).then_some((lease, ReleaseReason::Drained))
     }
 
     fn find_old(&self) -> Option<(LeaseId, ReleaseReason)> {
@@ -85,17 +90,23 @@ impl Pool {
 
     fn find_surplus(&self, now: Time) -> Option<(LeaseId, ReleaseReason)> {
         let want = self.tracker.want();
-        if now < self.view_changed + self.limits.stable
-            || want == 0
-            || self.tracker.claimed_desired() <= want
-        {
+        let is_due = self.has_moved() || now >= self.view_changed + self.limits.stable;
+        if !is_due || want == 0 || self.tracker.claimed_desired() <= want {
             return None;
         }
         let desired: BTreeSet<&str> = self.tracker.desired().map(|name| &**name).collect();
-        self.in_use()
-            .filter(|(_, connection)| desired.contains(connection.reached.proxy.as_str()))
-            .max_by_key(|(lease, connection)| (connection.rtt, *lease))
-            .map(|(lease, _)| (lease, ReleaseReason::Surplus))
+        let connections = self
+            .in_use()
+            .filter(|(_, connection)| desired.contains(connection.reached.proxy.as_str()));
+        let surplus = if self.rebalancing.is_some() {
+            let rank = |proxy| (rendezvous::rank(&self.agent, proxy), proxy);
+            connections
+                .min_by_key(|(_, connection)| rank(&connection.reached.proxy))
+                .filter(|_| self.in_use().all(|(_, connection)| connection.settled))
+        } else {
+            connections.max_by_key(|(lease, connection)| (connection.rtt, *lease))
+        };
+        surplus.map(|(lease, _)| (lease, ReleaseReason::Surplus))
     }
 
     /// Whether enough desired proxies are settled that are not draining.

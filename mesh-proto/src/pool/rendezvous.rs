@@ -9,7 +9,8 @@ use crate::name::NodeName;
 use crate::rng::mix;
 
 /// The rank of `proxy` for `agent`, higher first. It is the same on all machines and in all versions.
-pub(super) fn score(agent: &NodeName, proxy: &NodeName) -> u64 {
+#[must_use]
+pub fn rank(agent: &NodeName, proxy: &NodeName) -> u64 {
     let proxy = proxy.as_str().bytes();
     hash(agent.as_str().bytes().chain([0]).chain(proxy))
 }
@@ -33,9 +34,18 @@ pub(super) fn first(agent: &NodeName, count: usize) -> usize {
 }
 
 /// The delay of `agent`, from zero to `bound`, when all agents learn at the same time that `proxy` has started
-/// with `epoch`. Delays are uniform over the agents and independent of [`score`].
+/// with `epoch`. Delays are uniform over the agents and independent of [`rank`].
 pub(super) fn delay(agent: &NodeName, proxy: &NodeName, epoch: u64, bound: Duration) -> Duration {
-    let hash = mix(score(agent, proxy) ^ mix(epoch.wrapping_add(0x9e37_79b9_7f4a_7c15)));
+    let hash = mix(rank(agent, proxy) ^ mix(epoch.wrapping_add(0x9e37_79b9_7f4a_7c15)));
+    part_of(bound, hash)
+}
+
+/// The delay of `agent`, from zero to `bound`, before it moves connections.
+pub(super) fn own_delay(agent: &NodeName, bound: Duration) -> Duration {
+    part_of(bound, hash(agent.as_str().bytes().chain([1])))
+}
+
+fn part_of(bound: Duration, hash: u64) -> Duration {
     // 32 bits are precise enough, and the multiplication below cannot overflow.
     let part = u32::try_from(hash >> 32).unwrap_or(u32::MAX);
     let nanoseconds = (bound.as_nanos() * u128::from(part)) >> 32;
@@ -65,7 +75,7 @@ mod tests {
         for agent in 0..10_000 {
             let agent = name("agent", agent);
             let best = (0..10)
-                .max_by_key(|proxy| score(&agent, &name("proxy", *proxy)))
+                .max_by_key(|proxy| rank(&agent, &name("proxy", *proxy)))
                 .unwrap();
             firsts[best] += 1;
         }
@@ -95,7 +105,7 @@ mod tests {
             let agent = name("agent", agent);
             let best = |proxies: std::ops::Range<usize>| {
                 proxies
-                    .max_by_key(|proxy| score(&agent, &name("proxy", *proxy)))
+                    .max_by_key(|proxy| rank(&agent, &name("proxy", *proxy)))
                     .unwrap()
             };
             let (before, after) = (best(0..10), best(0..9));
@@ -106,14 +116,14 @@ mod tests {
     /// A change would move all agents of a fleet during an upgrade.
     #[test]
     fn scores_are_pinned() {
-        assert_eq!(score(&name("a", 1), &name("p", 1)), 0x7231_87e6_0599_bf83);
+        assert_eq!(rank(&name("a", 1), &name("p", 1)), 0x7231_87e6_0599_bf83);
         assert_eq!(
-            score(&name("agent", 42), &name("proxy", 7)),
+            rank(&name("agent", 42), &name("proxy", 7)),
             0x5c35_a46c_b83b_2d5f
         );
         assert_ne!(
-            score(&name("a", 1), &name("p", 1)),
-            score(&name("p", 1), &name("a", 1))
+            rank(&name("a", 1), &name("p", 1)),
+            rank(&name("p", 1), &name("a", 1))
         );
     }
 

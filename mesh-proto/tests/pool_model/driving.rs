@@ -31,6 +31,11 @@ impl World {
         let Some(proxy) = proxy
             .or_else(|| self.balance(agent))
             .filter(|proxy| self.proxies[*proxy].health == Health::Up)
+            .filter(|proxy| {
+                self.agents[agent]
+                    .pool
+                    .accepts(lease, &self.proxies[*proxy].name)
+            })
         else {
             return self.fail(agent, lease);
         };

@@ -5,11 +5,12 @@ use mesh_proto::pool::{JitterSource, Limits};
 use super::world::{Balancer, Health, Rng, Setup, World, millis, seconds};
 
 /// Simulates random faults for a while, then none, and checks that all agents have recovered.
-fn faults(seed: u64) {
+fn faults(seed: u64, rebalancing: bool) {
     let mut rng = Rng(seed);
     let own_count = [None, None, Some(1), Some(2), Some(3)][rng.below(5)];
     let setup = Setup {
         seed,
+        rebalancing,
         balancer: [
             Balancer::RoundRobin,
             Balancer::Random,
@@ -70,7 +71,7 @@ fn faults(seed: u64) {
     if world.up().is_empty() {
         world.start(0);
     }
-    world.run(seconds(600));
+    world.run(seconds(if rebalancing { 1800 } else { 600 }));
     let desired: Vec<usize> = world
         .up()
         .into_iter()
@@ -117,7 +118,8 @@ fn faults(seed: u64) {
 #[test]
 fn random_faults() {
     for seed in 0..150 {
-        faults(seed);
+        faults(seed, false);
+        faults(seed, true);
     }
 }
 
@@ -136,6 +138,7 @@ fn polling_at_next_wake_is_sufficient() {
                 stable: seconds(5),
                 ..Limits::default()
             },
+            rebalancing: seed.is_multiple_of(2),
             grid: millis(10),
             step,
             ..Setup::default()
@@ -157,6 +160,8 @@ fn polling_at_next_wake_is_sufficient() {
                 _ => {}
             }
         }
+        // Long enough for a move.
+        world.run(seconds(50));
         // Without proxies, the entries expire.
         for proxy in 0..world.proxies.len() {
             if world.proxies[proxy].health == Health::Up {
@@ -187,5 +192,5 @@ fn polling_at_next_wake_is_sufficient() {
 /// rejected the new connection as superfluous, and then released the old one as stale.
 #[test]
 fn regression_the_last_connection_was_released_as_stale() {
-    faults(1582);
+    faults(1582, false);
 }

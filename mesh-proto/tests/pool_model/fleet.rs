@@ -281,7 +281,7 @@ fn a_single_agent_reconnects_soon() {
 }
 
 /// A rolling restart skews the distribution of agents with few connections, because a restarted proxy gets
-/// only agents that lose another one. Connections are not rebalanced, and none are lost.
+/// only agents that lose another one. Without rebalancing they stay, and no connection is lost.
 #[test]
 fn a_rolling_restart_skews_loads() {
     let setup = Setup {

@@ -186,6 +186,7 @@ pub(crate) struct Setup {
     /// The maximum time for which streams keep a released connection open.
     pub(crate) linger: Duration,
     pub(crate) limits: Limits,
+    pub(crate) rebalancing: bool,
     /// Polls the pools at this interval instead of at their own wakes.
     pub(crate) step: Option<Duration>,
     /// The times of all events are multiples of this.
@@ -211,6 +212,7 @@ impl Default for Setup {
             failures_per_mille: 0,
             linger: seconds(2),
             limits: Limits::default(),
+            rebalancing: false,
             step: None,
             grid: Duration::from_nanos(1),
             checked: true,
@@ -355,6 +357,9 @@ impl World {
             wake: None,
             log: Vec::new(),
         });
+        self.agents[index]
+            .pool
+            .set_rebalancing(self.setup.rebalancing);
         if self.setup.step.is_some() {
             self.wake_at(index, self.now);
         }

@@ -1,0 +1,346 @@
+//! Moves connections to the agent's highest-ranked proxies, so that the shares of a fleet become even again.
+//!
+//! A move is one dial more than the wanted number. When its connection has settled, the lowest-ranked one is
+//! surplus. A move begins when all of this is true:
+//!
+//! - The proxy has ranked above a connected one for its *hold time*, which grows with its setbacks.
+//! - The view is stable. A proxy that flaps keeps it unstable, so this wait is limited.
+//! - The agent's own delay has passed since then.
+//!
+//! If the advertised addresses fail and the agent has reached all its proxies through a load balancer, it
+//! *searches*: it dials the balancer until that leads to the proxy.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use crate::name::{Generation, NodeName};
+use crate::time::Time;
+use crate::tracker::LeaseId;
+
+use super::{Action, DialDestination, Pool, rendezvous};
+
+/// The hold times by the number of setbacks. One setback is an ordinary restart.
+const HOLD_TIMES: [Duration; 4] = [
+    Duration::from_secs(30),
+    Duration::from_secs(30),
+    Duration::from_secs(2 * 60),
+    Duration::from_secs(8 * 60),
+];
+
+/// The hold time after more setbacks.
+const HOLD_TIME_MAX: Duration = Duration::from_secs(15 * 60);
+
+/// Setbacks are forgotten after this time without another one, and without a restart of the proxy.
+const SETBACK_MEMORY: Duration = Duration::from_secs(3600);
+
+/// The longest wait for a stable view, after the hold time.
+const STABLE_WAIT_MAX: Duration = Duration::from_secs(120);
+
+/// The bound of an agent's own delay, unless the announced spread is longer.
+const DELAY_BOUND_MIN: Duration = Duration::from_secs(15);
+
+/// The dials of a search for each desired proxy. A balancer that chooses at random misses a proxy in 5 % of them.
+const SEARCH_DIALS_PER_PROXY: usize = 3;
+
+/// The most dials of a search.
+const SEARCH_DIALS_MAX: usize = 64;
+
+/// The time between the dials of a search, unless the announced spread is longer.
+const SEARCH_INTERVAL_MIN: Duration = Duration::from_secs(1);
+
+/// No move begins while this many released connections still have streams.
+const RELEASED_MAX: usize = 32;
+
+/// The state of a pool that rebalances.
+#[derive(Debug, Default)]
+pub(super) struct Rebalancing {
+    /// The desired proxies that rank above a connected one.
+    better: BTreeMap<NodeName, BetterProxy>,
+    setbacks: BTreeMap<NodeName, Setbacks>,
+    step: Step,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct BetterProxy {
+    epoch: u64,
+    /// Since when this start of the proxy has been better, without a gap.
+    since: Time,
+}
+
+/// The failed moves to one generation of a proxy, and the connections to it that were lost or drained.
+#[derive(Debug, Clone, Copy)]
+struct Setbacks {
+    generation: Generation,
+    count: usize,
+    last: Time,
+}
+
+#[derive(Debug, Default)]
+enum Step {
+    #[default]
+    Idle,
+    Dialling(LeaseId, Move),
+    /// A search continues at this time.
+    Waiting(Time, Move),
+    /// The new connection is open, and the lowest-ranked one is not released yet.
+    Settling,
+}
+
+#[derive(Debug)]
+struct Move {
+    /// The proxies that it accepts.
+    to: Vec<NodeName>,
+    /// How many dials to configured addresses may follow.
+    search_dials: usize,
+}
+
+impl Pool {
+    /// Sets whether connections move to the agent's highest-ranked proxies; at first they do not. The driver
+    /// must then let the streams of a connection that is released as [`Surplus`](super::ReleaseReason::Surplus)
+    /// continue without a deadline, and should call [`Pool::accepts`].
+    pub fn set_rebalancing(&mut self, is_on: bool) {
+        if is_on != self.rebalancing.is_some() {
+            self.rebalancing = is_on.then(Rebalancing::default);
+        }
+    }
+
+    /// Whether the dial of `lease` may be for `proxy`. If not, the driver should report it as failed before the
+    /// proxy registers the agent and begins to open streams.
+    #[must_use]
+    pub fn accepts(&self, lease: LeaseId, proxy: &NodeName) -> bool {
+        match self.step() {
+            Some(Step::Dialling(dial, wanted)) if *dial == lease => {
+                wanted.to.contains(proxy) || self.tracker.claimed_desired() < self.tracker.want()
+            }
+            _ => true,
+        }
+    }
+
+    fn step(&self) -> Option<&Step> {
+        self.rebalancing.as_ref().map(|state| &state.step)
+    }
+
+    fn replace_step(&mut self, step: Step) -> Option<Step> {
+        let state = self.rebalancing.as_mut()?;
+        Some(std::mem::replace(&mut state.step, step))
+    }
+
+    /// Whether the dial of a move is in progress.
+    pub(super) fn is_dialling_for_move(&self) -> bool {
+        matches!(self.step(), Some(Step::Dialling(..)))
+    }
+
+    /// Whether `lease` is that dial.
+    pub(super) fn is_move(&self, lease: LeaseId) -> bool {
+        matches!(self.step(), Some(Step::Dialling(dial, _)) if *dial == lease)
+    }
+
+    /// Whether a move has opened its connection, and waits for the release of another one.
+    pub(super) fn has_moved(&self) -> bool {
+        matches!(self.step(), Some(Step::Settling))
+    }
+
+    /// Handles the connection of a move.
+    pub(super) fn move_connected(&mut self) {
+        self.replace_step(Step::Settling);
+    }
+
+    /// Handles the failure of the dial of a move.
+    pub(super) fn move_failed(&mut self, now: Time) {
+        let Some(Step::Dialling(_, failed)) = self.replace_step(Step::Idle) else {
+            return;
+        };
+        if failed.search_dials > 0 {
+            let next = now + self.spread.max(SEARCH_INTERVAL_MIN);
+            self.replace_step(Step::Waiting(next, failed));
+            return;
+        }
+        for proxy in &failed.to {
+            if let Some(generation) = self.members.get(proxy).map(|known| known.generation) {
+                self.record_setback(now, proxy, generation);
+            }
+        }
+    }
+
+    /// Counts a setback of a proxy, which extends its hold time.
+    pub(super) fn record_setback(&mut self, now: Time, proxy: &NodeName, generation: Generation) {
+        let Some(Rebalancing { setbacks, .. }) = &mut self.rebalancing else {
+            return;
+        };
+        setbacks.retain(|_, earlier| now < earlier.last + SETBACK_MEMORY);
+        let earlier = setbacks.remove(proxy);
+        let earlier = earlier.filter(|earlier| earlier.generation == generation);
+        if setbacks.len() < self.limits.members_max {
+            let counted = Setbacks {
+                generation,
+                count: earlier.map_or(0, |earlier| earlier.count).saturating_add(1),
+                last: now,
+            };
+            setbacks.insert(proxy.clone(), counted);
+        }
+    }
+
+    /// Updates the set of better proxies, and ends a move that has no connection to release.
+    pub(super) fn update_moves(&mut self, now: Time) {
+        if self.rebalancing.is_none() {
+            return;
+        }
+        if self.has_moved() && self.tracker.claimed_desired() <= self.tracker.want() {
+            self.replace_step(Step::Idle);
+        }
+        let better = self.find_better();
+        let Some(state) = &mut self.rebalancing else {
+            return;
+        };
+        let earlier = std::mem::take(&mut state.better);
+        for (name, epoch) in better {
+            let unchanged = earlier.get(&name).filter(|proxy| proxy.epoch == epoch);
+            if unchanged.is_none()
+                && let Some(setbacks) = state.setbacks.get_mut(&name)
+                && now < setbacks.last + SETBACK_MEMORY
+            {
+                // A proxy that continues to flap is not forgotten while the agent avoids it.
+                setbacks.last = now;
+            }
+            let since = unchanged.map_or(now, |proxy| proxy.since);
+            state.better.insert(name, BetterProxy { epoch, since });
+        }
+    }
+
+    /// The unconnected desired proxies that rank above one of the wanted connections, with their epochs.
+    fn find_better(&self) -> Vec<(NodeName, u64)> {
+        let want = self.tracker.want();
+        if self.tracker.claimed_desired() < want || self.tracker.desired().count() == want {
+            return Vec::new();
+        }
+        let mut connected = 0;
+        self.desired_by_rank()
+            .into_iter()
+            .take_while(|name| {
+                connected += usize::from(self.is_connected(name));
+                connected < want
+            })
+            .filter(|name| !self.is_connected(name))
+            .filter_map(|name| Some((name.clone(), self.members.get(name)?.epoch)))
+            .collect()
+    }
+
+    /// The desired proxies, the highest-ranked first.
+    fn desired_by_rank(&self) -> Vec<&NodeName> {
+        let desired = self.tracker.desired();
+        let mut names: Vec<&NodeName> = desired
+            .filter_map(|name| self.members.get_key_value(&**name))
+            .map(|(name, _)| name)
+            .collect();
+        names.sort_by_cached_key(|name| Reverse((rendezvous::rank(&self.agent, name), *name)));
+        names
+    }
+
+    /// When a move to `proxy` may begin; `None` if it is not a better one.
+    fn move_time(&self, proxy: &NodeName) -> Option<Time> {
+        let state = self.rebalancing.as_ref()?;
+        let (better, known) = (state.better.get(proxy)?, self.members.get(proxy)?);
+        let setbacks = state.setbacks.get(proxy).filter(|setbacks| {
+            setbacks.generation == known.generation && better.since < setbacks.last + SETBACK_MEMORY
+        });
+        let (count, last) = setbacks.map_or((0, Time::ZERO), |it| (it.count, it.last));
+        let held_until = better.since.max(last) + *HOLD_TIMES.get(count).unwrap_or(&HOLD_TIME_MAX);
+        let stable_at = self.view_changed + self.limits.stable;
+        let delay = rendezvous::own_delay(&self.agent, self.spread.max(DELAY_BOUND_MIN));
+        Some(stable_at.clamp(held_until, held_until + STABLE_WAIT_MAX) + delay)
+    }
+
+    /// The times at which moves may begin or continue.
+    pub(super) fn move_times(&self) -> impl Iterator<Item = Time> {
+        let search = match self.step() {
+            Some(Step::Waiting(next, _)) => Some(*next),
+            _ => None,
+        };
+        let better = self.rebalancing.iter().flat_map(|it| it.better.keys());
+        better.filter_map(|name| self.move_time(name)).chain(search)
+    }
+
+    /// The next dial of a move.
+    pub(super) fn poll_move(&mut self, now: Time) -> Option<Action> {
+        let is_due = match self.step()? {
+            Step::Idle => self.move_times().any(|time| time <= now),
+            Step::Waiting(next, _) => *next <= now,
+            Step::Dialling(..) | Step::Settling => false,
+        };
+        if !is_due || !self.is_at_rest(now) {
+            return None;
+        }
+        let (whom, next) = match self.replace_step(Step::Idle)? {
+            Step::Waiting(_, earlier) => self.search(now, earlier.search_dials)?,
+            Step::Idle | Step::Dialling(..) | Step::Settling => self.begin_move(now)?,
+        };
+        let lease = self.acquire_one_more(now)?;
+        self.replace_step(Step::Dialling(lease, next));
+        Some(self.begin_dial(lease, whom))
+    }
+
+    /// Whether the pool has exactly the wanted connections, and nothing else is changing them.
+    fn is_at_rest(&self, now: Time) -> bool {
+        now >= self.paced_until
+            && self.dials.is_empty()
+            && self.tracker.claimed_desired() == self.tracker.want()
+            && self.connections.len() - self.in_use().count() < RELEASED_MAX
+            && self
+                .in_use()
+                .all(|(_, connection)| connection.settled && !connection.draining)
+    }
+
+    /// The proxies that are connected when all moves are complete that may begin now, the best first.
+    fn destinations(&self, now: Time, is_usable: impl Fn(&NodeName) -> bool) -> Vec<NodeName> {
+        let is_due = |name| self.move_time(name).is_some_and(|time| time <= now);
+        self.desired_by_rank()
+            .into_iter()
+            .filter(|name| self.is_connected(name) || (is_due(name) && is_usable(name)))
+            .take(self.tracker.want())
+            .filter(|name| !self.is_connected(name))
+            .cloned()
+            .collect()
+    }
+
+    fn begin_move(&self, now: Time) -> Option<(DialDestination, Move)> {
+        let search_dials = self.search_dials();
+        let addresses = |name: &NodeName| {
+            let addresses = &self.members.get(name)?.addresses;
+            (!addresses.is_empty()).then(|| addresses.clone())
+        };
+        let is_usable = |name: &NodeName| search_dials > 0 || addresses(name).is_some();
+        let proxy = self.destinations(now, is_usable).into_iter().next()?;
+        let Some(addresses) = addresses(&proxy) else {
+            return self.search(now, search_dials);
+        };
+        let to = vec![proxy.clone()];
+        let whom = DialDestination::Directed { proxy, addresses };
+        Some((whom, Move { to, search_dials }))
+    }
+
+    /// The next of the remaining `dials` of a search.
+    fn search(&self, now: Time, dials: usize) -> Option<(DialDestination, Move)> {
+        let address = self.addresses.get(self.next_address)?.clone();
+        let next = Move {
+            to: self.destinations(now, |_| true),
+            search_dials: dials.checked_sub(1)?,
+        };
+        (!next.to.is_empty()).then_some((DialDestination::Configured { address }, next))
+    }
+
+    /// The dials of a search: none if the agent reaches a proxy directly, or no address can be a load balancer.
+    fn search_dials(&self) -> usize {
+        let is_advertised = |address| {
+            let mut members = self.members.values();
+            members.any(|known| known.addresses.contains(address))
+        };
+        let mut connections = self.in_use();
+        if connections.any(|(_, connection)| !connection.via_configured_address)
+            || self.addresses.iter().all(is_advertised)
+        {
+            return 0;
+        }
+        (self.tracker.desired().count() * SEARCH_DIALS_PER_PROXY).min(SEARCH_DIALS_MAX)
+    }
+}
