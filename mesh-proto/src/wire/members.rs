@@ -31,7 +31,25 @@ const SHARE_URLS: u16 = 1;
 /// The tag of a [`Members`] with the hash of the sender's current certificate.
 const CERTIFICATE: u16 = 2;
 
+/// The tag of a [`Members`] whose sender asks agents not to rebalance. Its value is empty.
+const NO_REBALANCING: u16 = 3;
+
 impl Members {
+    /// Sets whether agents without a setting of their own move connections to their highest-ranked proxies.
+    #[must_use]
+    pub fn with_rebalancing(mut self, is_on: bool) -> Self {
+        self.ext.retain(|(tag, _)| *tag != NO_REBALANCING);
+        self.ext
+            .extend((!is_on).then_some((NO_REBALANCING, Vec::new())));
+        self
+    }
+
+    /// Whether the sender lets agents rebalance. Earlier versions always do.
+    #[must_use]
+    pub fn allows_rebalancing(&self) -> bool {
+        ext::get(&self.ext, NO_REBALANCING).is_none()
+    }
+
     /// Adds the SHA-256 hash of the sender's current certificate, which may be newer than that of the connection.
     #[must_use]
     pub fn with_certificate(mut self, hash: [u8; 32]) -> Self {

@@ -62,6 +62,18 @@ fn certificate_of_a_proxy() {
 }
 
 #[test]
+fn members_without_rebalancing() {
+    let frame = members(Ext::new()).with_rebalancing(false);
+    assert!(!frame.allows_rebalancing());
+    assert_eq!(frame.clone().with_rebalancing(true), members(Ext::new()));
+    assert!(members(Ext::new()).allows_rebalancing());
+    pinned(
+        &ProxyFrame::Members(frame),
+        &["00000006 0304", "00 00 00", "01 03 00"],
+    );
+}
+
+#[test]
 fn certificate_of_a_peer() {
     let changed = PeerChanged {
         profile: leaving_profile(),

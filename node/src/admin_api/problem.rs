@@ -24,6 +24,9 @@ pub struct Problem {
 /// The kind for streams that were reset because they were stalled.
 pub(crate) const SLOW_READERS: &str = "slow_readers";
 
+/// The kind for proxies that hold uneven shares of the agents.
+pub(crate) const IMBALANCE: &str = "imbalance";
+
 impl Problem {
     pub(crate) fn new(kind: ProblemKind, what: String, remedy: String) -> Self {
         Self {
@@ -53,7 +56,7 @@ impl Problem {
         ProblemKind::ALL
             .map(ProblemKind::as_str)
             .into_iter()
-            .chain([SLOW_READERS])
+            .chain([SLOW_READERS, IMBALANCE])
     }
 
     /// Returns the kind as JSON and metrics name it, also for [`ProblemKind::Other`].

@@ -24,7 +24,7 @@ use crate::connect::{
 use crate::denied;
 use crate::expiry::Lifetime;
 use crate::quic::endpoint::EndpointParts;
-use crate::quic::{CloseReason, Connection, ConnectionError, identity};
+use crate::quic::{CloseReason, Connection, ConnectionError, frames, identity};
 
 /// The most addresses of one name that one attempt tries.
 const ADDRESSES_MAX: usize = 16;
@@ -52,6 +52,8 @@ pub(super) struct FailedAttempt {
     pub(super) message: String,
     /// Equal for all attempts with the same cause. The message may contain the time, if a certificate has expired.
     pub(super) cause: String,
+    /// A proxy has answered, but the attempt was for others.
+    pub(super) is_unwanted: bool,
 }
 
 impl FailedAttempt {
@@ -61,6 +63,7 @@ impl FailedAttempt {
             kind,
             message,
             cause,
+            is_unwanted: false,
         }
     }
 
@@ -94,11 +97,13 @@ impl FailedAttempt {
     }
 }
 
-/// Connects to the first address that responds and accepts this agent. If `proxy` is set, accepts only that proxy.
+/// Connects to the first address that responds and accepts this agent. If `proxy` is set, any other proxy fails the
+/// handshake. A proxy for which `accepts` is false is left without a session.
 pub(super) async fn connect(
     context: &AgentContext,
     addresses: &[(String, AddressUse)],
     proxy: Option<&NodeName>,
+    accepts: &(dyn Fn(&NodeName) -> bool + Sync),
 ) -> Result<NewSession, FailedAttempt> {
     let config = context.config();
     let parts = EndpointParts {
@@ -135,8 +140,11 @@ pub(super) async fn connect(
     };
     let no_address =
         || FailedAttempt::new(ConnectErrorKind::Failed, "it advertises no address".into());
-    connect::race_then_greet(names, handshake, |pending| {
-        pending.greet(context, parts.credentials)
+    connect::race_then_greet(names, handshake, |pending| async move {
+        match identity::identity(&pending.dialled.connection) {
+            Ok(reached) if !accepts(&reached.name) => Err(pending.decline(&reached.name).await),
+            Ok(_) | Err(_) => pending.greet(context, parts.credentials).await,
+        }
     })
     .await
     .map_err(|failed| failed.unwrap_or_else(no_address))
@@ -238,6 +246,20 @@ impl<'a> PendingSession<'a> {
             dialled,
             until,
         })
+    }
+
+    /// Ends the connection as a check of the path, for which the proxy neither creates a session nor logs a warning.
+    async fn decline(self, proxy: &NodeName) -> FailedAttempt {
+        if let Ok(open) = frames::encode(&Open::Control(OpenControl::check_only())) {
+            let answered = FrameStream::request(&self.dialled.connection, &open);
+            let _ = timeout_at(self.until, answered).await;
+        }
+        connect::close(&self.dialled.endpoint, CloseCode::Done, "").await;
+        let message = format!("reached {proxy} while looking for another proxy");
+        FailedAttempt {
+            is_unwanted: true,
+            ..FailedAttempt::new(ConnectErrorKind::Failed, message)
+        }
     }
 
     async fn greet(

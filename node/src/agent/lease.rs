@@ -1,6 +1,6 @@
 //! The state of the pool, and the leases through which connections report to it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -48,6 +48,8 @@ struct Inner {
     failures: Failures,
     /// The full text of the last failed attempt or lost connection.
     last_failure: Option<String>,
+    /// The connections whose proxies ask agents not to rebalance.
+    against_rebalancing: BTreeSet<LeaseId>,
 }
 
 #[derive(Debug)]
@@ -75,6 +77,7 @@ impl PoolState {
             releases: BTreeMap::new(),
             failures: Failures::default(),
             last_failure: None,
+            against_rebalancing: BTreeSet::new(),
         };
         Self {
             pool: Mutex::new(inner),
@@ -107,10 +110,12 @@ impl PoolState {
         self.step(|pool, _, _| pool.configure(addresses, connection_count));
     }
 
-    /// Returns the actions that are due, and when to poll again at the latest.
-    pub(super) fn poll(&self) -> (Vec<Action>, Option<Instant>) {
+    /// Returns the actions that are due, and when to poll again at the latest. `rebalance` is the agent's own setting.
+    pub(super) fn poll(&self, rebalance: Option<bool>) -> (Vec<Action>, Option<Instant>) {
         let mut inner = self.lock();
         let now = self.now();
+        let rebalances = rebalance.unwrap_or(inner.against_rebalancing.is_empty());
+        inner.pool.set_rebalancing(rebalances);
         let actions = std::iter::from_fn(|| inner.pool.poll(now)).collect();
         let wake_at = inner.pool.next_wake(now);
         drop(inner);
@@ -220,6 +225,7 @@ pub(super) struct Lease {
 impl Drop for Lease {
     fn drop(&mut self) {
         let (id, connected) = (self.id, self.connected);
+        self.state.lock().against_rebalancing.remove(&id);
         self.state.step(|pool, now, draw| {
             if connected {
                 pool.closed(now, id, draw);
@@ -232,6 +238,11 @@ impl Drop for Lease {
 }
 
 impl Lease {
+    /// Whether the attempt may connect to `proxy`. One that moves a connection accepts only some proxies.
+    pub(super) fn accepts(&self, proxy: &NodeName) -> bool {
+        self.state.lock().pool.accepts(self.id, proxy)
+    }
+
     /// Reports the proxy's hello to the pool. Returns whether to keep the connection.
     pub(super) fn connected(&mut self, hello: &ProxyHello) -> Verdict {
         let reached = ReachedProxy {
@@ -263,6 +274,11 @@ impl Lease {
     ) {
         let spread = Duration::from_millis(members.reconnect_spread_ms);
         let count = members.agent_connection_count;
+        if members.allows_rebalancing() {
+            self.state.lock().against_rebalancing.remove(&self.id);
+        } else {
+            self.state.lock().against_rebalancing.insert(self.id);
+        }
         let view = members.members.into_iter().map(member).collect();
         let ignored = self.state.step(|pool, now, _| {
             pool.announced(Some(self.id), count, spread);

@@ -18,6 +18,12 @@ pub(crate) struct Leave {
 }
 
 impl Leave {
+    /// Leaves a connection that another one has replaced. Its streams continue.
+    pub(super) const REPLACED: Self = Self {
+        until: None,
+        accepts_dials: false,
+    };
+
     /// Leaves without accepting further dials.
     pub(crate) fn at_once(until: Instant) -> Self {
         Self {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use mesh_proto::close::CloseCode;
+use mesh_proto::name::NodeName;
 use mesh_proto::pool::{Action, DialDestination, Verdict};
 use tokio::runtime::Handle;
 use tracing::Instrument as _;
@@ -21,9 +22,10 @@ pub(super) async fn run(context: Arc<AgentContext>, shards: Vec<Handle>) {
     let pool = &context.pool;
     let mut tasks = Tasks::new("connection to a proxy");
     let mut leaving = context.leaving.subscribe();
+    let mut extension_changes = context.extensions.changes();
     let mut shards = shards.iter().cycle();
     while leaving.borrow_and_update().is_none() && !context.cut.is_cancelled() {
-        let (actions, wake_at) = pool.poll();
+        let (actions, wake_at) = pool.poll(context.extensions.now().rebalance.own);
         pool.update_metrics(&context.metrics);
         for action in actions {
             match action {
@@ -42,6 +44,7 @@ pub(super) async fn run(context: Arc<AgentContext>, shards: Vec<Handle>) {
             () = context.cut.cancelled() => break,
             _ = leaving.changed() => {}
             () = pool.needs_poll() => {}
+            () = extension_changes.changed() => {}
             () = tasks.reap() => {}
             () = sleep_until(wake_at) => {}
         }
@@ -72,12 +75,13 @@ async fn connect_and_serve(
         .map(|address| (address, usage))
         .collect();
     let mut leaving = context.leaving.subscribe();
+    let accepts = |proxy: &NodeName| lease.accepts(proxy);
     let attempt = tokio::select! {
         biased;
         // A leaving agent opens no connections.
         _ = leaving.wait_for(Option::is_some) => return,
         () = context.cut.cancelled() => return,
-        attempt = connect(&context, &addresses, proxy.as_ref()) => attempt,
+        attempt = connect(&context, &addresses, proxy.as_ref(), &accepts) => attempt,
     };
     match attempt {
         Ok(connected) => match lease.connected(&connected.hello) {
@@ -100,6 +104,10 @@ async fn connect_and_serve(
             }
         },
         Err(_) if context.share.is_refused() => {}
+        Err(failed) if failed.is_unwanted => {
+            context.metrics.connect(ConnectResult::Duplicate);
+            tracing::debug!(address, "{}", failed.message);
+        }
         Err(failed) => {
             context.metrics.connect(failed.kind.into());
             let (pool, cluster, error) = (&context.pool, &context.cluster, failed.message);

@@ -6,6 +6,7 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use mesh_proto::close::CloseCode;
+use mesh_proto::pool::ReleaseReason;
 use mesh_proto::wire::{AgentFrame, Connections, ProxyFrame, Service, Services};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
@@ -159,7 +160,10 @@ impl Session<'_> {
         self.apply_config(!context.failing.now().is_empty()).await?;
         loop {
             let agent_leaves = *leaving.borrow_and_update();
-            self.announce_leave(agent_leaves).await?;
+            if self.announce_leave(agent_leaves).await? == Some(Leave::REPLACED) {
+                context.connections.stop_counting(&connection);
+                grace_until = Some(Instant::now() + REPLACED_GRACE);
+            }
             tokio::select! {
                 biased;
                 () = quic.streams.wait(), if released && streams.len() == 0 && grace_until.is_none() => return Ok(()),
@@ -194,7 +198,7 @@ impl Session<'_> {
                     quic.count_packets(&context.node_metrics);
                     if let Some(foreign) = foreign {
                         // A replaced connection still serves the dials that were in flight.
-                        let is_leaving = self.sent_leave.is_some() && self.lease.is_some();
+                        let is_leaving = self.sent_leave.is_some_and(|leave| leave != Leave::REPLACED);
                         let task = foreign.handler.serve(proxy, is_leaving, send, recv);
                         streams.spawn_until(&context.cut, task);
                     } else {
@@ -228,8 +232,6 @@ impl Session<'_> {
                 new = or_pending(self.replacement.as_mut().map(|next| &mut next.connected)) => {
                     if let Some((replacement, lease)) = self.replacement.take().zip(self.lease.take()) {
                         replacement.hand_over(new, lease).await;
-                        context.connections.stop_counting(&connection);
-                        grace_until = Some(Instant::now() + REPLACED_GRACE);
                     }
                 }
                 () = sleep_until(grace_until) => grace_until = None,
@@ -239,17 +241,18 @@ impl Session<'_> {
         }
     }
 
-    /// Sends `Leaving` if the agent shuts down, or the connection was released or replaced, once for each step.
-    async fn announce_leave(&mut self, agent_leaves: Option<Leave>) -> Result<(), ControlError> {
+    /// Sends `Leaving` if the agent shuts down, or the connection was released or replaced, once for each step. Returns
+    /// what it has sent.
+    async fn announce_leave(
+        &mut self,
+        agent_leaves: Option<Leave>,
+    ) -> Result<Option<Leave>, ControlError> {
         let release = self
             .lease
             .as_mut()
             .and_then(|lease| *lease.release.borrow_and_update());
         let leave = match (agent_leaves, release) {
-            _ if self.lease.is_none() => Leave {
-                until: None,
-                accepts_dials: false,
-            },
+            _ if self.lease.is_none() => Leave::REPLACED,
             (Some(leave), _) => Leave {
                 // A draining proxy waits until its agents have left.
                 accepts_dials: leave.accepts_dials && !self.connection.is_draining(),
@@ -258,12 +261,16 @@ impl Session<'_> {
             (None, Some(why)) if self.sent_leave.is_none() => {
                 let (cluster, proxy) = (&self.context.cluster, &self.connection.proxy);
                 tracing::info!(%cluster, %proxy, why = why.as_str(), "releasing the connection to a proxy");
-                Leave::at_once(Instant::now() + self.context.config().common.drain_deadline)
+                if why == ReleaseReason::Surplus {
+                    Leave::REPLACED
+                } else {
+                    Leave::at_once(Instant::now() + self.context.config().common.drain_deadline)
+                }
             }
-            (None, _) => return Ok(()),
+            (None, _) => return Ok(None),
         };
         if !leave.changes(self.sent_leave) {
-            return Ok(());
+            return Ok(None);
         }
         self.sent_leave = Some(leave);
         self.replacement = None;
@@ -271,7 +278,7 @@ impl Session<'_> {
         self.send(&AgentFrame::Leaving(leave.frame(Instant::now())))
             .await?;
         self.connection.leaving.cancel();
-        Ok(())
+        Ok(Some(leave))
     }
 
     /// Closes the connection if its proxy is denied, and sends the services if they have changed or `must_send`

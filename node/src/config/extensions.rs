@@ -7,6 +7,7 @@ use mesh_proto::ServiceName;
 use mesh_proto::site::SiteTable;
 
 use super::reload::Reloaded;
+use super::sections::rebalance::RebalanceSettings;
 use super::sections::renewal::RenewalSettings;
 use super::sections::transport::TransportSettings;
 use super::sections::workload::SessionsConfig;
@@ -29,6 +30,8 @@ pub struct Extensions {
     pub transport: TransportSettings,
     /// How the node renews its certificate.
     pub renewal: RenewalSettings,
+    /// Whether agents move connections, so that the proxies hold even shares.
+    pub rebalance: RebalanceSettings,
     /// The file of `tls.deny`, with its entries for single certificates.
     pub(crate) deny: DenyList,
     /// The sites of a proxy.
@@ -98,6 +101,7 @@ impl Extensions {
     pub(crate) fn apply_reload(&self, mut new: Self, report: &mut Reloaded) -> Self {
         self.renewal.reload(&mut new.renewal, report);
         self.transport.reload(&mut new.transport, report);
+        self.rebalance.reload(&mut new.rebalance, report);
         let mut changed = self.sessions.changed_keys(&new.sessions);
         changed.extend((self.checks != new.checks).then(|| "service".to_owned()));
         changed.extend((self.sites != new.sites).then(|| "site".to_owned()));

@@ -86,6 +86,7 @@ pub(crate) use sections::backend::{AgentSelector, Backend, ProxyVersion};
 pub(crate) use sections::health::HealthCheck;
 pub(crate) use sections::ingress_spec::{IngressProtocol, IngressSpec};
 pub(crate) use sections::login::LoginService;
+pub use sections::rebalance::RebalanceSettings;
 pub use sections::renewal::RenewalSettings;
 pub(crate) use sections::renewal::{CredentialFiles, DEFAULT_SIGNER, ReplacedCertificates};
 pub(crate) use sections::site::{Site, SiteScheme};

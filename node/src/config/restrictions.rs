@@ -5,7 +5,10 @@
 
 use std::sync::Arc;
 
-use super::{CommonConfig, DenyList, Extensions, NodeConfig, RenewalSettings, TransportSettings};
+use super::{
+    CommonConfig, DenyList, Extensions, NodeConfig, RebalanceSettings, RenewalSettings,
+    TransportSettings,
+};
 
 /// The restricting settings of a loaded config.
 #[derive(Debug, Default)]
@@ -13,6 +16,7 @@ pub(crate) struct Restrictions {
     deny: DenyList,
     transport: TransportSettings,
     renewal: RenewalSettings,
+    rebalance: RebalanceSettings,
 }
 
 impl Restrictions {
@@ -26,6 +30,7 @@ impl Restrictions {
             deny: extensions.deny.clone(),
             transport: extensions.transport.clone(),
             renewal: extensions.renewal.clone(),
+            rebalance: extensions.rebalance,
         }));
     }
 
@@ -60,6 +65,9 @@ impl Extensions {
         self.deny.file.clone_from(&after.deny.file);
         if before.transport != after.transport {
             self.transport = after.transport.clone();
+        }
+        if before.rebalance != after.rebalance {
+            self.rebalance = after.rebalance;
         }
         if before.renewal.signer != after.renewal.signer {
             self.renewal.signer.clone_from(&after.renewal.signer);

@@ -426,7 +426,9 @@ impl AgentServer {
             reconnect_spread_ms: spread_ms(agents, config.reconnects_per_second),
             ext: Vec::new(),
         };
-        let members = members.with_share_urls(&urls.unwrap_or_default());
+        let members = members
+            .with_share_urls(&urls.unwrap_or_default())
+            .with_rebalancing(self.settings.extensions.now().rebalance.announced);
         ProxyFrame::Members(members.with_certificate(certificate))
     }
 

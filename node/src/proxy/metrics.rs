@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use mesh_proto::refusal::Reason;
 use prometheus::{
-    Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts,
-    Registry,
+    Gauge, Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGauge,
+    IntGaugeVec, Opts, Registry,
 };
 
 use self::mesh::MeshMetrics;
@@ -33,6 +33,8 @@ pub struct ProxyMetrics {
     pub agents: IntGauge,
     /// Expected agents that no proxy holds.
     pub agents_missing: IntGauge,
+    /// The agents of this proxy divided by the mean of the proxies.
+    pub(super) balance: Gauge,
     disconnects: IntCounterVec,
     dials: IntCounterVec,
     /// Indexed by [`Path`].
@@ -286,6 +288,13 @@ impl ProxyMetrics {
                 registry,
                 "mesh_proxy_agents_missing",
                 "Agents of proxy.expected_agents_file that no proxy of the cluster holds.",
+            )?,
+            balance: metrics::registered(
+                registry,
+                Gauge::new(
+                    "mesh_proxy_balance_ratio",
+                    "Agents of this proxy divided by the mean of the proxies; 1 is an even share.",
+                )?,
             )?,
             disconnects: metrics::counter_vec(
                 registry,

@@ -25,7 +25,7 @@
 //! | `peers/`, `tunnels/` | other proxies; other clusters |
 //! | `ingress/`, `dialer.rs` | listeners for users; dials of an embedding application |
 //! | `join.rs`, `trusted.rs`, `epoch.rs` | readiness; closes untrusted connections; stores the epoch |
-//! | `isolation.rs` | detects that no peer and no agent responds |
+//! | `isolation.rs`, `imbalance.rs` | detect that no peer and no agent responds; that the shares of the proxies are uneven |
 //! | `renewal.rs`, `deny.rs` | renews the proxy's certificate; adds the entries of `node certs deny` |
 //! | `report.rs` | the reports of the admin API |
 //!
@@ -55,6 +55,7 @@ mod disconnect;
 mod environment;
 mod epoch;
 mod grants;
+mod imbalance;
 pub mod ingress;
 mod isolation;
 mod join;
@@ -261,13 +262,14 @@ impl Proxy {
             endpoint.set_server_config(Some(server.clone()));
         }
         self.websocket.set_server_config(&server, quic);
+        let rebalances_otherwise = self.settings.extensions.now().rebalance != extensions.rebalance;
         self.settings.extensions.replace(extensions);
         self.ingresses.replace(ingresses);
         self.set_expected_agents(config.expected_agents.clone());
         let notifies_agents = before.agent_connection_count != config.agent_connection_count
             || before.reconnects_per_second != config.reconnects_per_second;
         self.settings.replace(config);
-        if notifies_agents {
+        if notifies_agents || rebalances_otherwise {
             self.mesh.notify_agents();
         }
         Ok(reloaded)

@@ -14,6 +14,7 @@ use super::admission::Admission;
 use super::control::AgentServer;
 use super::directory::AgentDirectory;
 use super::environment::Environment;
+use super::imbalance::ImbalanceMonitor;
 use super::ingress::{self, IngressContext, Ingresses};
 use super::isolation::IsolationMonitor;
 use super::join::JoinMonitor;
@@ -251,6 +252,7 @@ impl Proxy {
                 links: links.clone(),
                 router: router.clone(),
                 state_problem: state_problem.clone(),
+                imbalance: Arc::new(Live::new(None)),
                 tunnels: resources,
                 acme,
                 ingress_addrs: ingresses.addresses.clone(),
@@ -343,7 +345,7 @@ impl Proxy {
         acceptor
     }
 
-    /// Watches for stalled streams, revoked trust, missing agents and isolation.
+    /// Watches for stalled streams, revoked trust, missing agents, isolation and uneven shares.
     fn spawn_monitors(&mut self, links: Arc<PeerLinks>, isolation: IsolationMonitor) {
         let (tasks, cut) = (&mut self.background, &self.lifecycle.cut);
         let (settings, sessions) = (self.settings.clone(), self.directory.sessions.clone());
@@ -356,6 +358,14 @@ impl Proxy {
         tasks.spawn_until(cut, directory.count_missing(self.lifecycle.clone(), gauge));
         tasks.spawn_until(cut, enforce_denials(settings, sessions, links));
         tasks.spawn_until(cut, isolation.run());
+        let imbalance = ImbalanceMonitor {
+            settings: self.settings.clone(),
+            mesh: self.mesh.clone(),
+            directory: self.directory.clone(),
+            ratio: self.env.metrics.balance.clone(),
+            problem: self.observer.imbalance.clone(),
+        };
+        tasks.spawn_until(cut, imbalance.run());
     }
 
     fn spawn_tunnels(&mut self, shards: &[Handle]) -> Result<(), MetricsError> {

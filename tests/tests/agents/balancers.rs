@@ -8,7 +8,7 @@ use mesh_tests::Result;
 use mesh_tests::sim::{BalancerId, Balancing, Link, NodeId, World, run};
 
 use super::support::{
-    MS, SECOND, advertise_nowhere, attempts, connects, gauge, seeds, to_count,
+    MS, SECOND, advertise_nowhere, attempts, connects, gauge, seeds, stay, to_count,
     wait_until_proxies_know_each_other,
 };
 
@@ -159,6 +159,7 @@ fn no_redundant_dial() -> Result {
         let agents = world
             .start_agents_with(8, |index, plan| {
                 plan.config.connection_count = [None, Some(0), Some(1), Some(2)][index % 4];
+                stay(plan);
                 Ok(())
             })
             .await?;

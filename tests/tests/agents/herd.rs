@@ -8,7 +8,7 @@ use mesh_tests::{Result, depth};
 use tokio::time::Instant;
 
 use super::support::{
-    Arrivals, MS, SECOND, attempts, seeds, to_count, wait_until_proxies_know_each_other,
+    Arrivals, MS, SECOND, attempts, seeds, stay, to_count, wait_until_proxies_know_each_other,
 };
 
 /// Reconnects per second that each proxy allows for a thousand agents.
@@ -67,6 +67,7 @@ impl Herd {
             let started = world
                 .start_agents_with(some, |_, plan| {
                     plan.config.connection_count = Some(count);
+                    stay(plan);
                     Ok(())
                 })
                 .await?;

@@ -6,5 +6,6 @@ mod herd;
 mod idle;
 mod leases;
 mod losses;
+mod rebalance;
 mod rollouts;
 pub(crate) mod support;

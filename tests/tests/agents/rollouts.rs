@@ -7,7 +7,7 @@ use mesh_tests::Result;
 use mesh_tests::sim::{Link, NodeId, World};
 use tokio::task::JoinHandle;
 
-use super::support::{MS, SECOND, attempts, seeds, wait_until_proxies_know_each_other};
+use super::support::{MS, SECOND, attempts, seeds, stay, wait_until_proxies_know_each_other};
 
 const AGENTS: usize = 20;
 
@@ -52,6 +52,7 @@ async fn start(
     let agents = world
         .start_agents_with(AGENTS, |_, plan| {
             plan.config.connection_count = Some(count);
+            stay(plan);
             Ok(())
         })
         .await?;

@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use mesh_tests::sim::{NodeId, ProxyPlan, World, run};
+use mesh_tests::sim::{AgentPlan, NodeId, ProxyPlan, World, run};
 use mesh_tests::{Result, depth};
 use tokio::time::Instant;
 
@@ -59,6 +59,11 @@ pub(crate) fn to_count(value: f64) -> usize {
 /// Makes the proxy advertise an unreachable address, so that agents reach it only through a balancer.
 pub(crate) fn advertise_nowhere(plan: &mut ProxyPlan) {
     plan.config.common.quic.advertise = vec![NOWHERE.into()];
+}
+
+/// Keeps an agent at the proxies that it reaches, for scenarios that count its dials or depend on its place.
+pub(crate) fn stay(plan: &mut AgentPlan) {
+    plan.extensions.rebalance.own = Some(false);
 }
 
 /// Waits until the proxies know each other and announce each other to agents.

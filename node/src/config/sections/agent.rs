@@ -21,8 +21,8 @@ use crate::config::reload::Reloaded;
 use crate::config::role::Role;
 use crate::config::setting::Setting;
 use crate::config::values::{
-    allow_list, dial_addresses, integer, listen_address, name, parsed, string, strings, undialable,
-    without_forms, word,
+    allow_list, boolean, dial_addresses, integer, listen_address, name, parsed, string, strings,
+    undialable, without_forms, word,
 };
 
 settings! {
@@ -54,6 +54,11 @@ settings! {
     other_keys {
         /// The time for which streams continue after a signal; they are then cut.
         drain_deadline: Duration => drain_deadline(),
+        /// Whether the agent moves connections, so that the proxies hold even shares.
+        ///
+        /// It matters only with fewer connections than proxies. With `false`, the agent keeps the proxy that it
+        /// has reached, such as its nearest one, until that drains or is lost.
+        rebalance: Option<bool> => boolean().optional().if_absent("as the proxies announce, else `true`").live(),
         /// A label that gives each service the longer names of Kubernetes in developer sessions.
         ///
         /// With "shop", the service `db` is also `db.shop`, `db.shop.svc` and `db.shop.svc.cluster.local`.

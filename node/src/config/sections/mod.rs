@@ -20,6 +20,7 @@ pub(super) mod log;
 pub(super) mod login;
 pub(super) mod proxy;
 pub(super) mod quic;
+pub(super) mod rebalance;
 pub(super) mod renewal;
 pub(super) mod site;
 mod site_table;
@@ -176,6 +177,7 @@ pub(super) fn read(check: &mut Checker<'_>) -> Option<(NodeConfig, Extensions)> 
     if should_read(check, Role::Agent, role) {
         let agent = RootSection::agent().read(check, "")?;
         transport.check_urls(check, "agent.proxies");
+        extensions.rebalance.own = agent.rebalance.flatten();
         let services = RootSection::service().read(check, "").unwrap_or_default();
         let workloads = RootSection::workload().read(check, "").unwrap_or_default();
         listeners.extend((0..services.len()).map(|index| format!("service[{index}].listen")));
@@ -290,6 +292,7 @@ fn read_proxy(
         drain_deadline: proxy.drain_deadline?,
         ..common?
     };
+    extensions.rebalance.announced = proxy.agent_rebalance?;
     let mut config = proxy.build(common, Vec::new(), grants?, store?, trust?)?;
     extensions.set_ingresses(&mut config, ingresses?);
     Some(config)

@@ -24,7 +24,7 @@ use crate::config::role::Role;
 use crate::config::setting::Setting;
 use crate::config::units::format_duration;
 use crate::config::values::{
-    allow_list, dial_addresses, duration, integer, millis, name, path, seconds, word,
+    allow_list, boolean, dial_addresses, duration, integer, millis, name, path, seconds, word,
 };
 use crate::store::StoreUrl;
 
@@ -99,6 +99,10 @@ settings! {
     other_keys {
         /// The time limit of a drain, including the notice; remaining streams are then cut.
         drain_deadline: Duration => drain_deadline(),
+        /// Whether agents that do not set `agent.rebalance` move connections for even shares.
+        ///
+        /// An agent stays if one of its proxies has `false`. Such a proxy does not report uneven shares.
+        agent_rebalance: bool => boolean().or(true).live(),
     }
     other_fields {
         /// The settings that both roles have.

@@ -89,6 +89,7 @@ impl Observer {
             proxies.sort_by_key(|proxy| proxy.name);
             problems.extend(generation_problems(&proxies));
         }
+        problems.extend(Option::clone(&self.imbalance.now()));
         if let Some(tunnels) = &self.tunnels {
             problems.extend(tunnels.problems());
         }
