@@ -194,7 +194,7 @@ impl FrameStream {
 ///
 /// Only handshakes run in parallel, because two addresses may belong to one proxy, which must not receive two hellos.
 pub(crate) async fn race_then_greet<C, T, E, H, G>(
-    mut names: impl Stream<Item = Result<Vec<Remote>, E>> + Unpin,
+    names: impl Stream<Item = Result<Vec<Remote>, E>> + Unpin,
     handshake: impl Fn(Remote) -> H,
     greet: impl Fn(C) -> G,
 ) -> Result<T, Option<E>>
@@ -202,15 +202,32 @@ where
     H: Future<Output = Result<C, E>>,
     G: Future<Output = Result<T, E>>,
 {
+    let greeted = race_then_greet_with_errors(names, handshake, greet).await;
+    greeted.map_err(|mut errors| errors.pop())
+}
+
+/// Like [`race_then_greet`], but returns the errors of all hellos, and of the handshakes after the last hello.
+pub(crate) async fn race_then_greet_with_errors<C, T, E, H, G>(
+    mut names: impl Stream<Item = Result<Vec<Remote>, E>> + Unpin,
+    handshake: impl Fn(Remote) -> H,
+    greet: impl Fn(C) -> G,
+) -> Result<T, Vec<E>>
+where
+    H: Future<Output = Result<C, E>>,
+    G: Future<Output = Result<T, E>>,
+{
     let mut remotes = Alternating::default();
-    let mut last_error = None;
+    let mut errors = Vec::new();
     loop {
         match Race::QUIC.run(&mut remotes, &mut names, &handshake).await {
             Ok(connection) => match greet(connection).await {
                 Ok(greeted) => return Ok(greeted),
-                Err(error) => last_error = Some(error),
+                Err(error) => errors.push(error),
             },
-            Err(mut errors) => return Err(errors.pop().or(last_error)),
+            Err(failures) => {
+                errors.extend(failures);
+                return Err(errors);
+            }
         }
     }
 }

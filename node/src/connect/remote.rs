@@ -24,7 +24,7 @@ pub(crate) struct Remote {
     /// `None` if the HTTP proxy resolves the name.
     pub(crate) address: Option<SocketAddr>,
     /// `host:port`.
-    pub(super) authority: String,
+    pub(crate) authority: String,
     pub(super) url: Option<DialUrl>,
     pub(super) usage: AddressUse,
 }

@@ -2,12 +2,13 @@
 //! address costs that delay and not its whole timeout.
 
 use std::collections::VecDeque;
+use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use futures_util::stream::{FuturesUnordered, Stream, StreamExt as _};
+use futures_util::stream::{self, FuturesUnordered, Stream, StreamExt as _};
 use tokio::time::Instant;
 
 /// An address that can take part in a race.
@@ -92,24 +93,56 @@ impl Race {
         attempts_max: 4,
     };
 
+    /// For a name in `proxy.peers`. A proxy dials all its addresses anyway, so that a longer delay would save no
+    /// handshake. The limit is not reached within the default `quic.handshake_timeout`.
+    pub(crate) const PEERS: Self = Self {
+        stagger: Duration::from_millis(250),
+        attempts_max: 64,
+    };
+
     /// Returns the result of the first attempt that succeeds, or all failures. `names` yields the addresses of each
     /// name when it is resolved. The other attempts are dropped, and their addresses are added to `addresses` again.
     pub(crate) async fn run<A: Address, T, E, F: Future<Output = Result<T, E>>>(
         self,
         addresses: &mut impl Addresses<A>,
+        names: impl Stream<Item = Result<Vec<A>, E>> + Unpin,
+        attempt: impl FnMut(A) -> F,
+    ) -> Result<T, Vec<E>> {
+        let mut failures = Vec::new();
+        let failed = |error| failures.push(error);
+        let won = self.first_success(addresses, names, attempt, failed).await;
+        won.ok_or(failures)
+    }
+
+    /// Tries every address, and passes each outcome to `ended` as soon as it is known.
+    pub(crate) async fn try_all<A: Address, T, F: Future<Output = T>>(
+        self,
+        addresses: Vec<A>,
+        mut attempt: impl FnMut(A) -> F,
+        ended: impl FnMut(T),
+    ) {
+        let names = stream::iter([Ok(addresses)]);
+        let never_wins = |address| attempt(address).map(Err::<Infallible, T>);
+        self.first_success(&mut Alternating::default(), names, never_wins, ended)
+            .await;
+    }
+
+    async fn first_success<A: Address, T, E, F: Future<Output = Result<T, E>>>(
+        self,
+        addresses: &mut impl Addresses<A>,
         mut names: impl Stream<Item = Result<Vec<A>, E>> + Unpin,
         mut attempt: impl FnMut(A) -> F,
-    ) -> Result<T, Vec<E>> {
+        mut failed: impl FnMut(E),
+    ) -> Option<T> {
         let mut attempts = FuturesUnordered::new();
         let mut in_progress = Vec::new();
-        let mut failures = Vec::new();
         let mut next_at = Instant::now();
         loop {
             // Adds all addresses that are already resolved, so that the first attempt uses the best of them.
             while let Some(Some(resolved)) = names.next().now_or_never() {
                 match resolved {
                     Ok(resolved) => addresses.add(resolved),
-                    Err(error) => failures.push(error),
+                    Err(error) => failed(error),
                 }
             }
             let has_room = attempts.len() < self.attempts_max;
@@ -132,20 +165,20 @@ impl Race {
                     match outcome {
                         Ok(connected) => {
                             addresses.add(in_progress);
-                            return Ok(connected);
+                            return Some(connected);
                         }
                         Err(error) => {
-                            failures.push(error);
+                            failed(error);
                             next_at = Instant::now();
                         }
                     }
                 }
                 Some(resolved) = names.next() => match resolved {
                     Ok(resolved) => addresses.add(resolved),
-                    Err(error) => failures.push(error),
+                    Err(error) => failed(error),
                 },
                 () = stagger, if may_start => {}
-                else => return Err(failures),
+                else => return None,
             }
         }
     }
@@ -154,8 +187,6 @@ impl Race {
 #[cfg(test)]
 mod tests {
     use std::cell::RefCell;
-
-    use futures_util::stream;
 
     use super::*;
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
-use futures_util::stream::{self, FuturesUnordered};
+use futures_util::stream::FuturesUnordered;
 use mesh_proto::name::NodeName;
 use mesh_proto::transport_selection::PacketTransport;
 use tokio::time::{Instant, timeout_at};
@@ -16,7 +16,7 @@ use super::hello::{PeerError, PeerHandshake};
 use super::maintain::{LOG_TARGET, peer_addresses};
 use crate::connect::{
     AddressUse, ClientRole, Connector, Dialled, HandshakeCertificates, Remote, ReplaceReason,
-    TransportGuard, check_room, fingerprint, log_replacement, race_then_greet,
+    TransportGuard, check_room, fingerprint, log_replacement, race_then_greet_with_errors,
 };
 use crate::proxy::Phase;
 use crate::quic::keys::EndpointKeys;
@@ -34,20 +34,30 @@ pub(super) struct DialEndpoints {
 /// A connection that this proxy has dialled, after both hellos.
 pub(super) struct DialledPeer {
     pub(super) hellos: PeerHandshake,
+    /// The `host:port` at which the peer answered.
+    pub(super) authority: String,
     certificates: HandshakeCertificates,
     transport: TransportGuard,
 }
 
+/// A connection before the hellos.
+struct PendingPeer {
+    dialled: Dialled,
+    authority: String,
+    certificates: HandshakeCertificates,
+    /// The deadline for the hellos.
+    until: Instant,
+}
+
 impl Peers {
-    /// Dials a peer. With `name`, accepts only the proxy of that name.
+    /// Connects to the first peer that answers at one of `addresses`. With `name`, accepts only the proxy of that name.
     pub(super) async fn dial(
         &self,
         source: &DialEndpoints,
-        address: &str,
-        usage: AddressUse,
+        addresses: &[(String, AddressUse)],
         name: Option<&NodeName>,
     ) -> Result<DialledPeer, PeerError> {
-        self.dial_for(None, source, address, usage, name).await
+        self.dial_for(None, source, addresses, name).await
     }
 
     /// Like [`Self::dial`]. With a `reason`, the connection replaces an open one.
@@ -55,18 +65,37 @@ impl Peers {
         &self,
         reason: Option<ReplaceReason>,
         source: &DialEndpoints,
-        address: &str,
-        usage: AddressUse,
+        addresses: &[(String, AddressUse)],
         name: Option<&NodeName>,
     ) -> Result<DialledPeer, PeerError> {
         let timeout = self.settings.handshake_timeout();
-        let resolved = self.transports.resolve(address, usage, timeout).await?;
-        let until = Instant::now() + timeout;
-        let handshake = |remote| Box::pin(self.handshake(source, remote, name, false, until));
-        let greet = |dialled| self.greet_if_new(dialled, reason, until);
-        race_then_greet(stream::iter([Ok(resolved)]), handshake, greet)
-            .await
-            .map_err(|error| error.unwrap_or_else(|| PeerError::NoAddress(address.to_owned())))
+        // One timeout for the resolver, and one for each name, however many addresses it has.
+        let end = addresses
+            .iter()
+            .fold(Instant::now() + timeout, |end, _| end + timeout);
+        let names: FuturesUnordered<_> = addresses
+            .iter()
+            .map(|(address, usage)| async move {
+                Ok(self.transports.resolve(address, *usage, timeout).await?)
+            })
+            .collect();
+        let handshake = |remote| {
+            let until = end.min(Instant::now() + timeout);
+            Box::pin(self.handshake(source, remote, name, false, until))
+        };
+        let greet = |pending| self.greet_if_new(pending, reason);
+        let greeted = race_then_greet_with_errors(names, handshake, greet).await;
+        greeted.map_err(|errors| {
+            // An answer explains more than the silence of another address, which is noticed last.
+            let is_answer = |error: &PeerError| {
+                !matches!(
+                    error,
+                    PeerError::Timeout(_) | PeerError::Connect(_) | PeerError::Undialable(_)
+                )
+            };
+            let error = errors.into_iter().max_by_key(is_answer);
+            error.unwrap_or_else(|| PeerError::NoAddress(list(addresses)))
+        })
     }
 
     /// Connects to one configured address and exchanges hellos. With `fresh`, dials from a new port.
@@ -77,8 +106,8 @@ impl Peers {
         fresh: bool,
     ) -> Result<DialledPeer, PeerError> {
         let until = Instant::now() + self.settings.handshake_timeout();
-        let dialled = Box::pin(self.handshake(source, remote, None, fresh, until)).await?;
-        self.greet_if_new(dialled, None, until).await
+        let pending = Box::pin(self.handshake(source, remote, None, fresh, until)).await?;
+        self.greet_if_new(pending, None).await
     }
 
     /// Serves a connection to `address`, and those that replace it, until all have ended.
@@ -160,6 +189,7 @@ impl Peers {
             hellos,
             certificates,
             transport,
+            ..
         } = peer;
         let connection = hellos.connection.clone();
         let span = tracing::info_span!(target: LOG_TARGET, "conn", remote = %connection.remote_address(), transport = connection.transport().as_str(), proxy = %hellos.peer.name);
@@ -189,8 +219,7 @@ impl Peers {
         let mut addresses = peer_addresses(&member.profile).to_vec();
         addresses.retain(|address| address != dialled);
         addresses.push(dialled.to_owned());
-        let mut last_error = String::new();
-        for address in addresses {
+        let with_usage = |address| {
             // Both proxies prefer UDP, so that a WebSocket cannot replace it.
             let usage = if reason == ReplaceReason::ReturnToUdp || transport == PacketTransport::Udp
             {
@@ -200,15 +229,12 @@ impl Peers {
             } else {
                 AddressUse::Advertised
             };
-            match self
-                .dial_for(Some(reason), source, &address, usage, Some(name))
-                .await
-            {
-                Ok(peer) => return Ok(peer),
-                Err(error) => last_error = format!("{address}: {error}"),
-            }
-        }
-        Err(last_error)
+            (address, usage)
+        };
+        let addresses: Vec<_> = addresses.into_iter().map(with_usage).collect();
+        self.dial_for(Some(reason), source, &addresses, Some(name))
+            .await
+            .map_err(|error| format!("{}: {error}", list(&addresses)))
     }
 
     async fn handshake(
@@ -218,7 +244,8 @@ impl Peers {
         name: Option<&NodeName>,
         fresh: bool,
         until: Instant,
-    ) -> Result<(Dialled, HandshakeCertificates), PeerError> {
+    ) -> Result<PendingPeer, PeerError> {
+        let authority = remote.authority.clone();
         let config = self.settings.config();
         let parts = self.env.endpoint_parts(&config.common, &source.keys);
         let mut connector = Connector::new(&self.transports, parts, ClientRole::Peer, remote);
@@ -227,15 +254,25 @@ impl Peers {
         let dialled = connector.connect(until).await?;
         let own = fingerprint(&config.common.credentials);
         let certificates = HandshakeCertificates::new(own, &dialled.connection);
-        Ok((dialled, certificates))
+        Ok(PendingPeer {
+            dialled,
+            authority,
+            certificates,
+            until,
+        })
     }
 
     async fn greet_if_new(
         &self,
-        (dialled, certificates): (Dialled, HandshakeCertificates),
+        pending: PendingPeer,
         reason: Option<ReplaceReason>,
-        until: Instant,
     ) -> Result<DialledPeer, PeerError> {
+        let PendingPeer {
+            dialled,
+            authority,
+            certificates,
+            until,
+        } = pending;
         let connection = &dialled.connection;
         let certified = identity::identity(connection)?.name;
         // Before the peer is notified of this connection.
@@ -261,6 +298,7 @@ impl Peers {
         match greeted {
             Ok(hellos) => Ok(DialledPeer {
                 hellos,
+                authority,
                 certificates,
                 transport: self.transports.accepted(&certified, &dialled),
             }),
@@ -275,4 +313,10 @@ impl Peers {
             }
         }
     }
+}
+
+/// Formats addresses for a message.
+pub(super) fn list(addresses: &[(String, AddressUse)]) -> String {
+    let texts: Vec<_> = addresses.iter().map(|(text, _)| text.as_str()).collect();
+    texts.join(", ")
 }

@@ -12,9 +12,10 @@ use rand::rngs::StdRng;
 use tokio::time::Instant;
 
 use super::Peers;
-use super::dial::DialEndpoints;
+use super::dial::{DialEndpoints, DialledPeer, list};
 use super::hello::PeerError;
 use crate::connect::{AddressUse, Remote};
+use crate::net::race::Race;
 use crate::proxy::mesh::is_active;
 use crate::quic::Endpoint;
 use crate::quic::keys::EndpointKeys;
@@ -42,6 +43,9 @@ const DIAL_DELAY: Duration = Duration::from_secs(1);
 /// How long a superseded proxy waits before it asks a peer whether the later start of its name is still running.
 /// It doubles up to [`SEED_INTERVAL`].
 const POLL_INTERVAL_FIRST: Duration = Duration::from_secs(3);
+
+/// The most addresses that a superseded proxy races for one such question.
+const POLL_ADDRESSES_MAX: usize = 4;
 
 /// The maximum number of resolved addresses per configured name whose proxies are remembered.
 const KNOWN_MAX: usize = 256;
@@ -109,29 +113,26 @@ impl Peers {
                 }
             }
             tokio::time::sleep(interval.next_delay()).await;
-            let mut addresses = self.settings.config().peers.clone();
+            let configured = self.settings.config().peers.clone().into_iter();
+            let mut addresses: Vec<_> = configured.map(|it| (it, AddressUse::Configured)).collect();
             for known in self.mesh.members() {
                 if is_active(known.state) {
-                    addresses.extend_from_slice(peer_addresses(&known.profile));
+                    addresses.extend(advertised(&known.profile));
                 }
             }
             turn = turn.wrapping_add(1);
             let Some(at) = turn.checked_rem(addresses.len()) else {
                 continue;
             };
-            let address = addresses.swap_remove(at);
-            let is_configured = at < self.settings.config().peers.len();
-            let usage = if is_configured {
-                AddressUse::Configured
-            } else {
-                AddressUse::Advertised
-            };
-            match self.dial(&source, &address, usage, None).await {
+            addresses.rotate_left(at);
+            addresses.truncate(POLL_ADDRESSES_MAX);
+            match self.dial(&source, &addresses, None).await {
                 Ok(peer) => {
+                    let address = peer.authority.clone();
                     self.serve_dialled(&source, &address, peer).await;
                 }
                 Err(error) => {
-                    tracing::debug!(target: LOG_TARGET, address, %error, "a peer cannot be reached");
+                    tracing::debug!(target: LOG_TARGET, address = list(&addresses), %error, "a peer cannot be reached");
                 }
             }
         }
@@ -159,7 +160,7 @@ impl Peers {
             let Some(known) = known else {
                 return;
             };
-            let addresses = peer_addresses(&known.profile).to_vec();
+            let addresses = advertised(&known.profile);
             // A proxy that has left dials this one when it returns.
             let asleep = is_connected || known.state == MemberState::Left || addresses.is_empty();
             if asleep {
@@ -183,19 +184,14 @@ impl Peers {
                 // Only the first attempt waits for the peer to dial.
                 attempts.backoff.next_delay();
             }
-            for address in &addresses {
-                match self
-                    .dial(&source, address, AddressUse::Advertised, Some(&name))
-                    .await
-                {
-                    Ok(peer) => {
-                        attempts.succeeded();
-                        let error = self.serve_dialled(&source, address, peer).await;
-                        attempts.failed(address, &error);
-                        break;
-                    }
-                    Err(error) => attempts.failed(address, &error),
+            match self.dial(&source, &addresses, Some(&name)).await {
+                Ok(peer) => {
+                    attempts.succeeded();
+                    let address = peer.authority.clone();
+                    let error = self.serve_dialled(&source, &address, peer).await;
+                    attempts.failed(&address, &error);
                 }
+                Err(error) => attempts.failed(&list(&addresses), &error),
             }
         }
     }
@@ -275,22 +271,25 @@ impl Peers {
         fresh: bool,
     ) -> Result<SeedResult, PeerError> {
         let timeout = self.settings.handshake_timeout();
-        let resolved = self
+        let mut resolved = self
             .transports
             .resolve(address, AddressUse::Configured, timeout)
             .await?;
         let mut result = Err(PeerError::NoAddress(address.to_owned()));
-        for remote in resolved {
-            let own = &self.settings.name;
-            if let Some(name) = known.get(&remote)
-                && (name == own || self.links.best(name).is_some())
-            {
-                result = result.or(Ok(SeedResult::Known));
-                if self.is_advertised(address, &remote) {
-                    continue;
-                }
-            }
+        let own = &self.settings.name;
+        let is_connected = |remote: &Remote| {
+            let name = known.get(remote);
+            name.is_some_and(|name| name == own || self.links.best(name).is_some())
+        };
+        if resolved.iter().any(is_connected) {
+            result = Ok(SeedResult::Known);
+        }
+        resolved.retain(|remote| !(is_connected(remote) && self.is_advertised(address, remote)));
+        let attempt = |remote: Remote| async move {
             let dialled = self.connect(source, remote.clone(), fresh).await;
+            (remote, dialled)
+        };
+        let ended = |(remote, dialled): (Remote, Result<DialledPeer, PeerError>)| {
             if known.len() >= KNOWN_MAX {
                 known.clear();
             }
@@ -307,15 +306,18 @@ impl Peers {
                 Err(PeerError::Itself) => {
                     tracing::debug!(target: LOG_TARGET, address, %remote, "this address of proxy.peers is this proxy itself");
                     known.insert(remote, own.clone());
-                    result = result.or(Ok(SeedResult::Known));
+                    result = Ok(*result.as_ref().unwrap_or(&SeedResult::Known));
                 }
-                Err(PeerError::Superfluous) => result = result.or(Ok(SeedResult::Known)),
+                Err(PeerError::Superfluous) => {
+                    result = Ok(*result.as_ref().unwrap_or(&SeedResult::Known));
+                }
                 Err(error) if result.is_err() => result = Err(error),
                 Err(error) => {
                     tracing::debug!(target: LOG_TARGET, address, %remote, %error, "a peer cannot be reached");
                 }
             }
-        }
+        };
+        Race::PEERS.try_all(resolved, attempt, ended).await;
         result
     }
 }
@@ -383,6 +385,11 @@ pub(in crate::proxy) fn peer_addresses(profile: &Profile) -> &[String] {
     } else {
         &profile.peer_addresses
     }
+}
+
+fn advertised(profile: &Profile) -> Vec<(String, AddressUse)> {
+    let addresses = peer_addresses(profile).iter().cloned();
+    addresses.map(|it| (it, AddressUse::Advertised)).collect()
 }
 
 /// The result of dialling a configured address.
