@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use certs::format_utc;
-use futures_util::future::join_all;
+use futures_util::stream::{self, StreamExt as _};
 use mesh_proto::target::Target;
 use nix::sys::resource::{Resource, getrlimit};
 
@@ -11,6 +11,7 @@ use super::{Finding, NETWORK};
 use crate::clock::WallClock;
 use crate::config::{AgentConfig, CommonConfig, Loaded};
 use crate::expiry::Lifetime;
+use crate::net::race::{Alternating, Race};
 use crate::net::{self, Network as _};
 
 /// Descriptors that a node needs in addition to those of its streams.
@@ -18,6 +19,9 @@ const FILES_BASE: u64 = 128;
 
 /// How long to wait for a service to accept a connection.
 const SERVICE_DEADLINE: Duration = Duration::from_secs(3);
+
+/// The most services that are tried at the same time. Each takes a descriptor.
+const SERVICES_AT_ONCE_MAX: usize = 128;
 
 /// Open files of a running node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -145,14 +149,14 @@ pub(super) async fn services(agent: &AgentConfig) -> Vec<Finding> {
             match address {
                 Target::Address(address) => NETWORK.connect(*address).await.map(drop),
                 Target::Host { host, port } => {
-                    let mut result = Err(std::io::ErrorKind::NotFound.into());
-                    for address in NETWORK.resolve(host.as_str(), *port).await? {
-                        result = NETWORK.connect(address).await.map(drop);
-                        if result.is_ok() {
-                            break;
-                        }
-                    }
-                    result
+                    let names = stream::iter([NETWORK.resolve(host.as_str(), *port).await]);
+                    let connect = |address| NETWORK.connect(address);
+                    let won = Race::TCP
+                        .run(&mut Alternating::default(), names, connect)
+                        .await;
+                    won.map(drop).map_err(|mut errors| {
+                        errors.pop().unwrap_or(std::io::ErrorKind::NotFound.into())
+                    })
                 }
                 Target::Unix(path) => {
                     let path = std::path::Path::new(path.as_str());
@@ -177,7 +181,11 @@ pub(super) async fn services(agent: &AgentConfig) -> Vec<Finding> {
             ),
         }
     });
-    join_all(checks).await
+    let checks: Vec<_> = checks.collect();
+    stream::iter(checks)
+        .buffered(SERVICES_AT_ONCE_MAX)
+        .collect()
+        .await
 }
 
 #[cfg(test)]

@@ -307,8 +307,8 @@ pub(super) async fn check_self(prober: &Prober, proxy: &ProxyConfig) -> OwnProxy
         let Ok(remotes) = resolve_address(&NETWORK, address).await else {
             continue;
         };
-        for remote in remotes {
-            findings.push(match proxy_name_at(prober, &remote.into(), PacketTransport::Udp).await {
+        let checks = remotes.into_iter().take(ADDRESSES_MAX).map(|remote| async move {
+            match proxy_name_at(prober, &remote.into(), PacketTransport::Udp).await {
                 Ok(name) => Finding::ok("listen", format!("{name} answers at {remote} ({key})")),
                 // Many NATs do not forward connections from inside to their external address.
                 Err(error) => Finding::warning(
@@ -316,8 +316,9 @@ pub(super) async fn check_self(prober: &Prober, proxy: &ProxyConfig) -> OwnProxy
                     format!("cannot reach {key} from this host: {}", error.found),
                     "run `node doctor` with an agent's config on another host; if that fails too, correct the key or the firewall",
                 ),
-            });
-        }
+            }
+        });
+        findings.extend(join_all(checks).await);
     }
     OwnProxy {
         is_running,
