@@ -120,7 +120,7 @@ impl ConnectionState {
     }
 
     /// Whether the connection carries HTTP/1 messages.
-    pub(super) fn is_http1(&self) -> bool {
+    pub(crate) fn is_http1(&self) -> bool {
         self.http1 && !self.upgraded.load(Ordering::Acquire)
     }
 

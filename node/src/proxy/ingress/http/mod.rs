@@ -17,6 +17,7 @@
 //! | `target_tls` | TLS with targets |
 //! | `body` | forwarding of bodies |
 //! | `upgrade` | forwarding after `101 Switching Protocols` |
+//! | `notice` | moves clients off their connections during the notice of a drain |
 //! | `access` | the access log |
 
 mod access;
@@ -27,6 +28,7 @@ mod headers;
 mod hosts;
 mod login;
 mod login_client;
+mod notice;
 mod path;
 mod pool;
 mod respond;
@@ -47,6 +49,7 @@ use tokio::sync::broadcast::error::RecvError;
 
 use self::exchange::UserConnection;
 use self::login_client::LoginClient;
+use self::notice::LastRequest;
 use self::upgrade::AfterHttp;
 use self::upstream::Upstream;
 use super::tls::ClientTls;
@@ -110,10 +113,15 @@ impl Server {
     }
 
     async fn serve_requests(self: &Arc<Self>, io: UserIo, user: Arc<UserConnection>) {
+        let is_http2 = !user.state.is_http1();
         let leaving = async {
-            user.closing
-                .run_until_cancelled(self.ingress.leaving())
-                .await;
+            tokio::select! {
+                biased;
+                () = user.closing.cancelled() => {}
+                () = self.ingress.leaving() => {}
+                // An idle HTTP/1 connection cannot be closed safely, because a request may be on its way.
+                () = notice::begins(&self.ingress.context.lifecycle), if is_http2 => {}
+            }
         };
         let served = self
             .http
@@ -144,10 +152,15 @@ impl Server {
         service_fn(move |mut request| {
             let (server, user) = (server.clone(), user.clone());
             Box::pin(async move {
-                Ok(match server.answer_node(&user, &mut request) {
+                let last = LastRequest::of(&request);
+                let mut response = match server.answer_node(&user, &mut request) {
                     Some(response) => response.map(Either::Right),
                     None => server.answer(&user, request).await?.map(Either::Left),
-                })
+                };
+                if server.ingress.context.lifecycle.phase().is_leaving() {
+                    last.close_after(&mut response, &user);
+                }
+                Ok(response)
             })
         })
     }

@@ -7,6 +7,7 @@ mod connections;
 mod endings;
 mod forwarding;
 mod framing;
+mod notice;
 mod refusals;
 mod secured;
 
