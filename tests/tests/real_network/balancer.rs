@@ -1,12 +1,14 @@
 //! nginx as a UDP load balancer in front of three proxies, with the files of `deploy/nginx-balancer`.
 
 use std::path::Path;
+use std::process::Command;
+use std::time::{Duration, Instant};
 
 use anyhow::ensure;
 use mesh_tests::Result;
 use mesh_tests::binary::Process;
 use mesh_tests::netns::Namespace;
-use mesh_tests::programs::Daemon;
+use mesh_tests::programs::{self, Daemon};
 
 use crate::real_network::support::{Site, metrics, until};
 
@@ -21,14 +23,13 @@ fn host() -> Result<Namespace> {
     Ok(host)
 }
 
-fn nginx(host: &Namespace, file: &str) -> Result<(tempfile::TempDir, Daemon)> {
-    let dir = tempfile::tempdir()?;
+fn nginx_command(host: &Namespace, dir: &Path, file: &str) -> Result<Command> {
     let config = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/nginx-balancer");
-    let pid = dir.path().join("nginx.pid");
+    let pid = dir.join("nginx.pid");
     let mut command = host.command("nginx")?;
     command
         .arg("-p")
-        .arg(dir.path())
+        .arg(dir)
         .arg("-c")
         .arg(config.join(file).canonicalize()?)
         .args(["-e", "stderr", "-g"])
@@ -36,7 +37,18 @@ fn nginx(host: &Namespace, file: &str) -> Result<(tempfile::TempDir, Daemon)> {
             "daemon off; pid {}; error_log stderr notice;",
             pid.display()
         ));
+    Ok(command)
+}
+
+fn nginx(host: &Namespace, file: &str) -> Result<(tempfile::TempDir, Daemon)> {
+    let dir = tempfile::tempdir()?;
+    let command = nginx_command(host, dir.path(), file)?;
     Ok((dir, Daemon::start_when(command, "start worker process")?))
+}
+
+fn reload(host: &Namespace, (dir, nginx): &mut (tempfile::TempDir, Daemon), file: &str) -> Result {
+    programs::run(nginx_command(host, dir.path(), file)?.args(["-s", "reload"]))?.must()?;
+    nginx.wait_for_logs("gracefully shutting down", 1)
 }
 
 /// A proxy behind the balancer, which advertises `advertise` to agents.
@@ -114,6 +126,57 @@ fn reaches_all_through(file: &str) -> Result {
     let metrics = metrics(&host, "127.0.0.1:7481")?;
     ensure!(metrics.get("mesh_agent_connects_total{result=\"ok\"}")? >= 3.0);
     Ok(())
+}
+
+/// The number of connections that the agent has established.
+fn connects(host: &Namespace) -> Result<f64> {
+    metrics(host, "127.0.0.1:7481")?.get("mesh_agent_connects_total{result=\"ok\"}")
+}
+
+#[test]
+fn hash_keeps_connections_across_a_reload() -> Result {
+    let (host, site) = (host()?, Site::new(&PROXIES)?);
+    let mut nginx = nginx(&host, "hash.conf")?;
+    let proxies = (0..3).map(|index| proxy(&site, &host, index, "127.9.9.9:9"));
+    let _proxies = proxies.collect::<Result<Vec<_>>>()?;
+    let _agent = agent(&site, &host)?;
+    let all = || until("the agent holds all three", || holds(&host, 3.0));
+    all().or_else(|_| all())?;
+    let before = connects(&host)?;
+    reload(&host, &mut nginx, "hash.conf")?;
+    let reloaded = Instant::now();
+    until("twice the idle timeout has passed", || {
+        ensure!(
+            holds(&host, 3.0)? && connects(&host)? == before,
+            "a connection was lost"
+        );
+        Ok(reloaded.elapsed() > Duration::from_secs(8))
+    })
+    .map(drop)
+}
+
+/// The reason why the documents recommend `hash.conf`.
+#[test]
+fn round_robin_loses_connections_in_a_reload() -> Result {
+    let (host, site) = (host()?, Site::new(&PROXIES)?);
+    let mut nginx = nginx(&host, "round-robin.conf")?;
+    // The proxies have no peers, so that the agent wants one connection.
+    let alone = |index: usize| {
+        let (name, last) = (PROXIES[index], 11 + index);
+        let config =
+            format!("[quic]\nlisten = \"10.0.0.{last}:7443\"\nadvertise = [\"127.9.9.9:9\"]\n");
+        site.start(&host, "proxy", name, &config)
+    };
+    let _second = alone(1)?;
+    let _agent = agent(&site, &host)?;
+    until("the agent holds the second proxy", || holds(&host, 1.0))?;
+    // The new worker begins with the first server.
+    let _first = alone(0)?;
+    reload(&host, &mut nginx, "round-robin.conf")?;
+    until("the agent has connected again", || {
+        Ok(connects(&host)? > 1.0)
+    })
+    .map(drop)
 }
 
 #[test]
