@@ -1,25 +1,31 @@
 //! Health checks of the agent's services. The sessions report the results to their proxies.
 
+mod schedule;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, ensure};
-use futures_util::future::join_all;
+use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use http::{Request, header};
 use http_body_util::Full;
+use mesh_proto::name::ServiceName;
 use mesh_proto::target::Target;
 use mesh_proto::wire::Protocol;
 use rustls_pki_types::ServerName;
 use tokio::time::Instant;
 use tokio_rustls::TlsConnector;
 
+use self::schedule::Schedule;
 use super::AgentContext;
 use crate::config::{HealthCheck, ServiceConfig};
 use crate::http_client;
 use crate::targets::Targets;
+use crate::tasks::sleep_until;
 
-/// The interval between checks of a service.
-const INTERVAL: Duration = Duration::from_secs(10);
+/// The least time between two reports of changed results, each of which sends all services to each proxy.
+const REPORT_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The limit for one check.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -29,41 +35,73 @@ const BODY_BYTES_MAX: usize = 64 << 10;
 
 /// Checks the services at each interval and after each reload. Never completes.
 pub(super) async fn run(context: Arc<AgentContext>) {
-    let mut reloads = context.extensions.changes();
+    let context = &*context;
+    let mut config_changes = context.config.changes();
+    let mut extension_changes = context.extensions.changes();
+    let mut schedule = Schedule::new(Instant::now());
+    let mut running = FuturesUnordered::new();
+    let mut failing = BTreeSet::new();
+    let mut next_report = Instant::now();
     loop {
-        let next = Instant::now() + INTERVAL;
-        check_all(&context).await;
-        let has_checks = !context.extensions.now().checks.is_empty();
-        tokio::select! {
-            biased;
-            () = reloads.changed() => {}
-            () = tokio::time::sleep_until(next), if has_checks => {}
+        config_changes.mark_unchanged();
+        extension_changes.mark_unchanged();
+        let checks = configured_checks(context);
+        schedule.set_services(checks.keys(), Instant::now());
+        failing.retain(|name| checks.contains_key(name));
+        loop {
+            while let Some(name) = schedule.start_due(Instant::now()) {
+                let Some((service, kind)) = checks.get(&name).cloned() else {
+                    continue;
+                };
+                running.push(async move {
+                    let result = check(context, &service, &kind).await;
+                    (name, (service, kind), result)
+                });
+            }
+            let has_changed = !context.failing.now().iter().eq(&failing);
+            tokio::select! {
+                biased;
+                () = config_changes.changed() => break,
+                () = extension_changes.changed() => break,
+                () = sleep_until(has_changed.then_some(next_report)) => {
+                    context.failing.replace(failing.iter().cloned().collect());
+                    next_report = Instant::now() + REPORT_INTERVAL;
+                }
+                Some((name, checked, result)) = running.next() => {
+                    if checks.get(&name) == Some(&checked) {
+                        schedule.finish(&name, Instant::now());
+                        record(&mut failing, &name, result);
+                    } else {
+                        schedule.repeat(&name, Instant::now());
+                    }
+                }
+                () = sleep_until(schedule.next_due()) => {}
+            }
         }
     }
 }
 
-async fn check_all(context: &AgentContext) {
+fn configured_checks(
+    context: &AgentContext,
+) -> BTreeMap<ServiceName, (ServiceConfig, HealthCheck)> {
     let (config, extensions) = (context.config(), context.extensions.now());
-    let mut checks = Vec::new();
-    for service in &config.services {
-        if let Some(kind) = extensions.checks.get(&service.name) {
-            checks.push(async move { (&service.name, check(context, service, kind).await) });
+    let checks = config.services.iter().filter_map(|service| {
+        let kind = extensions.checks.get(&service.name)?;
+        Some((service.name.clone(), (service.clone(), kind.clone())))
+    });
+    checks.collect()
+}
+
+/// Stores a result, and logs it if it has changed.
+fn record(failing: &mut BTreeSet<ServiceName>, service: &ServiceName, result: anyhow::Result<()>) {
+    match result {
+        Ok(()) if failing.remove(service) => {
+            tracing::info!(%service, "a service passes its health check again");
         }
-    }
-    let before = context.failing.now();
-    let mut failing = Vec::new();
-    for (service, result) in join_all(checks).await {
-        match (&result, before.contains(service)) {
-            (Ok(()), true) => tracing::info!(%service, "a service passes its health check again"),
-            (Err(error), false) => {
-                tracing::warn!(%service, error = format!("{error:#}"), "a service fails its health check; proxies prefer other agents");
-            }
-            (Ok(()), false) | (Err(_), true) => {}
+        Err(error) if failing.insert(service.clone()) => {
+            tracing::warn!(%service, error = format!("{error:#}"), "a service fails its health check; proxies prefer other agents");
         }
-        failing.extend(result.is_err().then(|| service.clone()));
-    }
-    if failing != *before {
-        context.failing.replace(failing);
+        Ok(()) | Err(_) => {}
     }
 }
 
