@@ -263,6 +263,7 @@ impl Proxy {
         }
         self.websocket.set_server_config(&server, quic);
         let rebalances_otherwise = self.settings.extensions.now().rebalance != extensions.rebalance;
+        self.router.budget.set_streams_max(quic.streams_max);
         self.settings.extensions.replace(extensions);
         self.ingresses.replace(ingresses);
         self.set_expected_agents(config.expected_agents.clone());

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use anyhow::ensure;
+use anyhow::{bail, ensure};
 use bytes::Bytes;
 use http::{Request, Response};
 use http_body_util::{BodyExt as _, Empty};
@@ -13,6 +13,7 @@ use mesh_tests::Result;
 use mesh_tests::fleet::http_ingress;
 use mesh_tests::services::pattern;
 use mesh_tests::sim::{HostId, NodeId, Running, Service, World, run};
+use node::config::NodeConfig;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::task::JoinSet;
 
@@ -175,31 +176,41 @@ fn only_the_largest_client_loses_downloads() -> Result {
     Ok(())
 }
 
-/// The responses fit into the buffers of HTTP, and no data waits in their streams.
+/// The responses fit into the buffers of HTTP, and no data waits in their streams. The share follows a reload.
 #[test]
 fn unread_small_responses_leave_streams_for_others() -> Result {
-    run(
-        "unread_small_responses_leave_streams_for_others",
-        1,
-        async |world| {
-            let mut site = Site::start(world, 0).await?;
-            let [host, greedy] = ["pages", "greedy"].map(|name| world.net().add_host(name));
-            site.files = world.serve(host, 7, Service::HttpSource(2_000))?;
-            site.http2_window_bytes = 0;
-            let mut unread = Vec::new();
-            for _ in 0..STREAMS_MAX / 8 {
-                unread.push(site.unread(world, greedy, true, 10).await?);
-                reaches(world, site.proxies[0], site.agent, &site.echo).await?;
-            }
-            world.run_for(SECOND).await;
-            let open = world.metrics(site.proxies[0])?.get("mesh_streams_open")?;
-            ensure!(
-                open == f64::from(STREAMS_MAX / 2),
-                "{open} streams are open"
-            );
-            Ok(())
-        },
-    )
+    for streams_max in [STREAMS_MAX, STREAMS_MAX + 16, STREAMS_MAX - 16] {
+        run(
+            "unread_small_responses_leave_streams_for_others",
+            1,
+            async |world| {
+                let mut site = Site::start(world, 0).await?;
+                if streams_max != STREAMS_MAX {
+                    let NodeConfig::Proxy(config) = world.config(site.proxies[0]) else {
+                        bail!("not a proxy");
+                    };
+                    config.common.quic.streams_max = streams_max;
+                    world.reload(site.proxies[0])?;
+                }
+                let [host, greedy] = ["pages", "greedy"].map(|name| world.net().add_host(name));
+                site.files = world.serve(host, 7, Service::HttpSource(2_000))?;
+                site.http2_window_bytes = 0;
+                let mut unread = Vec::new();
+                for _ in 0..STREAMS_MAX / 8 {
+                    unread.push(site.unread(world, greedy, true, 10).await?);
+                    reaches(world, site.proxies[0], site.agent, &site.echo).await?;
+                }
+                world.run_for(SECOND).await;
+                let open = world.metrics(site.proxies[0])?.get("mesh_streams_open")?;
+                ensure!(
+                    open == f64::from(streams_max / 2),
+                    "{open} streams are open"
+                );
+                Ok(())
+            },
+        )?;
+    }
+    Ok(())
 }
 
 /// Readers that take a byte now and then fill their windows like those that take none.
