@@ -406,6 +406,7 @@ impl UserDialer {
     }
 
     /// Returns the credentials that new connections use.
+    #[cfg(target_os = "linux")]
     pub(crate) fn credentials(&self) -> Arc<Credentials> {
         self.0.credentials.now()
     }
