@@ -12,12 +12,14 @@
 //! permission to dial: they may dial only what grants allow. Grants only ever add the other permissions.
 //! An agent refuses whatever its own allow list does not permit, in any case.
 
+mod index;
 mod pattern;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::str::FromStr;
 
+use self::index::GlobIndex;
 pub use self::pattern::{AgentPattern, DialScope, InvalidPattern, PrincipalPattern, TargetPattern};
 use crate::name::{AgentRef, Cluster};
 use crate::principal::Principal;
@@ -163,28 +165,48 @@ pub struct Denied {
     pub missing: Grant,
 }
 
-/// The policy of a proxy: its grants, and the defaults described in this module.
+/// Up to this many grants of a principal are compared one by one, which is cheaper than a search by agent.
+const SCANNED_GRANTS_MAX: usize = 8;
+
+/// The policy of a proxy: its grants, and the defaults described in this module. The cost of a check does not grow
+/// with the grants of other principals.
 #[derive(Debug, Clone)]
 pub struct Policy {
     own: Cluster,
     grants: Vec<Grant>,
-    /// Kinds of principals that have lost their default permission to dial.
-    replaced: BTreeSet<&'static str>,
+    /// The grants with each permission, by the kind and the name of their principals.
+    by_principal: BTreeMap<(Permission, &'static str), GlobIndex>,
+    /// The grants with [`Permission::Dial`], by their agents.
+    by_agent: GlobIndex,
 }
 
 impl Policy {
     /// Creates the policy of a proxy in the cluster `own`. Without grants, the defaults apply.
     #[must_use]
     pub fn new(own: Cluster, grants: Vec<Grant>) -> Self {
-        let replaced = grants
-            .iter()
-            .filter(|grant| grant.may.contains(&Permission::Dial))
-            .flat_map(|grant| grant.who.iter().map(PrincipalPattern::kind))
-            .collect();
+        let mut by_principal: BTreeMap<_, GlobIndex> = BTreeMap::new();
+        let mut by_agent = GlobIndex::default();
+        for (position, grant) in grants.iter().enumerate() {
+            for may in &grant.may {
+                for who in &grant.who {
+                    let index = by_principal.entry((*may, who.kind())).or_default();
+                    index.insert(who.name(), position);
+                }
+            }
+            if grant.may.contains(&Permission::Dial) {
+                if grant.agents.is_none() {
+                    by_agent.insert("*", position);
+                }
+                for agent in grant.agents.iter().flatten() {
+                    by_agent.insert(agent.as_str(), position);
+                }
+            }
+        }
         Self {
             own,
             grants,
-            replaced,
+            by_principal,
+            by_agent,
         }
     }
 
@@ -222,22 +244,24 @@ impl Policy {
         if self.is_default(principal, Permission::Dial) {
             return Ok(());
         }
-        let mut has_grant = false;
-        for grant in self.grants_with(Permission::Dial, principal) {
-            has_grant = true;
-            if grant.covers_agent(scope, &self.own) && grant.covers_target(target) {
-                return Ok(());
-            }
+        let allows = |grant: &Grant| {
+            grant.may.contains(&Permission::Dial)
+                && grant.applies_to(principal)
+                && grant.covers_agent(scope, &self.own)
+                && grant.covers_target(target)
+        };
+        if self.any_candidate(principal, scope, allows) {
+            return Ok(());
         }
         let kind = principal.kind();
-        let because = if has_grant {
+        let because = if self.may(principal, Permission::Dial) {
             let hint = match target {
                 Target::Host { .. } => " (network rules do not cover names)",
                 Target::Service(_) => " (only service: rules cover a service)",
                 Target::Address(_) | Target::Unix(_) => "",
             };
             format!("no grant for {principal} covers that{hint}")
-        } else if self.replaced.contains(kind) {
+        } else if self.has_dial_grants(kind) {
             format!("the grants for {kind} principals do not include this one")
         } else {
             format!("by default, no {kind} may dial")
@@ -278,10 +302,44 @@ impl Policy {
         self.is_default(principal, may) || self.grants_with(may, principal).next().is_some()
     }
 
-    fn grants_with(&self, may: Permission, principal: &Principal) -> impl Iterator<Item = &Grant> {
-        self.grants
-            .iter()
-            .filter(move |grant| grant.may.contains(&may) && grant.applies_to(principal))
+    /// Returns lists with the positions of the grants that give the principal this permission. None is empty.
+    fn grants_with(
+        &self,
+        may: Permission,
+        principal: &Principal,
+    ) -> impl Iterator<Item = &[usize]> {
+        let index = self.by_principal.get(&(may, principal.kind()));
+        index
+            .into_iter()
+            .flat_map(|index| index.matching(principal.name()))
+    }
+
+    /// Whether `allows` accepts one of the principal's grants or, if those are fewer, of the agent's grants.
+    fn any_candidate(
+        &self,
+        principal: &Principal,
+        scope: DialScope<'_>,
+        mut allows: impl FnMut(&Grant) -> bool,
+    ) -> bool {
+        let allows = |position: &usize| self.grants.get(*position).is_some_and(&mut allows);
+        let of_principal = || self.grants_with(Permission::Dial, principal);
+        let count: usize = of_principal().map(<[_]>::len).sum();
+        if count > SCANNED_GRANTS_MAX {
+            let names = match scope {
+                DialScope::Agent(name) => vec![name.to_string(), format!("{name}.{}", self.own)],
+                DialScope::Cluster(name) => vec![name.to_string()],
+            };
+            let of_agent = || names.iter().flat_map(|name| self.by_agent.matching(name));
+            if of_agent().map(<[_]>::len).sum::<usize>() < count {
+                return of_agent().flatten().any(allows);
+            }
+        }
+        of_principal().flatten().any(allows)
+    }
+
+    /// Whether principals of this kind have lost their default permission to dial.
+    fn has_dial_grants(&self, kind: &'static str) -> bool {
+        self.by_principal.contains_key(&(Permission::Dial, kind))
     }
 
     fn is_default(&self, principal: &Principal, may: Permission) -> bool {
@@ -290,7 +348,7 @@ impl Policy {
             (
                 Principal::User(_) | Principal::Token(_) | Principal::Ingress(_),
                 Permission::Dial,
-            ) => !self.replaced.contains(principal.kind()),
+            ) => !self.has_dial_grants(principal.kind()),
             (Principal::Agent(_) | Principal::Cluster(_), Permission::Read | Permission::Dial)
             | (Principal::Token(_) | Principal::Ingress(_), Permission::Read)
             | (_, Permission::Tunnel | Permission::Admin) => false,

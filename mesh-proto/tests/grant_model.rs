@@ -134,6 +134,21 @@ fn grant_text() -> impl Strategy<Value = GrantText> {
         })
 }
 
+/// Many grants for few agents and one target each, so that the policy searches by agent, and still denies dials.
+fn narrow_grants() -> impl Strategy<Value = Vec<GrantText>> {
+    let narrow = (
+        grant_text(),
+        option::weighted(0.95, vec(select(&AGENT_PATTERNS[..]), 0..2)),
+        select(&TARGET_PATTERNS[..]),
+    );
+    let narrow = narrow.prop_map(|(grant, agents, target)| GrantText {
+        agents,
+        targets: Some(vec![target]),
+        ..grant
+    });
+    vec(narrow, 60..120)
+}
+
 /// Whether a pattern matches a text. The star matches any text.
 fn glob(pattern: &[u8], text: &[u8]) -> bool {
     match (pattern, text) {
@@ -229,7 +244,7 @@ proptest! {
 
     /// Checks all principals, agents and targets of this test for each random policy.
     #[test]
-    fn the_policy_is_the_model(grants in vec(grant_text(), 0..6)) {
+    fn the_policy_is_the_model(grants in prop_oneof![vec(grant_text(), 0..6), narrow_grants()]) {
         let policy = policy(&grants);
         for principal in PRINCIPALS {
             let who: Principal = principal.parse().unwrap();

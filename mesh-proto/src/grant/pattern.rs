@@ -74,9 +74,18 @@ impl PrincipalPattern {
     pub fn matches(&self, principal: &Principal) -> bool {
         self.kind == principal.kind() && self.name.matches(principal.name())
     }
+
+    /// The text after the kind.
+    pub(super) fn name(&self) -> &str {
+        &self.name.0
+    }
 }
 
 impl AgentPattern {
+    pub(super) fn as_str(&self) -> &str {
+        &self.0.0
+    }
+
     /// The pattern that matches only this agent, at a proxy of the cluster `own`.
     #[must_use]
     pub fn exactly(agent: &AgentRef, own: &Cluster) -> Self {

@@ -462,3 +462,31 @@ fn a_cluster_that_looks_like_an_agent_is_none() {
             .is_ok()
     );
 }
+
+#[test]
+fn a_dial_is_not_compared_with_the_grants_of_others() {
+    for (who, agents, principal) in [
+        ("agent:aN", "hub", "agent:a77"),
+        ("agent:aN-*", "*", "agent:a77-till"),
+        ("agent:*-aN", "*", "agent:till-a77"),
+        ("ingress:127.0.0.1:N", "aN", "ingress:127.0.0.1:77"),
+        ("user:*", "aN", "user:alice"),
+        ("user:alice", "aN.example.com", "user:alice"),
+    ] {
+        let grants = (1..=10_000).map(|n| {
+            let [who, agents] = [who, agents].map(|text| text.replace('N', &n.to_string()));
+            grant(&[&who], &[Permission::Dial], &[&agents], &[])
+        });
+        let policy = policy(grants.collect());
+        let agent = agents.replace(['N', '*'], "77");
+        let agent = agent.trim_end_matches(".example.com");
+        assert!(dials(&policy, principal, agent, "service:web"), "{who}");
+        let mut compared = 0;
+        let name = agent.parse().unwrap();
+        policy.any_candidate(&principal.parse().unwrap(), DialScope::Agent(&name), |_| {
+            compared += 1;
+            false
+        });
+        assert_eq!(compared, 1, "{who} {agents}");
+    }
+}

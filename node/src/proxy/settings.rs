@@ -88,7 +88,9 @@ impl ProxySettings {
     pub(super) fn replace(&self, config: ProxyConfig) {
         self.node_metrics
             .set_credentials(&config.common.credentials);
-        self.policy.replace(policy(&config));
+        if self.config().grants != config.grants {
+            self.policy.replace(policy(&config));
+        }
         self.set_trust(config.trust.clone());
         let before = self.config.replace(config);
         if before.allow != self.config().allow {

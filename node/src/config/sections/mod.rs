@@ -127,9 +127,8 @@ section! {
             .at_most(4096, "cover several with one name that begins with \"*.\"")
             .only(Role::Proxy),
         /// Rights at a proxy, in addition to the defaults.
-        // The limit exists because each dial is compared with all grants.
         grant: Vec<GrantSection> =>
-            tables(1024, "put principals with the same rights into one, and use patterns")
+            tables(32_768, "put principals with the same rights into one, and use patterns")
                 .only(Role::Proxy),
         /// The store of a proxy for tunnels to other clusters.
         store: Option<StoreSection> => table().optional().only(Role::Proxy),
