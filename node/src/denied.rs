@@ -3,7 +3,10 @@
 
 mod add;
 
+use std::collections::BTreeSet;
+
 use certs::{Identity, Inspection, Kind, Subject};
+use mesh_proto::name::Cluster;
 use mesh_proto::principal::Principal;
 use rustls_pki_types::CertificateDer;
 
@@ -110,6 +113,53 @@ pub(crate) fn check_principal(common: &CommonConfig, who: &Principal) -> Result<
     check(common, &who)
 }
 
+/// Returns the denied proxies of one cluster, without visiting other entries. A tunnel connects to no other identity.
+pub(crate) fn proxies_of(common: &CommonConfig, cluster: &Cluster) -> BTreeSet<Identity> {
+    // Identities are ordered by cluster and kind, so the wanted ones are on both sides of any name.
+    let pivot = Identity {
+        cluster: cluster.clone(),
+        kind: Kind::Proxy,
+        name: common.name.clone(),
+    };
+    let is_wanted = |who: &&Identity| who.cluster == *cluster && who.kind == Kind::Proxy;
+    let before = common.denied.range(..&pivot).rev().take_while(is_wanted);
+    let after = common.denied.range(&pivot..).take_while(is_wanted);
+    before.chain(after).cloned().collect()
+}
+
 fn is_empty(common: &CommonConfig, extensions: &Extensions) -> bool {
     common.denied.is_empty() && extensions.deny.entries.is_empty()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use certs::{Authority, Credentials, Request, Validity};
+
+    use super::*;
+
+    #[test]
+    fn a_tunnel_keeps_only_the_denied_proxies_of_its_cluster() {
+        let validity = Validity::days(1).unwrap();
+        let authority = Authority::create("a.org".parse().unwrap(), &validity).unwrap();
+        let request = Request::new(Kind::Proxy, "p1".parse().unwrap(), validity);
+        let issued = authority.issue(&request).unwrap();
+        let [ca, cert, key] =
+            [authority.ca_pem(), &issued.cert_pem, &issued.key_pem].map(str::as_bytes);
+        let mut common = CommonConfig::new(Arc::new(Credentials::from_pem(ca, cert, key).unwrap()));
+        let parse = |text: &str| format!("spiffe://{text}").parse::<Identity>().unwrap();
+        let wanted = ["b.org/proxy/0", "b.org/proxy/p1", "b.org/proxy/z"].map(parse);
+        let others = [
+            "a.org/proxy/p2",
+            "a.org/user/u",
+            "b.org/agent/a",
+            "c.org/proxy/0",
+        ];
+        common.denied.extend(others.map(parse));
+        common.denied.extend(wanted.clone());
+        let kept = |cluster: &str| proxies_of(&common, &cluster.parse().unwrap());
+        assert_eq!(kept("b.org"), BTreeSet::from(wanted));
+        assert_eq!(kept("bb.org"), BTreeSet::new());
+    }
 }

@@ -7,12 +7,14 @@ use certs::{ForeignAuthority, Kind, TrustedClusters};
 use mesh_proto::name::Cluster;
 use mesh_proto::refusal::Reason;
 use mesh_proto::wire::{ALPN_AGENT, AgentFrame, Answer, Dial, Open};
+use mesh_tests::fleet::proxy_config;
 use mesh_tests::hostile::Server;
 use mesh_tests::pki::Pki;
 use mesh_tests::quic;
 use mesh_tests::rogue::welcome;
 use mesh_tests::services::Service;
 use mesh_tests::{Result, logs, probe};
+use node::config::NodeConfig;
 use node::proxy::tunnels::TunnelState;
 
 use crate::clusters::support::{A, B, Site, dial, ping, trust, tunnel};
@@ -161,6 +163,22 @@ async fn trust_removed_where_the_tunnel_is() -> Result {
     );
     ensure!(dial(&a.proxies[0], B, &pair.echo.rule()).await?.is_ok());
     ensure!(ids(a)? == before, "a changed list replaced a connection");
+    pair.stop().await;
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_tunnel_leaves_a_proxy_that_is_denied() -> Result {
+    let mut pair = Pair::start().await?;
+    let mut config = proxy_config(&pair.b.pki, "b1")?;
+    config.trust = vec![trust(&pair.a.pki, &[])?];
+    for denied in [format!("{A}/proxy/a1"), format!("{B}/proxy/a2")] {
+        let denied = format!("spiffe://{denied}").parse()?;
+        config.common.denied.insert(denied);
+    }
+    let config = NodeConfig::Proxy(Box::new(config));
+    pair.b.proxies[0].0.reload(Ok(config))?;
+    pair.a.until_sessions(B, &["a2<b1"]).await?;
     pair.stop().await;
     Ok(())
 }

@@ -14,6 +14,7 @@ use super::inbound::TunnelStreamHandler;
 use crate::agent::foreign::ForeignCluster;
 use crate::agent::tunnel::{PoolHandle, PoolParts, TunnelPool};
 use crate::config::{AgentConfig, CommonConfig};
+use crate::denied;
 use crate::proxy::lifecycle::Lifecycle;
 use crate::proxy::router::Router;
 use crate::proxy::settings::ProxySettings;
@@ -227,7 +228,7 @@ impl TunnelMaintainer {
         CommonConfig {
             quic: own.quic.clone(),
             drain_deadline: own.drain_deadline,
-            denied: own.denied.clone(),
+            denied: denied::proxies_of(own, &self.cluster),
             ..CommonConfig::new(own.credentials.clone())
         }
     }
