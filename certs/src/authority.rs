@@ -9,8 +9,8 @@ use rcgen::{
     BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair, KeyUsagePurpose, PublicKeyData,
     SanType,
 };
-use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
+use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 
 use crate::csr::{CsrError, RequestedLeaf};
 use crate::files::{self, Access, FileError, NewFile};
@@ -110,7 +110,10 @@ impl Authority {
         let der = CertificateDer::from_pem_slice(ca_pem).map_err(|e| {
             unusable(
                 cert_path,
-                format!("it contains no certificate in PEM (BEGIN CERTIFICATE): {e}"),
+                format!(
+                    "it contains no certificate in PEM (BEGIN CERTIFICATE): {}",
+                    crate::describe_pem_error(&e)
+                ),
             )
         })?;
         let parsed = identity::parse(&der).map_err(|e| unusable(cert_path, e.to_string()))?;
@@ -131,6 +134,8 @@ impl Authority {
         let key_text = std::str::from_utf8(key_pem)
             .map_err(|_| unusable(key_path, "it is not PEM".to_owned()))?;
         let key = KeyPair::from_pem(key_text).map_err(|e| {
+            let e = PrivateKeyDer::from_pem_slice(key_pem)
+                .map_or_else(|e| crate::describe_pem_error(&e), |_| e.to_string());
             unusable(
                 key_path,
                 format!("it contains no private key in PEM (BEGIN PRIVATE KEY): {e}"),

@@ -144,8 +144,11 @@ impl RequestedLeaf {
     /// Decodes a request. Only its key and alternative names are used; the authority determines the usages,
     /// subject and validity.
     pub(crate) fn from_pem(csr_pem: &[u8]) -> Result<Self, CsrError> {
-        let der = CertificateSigningRequestDer::from_pem_slice(csr_pem)
-            .map_err(|e| CsrError::NotACsr { why: e.to_string() })?;
+        let der = CertificateSigningRequestDer::from_pem_slice(csr_pem).map_err(|e| {
+            CsrError::NotACsr {
+                why: crate::describe_pem_error(&e),
+            }
+        })?;
         Self::from_der(&der)
     }
 

@@ -1,10 +1,11 @@
 //! Reads files of certificates and keys with a size limit, creates new ones, and replaces existing ones atomically.
 
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, Read, Write};
+use std::io::{self, Write};
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt, PermissionsExt as _, fchown};
 use std::path::{Path, PathBuf};
 
+use crate::read::{FileKinds, ReadError, read_file};
 use crate::text::decode_pem;
 
 /// The maximum size of a PEM file, in bytes.
@@ -31,7 +32,7 @@ pub enum FileError {
         /// The file.
         path: PathBuf,
     },
-    /// The operating system returned an error, or the file is in UTF-16.
+    /// The operating system returned an error, or the file is in UTF-16 or a pipe without a writer.
     #[error("{}: cannot {doing}: {source}{}", path.display(), io_remedy(source))]
     Io {
         /// The file.
@@ -43,9 +44,12 @@ pub enum FileError {
     },
 }
 
-/// The hint after an I/O error. The message of [`decode_pem`] errors already has one.
+/// The hint after an I/O error. The errors of [`decode_pem`] and of pipes already have one.
 fn io_remedy(error: &io::Error) -> &'static str {
-    if error.kind() == io::ErrorKind::InvalidData {
+    if matches!(
+        error.kind(),
+        io::ErrorKind::InvalidData | io::ErrorKind::BrokenPipe
+    ) {
         ""
     } else {
         "; check the permissions of the file and its directory"
@@ -81,7 +85,8 @@ impl<'a> NewFile<'a> {
     }
 }
 
-/// Reads a PEM file of at most [`PEM_BYTES_MAX`], in the form of [`decode_pem`].
+/// Reads a PEM file of at most [`PEM_BYTES_MAX`], in the form of [`decode_pem`]. It may be a pipe that has a
+/// writer, or gets one within 3 s.
 ///
 /// # Errors
 /// Returns an error if the file is missing, too large, in UTF-16 or unreadable.
@@ -99,16 +104,14 @@ pub fn read_pem(path: &Path) -> Result<Vec<u8>, FileError> {
             }
         }
     };
-    let file = File::open(path).map_err(failed)?;
-    let mut content = Vec::new();
-    file.take(PEM_BYTES_MAX + 1)
-        .read_to_end(&mut content)
-        .map_err(failed)?;
-    if content.len() as u64 > PEM_BYTES_MAX {
-        return Err(FileError::TooLarge {
-            path: path.to_owned(),
-        });
-    }
+    let content = match read_file(path, PEM_BYTES_MAX, FileKinds::Any) {
+        Err(ReadError::TooLarge(_)) => {
+            return Err(FileError::TooLarge {
+                path: path.to_owned(),
+            });
+        }
+        read => read.map_err(|error| failed(error.into()))?,
+    };
     decode_pem(&content).map_err(|error| {
         let message = format!("it {error}; {}", error.remedy());
         failed(io::Error::new(io::ErrorKind::InvalidData, message))

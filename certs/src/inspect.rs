@@ -141,7 +141,9 @@ pub fn inspect_file(path: &Path) -> Result<Vec<Inspection>, InspectError> {
 pub fn inspect_pem(pem: &[u8]) -> Result<Vec<Inspection>, InspectError> {
     let mut inspections = Vec::new();
     for certificate in CertificateDer::pem_slice_iter(pem) {
-        let certificate = certificate.map_err(|e| InspectError::NotPem { why: e.to_string() })?;
+        let certificate = certificate.map_err(|e| InspectError::NotPem {
+            why: crate::describe_pem_error(&e),
+        })?;
         inspections.push(Inspection::from_der(&certificate)?);
         if inspections.len() > CERTIFICATES_MAX {
             return Err(InspectError::TooMany);

@@ -26,6 +26,7 @@ mod inspect;
 mod keys;
 mod leaf;
 mod provider;
+mod read;
 mod rejection;
 mod renewal;
 mod text;
@@ -47,7 +48,11 @@ pub use inspect::{InspectError, Inspection, Subject, inspect_file, inspect_pem};
 pub use keys::KeyKind;
 pub use leaf::AltNameError;
 pub use provider::provider;
+#[doc(hidden)]
+pub use read::{FileKinds, ReadError, open_without_waiting, read_file, read_open_file};
 pub use renewal::{Renewal, RenewalError, RenewalRequest, Renewed, select_key};
+#[doc(hidden)]
+pub use text::describe_pem_error;
 pub use text::{EncodingError, decode_pem, decode_text};
 pub use tls::{
     TlsError, agent_server_config, client_config, client_verifier, foreign_client_config,

@@ -267,8 +267,8 @@ fn bad_request(why: impl fmt::Display) -> RenewalError {
 }
 
 fn signed_bytes(csr_pem: &str) -> Result<Vec<u8>, RenewalError> {
-    let der =
-        CertificateSigningRequestDer::from_pem_slice(csr_pem.as_bytes()).map_err(bad_request)?;
+    let der = CertificateSigningRequestDer::from_pem_slice(csr_pem.as_bytes())
+        .map_err(|error| bad_request(crate::describe_pem_error(&error)))?;
     Ok([CONTEXT, der.as_ref()].concat())
 }
 

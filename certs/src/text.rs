@@ -3,6 +3,8 @@
 //! Such files may have byte-order marks, and the line ends of Windows or classic Mac OS. All text files that a node
 //! reads pass through [`decode_text`] or [`decode_pem`], so that parsers only handle UTF-8 with `\n`.
 
+use rustls_pki_types::pem;
+
 /// The byte-order mark in UTF-8. In concatenated files, it can be at the start of any line.
 const BOM: &[u8] = "\u{feff}".as_bytes();
 
@@ -52,6 +54,23 @@ pub fn decode_text(bytes: &[u8]) -> Result<String, EncodingError> {
 /// Returns [`EncodingError::Utf16`] if the file is in UTF-16.
 pub fn decode_pem(bytes: &[u8]) -> Result<Vec<u8>, EncodingError> {
     decode(bytes, <[u8]>::trim_ascii)
+}
+
+/// Describes an error of the PEM parser, whose own messages list bytes of the file, which may be those of a key.
+#[must_use]
+pub fn describe_pem_error(error: &pem::Error) -> String {
+    const LABEL_BYTES_MAX: usize = 64;
+    // Without line breaks, the parser takes the whole text for a label.
+    if matches!(error, pem::Error::MissingSectionEnd { end_marker } if end_marker.len() <= LABEL_BYTES_MAX)
+    {
+        "it is cut off before its END line".to_owned()
+    } else if let pem::Error::MissingSectionEnd { .. } | pem::Error::IllegalSectionStart { .. } =
+        error
+    {
+        "it is cut off in a BEGIN line, or has lost its line breaks".to_owned()
+    } else {
+        error.to_string()
+    }
 }
 
 fn decode(bytes: &[u8], trim: fn(&[u8]) -> &[u8]) -> Result<Vec<u8>, EncodingError> {

@@ -541,10 +541,10 @@ fn files_that_cannot_be_read_are_errors() {
         failure(&files.path("binary.toml")),
         "{dir}/binary.toml: is in UTF-16, as PowerShell and Notepad save text: save it as UTF-8, or convert it: `iconv -f UTF-16 -t UTF-8 OLD > NEW`"
     );
-    fs::write(files.path("large.toml"), "#".repeat((1 << 20) + 1)).unwrap();
+    fs::write(files.path("large.toml"), "#".repeat((8 << 20) + 1)).unwrap();
     assert_eq!(
         failure(&files.path("large.toml")),
-        "{dir}/large.toml: is over the limit of 1MiB for such a file: check the path given with --config"
+        "{dir}/large.toml: is over the limit of 8MiB for such a file: move parts of it to further files, which `include` names"
     );
 }
 

@@ -6,6 +6,7 @@ use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 
 use super::error::CredentialsError;
+use crate::text::describe_pem_error;
 
 /// The maximum number of certificates in one file: a chain, or several authorities while one is replaced.
 pub(super) const CERTIFICATES_MAX: usize = 16;
@@ -30,7 +31,8 @@ impl<'a> Pem<'a> {
         };
         let mut certificates = Vec::new();
         for certificate in CertificateDer::pem_slice_iter(self.content) {
-            certificates.push(certificate.map_err(|e| not_pem(format!(": {e}")))?);
+            certificates
+                .push(certificate.map_err(|e| not_pem(format!(": {}", describe_pem_error(&e))))?);
             if certificates.len() > CERTIFICATES_MAX {
                 return Err(not_pem(format!(
                     ", or too many of them: the limit is {CERTIFICATES_MAX}"
@@ -60,7 +62,7 @@ impl<'a> Pem<'a> {
                 ", but an encrypted one: store it decrypted, and readable only by the node"
                     .to_owned()
             } else {
-                format!(": {error}")
+                format!(": {}", describe_pem_error(&error))
             };
             CredentialsError::NotPem {
                 path: self.path.to_owned(),

@@ -1,10 +1,11 @@
 //! `--proxy` and `--identity`: the proxies and the credentials of a verb.
 
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use certs::{Credentials, Kind};
+use certs::{Credentials, CredentialsError, FileError, Kind};
 use tokio::runtime::Handle;
 
 use super::CliError;
@@ -117,6 +118,12 @@ pub(super) fn follow(
                     .set_credentials(&new)
                     .err()
                     .map(|error| error.to_string()),
+                // A pipe whose writer has served the start.
+                Err(CredentialsError::File(FileError::Io { source, .. }))
+                    if source.kind() == ErrorKind::BrokenPipe =>
+                {
+                    None
+                }
                 Err(error) => Some(error.to_string()),
             };
             if let Some(error) = error.as_ref().filter(|_| error != reported) {

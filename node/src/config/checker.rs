@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use certs::PEM_BYTES_MAX;
 use serde_json::{Map, Value};
 
-use super::errors::{Place, Report, located, quoted};
+use super::errors::{Place, Report, located, quoted, shortened};
 use super::input::{self, Unreadable};
 use super::origins::{Origin, Origins};
 use super::sections::renewal::ReplacedCertificates;
@@ -61,7 +61,12 @@ impl<'a> Checker<'a> {
     }
 
     pub(super) fn written(&self, key: &str) -> Option<&Value> {
-        self.written.pointer(&pointer(key))
+        // Without a JSON pointer, whose allocations take a quarter of the time of a large config.
+        let mut steps = key.split(['.', '[']);
+        steps.try_fold(&self.written, |value, step| match step.strip_suffix(']') {
+            Some(index) => value.get(index.parse::<usize>().ok()?),
+            None => value.get(step),
+        })
     }
 
     pub(super) fn is_set(&self, key: &str) -> bool {
@@ -145,7 +150,7 @@ impl<'a> Checker<'a> {
     /// Adds a warning at `key`.
     pub(super) fn warn(&mut self, key: &str, text: &str) {
         let (place, key) = self.origins.find(key);
-        let line = located(&place, &key, text);
+        let line = shortened(located(&place, &key, text));
         self.warnings.push((place, line));
     }
 

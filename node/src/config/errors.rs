@@ -168,9 +168,9 @@ impl Report {
         self.invalid_keys.insert(key.to_owned());
         self.errors.push(ConfigError {
             place,
-            key: key.to_owned(),
-            what: what.into(),
-            remedy: remedy.into(),
+            key: truncated(key),
+            what: shortened(what.into()),
+            remedy: shortened(remedy.into()),
         });
     }
 
@@ -257,13 +257,24 @@ pub(super) fn without_password(text: &str) -> Cow<'_, str> {
 }
 
 /// Truncates a text for a message.
-pub(super) fn truncated(text: &str) -> String {
+pub(crate) fn truncated(text: &str) -> String {
     const CHARS_MAX: usize = 120;
     if text.chars().nth(CHARS_MAX).is_none() {
         return text.to_owned();
     }
     let start: String = text.chars().take(CHARS_MAX).collect();
     format!("{start}…")
+}
+
+/// Omits the middle of a long message: the text that it quotes is there, and the cause at either end.
+pub(super) fn shortened(message: String) -> String {
+    const END_BYTES: usize = 500;
+    if message.len() <= 2 * END_BYTES {
+        return message;
+    }
+    let start = message.floor_char_boundary(END_BYTES);
+    let end = message.ceil_char_boundary(message.len() - END_BYTES);
+    format!("{}…{}", &message[..start], &message[end..])
 }
 
 #[cfg(test)]

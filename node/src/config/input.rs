@@ -1,12 +1,17 @@
 //! Reads the files that a configuration names, in the encodings that editors and shells write.
 
 use std::fs::File;
-use std::io::{self, Read as _};
+use std::io;
 use std::path::Path;
 
-use certs::{EncodingError, decode_pem, decode_text};
+use certs::{
+    EncodingError, FileKinds, ReadError, decode_pem, decode_text, read_file, read_open_file,
+};
 
 use super::units::format_size;
+
+/// The largest config file, in bytes: an ingress and a grant for each of 10,000 agents, with 800 bytes for both.
+const CONFIG_BYTES_MAX: u64 = 8 << 20;
 
 /// A file that could not be read.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -17,9 +22,22 @@ pub(crate) struct Unreadable {
     pub(crate) remedy: Option<&'static str>,
 }
 
-impl From<String> for Unreadable {
-    fn from(what: String) -> Self {
-        Self { what, remedy: None }
+impl From<ReadError> for Unreadable {
+    fn from(error: ReadError) -> Self {
+        let what = match &error {
+            ReadError::Io(error) => describe(error),
+            ReadError::TooLarge(bytes_max) => {
+                format!(
+                    "is over the limit of {} for such a file",
+                    format_size(*bytes_max)
+                )
+            }
+            ReadError::NotRegular | ReadError::Pipe | ReadError::NoWriter => error.to_string(),
+        };
+        Self {
+            what,
+            remedy: error.remedy(),
+        }
     }
 }
 
@@ -40,6 +58,20 @@ pub(crate) fn read_text(path: &Path, bytes_max: u64) -> Result<String, Unreadabl
     Ok(decode_text(&read_bounded(path, bytes_max)?)?)
 }
 
+/// As [`read_text`], for the file of `--config` and those that it includes.
+///
+/// # Errors
+/// [`Unreadable`].
+pub(super) fn read_config(path: &Path) -> Result<String, Unreadable> {
+    match read_file(path, CONFIG_BYTES_MAX, FileKinds::Regular) {
+        Err(error @ ReadError::TooLarge(_)) => Err(Unreadable {
+            remedy: Some("move parts of it to further files, which `include` names"),
+            ..error.into()
+        }),
+        read => Ok(decode_text(&read?)?),
+    }
+}
+
 /// Reads a PEM file of at most `bytes_max` and decodes it with [`decode_pem`].
 ///
 /// # Errors
@@ -53,20 +85,15 @@ pub(crate) fn read_pem(path: &Path, bytes_max: u64) -> Result<Vec<u8>, Unreadabl
 /// # Errors
 /// [`Unreadable`].
 pub(crate) fn read_text_or_pipe(path: &Path, bytes_max: u64) -> Result<String, Unreadable> {
-    Ok(decode_text(&read_any(path, bytes_max)?)?)
+    Ok(decode_text(&read_file(path, bytes_max, FileKinds::Any)?)?)
 }
 
-/// Reads a file, or returns the problem: "does not exist", "cannot be read: …", "is over the limit of
-/// …".
-pub(crate) fn read_bounded(path: &Path, bytes_max: u64) -> Result<Vec<u8>, String> {
-    // Opening a pipe blocks until it has a writer, and a device may be endless.
-    if !std::fs::metadata(path)
-        .map_err(|error| describe(&error))?
-        .is_file()
-    {
-        return Err("is not a file".to_owned());
-    }
-    read_any(path, bytes_max)
+/// Reads a regular file of at most `bytes_max`.
+///
+/// # Errors
+/// [`Unreadable`].
+pub(crate) fn read_bounded(path: &Path, bytes_max: u64) -> Result<Vec<u8>, Unreadable> {
+    Ok(read_file(path, bytes_max, FileKinds::Regular)?)
 }
 
 /// The problem of a file that cannot be opened or read.
@@ -78,24 +105,7 @@ pub(crate) fn describe(error: &io::Error) -> String {
     }
 }
 
-fn read_any(path: &Path, bytes_max: u64) -> Result<Vec<u8>, String> {
-    read_open(
-        File::open(path).map_err(|error| describe(&error))?,
-        bytes_max,
-    )
-}
-
-/// As [`read_bounded`], for a file that is open.
-pub(crate) fn read_open(file: File, bytes_max: u64) -> Result<Vec<u8>, String> {
-    let mut bytes = Vec::new();
-    file.take(bytes_max + 1)
-        .read_to_end(&mut bytes)
-        .map_err(|error| describe(&error))?;
-    if u64::try_from(bytes.len()).unwrap_or(u64::MAX) > bytes_max {
-        return Err(format!(
-            "is over the limit of {} for such a file",
-            format_size(bytes_max)
-        ));
-    }
-    Ok(bytes)
+/// As [`read_bounded`], for a file that is open. An error is the problem.
+pub(crate) fn read_open(file: &File, bytes_max: u64) -> Result<Vec<u8>, String> {
+    read_open_file(file, bytes_max).map_err(|error| Unreadable::from(error).what)
 }

@@ -106,7 +106,12 @@ impl JoinFile {
                 let before = text.get(..span.start).unwrap_or_default();
                 before.matches('\n').count() + 1
             }),
-            what: "is not a join file".into(),
+            what: if is_cut(text) {
+                "is cut off"
+            } else {
+                "is not a join file"
+            }
+            .into(),
             remedy: COPY,
         })?;
         match table.remove("version") {
@@ -140,6 +145,12 @@ impl JoinFile {
         }
         Ok(Self::new(proxies, ca, cert, key))
     }
+}
+
+/// Whether the text begins like a join file, and ends within one of its PEM texts.
+fn is_cut(text: &str) -> bool {
+    text.lines().any(|line| line.starts_with("version = "))
+        && text.matches("\"\"\"").count() % 2 == 1
 }
 
 #[cfg(test)]

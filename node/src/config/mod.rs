@@ -68,6 +68,8 @@ mod tests;
 pub(crate) use checker::LINES_FILE_BYTES_MAX;
 pub use deny_list::InvalidDenyEntry;
 pub(crate) use deny_list::{DenyEntry, DenyList};
+#[cfg(target_os = "linux")]
+pub(crate) use errors::truncated;
 pub use errors::{ConfigError, ConfigErrors, Place};
 pub use extensions::Extensions;
 pub use filter::{InvalidFilter, log_filter};

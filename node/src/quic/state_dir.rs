@@ -9,6 +9,8 @@ use std::io::{self, ErrorKind, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
+use certs::FileKinds;
+use nix::fcntl::OFlag;
 use rand::RngCore;
 
 use super::keys::EndpointKeys;
@@ -184,6 +186,7 @@ impl Locks {
                 .create(true)
                 .truncate(false)
                 .mode(0o600)
+                .custom_flags(OFlag::O_NONBLOCK.bits())
                 .open(&path)
                 .map_err(StateError::io(&path))?;
             match file.try_lock() {
@@ -228,11 +231,17 @@ fn read_epoch(directory: &Path) -> Result<Option<u64>, StateError> {
 /// Reads a file. Returns `None` if it is missing, empty or all zeros, as after a power failure or with a full disk:
 /// keys of zeros would be publicly known.
 fn read(path: &Path) -> Result<Option<Vec<u8>>, StateError> {
-    match fs::read(path) {
+    match read_bounded(path) {
         Ok(bytes) => Ok(Some(bytes).filter(|bytes| bytes.iter().any(|byte| *byte != 0))),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
         Err(error) => Err(StateError::io(path)(error)),
     }
+}
+
+/// Reads a file of the state directory.
+pub(crate) fn read_bounded(path: &Path) -> std::io::Result<Vec<u8>> {
+    const FILE_BYTES_MAX: u64 = 1 << 20;
+    Ok(certs::read_file(path, FILE_BYTES_MAX, FileKinds::Regular)?)
 }
 
 /// Replaces a file atomically: after a crash or an error, it has its previous content.
@@ -244,6 +253,7 @@ pub(crate) fn replace(path: &Path, content: &[u8]) -> Result<(), StateError> {
             .create(true)
             .truncate(true)
             .mode(0o600)
+            .custom_flags(OFlag::O_NONBLOCK.bits())
             .open(&temporary)?;
         file.write_all(content)?;
         file.sync_all()?;

@@ -98,7 +98,7 @@ fn lock_files(cert: &Path) -> io::Result<(File, Option<File>)> {
 }
 
 fn lock(path: &Path) -> io::Result<File> {
-    let file = File::open(path)?;
+    let file = certs::open_without_waiting(path)?;
     match file.try_lock() {
         Err(TryLockError::WouldBlock) => Err(io::ErrorKind::WouldBlock.into()),
         // Some network file systems cannot lock directories, or files that are open for reading.

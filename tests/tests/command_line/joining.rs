@@ -183,7 +183,7 @@ fn invalid_join_files_are_rejected() -> Result {
             "--join: none.join does not exist",
         ),
         (&["--join", "empty.join"], 2, "--join: empty.join is empty"),
-        (&["--join", "cut.join"], 2, "is not a join file"),
+        (&["--join", "cut.join"], 2, "is cut off: copy it again"),
         (&["--join", "a1.pem"], 2, "a1.pem:1 is not a join file"),
         (
             &["--join", "far.join", "--role", "proxy"],

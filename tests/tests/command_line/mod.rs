@@ -7,6 +7,7 @@
 //! | `completions` | `node completions`, in bash |
 //! | `config` | `node config`, `--set`, environment variables |
 //! | `doctor` | `node doctor` |
+//! | `files` | files that are too large, cut off, or pipes |
 //! | `joining` | `node certs bundle`, `--join`, `node config init` |
 //! | `naming` | the program under another name; manual pages |
 //! | `printing` | readers that close the pipe |
@@ -24,6 +25,7 @@ mod certs;
 mod completions;
 mod config;
 mod doctor;
+mod files;
 mod health;
 mod joining;
 mod logs;

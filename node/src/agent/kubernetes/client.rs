@@ -196,7 +196,8 @@ fn variable(name: &str) -> anyhow::Result<String> {
 
 /// The files are on a tmpfs, so reading them does not block.
 fn credential(name: &str) -> anyhow::Result<Vec<u8>> {
-    read_bounded(&Path::new(SERVICE_ACCOUNT).join(name), CREDENTIAL_BYTES_MAX).map_err(|why| {
+    read_bounded(&Path::new(SERVICE_ACCOUNT).join(name), CREDENTIAL_BYTES_MAX).map_err(|error| {
+        let why = error.what;
         anyhow!("{SERVICE_ACCOUNT}/{name}: {why}: set automountServiceAccountToken: true for the agent's pod")
     })
 }

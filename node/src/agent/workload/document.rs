@@ -138,7 +138,7 @@ pub(super) fn read_bytes(
     bytes_max: usize,
 ) -> Result<Vec<u8>, String> {
     let file = paths.file(path).map_err(|error| describe(&error))?;
-    read_open(file.ok_or("is not a file")?, bytes_max as u64)
+    read_open(&file.ok_or("is not a file")?, bytes_max as u64)
 }
 
 fn read_file(paths: &mut PathResolver, path: &Path) -> Result<Values, String> {
@@ -169,7 +169,7 @@ fn read_directory(paths: &mut PathResolver, path: &Path) -> Result<Values, Strin
             continue;
         }
         let content = match paths.file(&path.join(&name)) {
-            Ok(Some(file)) => read_open(file, VALUE_BYTES_MAX as u64).ok(),
+            Ok(Some(file)) => read_open(&file, VALUE_BYTES_MAX as u64).ok(),
             Err(error) if error.kind() != ErrorKind::NotFound => None,
             Ok(None) | Err(_) => continue,
         };

@@ -15,6 +15,7 @@ use super::start::StartVerbArgs;
 use crate::cli::{CliError, identity};
 use crate::config::input::read_text;
 use crate::config::syntax::parse_table;
+use crate::config::truncated;
 use crate::develop::isolation::home;
 use crate::develop::undo_journal::{sha256, state_directory};
 
@@ -82,7 +83,7 @@ impl SessionFile {
                 .and_then(|()| fs::write(&record, digest))
                 .with_context(|| format!("cannot write {}", record.display()));
         }
-        if fs::read_to_string(record).ok() != Some(digest) {
+        if read_text(&record, FILE_BYTES_MAX).ok() != Some(digest) {
             bail!(CliError::Usage(format!(
                 "{NAME} is new or changed, and its session would use {}: read the file, then add --trust once",
                 self.rights.join(", ")
@@ -117,7 +118,7 @@ impl SessionFile {
                     let line = text[..written.span().start].split('\n').count();
                     errors.push(clean_message(&format!(
                         "{NAME}:{line}: {}: {problem}",
-                        written.get_ref()
+                        truncated(written.get_ref())
                     )));
                 }
             }

@@ -202,10 +202,15 @@ impl CredentialsProblem {
             } => {
                 // The description of the actual content may end in the question whether files are
                 // swapped.
+                let remedy = if why.contains("cut off") {
+                    "copy the whole file again"
+                } else {
+                    "check which files [tls] names"
+                };
                 let (why, remedy) = why
                     .rsplit_once(": ")
                     .filter(|(_, question)| question.ends_with('?'))
-                    .unwrap_or((why, "check which files [tls] names"));
+                    .unwrap_or((why, remedy));
                 at(path, format!("holds no {expected}{why}"), remedy)
             }
             CredentialsError::Identity { path, source } => {

@@ -6,11 +6,13 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use certs::{EncodingError, decode_pem, decode_text};
+use certs::{EncodingError, FileKinds, decode_pem, decode_text, describe_pem_error};
 use etcd_client::{
     Certificate, Client, ConnectOptions, Error, GetOptions, GetResponse, Identity, KeyValue,
     TlsOptions,
 };
+use rustls_pki_types::CertificateDer;
+use rustls_pki_types::pem::PemObject as _;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -325,6 +327,10 @@ async fn read_tls(files: &TlsFiles) -> Result<TlsOptions, StoreError> {
 async fn read_pem(path: &Path) -> Result<Vec<u8>, StoreError> {
     let bytes = decode_pem(&read_file(path).await?)
         .map_err(|error| credentials(path, &encoding_text(error)))?;
+    // The iterator also parses the sections that it skips, such as keys.
+    if let Some(error) = CertificateDer::pem_slice_iter(&bytes).find_map(Result::err) {
+        return Err(credentials(path, &describe_pem_error(&error)));
+    }
     let has_begin = bytes.windows(11).any(|window| window == b"-----BEGIN ");
     if has_begin {
         Ok(bytes)
@@ -338,16 +344,17 @@ fn encoding_text(error: EncodingError) -> String {
 }
 
 async fn read_file(path: &Path) -> Result<Vec<u8>, StoreError> {
-    use tokio::io::AsyncReadExt as _;
-    let failed = |error: std::io::Error| credentials(path, &error.to_string());
-    let file = tokio::fs::File::open(path).await.map_err(failed)?;
-    let mut bytes = Vec::new();
-    let mut reader = file.take(FILE_BYTES_MAX + 1);
-    reader.read_to_end(&mut bytes).await.map_err(failed)?;
-    if bytes.len() as u64 > FILE_BYTES_MAX {
-        return Err(credentials(path, "it is over the limit of 1 MiB"));
-    }
-    Ok(bytes)
+    let file = path.to_owned();
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "the file may be on a slow disk, or a pipe"
+    )]
+    let read = tokio::task::spawn_blocking(move || {
+        Ok(certs::read_file(&file, FILE_BYTES_MAX, FileKinds::Any)?)
+    });
+    read.await
+        .unwrap_or_else(|error| Err(error.into()))
+        .map_err(|error: std::io::Error| credentials(path, &error.to_string()))
 }
 
 fn credentials(path: &Path, what: &str) -> StoreError {

@@ -171,6 +171,9 @@ fn open_database(path: &Path, file: &File) -> Result<Database, StoreError> {
 fn inspect(path: &Path, file: &File) -> Result<(), StoreError> {
     let corrupt = |what: &str| StoreError::corrupt(path, what);
     let failed = |error: io::Error| unusable(path, &error);
+    if !file.metadata().map_err(failed)?.is_file() {
+        return Err(StoreError::foreign(path, "it is not a regular file"));
+    }
     let mut start = Vec::new();
     let mut reader = file.try_clone().map_err(failed)?;
     reader.rewind().map_err(failed)?;

@@ -64,8 +64,9 @@ pub(super) struct SiteCertificate {
 
 impl SiteCertificate {
     pub(super) fn parse(file: CertificateFile, name: &str) -> Result<Self> {
-        let chain =
-            CertificateDer::pem_slice_iter(file.chain.as_bytes()).collect::<Result<Vec<_>, _>>()?;
+        let chain = CertificateDer::pem_slice_iter(file.chain.as_bytes())
+            .collect::<Result<Vec<_>, _>>()
+            .map_err(|error| anyhow::Error::msg(certs::describe_pem_error(&error)))?;
         let key = PrivateKeyDer::from_pem_slice(file.key.as_bytes())
             .ok()
             .context("it has no key")?;
@@ -137,8 +138,14 @@ impl NameState {
 
 /// Returns `None` if the file is missing or cannot be used.
 pub(super) async fn read<T: DeserializeOwned>(path: &Path) -> Option<T> {
-    let error = match tokio::fs::read(path)
-        .await
+    let file = path.to_owned();
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "the disk may be slow, and this thread serves connections"
+    )]
+    let read = tokio::task::spawn_blocking(move || state_dir::read_bounded(&file)).await;
+    let error = match read
+        .unwrap_or_else(|error| Err(error.into()))
         .map(|json| serde_json::from_slice(&json))
     {
         Ok(Ok(value)) => return Some(value),

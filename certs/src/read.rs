@@ -1,0 +1,141 @@
+//! Reads a whole file with a size limit, and without blocking on a pipe that has no writer.
+
+use std::fs::File;
+use std::io::{self, ErrorKind, Read as _};
+use std::os::unix::fs::FileTypeExt as _;
+use std::path::Path;
+
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::fs::{Mode, OFlags, fcntl_getfl, fcntl_setfl};
+
+/// How long a named pipe may lack a writer, which a script can start at the same time as this process.
+const WRITER_WAIT: Timespec = Timespec {
+    tv_sec: 3,
+    tv_nsec: 0,
+};
+
+/// The kinds of files that a reader accepts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum FileKinds {
+    /// Only regular files, whose content can be read again.
+    Regular,
+    /// Also pipes and terminals. A writer may take any time, because it can prompt for a passphrase.
+    Any,
+}
+
+/// A file was not read. `Display` continues a sentence that begins with the name of the file.
+#[derive(Debug, thiserror::Error)]
+pub enum ReadError {
+    /// The operating system returned an error.
+    #[error("cannot be read: {0}")]
+    Io(#[from] io::Error),
+    /// The file exceeds this limit, in bytes.
+    #[error("is over the limit of {0} bytes")]
+    TooLarge(u64),
+    /// A regular file is required, and this is a directory, a device or a socket.
+    #[error("is not a file")]
+    NotRegular,
+    /// A regular file is required, and this is a pipe.
+    #[error("is a pipe, which can be read only once")]
+    Pipe,
+    /// No process has the pipe open for writing.
+    #[error("is a pipe without a writer")]
+    NoWriter,
+}
+
+impl ReadError {
+    /// The remedy, unless the path or its permissions are the problem.
+    #[must_use]
+    pub fn remedy(&self) -> Option<&'static str> {
+        match self {
+            Self::Io(_) | Self::NotRegular => None,
+            Self::TooLarge(_) => Some("check that it is the right file, or shorten it"),
+            Self::Pipe => Some("save the content in a regular file, and name that"),
+            Self::NoWriter => Some("start the program that writes it, or name a regular file"),
+        }
+    }
+}
+
+/// Errors of the system remain. A pipe without a writer has the kind [`ErrorKind::BrokenPipe`].
+impl From<ReadError> for io::Error {
+    fn from(error: ReadError) -> Self {
+        let kind = match error {
+            ReadError::Io(error) => return error,
+            ReadError::NoWriter => ErrorKind::BrokenPipe,
+            ReadError::TooLarge(_) | ReadError::NotRegular | ReadError::Pipe => {
+                ErrorKind::InvalidData
+            }
+        };
+        let message = match error.remedy() {
+            Some(remedy) => format!("it {error}; {remedy}"),
+            None => format!("it {error}"),
+        };
+        Self::new(kind, message)
+    }
+}
+
+/// Reads a file of at most `bytes_max`.
+///
+/// # Errors
+/// Returns a [`ReadError`].
+pub fn read_file(path: &Path, bytes_max: u64, kinds: FileKinds) -> Result<Vec<u8>, ReadError> {
+    // Checked before opening, which would release the waiting writer of a pipe.
+    let kind = path.metadata()?.file_type();
+    if kinds == FileKinds::Regular && kind.is_fifo() {
+        return Err(ReadError::Pipe);
+    }
+    if kinds == FileKinds::Regular && !kind.is_file() {
+        return Err(ReadError::NotRegular);
+    }
+    let file = open_without_waiting(path)?;
+    let mut content = Vec::new();
+    if kinds == FileKinds::Any && !kind.is_file() {
+        if kind.is_fifo() && !has_writer(&file, &mut content)? {
+            return Err(ReadError::NoWriter);
+        }
+        let blocking = |flags| fcntl_setfl(&file, flags - OFlags::NONBLOCK);
+        fcntl_getfl(&file)
+            .and_then(blocking)
+            .map_err(io::Error::from)?;
+    }
+    read_rest(&file, content, bytes_max)
+}
+
+/// Like [`read_file`], for a regular file that is open.
+///
+/// # Errors
+/// Returns a [`ReadError`].
+pub fn read_open_file(file: &File, bytes_max: u64) -> Result<Vec<u8>, ReadError> {
+    read_rest(file, Vec::new(), bytes_max)
+}
+
+/// Like [`File::open`], which blocks on a pipe until it has a writer.
+///
+/// # Errors
+/// Returns the error of the system.
+pub fn open_without_waiting(path: &Path) -> io::Result<File> {
+    let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::NOCTTY | OFlags::CLOEXEC;
+    Ok(rustix::fs::open(path, flags, Mode::empty())?.into())
+}
+
+/// Returns whether a non-blocking pipe has or had a writer. May read one byte into `content`.
+fn has_writer(pipe: &File, content: &mut Vec<u8>) -> io::Result<bool> {
+    let wait = || poll(&mut [PollFd::new(pipe, PollFlags::IN)], Some(&WRITER_WAIT));
+    if rustix::io::retry_on_intr(wait)? > 0 {
+        return Ok(true);
+    }
+    // Only a read distinguishes a silent writer from none.
+    match pipe.take(1).read_to_end(content) {
+        Err(error) if error.kind() == ErrorKind::WouldBlock => Ok(true),
+        read => Ok(read? > 0),
+    }
+}
+
+fn read_rest(file: &File, mut content: Vec<u8>, bytes_max: u64) -> Result<Vec<u8>, ReadError> {
+    file.take(bytes_max.saturating_add(1))
+        .read_to_end(&mut content)?;
+    if content.len() as u64 > bytes_max {
+        return Err(ReadError::TooLarge(bytes_max));
+    }
+    Ok(content)
+}
