@@ -93,6 +93,13 @@ impl ForeignAuthority {
         self.anchors.shares_key_with(&other.anchors)
     }
 
+    /// The public keys of the authorities, in DER.
+    #[doc(hidden)]
+    pub fn keys(&self) -> impl Iterator<Item = &[u8]> {
+        let roots = self.anchors.roots.roots.iter();
+        roots.map(|root| root.subject_public_key_info.as_ref())
+    }
+
     /// Whether it has a key in common with the own cluster's authority.
     #[must_use]
     pub fn shares_key_with_own(&self, own: &Credentials) -> bool {

@@ -165,10 +165,11 @@ impl AgentContext {
     /// Returns the services of the config, and then those found in Kubernetes.
     pub(super) fn services(&self) -> Vec<ServiceConfig> {
         let (config, discovered) = (self.config(), self.kubernetes.services.now());
+        let own: BTreeSet<_> = config.services.iter().map(|own| &own.name).collect();
         let discovered = discovered
             .iter()
             .map(|service| &service.config)
-            .filter(|found| config.services.iter().all(|own| own.name != found.name));
+            .filter(|found| !own.contains(&found.name));
         config.services.iter().chain(discovered).cloned().collect()
     }
 

@@ -39,7 +39,7 @@ pub(super) fn file(
     syntax::report_errors(text, root.get_ref(), &syntax_errors, &place_at, report);
     let mut converter = Converter {
         place_at: &place_at,
-        syntax_errors: &syntax_errors,
+        syntax_errors: &syntax::error_offsets(&syntax_errors),
         origins,
         report,
     };
@@ -78,7 +78,8 @@ pub(super) fn assignment(
 struct Converter<'a> {
     /// Returns the place of an offset in the text.
     place_at: &'a dyn Fn(usize) -> Place,
-    syntax_errors: &'a [toml::de::Error],
+    /// The offsets of syntax errors, in ascending order.
+    syntax_errors: &'a [usize],
     origins: &'a mut Origins,
     report: &'a mut Report,
 }

@@ -34,10 +34,11 @@ pub(super) fn report_errors(
     place_at: &dyn Fn(usize) -> Place,
     report: &mut Report,
 ) {
-    let mut damaged = Vec::new();
+    let (offsets, mut damaged) = (error_offsets(errors), Vec::new());
     for (name, value) in root {
-        find_damaged(value, &full_key("", name.get_ref()), errors, &mut damaged);
+        find_damaged(value, &full_key("", name.get_ref()), &offsets, &mut damaged);
     }
+    damaged.sort_by_key(|(at, _)| at.end);
     let mut errors: Vec<_> = errors
         .iter()
         .map(|error| (error.span().unwrap_or(0..0), error.message()))
@@ -46,8 +47,8 @@ pub(super) fn report_errors(
     let mut last_place = None;
     for (span, message) in errors {
         let (value, key) = damaged
-            .iter()
-            .find(|(at, _)| touches(at, span.start))
+            .get(damaged.partition_point(|(at, _)| at.end < span.start))
+            .filter(|(at, _)| at.start <= span.start)
             .map(|(at, key)| (text.get(at.clone()).unwrap_or_default(), key.as_str()))
             .unwrap_or_default();
         let is_duplicate = message == "duplicate key";
@@ -74,22 +75,31 @@ pub(super) fn report_errors(
         .extend(damaged.into_iter().map(|(_, key)| key));
 }
 
-/// Whether a value contains a syntax error. In tables and lists of tables, only the affected values
+/// Returns the offsets of the errors in their text, in ascending order.
+pub(super) fn error_offsets(errors: &[Error]) -> Vec<usize> {
+    let spans = errors.iter().filter_map(Error::span);
+    let mut offsets: Vec<usize> = spans.map(|span| span.start).collect();
+    offsets.sort_unstable();
+    offsets
+}
+
+/// Whether a value contains one of the [`error_offsets`]. In tables and lists of tables, only the affected values
 /// count.
-pub(super) fn is_damaged(value: &Spanned<DeValue<'_>>, errors: &[Error]) -> bool {
+pub(super) fn is_damaged(value: &Spanned<DeValue<'_>>, errors: &[usize]) -> bool {
     let is_table = |value: &Spanned<DeValue<'_>>| value.get_ref().is_table();
     let list = value.get_ref().as_array();
     let is_section =
         is_table(value) || list.is_some_and(|list| !list.is_empty() && list.iter().all(is_table));
-    let mut spans = errors.iter().filter_map(Error::span);
-    !is_section && spans.any(|error| touches(&value.span(), error.start))
+    let span = value.span();
+    let next = errors.get(errors.partition_point(|offset| *offset < span.start));
+    !is_section && next.is_some_and(|offset| *offset <= span.end)
 }
 
 /// Collects the spans and keys of the values with syntax errors.
 fn find_damaged(
     value: &Spanned<DeValue<'_>>,
     key: &str,
-    errors: &[Error],
+    errors: &[usize],
     found: &mut Vec<(Range<usize>, String)>,
 ) {
     if is_damaged(value, errors) {
@@ -103,10 +113,6 @@ fn find_damaged(
             find_damaged(inner, &format!("{key}[{index}]"), errors, found);
         }
     }
-}
-
-fn touches(span: &Range<usize>, offset: usize) -> bool {
-    span.start <= offset && offset <= span.end
 }
 
 fn line_at(text: &str, offset: usize) -> &str {

@@ -59,6 +59,7 @@ pub(super) fn validate(
 ) -> Option<Vec<TrustConfig>> {
     let count = entries.len();
     let mut indexes = BTreeMap::new();
+    let mut owners: BTreeMap<Vec<u8>, Cluster> = BTreeMap::new();
     let mut trusted: Vec<TrustConfig> = Vec::new();
     for (index, mut entry) in entries.into_iter().enumerate() {
         let key = |name: &str| format!("trust[{index}].{name}");
@@ -85,15 +86,18 @@ pub(super) fn validate(
             continue;
         };
         if earlier.is_none()
-            && let Some(other) = trusted
-                .iter()
-                .find(|other| other.authority.shares_key_with(&authority))
+            && let Some(other) = authority.keys().find_map(|key| owners.get(key))
         {
             check.error(
                 &key("ca"),
-                format!("contains a key that the authority of {} contains too", other.cluster),
+                format!("contains a key that the authority of {other} contains too"),
                 "two clusters with one authority cannot be distinguished, because its key can issue certificates of both: name the right file",
             );
+        }
+        for key in authority.keys() {
+            owners
+                .entry(key.to_vec())
+                .or_insert_with(|| authority.cluster().clone());
         }
         trusted.extend(entry.build(authority));
     }

@@ -313,9 +313,12 @@ impl Resources {
                 tunnel_report(tunnel, state, now_ms)
             })
             .collect();
+        let valid = tunnels.len();
         for (key, why) in &view.invalid {
             let cluster = key.strip_prefix(KEY_PREFIX).unwrap_or(key);
-            match tunnels.iter_mut().find(|tunnel| tunnel.cluster == cluster) {
+            let found =
+                tunnels[..valid].binary_search_by(|kept| kept.cluster.as_str().cmp(cluster));
+            match found.ok().and_then(|position| tunnels.get_mut(position)) {
                 // The tunnel stays as it was.
                 Some(kept) => {
                     kept.state = INVALID.to_owned();
