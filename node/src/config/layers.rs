@@ -12,9 +12,6 @@ use super::input::{self, Unreadable};
 use super::origins::{Origins, SourceLocation};
 use super::parse::{self, Step};
 
-/// The largest config file, in bytes.
-const FILE_BYTES_MAX: u64 = 1 << 20;
-
 /// The most entries of a list that can be set by index, as in `ingress[3].listen`.
 const INDEX_MAX: usize = 255;
 
@@ -73,14 +70,18 @@ impl Layers {
     /// Adds one file. Returns the entries of its `include`, each with its place.
     fn file(&mut self, path: &Arc<Path>) -> Vec<(SourceLocation, String)> {
         self.report.files.insert(path.to_path_buf());
-        let text = match input::read_text(path, FILE_BYTES_MAX) {
+        let text = match input::read_config(path) {
             Ok(text) => text,
             Err(Unreadable { what, remedy }) => {
                 let place = Place::File {
                     path: path.clone(),
                     line: None,
                 };
-                let remedy = remedy.unwrap_or("check the path given with --config");
+                let remedy = remedy.unwrap_or(if self.origins.file.as_ref() == Some(path) {
+                    "check the path given with --config"
+                } else {
+                    "check this included file and its permissions"
+                });
                 self.report.incomplete = true;
                 self.report.error(place, "", what, remedy);
                 return Vec::new();

@@ -26,7 +26,7 @@ pub struct Sources {
     pub join: Option<PathBuf>,
     /// `--allow`: the key `agent.allow`, unless empty.
     pub allow: Vec<String>,
-    /// `--config`: a TOML file of at most 1 MiB. Paths in it are relative to its directory.
+    /// `--config`: a TOML file of at most 8 MiB. Paths in it are relative to its directory.
     pub file: Option<PathBuf>,
     /// The environment: variables with the prefix `MESH__`, and those that name an HTTP proxy. Paths in
     /// them are relative to the working directory.

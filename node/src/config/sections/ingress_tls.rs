@@ -189,7 +189,7 @@ fn parse_certificates(
 ) -> Option<Vec<CertificateDer<'static>>> {
     let parsed = CertificateDer::pem_slice_iter(pem).take(CERTIFICATES_MAX + 1);
     let why = match parsed.collect::<Result<Vec<_>, _>>() {
-        Err(error) => error.to_string(),
+        Err(error) => certs::describe_pem_error(&error),
         Ok(all) if all.is_empty() => "it contains none".into(),
         Ok(all) if all.len() > CERTIFICATES_MAX => {
             format!("there are more than {CERTIFICATES_MAX}")
@@ -212,12 +212,14 @@ fn load_private_key(
     // An ingress may serve the node's own certificate, whose renewal leaves two keys.
     let pem = certs::select_key(cert_pem, check.read_pem(key, path)?);
     check.warn_if_readable(key, path);
-    PrivateKeyDer::from_pem_slice(&pem).ok().or_else(|| {
-        let what = format!("{} holds no private key", path.display());
-        check.reject(
-            key,
-            what,
-            "name a PEM file with BEGIN PRIVATE KEY in it, not encrypted",
-        )
-    })
+    let why = match PrivateKeyDer::from_pem_slice(&pem) {
+        Ok(private_key) => return Some(private_key),
+        Err(rustls_pki_types::pem::Error::NoItemsFound) => String::new(),
+        Err(error) => format!(": {}", certs::describe_pem_error(&error)),
+    };
+    check.reject(
+        key,
+        format!("{} holds no private key{why}", path.display()),
+        "name a PEM file with BEGIN PRIVATE KEY in it, not encrypted",
+    )
 }
