@@ -8,7 +8,7 @@ use clap::{Args, Subcommand};
 
 use super::CliError;
 use super::print::{print, remark};
-use crate::config::{self, Loaded, Role, Sources, load};
+use crate::config::{self, ConfigFiles, Loaded, ReplacedCertificates, Role, Sources};
 
 /// Arguments of `node config`.
 #[derive(Debug, Args)]
@@ -22,12 +22,24 @@ enum Verb {
     /// Write a config file to start from, in which every key is explained.
     Init(init::InitArgs),
     /// List all errors of a configuration, each with its place and remedy.
-    Check(SourceArgs),
+    Check(CheckArgs),
     /// Print the effective configuration as TOML, with the origin of each value; secrets appear as the
     /// paths of their files.
     Show(ShowArgs),
     /// Print the JSON Schema of a config file, for editors and pipelines.
     Schema,
+}
+
+#[derive(Debug, Args)]
+struct CheckArgs {
+    /// A new config file that is not installed yet: check it in place of the file of --config, which need not exist.
+    #[arg(long, value_name = "FILE", requires = "config")]
+    staged: Option<PathBuf>,
+    /// The final place of the staged file, if the file of --config includes it; it need not exist.
+    #[arg(long = "as", value_name = "FILE", requires = "staged")]
+    place: Option<PathBuf>,
+    #[command(flatten)]
+    source: SourceArgs,
 }
 
 #[derive(Debug, Args)]
@@ -96,9 +108,9 @@ pub(super) fn variables() -> Vec<(String, String)> {
 pub fn run(args: ConfigArgs) -> Result<(), CliError> {
     let text = match args.verb {
         Verb::Init(args) => init::run(&args)?,
-        Verb::Check(source) => summary(&loaded(&source)?),
+        Verb::Check(args) => summary(&check(&args)?),
         Verb::Show(ShowArgs { json, source }) => {
-            let loaded = loaded(&source)?;
+            let loaded = loaded(&source, &ConfigFiles::Disk)?;
             let shown = if json {
                 loaded.to_json().map(|value| format!("{value:#}\n"))
             } else {
@@ -113,13 +125,39 @@ pub fn run(args: ConfigArgs) -> Result<(), CliError> {
     print(&text)
 }
 
-/// Loads the configuration and writes its warnings to standard error.
-fn loaded(source: &SourceArgs) -> Result<Loaded, CliError> {
-    let loaded = load(&source.sources()).map_err(|errors| {
-        let count = errors.iter().count();
-        let noun = if count == 1 { "error" } else { "errors" };
-        CliError::Usage(format!("the configuration has {count} {noun}:\n{errors}"))
+/// Loads the configuration, with the staged file at its final place.
+fn check(args: &CheckArgs) -> Result<Loaded, CliError> {
+    let (Some(staged), Some(main)) = (&args.staged, &args.source.config) else {
+        return loaded(&args.source, &ConfigFiles::Disk);
+    };
+    let place = args.place.as_ref().unwrap_or(main);
+    let files = ConfigFiles::staged(staged, place.clone()).map_err(|error| {
+        let remedy = error.remedy.unwrap_or("check the path given with --staged");
+        CliError::Usage(format!("{}: {}: {remedy}", staged.display(), error.what))
     })?;
+    let loaded = loaded(&args.source, &files)?;
+    if !loaded
+        .texts
+        .keys()
+        .any(|file| config::is_same_place(file, place))
+    {
+        return Err(CliError::Usage(format!(
+            "--as {}: {} does not include this file, so it was not checked: name it or its directory in `include`; in a directory, its name must end in .toml",
+            place.display(),
+            main.display()
+        )));
+    }
+    Ok(loaded)
+}
+
+/// Loads the configuration and writes its warnings to standard error.
+fn loaded(source: &SourceArgs, files: &ConfigFiles) -> Result<Loaded, CliError> {
+    let loaded = config::load_from(&source.sources(), files, ReplacedCertificates::default())
+        .map_err(|errors| {
+            let count = errors.iter().count();
+            let noun = if count == 1 { "error" } else { "errors" };
+            CliError::Usage(format!("the configuration has {count} {noun}:\n{errors}"))
+        })?;
     for warning in &loaded.warnings {
         remark(&format!("warning: {warning}\n"));
     }

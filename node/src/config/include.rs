@@ -1,5 +1,6 @@
 //! `include`: further config files, and directories of them.
 
+use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 
 use super::input;
@@ -9,7 +10,7 @@ const FILES_MAX: usize = 4096;
 
 /// Returns the files of one entry of `include`: the file itself, or the files of a directory whose
 /// names end in `.toml`, sorted by name. An error is the problem and its remedy.
-pub(super) fn files(path: &Path) -> Result<Vec<PathBuf>, (String, &'static str)> {
+pub(crate) fn files(path: &Path) -> Result<Vec<PathBuf>, (String, &'static str)> {
     const REMEDY: &str =
         "create it, or correct the path (a relative one starts at the directory of this file)";
     let metadata = path
@@ -27,12 +28,7 @@ pub(super) fn files(path: &Path) -> Result<Vec<PathBuf>, (String, &'static str)>
     let mut files = Vec::new();
     for entry in path.read_dir().map_err(failed)? {
         let name = entry.map_err(failed)?.file_name();
-        // Backup and swap files of editors start with a dot or have another ending.
-        let is_config = !name.as_encoded_bytes().starts_with(b".")
-            && Path::new(&name)
-                .extension()
-                .is_some_and(|end| end == "toml");
-        if is_config {
+        if is_included_name(&name) {
             files.push(path.join(name));
         }
         if files.len() > FILES_MAX {
@@ -44,4 +40,11 @@ pub(super) fn files(path: &Path) -> Result<Vec<PathBuf>, (String, &'static str)>
     }
     files.sort_unstable();
     Ok(files)
+}
+
+/// Whether a file of an included directory is read. Backup and swap files of editors start with a dot or have
+/// another ending.
+pub(crate) fn is_included_name(name: &OsStr) -> bool {
+    !name.as_encoded_bytes().starts_with(b".")
+        && Path::new(name).extension().is_some_and(|end| end == "toml")
 }

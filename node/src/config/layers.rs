@@ -1,14 +1,15 @@
 //! The layers of a configuration, lowest first, and how they are merged.
 
-use std::path::Path;
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use ::config::{Config, ConfigError as MergeError, Map, Source, Value, ValueKind};
 
 use super::environment::{self, ENV_PREFIX};
 use super::errors::{Place, Report, quoted};
-use super::include;
-use super::input::{self, Unreadable};
+use super::files::{ConfigFiles, ConfigTexts};
+use super::input::Unreadable;
 use super::origins::{Origins, SourceLocation};
 use super::parse::{self, Step};
 
@@ -38,26 +39,27 @@ pub(super) struct Layers {
     layers: Vec<Layer>,
     /// The lists of tables in the files that were read, by name. They become one layer above the files.
     lists: Map<String, Value>,
+    texts: BTreeMap<PathBuf, Arc<str>>,
     origins: Origins,
     report: Report,
 }
 
 impl Layers {
-    /// Adds the file of `--config`, and above it the files that it includes.
-    pub(super) fn files(&mut self, main: &Arc<Path>) {
+    /// Adds the file of `--config`, and above it the files that it includes. Returns their texts.
+    pub(super) fn files(&mut self, main: &Arc<Path>, source: &ConfigFiles) -> ConfigTexts {
         self.origins.file = Some(main.clone());
         let dir = main.parent().unwrap_or(Path::new(""));
-        for (SourceLocation { place, key }, text) in self.file(main) {
+        for (SourceLocation { place, key }, text) in self.file(main, source) {
             let path = dir.join(text);
             self.report.files.insert(path.clone());
-            let files = include::files(&path).unwrap_or_else(|(what, remedy)| {
+            let files = source.included(&path).unwrap_or_else(|(what, remedy)| {
                 self.report.incomplete = true;
                 let what = format!("{} {what}", path.display());
                 self.report.error(place, &key, what, remedy);
                 Vec::new()
             });
             for file in files {
-                if let Some((nested, _)) = self.file(&file.into()).into_iter().next() {
+                if let Some((nested, _)) = self.file(&file.into(), source).into_iter().next() {
                     let what = "is not allowed in an included file";
                     let remedy = format!("name all files in {}", main.display());
                     self.report.error(nested.place, "include", what, remedy);
@@ -65,12 +67,13 @@ impl Layers {
             }
         }
         self.layers.push(Layer(std::mem::take(&mut self.lists)));
+        Arc::new(std::mem::take(&mut self.texts))
     }
 
     /// Adds one file. Returns the entries of its `include`, each with its place.
-    fn file(&mut self, path: &Arc<Path>) -> Vec<(SourceLocation, String)> {
+    fn file(&mut self, path: &Arc<Path>, source: &ConfigFiles) -> Vec<(SourceLocation, String)> {
         self.report.files.insert(path.to_path_buf());
-        let text = match input::read_config(path) {
+        let text = match source.read(path) {
             Ok(text) => text,
             Err(Unreadable { what, remedy }) => {
                 let place = Place::File {
@@ -88,6 +91,7 @@ impl Layers {
             }
         };
         let mut layer = parse::file(path, &text, &mut self.origins, &mut self.report);
+        self.texts.insert(path.to_path_buf(), text);
         let included = match layer.remove("include") {
             Some(Value {
                 kind: ValueKind::Array(list),

@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 use super::checker::Checker;
 use super::errors::ConfigErrors;
 use super::extensions::Extensions;
+use super::files::{ConfigFiles, ConfigTexts};
 use super::layers::Layers;
 use super::origins::{Origin, Origins};
 use super::restrictions::Restrictions;
@@ -49,6 +50,7 @@ pub struct Loaded {
     /// file, the files that it includes, and the certificates, keys and tokens that these name. A
     /// change to one of them may change the configuration.
     pub files: Vec<PathBuf>,
+    pub(crate) texts: ConfigTexts,
     effective: Value,
     origins: Origins,
 }
@@ -107,35 +109,46 @@ impl Loaded {
 /// # Errors
 /// The errors of all layers at once.
 pub fn load(sources: &Sources) -> Result<Loaded, ConfigErrors> {
-    load_renewed(sources, ReplacedCertificates::default())
+    load_from(sources, &ConfigFiles::Disk, ReplacedCertificates::default())
 }
 
-/// As [`load`], for a running node that has renewed these certificates.
-pub(crate) fn load_renewed(
+/// As [`load`], with the config files of `files`, for a node that has renewed the certificates in `replaced`.
+pub(crate) fn load_from(
     sources: &Sources,
+    files: &ConfigFiles,
     replaced: ReplacedCertificates,
 ) -> Result<Loaded, ConfigErrors> {
     let now = certs::system_time()
         .current_time()
         .map_or(0, |time| time.as_secs());
-    load_layers(sources, i64::try_from(now).unwrap_or(i64::MAX), replaced)
+    load_layers(
+        sources,
+        files,
+        i64::try_from(now).unwrap_or(i64::MAX),
+        replaced,
+    )
 }
 
 /// As [`load`], with the current time in Unix seconds.
 #[cfg(test)]
 pub(super) fn load_at(sources: &Sources, now: i64) -> Result<Loaded, ConfigErrors> {
-    load_layers(sources, now, ReplacedCertificates::default())
+    load_layers(
+        sources,
+        &ConfigFiles::Disk,
+        now,
+        ReplacedCertificates::default(),
+    )
 }
 
 fn load_layers(
     sources: &Sources,
+    files: &ConfigFiles,
     now: i64,
     replaced: ReplacedCertificates,
 ) -> Result<Loaded, ConfigErrors> {
     let mut layers = Layers::default();
-    if let Some(path) = sources.file.as_deref() {
-        layers.files(&path.into());
-    }
+    let main = sources.file.as_deref();
+    let texts = main.map(|path| layers.files(&path.into(), files));
     let mut variables: Vec<_> = sources.env.iter().collect();
     variables.sort_unstable();
     for (name, value) in variables {
@@ -177,6 +190,7 @@ fn load_layers(
         extensions,
         warnings,
         files: report.files.into_iter().collect(),
+        texts: texts.unwrap_or_default(),
         effective,
         origins,
     })

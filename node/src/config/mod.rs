@@ -18,7 +18,7 @@
 //! | `extensions`, `restrictions`, `http_proxy` | the settings beside these structs |
 //! | `declare`, `setting`, `values`, `key` | the parts of a declaration |
 //! | `load` | loads the sources into a configuration |
-//! | `layers`, `include`, `environment`, `origins` | merges the layers, and keeps the origin of each value |
+//! | `layers`, `files`, `include`, `environment`, `origins` | merges the layers, and keeps the origin of each value |
 //! | `input`, `syntax`, `parse` | reads files, and checks syntax, keys and types |
 //! | `checker`, `errors`, `lookalikes` | collects errors and warnings |
 //! | `schema` | the keys as JSON Schema |
@@ -38,6 +38,7 @@ mod deny_list;
 mod environment;
 mod errors;
 mod extensions;
+mod files;
 mod filter;
 mod http_proxy;
 mod include;
@@ -72,9 +73,11 @@ pub(crate) use deny_list::{DenyEntry, DenyList};
 pub(crate) use errors::truncated;
 pub use errors::{ConfigError, ConfigErrors, Place};
 pub use extensions::Extensions;
+pub(crate) use files::{ConfigFiles, ConfigTexts, ReloadTrigger, is_same_place};
 pub use filter::{InvalidFilter, log_filter};
 pub use http_proxy::{HttpProxy, InvalidHttpProxy};
-pub(crate) use load::load_renewed;
+pub(crate) use include::{files as included_files, is_included_name};
+pub(crate) use load::load_from;
 pub use load::{Loaded, Sources, load};
 pub use model::*;
 pub use origins::Origin;
