@@ -147,6 +147,28 @@ tests:
           - labels: 'ALERTS{alertname="MeshConfigReloadFailed", alertstate="firing", instance="bad", severity="warning"}'
             value: 1
 
+  - name: a restart is pending, and a reload waits for a writer
+    interval: 1m
+    input_series:
+      - { series: 'mesh_problems{instance="bad", kind="restart_pending"}', values: 0 1x20 }
+      - { series: 'mesh_problems{instance="bad", kind="reload_delayed"}', values: 0 1x20 }
+      - { series: 'mesh_problems{instance="good", kind="restart_pending"}', values: 0 1x10 0x10 }
+      - { series: 'mesh_problems{instance="good", kind="reload_delayed"}', values: 0 1x3 0x17 }
+    promql_expr_test:
+      - { expr: 'ALERTS{alertstate="firing"}', eval_time: 5m, exp_samples: [] }
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 15m
+        exp_samples:
+          - labels: 'ALERTS{alertname="MeshReloadDelayed", alertstate="firing", instance="bad", kind="reload_delayed", severity="warning"}'
+            value: 1
+      - expr: ALERTS
+        eval_time: 16m
+        exp_samples:
+          - labels: 'ALERTS{alertname="MeshReloadDelayed", alertstate="firing", instance="bad", kind="reload_delayed", severity="warning"}'
+            value: 1
+          - labels: 'ALERTS{alertname="MeshRestartPending", alertstate="firing", instance="bad", kind="restart_pending", severity="warning"}'
+            value: 1
+
   # 600 dials a minute each: a tenth fails at `bad`, a hundredth at `good`; at `user` it is the users'
   # fault, and `quiet` has too few dials for an alert.
   - name: dials fail

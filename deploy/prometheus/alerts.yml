@@ -127,6 +127,26 @@ groups:
           description: It keeps the previous config, and would not start again.
           remedy: Run `node config check` on that host; docs/ALERTS.md#meshconfigreloadfailed
 
+      - alert: MeshRestartPending
+        expr: mesh_problems{kind="restart_pending"} > 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: '{{ $labels.instance }} needs a restart to apply its config.'
+          description: It keeps the previous values of some changed keys.
+          remedy: Find the keys with `node status`, and restart the node; docs/ALERTS.md#meshrestartpending
+
+      - alert: MeshReloadDelayed
+        expr: mesh_problems{kind="reload_delayed"} > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: '{{ $labels.instance }} waits for the writer of a file of its config.'
+          description: Changes of the config may not be in force until the writer has finished.
+          remedy: Find the file with `node status`; docs/ALERTS.md#meshreloaddelayed
+
       - alert: MeshDenyListRejected
         expr: mesh_problems{kind="deny_list"} > 0
         for: 1m

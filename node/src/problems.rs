@@ -10,7 +10,7 @@ use certs::format_utc;
 use prometheus::{IntGaugeVec, Opts, Registry};
 use tokio::time::Instant;
 
-use crate::admin_api::{Problem, ProblemKind, SLOW_READERS};
+use crate::admin_api::{Problem, ProblemKind, RELOAD_DELAYED, RESTART_PENDING, SLOW_READERS};
 use crate::config::ConfigErrors;
 use crate::expiry::Lifetime;
 use crate::live::Live;
@@ -38,6 +38,9 @@ const LOGGED: [ProblemKind; 3] = [
 
 /// Errors of a rejected config that its problem names.
 const ERRORS_MAX: usize = 3;
+
+/// Keys or files that one problem names.
+const NAMES_MAX: usize = 10;
 
 /// Why a config that was read again was rejected.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -104,28 +107,77 @@ impl Rejection {
 
 /// The result of the last reload of the config.
 #[derive(Debug)]
-pub(crate) struct LastReload(Live<Option<(u64, Rejection)>>);
+pub(crate) struct LastReload {
+    rejection: Live<Option<(u64, Rejection)>>,
+    /// The keys of the last valid config that take effect at the next start.
+    needs_restart: Live<Vec<String>>,
+    /// The files that were still being written.
+    unsettled: Live<Vec<String>>,
+}
 
 impl LastReload {
     /// The state after a start: no config was rejected.
     pub(crate) fn new() -> Self {
-        Self(Live::new(None))
+        Self {
+            rejection: Live::new(None),
+            needs_restart: Live::new(Vec::new()),
+            unsettled: Live::new(Vec::new()),
+        }
     }
 
     /// Stores the result of a reload at `now`, in Unix seconds. While reloads fail, the time of the first failure is
     /// kept.
     pub(crate) fn set(&self, result: Result<(), Rejection>, now: u64) {
-        let before = self.0.now();
+        let before = self.rejection.now();
         let since = before.as_ref().as_ref().map_or(now, |(since, _)| *since);
-        self.0.replace(result.err().map(|reason| (since, reason)));
+        self.rejection
+            .replace(result.err().map(|reason| (since, reason)));
     }
 
-    /// The problem, if the config was rejected.
-    pub(crate) fn problem(&self) -> Option<Problem> {
-        let rejected = self.0.now();
-        let (since, rejection) = rejected.as_ref().as_ref()?;
-        Some(rejection.problem(*since))
+    pub(crate) fn set_needs_restart(&self, keys: Vec<String>) {
+        self.needs_restart.replace(keys);
     }
+
+    pub(crate) fn set_unsettled(&self, files: Vec<String>) {
+        self.unsettled.replace(files);
+    }
+
+    /// The reasons why the node does not run with the config in its files.
+    pub(crate) fn problems(&self) -> Vec<Problem> {
+        let rejected = self.rejection.now();
+        let rejected = rejected.as_ref().as_ref();
+        let rejected = rejected.map(|(since, rejection)| rejection.problem(*since));
+        let restart = listed(&self.needs_restart.now()).map(|keys| {
+            Problem::named(
+                RESTART_PENDING,
+                format!("changes of the config are not in force before a restart: {keys}"),
+                "restart the node, or undo these changes".into(),
+            )
+        });
+        let delayed = reload_delayed(&self.unsettled.now());
+        [rejected, delayed, restart].into_iter().flatten().collect()
+    }
+}
+
+/// Returns the problem if there are `files` whose writer has not finished.
+pub(crate) fn reload_delayed(files: &[String]) -> Option<Problem> {
+    Some(Problem::named(
+        RELOAD_DELAYED,
+        format!(
+            "changes may not be in force, because these files are still being written: {}",
+            listed(files)?
+        ),
+        "let the writer finish, or end it (`fuser -v FILE` names it); if there is none, run `touch FILE`".into(),
+    ))
+}
+
+/// Joins the first names; `None` if there are none.
+fn listed(names: &[String]) -> Option<String> {
+    let mut text = names[..names.len().min(NAMES_MAX)].join(", ");
+    if let more @ 1.. = names.len().saturating_sub(NAMES_MAX) {
+        text += &format!(", and {more} more");
+    }
+    (!names.is_empty()).then_some(text)
 }
 
 /// Returns a problem for each certificate that has expired or expires soon. The keys of `lifetimes` are the
@@ -306,11 +358,11 @@ mod tests {
     #[test]
     fn a_rejection_lasts_from_its_first_failure_until_a_success() {
         let reload = LastReload::new();
-        assert_eq!(reload.problem(), None);
+        assert_eq!(reload.problems(), []);
         let rejected = |reason: &str| Err(Rejection::from_message(reason.to_owned()));
         reload.set(rejected("first"), 1_800_000_000);
         reload.set(rejected("second"), 1_800_000_060);
-        let what = reload.problem().map(|problem| problem.what);
+        let what = reload.problems().pop().map(|problem| problem.what);
         assert_eq!(
             what.as_deref(),
             Some(
@@ -318,10 +370,20 @@ mod tests {
             )
         );
         reload.set(Ok(()), 1_800_000_120);
-        assert_eq!(reload.problem(), None);
+        assert_eq!(reload.problems(), []);
         reload.set(rejected("third"), 1_800_000_180);
-        let what = reload.problem().map(|problem| problem.what);
+        let what = reload.problems().pop().map(|problem| problem.what);
         assert!(what.is_some_and(|what| what.contains("2027-01-15T08:03:00Z")));
+    }
+
+    #[test]
+    fn a_restart_stays_pending_after_a_rejection() {
+        let reload = LastReload::new();
+        reload.set_needs_restart((0..12).map(|index| format!("k{index}")).collect());
+        reload.set(Err(Rejection::from_message("typo".into())), 0);
+        let problems = reload.problems();
+        assert_eq!(problems[0].kind, ProblemKind::Config);
+        assert!(problems[1].what.ends_with("k8, k9, and 2 more"));
     }
 
     #[test]

@@ -27,6 +27,12 @@ pub(crate) const SLOW_READERS: &str = "slow_readers";
 /// The kind for proxies that hold uneven shares of the agents.
 pub(crate) const IMBALANCE: &str = "imbalance";
 
+/// The kind for changed keys that take effect at the next start.
+pub(crate) const RESTART_PENDING: &str = "restart_pending";
+
+/// The kind for files of the config whose writer has not finished.
+pub(crate) const RELOAD_DELAYED: &str = "reload_delayed";
+
 impl Problem {
     pub(crate) fn new(kind: ProblemKind, what: String, remedy: String) -> Self {
         Self {
@@ -56,7 +62,7 @@ impl Problem {
         ProblemKind::ALL
             .map(ProblemKind::as_str)
             .into_iter()
-            .chain([SLOW_READERS, IMBALANCE])
+            .chain([SLOW_READERS, IMBALANCE, RESTART_PENDING, RELOAD_DELAYED])
     }
 
     /// Returns the kind as JSON and metrics name it, also for [`ProblemKind::Other`].

@@ -88,8 +88,7 @@ impl Observer {
     /// Returns the current problems, the worst first.
     pub(crate) fn problems(&self) -> Vec<Problem> {
         let context = &self.context;
-        let mut problems = Vec::new();
-        problems.extend(context.last_reload.problem());
+        let mut problems = context.last_reload.problems();
         let (counts, failing) = (context.pool.counts(), context.pool.current_failure());
         if !self.is_leaving() && counts.connected < counts.desired {
             let why = failing.map_or_else(String::new, |why| format!(": {why}"));

@@ -1,12 +1,17 @@
 //! Applies a new config to a running node.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use certs::Identity;
+use mesh_proto::grant::{Grant, Permission, PrincipalPattern};
 
 use super::{Bound, Role};
-use crate::config::{ConfigErrors, Extensions, IngressAuth, NodeConfig, Reloaded, Restrictions};
-use crate::problems::Rejection;
+use crate::config::{
+    ConfigErrors, DenyList, Extensions, IngressAuth, NodeConfig, ProxyConfig, Reloaded,
+    Restrictions,
+};
+use crate::problems::{LastReload, Rejection};
 use crate::{agent, proxy};
 
 /// A reload was rejected. The node keeps its config.
@@ -80,7 +85,13 @@ impl Bound {
                 self.apply_reload_with_restrictions(config, extensions)
             });
         let rejection = result.as_ref().map(|_| ()).map_err(ReloadError::rejection);
-        self.revoker().reloaded(rejection);
+        let revoker = self.revoker();
+        if let Ok(reloaded) = &result {
+            revoker
+                .last_reload()
+                .set_needs_restart(reloaded.needs_restart.clone());
+        }
+        revoker.reloaded(rejection);
         result
     }
 
@@ -142,7 +153,17 @@ impl Bound {
         });
         let log_filter = config.common().log.filter.clone();
         let mut reloaded = match (&mut self.role, config) {
-            (Role::Proxy(proxy), NodeConfig::Proxy(config)) => proxy.reload(*config, extensions)?,
+            (Role::Proxy(proxy), NodeConfig::Proxy(config)) => {
+                let opened = unrestricted_kinds(&proxy.settings().config().grants, &config.grants);
+                let reloaded = proxy.reload(*config, extensions)?;
+                for kind in opened {
+                    tracing::warn!(
+                        target: "node::app",
+                        "the last grant of \"dial\" for {kind}:* was removed, so every {kind} may now dial every agent; to deny that, add a grant with who = [\"{kind}:*\"] and agents = []"
+                    );
+                }
+                reloaded
+            }
             (Role::Agent(agent), NodeConfig::Agent(config)) => agent.reload(*config, extensions),
             (Role::Proxy(_), NodeConfig::Agent(_)) | (Role::Agent(_), NodeConfig::Proxy(_)) => {
                 return Err(ReloadError::Role);
@@ -164,6 +185,22 @@ impl Bound {
     }
 }
 
+/// Returns the kinds of principals that regain their default right to dial everything.
+fn unrestricted_kinds(before: &[Grant], after: &[Grant]) -> Vec<&'static str> {
+    let restricted = |grants: &[Grant]| -> BTreeSet<&'static str> {
+        grants
+            .iter()
+            .filter(|grant| grant.may.contains(&Permission::Dial))
+            .flat_map(|grant| grant.who.iter().map(PrincipalPattern::kind))
+            .collect()
+    };
+    let (before, after) = (restricted(before), restricted(after));
+    ["user", "token", "ingress"]
+        .into_iter()
+        .filter(|kind| before.contains(kind) && !after.contains(kind))
+        .collect()
+}
+
 /// Applies revocations from a config while the node drains, because a drain may take hours.
 #[derive(Debug)]
 pub(crate) enum Revoker {
@@ -178,6 +215,26 @@ impl Revoker {
             Self::Proxy(proxy) => proxy.reloaded(result),
             Self::Agent(agent) => agent.reloaded(result),
         }
+    }
+
+    pub(crate) fn last_reload(&self) -> &LastReload {
+        match self {
+            Self::Proxy(proxy) => &proxy.last_reload,
+            Self::Agent(agent) => &agent.last_reload,
+        }
+    }
+
+    /// Applies a deny list, and nothing else.
+    pub(crate) fn replace_deny_list(&self, list: DenyList) {
+        let denied = list.identities().cloned().collect();
+        match self {
+            Self::Proxy(proxy) => {
+                let mut config = ProxyConfig::clone(&proxy.config());
+                config.common.denied = denied;
+                proxy.revoke(config, list)
+            }
+            Self::Agent(agent) => agent.revoke(denied, list),
+        };
     }
 
     /// Applies the revocations in `new`, and returns the changed keys.
