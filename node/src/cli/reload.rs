@@ -1,9 +1,14 @@
 //! Reloads the config of a running node and logs the result: on SIGHUP, after a file has changed, and
 //! again after a failure, because only some of the files may have been replaced yet.
+//!
+//! A reload waits until the files are settled, and is discarded if one changes while it reads. After [`SETTLE_MAX`] it
+//! proceeds, but never with an unsettled config file or deny list: half of either permits more than the whole.
+
+mod denials;
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use mesh_proto::backoff::Backoff;
@@ -12,16 +17,27 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
+use self::denials::Denials;
 use super::CliError;
-use super::watch::FileWatch;
+use super::watch::{FileWatch, Scan, Scanner};
 use crate::app::{Bound, ReloadError, Revoker};
 use crate::clock::WallClock;
-use crate::config::{self, ConfigErrors, Loaded, Reloaded, ReplacedCertificates, Sources};
+use crate::config::{
+    self, ConfigErrors, ConfigFiles, ConfigTexts, Loaded, ReloadTrigger, Reloaded,
+    ReplacedCertificates, Sources,
+};
+use crate::problems::reload_delayed;
 use crate::renewal::RenewalHistory;
 use crate::tasks::sleep_until;
 
 /// The delays before an invalid config is read again.
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
+
+/// The longest wait for files to settle.
+const SETTLE_MAX: Duration = Duration::from_secs(10);
+
+/// The wait after which new entries of the deny list are applied ahead of the reload.
+const DENIAL_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// Reads the config again when necessary.
 pub(super) struct Reloader {
@@ -30,16 +46,47 @@ pub(super) struct Reloader {
     /// Those of the running node.
     pub(super) renewals: RenewalHistory,
     files: FileWatch,
-    /// The runtime that watches the files.
-    runtime: Handle,
-    /// The read in progress, and its reason.
-    reading: Option<(Reason, JoinHandle<(Read, FileWatch)>)>,
+    running: RunningConfig,
+    /// The reload that waits for the files to settle, or is being read, and since when.
+    pending: Option<(Reason, Instant)>,
+    reading: Option<Reading>,
+    /// The files that the last reload did not wait for. Another reload follows when they are settled.
+    unsettled: Vec<PathBuf>,
     /// `revoke` has applied only a part of the last config. If the drain is cancelled, the rest is due.
     is_partly_applied: bool,
     /// The next attempt after a failure.
     retry: Option<Retry>,
     /// The warnings of the last valid config; they are not logged again.
     warnings: BTreeSet<String>,
+}
+
+/// The parts of the config in force that later reloads need.
+struct RunningConfig {
+    trigger: ReloadTrigger,
+    texts: ConfigTexts,
+    denials: Denials,
+}
+
+impl RunningConfig {
+    fn of(loaded: &Loaded) -> Self {
+        Self {
+            trigger: loaded.extensions.reload_on,
+            texts: loaded.texts.clone(),
+            denials: Denials::of(loaded),
+        }
+    }
+
+    fn is_config_file(&self, file: &Path) -> bool {
+        self.texts.contains_key(file) || file.extension().is_some_and(|end| end == "toml")
+    }
+}
+
+/// A read in progress.
+struct Reading {
+    task: JoinHandle<(Read, Scan)>,
+    unsettled: Vec<PathBuf>,
+    /// It uses the previous texts of all config files, which only make sense together.
+    keeps_texts: bool,
 }
 
 struct Retry {
@@ -75,10 +122,10 @@ pub(super) struct Read {
 }
 
 /// Reads the config.
-pub(super) fn read(sources: &Sources, replaced: ReplacedCertificates) -> Read {
+pub(super) fn read(sources: &Sources, files: &ConfigFiles, replaced: ReplacedCertificates) -> Read {
     let at = i128::from(WallClock::system().unix_millis()) * 1_000_000;
     Read {
-        loaded: config::load_renewed(sources, replaced),
+        loaded: config::load_from(sources, files, replaced),
         at,
     }
 }
@@ -95,88 +142,182 @@ impl Reloader {
     /// it should serve no connections.
     ///
     /// # Errors
-    /// If the signal handler cannot be installed.
-    pub(super) fn new(sources: Sources, read: &Read, runtime: Handle) -> Result<Self, CliError> {
+    /// If the config is invalid, or the signal handler cannot be installed.
+    pub(super) fn new(sources: Sources, read: Read, runtime: &Handle) -> Result<Self, CliError> {
         let hangups = signal(SignalKind::hangup())
             .map_err(|error| CliError::Failed(format!("cannot listen for signals: {error}")))?;
-        let mut files = FileWatch::new(&runtime);
-        files.watch(files_of(&read.loaded), read.at);
-        let warnings = read.loaded.as_ref().map(|loaded| loaded.warnings.clone());
+        let loaded = read
+            .loaded
+            .map_err(|errors| CliError::Usage(errors.to_string()))?;
         Ok(Self {
             sources,
             hangups,
             renewals: RenewalHistory::default(),
-            files,
-            runtime,
+            files: FileWatch::new(Scanner::new(runtime).watch(&loaded.files), read.at),
+            running: RunningConfig::of(&loaded),
+            pending: None,
             reading: None,
+            unsettled: Vec::new(),
             is_partly_applied: false,
             retry: None,
-            warnings: warnings.into_iter().flatten().collect(),
+            warnings: loaded.warnings.into_iter().collect(),
         })
     }
 
-    /// Waits for a reason to read the config. Cancel safe.
-    pub(super) async fn due(&mut self) -> Reason {
-        if self.is_partly_applied {
-            return Reason::Files;
+    /// Waits until the config is to be read. Cancel safe.
+    pub(super) async fn due(&mut self, revoker: &Revoker) -> Reason {
+        if std::mem::take(&mut self.is_partly_applied) {
+            self.request(Reason::Files);
         }
-        self.next_reason().await
+        self.next_reason(revoker).await
     }
 
-    async fn next_reason(&mut self) -> Reason {
-        if let Some((reason, _)) = &self.reading {
-            return *reason;
+    async fn next_reason(&mut self, revoker: &Revoker) -> Reason {
+        if let (Some((reason, _)), Some(_)) = (self.pending, &self.reading) {
+            return reason;
         }
-        let retry_at = self.retry.as_ref().map(|retry| retry.at);
-        tokio::select! {
-            biased;
-            Some(()) = self.hangups.recv() => Reason::Hangup,
-            () = self.files.changed() => Reason::Files,
-            () = sleep_until(retry_at) => Reason::Retry,
+        let follows_files = self.running.trigger == ReloadTrigger::Change;
+        loop {
+            let is_waiting = self.pending.is_some();
+            let retry = self.retry.as_ref();
+            let retry = retry.filter(|_| !is_waiting && follows_files);
+            let retry_at = retry.map(|retry| retry.at);
+            tokio::select! {
+                biased;
+                Some(()) = self.hangups.recv() => self.request(Reason::Hangup),
+                () = sleep_until(retry_at) => self.request(Reason::Retry),
+                () = self.files.scan_due(is_waiting) => {}
+            }
+            self.files.scan().await;
+            let unsettled = self.unsettled_now();
+            let has_settled = |file| unsettled.binary_search(file).is_err();
+            if (follows_files && self.files.has_changed()) || self.unsettled.iter().any(has_settled)
+            {
+                self.request(Reason::Files);
+            }
+            let waited = self.pending.map(|(_, since)| since.elapsed());
+            if waited.map_or(!follows_files, |waited| waited >= DENIAL_WAIT_MAX) {
+                self.running
+                    .denials
+                    .apply_additions(&self.files, revoker)
+                    .await;
+            }
+            // A writer that has stalled delays only one reload.
+            let is_stalled = |file: &PathBuf| {
+                self.unsettled.binary_search(file).is_ok() && !self.files.has_file_changed(file)
+            };
+            if let Some((reason, since)) = self.pending
+                && (unsettled.iter().all(is_stalled) || since.elapsed() >= SETTLE_MAX)
+            {
+                return reason;
+            }
         }
     }
 
-    /// Reads the config, or continues a cancelled read. Returns `None` after a panic.
-    pub(super) async fn read(&mut self, reason: Reason) -> Option<Result<Loaded, ConfigErrors>> {
-        let Self {
-            sources,
-            files,
-            reading,
-            renewals,
+    fn request(&mut self, reason: Reason) {
+        let (pending, _) = self.pending.get_or_insert((reason, Instant::now()));
+        if reason == Reason::Hangup || *pending == Reason::Retry {
+            *pending = reason;
+        }
+    }
+
+    fn unsettled_now(&self) -> Vec<PathBuf> {
+        // A SIGHUP in the middle of a long series of changes does not mark its end.
+        let is_requested = matches!(self.pending, Some((Reason::Hangup, _)));
+        self.files
+            .unsettled(is_requested && self.unsettled.is_empty())
+    }
+
+    /// Reads the config, or continues a cancelled read. Returns `None` if there is no result to apply.
+    pub(super) async fn read(&mut self, revoker: &Revoker) -> Option<Result<Loaded, ConfigErrors>> {
+        if self.reading.is_none() {
+            self.reading = Some(self.start_reading());
+        }
+        let result = (&mut self.reading.as_mut()?.task).await;
+        let Reading {
+            unsettled,
+            keeps_texts,
             ..
-        } = self;
-        let (_, handle) = reading.get_or_insert_with(|| {
-            let sources = sources.clone();
-            let replaced = renewals.lock().clone();
-            let mut files = std::mem::replace(files, FileWatch::idle());
-            #[expect(
-                clippy::disallowed_methods,
-                reason = "files may be on a slow disk, and this thread serves connections"
-            )]
-            let handle = tokio::task::spawn_blocking(move || {
-                let read = read(&sources, replaced);
-                files.watch(files_of(&read.loaded), read.at);
-                (read, files)
-            });
-            (reason, handle)
-        });
-        let read = handle.await;
-        self.reading = None;
-        match read {
-            Ok((read, files)) => {
-                self.files = files;
-                Some(read.loaded)
-            }
+        } = self.reading.take()?;
+        let (Read { mut loaded, at }, scan) = match result {
+            Ok(read) => read,
             Err(error) => {
-                // The read panicked and lost the watch; the next read sets the files again.
                 tracing::error!(%error, "reading the config failed; the running config is unchanged");
-                self.files = FileWatch::new(&self.runtime);
-                // Without this, the next read would start at once.
-                self.is_partly_applied = false;
+                self.pending = None;
                 self.retry = Some(Retry::after(u32::MAX, error.to_string()));
-                None
+                return None;
             }
+        };
+        let changed = self.files.changed_during_read(&scan, at);
+        let is_overdue = !unsettled.is_empty()
+            || self
+                .pending
+                .is_some_and(|(_, since)| since.elapsed() >= SETTLE_MAX);
+        let invalidates =
+            |file: &PathBuf| !is_overdue || (!keeps_texts && self.running.is_config_file(file));
+        if changed.iter().any(invalidates) {
+            self.files.record_scan(scan);
+            return None;
         }
+        self.pending = None;
+        self.files.record_read(scan, &changed, unsettled.is_empty());
+        let denials = &self.running.denials;
+        if let Ok(loaded) = &mut loaded
+            && loaded.extensions.deny.file.as_deref() == denials.file()
+            && unsettled
+                .iter()
+                .chain(&changed)
+                .any(|file| Some(file.as_path()) == denials.file())
+        {
+            denials.restore(loaded);
+        }
+        self.set_unsettled(unsettled, revoker);
+        Some(loaded)
+    }
+
+    fn start_reading(&self) -> Reading {
+        let unsettled = self.unsettled_now();
+        let keeps_texts = unsettled
+            .iter()
+            .any(|file| self.running.is_config_file(file));
+        let files = if keeps_texts {
+            ConfigFiles::Previous(self.running.texts.clone())
+        } else {
+            ConfigFiles::Disk
+        };
+        let (sources, scanner) = (self.sources.clone(), self.files.scanner());
+        let replaced = self.renewals.lock().clone();
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "files may be on a slow disk, and this thread serves connections"
+        )]
+        let task = tokio::task::spawn_blocking(move || {
+            let read = read(&sources, &files, replaced);
+            let scan = if keeps_texts {
+                // The files on the disk may include others than the previous texts.
+                scanner.watch_also(files_of(&read.loaded))
+            } else {
+                scanner.watch(files_of(&read.loaded))
+            };
+            (read, scan)
+        });
+        Reading {
+            task,
+            unsettled,
+            keeps_texts,
+        }
+    }
+
+    fn set_unsettled(&mut self, files: Vec<PathBuf>, revoker: &Revoker) {
+        let names: Vec<String> = files
+            .iter()
+            .map(|file| file.display().to_string())
+            .collect();
+        if let Some(problem) = reload_delayed(&names).filter(|_| files != self.unsettled) {
+            tracing::warn!(remedy = problem.remedy, "{}", problem.what);
+        }
+        revoker.last_reload().set_unsettled(names);
+        self.unsettled = files;
     }
 
     /// Applies the changes that need no restart. After an error, the running config is unchanged.
@@ -186,7 +327,7 @@ impl Reloader {
         loaded: Result<Loaded, ConfigErrors>,
         reason: Reason,
     ) {
-        self.is_partly_applied = false;
+        let running = loaded.as_ref().ok().map(RunningConfig::of);
         let warnings = match &loaded {
             Ok(loaded) => loaded.warnings.iter().cloned().collect(),
             Err(_) => BTreeSet::new(),
@@ -202,6 +343,9 @@ impl Reloader {
                     tracing::warn!("{warning}");
                 }
                 self.warnings = warnings;
+                if let Some(running) = running {
+                    self.running = running;
+                }
                 let had_failed = self.retry.take().is_some();
                 log_reload(&reloaded, reason, had_failed);
             }
@@ -213,11 +357,12 @@ impl Reloader {
     /// longer permits.
     pub(super) async fn revoke(&mut self, revoker: &Revoker) -> Infallible {
         loop {
-            let reason = self.next_reason().await;
-            match self.read(reason).await {
+            let reason = self.next_reason(revoker).await;
+            match self.read(revoker).await {
                 Some(Ok(loaded)) => {
                     self.is_partly_applied = true;
                     self.retry = None;
+                    self.running = RunningConfig::of(&loaded);
                     revoker.reloaded(Ok(()));
                     let changed = revoker.apply_reload(loaded.config, loaded.extensions);
                     if !changed.is_empty() {
@@ -241,9 +386,13 @@ impl Reloader {
         let before = self.retry.take();
         let is_known = before.as_ref().is_some_and(|before| before.error == error);
         if reason == Reason::Hangup || !is_known {
+            let next = match self.running.trigger {
+                ReloadTrigger::Change => "it will be tried again",
+                ReloadTrigger::Signal => "correct it and send SIGHUP",
+            };
             tracing::error!(
                 %error,
-                "the config was not reloaded, and nothing has changed; it will be tried again"
+                "the config was not reloaded, and nothing has changed; {next}"
             );
             if concerns_deny_list {
                 tracing::error!(

@@ -25,7 +25,7 @@ use super::output;
 use super::reload::{self, Reloader};
 use super::supervisor::Supervisor;
 use crate::app::{self, Bound, Parts, Runtimes};
-use crate::config::{Loaded, LogConfig, ReplacedCertificates, Sources};
+use crate::config::{ConfigFiles, Loaded, LogConfig, ReplacedCertificates, Sources};
 use crate::log::{Log, LogError};
 
 /// The number of task polls after which a runtime checks its sockets, even if more tasks are ready. A
@@ -58,7 +58,11 @@ pub(super) fn run_node(
     on_connected: impl FnOnce(),
 ) -> Result<(), CliError> {
     let _flush = output::start(report_dropped)?;
-    let read = reload::read(&sources, ReplacedCertificates::default());
+    let read = reload::read(
+        &sources,
+        &ConfigFiles::Disk,
+        ReplacedCertificates::default(),
+    );
     let mut loaded = match &read.loaded {
         Ok(loaded) => loaded.clone(),
         Err(errors) => return Err(CliError::Usage(errors.to_string())),
@@ -74,7 +78,7 @@ pub(super) fn run_node(
     let outcome = threads.main.block_on(async {
         let mut signals = Signals::new()?;
         let runtimes = threads.runtimes.clone();
-        let mut reloader = Reloader::new(sources, &read, runtimes.admin.clone())?;
+        let mut reloader = Reloader::new(sources, read, &runtimes.admin)?;
         let parts = Parts {
             runtimes: runtimes.clone(),
             log: Some(log),
@@ -128,15 +132,16 @@ async fn report_connection(
 
 /// Applies changes of the config. Returns when a drain that was requested over the admin API has passed its notice.
 async fn reload_until_drain(bound: &mut Bound, reloader: &mut Reloader, supervisor: &Supervisor) {
+    let revoker = bound.revoker();
     loop {
         tokio::select! {
             biased;
-            reason = reloader.due() => {
+            reason = reloader.due(&revoker) => {
                 let _reloading = supervisor.reloading();
                 // A read can hang, for example on a network file system.
                 tokio::select! {
                     biased;
-                    read = reloader.read(reason) => {
+                    read = reloader.read(&revoker) => {
                         if let Some(loaded) = read {
                             reloader.reload(bound, loaded, reason);
                         }
@@ -147,7 +152,6 @@ async fn reload_until_drain(bound: &mut Bound, reloader: &mut Reloader, supervis
             }
             () = bound.drain_requested() => {}
         }
-        let revoker = bound.revoker();
         tokio::select! {
             biased;
             has_started = bound.notice() => if has_started {

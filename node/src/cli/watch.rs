@@ -1,44 +1,53 @@
-//! Detects changes of files.
+//! Detects changes of files, and whether they are complete.
 //!
-//! Directories are watched in addition to the files, because editors, `mv` and mounted secrets of
-//! Kubernetes replace a file or a link. An event only triggers a check; the metadata decides whether a
-//! file has changed.
+//! An event only triggers a scan; the metadata decides whether a file has changed. A change is *settled* when no
+//! writer has the file open, and scans have found the same metadata for a while.
 
 #[cfg_attr(not(target_os = "linux"), path = "watch/polling.rs")]
 mod events;
+#[cfg(target_os = "linux")]
+mod paths;
+#[cfg(test)]
+#[cfg(target_os = "linux")]
+mod tests;
 
-use std::collections::{BTreeSet, VecDeque};
-use std::ffi::OsString;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::io;
 use std::os::unix::fs::MetadataExt as _;
-use std::path::{Component, Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
+use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use self::events::Watcher;
 use crate::clock::WallClock;
+use crate::config::{included_files, is_included_name};
+use crate::tasks::sleep_until;
 
-/// The time without events after which a change counts as complete: a certificate and its key are
-/// written one after the other.
+/// The time without a change after which a file is settled: a certificate and its key are written one after the
+/// other. Also the shortest time between two scans.
 const QUIET: Duration = Duration::from_millis(300);
 
-/// The longest wait for a time without events.
-const SETTLE_MAX: Duration = Duration::from_secs(5);
+/// The same after a file has appeared, because more may follow, and for files that are polled.
+const QUIET_AFTER_ADDITION: Duration = Duration::from_secs(1);
 
-/// The most links that are followed from one path.
-const LINKS_MAX: usize = 40;
+/// The same after a file was removed or emptied, because it may be about to return, and after lost events.
+const QUIET_AFTER_LOSS: Duration = Duration::from_secs(5);
+
+/// The time between scans if events do not report every change.
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The most by which the timestamps of files lag behind the clock.
 const TIME_LAG_NANOS: i128 = 20_000_000;
 
 /// The metadata that identifies a version of a file.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct FileVersion {
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct FileVersion {
     device: u64,
     inode: u64,
     size: u64,
@@ -46,264 +55,345 @@ struct FileVersion {
     modified: i128,
     /// Unlike `modified`, programs cannot set this time.
     changed: i128,
+    /// A writer has the file open.
+    is_open: bool,
 }
 
-/// Watches files.
-pub(super) struct FileWatch {
+/// The watched files that exist, with the config files of watched directories.
+type Versions = BTreeMap<PathBuf, FileVersion>;
+
+/// Tells the watch that events have arrived.
+#[derive(Default)]
+struct Activity {
+    wake: Notify,
+    has_events: AtomicBool,
+    has_lost_events: AtomicBool,
+}
+
+#[cfg_attr(
+    not(target_os = "linux"),
+    allow(dead_code, reason = "there are no events")
+)]
+impl Activity {
+    fn notify(&self) {
+        self.has_events.store(true, Ordering::SeqCst);
+        self.wake.notify_one();
+    }
+
+    fn notify_lost_events(&self) {
+        self.has_lost_events.store(true, Ordering::SeqCst);
+        self.notify();
+    }
+}
+
+/// Reads the metadata of the files. Its methods block on the disk.
+#[derive(Clone)]
+pub(super) struct Scanner {
     /// `None` if inotify is not available.
-    watcher: Option<Watcher>,
-    /// The names of the files after all links are resolved, for the task that reads events.
-    names: Arc<Mutex<BTreeSet<OsString>>>,
-    /// The last known version of each file; `None` if it did not exist.
-    files: Vec<(PathBuf, Option<FileVersion>)>,
-    activity: Arc<Notify>,
-    /// An event arrived, and the files were not checked since.
-    has_activity: bool,
+    watcher: Option<Arc<Watcher>>,
+    activity: Arc<Activity>,
+    files: Arc<BTreeSet<PathBuf>>,
+    is_polled: bool,
+}
+
+/// The state of the files at one time.
+pub(super) struct Scan {
+    scanner: Scanner,
+    versions: Versions,
+    started: Instant,
+}
+
+impl Scanner {
+    /// Creates a scanner without files. `runtime` reads the events.
+    pub(super) fn new(runtime: &Handle) -> Self {
+        let activity = Arc::<Activity>::default();
+        Self {
+            watcher: Watcher::new(runtime, activity.clone()).map(Arc::new),
+            activity,
+            files: Arc::default(),
+            is_polled: true,
+        }
+    }
+
+    /// Replaces the watched files, and scans them.
+    pub(super) fn watch(mut self, files: &[PathBuf]) -> Scan {
+        self.files = Arc::new(files.iter().cloned().collect());
+        self.activity.has_events.store(true, Ordering::SeqCst);
+        self.scan()
+    }
+
+    /// Adds to the watched files, and scans them.
+    pub(super) fn watch_also(self, files: &[PathBuf]) -> Scan {
+        let all: Vec<PathBuf> = self.files.iter().chain(files).cloned().collect();
+        self.watch(&all)
+    }
+
+    /// Whether a scan finds `file` if it exists.
+    fn covers(&self, file: &Path) -> bool {
+        let is_watched = |path: &Path| self.files.contains(path);
+        is_watched(file)
+            || (file.parent().is_some_and(is_watched)
+                && file.file_name().is_some_and(is_included_name))
+    }
+
+    fn scan(mut self) -> Scan {
+        let started = Instant::now();
+        // The watches come first, so that no change is lost in between.
+        if self.activity.has_events.swap(false, Ordering::SeqCst)
+            && let Some(watcher) = &self.watcher
+        {
+            self.is_polled = !watcher.watch(&self.files);
+        }
+        let mut versions = Versions::new();
+        for file in self.files.iter() {
+            add_versions(file, &mut versions);
+        }
+        if let Some(watcher) = &self.watcher {
+            let is_open = watcher.open_files();
+            for (file, version) in &mut versions {
+                version.is_open = is_open(file);
+            }
+        }
+        Scan {
+            scanner: self,
+            versions,
+            started,
+        }
+    }
+}
+
+/// Compares scans with each other, and with the files as they were last read.
+pub(super) struct FileWatch {
+    latest: Scan,
+    scanning: Option<JoinHandle<Scan>>,
+    /// The versions at the last read.
+    read: Versions,
+    /// The versions at the last read that found all files settled.
+    settled: Versions,
+    /// When a scan last found each file changed, since that read.
+    changes: BTreeMap<PathBuf, Instant>,
+    /// Events were lost since that read.
+    has_lost_events: bool,
 }
 
 impl FileWatch {
-    /// A watch that never reports a change.
-    pub(super) fn idle() -> Self {
-        Self {
-            watcher: None,
-            names: Arc::default(),
-            files: Vec::new(),
-            activity: Arc::default(),
-            has_activity: false,
+    /// Starts with files that were read at `read_at`, in nanoseconds since 1970, before they were watched.
+    pub(super) fn new(scan: Scan, read_at: i128) -> Self {
+        let mut this = Self {
+            latest: Scan {
+                scanner: Scanner {
+                    files: Arc::default(),
+                    ..scan.scanner.clone()
+                },
+                versions: Versions::new(),
+                started: scan.started,
+            },
+            scanning: None,
+            read: Versions::new(),
+            settled: Versions::new(),
+            changes: BTreeMap::new(),
+            has_lost_events: false,
+        };
+        let changed = this.changed_during_read(&scan, read_at);
+        this.record_read(scan, &changed, true);
+        this
+    }
+
+    pub(super) fn scanner(&self) -> Scanner {
+        self.latest.scanner.clone()
+    }
+
+    /// Waits until another scan is useful; `is_waiting` means that the caller waits for files to settle. Cancel safe.
+    pub(super) async fn scan_due(&self, is_waiting: bool) {
+        if self.scanning.is_some() {
+            return;
+        }
+        let Scan {
+            scanner, started, ..
+        } = &self.latest;
+        tokio::time::sleep_until(*started + QUIET).await;
+        let is_recent = |at: &Instant| *started < *at + QUIET_AFTER_LOSS;
+        if is_waiting || self.changes.values().any(is_recent) {
+            return;
+        }
+        // A file also stops counting as open without an event.
+        let polls = scanner.is_polled || self.open_files().next().is_some();
+        while !scanner.activity.has_events.load(Ordering::SeqCst) {
+            tokio::select! {
+                biased;
+                () = scanner.activity.wake.notified() => {}
+                () = sleep_until(polls.then_some(*started + POLL_INTERVAL)) => return,
+            }
         }
     }
 
-    /// Creates a watch without files. `runtime` reads the events.
-    pub(super) fn new(runtime: &Handle) -> Self {
-        let this = Self::idle();
-        let watcher = match Watcher::new(runtime, this.names.clone(), this.activity.clone()) {
-            Ok(watcher) => Some(watcher),
+    /// Scans the files, or continues a cancelled scan.
+    pub(super) async fn scan(&mut self) {
+        let scanner = self.scanner();
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "files may be on a slow disk, and this thread serves connections"
+        )]
+        let scanning = self
+            .scanning
+            .get_or_insert_with(|| tokio::task::spawn_blocking(|| scanner.scan()));
+        let scan = scanning.await;
+        self.scanning = None;
+        match scan {
+            Ok(scan) => self.record_scan(scan),
             Err(error) => {
-                warn_unwatched(&error);
-                None
-            }
-        };
-        Self { watcher, ..this }
-    }
-
-    /// Replaces the watched files. They were read at `read_at`, in nanoseconds since 1970: later
-    /// changes are reported. Blocks on the disk.
-    pub(super) fn watch(&mut self, files: &[PathBuf], read_at: i128) {
-        // Watch the files too: one that is bind-mounted alone is written through a directory elsewhere.
-        let watched_paths: BTreeSet<PathBuf> = files
-            .iter()
-            .flat_map(|file| {
-                watched_paths(file)
-                    .into_iter()
-                    .chain(fs::canonicalize(file).ok())
-            })
-            .collect();
-        *self.names.lock().unwrap_or_else(PoisonError::into_inner) = files
-            .iter()
-            .filter_map(|file| fs::canonicalize(file).ok())
-            .filter_map(|file| file.file_name().map(OsString::from))
-            .collect();
-        if let Some(watcher) = &mut self.watcher {
-            watcher.watch(&watched_paths);
-        }
-        // Read the metadata after the watch has started, so that no change is lost in between.
-        self.files = files
-            .iter()
-            .map(|file| (file.clone(), version(file)))
-            .collect();
-        // Ignore files with a time in the future, which were written while the clock was ahead.
-        let now = i128::from(WallClock::system().unix_millis() + 1) * 1_000_000;
-        let is_later = |version: &FileVersion| {
-            version.changed + TIME_LAG_NANOS >= read_at && version.changed <= now
-        };
-        self.has_activity = self
-            .files
-            .iter()
-            .any(|(_, version)| version.as_ref().is_some_and(is_later));
-        if self.has_activity {
-            for (_, version) in &mut self.files {
-                *version = None;
+                tracing::error!(%error, "examining the files of the config failed");
+                self.latest.started = Instant::now();
             }
         }
     }
 
-    /// Waits until files have changed and no event has arrived for [`QUIET`]. Cancel safe.
+    /// Waits until files have changed and are settled. Cancel safe.
     pub(super) async fn changed(&mut self) {
-        loop {
-            if !self.has_activity {
-                self.activity.notified().await;
-                self.has_activity = true;
+        while !self.has_changed() || !self.unsettled(false).is_empty() {
+            self.scan_due(false).await;
+            self.scan().await;
+        }
+    }
+
+    /// Whether the latest scan differs from the last read.
+    pub(super) fn has_changed(&self) -> bool {
+        self.latest.versions != self.read
+    }
+
+    /// Whether `file` is different in the latest scan and the last read.
+    pub(super) fn has_file_changed(&self, file: &Path) -> bool {
+        self.latest.versions.get(file) != self.read.get(file)
+    }
+
+    pub(super) fn version(&self, file: &Path) -> Option<FileVersion> {
+        self.latest.versions.get(file).copied()
+    }
+
+    /// The files that a writer has open.
+    pub(super) fn open_files(&self) -> impl Iterator<Item = &PathBuf> {
+        let versions = self.latest.versions.iter();
+        versions.filter_map(|(file, version)| version.is_open.then_some(file))
+    }
+
+    /// The files that may be incomplete, sorted. If `is_requested`, an operator has declared the set of files complete.
+    pub(super) fn unsettled(&self, is_requested: bool) -> Vec<PathBuf> {
+        let quiet = if is_requested { QUIET } else { self.quiet() };
+        let changes = self.changes.iter();
+        let recent = changes.filter(|(_, at)| self.latest.started < **at + quiet);
+        let recent = recent.map(|(file, _)| file);
+        let mut files: Vec<PathBuf> = recent.chain(self.open_files()).cloned().collect();
+        files.sort_unstable();
+        files.dedup();
+        files
+    }
+
+    fn quiet(&self) -> Duration {
+        let size = |versions: &Versions, file| versions.get(file).map_or(0, |version| version.size);
+        let is_lost =
+            |file| size(&self.settled, file) > 0 && size(&self.latest.versions, file) == 0;
+        let is_added = |file| !self.settled.contains_key(file);
+        if self.has_lost_events || self.changes.keys().any(is_lost) {
+            QUIET_AFTER_LOSS
+        } else if self.latest.scanner.is_polled || self.changes.keys().any(is_added) {
+            QUIET_AFTER_ADDITION
+        } else {
+            QUIET
+        }
+    }
+
+    /// Returns the files that have changed between the latest scan and `after`, which followed a read that started at
+    /// `read_at`. The read may have seen them incomplete.
+    pub(super) fn changed_during_read(&self, after: &Scan, read_at: i128) -> Vec<PathBuf> {
+        // Ignore times in the future, of files that were written while the clock was ahead.
+        let now = i128::from(WallClock::system().unix_millis() + 1) * 1_000_000;
+        let has_changed = |file: &&PathBuf| match (self.version(file), after.versions.get(*file)) {
+            // The config names this file for the first time.
+            (None, Some(new)) if !self.latest.scanner.covers(file) => {
+                new.is_open || (new.changed + TIME_LAG_NANOS >= read_at && new.changed <= now)
             }
-            let until = Instant::now() + SETTLE_MAX;
-            while Instant::now() < until
-                && tokio::time::timeout(QUIET, self.activity.notified())
-                    .await
-                    .is_ok()
-            {}
-            let files = self.files.clone();
-            #[expect(
-                clippy::disallowed_methods,
-                reason = "files may be on a slow disk, and this thread serves connections"
-            )]
-            let comparison = tokio::task::spawn_blocking(move || {
-                files.iter().any(|(file, before)| version(file) != *before)
-            });
-            let has_changed = comparison.await.unwrap_or(true);
-            self.has_activity = false;
-            if has_changed {
-                return;
+            // It was removed, unless the config no longer names it.
+            (Some(_), None) => after.scanner.covers(file),
+            (old, new) => old.as_ref() != new,
+        };
+        differing(&self.latest.versions, &after.versions)
+            .filter(has_changed)
+            .cloned()
+            .collect()
+    }
+
+    /// Records a read that was used, and the scan after it. The files in `changed` are due to be read again.
+    pub(super) fn record_read(&mut self, after: Scan, changed: &[PathBuf], was_settled: bool) {
+        self.read.clone_from(&after.versions);
+        if was_settled {
+            self.settled.clone_from(&after.versions);
+            self.changes.clear();
+            self.has_lost_events = false;
+        }
+        for file in changed {
+            self.read.insert(file.clone(), FileVersion::default());
+            self.changes.insert(file.clone(), Instant::now());
+        }
+        self.latest = after;
+    }
+
+    /// Records a scan, also that after a read which was discarded.
+    pub(super) fn record_scan(&mut self, scan: Scan) {
+        let activity = &scan.scanner.activity;
+        let has_lost_events = activity.has_lost_events.swap(false, Ordering::SeqCst);
+        let now = Instant::now();
+        for file in differing(&self.latest.versions, &scan.versions) {
+            self.changes.insert(file.clone(), now);
+            // Without events, the watches do not follow a replaced file.
+            if scan.scanner.is_polled {
+                activity.has_events.store(true, Ordering::SeqCst);
             }
         }
+        // Files that came and went would otherwise accumulate while no read happens.
+        self.changes.retain(|file, at| {
+            now < *at + QUIET_AFTER_LOSS
+                || scan.versions.contains_key(file)
+                || self.settled.contains_key(file)
+        });
+        self.has_lost_events |= has_lost_events && !self.changes.is_empty();
+        self.latest = scan;
     }
 }
 
-fn warn_unwatched(error: &io::Error) {
-    tracing::warn!(
-        %error,
-        "cannot watch files: send SIGHUP after a change; is a limit of the system reached (sysctl fs.inotify)?"
-    );
+/// The files that have different versions, or only one.
+fn differing<'v>(old: &'v Versions, new: &'v Versions) -> impl Iterator<Item = &'v PathBuf> {
+    let changed = old
+        .iter()
+        .filter(|(file, version)| new.get(*file) != Some(version));
+    let added = new.keys().filter(|file| !old.contains_key(*file));
+    changed.map(|(file, _)| file).chain(added)
 }
 
-fn version(file: &Path) -> Option<FileVersion> {
-    let metadata = fs::metadata(file).ok()?;
-    let nanos = |seconds: i64, nanos: i64| i128::from(seconds) * 1_000_000_000 + i128::from(nanos);
-    Some(FileVersion {
+/// Adds the version of a file, or those of a directory and its config files.
+fn add_versions(path: &Path, versions: &mut Versions) {
+    if versions.contains_key(path) {
+        return;
+    }
+    let Ok(metadata) = fs::metadata(path) else {
+        return;
+    };
+    let mut version = FileVersion {
         device: metadata.dev(),
         inode: metadata.ino(),
-        size: metadata.size(),
-        modified: nanos(metadata.mtime(), metadata.mtime_nsec()),
-        changed: nanos(metadata.ctime(), metadata.ctime_nsec()),
-    })
-}
-
-/// The directories in which a change can make `path` refer to another file: its own, and those of all
-/// links in the path.
-fn watched_paths(path: &Path) -> BTreeSet<PathBuf> {
-    let mut watched_paths = BTreeSet::new();
-    let Ok(path) = std::path::absolute(path) else {
-        return watched_paths;
+        ..FileVersion::default()
     };
-    let mut at = PathBuf::from("/");
-    let mut ahead = steps(&path);
-    let mut links = 0;
-    while let Some(step) = ahead.pop_front() {
-        if step == ".." {
-            at.pop();
-            continue;
-        }
-        let next = at.join(&step);
-        match fs::read_link(&next) {
-            Ok(target) if links < LINKS_MAX => {
-                links += 1;
-                watched_paths.insert(at.clone());
-                if target.is_absolute() {
-                    at = PathBuf::from("/");
-                }
-                let mut expanded = steps(&target);
-                expanded.append(&mut ahead);
-                ahead = expanded;
+    if metadata.is_dir() {
+        // The times of a directory also change with temporary files.
+        for file in included_files(path).unwrap_or_default() {
+            if !file.is_dir() {
+                add_versions(&file, versions);
             }
-            // The file itself, or its first missing parent.
-            Ok(_) | Err(_) if ahead.is_empty() || !next.exists() => {
-                watched_paths.insert(at);
-                // A directory changes when a file is added or removed.
-                if next.is_dir() {
-                    watched_paths.insert(next);
-                }
-                break;
-            }
-            Ok(_) | Err(_) => at = next,
         }
+    } else {
+        let nanos = |seconds, nanos| i128::from(seconds) * 1_000_000_000 + i128::from(nanos);
+        version.size = metadata.size();
+        version.modified = nanos(metadata.mtime(), metadata.mtime_nsec());
+        version.changed = nanos(metadata.ctime(), metadata.ctime_nsec());
     }
-    watched_paths
-}
-
-fn steps(path: &Path) -> VecDeque<OsString> {
-    path.components()
-        .filter_map(|component| match component {
-            Component::Normal(name) => Some(name.to_owned()),
-            Component::ParentDir => Some("..".into()),
-            Component::Prefix(_) | Component::RootDir | Component::CurDir => None,
-        })
-        .collect()
-}
-
-#[cfg(test)]
-mod tests {
-    #![allow(clippy::unwrap_used)]
-
-    use std::io::Write as _;
-    use std::os::unix::fs::symlink;
-
-    use super::*;
-
-    const SHORT_WAIT: Duration = Duration::from_millis(100);
-    const LONG_WAIT: Duration = Duration::from_secs(30);
-
-    async fn changes_within(files: &FileWatch, within: Duration) -> bool {
-        tokio::time::timeout(within, files.activity.notified())
-            .await
-            .is_ok()
-    }
-
-    #[tokio::test]
-    async fn writes_to_other_files_are_ignored() {
-        let dir = tempfile::tempdir().unwrap();
-        let config = dir.path().join("proxy.toml");
-        fs::write(&config, "a").unwrap();
-        let mut log = fs::File::create(dir.path().join("proxy.log")).unwrap();
-        let mut files = FileWatch::new(&Handle::current());
-        files.watch(std::slice::from_ref(&config), i128::MAX);
-        for _ in 0..10 {
-            log.write_all(b"a line\n").unwrap();
-            fs::read(&config).unwrap();
-        }
-        assert!(!changes_within(&files, SHORT_WAIT).await);
-        drop(log);
-        assert!(!changes_within(&files, SHORT_WAIT).await, "another file");
-        fs::write(&config, "b").unwrap();
-        assert!(changes_within(&files, LONG_WAIT).await, "in place");
-        while changes_within(&files, SHORT_WAIT).await {}
-        let fresh = dir.path().join("fresh");
-        fs::write(&fresh, "c").unwrap();
-        fs::rename(&fresh, &config).unwrap();
-        assert!(changes_within(&files, LONG_WAIT).await, "replaced");
-    }
-
-    /// Kubernetes mounts a secret in this way: `tls.crt` is a link through `..data`, which is replaced.
-    #[test]
-    fn directories_of_links_are_watched() {
-        let dir = tempfile::tempdir().unwrap();
-        let root = dir.path().canonicalize().unwrap();
-        fs::create_dir_all(root.join("secret/..1")).unwrap();
-        fs::write(root.join("secret/..1/tls.crt"), "").unwrap();
-        symlink("..1", root.join("secret/..data")).unwrap();
-        symlink("..data/tls.crt", root.join("secret/tls.crt")).unwrap();
-        symlink(root.join("secret"), root.join("current")).unwrap();
-        let expected = |names: &[&str]| -> BTreeSet<PathBuf> {
-            names.iter().map(|name| root.join(name)).collect()
-        };
-        assert_eq!(
-            watched_paths(&root.join("secret/tls.crt")),
-            expected(&["secret", "secret/..1"])
-        );
-        let mut through = expected(&["secret", "secret/..1"]);
-        through.insert(root.clone());
-        assert_eq!(watched_paths(&root.join("current/tls.crt")), through);
-        // A missing file is detected when it is created.
-        assert_eq!(
-            watched_paths(&root.join("secret/new/tls.crt")),
-            expected(&["secret"])
-        );
-        assert_eq!(
-            watched_paths(&root.join("secret/../other.txt")),
-            BTreeSet::from([root.clone()])
-        );
-        assert_eq!(
-            watched_paths(&root.join("secret")),
-            expected(&["", "secret"])
-        );
-        symlink("loop", root.join("loop")).unwrap();
-        assert_eq!(watched_paths(&root.join("loop")), BTreeSet::from([root]));
-    }
+    versions.insert(path.to_owned(), version);
 }

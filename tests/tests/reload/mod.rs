@@ -6,5 +6,8 @@ mod embedded;
 mod emptied;
 mod files;
 mod reported;
+mod restarts;
 mod rotation;
+mod staged;
 mod support;
+mod writers;

@@ -1,18 +1,22 @@
-//! Receives the events of files from inotify.
+//! Receives the events of files from inotify, and follows which files a writer has open.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ffi::OsString;
-use std::io;
-use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::ffi::{OsStr, OsString};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
+use std::{fs, io};
 
 use futures_util::StreamExt as _;
 use inotify::{EventMask, EventOwned, Inotify, WatchDescriptor, WatchMask, Watches};
 use tokio::runtime::Handle;
-use tokio::sync::Notify;
+use tokio::time::Instant;
 
-use super::warn_unwatched;
+use super::paths::{Interest, interests};
+use super::{Activity, QUIET_AFTER_LOSS};
+use crate::config::is_included_name;
 use crate::tasks::Tasks;
 
 /// The size of the event buffer, in bytes: a dozen events with the longest names.
@@ -21,90 +25,236 @@ const EVENTS_BYTES: usize = 4096;
 /// The delay before the next read after an error.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
+/// The most files that count as open.
+const WRITERS_MAX: usize = 65_536;
+
 /// Watches directories and files with inotify.
 pub(super) struct Watcher {
     watches: Watches,
-    watched_paths: BTreeMap<PathBuf, WatchDescriptor>,
+    state: Arc<Mutex<WatchState>>,
+    activity: Arc<Activity>,
+    /// The last failure to add a watch was logged.
+    has_warned: AtomicBool,
     _listening: Tasks,
 }
 
+#[derive(Default)]
+struct WatchState {
+    /// With one of the paths of each file or directory.
+    interests: BTreeMap<WatchDescriptor, (PathBuf, Interest)>,
+    /// Watched files, and entries of watched directories, that were not closed since they were written.
+    writers: BTreeMap<(WatchDescriptor, Option<OsString>), Writer>,
+}
+
+#[derive(Clone, Copy)]
+enum Writer {
+    /// It has written, and inotify will report when it closes the file.
+    Known,
+    /// There may be none: a new hard link looks like a created file, and events can be lost.
+    PossibleSince(Instant),
+}
+
 impl Watcher {
-    pub(super) fn new(
-        runtime: &Handle,
-        names: Arc<Mutex<BTreeSet<OsString>>>,
-        activity: Arc<Notify>,
-    ) -> io::Result<Self> {
-        let inotify = Inotify::init()?;
+    /// Returns `None` if inotify is not available. `runtime` reads the events.
+    pub(super) fn new(runtime: &Handle, activity: Arc<Activity>) -> Option<Self> {
+        let inotify = Inotify::init().inspect_err(warn_unwatched).ok()?;
         let watches = inotify.watches();
+        let state = Arc::<Mutex<WatchState>>::default();
         let mut listening = Tasks::new("watch of files");
-        listening.spawn_on(listen(inotify, names, activity), runtime);
-        Ok(Self {
+        listening.spawn_on(listen(inotify, state.clone(), activity.clone()), runtime);
+        Some(Self {
             watches,
-            watched_paths: BTreeMap::new(),
+            state,
+            activity,
+            has_warned: AtomicBool::new(false),
             _listening: listening,
         })
     }
 
-    /// Replaces the watched paths.
-    pub(super) fn watch(&mut self, watched_paths: &BTreeSet<PathBuf>) {
-        // Not MODIFY, because an open log in the same directory would cause an event with each line.
-        // Writers of config files close them.
-        let mask = WatchMask::ATTRIB
+    /// Replaces the watched files. Returns whether all of their changes cause events. Blocks on the disk.
+    pub(super) fn watch(&self, files: &BTreeSet<PathBuf>) -> bool {
+        let mut watches = self.watches.clone();
+        let mut wanted = Vec::from_iter(interests(files));
+        // If the watches run out, those of directories cover more.
+        wanted.sort_by_key(|(_, interest)| interest.is_read);
+        let mut added = BTreeMap::<WatchDescriptor, (PathBuf, Interest)>::new();
+        let (mut is_complete, mut failure) = (true, None);
+        for (path, interest) in wanted {
+            // Watched paths are added again, because they may have been replaced. Without MASK_ADD, the kernel
+            // loses events while it replaces the mask.
+            match watches.add(&path, mask(&interest) | WatchMask::MASK_ADD) {
+                Ok(watch) => {
+                    let (_, merged) = added.entry(watch).or_insert((path, Interest::default()));
+                    merged.names.extend(interest.names);
+                    merged.is_read |= interest.is_read;
+                }
+                Err(error) if error.kind() == io::ErrorKind::NotFound => self.activity.notify(),
+                // A directory can be passed without the right to list it, but not watched.
+                Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
+                    is_complete = false;
+                }
+                Err(error) => (is_complete, failure) = (false, Some(error)),
+            }
+        }
+        let has_warned = self.has_warned.swap(failure.is_some(), Ordering::Relaxed);
+        if let Some(error) = failure.filter(|_| !has_warned) {
+            warn_unwatched(&error);
+        }
+        let before = lock(&self.state).replace_interests(added.clone());
+        if before != added {
+            // A directory may have changed between its examination and the start of its watch.
+            self.activity.notify();
+        }
+        for (watch, (_, old)) in before {
+            // Both fail if the path was removed, which also removes its watch.
+            match added.get(&watch) {
+                None => drop(watches.remove(watch)),
+                Some((path, new)) if !mask(new).contains(mask(&old)) => {
+                    drop(watches.add(path, mask(new)));
+                }
+                Some(_) => {}
+            }
+        }
+        is_complete
+    }
+
+    /// Returns a test for whether a writer has a file open now. Both block on the disk.
+    pub(super) fn open_files(&self) -> impl Fn(&Path) -> bool {
+        let writers: Vec<(PathBuf, Writer)> = {
+            let state = lock(&self.state);
+            let with_path = |((watch, name), writer): (&(_, Option<OsString>), &Writer)| {
+                let mut path = state.interests.get(watch)?.0.clone();
+                path.extend(name);
+                Some((path, *writer))
+            };
+            state.writers.iter().filter_map(with_path).collect()
+        };
+        let inode_if_open = |(path, writer): (PathBuf, Writer)| {
+            let metadata = fs::symlink_metadata(path).ok()?;
+            let is_open = match writer {
+                Writer::Known => true,
+                Writer::PossibleSince(at) => metadata.len() == 0 || at.elapsed() < QUIET_AFTER_LOSS,
+            };
+            (is_open && metadata.is_file()).then(|| (metadata.dev(), metadata.ino()))
+        };
+        let open: BTreeSet<_> = writers.into_iter().filter_map(inode_if_open).collect();
+        move |file| {
+            !open.is_empty()
+                && fs::metadata(file).is_ok_and(|file| open.contains(&(file.dev(), file.ino())))
+        }
+    }
+}
+
+impl WatchState {
+    /// Returns the previous interests.
+    fn replace_interests(
+        &mut self,
+        new: BTreeMap<WatchDescriptor, (PathBuf, Interest)>,
+    ) -> BTreeMap<WatchDescriptor, (PathBuf, Interest)> {
+        self.writers.retain(|(watch, name), _| {
+            new.get(watch)
+                .is_some_and(|(_, interest)| concerns(interest, name.as_deref()))
+        });
+        std::mem::replace(&mut self.interests, new)
+    }
+
+    /// Returns whether one of the files may have changed. Events of other files in the same directory must not
+    /// wake a thread that serves connections.
+    fn record(&mut self, event: EventOwned) -> bool {
+        // A watch without an interest was just added, or just removed.
+        let is_relevant = match self.interests.get(&event.wd) {
+            Some((_, interest)) => concerns(interest, event.name.as_deref()),
+            None => !event.mask.contains(EventMask::IGNORED),
+        };
+        let file = (event.wd, event.name);
+        let ends = EventMask::CLOSE_WRITE
+            | EventMask::DELETE
+            | EventMask::MOVED_FROM
+            | EventMask::MOVED_TO;
+        if event.mask.intersects(ends) {
+            self.writers.remove(&file);
+        } else if is_relevant
+            && !event.mask.contains(EventMask::ISDIR)
+            && self.writers.len() < WRITERS_MAX
+        {
+            if event.mask.contains(EventMask::MODIFY) {
+                self.writers.insert(file, Writer::Known);
+            } else if event.mask.contains(EventMask::CREATE) {
+                self.writers
+                    .insert(file, Writer::PossibleSince(Instant::now()));
+            }
+        }
+        is_relevant
+    }
+
+    /// Any writer may have closed its file unnoticed.
+    fn record_lost_events(&mut self) {
+        for writer in self.writers.values_mut() {
+            *writer = Writer::PossibleSince(Instant::now());
+        }
+    }
+}
+
+/// Whether an event of the entry `name` matters; `None` is the watched file or directory itself.
+fn concerns(interest: &Interest, name: Option<&OsStr>) -> bool {
+    name.is_none_or(|name| {
+        interest.names.contains(name) || (interest.is_read && is_included_name(name))
+    })
+}
+
+fn mask(interest: &Interest) -> WatchMask {
+    let mut mask = WatchMask::DELETE_SELF | WatchMask::MOVE_SELF;
+    if interest.is_read || !interest.names.is_empty() {
+        mask |= WatchMask::ATTRIB
             | WatchMask::CLOSE_WRITE
             | WatchMask::CREATE
             | WatchMask::DELETE
-            | WatchMask::DELETE_SELF
-            | WatchMask::MOVE
-            | WatchMask::MOVE_SELF;
-        let mut before = std::mem::take(&mut self.watched_paths);
-        for place in watched_paths {
-            // Add watched paths again, because the directory may have been replaced.
-            match (self.watches.add(place, mask), before.remove(place)) {
-                (Ok(watched), _) => {
-                    self.watched_paths.insert(place.clone(), watched);
-                }
-                (Err(error), Some(_)) => {
-                    tracing::debug!(place = %place.display(), %error, "stopped watching a path");
-                }
-                (Err(error), None) => warn_unwatched(&error),
-            }
-        }
-        for stale in before.into_values() {
-            if !self.watched_paths.values().any(|watched| *watched == stale) {
-                // This fails if the path was removed, which also removes its watch.
-                let _ = self.watches.remove(stale);
-            }
-        }
+            | WatchMask::MOVE;
     }
+    // Not for other directories, where an open log would cause an event with each line.
+    if interest.is_read {
+        mask |= WatchMask::MODIFY;
+    }
+    // The writer of a file that was replaced must not count for its successor.
+    mask | WatchMask::EXCL_UNLINK
 }
 
 /// Notifies `activity` of events that may concern the files.
-async fn listen(inotify: Inotify, names: Arc<Mutex<BTreeSet<OsString>>>, activity: Arc<Notify>) {
+async fn listen(inotify: Inotify, state: Arc<Mutex<WatchState>>, activity: Arc<Activity>) {
     let mut events = match inotify.into_event_stream([0; EVENTS_BYTES]) {
         Ok(events) => events,
-        Err(error) => return warn_unwatched(&error),
+        Err(error) => {
+            tracing::warn!(%error, "cannot watch files: send SIGHUP after a change");
+            return;
+        }
     };
     while let Some(event) = events.next().await {
-        let is_error = event.is_err();
-        // An error may mean lost events.
-        let is_relevant = event.map_or(true, |event| {
-            is_relevant(
-                &event,
-                &names.lock().unwrap_or_else(PoisonError::into_inner),
-            )
-        });
-        if is_relevant {
-            activity.notify_one();
+        match event {
+            Ok(event) if !event.mask.contains(EventMask::Q_OVERFLOW) => {
+                if lock(&state).record(event) {
+                    activity.notify();
+                }
+            }
+            Ok(_) | Err(_) => {
+                lock(&state).record_lost_events();
+                activity.notify_lost_events();
+                if event.is_err() {
+                    tokio::time::sleep(RETRY_DELAY).await;
+                }
+            }
         }
-        if is_error {
-            tokio::time::sleep(RETRY_DELAY).await;
-        }
+        // The stream does not yield while events are waiting, and this thread also answers health checks.
+        tokio::task::coop::consume_budget().await;
     }
 }
 
-/// Whether one of the files may have changed. Writes to other files in the same directory must not wake
-/// a thread that serves connections.
-fn is_relevant(event: &EventOwned, names: &BTreeSet<OsString>) -> bool {
-    let is_written = event.mask.contains(EventMask::CLOSE_WRITE);
-    !is_written || event.name.as_ref().is_none_or(|name| names.contains(name))
+fn lock(state: &Mutex<WatchState>) -> MutexGuard<'_, WatchState> {
+    state.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+fn warn_unwatched(error: &io::Error) {
+    tracing::warn!(
+        %error,
+        "cannot watch all files: polling them, without noticing open writers; raise the limits of sysctl fs.inotify"
+    );
 }

@@ -1,39 +1,26 @@
-//! Triggers a check of the files at an interval, on systems without inotify.
+//! Replaces inotify on other systems: there are no events, so the files are polled.
 
 use std::collections::BTreeSet;
-use std::ffi::OsString;
-use std::io;
-use std::path::PathBuf;
-use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use tokio::runtime::Handle;
-use tokio::sync::Notify;
 
-use crate::tasks::Tasks;
+use super::Activity;
 
-const INTERVAL: Duration = Duration::from_secs(2);
+pub(super) struct Watcher;
 
-pub(super) struct Watcher {
-    _timer: Tasks,
-}
-
+#[expect(clippy::unused_self, reason = "the interface is that of inotify")]
 impl Watcher {
-    pub(super) fn new(
-        runtime: &Handle,
-        _names: Arc<Mutex<BTreeSet<OsString>>>,
-        activity: Arc<Notify>,
-    ) -> io::Result<Self> {
-        let mut timer = Tasks::new("watch of files");
-        let ticks = async move {
-            loop {
-                tokio::time::sleep(INTERVAL).await;
-                activity.notify_one();
-            }
-        };
-        timer.spawn_on(ticks, runtime);
-        Ok(Self { _timer: timer })
+    pub(super) fn new(_runtime: &Handle, _activity: Arc<Activity>) -> Option<Self> {
+        None
     }
 
-    pub(super) fn watch(&mut self, _paths: &BTreeSet<PathBuf>) {}
+    pub(super) fn watch(&self, _files: &BTreeSet<PathBuf>) -> bool {
+        false
+    }
+
+    pub(super) fn open_files(&self) -> impl Fn(&Path) -> bool {
+        |_| false
+    }
 }

@@ -60,6 +60,7 @@ use self::workload::{SessionsConfig, WorkloadSection};
 use crate::config::checker::Checker;
 use crate::config::declare::{Section as _, section};
 use crate::config::extensions::Extensions;
+use crate::config::files::ReloadTrigger;
 use crate::config::key::Shape;
 use crate::config::role::Role;
 use crate::config::values::{name, path, table, tables, word};
@@ -104,6 +105,12 @@ section! {
         join: Option<PathBuf> => path().optional().live_for_new_connections(),
         /// Further config files, or directories of them, which override this file.
         include: Vec<PathBuf> => path().list().or(Vec::new()).live(),
+        /// The event after which a running node reads its files again.
+        ///
+        /// `change` is a change of a file, or SIGHUP. `signal` is [only SIGHUP](OPERATIONS.md#reloading-on-sighup-only).
+        reload_on: ReloadTrigger => word([("change", ReloadTrigger::Change), ("signal", ReloadTrigger::Signal)])
+            .or(ReloadTrigger::Change)
+            .live(),
         /// The identity of this node, and the authority that it trusts.
         tls: TlsSection => table(),
         /// Limits and timers of the connections between nodes.
@@ -197,6 +204,7 @@ pub(super) fn read(check: &mut Checker<'_>) -> Option<(NodeConfig, Extensions)> 
         transport.check_listener(check, &listeners);
     }
     extensions.transport = transport;
+    extensions.reload_on = RootSection::reload_on().read(check, "").unwrap_or_default();
     extensions.renewal.signer = TlsSection::renew().read(check, "tls")?;
     extensions.renewal.files = files;
     role.and(config).map(|config| (config, extensions))

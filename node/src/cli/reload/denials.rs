@@ -1,0 +1,97 @@
+//! Applies entries that were added to `tls.deny` while no reload happens, because a denial cannot wait.
+
+use std::path::Path;
+
+use mesh_proto::name::Cluster;
+
+use crate::app::Revoker;
+use crate::cli::watch::{FileVersion, FileWatch};
+use crate::config::{DenyEntry, DenyList, LINES_FILE_BYTES_MAX, Loaded, NodeConfig, input};
+
+/// The deny list that is in force.
+pub(super) struct Denials {
+    list: DenyList,
+    cluster: Cluster,
+    /// The version of the file that was last searched for additions, and whether it was settled.
+    searched: Option<(FileVersion, bool)>,
+}
+
+impl Denials {
+    pub(super) fn of(loaded: &Loaded) -> Self {
+        Self {
+            list: loaded.extensions.deny.clone(),
+            cluster: loaded.config.common().cluster.clone(),
+            searched: None,
+        }
+    }
+
+    pub(super) fn file(&self) -> Option<&Path> {
+        self.list.file.as_deref()
+    }
+
+    /// Replaces the list in `loaded`, whose file may be incomplete, with the one in force.
+    pub(super) fn restore(&self, loaded: &mut Loaded) {
+        let common = match &mut loaded.config {
+            NodeConfig::Proxy(proxy) => &mut proxy.common,
+            NodeConfig::Agent(agent) => &mut agent.common,
+        };
+        common.denied = self.list.identities().cloned().collect();
+        loaded.extensions.deny = self.list.clone();
+    }
+
+    /// Adds the valid entries of the file to the list in force. Cancel safe.
+    pub(super) async fn apply_additions(&mut self, files: &FileWatch, revoker: &Revoker) {
+        let Some(file) = self.list.file.clone() else {
+            return;
+        };
+        let is_settled = !files.unsettled(true).contains(&file);
+        let version = files.version(&file).map(|version| (version, is_settled));
+        if version == self.searched {
+            return;
+        }
+        let (mut list, cluster) = (self.list.clone(), self.cluster.clone());
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "the file may be on a slow disk, and this thread serves connections"
+        )]
+        let extended = tokio::task::spawn_blocking(move || {
+            // The next reload reports the errors of the file.
+            let text = input::read_text(&file, LINES_FILE_BYTES_MAX).unwrap_or_default();
+            let added: Vec<_> = entries(&text, is_settled, &cluster)
+                .filter(|entry| !list.entries.contains(entry))
+                .collect();
+            let count = added.len();
+            list.entries.extend(added);
+            (list, count)
+        });
+        if let Ok((list, count @ 1..)) = extended.await {
+            revoker.replace_deny_list(list.clone());
+            self.list = list;
+            tracing::info!(
+                count,
+                "applied new entries of tls.deny ahead of the next reload"
+            );
+        }
+        self.searched = version;
+    }
+}
+
+/// Returns the valid entries. In a file that is being written, a line without its end may name another identity.
+fn entries(text: &str, is_complete: bool, cluster: &Cluster) -> impl Iterator<Item = DenyEntry> {
+    text.split_inclusive('\n')
+        .filter(move |line| is_complete || line.ends_with('\n'))
+        .filter_map(|line| DenyEntry::parse(line.split('#').next()?, cluster).ok())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_cut_line_is_no_entry() {
+        let cluster = "example.com".parse().unwrap();
+        let text = "# lost\nagent:a10 # stolen\nnonsense\nagent:a1";
+        assert_eq!(entries(text, false, &cluster).count(), 1);
+        assert_eq!(entries(text, true, &cluster).count(), 2);
+    }
+}
