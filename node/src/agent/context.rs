@@ -96,7 +96,7 @@ pub(crate) struct AgentContext {
     pub(super) metrics: AgentMetrics,
     pub(super) budget: Arc<StallBudget>,
     pub(super) started: Instant,
-    pub(super) last_reload: LastReload,
+    pub(crate) last_reload: LastReload,
     /// Set when the agent starts to leave.
     pub(super) leaving: watch::Sender<Option<Leave>>,
     /// The streams that were opened before the agent started to leave.

@@ -10,7 +10,7 @@ use tokio::runtime::Handle;
 
 use super::CliError;
 use super::connection::Notice;
-use super::watch::FileWatch;
+use super::watch::{FileWatch, Scanner};
 use crate::tasks::Tasks;
 use crate::user::{UserDialer, spec};
 
@@ -95,7 +95,7 @@ pub(super) fn follow(
         return tasks;
     };
     tasks.spawn(async move {
-        let mut watch = FileWatch::new(&Handle::current());
+        let mut scanner = Scanner::new(&Handle::current());
         let mut reported = None;
         loop {
             let files = files.clone();
@@ -105,14 +105,14 @@ pub(super) fn follow(
             )]
             let read = tokio::task::spawn_blocking(move || {
                 // Watches first, so that no change is lost.
-                watch.watch(&files, i128::MAX);
+                let watch = FileWatch::new(scanner.watch(&files), i128::MAX);
                 let [ca, cert, key] = &files;
                 (watch, Credentials::load(ca, cert, key))
             });
-            let Ok((returned, loaded)) = read.await else {
+            let Ok((mut watch, loaded)) = read.await else {
                 return;
             };
-            watch = returned;
+            scanner = watch.scanner();
             let error = match loaded {
                 Ok(new) => client
                     .set_credentials(&new)

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use mesh_proto::ServiceName;
 use mesh_proto::site::SiteTable;
 
+use super::files::ReloadTrigger;
 use super::reload::Reloaded;
 use super::sections::rebalance::RebalanceSettings;
 use super::sections::renewal::RenewalSettings;
@@ -32,6 +33,8 @@ pub struct Extensions {
     pub renewal: RenewalSettings,
     /// Whether agents move connections, so that the proxies hold even shares.
     pub rebalance: RebalanceSettings,
+    /// When the binary reads its config again.
+    pub(crate) reload_on: ReloadTrigger,
     /// The file of `tls.deny`, with its entries for single certificates.
     pub(crate) deny: DenyList,
     /// The sites of a proxy.
@@ -103,6 +106,7 @@ impl Extensions {
         self.transport.reload(&mut new.transport, report);
         self.rebalance.reload(&mut new.rebalance, report);
         let mut changed = self.sessions.changed_keys(&new.sessions);
+        changed.extend((self.reload_on != new.reload_on).then(|| "reload_on".to_owned()));
         changed.extend((self.checks != new.checks).then(|| "service".to_owned()));
         changed.extend((self.sites != new.sites).then(|| "site".to_owned()));
         changed.extend((self.deny.entries != new.deny.entries).then(|| "tls.deny".to_owned()));

@@ -7,9 +7,6 @@ use std::sync::Arc;
 use super::include;
 use super::input::{self, Unreadable};
 
-/// The largest config file, in bytes.
-const FILE_BYTES_MAX: u64 = 1 << 20;
-
 /// The key `reload_on`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum ReloadTrigger {
@@ -52,7 +49,7 @@ impl ConfigFiles {
         };
         match text {
             Some(text) => Ok(text.clone()),
-            None => input::read_text(path, FILE_BYTES_MAX).map(Arc::from),
+            None => input::read_config(path).map(Arc::from),
         }
     }
 

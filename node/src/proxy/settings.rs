@@ -26,7 +26,7 @@ pub(crate) struct ProxySettings {
     pub(super) name: NodeName,
     pub(super) cluster: Cluster,
     pub(super) trust: Arc<Trust>,
-    pub(super) last_reload: LastReload,
+    pub(crate) last_reload: LastReload,
     pub(crate) renewals: RenewalHistory,
     pub(super) extensions: Arc<Live<Extensions>>,
     /// The changes of `proxy.allow`.
