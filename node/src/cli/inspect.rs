@@ -19,6 +19,9 @@ use crate::admin_api::{InterceptReport, Peer, Route, Status};
 /// The refresh interval of `--watch`.
 const WATCH_INTERVAL: Duration = Duration::from_secs(2);
 
+/// The most addresses of ingresses that the text of `status` lists.
+const INGRESS_LINES_MAX: usize = 20;
+
 #[derive(Debug, Subcommand)]
 pub(super) enum InspectVerb {
     /// Show the state of a running node: the first line reports any problems.
@@ -234,8 +237,11 @@ fn status_text(status: &Status) -> String {
                 proxy.agents_expected
             );
         }
-        for ingress in &proxy.ingresses {
+        for ingress in proxy.ingresses.iter().take(INGRESS_LINES_MAX) {
             let _ = writeln!(text, "users on {ingress}");
+        }
+        if let more @ 1.. = proxy.ingresses.len().saturating_sub(INGRESS_LINES_MAX) {
+            let _ = writeln!(text, "users on {more} more addresses, which --json lists");
         }
         if let Some(store) = &proxy.store {
             let counts: Vec<String> = proxy

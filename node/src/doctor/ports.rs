@@ -1,7 +1,8 @@
 //! Checks the TCP ports that a node of the config listens on: free, in use by the node itself, or in use by another
 //! program.
 
-use std::collections::BTreeSet;
+use std::cell::LazyCell;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::SocketAddr;
 
@@ -39,11 +40,12 @@ pub(super) fn check(node: &NodeConfig, extensions: &Extensions, is_running: bool
         NodeConfig::Proxy(proxy) if is_running => owner_of_udp(proxy.common.quic.listen),
         NodeConfig::Proxy(_) | NodeConfig::Agent(_) => None,
     };
+    let sockets = LazyCell::new(ListeningSockets::read);
     let check_port = |key: &str, address: SocketAddr| match NETWORK.listen(address) {
         Ok(_) => Finding::ok("port", format!("TCP {address} ({key}) is free")),
         Err(error) if error.kind() == io::ErrorKind::AddrInUse => {
-            let owner = owner_of_tcp(address);
-            let is_own = match (node, &own, &owner) {
+            let owner = sockets.owner(address);
+            let is_own = match (node, &own, owner) {
                 // A running agent can only be recognized by its program name.
                 (NodeConfig::Agent(_), _, Some(owner)) => is_node(owner),
                 (_, Some(own), Some(owner)) => owner.has_same_owner(own),
@@ -55,7 +57,7 @@ pub(super) fn check(node: &NodeConfig, extensions: &Extensions, is_running: bool
                 let found = format!("the running node has TCP {address} ({key})");
                 Finding::ok("port", found)
             } else {
-                in_use(key, address, owner.as_ref())
+                in_use(key, address, owner)
             }
         }
         Err(error) => Finding::error(
@@ -163,13 +165,42 @@ fn listeners(node: &NodeConfig, extensions: &Extensions) -> Vec<(String, SocketA
     listeners
 }
 
-#[cfg(target_os = "linux")]
-fn owner_of_tcp(address: SocketAddr) -> Option<SocketOwner> {
-    let (v4, v6) = (procfs::net::tcp(), procfs::net::tcp6());
-    let sockets = v4.into_iter().chain(v6).flatten();
-    let mut listening = sockets.filter(|socket| socket.state == TcpState::Listen);
-    let found = listening.find(|socket| overlap(socket.local_address, address))?;
-    Some(owner(found.uid, found.inode))
+/// The listening TCP sockets of this host by port. They are read once, because a proxy may have thousands.
+#[derive(Default)]
+struct ListeningSockets(BTreeMap<u16, Vec<(SocketAddr, SocketOwner)>>);
+
+impl ListeningSockets {
+    #[cfg(target_os = "linux")]
+    fn read() -> Self {
+        let (v4, v6) = (procfs::net::tcp(), procfs::net::tcp6());
+        let sockets = v4.into_iter().chain(v6).flatten();
+        let mut processes = processes_of_sockets();
+        let mut listening = Self::default();
+        for socket in sockets.filter(|socket| socket.state == TcpState::Listen) {
+            let owner = SocketOwner {
+                user_id: socket.uid,
+                process: processes.remove(&socket.inode),
+            };
+            let address = socket.local_address;
+            listening
+                .0
+                .entry(address.port())
+                .or_default()
+                .push((address, owner));
+        }
+        listening
+    }
+
+    #[cfg(not(target_os = "linux"))]
+    fn read() -> Self {
+        Self::default()
+    }
+
+    fn owner(&self, address: SocketAddr) -> Option<&SocketOwner> {
+        let mut same_port = self.0.get(&address.port())?.iter();
+        let (_, owner) = same_port.find(|(other, _)| overlap(*other, address))?;
+        Some(owner)
+    }
 }
 
 #[cfg(target_os = "linux")]
@@ -177,12 +208,11 @@ fn owner_of_udp(address: SocketAddr) -> Option<SocketOwner> {
     let (v4, v6) = (procfs::net::udp(), procfs::net::udp6());
     let mut sockets = v4.into_iter().chain(v6).flatten();
     let found = sockets.find(|socket| overlap(socket.local_address, address))?;
-    Some(owner(found.uid, found.inode))
-}
-
-#[cfg(not(target_os = "linux"))]
-fn owner_of_tcp(_: SocketAddr) -> Option<SocketOwner> {
-    None
+    let process = processes_of_sockets().remove(&found.inode);
+    Some(SocketOwner {
+        user_id: found.uid,
+        process,
+    })
 }
 
 #[cfg(not(target_os = "linux"))]
@@ -196,20 +226,21 @@ fn overlap(one: SocketAddr, other: SocketAddr) -> bool {
     one.port() == other.port() && (is_any || one.ip().to_canonical() == other.ip().to_canonical())
 }
 
+/// Returns the id and the name of the first process that has each socket, by inode.
 #[cfg(target_os = "linux")]
-fn owner(user_id: u32, inode: u64) -> SocketOwner {
-    let processes = process::all_processes().into_iter().flatten().flatten();
-    let mut owners = processes.filter(|process| {
-        let descriptors = process.fd().into_iter().flatten().flatten();
-        descriptors
-            .into_iter()
-            .any(|descriptor| matches!(descriptor.target, FDTarget::Socket(it) if it == inode))
-    });
-    let process = owners.next().map(|process| {
+fn processes_of_sockets() -> BTreeMap<u64, (i32, String)> {
+    let mut by_inode = BTreeMap::new();
+    for process in process::all_processes().into_iter().flatten().flatten() {
         let name = process.stat().map(|stat| stat.comm).unwrap_or_default();
-        (process.pid, name)
-    });
-    SocketOwner { user_id, process }
+        for descriptor in process.fd().into_iter().flatten().flatten() {
+            if let FDTarget::Socket(inode) = descriptor.target {
+                by_inode
+                    .entry(inode)
+                    .or_insert_with(|| (process.pid, name.clone()));
+            }
+        }
+    }
+    by_inode
 }
 
 /// Returns whether the process runs this program, by name. Also true if the process is hidden.
