@@ -10,6 +10,7 @@ use serde_json::{Map, Value};
 use super::errors::{Place, Report, located, quoted, shortened};
 use super::input::{self, Unreadable};
 use super::origins::{Origin, Origins};
+use super::sections::loaded_files::LoadedFiles;
 use super::sections::renewal::ReplacedCertificates;
 use crate::expiry;
 
@@ -33,6 +34,7 @@ pub(super) struct Checker<'a> {
     pub(super) now: i64,
     /// These may have expired, because the running node no longer uses them.
     pub(super) replaced: ReplacedCertificates,
+    pub(super) loaded: LoadedFiles,
 }
 
 impl<'a> Checker<'a> {
@@ -49,6 +51,7 @@ impl<'a> Checker<'a> {
             report,
             warnings: Vec::new(),
             replaced: ReplacedCertificates::default(),
+            loaded: LoadedFiles::default(),
             now,
         }
     }

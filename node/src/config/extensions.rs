@@ -17,11 +17,14 @@ use super::{
     Site,
 };
 
+/// The most ingresses that a load stores in [`ProxyConfig::ingresses`], where each has a copy of its certificates.
+const PUBLIC_INGRESSES_MAX: usize = 256;
+
 /// Further settings of a node. Unlike the other config structs, this one can get new fields without
 /// breaking the code that builds it.
 ///
 /// [`load`](super::load()) also stores sites, health checks, and the ingresses that an
-/// [`IngressConfig`](super::IngressConfig) cannot express here.
+/// [`IngressConfig`](super::IngressConfig) cannot express here, and all ingresses after the first 256 that it can.
 #[derive(Debug, Clone, Default)]
 #[non_exhaustive]
 pub struct Extensions {
@@ -85,13 +88,23 @@ impl Extensions {
         all
     }
 
+    /// Returns the ingresses that serve the sites, in the order of the config.
+    pub(crate) fn sites_ingresses(&self) -> impl Iterator<Item = &IngressSpec> {
+        self.extended_ingresses
+            .values()
+            .filter(|ingress| ingress.serves_sites())
+    }
+
     /// Replaces all ingresses of a proxy. Each is stored whole in one place, so that a program that drops the
     /// extensions never runs an ingress without some of its restrictions.
     pub(crate) fn set_ingresses(&mut self, config: &mut ProxyConfig, all: Vec<IngressSpec>) {
+        let public_max = config.ingresses.len().max(PUBLIC_INGRESSES_MAX);
         config.ingresses.clear();
         self.extended_ingresses.clear();
         for (position, ingress) in all.into_iter().enumerate() {
-            if let Some(public) = ingress.to_config() {
+            if config.ingresses.len() < public_max
+                && let Some(public) = ingress.to_config()
+            {
                 config.ingresses.push(public);
             } else {
                 self.extended_ingresses.insert(position, ingress);

@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 
 use super::input;
 
-/// The most files of one directory: one for each site.
-const FILES_MAX: usize = 4096;
+/// The most files of one directory: one for each ingress.
+const FILES_MAX: usize = 16_384;
 
 /// Returns the files of one entry of `include`: the file itself, or the files of a directory whose
 /// names end in `.toml`, sorted by name. An error is the problem and its remedy.

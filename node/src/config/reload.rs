@@ -119,6 +119,7 @@ mod tests {
                 "quic.keepalive",
                 "log.level",
                 "proxy.dial_deadline",
+                "ingress[0].auth",
                 "ingress[0].hosts",
                 "ingress[1].auth",
                 "ingress[2]",
@@ -132,7 +133,6 @@ mod tests {
                 "log.format",
                 "metrics.listen",
                 "proxy.peers",
-                "ingress[0].auth",
             ]
         );
         assert_eq!(applied.common.quic.mtu_max, now.common.quic.mtu_max);
@@ -143,7 +143,7 @@ mod tests {
         };
         assert_eq!(listens(&applied), [3, 2, 4]);
         assert_eq!(applied.ingresses[1].auth, tokens('b'));
-        assert_eq!(applied.ingresses[0].auth, IngressAuth::Open);
+        assert_eq!(applied.ingresses[0].auth, tokens('a'));
         // Only changes that need a restart are reported again.
         let (_, again) = applied.apply_reload(new);
         assert_eq!(again.changed, Vec::<String>::new());

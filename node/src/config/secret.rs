@@ -24,25 +24,26 @@ pub const TOKEN_CHARS_MAX: usize = 1024;
 const ERRORS_MAX: usize = 50;
 
 /// A SHA-256 digest.
-type Digest = [u8; digest::SHA256_OUTPUT_LEN];
+pub(crate) type Digest = [u8; digest::SHA256_OUTPUT_LEN];
 
 /// The tokens that an ingress or the admin listener accepts, by name.
 ///
 /// Only digests are stored. Because a token is looked up by its SHA-256, the time of a comparison does
 /// not reveal how much of a guess was right, and a memory dump contains no token.
-#[derive(Clone, Default, PartialEq, Eq)]
+#[derive(Clone, Default, Eq)]
 pub struct TokenTable {
     by_digest: BTreeMap<Digest, TokenName>,
+    /// The digest of all entries, which compares tables in constant time; `None` without entries.
+    content: Option<Digest>,
+}
+
+impl PartialEq for TokenTable {
+    fn eq(&self, other: &Self) -> bool {
+        self.content == other.content
+    }
 }
 
 impl TokenTable {
-    /// Returns a table that matches no token.
-    pub(super) fn empty() -> Self {
-        Self {
-            by_digest: BTreeMap::new(),
-        }
-    }
-
     /// Parses a tokens file: one `name:token` per line, `#` comments, blank lines. A file without tokens is valid,
     /// because an error would keep the last removed token in force.
     ///
@@ -115,11 +116,14 @@ impl TokenTable {
             }
             table.by_digest.insert(digest, name);
         }
-        if faults.is_empty() {
-            Ok(table)
-        } else {
-            Err(TokenTableErrors(faults))
+        if !faults.is_empty() {
+            return Err(TokenTableErrors(faults));
         }
+        let entries = table.by_digest.iter();
+        let parts =
+            entries.flat_map(|(digest, name)| [digest.as_slice(), name.as_str().as_bytes()]);
+        table.content = (!table.is_empty()).then(|| digest_of_parts(parts));
+        Ok(table)
     }
 
     /// Returns the name of the presented token, or `None` if the table does not have it.
@@ -129,6 +133,16 @@ impl TokenTable {
             return None;
         }
         self.by_digest.get(&digest_of(presented))
+    }
+
+    /// Whether one of `tables` has the presented token, which is hashed only once.
+    pub(crate) fn any_matches(tables: &[&Self], presented: &[u8]) -> bool {
+        let digest = (presented.len() <= TOKEN_CHARS_MAX).then(|| digest_of(presented));
+        digest.is_some_and(|digest| {
+            tables
+                .iter()
+                .any(|table| table.by_digest.contains_key(&digest))
+        })
     }
 
     /// The number of tokens.
@@ -320,13 +334,24 @@ fn entry(line: &str) -> Result<(TokenName, &str), (String, &'static str)> {
     Ok((parsed, token))
 }
 
+/// Returns a digest that differs for each sequence of parts.
+pub(super) fn digest_of_parts<'a>(parts: impl Iterator<Item = &'a [u8]>) -> Digest {
+    let mut context = digest::Context::new(&digest::SHA256);
+    for part in parts {
+        context.update(&part.len().to_be_bytes());
+        context.update(part);
+    }
+    to_array(&context.finish())
+}
+
 fn digest_of(bytes: &[u8]) -> Digest {
+    to_array(&digest::digest(&digest::SHA256, bytes))
+}
+
+fn to_array(digest: &digest::Digest) -> Digest {
     let mut out = Digest::default();
     // SHA-256 always has 32 bytes, so the zip fills the array.
-    for (to, from) in out
-        .iter_mut()
-        .zip(digest::digest(&digest::SHA256, bytes).as_ref())
-    {
+    for (to, from) in out.iter_mut().zip(digest.as_ref()) {
         *to = *from;
     }
     out
@@ -459,6 +484,24 @@ mod tests {
         assert!(TokenTable::from_text(&" ".repeat(TOKENS_FILE_BYTES_MAX + 1)).is_err());
         let invalid = TokenTable::from_text(&"x\n".repeat(1000)).unwrap_err();
         assert_eq!(invalid.faults().len(), ERRORS_MAX + 1);
+    }
+
+    #[test]
+    fn tables_are_compared_by_one_digest_of_names_and_tokens() {
+        let table = |text: String| TokenTable::from_text(&text).unwrap();
+        let mut first = table(format!("a:{A}\nb:{B}"));
+        for other in [
+            format!("a:{B}\nb:{A}"),
+            format!("a:{A}\nc:{B}"),
+            format!("a:{A}"),
+            String::new(),
+        ] {
+            assert_ne!(first, table(other));
+        }
+        assert_eq!(table("# none".into()), TokenTable::default());
+        // The comparison does not visit the entries.
+        first.by_digest.clear();
+        assert_eq!(first, table(format!("# reordered\nb:{B}\na:{A}")));
     }
 
     #[test]

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use certs::Inspection;
 use http::Uri;
 use mesh_proto::site::SiteTable;
 use mesh_proto::target::HostName;
@@ -28,18 +27,13 @@ pub(crate) struct AcmeSettings {
 impl IngressSpec {
     /// Returns the names of the sites that need a certificate, and have none in the files of this ingress.
     pub(crate) fn uncertified_names<'a>(&self, sites: &'a SiteTable<Site>) -> BTreeSet<&'a str> {
-        let certified: BTreeSet<String> = self
-            .certificates
-            .iter()
-            .filter_map(|tls| Inspection::from_der(tls.chain.first()?).ok())
-            .flat_map(|leaf| leaf.dns)
-            .map(|name| name.to_ascii_lowercase())
-            .collect();
+        let names = self.certificates.iter().flat_map(|it| it.names());
+        let certified: BTreeSet<&str> = names.map(String::as_str).collect();
         let is_certified = |name: &str| {
             certified.contains(name)
                 || name
                     .split_once('.')
-                    .is_some_and(|(_, parent)| certified.contains(&format!("*.{parent}")))
+                    .is_some_and(|(_, parent)| certified.contains(format!("*.{parent}").as_str()))
                 || (name == "*" && !self.certificates.is_empty())
         };
         sites

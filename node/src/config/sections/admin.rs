@@ -58,7 +58,7 @@ section! {
         /// A request sends its token as `Authorization: Bearer` or `X-Mesh-Token`. A browser that only
         /// reads sends it as the password.
         tokens_file: IngressAuth => path()
-            .and_then(|check, key, path| load_tokens(check, key, &path))
+            .and_then(|check, key, path| load_tokens(check, key, &path).map(IngressAuth::Tokens))
             .example(r#""tokens.txt""#)
             .hint("or remove auth")
             .live(),

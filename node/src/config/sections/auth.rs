@@ -1,13 +1,12 @@
 //! The authentication of ingresses, sites and the admin listener.
 
-use std::collections::BTreeMap;
 use std::mem::discriminant;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use http::{HeaderName, Uri};
 
-use super::ingress_tls::load_certificates;
+use super::authorities::Authorities;
 use super::login::{LoginService, parse_field_name, parse_url};
 use crate::config::checker::Checker;
 use crate::config::declare::section;
@@ -31,13 +30,7 @@ pub enum IngressAuth {
 }
 
 impl IngressAuth {
-    /// The value beside a [`LoginService`], so that code that does not query the service accepts no client.
-    pub(super) fn closed() -> Self {
-        Self::Tokens(Arc::new(TokenTable::empty()))
-    }
-
-    /// Applies new tokens and authorities. Another method of authentication needs a restart, because
-    /// connected clients were authenticated with the previous one.
+    /// Applies new tokens of the admin listener. Adding or removing its authentication needs a restart.
     pub(super) fn reload(&self, new: &mut Self, table: &str, report: &mut Reloaded) {
         let effect = if discriminant(self) == discriminant(new) {
             Effect::AtOnce
@@ -48,12 +41,47 @@ impl IngressAuth {
     }
 }
 
+/// An [`IngressAuth`] that is cloned and compared in constant time.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum AuthSpec {
+    Open,
+    Tokens(Arc<TokenTable>),
+    ClientCa(Authorities),
+}
+
+impl AuthSpec {
+    /// The value beside a [`LoginService`], so that code that does not query the service accepts no client.
+    pub(super) fn closed() -> Self {
+        Self::Tokens(Arc::default())
+    }
+}
+
+impl From<IngressAuth> for AuthSpec {
+    fn from(auth: IngressAuth) -> Self {
+        match auth {
+            IngressAuth::Open => Self::Open,
+            IngressAuth::Tokens(tokens) => Self::Tokens(tokens),
+            IngressAuth::ClientCa(authorities) => Self::ClientCa(authorities.into()),
+        }
+    }
+}
+
+impl From<AuthSpec> for IngressAuth {
+    fn from(auth: AuthSpec) -> Self {
+        match auth {
+            AuthSpec::Open => Self::Open,
+            AuthSpec::Tokens(tokens) => Self::Tokens(tokens),
+            AuthSpec::ClientCa(authorities) => Self::ClientCa(authorities.certificates().to_vec()),
+        }
+    }
+}
+
 section! {
     IngressAuthSection {
         /// A file with lines `name:token`; not for `tcp`.
         tokens_file: Option<PathBuf> => path().optional().live(),
         /// The authorities of client certificates; needs `tls`.
-        client_ca: Option<PathBuf> => path().optional().live_for_new_connections(),
+        client_ca: Option<PathBuf> => path().optional().live(),
         /// The login service that decides about each request; not for `tcp`.
         forward_auth: Option<Uri> => string("URL", parse_url).shown(Uri::to_string).optional().live(),
         /// The fields of the login service's answer that the target receives instead of the client's.
@@ -73,7 +101,6 @@ pub(super) enum AuthMethod {
 }
 
 /// The file that an `auth` table names.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum AuthFile {
     Tokens(PathBuf),
     ClientCa(PathBuf),
@@ -118,51 +145,53 @@ impl IngressAuthSection {
     }
 }
 
-/// Reads each file once, because thousands of sites may name the same one.
-#[derive(Default)]
-pub(super) struct AuthFiles(BTreeMap<AuthFile, Option<IngressAuth>>);
-
-impl AuthFiles {
-    /// Errors are reported at the first `table` that names the file.
-    pub(super) fn load(
-        &mut self,
-        check: &mut Checker<'_>,
-        table: &str,
-        file: AuthFile,
-    ) -> Option<IngressAuth> {
-        let auth = self.0.entry(file).or_insert_with_key(|file| match file {
-            AuthFile::Tokens(path) => {
-                load_tokens(check, &format!("{table}.auth.tokens_file"), path)
+impl AuthFile {
+    /// Loads the file for the ingress or site at `table`.
+    pub(super) fn load(&self, check: &mut Checker<'_>, table: &str) -> Option<AuthSpec> {
+        match self {
+            Self::Tokens(path) => {
+                load_tokens(check, &format!("{table}.auth.tokens_file"), path).map(AuthSpec::Tokens)
             }
-            AuthFile::ClientCa(path) => {
-                load_client_ca(check, &format!("{table}.auth.client_ca"), path)
+            Self::ClientCa(path) => {
+                let key = format!("{table}.auth.client_ca");
+                let read = |check: &mut Checker<'_>| read_client_ca(check, &key, path);
+                let authorities =
+                    check.load_once(|files| &mut files.client_authorities, path.clone(), read);
+                authorities.map(AuthSpec::ClientCa)
             }
-        });
-        auth.clone()
+        }
     }
 }
 
 /// A file without content is valid, because an error would keep the last removed authority in force.
-pub(super) fn load_client_ca(
-    check: &mut Checker<'_>,
-    key: &str,
-    path: &Path,
-) -> Option<IngressAuth> {
+fn read_client_ca(check: &mut Checker<'_>, key: &str, path: &Path) -> Option<Authorities> {
     let pem = check.read_pem(key, path)?;
     let mut lines = pem.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii);
     if lines.any(|line| !line.is_empty() && !line.starts_with(b"#")) {
-        return load_certificates(check, key, path).map(IngressAuth::ClientCa);
+        return Authorities::load(check, key, path);
     }
     let path = path.display();
     check.warn(
         key,
         &format!("{path} has no authority, so every client is rejected: add its certificate"),
     );
-    Some(IngressAuth::ClientCa(Vec::new()))
+    Some(Vec::new().into())
 }
 
 /// Loads the tokens file that `key` names.
-pub(super) fn load_tokens(check: &mut Checker<'_>, key: &str, path: &Path) -> Option<IngressAuth> {
+pub(super) fn load_tokens(
+    check: &mut Checker<'_>,
+    key: &str,
+    path: &Path,
+) -> Option<Arc<TokenTable>> {
+    check.load_once(
+        |files| &mut files.tokens,
+        path.to_owned(),
+        |check| read_tokens(check, key, path),
+    )
+}
+
+fn read_tokens(check: &mut Checker<'_>, key: &str, path: &Path) -> Option<Arc<TokenTable>> {
     let text = check.read_text(key, path, TOKENS_FILE_BYTES_MAX as u64)?;
     check.warn_if_readable(key, path);
     let path = path.display();
@@ -179,7 +208,7 @@ pub(super) fn load_tokens(check: &mut Checker<'_>, key: &str, path: &Path) -> Op
             for line in quoted_lines(&text) {
                 check.warn(key, &format!("{path}:{line}: the token is in quotes, which clients must send as a part of it: remove the quotes"));
             }
-            Some(IngressAuth::Tokens(Arc::new(table)))
+            Some(Arc::new(table))
         }
         Err(errors) => {
             for error in errors.faults() {

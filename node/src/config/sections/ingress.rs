@@ -5,13 +5,12 @@ use std::sync::Arc;
 
 use mesh_proto::target::HostName;
 
-use super::auth::{
-    AUTH_FORMS, AuthFile, AuthMethod, IngressAuth, IngressAuthSection, load_client_ca, load_tokens,
-};
+use super::auth::{AUTH_FORMS, AuthFile, AuthMethod, AuthSpec, IngressAuth, IngressAuthSection};
 use super::ingress_kind::{IngressKind, KindSection, KindSpec};
 use super::ingress_spec::{IngressProtocol, IngressSpec};
 use super::ingress_tls::{self, IngressTls, TlsEntry};
 use super::login::LoginService;
+use super::site::SITES_MAX;
 use crate::config::checker::Checker;
 use crate::config::declare::{Section, settings};
 use crate::config::errors::quoted;
@@ -44,17 +43,17 @@ settings! {
     }
     other_keys {
         /// Accept every client; required without `auth` on an address that other hosts can reach.
-        open: bool => flag(),
+        open: bool => flag().live(),
         /// The certificate for TLS; without it, the ingress is plain.
         ///
         /// With TLS, `http` and `sites` also speak HTTP/2. Only `sites` accepts a list: the server name (SNI)
         /// selects the certificate, and other names get the first one.
         tls: Vec<TlsEntry> => table()
             .and_then(ingress_tls::load)
-            .one_or_more(256, "use certificates with several names")
+            .one_or_more(SITES_MAX, "use certificates with several names")
             .or(Vec::new()),
         /// The authentication of users: `tokens_file`, `client_ca` or `forward_auth`.
-        auth: Option<IngressAuthSection> => table().optional(),
+        auth: Option<IngressAuthSection> => table().optional().live(),
         /// The bandwidth in each direction, for all clients together.
         bytes_per_second: Option<u64> =>
             size::<u64>(64 * KIB..=100 * GIB).optional().example(r#""10MiB""#).live_for_new_connections(),
@@ -145,14 +144,14 @@ impl IngressSection {
     }
 
     /// Requires `open` for an ingress without `auth` that other hosts can reach.
-    fn permit_open(&self, check: &mut Checker<'_>, table: &str) -> Option<IngressAuth> {
+    fn permit_open(&self, check: &mut Checker<'_>, table: &str) -> Option<AuthSpec> {
         let Some(listen) = self.exposed_address() else {
-            return Some(IngressAuth::Open);
+            return Some(AuthSpec::Open);
         };
         if !self.listener.open? {
             if self.kind.is_some_and(|kind| kind.has_sites) {
                 // Each site then needs `auth` or `open` of its own.
-                return Some(IngressAuth::Open);
+                return Some(AuthSpec::Open);
             }
             let forms = match self.kind {
                 Some(kind) if !kind.carries_tokens => "auth = { client_ca = \"…\" } with tls",
@@ -167,7 +166,7 @@ impl IngressSection {
         if self.is_plain() {
             check.warn(&full_key(table, "open"), &format!("every client that reaches {listen} may use it, and in the clear: add auth and tls unless that is intended"));
         }
-        Some(IngressAuth::Open)
+        Some(AuthSpec::Open)
     }
 
     fn load_auth(
@@ -175,7 +174,7 @@ impl IngressSection {
         check: &mut Checker<'_>,
         table: &str,
         auth: IngressAuthSection,
-    ) -> Option<(IngressAuth, Option<Arc<LoginService>>)> {
+    ) -> Option<(AuthSpec, Option<Arc<LoginService>>)> {
         let key = |name: &str| format!("{table}.{name}");
         match auth.into_method(check, table, self.listener.open?)? {
             AuthMethod::Login(login) => {
@@ -192,16 +191,16 @@ impl IngressSection {
                         &format!("logins cross the network to {listen} in the clear: add tls"),
                     );
                 }
-                Some((IngressAuth::closed(), Some(login)))
+                Some((AuthSpec::closed(), Some(login)))
             }
-            AuthMethod::File(AuthFile::Tokens(path)) => {
+            AuthMethod::File(file @ AuthFile::Tokens(_)) => {
                 let key = key("auth.tokens_file");
                 if let Some(KindSpec { name, .. }) = self.kind.filter(|kind| !kind.carries_tokens) {
                     let what =
                         format!("cannot work for kind {name:?}: a raw port carries no token");
                     return check.reject(&key, what, "use client_ca with tls, or open = true");
                 }
-                let tokens = load_tokens(check, &key, &path)?;
+                let tokens = file.load(check, table)?;
                 if let Some(listen) = self.exposed_address()
                     && self.is_plain()
                 {
@@ -212,9 +211,9 @@ impl IngressSection {
                 }
                 Some((tokens, None))
             }
-            AuthMethod::File(AuthFile::ClientCa(path)) => {
+            AuthMethod::File(file @ AuthFile::ClientCa(_)) => {
                 let key = key("auth.client_ca");
-                let auth = load_client_ca(check, &key, &path);
+                let auth = file.load(check, table);
                 if self.is_plain() {
                     let what =
                         "needs tls: a client presents its certificate during the TLS handshake";

@@ -8,11 +8,11 @@ use mesh_proto::name::AgentRef;
 use mesh_proto::target::Target;
 use rustls::pki_types::CertificateDer;
 
+use super::authorities::Authorities;
 use super::backend::{
     AgentSelector, Backend, ProxyVersion, SEND_PROXY_REMEDY, parse_agents, proxy_version,
 };
 use super::ingress_spec::IngressProtocol;
-use super::ingress_tls::load_certificates;
 use crate::config::checker::Checker;
 use crate::config::declare::section;
 use crate::config::key::full_key;
@@ -102,10 +102,11 @@ section! {
         /// The authorities of `https` targets, or their self-signed certificates.
         ///
         /// Only for `http` and `sites`.
-        upstream_ca: Option<Vec<CertificateDer<'static>>> => path()
-            .and_then(|check, key, path| load_certificates(check, key, &path))
+        upstream_ca: Option<Authorities> => path()
+            .and_then(|check, key, path| Authorities::load(check, key, &path))
             .optional()
-            .if_absent("the system's"),
+            .if_absent("the system's")
+            .live_for_new_connections(),
         /// The agent that this port leads to.
         ///
         /// Only for `tcp`. Write `a1` or `a1.example.com`, and `db.b.example.com` in another cluster. The

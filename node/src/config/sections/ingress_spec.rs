@@ -1,18 +1,19 @@
 //! The model of an ingress that a running proxy uses, and its reload.
 
+use std::collections::{BTreeMap, VecDeque};
 use std::mem::discriminant;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
 use ipnet::IpNet;
-use rustls::pki_types::CertificateDer;
 
 use super::acme::AcmeSettings;
-use super::auth::IngressAuth;
+use super::auth::AuthSpec;
+use super::authorities::Authorities;
 use super::backend::{AgentSelector, Backend};
 use super::ingress::{IngressConfig, ListenerSection};
 use super::ingress_kind::{IngressKind, KindSection};
-use super::ingress_tls::IngressTls;
+use super::ingress_tls::IngressCertificate;
 use super::login::LoginService;
 use crate::config::key::{Effect, full_key};
 use crate::config::reload::Reloaded;
@@ -24,16 +25,17 @@ pub(crate) struct IngressSpec {
     pub(crate) connections_max: u32,
     pub(crate) hosts: Vec<String>,
     /// The certificates from files. The first one serves the names that no other covers.
-    pub(crate) certificates: Vec<IngressTls>,
+    pub(crate) certificates: Vec<Arc<IngressCertificate>>,
     /// The source of the certificates for all other sites.
     pub(crate) acme: Option<AcmeSettings>,
-    /// On a `sites` ingress, a reload can also change the method, so each request must be checked.
-    pub(crate) auth: IngressAuth,
+    /// A reload can change the method, even to one that the kind or the lack of TLS makes impossible. Such an
+    /// ingress must accept no client.
+    pub(crate) auth: AuthSpec,
     /// Replaces `auth`, which then accepts no client.
     pub(crate) login: Option<Arc<LoginService>>,
     pub(crate) bytes_per_second: Option<u64>,
     /// The authorities of `https` targets; `None`: the system's.
-    pub(crate) upstream_ca: Option<Vec<CertificateDer<'static>>>,
+    pub(crate) upstream_ca: Option<Authorities>,
     /// The peers whose forwarded fields are used; `None` if the key is absent.
     pub(crate) trusted_proxies: Option<Vec<IpNet>>,
     /// The peers whose connections begin with a PROXY header.
@@ -70,12 +72,12 @@ impl From<IngressConfig> for IngressSpec {
             listen: config.listen,
             connections_max: config.connections_max,
             hosts: config.hosts,
-            certificates: Vec::from_iter(config.tls),
+            certificates: Vec::from_iter(config.tls.map(IngressCertificate::new)),
             acme: None,
-            auth: config.auth,
+            auth: config.auth.into(),
             login: None,
             bytes_per_second: None,
-            upstream_ca,
+            upstream_ca: upstream_ca.map(Authorities::from),
             trusted_proxies: None,
             accept_proxy: Vec::new(),
             protocol,
@@ -92,7 +94,7 @@ impl IngressSpec {
     /// Whether nodes can open their WebSockets on this port.
     pub(crate) fn can_accept_nodes(&self) -> bool {
         !matches!(self.protocol, IngressProtocol::Tcp(_))
-            && !matches!(self.auth, IngressAuth::ClientCa(_))
+            && !matches!(self.auth, AuthSpec::ClientCa(_))
     }
 
     /// Whether clients reach the targets of sites through this ingress.
@@ -104,7 +106,10 @@ impl IngressSpec {
     pub(in crate::config) fn to_config(&self) -> Option<IngressConfig> {
         let kind = match &self.protocol {
             IngressProtocol::Http => IngressKind::Http {
-                upstream_ca: self.upstream_ca.clone(),
+                upstream_ca: self
+                    .upstream_ca
+                    .as_ref()
+                    .map(|it| it.certificates().to_vec()),
             },
             IngressProtocol::Tcp(Backend {
                 agents: AgentSelector::One(agent),
@@ -120,8 +125,8 @@ impl IngressSpec {
             listen: self.listen,
             hosts: self.hosts.clone(),
             connections_max: self.connections_max,
-            tls: self.certificates.first().cloned(),
-            auth: self.auth.clone(),
+            tls: self.certificates.first().map(|it| it.tls.clone()),
+            auth: self.auth.clone().into(),
             kind,
         };
         (Self::from(config.clone()) == *self).then_some(config)
@@ -141,26 +146,20 @@ impl IngressSpec {
         let mut new_tls = tls(new);
         report.compare(full_key(table, "tls"), effect, &tls(self), &mut new_tls);
         (new.certificates, new.acme) = new_tls;
-        let written_method = discriminant(&new.auth);
-        if same_kind && keeps_tls && matches!(self.protocol, IngressProtocol::Sites { .. }) {
-            // Sites change at once, and rely on the authentication that was written with them.
-            report.compare(
-                full_key(table, "auth"),
-                Effect::AtOnce,
-                &self.auth,
-                &mut new.auth,
-            );
-        } else {
-            self.auth.reload(&mut new.auth, table, report);
-        }
-        if discriminant(&new.auth) != written_method {
-            // `auth` was reverted until a restart.
-            new.login.clone_from(&self.login);
-        } else if self.auth == new.auth && self.login != new.login {
-            report.changed.push(full_key(table, "auth"));
+        let same_listener = same_kind && self.listen == new.listen;
+        if self.auth != new.auth || self.login != new.login {
+            // The previous listener may need the authentication that the new one can do without.
+            if new.auth == AuthSpec::Open && !(same_listener && keeps_tls) {
+                report.needs_restart.push(full_key(table, "auth"));
+                (new.auth, new.login) = (self.auth.clone(), self.login.clone());
+            } else {
+                report.changed.push(full_key(table, "auth"));
+            }
         }
         if !same_kind {
             report.needs_restart.push(full_key(table, "kind"));
+        }
+        if !same_listener {
             *new = Self {
                 connections_max: new.connections_max,
                 certificates: new.certificates.clone(),
@@ -229,27 +228,43 @@ impl IngressSpec {
 /// specific address and all addresses on the same port needs a restart, because the port is free only
 /// after the previous listener is closed.
 pub(super) fn reload(running: &[IngressSpec], new: &mut [IngressSpec], report: &mut Reloaded) {
-    let mut unmatched: Vec<&IngressSpec> = running.iter().collect();
-    let mut take = |matches: &dyn Fn(SocketAddr) -> bool| {
-        let index = unmatched.iter().position(|old| matches(old.listen))?;
-        Some(unmatched.remove(index))
-    };
+    let mut positions: BTreeMap<SocketAddr, VecDeque<usize>> = BTreeMap::new();
+    for (position, old) in running.iter().enumerate() {
+        // Several ingresses can have the port 0.
+        positions.entry(old.listen).or_default().push_back(position);
+    }
     let same: Vec<_> = new
         .iter()
-        .map(|new| take(&|listen| listen == new.listen))
+        .map(|new| positions.get_mut(&new.listen)?.pop_front())
+        .collect();
+    // The previous ingresses that have no new one at their address, by port and position.
+    let mut unmatched: BTreeMap<(u16, usize), &IngressSpec> = positions
+        .into_values()
+        .flatten()
+        .map(|position| {
+            (
+                (running[position].listen.port(), position),
+                &running[position],
+            )
+        })
         .collect();
     for (index, (new, same)) in new.iter_mut().zip(same).enumerate() {
         let table = format!("ingress[{index}]");
-        if let Some(running) = same {
-            running.reload(new, &table, report);
-        } else if let Some(running) = take(&|listen| share_a_port(listen, new.listen)) {
+        let port = new.listen.port();
+        let mut same_port = unmatched.range((port, 0)..=(port, usize::MAX));
+        if let Some(position) = same {
+            running[position].reload(new, &table, report);
+        } else if let Some((&key, &old)) =
+            same_port.find(|(_, old)| share_a_port(old.listen, new.listen))
+        {
+            unmatched.remove(&key);
             report.needs_restart.push(full_key(&table, "listen"));
-            new.clone_from(running);
+            old.reload(new, &table, report);
         } else {
             report.changed.push(table);
         }
     }
-    for IngressSpec { listen, .. } in unmatched {
+    for IngressSpec { listen, .. } in unmatched.values() {
         report.changed.push(format!("ingress (without {listen})"));
     }
 }

@@ -1,7 +1,7 @@
 //! `tls` of an ingress, and files of certificates.
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use certs::Inspection;
 use rustls::pki_types::pem::PemObject as _;
@@ -28,9 +28,60 @@ pub struct IngressTls {
     pub not_after: i64,
 }
 
+/// An [`IngressTls`] with its parsed forms. A load parses them, so that the thread that serves connections need not.
+#[derive(Debug)]
+pub(crate) struct IngressCertificate {
+    pub(crate) tls: IngressTls,
+    certified: OnceLock<Result<Arc<CertifiedKey>, rustls::Error>>,
+    names: OnceLock<Vec<String>>,
+}
+
+impl IngressCertificate {
+    pub(super) fn new(tls: IngressTls) -> Arc<Self> {
+        Arc::new(Self {
+            tls,
+            certified: OnceLock::new(),
+            names: OnceLock::new(),
+        })
+    }
+
+    /// Returns the certificate with its key, for handshakes.
+    pub(crate) fn certified(&self) -> Result<Arc<CertifiedKey>, rustls::Error> {
+        let parse = || {
+            let (chain, key) = (self.tls.chain.clone(), self.tls.key.clone_key());
+            CertifiedKey::from_der(chain, key, &certs::provider()).map(Arc::new)
+        };
+        self.certified.get_or_init(parse).clone()
+    }
+
+    /// Returns the DNS names of the leaf, in lower case.
+    pub(crate) fn names(&self) -> &[String] {
+        self.names.get_or_init(|| {
+            let leaf = self.tls.chain.first();
+            let leaf = leaf.and_then(|leaf| Inspection::from_der(leaf).ok());
+            leaf.as_ref().map(dns_names).unwrap_or_default()
+        })
+    }
+}
+
+impl PartialEq for IngressCertificate {
+    fn eq(&self, other: &Self) -> bool {
+        self.tls == other.tls
+    }
+}
+
+impl Eq for IngressCertificate {}
+
+fn dns_names(leaf: &Inspection) -> Vec<String> {
+    leaf.dns
+        .iter()
+        .map(|name| name.to_ascii_lowercase())
+        .collect()
+}
+
 /// One table of `tls`.
 pub(super) enum TlsEntry {
-    Files(IngressTls),
+    Files(Arc<IngressCertificate>),
     Acme(AcmeSettings),
 }
 
@@ -84,7 +135,17 @@ pub(super) fn load(
         }
     }
     if !has_acme {
-        return load_files(check, table, section).map(TlsEntry::Files);
+        let paths = section
+            .cert
+            .clone()
+            .flatten()
+            .zip(section.key.clone().flatten());
+        let load = |check: &mut Checker<'_>| load_files(check, table, section);
+        let certificate = match paths {
+            Some(paths) => check.load_once(|files| &mut files.certificates, paths, load),
+            None => load(check),
+        };
+        return certificate.map(TlsEntry::Files);
     }
     Some(TlsEntry::Acme(AcmeSettings {
         directory: section.acme??,
@@ -98,7 +159,7 @@ pub(super) fn split(
     check: &mut Checker<'_>,
     key: &str,
     entries: Vec<TlsEntry>,
-) -> Option<(Vec<IngressTls>, Option<AcmeSettings>)> {
+) -> Option<(Vec<Arc<IngressCertificate>>, Option<AcmeSettings>)> {
     let (mut certificates, mut acme) = (Vec::new(), None);
     for entry in entries {
         match entry {
@@ -117,7 +178,7 @@ fn load_files(
     check: &mut Checker<'_>,
     table: &str,
     section: IngressTlsSection,
-) -> Option<IngressTls> {
+) -> Option<Arc<IngressCertificate>> {
     let (at_cert, at_key) = (full_key(table, "cert"), full_key(table, "key"));
     let cert_path = section
         .cert?
@@ -150,7 +211,8 @@ fn load_files(
             );
         }
     };
-    if let Err(error) = CertifiedKey::new(chain.clone(), signing).keys_match() {
+    let certified = CertifiedKey::new(chain.clone(), signing);
+    if let Err(error) = certified.keys_match() {
         let (at, what) = if matches!(error, rustls::Error::InconsistentKeys(_)) {
             (
                 at_key,
@@ -162,13 +224,17 @@ fn load_files(
         return check.reject(&at, what, "name a certificate and its own key");
     }
     // `parse_certificates` has checked that the leaf exists and can be inspected.
-    let not_after = Inspection::from_der(chain.first()?).ok()?.not_after;
-    check.warn_if_expiring(&at_cert, not_after, "renew it");
-    Some(IngressTls {
-        chain,
-        key: Arc::new(key),
-        not_after,
-    })
+    let leaf = Inspection::from_der(chain.first()?).ok()?;
+    check.warn_if_expiring(&at_cert, leaf.not_after, "renew it");
+    Some(Arc::new(IngressCertificate {
+        tls: IngressTls {
+            chain,
+            key: Arc::new(key),
+            not_after: leaf.not_after,
+        },
+        certified: Ok(Arc::new(certified)).into(),
+        names: dns_names(&leaf).into(),
+    }))
 }
 
 /// Returns the certificates in the file that `key` names, at least one.

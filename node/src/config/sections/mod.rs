@@ -5,6 +5,7 @@ pub(super) mod acme;
 pub(super) mod admin;
 pub(super) mod agent;
 pub(super) mod auth;
+pub(super) mod authorities;
 pub(super) mod backend;
 pub(super) mod common;
 mod denied;
@@ -16,6 +17,7 @@ pub(super) mod ingress_spec;
 pub(super) mod ingress_tls;
 mod join;
 mod kubernetes;
+pub(super) mod loaded_files;
 pub(super) mod log;
 pub(super) mod login;
 pub(super) mod proxy;
@@ -31,8 +33,9 @@ pub(super) mod trust;
 pub(super) mod volume;
 pub(super) mod workload;
 
+use std::collections::BTreeMap;
 use std::fmt::Display;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::{Arc, LazyLock};
 
@@ -51,7 +54,7 @@ use self::kubernetes::KubernetesSection;
 use self::log::{LogConfig, LogSection};
 use self::proxy::{ProxyConfig, ProxySection};
 use self::quic::{QuicConfig, QuicSection};
-use self::site::SiteSection;
+use self::site::{SITES_MAX, SiteSection};
 use self::store::StoreSection;
 use self::tls::TlsSection;
 use self::transport::TransportSettings;
@@ -85,8 +88,8 @@ impl NodeConfig {
     }
 }
 
-/// The most ingresses of a proxy.
-const INGRESSES_MAX: usize = 256;
+/// The most ingresses of a proxy: one for each agent of a large fleet.
+const INGRESSES_MAX: usize = 16_384;
 
 /// The shape of a whole config file.
 pub(super) static ROOT: LazyLock<Shape> = LazyLock::new(|| Shape::Table(RootSection::keys()));
@@ -131,7 +134,7 @@ section! {
         /// A service that the `sites` ingresses of a proxy publish under a host name.
         site: Vec<SiteSection> => table()
             .list()
-            .at_most(4096, "cover several with one name that begins with \"*.\"")
+            .at_most(SITES_MAX, "cover several with one name that begins with \"*.\"")
             .only(Role::Proxy),
         /// Rights at a proxy, in addition to the defaults.
         grant: Vec<GrantSection> =>
@@ -337,12 +340,26 @@ fn check_certified<T: PartialEq + Display>(
 
 /// Reports conflicts between the TCP addresses at `keys`.
 fn check_listeners(check: &mut Checker<'_>, keys: &[String]) {
+    // The index of the first listener for each port and family: at one IP address, and with `None` at any.
+    let mut first = BTreeMap::new();
     let listeners = written_listeners(check, keys);
     for (index, (key, address)) in listeners.iter().enumerate() {
-        let mut earlier = listeners.iter().take(index);
-        if let Some((other_key, other)) = earlier.find(|(_, other)| overlap(*address, *other)) {
+        let slot = |ip: Option<IpAddr>| (address.port(), address.is_ipv4(), ip);
+        let unspecified = match address {
+            SocketAddr::V4(_) => IpAddr::from([0u8; 4]),
+            SocketAddr::V6(_) => IpAddr::from([0u8; 16]),
+        };
+        let earlier = [None, Some(unspecified), Some(address.ip())]
+            .into_iter()
+            .filter_map(|ip| first.get(&slot(ip)).copied())
+            .filter(|earlier: &usize| overlap(*address, listeners[*earlier].1))
+            .min();
+        if let Some((other_key, other)) = earlier.map(|earlier| listeners[earlier]) {
             let what = format!("{address} is taken by {other_key} ({other})");
             check.error(key, what, "choose another port for one of them");
+        }
+        for ip in [None, Some(address.ip())] {
+            first.entry(slot(ip)).or_insert(index);
         }
     }
 }

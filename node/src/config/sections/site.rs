@@ -5,7 +5,7 @@ use std::sync::Arc;
 use http::HeaderValue;
 use mesh_proto::{HostName, NodeName, Target};
 
-use super::auth::{AuthFiles, AuthMethod, IngressAuth, IngressAuthSection};
+use super::auth::{AuthMethod, AuthSpec, IngressAuthSection};
 use super::backend::{
     AgentSelector, Backend, KnownClusters, ProxyVersion, SEND_PROXY_REMEDY, parse_agents,
     proxy_version,
@@ -17,6 +17,9 @@ use crate::config::declare::section;
 use crate::config::errors::quoted;
 use crate::config::key::full_key;
 use crate::config::values::{flag, string, table, word};
+
+/// The most sites of a proxy, and so the most certificates of an ingress.
+pub(super) const SITES_MAX: usize = 4096;
 
 /// In `agent` and `target`: the label that the `*.` of the name covers.
 const PLACEHOLDER: &str = "{}";
@@ -41,7 +44,7 @@ pub(crate) struct Site {
     pub(crate) scheme: SiteScheme,
     pub(crate) target_host: Option<HeaderValue>,
     /// `None`: that of the ingress.
-    pub(crate) auth: Option<IngressAuth>,
+    pub(crate) auth: Option<AuthSpec>,
     /// Replaces `auth`, which then accepts no client.
     pub(crate) login: Option<Arc<LoginService>>,
     /// The site is not served, because it relies on settings of an ingress that need a restart.
@@ -179,7 +182,6 @@ impl SiteSection {
         check: &mut Checker<'_>,
         table: &str,
         clusters: Option<KnownClusters<'_>>,
-        files: &mut AuthFiles,
     ) -> Option<Site> {
         self.check_scheme(check, table);
         self.check_placeholders(check, table);
@@ -188,10 +190,10 @@ impl SiteSection {
         }
         let (auth, login) = match self.auth? {
             Some(auth) => match auth.into_method(check, table, self.open?)? {
-                AuthMethod::File(file) => (Some(files.load(check, table, file)?), None),
-                AuthMethod::Login(login) => (Some(IngressAuth::closed()), Some(login)),
+                AuthMethod::File(file) => (Some(file.load(check, table)?), None),
+                AuthMethod::Login(login) => (Some(AuthSpec::closed()), Some(login)),
             },
-            None => (self.open?.then_some(IngressAuth::Open), None),
+            None => (self.open?.then_some(AuthSpec::Open), None),
         };
         let (name, path) = (self.name?, self.path?);
         let target_path = self.target_path?.filter(|target_path| *target_path != path);

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use mesh_proto::site::SiteTable;
 
-use super::auth::{AUTH_FORMS, AuthFiles, IngressAuth};
+use super::auth::{AUTH_FORMS, AuthSpec};
 use super::backend::KnownClusters;
 use super::ingress_spec::IngressSpec;
 use super::site::{Site, SiteScheme, SiteSection};
@@ -13,6 +13,9 @@ use crate::config::checker::Checker;
 use crate::config::key::full_key;
 use crate::config::reload::Reloaded;
 use crate::config::values::is_loopback;
+
+/// The most ingresses that serve the sites, because each site is checked against each of them.
+const SITES_INGRESSES_MAX: usize = 256;
 
 /// An ingress that serves the sites.
 struct SitesIngress<'a> {
@@ -39,14 +42,25 @@ pub(super) fn validate(
                 .is_some_and(|open| open == true),
         })
         .collect();
+    if serving.len() > SITES_INGRESSES_MAX {
+        let what = format!(
+            "has {} entries that serve sites, over the limit of {SITES_INGRESSES_MAX}",
+            serving.len()
+        );
+        check.error(
+            "ingress",
+            what,
+            "remove some: each of them serves all sites",
+        );
+        return Arc::default();
+    }
     if serving.is_empty() && !sections.is_empty() {
         check.warn("site[0]", "no ingress serves the sites: add an [[ingress]] with kind = \"sites\" and without redirect");
     }
-    let mut files = AuthFiles::default();
     let mut sites = Vec::new();
     for (index, section) in sections.into_iter().enumerate() {
         let table = format!("site[{index}]");
-        if let Some(site) = section.validate(check, &table, clusters, &mut files) {
+        if let Some(site) = section.validate(check, &table, clusters) {
             check_access(check, &table, &site, &serving);
             sites.push((table, site));
         }
@@ -98,7 +112,7 @@ fn check_access(check: &mut Checker<'_>, table: &str, site: &Site, ingresses: &[
         .filter(|spec| !spec.has_tls());
     match &site.auth {
         None => check_inherited_access(check, table, site, ingresses),
-        Some(IngressAuth::Tokens(_)) => {
+        Some(AuthSpec::Tokens(_)) => {
             if let Some(IngressSpec { listen, .. }) = plain.find(|spec| !is_loopback(spec.listen)) {
                 let (key, secrets) = match site.login {
                     Some(_) => ("forward_auth", "logins"),
@@ -110,7 +124,7 @@ fn check_access(check: &mut Checker<'_>, table: &str, site: &Site, ingresses: &[
                 );
             }
         }
-        Some(IngressAuth::ClientCa(_)) => {
+        Some(AuthSpec::ClientCa(_)) => {
             if !ingresses.is_empty() && plain.count() == ingresses.len() {
                 check.error(
                     &format!("{table}.auth.client_ca"),
@@ -119,7 +133,7 @@ fn check_access(check: &mut Checker<'_>, table: &str, site: &Site, ingresses: &[
                 );
             }
         }
-        Some(IngressAuth::Open) => {}
+        Some(AuthSpec::Open) => {}
     }
 }
 
@@ -134,7 +148,7 @@ fn check_inherited_access(
     let open_key = full_key(table, "open");
     let denies_open = check.is_set(&open_key);
     for SitesIngress { spec, is_open } in ingresses {
-        let (listen, has_auth) = (spec.listen, spec.auth != IngressAuth::Open);
+        let (listen, has_auth) = (spec.listen, spec.auth != AuthSpec::Open);
         if has_auth && is_passthrough {
             let what = "the ingress's auth cannot be checked for \"passthrough\"";
             return check.error(&full_key(table, "scheme"), what, WRITE_OPEN);
@@ -204,7 +218,7 @@ fn is_login_page(page: &Site, protected: &Site, ingresses: &[SitesIngress<'_>]) 
     let mut logins = ingresses
         .iter()
         .filter_map(|ingress| protected.login_at(ingress.spec));
-    page.auth == Some(IngressAuth::Open) && logins.any(|login| login.has_pages_at(&page.path))
+    page.auth == Some(AuthSpec::Open) && logins.any(|login| login.has_pages_at(&page.path))
 }
 
 /// Returns the setting because of which two sites need different TLS handshakes.
@@ -220,8 +234,8 @@ fn handshake_difference(
         let [one, other] =
             [one, other].map(
                 |site| match site.auth.as_ref().unwrap_or(&ingress.spec.auth) {
-                    IngressAuth::ClientCa(authorities) => Some(authorities),
-                    IngressAuth::Open | IngressAuth::Tokens(_) => None,
+                    AuthSpec::ClientCa(authorities) => Some(authorities),
+                    AuthSpec::Open | AuthSpec::Tokens(_) => None,
                 },
             );
         one != other

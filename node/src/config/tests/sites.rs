@@ -6,19 +6,19 @@ use certs::{Authority, Kind, Request, Validity};
 use tempfile::TempDir;
 
 use crate::config::{
-    ConfigErrors, Extensions, HealthCheck, IngressAuth, Loaded, NodeConfig, ProxyConfig, Reloaded,
+    AuthSpec, ConfigErrors, Extensions, HealthCheck, Loaded, NodeConfig, ProxyConfig, Reloaded,
     Sources, load,
 };
 
-const TLS: &str = "tls = { cert = 'proxy.pem', key = 'proxy.key' }";
-const LOGIN: &str = "auth = { forward_auth = 'http://127.0.0.1:4180/sso/auth' }";
-const TOKENS: &str = "auth = { tokens_file = 'tokens.txt' }";
+pub(super) const TLS: &str = "tls = { cert = 'proxy.pem', key = 'proxy.key' }";
+pub(super) const LOGIN: &str = "auth = { forward_auth = 'http://127.0.0.1:4180/sso/auth' }";
+pub(super) const TOKENS: &str = "auth = { tokens_file = 'tokens.txt' }";
 
 /// A directory with certificates and tokens.
-struct Files(TempDir);
+pub(super) struct Files(TempDir);
 
 impl Files {
-    fn new() -> Self {
+    pub(super) fn new() -> Self {
         let dir = TempDir::new().unwrap();
         let days = Validity::days(90).unwrap();
         let authority = Authority::create("example.com".parse().unwrap(), &days).unwrap();
@@ -32,11 +32,16 @@ impl Files {
         files
     }
 
-    fn write(&self, name: &str, text: &str) {
+    pub(super) fn write(&self, name: &str, text: &str) {
         fs::write(self.0.path().join(name), text).unwrap();
     }
 
-    fn load(&self, role: &str, text: &str, set: &[(&str, &str)]) -> Result<Loaded, ConfigErrors> {
+    pub(super) fn load(
+        &self,
+        role: &str,
+        text: &str,
+        set: &[(&str, &str)],
+    ) -> Result<Loaded, ConfigErrors> {
         let tls = format!("[tls]\nca = 'ca.pem'\ncert = '{role}.pem'\nkey = '{role}.key'");
         self.write("node.toml", &format!("role = '{role}'\n{text}\n{tls}"));
         load(&Sources {
@@ -49,7 +54,7 @@ impl Files {
         })
     }
 
-    fn proxy(&self, tables: &[String]) -> Running {
+    pub(super) fn proxy(&self, tables: &[String]) -> Running {
         let loaded = self.load("proxy", &tables.concat(), &[]).unwrap();
         let NodeConfig::Proxy(config) = loaded.config else {
             panic!("an agent")
@@ -61,13 +66,13 @@ impl Files {
     }
 }
 
-struct Running {
-    config: ProxyConfig,
-    extensions: Extensions,
+pub(super) struct Running {
+    pub(super) config: ProxyConfig,
+    pub(super) extensions: Extensions,
 }
 
 impl Running {
-    fn reload(&mut self, new: Self) -> Reloaded {
+    pub(super) fn reload(&mut self, new: Self) -> Reloaded {
         let (config, extensions, report) =
             self.config
                 .apply_reload_extended(&self.extensions, new.config, new.extensions);
@@ -82,11 +87,11 @@ impl Running {
     }
 }
 
-fn ingress(kind: &str, listen: &str, keys: &str) -> String {
+pub(super) fn ingress(kind: &str, listen: &str, keys: &str) -> String {
     format!("[[ingress]]\nkind = '{kind}'\nlisten = '{listen}'\n{keys}\n")
 }
 
-fn site(name: &str, keys: &str) -> String {
+pub(super) fn site(name: &str, keys: &str) -> String {
     format!("[[site]]\nname = '{name}'\nagent = 'a1'\ntarget = 'service:web'\n{keys}\n")
 }
 
@@ -175,7 +180,7 @@ fn auth_moves_from_a_site_to_its_ingress_at_once() {
     assert_eq!(report.changed, ["ingress[0].auth", "site"]);
     assert!(report.needs_restart.is_empty());
     let all = proxy.extensions.ingresses(&proxy.config);
-    assert!(matches!(all[0].auth, IngressAuth::Tokens(_)));
+    assert!(matches!(all[0].auth, AuthSpec::Tokens(_)));
 }
 
 #[test]
@@ -184,22 +189,16 @@ fn a_login_service_is_reloaded_like_tokens() {
     let config = |keys| files.proxy(&[ingress("http", "127.0.0.1:1", keys)]);
     let login = |proxy: &Running| proxy.extensions.ingresses(&proxy.config).remove(0).login;
     let other = LOGIN.replace("4180", "4181");
-    for (old, new, is_live) in [
-        (LOGIN, other.as_str(), true),
-        (LOGIN, TOKENS, true),
-        (TOKENS, LOGIN, true),
-        (LOGIN, "", false),
-        ("", LOGIN, false),
+    for (old, new) in [
+        (LOGIN, other.as_str()),
+        (LOGIN, TOKENS),
+        (TOKENS, LOGIN),
+        (LOGIN, ""),
+        ("", LOGIN),
     ] {
         let mut proxy = config(old);
-        let report = proxy.reload(config(new));
-        let (keys, applied) = if is_live {
-            (report.changed, new)
-        } else {
-            (report.needs_restart, old)
-        };
-        assert_eq!(keys, ["ingress[0].auth"]);
-        assert_eq!(login(&proxy), login(&config(applied)));
+        assert_eq!(proxy.reload(config(new)).changed, ["ingress[0].auth"]);
+        assert_eq!(login(&proxy), login(&config(new)));
     }
 }
 
@@ -233,7 +232,7 @@ fn sites_wait_for_the_restart_that_protects_them() {
     let open = ingress("sites", "0.0.0.0:1", "open = true");
     for protected in [
         ingress("sites", "127.0.0.1:1", ""),
-        ingress("sites", "0.0.0.0:1", &format!("{TLS}\n{TOKENS}")),
+        ingress("sites", "127.0.0.1:1", &format!("{TLS}\n{TOKENS}")),
         ingress("http", "0.0.0.0:1", "open = true"),
     ] {
         let mut proxy = files.proxy(&[open.clone(), site("a.test", ""), site("c.test", "")]);

@@ -2,13 +2,13 @@
 
 use mesh_proto::name::AgentName;
 
-use crate::config::{IngressProtocol, IngressSpec, Site, SiteScheme};
+use crate::config::{IngressSpec, Site, SiteScheme};
 use crate::proxy::settings::ProxySettings;
 
 /// Returns the URLs at which this proxy serves the share of `agent`.
 pub(super) fn urls(settings: &ProxySettings, agent: &AgentName) -> Vec<String> {
     let extensions = settings.extensions.now();
-    let ingresses = extensions.ingresses(&settings.config());
+    let ingresses: Vec<_> = extensions.sites_ingresses().collect();
     let mut urls = Vec::new();
     for site in extensions.sites.iter().filter(|site| site.is_for_shares()) {
         let host = site.name.replacen('*', agent.as_str(), 1);
@@ -29,9 +29,6 @@ pub(super) fn urls(settings: &ProxySettings, agent: &AgentName) -> Vec<String> {
 }
 
 fn url(ingress: &IngressSpec, site: &Site, host: &str) -> Option<String> {
-    if !matches!(ingress.protocol, IngressProtocol::Sites { redirect: false }) {
-        return None;
-    }
     // The address of a load balancer in front is unknown, so the usual one is assumed.
     let has_http_proxy = ingress
         .trusted_proxies

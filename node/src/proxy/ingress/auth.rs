@@ -4,7 +4,7 @@ use http::header::{AUTHORIZATION, ORIGIN};
 use http::{HeaderMap, HeaderValue, Method};
 use mesh_proto::principal::Principal;
 
-use crate::config::{IngressAuth, TokenTable};
+use crate::config::{AuthSpec, TokenTable};
 use crate::web;
 
 /// The preferred header for the token, because `Authorization` may be meant for the target.
@@ -83,22 +83,27 @@ pub(super) fn by_token_or_password(
 /// Removes each `Authorization` that contains a token of one of `auths`, whether or not the request needs it. A browser
 /// sends its password to all paths of a name.
 pub(super) fn remove_tokens<'a>(
-    auths: impl IntoIterator<Item = &'a IngressAuth>,
+    auths: impl IntoIterator<Item = &'a AuthSpec>,
     headers: &mut HeaderMap,
 ) {
     let values: Vec<_> = headers.get_all(AUTHORIZATION).iter().cloned().collect();
     if values.is_empty() {
         return;
     }
-    let auths: Vec<_> = auths.into_iter().collect();
+    let mut tables: Vec<&TokenTable> = auths
+        .into_iter()
+        .filter_map(|auth| match auth {
+            AuthSpec::Tokens(tokens) => Some(&**tokens),
+            AuthSpec::Open | AuthSpec::ClientCa(_) => None,
+        })
+        .collect();
+    tables.dedup_by(|one, other| std::ptr::eq(*one, *other));
     headers.remove(AUTHORIZATION);
     for value in values {
         let field = HeaderMap::from_iter([(AUTHORIZATION, value.clone())]);
         let password = web::browser_password(&field);
         let secret = password.as_deref().or(web::presented_token(&field));
-        let is_token = secret.is_some_and(|secret| {
-            auths.iter().any(|auth| matches!(auth, IngressAuth::Tokens(tokens) if tokens.matches(secret).is_some()))
-        });
+        let is_token = secret.is_some_and(|secret| TokenTable::any_matches(&tables, secret));
         if !is_token {
             headers.append(AUTHORIZATION, value);
         }

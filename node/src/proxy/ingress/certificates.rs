@@ -3,13 +3,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use certs::Inspection;
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 
 use super::acme::{self, Acme};
 use super::client_hello::server_name;
-use crate::config::IngressTls;
+use crate::config::IngressCertificate;
 
 /// Prefers an exact name to a wildcard, and then the order of the config.
 #[derive(Debug, Default)]
@@ -24,24 +23,19 @@ pub(super) struct CertificateResolver {
 
 impl CertificateResolver {
     pub(super) fn new(
-        certificates: &[IngressTls],
+        certificates: &[Arc<IngressCertificate>],
         acme: Option<Arc<Acme>>,
     ) -> anyhow::Result<Self> {
         let mut resolver = Self {
             acme,
             ..Self::default()
         };
-        for tls in certificates {
-            let certified = Arc::new(CertifiedKey::from_der(
-                tls.chain.clone(),
-                tls.key.clone_key(),
-                &certs::provider(),
-            )?);
-            let leaf = Inspection::from_der(certified.end_entity_cert()?);
-            for name in leaf.map(|leaf| leaf.dns).unwrap_or_default() {
+        for certificate in certificates {
+            let certified = certificate.certified()?;
+            for name in certificate.names() {
                 resolver
                     .by_name
-                    .entry(name.to_ascii_lowercase())
+                    .entry(name.clone())
                     .or_default()
                     .push(certified.clone());
             }

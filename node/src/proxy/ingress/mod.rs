@@ -8,11 +8,13 @@ mod bandwidth;
 mod certificates;
 mod client_hello;
 mod http;
+mod open_files;
 mod proxy_protocol;
 mod running;
 mod sites;
 mod tcp;
 mod tls;
+mod tls_context;
 
 use std::io;
 use std::net::SocketAddr;
@@ -206,6 +208,8 @@ struct IngressSettings {
     /// The sites of the proxy. Only the kind `sites` serves them.
     sites: Arc<SiteTable<Site>>,
     tls: Option<tls::Acceptor>,
+    /// For `https` targets and login services; `None` for the kind `tcp`.
+    target_tls: Option<Arc<rustls::ClientConfig>>,
 }
 
 /// Accepts connections until the ingress is leaving, then waits until they end or are cut.

@@ -1,24 +1,31 @@
 //! The ingresses of a running proxy, which follow its config.
 
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 
 use mesh_proto::principal::Principal;
 use mesh_proto::site::SiteTable;
 use prometheus::IntGauge;
+use rustls::ClientConfig;
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 
 use super::bandwidth::BandwidthLimit;
+use super::tls_context::{ServerContext, TargetConfigs};
 use super::{
-    Ingress, IngressContext, IngressError, IngressSettings, ServeConnection, proxy_protocol, serve,
-    tls,
+    Ingress, IngressContext, IngressError, IngressSettings, ServeConnection, open_files,
+    proxy_protocol, serve, tls,
 };
-use crate::config::{CommonConfig, Extensions, IngressSpec, ProxyConfig, Site, SiteScheme};
+use crate::config::{Extensions, IngressProtocol, IngressSpec, ProxyConfig, Site, SiteScheme};
 use crate::live::Live;
 use crate::net::BoxFuture;
 use crate::tasks::Tasks;
 use crate::throttle::Throttle;
+
+/// The number of ingresses that report the expiry of their certificate even if an earlier one has the same. Each
+/// series becomes a problem and an alert.
+const REPEATED_EXPIRIES_MAX: usize = 256;
 
 /// The ingresses of a proxy, and their tasks.
 #[derive(Debug)]
@@ -29,6 +36,8 @@ pub(in crate::proxy) struct Ingresses {
     pub(in crate::proxy) tasks: Tasks,
     /// In the order of the config.
     running: Vec<Arc<Ingress>>,
+    /// The TLS config for targets of the ingresses without `upstream_ca`.
+    system_tls: OnceLock<Arc<ClientConfig>>,
     /// The bound addresses of `running`.
     pub(in crate::proxy) addresses: Arc<Live<Vec<SocketAddr>>>,
 }
@@ -42,6 +51,7 @@ impl Ingresses {
             runtime,
             tasks: Tasks::new("ingress"),
             running: Vec::new(),
+            system_tls: OnceLock::new(),
         }
     }
 
@@ -61,9 +71,18 @@ impl Ingresses {
         extensions: &Extensions,
     ) -> Result<Vec<PreparedIngress>, IngressError> {
         let _entered = self.runtime.enter();
-        let mut running: Vec<_> = self.running.iter().map(Some).collect();
+        // Several ingresses can have the port 0.
+        let mut running: BTreeMap<SocketAddr, VecDeque<_>> = BTreeMap::new();
+        for ingress in &self.running {
+            let listen = ingress.settings().config.listen;
+            running.entry(listen).or_default().push_back(ingress);
+        }
+        let ingresses = extensions.ingresses(config);
+        let clock = &self.context.env.clock;
+        let server_tls = ServerContext::new(&ingresses, &extensions.sites, &config.common, clock)?;
+        let mut target_configs = TargetConfigs::new(&self.system_tls, clock);
         let mut prepared = Vec::new();
-        for (index, ingress) in extensions.ingresses(config).iter().enumerate() {
+        for (index, ingress) in ingresses.iter().enumerate() {
             // A reload keeps the previous values of both keys.
             if ingress.acme.is_some() && (config.state_dir.is_none() || !config.peers.is_empty()) {
                 return Err(IngressError::Tls {
@@ -71,13 +90,23 @@ impl Ingresses {
                     why: "ACME needs a proxy that was started with proxy.state_dir and without proxy.peers: restart it".into(),
                 });
             }
-            let same = running.iter_mut().find_map(|running| {
-                running.take_if(|running| running.settings().config.listen == ingress.listen)
-            });
+            let same = running
+                .get_mut(&ingress.listen)
+                .and_then(VecDeque::pop_front);
+            let target_tls = match ingress.protocol {
+                IngressProtocol::Tcp(_) => None,
+                IngressProtocol::Http | IngressProtocol::Sites { .. } => {
+                    let address = ingress.listen;
+                    let config = target_configs.get(ingress.upstream_ca.as_ref());
+                    Some(config.map_err(|why| IngressError::Tls { address, why })?)
+                }
+            };
             prepared.push(super::prepare(&ConfigEntry {
                 context: &self.context,
-                common: &config.common,
+                server_tls: server_tls.as_ref(),
+                target_tls,
                 index,
+                count: ingresses.len(),
                 config: ingress,
                 sites: &extensions.sites,
                 running: same,
@@ -90,7 +119,11 @@ impl Ingresses {
     /// connections continue.
     pub(in crate::proxy) fn replace(&mut self, prepared: Vec<PreparedIngress>) {
         let env = &self.context.env;
-        let stays = |old| prepared.iter().any(|new| Arc::ptr_eq(&new.ingress, old));
+        let staying: BTreeSet<_> = prepared
+            .iter()
+            .map(|new| Arc::as_ptr(&new.ingress))
+            .collect();
+        let stays = |old| staying.contains(&Arc::as_ptr(old));
         self.tasks.reap_ended();
         for ingress in self.running.iter().filter(|ingress| !stays(ingress)) {
             ingress.removed.cancel();
@@ -105,6 +138,7 @@ impl Ingresses {
             .filter(|site| !matches!(site.scheme, SiteScheme::Passthrough));
         env.metrics.set_sites(sites.map(|site| site.label.as_str()));
         self.running.clear();
+        let mut reported = BTreeSet::new();
         for PreparedIngress { ingress, action } in prepared {
             match action {
                 Action::Update(settings) => {
@@ -119,8 +153,16 @@ impl Ingresses {
             }
             let name = certificate(ingress.address);
             let certificates = &ingress.settings().config.certificates;
-            match certificates.iter().map(|tls| tls.not_after).min() {
-                Some(earliest) => env.node_metrics.set_cert_expiry(&name, earliest),
+            let earliest = certificates
+                .iter()
+                .map(|it| &it.tls)
+                .min_by_key(|tls| tls.not_after);
+            let earliest = earliest.filter(|tls| {
+                let is_new = reported.insert(tls.chain.first().map(|leaf| leaf.to_vec()));
+                is_new || self.running.len() < REPEATED_EXPIRIES_MAX
+            });
+            match earliest {
+                Some(tls) => env.node_metrics.set_cert_expiry(&name, tls.not_after),
                 None => env.node_metrics.forget_certificate(&name),
             }
             self.running.push(ingress);
@@ -160,8 +202,11 @@ enum Action {
 /// One `[[ingress]]` of a new config.
 pub(super) struct ConfigEntry<'a> {
     context: &'a Arc<IngressContext>,
-    common: &'a CommonConfig,
+    server_tls: Option<&'a Arc<ServerContext>>,
+    target_tls: Option<Arc<ClientConfig>>,
     index: usize,
+    /// The number of ingresses in the config.
+    count: usize,
     pub(super) config: &'a IngressSpec,
     sites: &'a Arc<SiteTable<Site>>,
     /// The running ingress with the same address.
@@ -172,16 +217,16 @@ impl ConfigEntry<'_> {
     /// Loads the TLS settings. For a new ingress, also binds a TCP listener that `S` will serve.
     pub(super) fn prepare<S: ServeConnection>(&self) -> Result<PreparedIngress, IngressError> {
         let address = self.config.listen;
-        let serves_sites = self.config.serves_sites();
-        let site_auths = self
-            .sites
-            .iter()
-            .filter_map(|site| site.auth.as_ref().filter(|_| serves_sites));
+        let tls = self
+            .server_tls
+            .filter(|_| self.config.has_tls())
+            .map(|shared| tls::Acceptor::new(self.config, S::ALPN, shared, &self.context.acme))
+            .transpose();
         let settings = IngressSettings {
             config: self.config.clone(),
             sites: self.sites.clone(),
-            tls: tls::acceptor(self.config, site_auths, S::ALPN, self.common, self.context)
-                .map_err(|why| IngressError::Tls { address, why })?,
+            tls: tls.map_err(|why| IngressError::Tls { address, why })?,
+            target_tls: self.target_tls.clone(),
         };
         if let Some(running) = self.running {
             return Ok(PreparedIngress {
@@ -194,8 +239,11 @@ impl ConfigEntry<'_> {
             address,
             error,
         };
+        open_files::check(self.count).map_err(bind_error)?;
         let port = &self.context.websocket.port;
-        let listener = port.bind_ingress(address).map_err(bind_error)?;
+        let listener = port
+            .bind_ingress(address)
+            .map_err(|error| bind_error(open_files::with_remedy(error)))?;
         let address = listener.local_addr().map_err(bind_error)?;
         let ingress = Arc::new(Ingress {
             context: self.context.clone(),

@@ -9,7 +9,7 @@ use tokio::io::AsyncWriteExt as _;
 use super::client_hello::{self, Opening};
 use super::tls::ClientTls;
 use super::{Ingress, IngressError, ServeConnection, http, tcp};
-use crate::config::{Backend, IngressAuth, SiteScheme};
+use crate::config::{AuthSpec, Backend, SiteScheme};
 use crate::net::Socket;
 use crate::net::rewound::Rewound;
 
@@ -100,7 +100,7 @@ impl Server {
                 auth,
                 found.as_ref().and_then(|found| site.backend(found.covered)),
             ) {
-                (IngressAuth::Open, Some(backend)) => {
+                (AuthSpec::Open, Some(backend)) => {
                     return Ok(SiteConnection::Passthrough(socket, backend));
                 }
                 (_, None) => format!("no site for {name}"),

@@ -4,8 +4,9 @@ use std::sync::Arc;
 
 use mesh_proto::principal::Principal;
 
+use super::tls::ClientTls;
 use super::{Ingress, IngressError, ServeConnection, proxy_protocol};
-use crate::config::{Backend, IngressProtocol};
+use crate::config::{AuthSpec, Backend, IngressProtocol};
 use crate::dial::EarlyBytes;
 use crate::net::Socket;
 
@@ -29,9 +30,9 @@ impl ServeConnection for Server {
                 let identity = client.identity.as_ref();
                 socket.set_reset_on_close(true);
                 tokio::select! {
-                    // A denied certificate must not cause a dial.
+                    // A rejected client must not cause a dial.
                     biased;
-                    why = self.ingress.context.settings.denied(client.certificate.as_ref()) => {
+                    why = rejected(&self.ingress, &client) => {
                         tracing::warn!(listen = %self.ingress.address, ?peer, why, "ended a connection of a user");
                     }
                     () = forward_to(&self.ingress, "tcp", &backend, socket, identity) => {}
@@ -42,6 +43,18 @@ impl ServeConnection for Server {
             }
         }
     }
+}
+
+/// Completes with the reason when the client's certificate is denied, or when it has none and the ingress has `auth`.
+async fn rejected(ingress: &Ingress, client: &ClientTls) -> String {
+    if client.certificate().is_some() {
+        return ingress.context.settings.denied(client.certificate()).await;
+    }
+    let mut changes = ingress.settings.changes();
+    while ingress.settings().config.auth == AuthSpec::Open {
+        changes.changed().await;
+    }
+    "the ingress has auth, and the client has presented no certificate".to_owned()
 }
 
 /// Dials the backend, and forwards the connection to its end. `kind` is the ingress's label in the metrics.

@@ -11,7 +11,7 @@ use mesh_proto::principal::Principal;
 use super::Observer;
 use super::steps::Steps;
 use crate::admin_api::StepState;
-use crate::config::{Backend, IngressAuth, IngressProtocol, IngressSpec, Site, SiteScheme};
+use crate::config::{AuthSpec, Backend, IngressProtocol, IngressSpec, Site, SiteScheme};
 use crate::proxy::router::{Condition, DialRequest};
 
 /// The maximum number of agent names in a step.
@@ -74,7 +74,7 @@ impl Observer {
         if site.login_at(&ingress).is_some() {
             let message = "clients must be accepted by the login service, which was not queried; check it with a request to the URL";
             steps.add_message("site", StepState::Warning, message);
-        } else if principal.is_none() && !matches!(auth, IngressAuth::Open) {
+        } else if principal.is_none() && !matches!(auth, AuthSpec::Open) {
             let message = "clients must authenticate, and their own grants apply; check one with --as token:NAME or --as user:NAME";
             steps.add_message("site", StepState::Warning, message);
         }

@@ -15,20 +15,20 @@ use http_body_util::Empty;
 use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::{Connected, Connection};
 use hyper_util::rt::{TokioIo, TokioTimer};
-use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use tokio::sync::Semaphore;
-use tokio_rustls::{TlsConnector, TlsStream};
+use tokio_rustls::TlsStream;
 use tokio_util::sync::CancellationToken;
 
 use super::login::LoginQuery;
 use super::respond::ErrorResponse;
+use super::target_tls;
 use crate::http::executor::TrackedExecutor;
 use crate::http::relay;
 use crate::http_client;
 use crate::net::race::{Addresses as _, Alternating, Race};
-use crate::net::{BoxFuture, Network, Socket, resolve_address};
-use crate::proxy::ingress::IngressContext;
+use crate::net::{BoxFuture, Socket, resolve_address};
+use crate::proxy::ingress::Ingress;
 use crate::throttle::Throttle;
 
 /// The time for a whole answer, including the wait for a connection.
@@ -61,17 +61,14 @@ struct ServiceLimits {
 }
 
 impl LoginClient {
-    pub(super) fn new(context: &IngressContext, tls: ClientConfig) -> Self {
-        let closed = context.lifecycle.cut.child_token();
+    pub(super) fn new(ingress: Arc<Ingress>) -> Self {
+        let closed = ingress.context.lifecycle.cut.child_token();
         let executor = TrackedExecutor::new(closed.clone());
         let client = Client::builder(executor.clone())
             .pool_timer(TokioTimer::new())
             .pool_idle_timeout(IDLE_TIMEOUT)
             .pool_max_idle_per_host(QUERIES_MAX)
-            .build(LoginConnector {
-                network: context.env.network.clone(),
-                tls: Arc::new(tls).into(),
-            });
+            .build(LoginConnector { ingress });
         Self {
             client,
             limits: Mutex::default(),
@@ -165,20 +162,20 @@ impl LoginClient {
 
 #[derive(Clone)]
 struct LoginConnector {
-    network: Arc<dyn Network>,
-    tls: TlsConnector,
+    ingress: Arc<Ingress>,
 }
 
 impl LoginConnector {
     async fn connect(self, url: Uri) -> io::Result<Box<dyn Socket>> {
+        let network = &self.ingress.context.env.network;
         let is_tls = url.scheme_str() == Some("https");
         let host = url.host().unwrap_or_default();
         let port = url.port_u16().unwrap_or(if is_tls { 443 } else { 80 });
         let mut addresses = Alternating::default();
-        addresses.add(resolve_address(&*self.network, &format!("{host}:{port}")).await?);
+        addresses.add(resolve_address(&**network, &format!("{host}:{port}")).await?);
         let socket = Race::TCP
             .run(&mut addresses, stream::empty(), |address| {
-                self.network.connect(address)
+                network.connect(address)
             })
             .await
             .map_err(|mut errors| errors.pop().unwrap_or(io::ErrorKind::NotFound.into()))?;
@@ -188,7 +185,9 @@ impl LoginConnector {
         let name = ServerName::try_from(host.trim_matches(['[', ']']).to_owned())
             .map_err(io::Error::other)?;
         Ok(Box::new(TlsStream::from(
-            self.tls.connect(name, socket).await?,
+            target_tls::connector(&self.ingress)?
+                .connect(name, socket)
+                .await?,
         )))
     }
 }

@@ -40,12 +40,10 @@ mod tests;
 mod upgrade;
 mod upstream;
 
-use std::pin::pin;
 use std::sync::Arc;
 
 use http_body_util::Either;
 use hyper::service::service_fn;
-use tokio::sync::broadcast::error::RecvError;
 
 use self::exchange::UserConnection;
 use self::login_client::LoginClient;
@@ -86,7 +84,7 @@ impl Server {
         };
         match preface {
             Ok(Ok(Some((first, is_http2)))) => {
-                let certificate = tls.certificate.clone();
+                let certificate = tls.certificate().cloned();
                 let state = ConnectionState::new(!is_http2);
                 let user = Arc::new(UserConnection::new(state.clone(), peer, tls));
                 let served = Box::pin(abortable(
@@ -183,16 +181,13 @@ impl ServeConnection for Server {
 
     fn new(ingress: Arc<Ingress>) -> Result<Self, IngressError> {
         let (context, config) = (&ingress.context, &ingress.settings().config);
-        let address = config.listen;
-        let tls = target_tls::client_config(config.upstream_ca.as_deref(), &context.env.clock)
-            .map_err(|why| IngressError::Tls { address, why })?;
         let executor = TrackedExecutor::new(context.lifecycle.cut.clone());
         let is_sites = matches!(config.protocol, IngressProtocol::Sites { .. });
         Ok(Self {
             kind: if is_sites { "sites" } else { "http" },
             http: HttpServer::new(executor.clone()),
-            login: LoginClient::new(context, tls.clone()),
-            upstream: Upstream::new(context.router.clone(), Arc::new(tls), executor.clone()),
+            login: LoginClient::new(ingress.clone()),
+            upstream: Upstream::new(ingress.clone(), executor.clone()),
             executor,
             ingress,
         })
@@ -211,19 +206,9 @@ impl ServeConnection for Server {
     }
 
     async fn background(self: Arc<Self>) {
-        let mut changed = self.ingress.context.router.agent_changes();
-        let mut leaving = pin!(self.ingress.leaving());
-        let mut sweep = pin!(self.upstream.sweep());
-        loop {
-            tokio::select! {
-                () = &mut leaving => break,
-                () = &mut sweep => {}
-                agent = changed.recv() => match agent {
-                    Ok(Some(agent)) => self.upstream.evict(&agent),
-                    Ok(None) | Err(RecvError::Lagged(_)) => self.upstream.evict_all(),
-                    Err(RecvError::Closed) => break,
-                },
-            }
+        tokio::select! {
+            () = self.ingress.leaving() => {}
+            () = self.upstream.sweep() => {}
         }
         self.upstream.close();
     }

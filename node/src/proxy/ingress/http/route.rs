@@ -17,7 +17,9 @@ use super::login::{IdentityFields, LoginQuery};
 use super::path::{self, PathError, Scheme};
 use super::respond::ErrorResponse;
 use super::site_path::{PathReadings, UrlMapping};
-use crate::config::{AgentSelector, Backend, IngressAuth, IngressProtocol, Site, SiteScheme};
+use crate::config::{
+    AgentSelector, AuthSpec, Authorities, Backend, IngressProtocol, Site, SiteScheme,
+};
 use crate::http::{relay, request_target};
 use crate::proxy::ingress::{IngressSettings, auth};
 use crate::web;
@@ -138,23 +140,18 @@ impl Lookup<'_> {
         request: &mut Request<Incoming>,
         host: Option<&HeaderValue>,
     ) -> Result<Route, ErrorResponse> {
-        let Self {
-            server,
-            settings,
-            connection,
-            access,
-            client,
-        } = self;
+        let (server, settings, access) = (self.server, self.settings, self.access);
         Hosts::new(server.ingress.address, &settings.config.hosts)
             .check(host, request.headers())
             .map_err(|why| ErrorResponse::new(Reason::NotAllowed, why))?;
         let login = settings.config.login.as_ref();
         let principal = match &settings.config.auth {
             _ if login.is_some() => server.ingress.principal(None),
-            IngressAuth::Tokens(tokens) => auth::by_token(tokens, request.headers_mut())
+            AuthSpec::Tokens(tokens) => auth::by_token(tokens, request.headers_mut())
                 .map_err(ErrorResponse::unauthorized)?,
-            IngressAuth::Open | IngressAuth::ClientCa(_) => {
-                server.ingress.principal(connection.tls.identity.as_ref())
+            AuthSpec::Open => server.ingress.principal(None),
+            AuthSpec::ClientCa(required) => {
+                self.by_certificate(required, "a client certificate")?
             }
         };
         access.set_principal(&principal);
@@ -164,6 +161,7 @@ impl Lookup<'_> {
             PathError::NotClient => ErrorResponse::not_found(),
             PathError::Malformed(why) => ErrorResponse::bad_path(&why),
         })?;
+        let client = self.client;
         Ok(Route {
             login: login
                 .map(|login| LoginQuery::new(login, request, &client, client.host()))
@@ -267,7 +265,7 @@ impl Lookup<'_> {
         })
     }
 
-    fn auth<'a>(&'a self, site: &'a Site) -> &'a IngressAuth {
+    fn auth<'a>(&'a self, site: &'a Site) -> &'a AuthSpec {
         site.auth.as_ref().unwrap_or(&self.settings.config.auth)
     }
 
@@ -284,7 +282,7 @@ impl Lookup<'_> {
             .into_iter()
             .filter(|other| {
                 other.path != site.path
-                    && *self.auth(other) != IngressAuth::Open
+                    && *self.auth(other) != AuthSpec::Open
                     && (self.auth(other) != self.auth(site)
                         || other.login_at(config) != site.login_at(config))
             })
@@ -316,26 +314,43 @@ impl Lookup<'_> {
     ) -> Result<Principal, ErrorResponse> {
         let (ingress, tls) = (&self.server.ingress, &self.connection.tls);
         match (self.auth(site), &tls.client_ca) {
-            (IngressAuth::Open, None) => Ok(ingress.principal(None)),
+            (AuthSpec::Open, None) => Ok(ingress.principal(None)),
             (_, None) if site.login_at(&self.settings.config).is_some() => {
                 Ok(ingress.principal(None))
             }
-            (IngressAuth::Tokens(tokens), None) => {
+            (AuthSpec::Tokens(tokens), None) => {
                 let method = request.method().clone();
                 auth::by_token_or_password(tokens, &method, request.headers_mut(), |origin| {
                     self.client.is_own_origin(origin)
                 })
                 .map_err(ErrorResponse::unauthorized_at_site)
             }
-            (IngressAuth::ClientCa(required), Some(verified)) if required[..] == verified[..] => {
-                Ok(ingress.principal(tls.identity.as_ref()))
-            }
-            _ => {
-                // After a reload of `client_ca`, clients other than browsers would keep using this connection.
+            (AuthSpec::ClientCa(required), _) => self.by_certificate(required, name),
+            (AuthSpec::Open | AuthSpec::Tokens(_), Some(_)) => {
                 self.connection.closing.cancel();
                 Err(ErrorResponse::misdirected(name))
             }
         }
+    }
+
+    /// Returns the principal of a client whose certificate is from one of the `required` authorities. `subject` names
+    /// the reason for another handshake.
+    fn by_certificate(
+        &self,
+        required: &Authorities,
+        subject: &str,
+    ) -> Result<Principal, ErrorResponse> {
+        let client = &self.connection.tls;
+        if client.client_ca.as_ref() != Some(required) {
+            // The handshake was for another site, or before a reload. Clients other than browsers would keep using
+            // this connection.
+            self.connection.closing.cancel();
+            let tls = self.settings.tls.as_ref();
+            if !tls.is_some_and(|tls| tls.verifies(client, required)) {
+                return Err(ErrorResponse::misdirected(subject));
+            }
+        }
+        Ok(self.server.ingress.principal(client.identity.as_ref()))
     }
 }
 

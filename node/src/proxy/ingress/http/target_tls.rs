@@ -1,10 +1,14 @@
 //! TLS to targets.
 
+use std::io;
+
 use mesh_proto::target::Target;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConfig, RootCertStore};
+use tokio_rustls::TlsConnector;
 
 use crate::clock::WallClock;
+use crate::proxy::ingress::Ingress;
 
 /// Returns the TLS config for `https` targets. Certificates are verified against `authorities`, or
 /// those of the system.
@@ -33,6 +37,14 @@ pub(in crate::proxy::ingress) fn client_config(
     // each agent.
     config.resumption = rustls::client::Resumption::disabled();
     Ok(config)
+}
+
+/// Returns a connector for the current `upstream_ca` of an ingress.
+pub(super) fn connector(ingress: &Ingress) -> io::Result<TlsConnector> {
+    let config = ingress.settings().target_tls.clone();
+    config
+        .map(TlsConnector::from)
+        .ok_or_else(|| io::Error::other("this kind of ingress has no TLS to targets"))
 }
 
 fn system_authorities() -> RootCertStore {

@@ -16,10 +16,9 @@ use http::{Request, Response, Version};
 use hyper::body::Incoming;
 use mesh_proto::name::{AgentName, AgentRef};
 use mesh_proto::refusal::Reason;
-use rustls::ClientConfig;
 use tokio::sync::Notify;
+use tokio::sync::broadcast::error::RecvError;
 use tokio::time::Instant;
-use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tokio_util::either::Either;
 
@@ -35,6 +34,7 @@ use super::target_tls;
 use crate::config::AgentSelector;
 use crate::http::executor::TrackedExecutor;
 use crate::proxy::Stream;
+use crate::proxy::ingress::Ingress;
 use crate::proxy::router::{DialError, DialRequest, DialScope, Router};
 
 /// The interval at which idle connections are checked, if there are any.
@@ -75,8 +75,8 @@ enum DeliveryError {
 /// Sends the requests of an ingress to the targets.
 #[derive(Debug)]
 pub(super) struct Upstream {
+    ingress: Arc<Ingress>,
     router: Arc<Router>,
-    tls: Arc<ClientConfig>,
     executor: TrackedExecutor,
     idle: Arc<IdleConnections>,
     /// HTTP/2 connections, which stay in their pool while they are in use.
@@ -97,14 +97,10 @@ impl IdleConnections {
 }
 
 impl Upstream {
-    pub(super) fn new(
-        router: Arc<Router>,
-        tls: Arc<ClientConfig>,
-        executor: TrackedExecutor,
-    ) -> Self {
+    pub(super) fn new(ingress: Arc<Ingress>, executor: TrackedExecutor) -> Self {
         Self {
-            router,
-            tls,
+            router: ingress.context.router.clone(),
+            ingress,
             executor,
             idle: Arc::default(),
             http2: Mutex::default(),
@@ -189,7 +185,7 @@ impl Upstream {
     }
 
     /// Closes the idle connections through `agent`.
-    pub(super) fn evict(&self, agent: &AgentName) {
+    fn evict(&self, agent: &AgentName) {
         let uses_agent = |key: &PoolKey| match self.router.resolve(&key.agent) {
             // Targets that this proxy reaches itself do not use an agent.
             Some(destination) => destination.name().is_some_and(|name| name == *agent),
@@ -202,7 +198,7 @@ impl Upstream {
     }
 
     /// Closes all idle connections.
-    pub(super) fn evict_all(&self) {
+    fn evict_all(&self) {
         let evicted = self.idle.lock().evict(|_| true);
         let shared = self.http2_pool().evict(|_| true);
         drop((evicted, shared));
@@ -215,20 +211,42 @@ impl Upstream {
         drop((closed, shared));
     }
 
-    /// Closes expired idle connections. Never completes.
+    /// Closes the idle connections that have expired, or whose agent has changed. Never completes.
     pub(super) async fn sweep(&self) {
         loop {
-            if self.idle.lock().is_empty() && self.http2_pool().is_empty() {
-                self.idle.filled.notified().await;
+            self.idle.filled.notified().await;
+            // Only ingresses with idle connections subscribe, because each change of an agent wakes them all.
+            let mut changed = self.router.agent_changes();
+            let mut next = Instant::now() + SWEEP_INTERVAL;
+            while self.has_idle_connections() {
+                tokio::select! {
+                    biased;
+                    () = tokio::time::sleep_until(next) => {
+                        self.close_useless();
+                        next = Instant::now() + SWEEP_INTERVAL;
+                    }
+                    agent = changed.recv() => match agent {
+                        Ok(Some(agent)) => self.evict(&agent),
+                        Ok(None) | Err(RecvError::Lagged(_)) => self.evict_all(),
+                        Err(RecvError::Closed) => break,
+                    },
+                }
             }
-            tokio::time::sleep(SWEEP_INTERVAL).await;
-            let is_useless = |connection: &Connection| !connection.is_usable(&self.router);
-            let swept = self.idle.lock().sweep(Instant::now(), is_useless);
-            let shared = self
-                .http2_pool()
-                .sweep(Instant::now(), |lease| !lease.is_usable(&self.router));
-            drop((swept, shared));
         }
+    }
+
+    fn has_idle_connections(&self) -> bool {
+        let has_http1 = !self.idle.lock().is_empty();
+        has_http1 || !self.http2_pool().is_empty()
+    }
+
+    fn close_useless(&self) {
+        let is_useless = |connection: &Connection| !connection.is_usable(&self.router);
+        let swept = self.idle.lock().sweep(Instant::now(), is_useless);
+        let shared = self
+            .http2_pool()
+            .sweep(Instant::now(), |lease| !lease.is_usable(&self.router));
+        drop((swept, shared));
     }
 
     async fn dial(
@@ -245,7 +263,8 @@ impl Upstream {
         let name = target_tls::server_name(&request.target)
             .map_err(|why| request.error(Reason::BadTarget, why))?;
         let protocols = protocols.iter().map(|protocol| protocol.to_vec()).collect();
-        let handshake = TlsConnector::from(self.tls.clone())
+        let handshake = target_tls::connector(&self.ingress)
+            .map_err(|error| request.error(Reason::Unsupported, error.to_string()))?
             .with_alpn(protocols)
             .connect(name, tunnel);
         match tokio::time::timeout_at(until, handshake).await {

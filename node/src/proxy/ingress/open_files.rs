@@ -1,0 +1,35 @@
+//! Compares the listeners of a config with the limit of open files.
+
+use std::io;
+
+use nix::errno::Errno;
+use nix::sys::resource::{Resource, getrlimit};
+
+/// The most files that are reserved for the rest of the proxy and its first connections.
+const RESERVED_FILES_MAX: u64 = 64;
+
+/// Fails if a proxy with so many ingresses could not work. Binding them would take the last files of a running proxy.
+pub(super) fn check(ingresses: usize) -> io::Result<()> {
+    let Ok((limit, _)) = getrlimit(Resource::RLIMIT_NOFILE) else {
+        return Ok(());
+    };
+    let listeners = ingresses as u64;
+    if listeners + listeners.min(RESERVED_FILES_MAX) <= limit {
+        return Ok(());
+    }
+    Err(io::Error::other(format!(
+        "each of the {ingresses} ingresses and each connection needs an open file, but the limit is {limit}; {REMEDY}"
+    )))
+}
+
+/// Adds the remedy to the error of a listener, if the process has no file left.
+pub(super) fn with_remedy(error: io::Error) -> io::Error {
+    if error.raw_os_error().map(Errno::from_raw) == Some(Errno::EMFILE) {
+        io::Error::new(error.kind(), format!("{error}; {REMEDY}"))
+    } else {
+        error
+    }
+}
+
+const REMEDY: &str =
+    "raise LimitNOFILE in the proxy's systemd unit, or `ulimit -n`, and start it again";
