@@ -4,6 +4,7 @@
 //! and the alerts all follow from that list.
 
 use std::collections::BTreeMap;
+use std::fmt::Display;
 use std::time::Duration;
 
 use certs::format_utc;
@@ -171,13 +172,18 @@ pub(crate) fn reload_delayed(files: &[String]) -> Option<Problem> {
     ))
 }
 
-/// Joins the first names; `None` if there are none.
-fn listed(names: &[String]) -> Option<String> {
-    let mut text = names[..names.len().min(NAMES_MAX)].join(", ");
-    if let more @ 1.. = names.len().saturating_sub(NAMES_MAX) {
-        text += &format!(", and {more} more");
+/// Lists the items that a problem names; `None` if there are none.
+pub(crate) fn listed(items: &[impl Display]) -> Option<String> {
+    (!items.is_empty()).then(|| list_first(items, NAMES_MAX))
+}
+
+/// Lists the first `count` items, and the number of the others.
+pub(crate) fn list_first(items: &[impl Display], count: usize) -> String {
+    let first: Vec<String> = items.iter().take(count).map(ToString::to_string).collect();
+    match items.len().saturating_sub(count) {
+        0 => first.join(", "),
+        more => format!("{} and {more} more", first.join(", ")),
     }
-    (!names.is_empty()).then_some(text)
 }
 
 /// Returns a problem for each certificate that has expired or expires soon. The keys of `lifetimes` are the
@@ -383,7 +389,7 @@ mod tests {
         reload.set(Err(Rejection::from_message("typo".into())), 0);
         let problems = reload.problems();
         assert_eq!(problems[0].kind, ProblemKind::Config);
-        assert!(problems[1].what.ends_with("k8, k9, and 2 more"));
+        assert!(problems[1].what.ends_with("k8, k9 and 2 more"));
     }
 
     #[test]

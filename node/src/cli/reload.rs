@@ -26,9 +26,12 @@ use crate::config::{
     self, ConfigErrors, ConfigFiles, ConfigTexts, Loaded, ReloadTrigger, Reloaded,
     ReplacedCertificates, Sources,
 };
-use crate::problems::reload_delayed;
+use crate::problems::{list_first, reload_delayed};
 use crate::renewal::RenewalHistory;
 use crate::tasks::sleep_until;
+
+/// The most keys that the log names for one reload. A certificate that all ingresses share changes thousands.
+const LOGGED_KEYS_MAX: usize = 100;
 
 /// The delays before an invalid config is read again.
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
@@ -366,7 +369,7 @@ impl Reloader {
                     revoker.reloaded(Ok(()));
                     let changed = revoker.apply_reload(loaded.config, loaded.extensions);
                     if !changed.is_empty() {
-                        let changed = changed.join(", ");
+                        let changed = list_first(&changed, LOGGED_KEYS_MAX);
                         tracing::info!("reloaded the config while leaving: changed: {changed}");
                     }
                 }
@@ -424,10 +427,13 @@ fn log_reload(reloaded: &Reloaded, reason: Reason, had_failed: bool) {
     } = reloaded;
     let mut parts = Vec::new();
     if !changed.is_empty() {
-        parts.push(format!("changed: {}", changed.join(", ")));
+        parts.push(format!("changed: {}", list_first(changed, LOGGED_KEYS_MAX)));
     }
     if !needs_restart.is_empty() {
-        parts.push(format!("needs a restart: {}", needs_restart.join(", ")));
+        parts.push(format!(
+            "needs a restart: {}",
+            list_first(needs_restart, LOGGED_KEYS_MAX)
+        ));
     }
     if parts.is_empty() {
         if reason != Reason::Hangup && !had_failed {

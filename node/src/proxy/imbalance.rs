@@ -17,6 +17,7 @@ use super::settings::ProxySettings;
 use super::spread::spread_ms;
 use crate::admin_api::{IMBALANCE, Problem};
 use crate::live::Live;
+use crate::problems::listed;
 
 /// The interval between checks, while there are several proxies.
 const INTERVAL: Duration = Duration::from_secs(15);
@@ -29,9 +30,6 @@ const TOLERATED_AGENTS: usize = 2;
 
 /// The agents that are read at a time. Other tasks run between the pages.
 const AGENTS_PER_PAGE: usize = 256;
-
-/// The most proxies that the problem names.
-const NAMED_MAX: usize = 10;
 
 /// A number of agents for each desired proxy.
 type Shares = BTreeMap<NodeName, usize>;
@@ -197,15 +195,13 @@ fn describe(shares: &Shares, ranked: &Shares) -> Option<Problem> {
     uneven.sort_by_key(|(_, share)| Reverse(share.abs_diff(mean)));
     let named: Vec<String> = uneven
         .iter()
-        .take(NAMED_MAX)
         .map(|(proxy, share)| format!("{proxy} holds {share}"))
         .collect();
-    (!named.is_empty()).then(|| Problem::named(
+    listed(&named).map(|named| Problem::named(
         IMBALANCE,
         format!(
-            "the agents are spread unevenly: the mean of {} proxies is {mean}, but {}",
-            shares.len(),
-            named.join(", ")
+            "the agents are spread unevenly: the mean of {} proxies is {mean}, but {named}",
+            shares.len()
         ),
         "check that agents can reach the proxies with too few (quic.advertise, quic.connections_max), and that those do not restart often; update agents of earlier versions, which do not move; if the shares are intended, set proxy.agent_rebalance = false".into(),
     ))

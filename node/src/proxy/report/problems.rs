@@ -1,7 +1,6 @@
 //! The problems of a proxy, and of its mesh as far as it knows.
 
 use std::collections::BTreeMap;
-use std::fmt::Display;
 
 use mesh_proto::Generation;
 use mesh_proto::membership::KnownMember;
@@ -11,12 +10,9 @@ use mesh_proto::wire::MemberState;
 use super::Observer;
 use crate::admin_api::{Problem, ProblemKind};
 use crate::expiry::Lifetime;
-use crate::problems::{expiring_certificates, slow_readers};
+use crate::problems::{expiring_certificates, listed, slow_readers};
 use crate::proxy::Phase;
 use crate::proxy::mesh::{is_active, state_name};
-
-/// The maximum number of agents or proxies that one problem names.
-const NAMED_MAX: usize = 10;
 
 /// The part of a proxy's profile that matters for rollouts.
 #[derive(Debug, Clone, Copy)]
@@ -203,9 +199,8 @@ impl Observer {
 }
 
 fn missing_agents_problem(missing: &[NodeName]) -> Option<Problem> {
-    let names = list_first(missing);
+    let names = listed(missing)?;
     let what = match missing.len() {
-        0 => return None,
         1 => format!("an expected agent is connected to no proxy: {names}"),
         count => format!("{count} expected agents are connected to no proxy: {names}"),
     };
@@ -230,9 +225,8 @@ fn agent_certificates_problem(
         .collect();
     near.sort();
     let texts: Vec<&str> = near.iter().map(|(_, text)| text.as_str()).collect();
-    let texts = list_first(&texts);
+    let texts = listed(&texts)?;
     let what = match near.len() {
-        0 => return None,
         1 => format!("the certificate of a connected agent ends soon: {texts}"),
         count => format!("the certificates of {count} connected agents end soon: {texts}"),
     };
@@ -258,30 +252,16 @@ fn generation_problems(proxies: &[Rollout<'_>]) -> Vec<Problem> {
         let left: Vec<String> = left
             .map(|proxy| format!("{} ({})", proxy.name, proxy.generation.0))
             .collect();
-        (!left.is_empty()).then(|| Problem::new(
+        listed(&left).map(|left| Problem::new(
             ProblemKind::Generation,
             format!(
-                "agents leave proxies of the group {group} whose generation is below its highest, {}: {}",
-                highest.0,
-                list_first(&left)
+                "agents leave proxies of the group {group} whose generation is below its highest, {}: {left}",
+                highest.0
             ),
             "finish the rollout: set the same proxy.generation on all proxies of the group, and restart those that differ".into(),
         ))
     };
     highest.into_iter().filter_map(group_problem).collect()
-}
-
-/// Lists the first items and the number of the others.
-fn list_first(items: &[impl Display]) -> String {
-    let first: Vec<String> = items
-        .iter()
-        .take(NAMED_MAX)
-        .map(ToString::to_string)
-        .collect();
-    match items.len().saturating_sub(NAMED_MAX) {
-        0 => first.join(", "),
-        more => format!("{} and {more} more", first.join(", ")),
-    }
 }
 
 #[cfg(test)]
