@@ -88,6 +88,10 @@ pub fn read_file(path: &Path, bytes_max: u64, kinds: FileKinds) -> Result<Vec<u8
         return Err(ReadError::NotRegular);
     }
     let file = open_without_waiting(path)?;
+    // A pipe that has replaced the file meanwhile would look empty.
+    if kind.is_file() && !file.metadata()?.is_file() {
+        return Err(ReadError::NotRegular);
+    }
     let mut content = Vec::new();
     if kinds == FileKinds::Any && !kind.is_file() {
         if kind.is_fifo() && !has_writer(&file, &mut content)? {
@@ -115,7 +119,11 @@ pub fn read_open_file(file: &File, bytes_max: u64) -> Result<Vec<u8>, ReadError>
 /// Returns the error of the system.
 pub fn open_without_waiting(path: &Path) -> io::Result<File> {
     let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::NOCTTY | OFlags::CLOEXEC;
-    Ok(rustix::fs::open(path, flags, Mode::empty())?.into())
+    match rustix::fs::open(path, flags, Mode::empty()) {
+        // A file server holds a lease on a regular file, and releases it now.
+        Err(rustix::io::Errno::WOULDBLOCK) => File::open(path),
+        opened => Ok(opened?.into()),
+    }
 }
 
 /// Returns whether a non-blocking pipe has or had a writer. May read one byte into `content`.
