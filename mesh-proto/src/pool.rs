@@ -116,7 +116,7 @@ pub struct Pool {
     wanted: usize,
     /// When a proxy first sent a list of members.
     first_members_at: Option<Time>,
-    /// `None` if connections do not move.
+    /// `None` if rebalancing was never switched on.
     rebalancing: Option<Rebalancing>,
 }
 

@@ -59,6 +59,8 @@ pub(super) struct Rebalancing {
     better: BTreeMap<NodeName, BetterProxy>,
     setbacks: BTreeMap<NodeName, Setbacks>,
     step: Step,
+    /// No new move begins. One that has begun is completed, because its proxy may be the one that switches moves off.
+    is_paused: bool,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -100,9 +102,13 @@ impl Pool {
     /// must then let the streams of a connection that is released as [`Surplus`](super::ReleaseReason::Surplus)
     /// continue without a deadline, and should call [`Pool::accepts`].
     pub fn set_rebalancing(&mut self, is_on: bool) {
-        if is_on != self.rebalancing.is_some() {
-            self.rebalancing = is_on.then(Rebalancing::default);
+        if is_on || self.rebalancing.is_some() {
+            self.rebalancing.get_or_insert_default().is_paused = !is_on;
         }
+    }
+
+    pub(super) fn rebalances(&self) -> bool {
+        self.rebalancing.as_ref().is_some_and(|it| !it.is_paused)
     }
 
     /// Whether the dial of `lease` may be for `proxy`. If not, the driver should report it as failed before the
@@ -211,7 +217,10 @@ impl Pool {
     /// The unconnected desired proxies that rank above one of the wanted connections, with their epochs.
     fn find_better(&self) -> Vec<(NodeName, u64)> {
         let want = self.tracker.want();
-        if self.tracker.claimed_desired() < want || self.tracker.desired().count() == want {
+        if !self.rebalances()
+            || self.tracker.claimed_desired() < want
+            || self.tracker.desired().count() == want
+        {
             return Vec::new();
         }
         let mut connected = 0;

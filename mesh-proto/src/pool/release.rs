@@ -98,7 +98,7 @@ impl Pool {
         let connections = self
             .in_use()
             .filter(|(_, connection)| desired.contains(connection.reached.proxy.as_str()));
-        let surplus = if self.rebalancing.is_some() {
+        let surplus = if self.rebalances() || self.has_moved() {
             let rank = |proxy| (rendezvous::rank(&self.agent, proxy), proxy);
             connections
                 .min_by_key(|(_, connection)| rank(&connection.reached.proxy))

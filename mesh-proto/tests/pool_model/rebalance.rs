@@ -148,6 +148,19 @@ fn without_rebalancing_agents_stay_and_with_it_they_do_not_move_at_once() {
     assert!(*most < 20, "{most}");
 }
 
+/// As when the proxy that an agent moves to is the only one that switches moves off.
+#[test]
+fn a_move_is_completed_when_rebalancing_is_switched_off() {
+    let mut world = settled(setup(Duration::ZERO), 1, 20, 1);
+    world.add_proxy("blue", 1);
+    let is_moving = |agent: &Agent| agent.serving() == [0, 1];
+    world.run_until(seconds(60), "a move", |w| w.agents.iter().any(is_moving));
+    let moving = world.agents.iter().position(is_moving).unwrap();
+    world.agents[moving].pool.set_rebalancing(false);
+    world.run(seconds(60));
+    assert_eq!(world.agents[moving].serving(), [1]);
+}
+
 #[test]
 fn a_flapping_proxy_is_avoided_and_does_not_stop_other_moves() {
     // Its time up, and how often its share of the agents may move to it.

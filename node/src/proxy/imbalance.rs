@@ -93,10 +93,11 @@ impl ImbalanceMonitor {
     fn set_ratio(&self, shares: Option<&Shares>) {
         let ratio = shares.and_then(|shares| {
             let number = |count: usize| u32::try_from(count).ok().map(f64::from);
-            let total = number(shares.values().sum()).filter(|total| *total > 0.0)?;
-            Some(number(*shares.get(&self.settings.name)? * shares.len())? / total)
+            let own = number(*shares.get(&self.settings.name)? * shares.len())?;
+            let total = number(shares.values().sum())?;
+            Some(if total > 0.0 { own / total } else { 1.0 })
         });
-        self.ratio.set(ratio.unwrap_or(1.0));
+        self.ratio.set(ratio.unwrap_or(f64::NAN));
     }
 
     fn is_uneven(&self, shares: &Shares) -> bool {
@@ -203,7 +204,7 @@ fn describe(shares: &Shares, ranked: &Shares) -> Option<Problem> {
             "the agents are spread unevenly: the mean of {} proxies is {mean}, but {named}",
             shares.len()
         ),
-        "check that agents can reach the proxies with too few (quic.advertise, quic.connections_max), and that those do not restart often; update agents of earlier versions, which do not move; if the shares are intended, set proxy.agent_rebalance = false".into(),
+        "check that agents can reach the proxies with too few (quic.advertise, quic.connections_max), and that those do not restart often; through a load balancer, a large fleet moves slowly; update agents of earlier versions, which do not move; if the shares are intended, set proxy.agent_rebalance = false".into(),
     ))
 }
 

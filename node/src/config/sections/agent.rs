@@ -58,7 +58,7 @@ settings! {
         ///
         /// It matters only with fewer connections than proxies. With `false`, the agent keeps the proxy that it
         /// has reached, such as its nearest one, until that drains or is lost.
-        rebalance: Option<bool> => boolean().optional().if_absent("as the proxies announce, else `true`").live(),
+        rebalance: Option<bool> => boolean().optional().if_absent("as the proxies announce, else `true`").example("true").live(),
         /// A label that gives each service the longer names of Kubernetes in developer sessions.
         ///
         /// With "shop", the service `db` is also `db.shop`, `db.shop.svc` and `db.shop.svc.cluster.local`.
