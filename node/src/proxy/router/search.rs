@@ -116,7 +116,7 @@ impl<'a, 'e> Search<'a, 'e> {
             }
             let others = count - index - 1;
             // Bytes that went to a dead hop could not be sent to another one.
-            if (others > 0 && hop.is_doubtful()) || self.may_be_duplicate(&hop, others) {
+            if (others > 0 && hop.is_doubtful()) || self.may_be_duplicate(&hop) {
                 self.early.defer(true);
             }
             let silence_timeout = self.silence_timeout(&hop, others);
@@ -160,14 +160,21 @@ impl<'a, 'e> Search<'a, 'e> {
         }
     }
 
-    /// Whether the hop is a new session of an agent that has other ones. The agent closes it if it does not need it.
-    fn may_be_duplicate(&self, hop: &NextHop, others: usize) -> bool {
+    /// Whether the hop is a new session of a process that has other ones. The agent closes it if it does not need it.
+    fn may_be_duplicate(&self, hop: &NextHop) -> bool {
         let NextHop::Session(session) = hop else {
             return false;
         };
-        let routes = self.router.directory.routes_of(&session.agent);
-        session.since.elapsed() < DUPLICATE_LIFETIME_MAX
-            && (others > 0 || !routes.holders(&session.agent).is_empty())
+        if session.since.elapsed() >= DUPLICATE_LIFETIME_MAX {
+            return false;
+        }
+        let (directory, agent) = (&self.router.directory, &session.agent);
+        let here = directory.sessions.of(agent).into_iter();
+        let here = here.filter(|other| other.id != session.id);
+        let at_peers = directory.routes_of(agent).instances(agent).into_iter();
+        here.map(|other| other.instance)
+            .chain(at_peers.map(|(_, instance)| instance))
+            .any(|instance| instance == session.instance)
     }
 
     /// How long a hop may be silent, which is short if there are other hops or agents. After the last peer, this proxy queries
