@@ -1,6 +1,8 @@
 //! When the config files are read, and from where: the disk, a staged file, or an earlier load.
 
 use std::collections::BTreeMap;
+use std::fmt;
+use std::ops::Deref;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -18,10 +20,26 @@ pub(crate) enum ReloadTrigger {
 }
 
 /// The texts of the file of `--config` and of those that it includes.
-pub(crate) type ConfigTexts = Arc<BTreeMap<PathBuf, Arc<str>>>;
+#[derive(Clone, Default)]
+pub(crate) struct ConfigTexts(pub(super) Arc<BTreeMap<PathBuf, Arc<str>>>);
+
+impl Deref for ConfigTexts {
+    type Target = BTreeMap<PathBuf, Arc<str>>;
+
+    fn deref(&self) -> &Self::Target {
+        &self.0
+    }
+}
+
+/// Only the paths, because a text may contain a password.
+impl fmt::Debug for ConfigTexts {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_set().entries(self.keys()).finish()
+    }
+}
 
 /// The source of the config files. The files that they name are always read from the disk.
-#[derive(Debug, Clone, Default)]
+#[derive(Clone, Default)]
 pub(crate) enum ConfigFiles {
     #[default]
     Disk,

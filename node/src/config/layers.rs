@@ -67,7 +67,7 @@ impl Layers {
             }
         }
         self.layers.push(Layer(std::mem::take(&mut self.lists)));
-        Arc::new(std::mem::take(&mut self.texts))
+        ConfigTexts(Arc::new(std::mem::take(&mut self.texts)))
     }
 
     /// Adds one file. Returns the entries of its `include`, each with its place.
