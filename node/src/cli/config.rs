@@ -131,6 +131,12 @@ fn check(args: &CheckArgs) -> Result<Loaded, CliError> {
         return loaded(&args.source, &ConfigFiles::Disk);
     };
     let place = args.place.as_ref().unwrap_or(main);
+    if let Some(place) = args.place.as_ref().filter(|place| place.is_dir()) {
+        return Err(CliError::Usage(format!(
+            "--as {}: is a directory: give the final path of the file",
+            place.display()
+        )));
+    }
     let files = ConfigFiles::staged(staged, place.clone()).map_err(|error| {
         let remedy = error.remedy.unwrap_or("check the path given with --staged");
         CliError::Usage(format!("{}: {}: {remedy}", staged.display(), error.what))

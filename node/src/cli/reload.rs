@@ -59,6 +59,8 @@ pub(super) struct Reloader {
     is_partly_applied: bool,
     /// The next attempt after a failure.
     retry: Option<Retry>,
+    /// The last rejection of the config was for other files than the deny list.
+    is_deny_list_valid: bool,
     /// The warnings of the last valid config; they are not logged again.
     warnings: BTreeSet<String>,
 }
@@ -163,6 +165,7 @@ impl Reloader {
             unsettled: Vec::new(),
             is_partly_applied: false,
             retry: None,
+            is_deny_list_valid: true,
             warnings: loaded.warnings.into_iter().collect(),
         })
     }
@@ -199,7 +202,8 @@ impl Reloader {
                 self.request(Reason::Files);
             }
             let waited = self.pending.map(|(_, since)| since.elapsed());
-            if waited.map_or(!follows_files, |waited| waited >= DENIAL_WAIT_MAX) {
+            let is_blocked = self.retry.is_some() && self.is_deny_list_valid;
+            if is_blocked || waited.map_or(!follows_files, |waited| waited >= DENIAL_WAIT_MAX) {
                 self.running
                     .denials
                     .apply_additions(&self.files, revoker)
@@ -296,8 +300,9 @@ impl Reloader {
         )]
         let task = tokio::task::spawn_blocking(move || {
             let read = read(&sources, &files, replaced);
-            let scan = if keeps_texts {
-                // The files on the disk may include others than the previous texts.
+            let scan = if keeps_texts || read.loaded.is_err() {
+                // The files on the disk may include others than the previous texts. An invalid config may not name
+                // the deny list that is in force.
                 scanner.watch_also(files_of(&read.loaded))
             } else {
                 scanner.watch(files_of(&read.loaded))
@@ -385,6 +390,7 @@ impl Reloader {
 
     fn failed(&mut self, error: &ReloadError, reason: Reason) {
         let concerns_deny_list = error.rejection().concerns_deny_list();
+        self.is_deny_list_valid = !concerns_deny_list;
         let error = error.to_string().replace('\n', "; ");
         let before = self.retry.take();
         let is_known = before.as_ref().is_some_and(|before| before.error == error);

@@ -39,6 +39,9 @@ const QUIET_AFTER_ADDITION: Duration = Duration::from_secs(1);
 /// The same after a file was removed or emptied, because it may be about to return, and after lost events.
 const QUIET_AFTER_LOSS: Duration = Duration::from_secs(5);
 
+/// How long a loss or an addition extends that time. A file that is rewritten every few seconds would otherwise never settle.
+const EXTENSION_MAX: Duration = Duration::from_secs(10);
+
 /// The time between scans if events do not report every change.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -172,8 +175,8 @@ pub(super) struct FileWatch {
     settled: Versions,
     /// When a scan last found each file changed, since that read.
     changes: BTreeMap<PathBuf, Instant>,
-    /// Events were lost since that read.
-    has_lost_events: bool,
+    /// When events were last lost, since that read.
+    events_lost_at: Option<Instant>,
 }
 
 impl FileWatch {
@@ -192,7 +195,7 @@ impl FileWatch {
             read: Versions::new(),
             settled: Versions::new(),
             changes: BTreeMap::new(),
-            has_lost_events: false,
+            events_lost_at: None,
         };
         let changed = this.changed_during_read(&scan, read_at);
         this.record_read(scan, &changed, true);
@@ -293,9 +296,14 @@ impl FileWatch {
         let is_lost =
             |file| size(&self.settled, file) > 0 && size(&self.latest.versions, file) == 0;
         let is_added = |file| !self.settled.contains_key(file);
-        if self.has_lost_events || self.changes.keys().any(is_lost) {
+        let is_recent = |at: &Instant| self.latest.started < *at + EXTENSION_MAX;
+        let recent = || {
+            let changes = self.changes.iter();
+            changes.filter_map(|(file, at)| is_recent(at).then_some(file))
+        };
+        if self.events_lost_at.as_ref().is_some_and(is_recent) || recent().any(is_lost) {
             QUIET_AFTER_LOSS
-        } else if self.latest.scanner.is_polled || self.changes.keys().any(is_added) {
+        } else if self.latest.scanner.is_polled || recent().any(is_added) {
             QUIET_AFTER_ADDITION
         } else {
             QUIET
@@ -328,7 +336,7 @@ impl FileWatch {
         if was_settled {
             self.settled.clone_from(&after.versions);
             self.changes.clear();
-            self.has_lost_events = false;
+            self.events_lost_at = None;
         }
         for file in changed {
             self.read.insert(file.clone(), FileVersion::default());
@@ -355,7 +363,9 @@ impl FileWatch {
                 || scan.versions.contains_key(file)
                 || self.settled.contains_key(file)
         });
-        self.has_lost_events |= has_lost_events && !self.changes.is_empty();
+        if has_lost_events && !self.changes.is_empty() {
+            self.events_lost_at = Some(now);
+        }
         self.latest = scan;
     }
 }

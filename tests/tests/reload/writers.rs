@@ -158,3 +158,34 @@ async fn only_denials_apply_without_the_signal() -> Result {
     ensure!(p1.node.process.log().matches("may now dial").count() == 1);
     p1.node.stop()
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn denials_apply_while_the_config_is_rejected() -> Result {
+    for top_level in ["", "reload_on = \"signal\""] {
+        let mut p1 = Guarded::start(top_level).await?;
+        p1.node.replace_file("node.toml", "[tls\n")?;
+        p1.node.process.signal("HUP")?;
+        p1.node.wait_for_metric(RELOADED, 0.0).await?;
+        p1.node.replace_file("denied.txt", "agent:a1\n")?;
+        p1.node
+            .process
+            .wait_for_log("applied new entries of tls.deny")?;
+        p1.node.stop()?;
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_periodic_writer_does_not_block_reloads_after_a_removal() -> Result {
+    let p1 = Guarded::start("").await?;
+    fs::write(p1.node.path("conf.d/next.toml"), grant("private"))?;
+    fs::remove_file(p1.node.path("conf.d/grants.toml"))?;
+    for _ in 0..30 {
+        fs::write(p1.node.path("conf.d/other.toml"), "# other\n")?;
+        tokio::time::sleep(std::time::Duration::from_secs(2)).await;
+        if p1.permits("private").await? {
+            return p1.stop_without_widening();
+        }
+    }
+    anyhow::bail!("the new grant was not applied: {}", p1.node.process.log())
+}

@@ -132,7 +132,7 @@ async fn lost_events_hide_no_change_and_keep_no_file_open() {
     }
     drop(writer);
     fs::write(at("b"), "b").unwrap();
-    scan_until(&mut watch, |watch| watch.has_lost_events).await;
+    scan_until(&mut watch, |watch| watch.events_lost_at.is_some()).await;
     assert_eq!(watch.quiet(), QUIET_AFTER_LOSS);
     scan_until(&mut watch, |watch| watch.unsettled(true).is_empty()).await;
     assert!(watch.version(&at("b")).is_some());
