@@ -119,11 +119,22 @@ impl TokenTable {
         if !faults.is_empty() {
             return Err(TokenTableErrors(faults));
         }
-        let entries = table.by_digest.iter();
+        Ok(Self::of(table.by_digest))
+    }
+
+    fn of(by_digest: BTreeMap<Digest, TokenName>) -> Self {
+        let entries = by_digest.iter();
         let parts =
             entries.flat_map(|(digest, name)| [digest.as_slice(), name.as_str().as_bytes()]);
-        table.content = (!table.is_empty()).then(|| digest_of_parts(parts));
-        Ok(table)
+        let content = (!by_digest.is_empty()).then(|| digest_of_parts(parts));
+        Self { by_digest, content }
+    }
+
+    /// Returns the tokens that both tables have under the same name.
+    pub(in crate::config) fn intersection(&self, other: &Self) -> Self {
+        let mut by_digest = self.by_digest.clone();
+        by_digest.retain(|digest, name| other.by_digest.get(digest) == Some(&*name));
+        Self::of(by_digest)
     }
 
     /// Returns the name of the presented token, or `None` if the table does not have it.

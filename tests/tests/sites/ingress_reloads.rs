@@ -57,6 +57,14 @@ fn reload(mesh: &mut Deployment, file: &str, text: &str) -> Result {
 }
 
 async fn connect_tls(mesh: &Deployment, as_alice: bool) -> Result<TlsStream<TcpStream>> {
+    handshake(mesh, TcpStream::connect(mesh.secure).await?, as_alice).await
+}
+
+async fn handshake(
+    mesh: &Deployment,
+    socket: TcpStream,
+    as_alice: bool,
+) -> Result<TlsStream<TcpStream>> {
     let certificate = |file| CertificateDer::from_pem_file(mesh.dir().join(file));
     let mut roots = RootCertStore::empty();
     roots.add(certificate("web.pem")?)?;
@@ -69,7 +77,6 @@ async fn connect_tls(mesh: &Deployment, as_alice: bool) -> Result<TlsStream<TcpS
     } else {
         builder.with_no_client_auth()
     };
-    let socket = TcpStream::connect(mesh.secure).await?;
     let name = "shop.example.localhost".try_into()?;
     Ok(TlsConnector::from(Arc::new(config))
         .connect(name, socket)
@@ -209,6 +216,14 @@ async fn added_auth_ends_anonymous_connections_of_a_tcp_ingress() -> Result {
         assert!(!echoes(&mut plain).await?);
     }
     assert!(echoes(&mut connect_tls(&mesh, true).await?).await?);
+
+    // The handshake of this connection uses the authority from before the reload.
+    let early = TcpStream::connect(mesh.secure).await?;
+    let other = Pki::new(CLUSTER)?.authority().ca_pem().to_owned();
+    reload(&mut mesh, "clients.pem", &other)?;
+    if let Ok(mut late) = handshake(&mesh, early, true).await {
+        assert!(!echoes(&mut late).await?);
+    }
     assert_eq!(target.accepted(), 3);
     Ok(())
 }

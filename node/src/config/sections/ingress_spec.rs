@@ -148,12 +148,23 @@ impl IngressSpec {
         (new.certificates, new.acme) = new_tls;
         let same_listener = same_kind && self.listen == new.listen;
         if self.auth != new.auth || self.login != new.login {
-            // The previous listener may need the authentication that the new one can do without.
-            if new.auth == AuthSpec::Open && !(same_listener && keeps_tls) {
-                report.needs_restart.push(full_key(table, "auth"));
-                (new.auth, new.login) = (self.auth.clone(), self.login.clone());
-            } else {
+            let written = (new.auth.clone(), new.login.clone());
+            // The previous listener may reach more than the new one, so it gets no clients that it refuses now.
+            let may_widen = same_listener && (keeps_tls || new.auth != AuthSpec::Open);
+            if !may_widen && self.auth != AuthSpec::Open {
+                new.auth = match (&self.auth, &new.auth) {
+                    (AuthSpec::Tokens(old), AuthSpec::Tokens(next)) if new.login.is_none() => {
+                        AuthSpec::Tokens(old.intersection(next).into())
+                    }
+                    _ => self.auth.clone(),
+                };
+                new.login.clone_from(&self.login);
+            }
+            if (&new.auth, &new.login) != (&self.auth, &self.login) {
                 report.changed.push(full_key(table, "auth"));
+            }
+            if (&new.auth, &new.login) != (&written.0, &written.1) {
+                report.needs_restart.push(full_key(table, "auth"));
             }
         }
         if !same_kind {

@@ -76,6 +76,24 @@ fn auth_is_removed_only_together_with_the_previous_listener() {
 }
 
 #[test]
+fn a_listener_that_waits_for_a_restart_loses_tokens_and_gains_none() {
+    let [kept, removed, added] = ["k", "r", "a"].map(|letter| letter.repeat(16));
+    for (kind, listen) in [("http", "127.0.0.1:1"), ("sites", "0.0.0.0:1")] {
+        let files = Files::new();
+        files.write("tokens.txt", &format!("k:{kept}\nr:{removed}"));
+        let mut proxy = files.proxy(&[ingress("http", "0.0.0.0:1", TOKENS)]);
+        files.write("tokens.txt", &format!("k:{kept}\na:{added}"));
+        let report = proxy.reload(files.proxy(&[ingress(kind, listen, TOKENS)]));
+        assert!(report.needs_restart.contains(&"ingress[0].auth".into()));
+        let AuthSpec::Tokens(tokens) = specs(&proxy).remove(0).auth else {
+            panic!("no tokens")
+        };
+        let accepts = |token: &String| tokens.matches(token.as_bytes()).is_some();
+        assert_eq!([&kept, &removed, &added].map(accepts), [true, false, false]);
+    }
+}
+
+#[test]
 fn ten_thousand_ingresses_share_their_files() {
     let files = Files::new();
     let tables: Vec<_> = (1..=10_000)

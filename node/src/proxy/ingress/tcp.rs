@@ -45,9 +45,21 @@ impl ServeConnection for Server {
     }
 }
 
-/// Completes with the reason when the client's certificate is denied, or when it has none and the ingress has `auth`.
+/// Completes with the reason when the client's certificate is denied or of a former authority, or when it has none and the ingress has `auth`.
 async fn rejected(ingress: &Ingress, client: &ClientTls) -> String {
     if client.certificate().is_some() {
+        // The handshake may have begun before a reload.
+        let settings = ingress.settings();
+        if let AuthSpec::ClientCa(required) = &settings.config.auth
+            && client.client_ca.as_ref() != Some(required)
+            && !settings
+                .tls
+                .as_ref()
+                .is_some_and(|tls| tls.verifies(client, required))
+        {
+            return "the client's certificate is not from the current auth.client_ca".to_owned();
+        }
+        drop(settings);
         return ingress.context.settings.denied(client.certificate()).await;
     }
     let mut changes = ingress.settings.changes();

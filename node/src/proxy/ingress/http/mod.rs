@@ -150,6 +150,10 @@ impl Server {
         service_fn(move |mut request| {
             let (server, user) = (server.clone(), user.clone());
             Box::pin(async move {
+                // A client can delay the end of an HTTP/2 connection, and a removed ingress gets no new `auth`.
+                if server.ingress.removed.is_cancelled() && !user.state.is_http1() {
+                    return Err(h2::Error::from(h2::Reason::REFUSED_STREAM));
+                }
                 let last = LastRequest::of(&request);
                 let mut response = match server.answer_node(&user, &mut request) {
                     Some(response) => response.map(Either::Right),

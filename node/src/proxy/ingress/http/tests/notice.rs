@@ -187,3 +187,48 @@ async fn a_removed_ingress_announces_the_close_in_open_requests() {
     assert!(head.contains(" 200 ") && head.contains(CLOSE), "{head}");
     mesh.stop().await;
 }
+
+#[tokio::test]
+async fn a_removed_ingress_refuses_requests_of_a_client_that_ignores_goaway() {
+    const HEADERS: u8 = 1;
+    const RST_STREAM: u8 = 3;
+    const GOAWAY: u8 = 7;
+    /// Skips frames up to the next one of these kinds, and returns its kind and payload.
+    async fn next_of(
+        stream: &mut (impl tokio::io::AsyncRead + Unpin),
+        kinds: &[u8],
+    ) -> (u8, Vec<u8>) {
+        loop {
+            let mut head = [0; 9];
+            stream.read_exact(&mut head).await.unwrap();
+            let mut payload = vec![0; usize::from(u16::from_be_bytes([head[1], head[2]]))];
+            stream.read_exact(&mut payload).await.unwrap();
+            if kinds.contains(&head[3]) {
+                return (head[3], payload);
+            }
+        }
+    }
+    // GET http://localhost/, as a whole request.
+    let request = |id: u8| {
+        let head = [0, 0, 14, HEADERS, 5, 0, 0, 0, id, 0x82, 0x86, 0x84, 1, 9];
+        [head.as_slice(), b"localhost"].concat()
+    };
+    let mut mesh = Mesh::start().await;
+    let mut stream = connect(&mesh).await;
+    let preface = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
+    stream.write_all(preface).await.unwrap();
+    stream.write_all(&request(1)).await.unwrap();
+    next_of(&mut stream, &[HEADERS]).await;
+    let mut config = ProxyConfig::clone(&mesh.proxy.settings().config());
+    config.ingresses.clear();
+    mesh.proxy.reload(config, None).unwrap();
+    next_of(&mut stream, &[GOAWAY]).await;
+    stream.write_all(&request(3)).await.unwrap();
+    let refused = u32::from(h2::Reason::REFUSED_STREAM).to_be_bytes().to_vec();
+    assert_eq!(
+        next_of(&mut stream, &[HEADERS, RST_STREAM]).await,
+        (RST_STREAM, refused)
+    );
+    drop(stream);
+    mesh.stop().await;
+}
