@@ -65,7 +65,7 @@ pub(super) struct FileVersion {
 /// The watched files that exist, with the config files of watched directories.
 type Versions = BTreeMap<PathBuf, FileVersion>;
 
-/// Tells the watch that events have arrived.
+/// Notifies the [`FileWatch`] of new events.
 #[derive(Default)]
 struct Activity {
     wake: Notify,
