@@ -59,7 +59,8 @@ pub(crate) fn routes(state: ApiState) -> Router {
         description = "The admin listener serves this API, and proxies serve it to users over QUIC. Later versions may add fields, but rename none. Durations are in seconds, with fractions.",
         license(name = "Apache-2.0", identifier = "Apache-2.0"),
     ),
-    components(schemas(ApiError, AgentState, StreamOrder))
+    // No field refers to `ProblemKind`, but generated clients of released versions use the name.
+    components(schemas(ApiError, AgentState, StreamOrder, crate::admin_api::ProblemKind))
 )]
 struct Document(Bytes);
 

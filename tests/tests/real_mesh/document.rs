@@ -100,6 +100,7 @@ async fn responses_match_the_openapi_document() -> Result {
     let answer = get(admin, "/api/v1/openapi.json").await?;
     let document: Value = serde_json::from_slice(&answer.body)?;
     ensure!(document["openapi"] == "3.1.0", "{}", document["openapi"]);
+    ensure!(document["components"]["schemas"]["ProblemKind"].is_object());
 
     let mut requested = BTreeSet::new();
     let mut cases = Vec::new();
