@@ -9,11 +9,13 @@
 //! | [`limits`] | few streams are allowed where few are needed; windows have room for all stalled streams |
 //! | [`sharing`] | a small request waits for a bounded number of bytes of a large stream |
 //! | [`fast_paths`] | downloads at 1 Gbit/s do not stall other streams, also when the rate collapses |
+//! | [`distance`] | one download fills a long path, without a queue for small requests |
 //! | [`congestion`] | both controllers get through loss, reordering and tiny queues |
 //!
 //! Stalled streams are in `streams/pressure.rs`, the memory of an idle stream is in `cost`.
 
 mod congestion;
+mod distance;
 mod fast_paths;
 mod gaps;
 mod limits;

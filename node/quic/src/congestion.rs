@@ -4,9 +4,11 @@
 //! - If packets are large, the window holds at least a few of them.
 //! - The window is limited to what the path can carry and a small surplus. More data would wait in the peer's socket
 //!   buffer and delay everything behind it.
+//! - While streams use lanes, the window fits the path and keeps its queue short, unless configured otherwise ([`queue`]).
 //! - The close of a connection and probes of a silent peer are sent immediately, even if the window is full.
 
 mod loss;
+mod queue;
 mod rate;
 
 use std::any::Any;
@@ -18,6 +20,7 @@ use quinn::congestion::{BbrConfig, Controller, ControllerFactory, ControllerMetr
 use quinn_proto::RttEstimator;
 
 use self::loss::LossClassifier;
+use self::queue::QueueControl;
 use self::rate::DeliveryRate;
 
 /// Minimum window in packets, for packets larger than those of Ethernet. RFC 9002, section 7.2 recommends two, but
@@ -88,6 +91,35 @@ pub(super) fn set_yielding(controller: &dyn Controller, is_yielding: bool) {
     }
 }
 
+/// Reports that streams use lanes.
+pub(super) fn lanes_used(controller: &dyn Controller) {
+    if let Some(signals) = signals(controller) {
+        signals.uses_lanes.store(true, Ordering::Relaxed);
+    }
+}
+
+/// Shows why `poll_transmit` returned no packet. quinn-proto asks for the window only if it has something to send.
+pub(super) struct Demand(Option<Arc<Signals>>);
+
+impl Demand {
+    pub(super) fn of(controller: &dyn Controller) -> Self {
+        Self(signals(controller))
+    }
+
+    /// Call this before `poll_transmit`.
+    pub(super) fn clear(&self) {
+        if let Some(signals) = &self.0 {
+            signals.was_asked.store(false, Ordering::Relaxed);
+        }
+    }
+
+    /// Returns whether the window or pacing has held a packet back. [`Unlimited`] never does.
+    pub(super) fn exists(&self) -> bool {
+        let signals = self.0.as_ref();
+        signals.is_some_and(|signals| signals.was_asked.load(Ordering::Relaxed))
+    }
+}
+
 /// Returns how many ACK frames have acknowledged new packets, or `None` for [`Unlimited`].
 pub(super) fn acknowledgements(controller: &dyn Controller) -> Option<u64> {
     signals(controller).map(|signals| signals.acknowledgements.load(Ordering::Relaxed))
@@ -99,6 +131,10 @@ struct Signals {
     is_lifted: AtomicBool,
     is_yielding: AtomicBool,
     acknowledgements: AtomicU64,
+    /// See [`Demand`].
+    was_asked: AtomicBool,
+    /// Set by [`lanes_used`], and cleared by the controller.
+    uses_lanes: AtomicBool,
 }
 
 fn signals(controller: &dyn Controller) -> Option<Arc<Signals>> {
@@ -158,6 +194,7 @@ impl ControllerFactory for GovernorConfig {
             min_rtt: None,
             is_cubic: self.is_cubic,
             losses: self.is_tolerant.then(|| LossClassifier::new(now)),
+            queue: QueueControl::default(),
             rate: DeliveryRate::new(now),
             signals: Arc::default(),
         })
@@ -175,11 +212,21 @@ struct Governor {
     is_cubic: bool,
     /// Distinguishes random losses. `None` if each loss counts as congestion.
     losses: Option<LossClassifier>,
+    queue: QueueControl,
     rate: DeliveryRate,
     signals: Arc<Signals>,
 }
 
 impl Governor {
+    /// Returns the least window in bytes while streams use lanes. After a burst of losses, CUBIC would take many seconds
+    /// to return to the rate that the path has just carried.
+    fn window_min(&self) -> u64 {
+        match (self.queue.windows(self.rate.per_milli()), &self.losses) {
+            (Some([least, _]), Some(losses)) if !losses.has_heavy_loss(self.mtu) => least,
+            _ => 0,
+        }
+    }
+
     /// Returns the maximum window in bytes. On a short path, flow control allows far more than the path holds: with
     /// eight parallel downloads, 8 MB waited in a socket, and a small request behind them took 200 ms.
     fn window_max(&self) -> u64 {
@@ -193,7 +240,9 @@ impl Governor {
                     .saturating_mul(SLACK_MILLIS)
                     .clamp(SLACK_BYTES_MIN, SLACK_BYTES_MAX)
             };
-            micros.saturating_mul(BYTES_PER_MICRO).saturating_add(slack)
+            let window = micros.saturating_mul(BYTES_PER_MICRO).saturating_add(slack);
+            let fitted = self.queue.windows(self.rate.per_milli());
+            fitted.map_or(window, |[_, most]| window.min(most.max(SLACK_BYTES_MIN)))
         })
     }
 }
@@ -211,11 +260,16 @@ impl Controller for Governor {
         app_limited: bool,
         rtt: &RttEstimator,
     ) {
-        if let Some(losses) = &mut self.losses {
-            losses.acknowledged(now, sent, bytes, rtt.min(), self.mtu);
+        if let Some(losses) = &mut self.losses
+            && let Some(quickest) = losses.acknowledged(now, sent, bytes, rtt.min(), self.mtu)
+        {
+            if self.signals.uses_lanes.swap(false, Ordering::Relaxed) {
+                self.queue.lanes_used(now);
+            }
+            self.queue.round_ended(now, quickest, rtt.min());
         }
         self.min_rtt = Some(rtt.min());
-        self.rate.acknowledged(now, bytes);
+        self.rate.acknowledged(now, bytes, rtt.min());
         // CUBIC's window must not grow while it is not used, because it would then take many losses to reduce the
         // rate. BBR's window follows its measurements, which stop while the application limits the rate.
         let is_unused = self.is_cubic && self.inner.window() >= self.window_max();
@@ -263,6 +317,7 @@ impl Controller for Governor {
     }
 
     fn window(&self) -> u64 {
+        self.signals.was_asked.store(true, Ordering::Relaxed);
         if self.signals.is_lifted.load(Ordering::Relaxed) {
             return UNLIMITED_WINDOW;
         }
@@ -271,7 +326,8 @@ impl Controller for Governor {
         } else {
             0
         };
-        self.inner.window().min(self.window_max()).max(least)
+        let window = self.inner.window().max(self.window_min());
+        window.min(self.window_max()).max(least)
     }
 
     fn metrics(&self) -> ControllerMetrics {
@@ -339,6 +395,7 @@ mod tests {
             min_rtt: None,
             is_cubic: true,
             losses: Some(LossClassifier::new(now)),
+            queue: QueueControl::default(),
             rate: DeliveryRate::new(now),
             signals: Arc::default(),
         }
@@ -379,7 +436,9 @@ mod tests {
             let time = Duration::from_secs(1);
             now += time;
             governor.rate = DeliveryRate::new(now - time);
-            governor.rate.acknowledged(now, mbit_per_second * 125_000);
+            governor
+                .rate
+                .acknowledged(now, mbit_per_second * 125_000, Duration::ZERO);
             for (micros, travelling) in [(100, 150_000), (1_000, 1_500_000), (50_000, 75_000_000)] {
                 governor.min_rtt = Some(Duration::from_micros(micros));
                 let max = governor.window_max();

@@ -16,24 +16,28 @@
 //!   fewer connections per second.
 //! - **Small writes do not wait behind bulk data** for space in the connection (`room`), and are sent before it
 //!   on a fast path (`schedule`).
+//! - **A fast stream on a long path gets several windows** (`lanes`).
 //!
 //! Lock order: endpoint, connection, queue. No lock is held while a task runs.
 
 mod connection;
 mod drive;
 mod endpoint;
+mod lanes;
 mod queue;
 mod recv;
 mod room;
 mod schedule;
 mod send;
 mod silence;
+mod source;
 mod tail;
 mod transmit;
 
 pub(crate) use connection::WeakConnection;
 pub use connection::{Connecting, Connection};
 pub use endpoint::{Endpoint, Incoming, ServerConfigs};
+pub(crate) use lanes::LaneBudget;
 pub use recv::RecvStream;
 pub use send::SendStream;
 

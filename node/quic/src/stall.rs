@@ -3,9 +3,9 @@
 //! QUIC's window limits each stream, and that of a connection is so large that slow readers do not block other
 //! streams. A node therefore needs one more limit, because enough slow readers would fill its memory. A receiving
 //! half is *holding* from its start, or from a read that returned data, until a read that finds none. A holding half
-//! that makes little progress for a while is stalled, and quinn keeps at most one stream window for it. If all
-//! stalled halves could exceed the node's budget, some are reset: the longest-stalled of the client that has the most.
-//! The same happens if stalled halves take too many of the streams that their connection may have.
+//! that makes little progress for a while is stalled, and quinn keeps at most one stream window for it and for each of
+//! its lanes. If all stalled halves could exceed the node's budget, some are reset: the longest-stalled of the client
+//! that has the most. The same happens if stalled halves take too many of the streams that their connection may have.
 //!
 //! As long as the open streams together cannot exceed a limit, nothing is checked.
 
@@ -21,8 +21,9 @@ use prometheus::IntCounter;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use super::driver::RecvStream;
+use super::driver::{LaneBudget, RecvStream};
 use crate::meter::StreamMeter;
+use crate::transport::STREAM_WINDOW_BYTES_MAX;
 
 /// Interval between checks of the streams, while they could exceed the budget.
 pub const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -36,6 +37,9 @@ const STALLED_CHECKS: u64 = 2;
 
 /// A reader makes progress when it has read this fraction of a stream window. One that reads less keeps the window full.
 const PROGRESS_DIVISOR: u64 = 4;
+
+/// No lanes are granted while those that wait for their readers take this fraction of the budget.
+const LANES_DIVISOR: usize = 4;
 
 /// How long resets are reported after the last one.
 const REPORT_DURATION: Duration = Duration::from_secs(300);
@@ -85,12 +89,19 @@ pub(super) struct RecvSlot {
     meter: Weak<StreamMeter>,
 }
 
+/// A stalled half, and how much it counts against a limit.
+type Weighed<'a> = (&'a Arc<RecvSlot>, usize);
+
 const WAITING: u64 = u64::MAX;
 
 impl RecvSlot {
     /// Locks the stream. Hold the lock for one poll, never across an await.
     pub(super) fn stream(&self) -> MutexGuard<'_, RecvStream> {
         self.stream.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn lanes(&self) -> &Arc<LaneBudget> {
+        &self.budget.lanes
     }
 
     /// Records a read of `bytes`. Only the reader may call this, because the update is not atomic.
@@ -152,6 +163,9 @@ impl Drop for RecvSlot {
 pub struct StallBudget {
     stream_window_bytes: u64,
     buffer_bytes_max: u64,
+    /// The number of stream windows in `buffer_bytes_max`.
+    windows_max: usize,
+    lanes: Arc<LaneBudget>,
     stalled_per_connection_max: AtomicUsize,
     checks: AtomicU64,
     slots: Mutex<Slots>,
@@ -172,9 +186,14 @@ impl StallBudget {
     /// the streams that it resets.
     #[must_use]
     pub fn new(stream_window_bytes: u32, buffer_bytes_max: u64, cut: IntCounter) -> Arc<Self> {
+        let windows_max = buffer_bytes_max / u64::from(stream_window_bytes.max(1));
+        let windows_max = usize::try_from(windows_max).unwrap_or(usize::MAX);
+        let lane_bytes = stream_window_bytes.min(STREAM_WINDOW_BYTES_MAX);
         Arc::new(Self {
             stream_window_bytes: stream_window_bytes.into(),
             buffer_bytes_max,
+            windows_max,
+            lanes: LaneBudget::new(lane_bytes.into(), windows_max / LANES_DIVISOR),
             stalled_per_connection_max: AtomicUsize::new(usize::MAX),
             checks: AtomicU64::new(0),
             slots: Mutex::default(),
@@ -217,6 +236,11 @@ impl StallBudget {
         slot
     }
 
+    #[cfg(test)]
+    pub(crate) fn waiting_lanes(&self) -> usize {
+        self.lanes.waiting()
+    }
+
     fn remove(&self, id: u64) {
         self.slots().by_id.remove(&id);
     }
@@ -226,7 +250,7 @@ impl StallBudget {
     }
 
     fn could_exceed(&self, streams: usize) -> bool {
-        (streams as u64).saturating_mul(self.stream_window_bytes) > self.buffer_bytes_max
+        streams + self.lanes.waiting() > self.windows_max
             || streams > self.stalled_per_connection_max.load(Ordering::Relaxed)
     }
 
@@ -234,7 +258,11 @@ impl StallBudget {
     pub async fn enforce(self: Arc<Self>) {
         loop {
             if !self.could_exceed(self.slots().by_id.len()) {
-                self.wake.notified().await;
+                tokio::select! {
+                    biased;
+                    () = self.wake.notified() => {}
+                    () = self.lanes.grew() => {}
+                }
                 continue;
             }
             tokio::time::sleep(CHECK_INTERVAL).await;
@@ -264,11 +292,14 @@ impl StallBudget {
             return;
         }
         let with_data = stalled.iter().filter(|slot| slot.stream().has_data());
-        let windows = self.buffer_bytes_max / self.stream_window_bytes.max(1);
-        let windows = usize::try_from(windows).unwrap_or(usize::MAX);
-        self.reset_excess(with_data.collect(), windows, "quic.buffer_bytes_max");
+        let with_data = with_data.map(|slot| (slot, slot.stream().windows()));
+        self.reset_excess(
+            with_data.collect(),
+            self.windows_max,
+            "quic.buffer_bytes_max",
+        );
 
-        let mut by_connection: BTreeMap<usize, Vec<&Arc<RecvSlot>>> = BTreeMap::new();
+        let mut by_connection: BTreeMap<usize, Vec<Weighed<'_>>> = BTreeMap::new();
         for slot in stalled.iter().filter(|slot| !slot.is_cut()) {
             let has_buffer = slot.client().is_some_and(|client| client.has_buffer());
             let mut stream = slot.stream();
@@ -276,7 +307,7 @@ impl StallBudget {
                 by_connection
                     .entry(stream.connection_id())
                     .or_default()
-                    .push(slot);
+                    .push((slot, 1));
             }
         }
         let allowed = self.stalled_per_connection_max.load(Ordering::Relaxed);
@@ -285,17 +316,23 @@ impl StallBudget {
         }
     }
 
-    /// Resets all but `allowed` of `stalled`, which has the longest-stalled first. `limit` is the key of the config.
-    fn reset_excess(&self, stalled: Vec<&Arc<RecvSlot>>, allowed: usize, limit: &'static str) {
+    /// Resets some of `stalled`, which has the longest-stalled first, until the others weigh at most `allowed`. `limit`
+    /// is the key of the config.
+    fn reset_excess(&self, stalled: Vec<Weighed<'_>>, allowed: usize, limit: &'static str) {
         let count = stalled.len();
-        if count <= allowed {
+        let weight: usize = stalled.iter().map(|(_, weight)| weight).sum();
+        if weight <= allowed {
             return;
         }
-        let named = stalled.into_iter().map(|slot| {
+        let named = stalled.into_iter().map(|(slot, weight)| {
             let name = slot.client().map(|client| client.name());
-            (name.unwrap_or_else(|| UNNAMED_CLIENT.to_owned()), slot)
+            (
+                name.unwrap_or_else(|| UNNAMED_CLIENT.to_owned()),
+                slot,
+                weight,
+            )
         });
-        let Some(victims) = victims::select(named, count - allowed) else {
+        let Some(victims) = victims::select(named, weight - allowed) else {
             return;
         };
         let cut = victims.streams.len() as u64;

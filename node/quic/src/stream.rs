@@ -338,6 +338,7 @@ impl TunnelRecv {
         }
         let mut stream = self.slot.stream();
         let polled = stream.poll_read_chunks(cx, chunks, bytes_max);
+        stream.tune_window(self.slot.lanes());
         drop(stream);
         match polled {
             Poll::Pending => {
@@ -401,7 +402,10 @@ impl AsyncRead for TunnelRecv {
             return Poll::Ready(Err(this.broken(StreamError::Stalled).into()));
         }
         let before = buf.filled().len();
-        let polled = this.slot.stream().poll_read_buf(cx, buf);
+        let mut stream = this.slot.stream();
+        let polled = stream.poll_read_buf(cx, buf);
+        stream.tune_window(this.slot.lanes());
+        drop(stream);
         match polled {
             Poll::Pending => {
                 this.slot.mark_waiting();

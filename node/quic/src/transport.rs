@@ -14,9 +14,9 @@ use super::driver::Connection;
 pub const STREAMS_BEFORE_HELLO: u32 = 16;
 
 /// Maximum window of a stream, even if an embedding application sets a larger one. quinn closes the whole connection
-/// if more than 1,024 chunks of one stream wait for earlier data, which happens on a lossy path with a window of 16
-/// MiB.
-const STREAM_WINDOW_BYTES_MAX: u32 = 4 << 20;
+/// if 2,048 chunks of one stream wait in more than 1,024 separate runs. That takes 3,073 packets, which is 3.4 MiB with
+/// the smallest MTU.
+pub(crate) const STREAM_WINDOW_BYTES_MAX: u32 = 3 << 20;
 
 /// Initial connection window, in stream windows. [`admit`] raises it after the hello.
 const WINDOWS_BEFORE_HELLO: u64 = 4;
@@ -90,6 +90,7 @@ pub fn admit(connection: &Connection, limits: &Limits, streams: u32) {
     let window = stream_window_bytes(limits);
     connection.set_stream_window(usize::try_from(window).unwrap_or(usize::MAX));
     connection.set_send_room(window * SEND_WINDOWS, window);
+    connection.accept_grants();
     // A silent WebSocket is replaced instead, which needs the time that QUIC's own timer leaves.
     if connection.transport() == PacketTransport::Udp {
         connection.watch_silence(limits.keepalive, limits.idle_timeout);

@@ -11,7 +11,7 @@ use tokio::io::{AsyncRead, AsyncReadExt as _};
 
 const MIB: u64 = 1 << 20;
 
-/// The largest stream window that the config allows.
+/// The largest stream window that the config allows. The node uses 3 MiB of it.
 const WINDOW_BYTES: u32 = 4 << 20;
 
 /// Length of the body.
@@ -72,11 +72,11 @@ async fn body_over(world: &mut World, bad: Link) -> Result<u64> {
     read(&mut stream, &mut checksum, WARM_UP_BYTES).await?;
     let mut most = 0;
     while checksum.bytes() < BODY_BYTES {
-        // Stop reading until the window is full, then read all of it, so that the sender sends the next one at once.
+        // Stop reading until all windows are full, then read them, so that the sender sends the next one at once.
         world.run_for(4 * LATENCY).await;
         let before = world.net().count(Transport::Udp, Action::Lost);
         world.net().set_link(agents[0], proxies[0], bad.clone());
-        let reading = read(&mut stream, &mut checksum, WINDOW_BYTES.into());
+        let reading = read(&mut stream, &mut checksum, BODY_BYTES);
         // Data after the first gap cannot be read yet.
         if let Ok(broken) = tokio::time::timeout(2 * LATENCY, reading).await {
             broken?;

@@ -67,8 +67,11 @@ impl Round {
         }
     }
 
-    fn add(&mut self, now: Instant, sent: Instant) {
+    /// Adds a packet. If it ends a round trip with enough samples, returns the time of its fastest packet.
+    fn add(&mut self, now: Instant, sent: Instant) -> Option<Duration> {
+        let mut ended = None;
         if sent >= self.began {
+            ended = (self.samples >= SAMPLES_MIN).then_some(self.quickest);
             *self = Self {
                 last: self.quickest(),
                 ..Self::new(now)
@@ -76,6 +79,7 @@ impl Round {
         }
         self.quickest = self.quickest.min(now.saturating_duration_since(sent));
         self.samples = self.samples.saturating_add(1);
+        ended
     }
 
     /// Returns the recent round-trip time of the fastest packet, if there were enough samples.
@@ -87,10 +91,15 @@ impl Round {
     }
 }
 
+/// Returns the delay above which a path has a queue.
+pub(super) fn queue_threshold(min_rtt: Duration) -> Duration {
+    (min_rtt / QUEUE_SHARE).clamp(QUEUE_MIN, QUEUE_MAX)
+}
+
 /// Returns whether round-trip times indicate a queue. Short paths always count as having one. Without samples, the
 /// answer is no, because otherwise one random loss at the start would reduce the rate to a tenth for a long time.
 fn has_queue(quickest: Option<Duration>, min_rtt: Duration) -> bool {
-    let allowed = (min_rtt / QUEUE_SHARE).clamp(QUEUE_MIN, QUEUE_MAX);
+    let allowed = queue_threshold(min_rtt);
     min_rtt < RTT_MIN || quickest.is_some_and(|quickest| quickest > min_rtt + allowed)
 }
 
@@ -104,7 +113,7 @@ impl LossClassifier {
     }
 
     /// Records that `bytes` of a packet sent at `sent` were acknowledged. `min_rtt` is the lowest round-trip time so
-    /// far.
+    /// far. If the packet ends a round trip, returns the time of its fastest packet.
     pub(super) fn acknowledged(
         &mut self,
         now: Instant,
@@ -112,10 +121,10 @@ impl LossClassifier {
         bytes: u64,
         min_rtt: Duration,
         mtu: u64,
-    ) {
+    ) -> Option<Duration> {
         self.count(0, bytes, mtu);
         self.min_rtt = min_rtt;
-        self.round.add(now, sent);
+        self.round.add(now, sent)
     }
 
     /// Records that `bytes` were lost. Returns whether this loss is considered random.
@@ -133,7 +142,7 @@ impl LossClassifier {
         late.all += all;
     }
 
-    fn has_heavy_loss(&self, mtu: u64) -> bool {
+    pub(super) fn has_heavy_loss(&self, mtu: u64) -> bool {
         let [late, before] = self.tallies;
         let (lost, all) = (late.lost + before.lost, late.all + before.all);
         lost >= LOST_MIN * mtu && lost * LOSS_SHARE > all

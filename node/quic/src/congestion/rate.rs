@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 /// Minimum duration of a measurement. Acknowledgements arrive in bursts, a few milliseconds apart if a thread is
-/// busy.
+/// busy. On a long path, a measurement takes half a round trip.
 const SAMPLE_TIME: Duration = Duration::from_millis(10);
 
 /// The fastest measurement counts for one to two periods of this length, so that a short pause of the sender does not
@@ -31,18 +31,18 @@ impl DeliveryRate {
     }
 
     /// Records that `bytes` were acknowledged.
-    pub(super) fn acknowledged(&mut self, now: Instant, bytes: u64) {
+    pub(super) fn acknowledged(&mut self, now: Instant, bytes: u64, min_rtt: Duration) {
         self.bytes = self.bytes.saturating_add(bytes);
         let time = now.saturating_duration_since(self.since);
-        if time < SAMPLE_TIME {
+        if time < SAMPLE_TIME.max(min_rtt / 2) {
             return;
         }
         if now.saturating_duration_since(self.period_since) >= PERIOD {
             self.fastest = [0, self.fastest[0]];
             self.period_since = now;
         }
-        let millis = u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
-        self.fastest[0] = self.fastest[0].max(self.bytes / millis.max(1));
+        let micros = u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
+        self.fastest[0] = self.fastest[0].max(self.bytes.saturating_mul(1000) / micros);
         self.since = now;
         self.bytes = 0;
     }
@@ -65,7 +65,7 @@ mod tests {
         let mut run = |millis: u32, bytes: u64| {
             for _ in 0..millis {
                 now += Duration::from_millis(1);
-                rate.acknowledged(now, bytes);
+                rate.acknowledged(now, bytes, Duration::ZERO);
             }
             rate.per_milli()
         };
@@ -81,7 +81,7 @@ mod tests {
     fn burst_after_a_pause_is_not_fast() {
         let begin = tokio::time::Instant::now().into_std();
         let mut rate = DeliveryRate::new(begin);
-        rate.acknowledged(begin + Duration::from_secs(10), 1_000_000);
+        rate.acknowledged(begin + Duration::from_secs(10), 1_000_000, Duration::ZERO);
         assert_eq!(rate.per_milli(), 100);
     }
 }

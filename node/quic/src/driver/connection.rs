@@ -11,23 +11,28 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use mesh_proto::transport_selection::PacketTransport;
 use mesh_proto::wire::clean_message;
-use quinn::{ConnectionError, ConnectionStats, Dir, Runtime, SendDatagramError, StreamId, VarInt};
-use quinn_proto::{ConnectionHandle, Event, StreamEvent};
+use quinn::{
+    ClosedStream, ConnectionError, ConnectionStats, Dir, Runtime, SendDatagramError, StreamId,
+    VarInt,
+};
+use quinn_proto::{ConnectionHandle, Event, FinishError, StreamEvent, WriteError};
 use rustc_hash::FxBuildHasher;
 use tokio::sync::Notify;
 
+use super::lanes::{Lanes, Wake};
 use super::queue::{Queue, Queued};
 use super::recv::RecvStream;
 use super::room::{BlockedWriter, SendRoom};
 use super::schedule::SendSchedule;
 use super::send::SendStream;
 use super::silence::SilenceTimer;
-use super::tail::Tail;
+use super::source::Source;
+use super::tail::{Tail, reason};
 use super::transmit::Unsent;
 use crate::congestion;
 
 /// A value for each stream.
-type PerStream<T> = HashMap<StreamId, T, FxBuildHasher>;
+pub(super) type PerStream<T> = HashMap<StreamId, T, FxBuildHasher>;
 
 /// State shared by the handles of a connection, its streams and the endpoint's task.
 pub(super) struct ConnectionInner {
@@ -57,6 +62,8 @@ pub(super) struct State {
     pub(super) writers: PerStream<BlockedWriter>,
     /// Streams whose sender has announced where they break off.
     pub(super) tails: PerStream<Tail>,
+    /// `None` until the first grant in either direction.
+    pub(super) lanes: Option<Box<Lanes>>,
     /// Maximum bytes of a stream that may wait to be read.
     stream_window_bytes: usize,
     /// Number of writes on all streams.
@@ -80,6 +87,93 @@ pub(super) struct State {
     pub(super) is_broken: bool,
 }
 
+impl State {
+    /// Returns the receiving direction of stream `id`.
+    pub(super) fn source(&mut self, id: StreamId) -> Source<'_> {
+        Source::new(&mut self.proto, &mut self.lanes, id)
+    }
+
+    /// Returns the QUIC stream that takes the next bytes of stream `id`.
+    pub(super) fn carrier(&self, id: StreamId) -> Result<StreamId, WriteError> {
+        let lanes = self.lanes.as_ref();
+        lanes.map_or(Ok(id), |lanes| lanes.outgoing.carrier(id))
+    }
+
+    /// Finishes stream `id` with its lanes.
+    pub(super) fn finish(&mut self, id: StreamId) -> Result<(), FinishError> {
+        match &mut self.lanes {
+            Some(lanes) => lanes.outgoing.finish(&mut self.proto, id),
+            None => self.proto.send_stream(id).finish(),
+        }
+    }
+
+    /// Resets stream `id` with its lanes.
+    pub(super) fn reset(&mut self, id: StreamId, code: VarInt) -> Result<(), ClosedStream> {
+        self.proto.send_stream(id).reset(code)?;
+        if let Some(lanes) = &mut self.lanes {
+            lanes.outgoing.reset(&mut self.proto, id, code);
+        }
+        Ok(())
+    }
+
+    pub(super) fn make_room_for_small_write(&mut self) {
+        if let Some(room) = self.room {
+            room.before_write(&mut self.proto, true);
+        }
+    }
+
+    /// Opens a lane for a stream that waits for one. Returns whether it did.
+    pub(super) fn open_lane(&mut self, now: Instant) -> bool {
+        self.make_room_for_small_write();
+        let Some(lanes) = &mut self.lanes else {
+            return false;
+        };
+        let Some(stream) = lanes.outgoing.open(&mut self.proto, now) else {
+            return false;
+        };
+        if let Some(writer) = self.writers.remove(&stream) {
+            writer.waker.wake();
+        }
+        true
+    }
+
+    /// Handles data for stream `id`.
+    fn wake_reader(&mut self, id: StreamId) {
+        if let Some(tail) = self.tails.get_mut(&id) {
+            tail.take_arrived(&mut Source::new(&mut self.proto, &mut self.lanes, id));
+        }
+        if let Some(waker) = self.readers.remove(&id) {
+            waker.wake();
+        }
+    }
+
+    /// Handles an event of a unidirectional stream, and adds the writers that can continue to `writers`.
+    fn forward_lane_event(
+        &mut self,
+        event: &StreamEvent,
+        now: Instant,
+        writers: &mut Vec<BlockedWriter>,
+    ) {
+        // The peer permits grants on each connection, and most never have one.
+        if matches!(event, StreamEvent::Available { .. }) {
+            return;
+        }
+        let mut wakes = Vec::new();
+        let lanes = self.lanes.get_or_insert_default();
+        lanes.handle(&mut self.proto, event, now, &mut wakes);
+        for wake in wakes {
+            match wake {
+                Wake::Reader(id) => self.wake_reader(id),
+                Wake::Writer(id) => {
+                    self.room = self.room.map(SendRoom::with_lanes);
+                    congestion::lanes_used(self.proto.congestion_state());
+                    writers.extend(self.writers.remove(&id));
+                }
+            }
+        }
+    }
+}
+
 impl ConnectionInner {
     pub(super) fn new(
         handle: ConnectionHandle,
@@ -97,6 +191,7 @@ impl ConnectionInner {
                 readers: HashMap::default(),
                 writers: HashMap::default(),
                 tails: HashMap::default(),
+                lanes: None,
                 stream_window_bytes: 0,
                 writes: 0,
                 stopped: HashMap::default(),
@@ -153,16 +248,12 @@ impl ConnectionInner {
                 }
                 Event::ConnectionLost { reason } => self.end(state, sanitized(reason)),
                 Event::DatagramReceived => self.datagrams.notify_waiters(),
+                Event::Stream(event) if Lanes::concerns(&event) => {
+                    state.forward_lane_event(&event, state.last_received, &mut writers);
+                }
                 Event::Stream(StreamEvent::Opened { .. }) => self.incoming.notify_waiters(),
                 Event::Stream(StreamEvent::Available { .. }) => self.allowed.notify_waiters(),
-                Event::Stream(StreamEvent::Readable { id }) => {
-                    if let Some(tail) = state.tails.get_mut(&id) {
-                        tail.take_arrived(&mut state.proto, id);
-                    }
-                    if let Some(waker) = state.readers.remove(&id) {
-                        waker.wake();
-                    }
-                }
+                Event::Stream(StreamEvent::Readable { id }) => state.wake_reader(id),
                 Event::Stream(StreamEvent::Writable { id }) => {
                     writers.extend(state.writers.remove(&id));
                 }
@@ -172,14 +263,15 @@ impl ConnectionInner {
                     }
                 }
                 Event::Stream(StreamEvent::Stopped { id, error_code }) => {
-                    let bytes_max = state.stream_window_bytes;
-                    let tail = Tail::announced(&mut state.proto, id, error_code, bytes_max);
-                    if let Some(mut tail) = tail {
-                        tail.take_arrived(&mut state.proto, id);
+                    let window = state.stream_window_bytes;
+                    if let Some(tail) = Tail::announced(&mut state.source(id), error_code, window) {
                         state.tails.insert(id, tail);
-                        if let Some(waker) = state.readers.remove(&id) {
-                            waker.wake();
-                        }
+                        state.wake_reader(id);
+                    }
+                    if let Some(lanes) = &mut state.lanes {
+                        lanes
+                            .outgoing
+                            .reset(&mut state.proto, id, reason(error_code));
                     }
                     if let Some(stopped) = state.stopped.remove(&id) {
                         stopped.notify_waiters();
@@ -493,6 +585,18 @@ impl Connection {
     /// the last bytes of a stream that breaks off may be lost.
     pub fn set_stream_window(&self, bytes: usize) {
         self.state().stream_window_bytes = bytes;
+    }
+
+    /// Lets the peer grant lanes to the streams of this side.
+    pub(crate) fn accept_grants(&self) {
+        let mut state = self.state();
+        if state.lanes.is_none() {
+            state
+                .proto
+                .set_max_concurrent_streams(Dir::Uni, 1u32.into());
+        }
+        drop(state);
+        self.shared().wake_driver();
     }
 
     /// Ends the connection after `idle_timeout` without a packet, and probes the path once a keepalive is overdue.

@@ -251,7 +251,10 @@ impl Driver {
     fn schedule(&mut self, connection: &Arc<ConnectionInner>, state: &mut State) {
         let rtt = state.proto.rtt();
         let silence = state.silence.as_ref().map(|timer| timer.due(rtt));
-        let due = state.proto.poll_timeout().into_iter().chain(silence).min();
+        // A blocked connection continues when the socket has space.
+        let collected = state.schedule.collects_until.filter(|_| !state.is_blocked);
+        let due = state.proto.poll_timeout().into_iter();
+        let due = due.chain(silence).chain(collected).min();
         if let (Some(noted), Some(due)) = (state.scheduled, due)
             && noted <= due
         {

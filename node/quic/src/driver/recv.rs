@@ -3,6 +3,7 @@
 use std::future::poll_fn;
 use std::io;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
@@ -10,7 +11,9 @@ use quinn::{ClosedStream, ReadError, ReadToEndError, StreamId, VarInt};
 use tokio::io::{AsyncRead, ReadBuf};
 
 use super::connection::Connection;
-use super::tail::End;
+use super::lanes::{LaneBudget, WindowTuner};
+use super::source::{End, Source, next_of};
+use super::tail::Tail;
 
 /// The receiving half of a stream. If it is dropped before the end of the stream, the peer is asked to stop sending.
 #[derive(Debug)]
@@ -24,6 +27,7 @@ pub struct RecvStream {
     /// The code of a reset that was read after all data. Each further read returns it again, because an end of stream
     /// would look like success.
     reset: Option<VarInt>,
+    tuner: WindowTuner,
 }
 
 impl RecvStream {
@@ -34,6 +38,7 @@ impl RecvStream {
             offset: 0,
             is_over: false,
             reset: None,
+            tuner: WindowTuner::default(),
         }
     }
 
@@ -120,7 +125,7 @@ impl RecvStream {
 
     /// Returns a number that is the same for all streams of an open connection, and for no other.
     pub(crate) fn connection_id(&self) -> usize {
-        std::sync::Arc::as_ptr(self.connection.shared()).addr()
+        Arc::as_ptr(self.connection.shared()).addr()
     }
 
     /// Returns whether data waits to be read.
@@ -130,6 +135,40 @@ impl RecvStream {
             Err(end) => (0, Some(end)),
         });
         matches!(polled, Poll::Ready(Ok(1)))
+    }
+
+    /// Returns the number of windows that the stream's data can occupy now.
+    pub(crate) fn windows(&self) -> usize {
+        let state = self.connection.shared().lock();
+        let lanes = state.lanes.as_ref();
+        let waiting = lanes.map_or(0, |lanes| lanes.incoming.waiting(self.id));
+        1 + state.tails.get(&self.id).map_or(waiting, Tail::lanes)
+    }
+
+    /// Grants lanes if the window limits the reader. Call it after each read.
+    pub(crate) fn tune_window(&mut self, budget: &Arc<LaneBudget>) {
+        if !self.tuner.is_due(self.offset, budget.window_bytes) {
+            return;
+        }
+        let shared = self.connection.shared();
+        let mut locked = shared.lock();
+        let state = &mut *locked;
+        let (now, rtt) = (shared.now(), state.proto.min_rtt());
+        let wanted = self.tuner.lanes(now, self.offset, budget.window_bytes, rtt);
+        let has_ended = self.is_over || self.reset.is_some() || state.tails.contains_key(&self.id);
+        if wanted == 0 || has_ended || !budget.has_room() {
+            return;
+        }
+        state.make_room_for_small_write();
+        let (lanes, proto) = (state.lanes.get_or_insert_default(), &mut state.proto);
+        if lanes
+            .incoming
+            .grant(proto, (self.id, self.offset), wanted, now, budget)
+        {
+            lanes.allow_streams(proto);
+            drop(locked);
+            shared.wake_driver();
+        }
     }
 
     /// Calls `take` with a function that returns the next chunk, or the reason why there is none. `take` returns how
@@ -157,8 +196,9 @@ impl RecvStream {
         }
         let offset = &mut self.offset;
         let (taken, end, has_credit) = if let Some(tail) = state.tails.get_mut(&self.id) {
+            let mut source = Source::new(&mut state.proto, &mut state.lanes, self.id);
             let (taken, end) = take(&mut |max| {
-                let bytes = tail.next(&mut state.proto, self.id, *offset, max)?;
+                let bytes = tail.next(&mut source, *offset, max)?;
                 *offset += bytes.len() as u64;
                 Ok(bytes)
             });
@@ -166,17 +206,22 @@ impl RecvStream {
                 state.tails.remove(&self.id);
             }
             (taken, end, true)
+        } else if let Some(lanes) = &mut state.lanes
+            && lanes.incoming.has(self.id)
+        {
+            let (taken, end) = take(&mut |max| {
+                let chunk = lanes.incoming.next(&mut state.proto, self.id, max)?;
+                *offset += chunk.bytes.len() as u64;
+                Ok(chunk.bytes)
+            });
+            (taken, end, true)
         } else {
             let mut stream = state.proto.recv_stream(self.id);
             let mut chunks = stream.read(true)?;
-            let (taken, end) = take(&mut |max| match chunks.next(max) {
-                Ok(Some(chunk)) => {
-                    *offset += chunk.bytes.len() as u64;
-                    Ok(chunk.bytes)
-                }
-                Ok(None) => Err(End::Finished),
-                Err(quinn_proto::ReadError::Blocked) => Err(End::Blocked),
-                Err(quinn_proto::ReadError::Reset(code)) => Err(End::Reset(code)),
+            let (taken, end) = take(&mut |max| {
+                let chunk = next_of(&mut chunks, max)?;
+                *offset += chunk.bytes.len() as u64;
+                Ok(chunk.bytes)
             });
             (taken, end, chunks.finalize().should_transmit())
         };
@@ -194,6 +239,7 @@ impl RecvStream {
                 }
             }
             Some(End::Blocked) => {
+                self.tuner.reader_waits();
                 if let Some(waker) = waker.filter(|_| state.ended.is_none()) {
                     state.readers.insert(self.id, waker.clone());
                 }
@@ -218,7 +264,7 @@ impl RecvStream {
     pub fn stop(&mut self, code: VarInt) -> Result<(), ClosedStream> {
         let shared = self.connection.shared();
         let mut state = shared.lock();
-        let stopped = state.proto.recv_stream(self.id).stop(code);
+        let stopped = state.source(self.id).stop(code);
         // If its tail has arrived completely, the stream was already stopped.
         if state.tails.remove(&self.id).is_none() {
             stopped?;
@@ -251,12 +297,14 @@ impl Drop for RecvStream {
         let mut state = shared.lock();
         state.readers.remove(&self.id);
         state.tails.remove(&self.id);
-        if self.is_over || state.ended.is_some() {
+        let lanes = state.lanes.as_ref();
+        let has_lanes = lanes.is_some_and(|lanes| lanes.incoming.has(self.id));
+        if !has_lanes && (self.is_over || state.ended.is_some()) {
             return;
         }
-        let stopped = state.proto.recv_stream(self.id).stop(0u32.into());
+        let stopped = state.source(self.id).stop(0u32.into());
         drop(state);
-        if stopped.is_ok() {
+        if has_lanes || stopped.is_ok() {
             shared.wake_driver();
         }
     }

@@ -21,6 +21,9 @@ const CONGESTION_WINDOWS: u64 = 4;
 /// Minimum space for bulk data in bytes, unless `bulk_max` is lower.
 const BULK_BYTES_MIN: u64 = 1_000_000;
 
+/// The factor by which the maximum for bulk data grows on a connection with lanes.
+const LANES_FACTOR: u64 = 3;
+
 /// Free space in bytes at which writers are woken, or half of the space for bulk data if that is less.
 const WAKE_BYTES: u64 = 500_000;
 
@@ -33,6 +36,13 @@ const SMALL_BYTES: u64 = 64 << 10;
 /// See [`SMALL_BYTES`].
 const SMALL_TIME: Duration = Duration::from_millis(100);
 
+/// A write of fewer bytes fills its packets poorly if it is sent at once.
+const SHORT_WRITE_BYTES: usize = 8 << 10;
+
+/// The most short writes of a stream in a round trip that are each sent at once. A window holds thousands of short
+/// packets, and quinn-proto closes the connection if losses leave more than 1,024 gaps between them.
+const SHORT_WRITES_PER_RTT_MAX: u32 = 512;
+
 /// Limits for the unacknowledged data of a connection's streams.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct SendRoom {
@@ -40,24 +50,45 @@ pub(super) struct SendRoom {
     bulk_max: u64,
     /// Additional space for small writes, in bytes.
     reserve: u64,
+    /// Whether the peer has granted lanes.
+    has_lanes: bool,
 }
 
 impl SendRoom {
     pub(super) const fn new(bulk_max: u64, reserve: u64) -> Self {
-        Self { bulk_max, reserve }
+        Self {
+            bulk_max,
+            reserve,
+            has_lanes: false,
+        }
+    }
+
+    pub(super) const fn with_lanes(self) -> Self {
+        Self {
+            has_lanes: true,
+            ..self
+        }
+    }
+
+    const fn bulk_max(self) -> u64 {
+        if self.has_lanes {
+            self.bulk_max.saturating_mul(LANES_FACTOR)
+        } else {
+            self.bulk_max
+        }
     }
 
     fn bulk(self, congestion_window: u64) -> u64 {
         congestion_window
             .saturating_mul(CONGESTION_WINDOWS)
             .max(BULK_BYTES_MIN)
-            .min(self.bulk_max)
+            .min(self.bulk_max())
     }
 
     /// Sets the limit for the next write.
     pub(super) fn before_write(self, connection: &mut Connection, is_small: bool) {
         let room = if is_small {
-            self.bulk_max.saturating_add(self.reserve)
+            self.bulk_max().saturating_add(self.reserve)
         } else {
             self.bulk(connection.congestion_state().window())
         };
@@ -81,6 +112,8 @@ impl SendRoom {
 pub(super) struct RecentWrites {
     since: Instant,
     bytes: u64,
+    /// Writes of less than [`SHORT_WRITE_BYTES`].
+    short_writes: u32,
     /// The stream had bulk data in the previous period.
     was_bulk: bool,
     /// Number of the last write, as counted by the connection.
@@ -92,6 +125,7 @@ impl RecentWrites {
         Self {
             since: now,
             bytes: 0,
+            short_writes: 0,
             was_bulk: false,
             last: 0,
         }
@@ -103,7 +137,7 @@ impl RecentWrites {
         if elapsed >= SMALL_TIME {
             self.was_bulk = self.bytes > SMALL_BYTES && elapsed < 5 * SMALL_TIME;
             self.since = now;
-            self.bytes = 0;
+            (self.bytes, self.short_writes) = (0, 0);
         }
         self.bytes.saturating_add(bytes as u64) <= SMALL_BYTES
     }
@@ -116,7 +150,13 @@ impl RecentWrites {
     /// Records a write of `bytes`, the `number`th write of the connection.
     pub(super) fn add(&mut self, bytes: usize, number: u64) {
         self.bytes = self.bytes.saturating_add(bytes as u64);
+        self.short_writes += u32::from(bytes < SHORT_WRITE_BYTES);
         self.last = number;
+    }
+
+    /// Returns whether the stream has so many short writes that they must share packets.
+    pub(super) fn is_chatty(&self, min_rtt: Duration) -> bool {
+        min_rtt.saturating_mul(self.short_writes) > SMALL_TIME * SHORT_WRITES_PER_RTT_MAX
     }
 }
 
@@ -143,6 +183,8 @@ mod tests {
         ] {
             assert_eq!(room.bulk(window), bulk, "{window}");
         }
+        assert_eq!(room.with_lanes().bulk(5_000_000), 20_000_000);
+        assert_eq!(room.with_lanes().bulk(u64::MAX), 24_000_000);
         assert_eq!(SendRoom::new(256_000, 64_000).bulk(600_000), 256_000);
     }
 

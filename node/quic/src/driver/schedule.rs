@@ -17,7 +17,7 @@ const PERIOD: Duration = Duration::from_millis(50);
 const FAST_BYTES: u64 = 3_000_000;
 
 /// A connection is never fast if its lowest round-trip time is above this.
-const FAST_RTT_MAX: Duration = Duration::from_millis(5);
+pub(super) const FAST_RTT_MAX: Duration = Duration::from_millis(5);
 
 /// A stream keeps its priority for at least this many bytes.
 const RUN_BYTES: u64 = 128 << 10;
@@ -31,8 +31,12 @@ const LEAD_BYTES: u64 = 16 << 20;
 /// The time without bulk data after which the priorities start anew.
 const RESET_AFTER: Duration = Duration::from_secs(600);
 
-/// How long bulk data yields after a small write.
-const YIELD_FOR: Duration = Duration::from_millis(50);
+/// How long bulk data yields after a small write: long enough for the next step of the same exchange, and so short that
+/// the price is proportional to the number of small writes.
+const YIELD_FOR: Duration = Duration::from_millis(2);
+
+/// How long a connection collects the short writes of a stream that has very many.
+const COLLECT_FOR: Duration = Duration::from_millis(1);
 
 /// The recent writes of all streams of a connection.
 #[derive(Debug)]
@@ -49,6 +53,8 @@ pub(super) struct SendSchedule {
     yields_until: Instant,
     /// Bulk data has a small window, and takes short turns.
     pub(super) is_yielding: bool,
+    /// The connection sends nothing before this time.
+    pub(super) collects_until: Option<Instant>,
 }
 
 /// The run of one stream.
@@ -71,6 +77,7 @@ impl SendSchedule {
             bulk_at: now,
             yields_until: now,
             is_yielding: false,
+            collects_until: None,
         }
     }
 
@@ -110,6 +117,17 @@ impl SendSchedule {
         } else {
             self.bulk_at = now;
         }
+    }
+
+    /// Delays the next packets, so that they carry several writes.
+    pub(super) fn collect(&mut self, now: Instant) {
+        self.collects_until.get_or_insert(now + COLLECT_FOR);
+    }
+
+    /// Returns whether [`Self::collect`] still delays packets.
+    pub(super) fn is_collecting(&mut self, now: Instant) -> bool {
+        self.collects_until.take_if(|until| *until <= now);
+        self.collects_until.is_some()
     }
 
     /// Begins a turn of sending. Returns whether bulk data yields, if that changes.

@@ -5,13 +5,14 @@ use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
+use std::time::Instant;
 
 use bytes::Bytes;
 use quinn::{ClosedStream, ConnectionError, StreamId, VarInt, WriteError, Written};
 use quinn_proto::FinishError;
 use tokio::io::AsyncWrite;
 
-use super::connection::Connection;
+use super::connection::{Connection, State};
 use super::room::{BlockedWriter, RecentWrites};
 use super::schedule::Run;
 use super::tail::reason;
@@ -104,20 +105,30 @@ impl SendStream {
             room.before_write(&mut state.proto, is_small);
         }
         let is_small = is_small && !self.recent.was_bulk() && !self.has_remainder;
-        if let Some(priority) = state
-            .schedule
-            .priority(&mut self.run, self.offset, is_small)
-        {
-            // The write reports a closed stream.
-            let _ = state.proto.send_stream(self.id).set_priority(priority);
-        }
-        let written = write(&mut state.proto.send_stream(self.id));
+        let carrier = state.carrier(self.id);
+        let written = carrier.clone().and_then(|carrier| {
+            let priority = state
+                .schedule
+                .priority(&mut self.run, self.offset, is_small);
+            let mut stream = state.proto.send_stream(carrier);
+            if let Some(priority) = priority {
+                // The write reports a closed stream.
+                let _ = stream.set_priority(priority);
+            }
+            write(&mut stream)
+        });
         self.has_remainder = !is_small && !matches!(written, Ok((count, _)) if count == bytes);
         match written {
             Ok((bytes, written)) => {
                 state.schedule.written(now, bytes as u64, is_small);
+                if let Some(lanes) = &mut state.lanes {
+                    lanes.outgoing.withdraw(self.id);
+                }
                 state.writes += 1;
                 self.recent.add(bytes, state.writes);
+                if self.recent.is_chatty(state.proto.min_rtt()) {
+                    state.schedule.collect(now);
+                }
                 self.offset += bytes as u64;
                 drop(state);
                 shared.wake_driver();
@@ -129,6 +140,10 @@ impl SendStream {
                     last: self.recent.last,
                 };
                 state.writers.insert(self.id, writer);
+                if carrier.is_ok_and(|carrier| self.request_lane(&mut state, carrier, now)) {
+                    drop(state);
+                    shared.wake_driver();
+                }
                 Poll::Pending
             }
             Err(quinn_proto::WriteError::Stopped(code)) => {
@@ -140,13 +155,29 @@ impl SendStream {
         }
     }
 
+    /// Requests a lane if the stream has a grant and the window of its `carrier` is full. Returns whether it did.
+    fn request_lane(&self, state: &mut State, carrier: StreamId, now: Instant) -> bool {
+        let lanes = state.lanes.as_ref();
+        if !lanes.is_some_and(|lanes| lanes.outgoing.may_request(self.id, now)) {
+            return false;
+        }
+        // A write is also blocked by the room for bulk data, against which a lane does not help.
+        state.make_room_for_small_write();
+        let probe = state.proto.send_stream(carrier).write(&[]);
+        let is_full = probe == Err(quinn_proto::WriteError::Blocked);
+        if is_full && let Some(lanes) = &mut state.lanes {
+            lanes.outgoing.request(self.id, self.offset);
+        }
+        is_full
+    }
+
     /// Finishes the stream: no more data follows, and the peer reads the end after the last byte.
     ///
     /// # Errors
     /// Returns an error if the stream has already ended.
     pub fn finish(&mut self) -> Result<(), ClosedStream> {
         let shared = self.connection.shared();
-        let finished = shared.lock().proto.send_stream(self.id).finish();
+        let finished = shared.lock().finish(self.id);
         match finished {
             Ok(()) => {
                 shared.wake_driver();
@@ -164,7 +195,7 @@ impl SendStream {
     /// Returns an error if the stream has already ended.
     pub fn reset(&mut self, code: VarInt) -> Result<(), ClosedStream> {
         let shared = self.connection.shared();
-        shared.lock().proto.send_stream(self.id).reset(code)?;
+        shared.lock().reset(self.id, code)?;
         shared.wake_driver();
         Ok(())
     }
@@ -237,10 +268,9 @@ impl Drop for SendStream {
         if state.ended.is_some() {
             return;
         }
-        let mut stream = state.proto.send_stream(self.id);
-        let changed = match stream.finish() {
+        let changed = match state.finish(self.id) {
             Ok(()) => true,
-            Err(FinishError::Stopped(code)) => stream.reset(reason(code)).is_ok(),
+            Err(FinishError::Stopped(code)) => state.reset(self.id, reason(code)).is_ok(),
             Err(FinishError::ClosedStream) => false,
         };
         drop(state);

@@ -6,16 +6,10 @@
 
 use bytes::{Bytes, BytesMut};
 use mesh_proto::close::StopCode;
-use quinn::{StreamId, VarInt};
-use quinn_proto::Connection;
+use quinn::VarInt;
 
-/// Why there is no next chunk of a stream.
-#[derive(Debug, Clone, Copy)]
-pub(super) enum End {
-    Finished,
-    Blocked,
-    Reset(VarInt),
-}
+use super::lanes::LaneGuard;
+use super::source::{End, Source};
 
 /// The rest of a stream.
 #[derive(Debug)]
@@ -29,68 +23,66 @@ pub(super) struct Tail {
     end: End,
     /// Maximum length of `bytes`, because the peer may send more than it has announced.
     bytes_max: usize,
+    /// The lanes whose bytes this takes over.
+    lanes: Vec<LaneGuard>,
 }
 
 impl Tail {
-    /// Returns the rest of stream `id`, if a STOP_SENDING with `code` announces where it breaks off. Returns `None`
+    /// Returns the rest of `source`, if a STOP_SENDING with `code` announces where it breaks off. Returns `None`
     /// without an announcement, or if the stream is no longer read.
     pub(super) fn announced(
-        proto: &mut Connection,
-        id: StreamId,
+        source: &mut Source<'_>,
         code: VarInt,
-        bytes_max: usize,
+        window_bytes: usize,
     ) -> Option<Self> {
         let breaks_at = StopCode::decode(code.into_inner()).breaks_at?;
-        if bytes_max == 0 {
+        if window_bytes == 0 || !source.is_open() {
             return None;
         }
-        // Fails if the direction has ended or was stopped.
-        proto.recv_stream(id).read(true).ok()?;
+        let lanes = source.reserve_lanes();
         Some(Self {
             bytes: BytesMut::new(),
             breaks_at,
             reason: reason(code),
             end: End::Blocked,
-            bytes_max,
+            bytes_max: window_bytes.saturating_mul(1 + lanes.len()),
+            lanes,
         })
     }
 
+    pub(super) fn lanes(&self) -> usize {
+        self.lanes.len()
+    }
+
     /// Takes the data that has arrived, up to `bytes_max`.
-    pub(super) fn take_arrived(&mut self, proto: &mut Connection, id: StreamId) {
-        let mut stream = proto.recv_stream(id);
-        let Ok(mut chunks) = stream.read(true) else {
-            return;
-        };
+    pub(super) fn take_arrived(&mut self, source: &mut Source<'_>) {
         while self.is_blocked() && self.bytes.len() < self.bytes_max {
-            match chunks.next(self.bytes_max - self.bytes.len()) {
-                Ok(Some(chunk)) => {
+            match source.next(self.bytes_max - self.bytes.len()) {
+                Ok(chunk) => {
                     self.bytes.extend_from_slice(&chunk.bytes);
                     if chunk.offset + chunk.bytes.len() as u64 >= self.breaks_at {
                         self.end = End::Reset(self.reason);
                     }
                 }
-                Ok(None) => self.end = End::Finished,
-                Err(quinn_proto::ReadError::Reset(code)) => self.end = End::Reset(code),
-                Err(quinn_proto::ReadError::Blocked) => break,
+                Err(End::Blocked) => break,
+                Err(end) => self.end = end,
             }
         }
-        drop(chunks);
         if !self.is_blocked() {
             // Fails if the direction has already ended.
-            let _ = stream.stop(self.reason);
+            let _ = source.stop(self.reason);
         }
     }
 
     /// Returns the next bytes, at most `max`. The reader has read `offset` bytes of the stream so far.
     pub(super) fn next(
         &mut self,
-        proto: &mut Connection,
-        id: StreamId,
+        source: &mut Source<'_>,
         offset: u64,
         max: usize,
     ) -> Result<Bytes, End> {
         if self.bytes.is_empty() && self.is_blocked() {
-            self.take_arrived(proto, id);
+            self.take_arrived(source);
         }
         if !self.bytes.is_empty() {
             let length = max.min(self.bytes.len());
@@ -99,7 +91,7 @@ impl Tail {
         if self.is_blocked() && offset >= self.breaks_at {
             // All data was read before the announcement arrived.
             self.end = End::Reset(self.reason);
-            let _ = proto.recv_stream(id).stop(self.reason);
+            let _ = source.stop(self.reason);
         }
         Err(self.end)
     }

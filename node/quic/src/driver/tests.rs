@@ -1,6 +1,9 @@
 //! Two endpoints on loopback with real sockets, some of which simulate a full send buffer. The tests of the whole
 //! mesh cover the compatibility with quinn's own endpoints, which their hostile clients use.
 
+mod gaps;
+mod lanes;
+mod path;
 mod room;
 mod tail;
 
@@ -51,19 +54,25 @@ fn credentials(authority: &Authority, kind: Kind, name: &str) -> Credentials {
 }
 
 async fn pair_on(faults: Option<&FaultyNetwork>) -> Pair {
+    let socket = || -> Arc<dyn AsyncUdpSocket> {
+        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
+        let socket = crate::udp::bind(address, 1).expect("a socket").socket;
+        match faults {
+            Some(faults) => Arc::new(FaultySocket(socket, faults.clone())),
+            None => socket,
+        }
+    };
+    pair_over([socket(), socket()], Limits::FOR_TESTS).await
+}
+
+async fn pair_over([of_proxy, of_agent]: [Arc<dyn AsyncUdpSocket>; 2], limits: Limits) -> Pair {
     let cluster = "test.example.com".parse().expect("a cluster");
     let authority = Authority::create(cluster, &Validity::days(1).expect("a day")).expect("made");
     let random = Random::system();
     let keys = EndpointKeys::random(&mut random.generator());
-    let limits = Limits::FOR_TESTS;
     let near = credentials(&authority, Kind::Proxy, "proxy-1");
     let far = credentials(&authority, Kind::Agent, "a1");
-    let create = |server| {
-        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
-        let mut socket = crate::udp::bind(address, 1).expect("a socket").socket;
-        if let Some(faults) = faults {
-            socket = Arc::new(FaultySocket(socket, faults.clone()));
-        }
+    let create = |socket, server| {
         let runtime = Arc::new(quinn::TokioRuntime);
         endpoint::create(
             socket,
@@ -81,7 +90,7 @@ async fn pair_on(faults: Option<&FaultyNetwork>) -> Pair {
     let server = endpoint::server_config(tls.expect("TLS"), &limits, &keys).expect("a server");
     let tls = certs::client_config(&far, ALPN_AGENT, None, time());
     let client = endpoint::client_config(tls.expect("TLS"), &limits, &random).expect("a client");
-    let (proxy_endpoint, agent_endpoint) = (create(Some(server)), create(None));
+    let (proxy_endpoint, agent_endpoint) = (create(of_proxy, Some(server)), create(of_agent, None));
     let address = proxy_endpoint.local_addr().expect("bound");
     let dialled = agent_endpoint
         .connect_with(client, address, "proxy.test.example.com")

@@ -41,6 +41,9 @@ pub(super) fn send(
     now: Instant,
     packets: &mut Vec<u8>,
 ) -> Sent {
+    if state.schedule.is_collecting(now) && !state.proto.is_closed() {
+        return Sent::All;
+    }
     if let Some(unsent) = state.unsent.take()
         && !try_send(socket, &unsent.transmit, &unsent.packets)
     {
@@ -50,6 +53,9 @@ pub(super) fn send(
     if let Some(is_yielding) = state.schedule.begin_turn(now, state.proto.min_rtt()) {
         congestion::set_yielding(state.proto.congestion_state(), is_yielding);
     }
+    let lanes = state.lanes.as_ref();
+    let has_requests = lanes.is_some_and(|lanes| lanes.outgoing.has_requests());
+    let demand = has_requests.then(|| congestion::Demand::of(state.proto.congestion_state()));
     let mut sent = 0;
     while sent < BYTES_PER_TURN {
         let segments = DATAGRAM_BYTES_MAX / usize::from(state.proto.current_mtu()).max(1);
@@ -57,7 +63,15 @@ pub(super) fn send(
             .min(PACKETS_MAX)
             .min(socket.max_transmit_segments());
         packets.clear();
+        if let Some(demand) = &demand {
+            demand.clear();
+        }
         let Some(transmit) = state.proto.poll_transmit(now, segments.max(1), packets) else {
+            // quinn-proto sends all lanes in turn, so with a backlog they would all arrive late.
+            let is_idle = demand.is_some_and(|demand| !demand.exists());
+            if is_idle && state.open_lane(now) {
+                return Sent::More;
+            }
             return Sent::All;
         };
         state.schedule.sent(transmit.size as u64);

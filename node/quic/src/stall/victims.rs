@@ -10,22 +10,27 @@ pub(super) struct Victims<T> {
     pub(super) largest_client: String,
 }
 
-/// Selects `count` streams, each the longest-stalled of the client that has the most left. `stalled` has the
-/// longest-stalled first, with the names of their clients. Returns `None` if it selects nothing.
+/// Selects streams that together weigh `excess` or more, each the longest-stalled of the client whose remaining streams
+/// weigh most. `stalled` has the longest-stalled first, with the names of their clients and their weights. Returns
+/// `None` if it selects nothing.
 pub(super) fn select<T>(
-    stalled: impl DoubleEndedIterator<Item = (String, T)>,
-    count: usize,
+    stalled: impl DoubleEndedIterator<Item = (String, T, usize)>,
+    mut excess: usize,
 ) -> Option<Victims<T>> {
     // A stream's turn comes when its client has only this one and the newer ones left.
     let mut newer: BTreeMap<String, usize> = BTreeMap::new();
     let mut ranked = Vec::new();
-    for (age, (client, stream)) in stalled.rev().enumerate() {
+    for (age, (client, stream, weight)) in stalled.rev().enumerate() {
         let left = newer.entry(client.clone()).or_default();
-        *left += 1;
-        ranked.push((Reverse((*left, age)), client, stream));
+        *left += weight;
+        ranked.push((Reverse((*left, age)), client, weight, stream));
     }
     ranked.sort_by_key(|(rank, ..)| *rank);
-    ranked.truncate(count);
+    ranked.retain(|(_, _, weight, _)| {
+        let is_needed = excess > 0;
+        excess = excess.saturating_sub(*weight);
+        is_needed
+    });
     Some(Victims {
         largest_client: ranked.first()?.1.clone(),
         streams: ranked.into_iter().map(|(.., stream)| stream).collect(),
@@ -47,11 +52,22 @@ mod tests {
         ] {
             let stalled = clients
                 .char_indices()
-                .map(|(at, name)| (name.to_string(), at));
+                .map(|(at, name)| (name.to_string(), at, 1));
             let victims = select(stalled, count);
             let found = victims.map(|victims| (victims.largest_client, victims.streams));
             let expected = expected.map(|(client, streams)| (client.to_owned(), streams));
             assert_eq!(found, expected, "{count} of {clients}");
         }
+    }
+
+    #[test]
+    fn a_stream_with_lanes_counts_as_several() {
+        let stalled = [("a", 0, 1), ("a", 1, 1), ("b", 2, 8)];
+        let stalled = stalled.map(|(client, at, weight)| (client.to_owned(), at, weight));
+        let victims = select(stalled.into_iter(), 5).expect("victims");
+        assert_eq!(
+            (victims.largest_client.as_str(), victims.streams),
+            ("b", vec![2])
+        );
     }
 }

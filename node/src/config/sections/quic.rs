@@ -40,11 +40,9 @@ settings! {
         /// The address at which other proxies dial this one, if it differs.
         peer_advertise: Option<String> = None =>
             advertised_address().optional().if_absent("`advertise`").only(Role::Proxy).live(),
-        /// The most bytes that a node buffers for one stream whose reader is slow.
+        /// The flow-control window of a stream: the bytes that a node buffers for a slow reader.
         ///
-        /// This is the flow-control window of a stream.
-        // With 1 % loss and a round trip of 50 ms, windows of 1, 2 and 4 MiB carry 75, 120 and 138 Mbit/s
-        // (BBR). The p99 of small requests beside them is 112, 131 and 181 ms.
+        /// A stream whose reader keeps up with a long path gets up to eight windows. Values above 3 MiB act as 3 MiB.
         stream_window_bytes: u32 = 2 << 20 => size(64 * KIB..=4 * MIB).named("stream_window"),
         /// The number of stalled streams that do not block the others of their connection.
         ///
@@ -56,8 +54,8 @@ settings! {
         streams_max: u32 = 4096 => integer(1..=65_536).live_for_new_connections(),
         /// The most bytes that all stalled streams of the node buffer together.
         ///
-        /// Each counts as one `stream_window`, which is also the minimum. Above it, the client with the most
-        /// stalled streams loses those that have stalled longest.
+        /// Each counts as one `stream_window`, which is also the minimum, or as several if it was fast before.
+        /// Above it, the client with the most stalled streams loses those that have stalled longest.
         buffer_bytes_max: u64 = GIB => size(64 * KIB..=16 * 1024 * GIB),
         /// The interval of keep-alive packets, which also keep NAT mappings open.
         ///
@@ -92,8 +90,8 @@ settings! {
         mtu_max: u16 = 32_000 => integer(1200..=65_000),
         /// The congestion controller for the data that this node sends.
         ///
-        /// `tolerant` is CUBIC that does not slow down after random packet loss; `cubic` does. `bbr` is
-        /// quinn's, which displaces other traffic on a slow link.
+        /// `tolerant` is CUBIC that does not slow down after random packet loss, and keeps the queue of a long and
+        /// fast path short; `cubic` does neither. `bbr` is quinn's, which displaces other traffic on a slow link.
         congestion: Congestion = Congestion::Tolerant =>
             word([("tolerant", Congestion::Tolerant), ("cubic", Congestion::Cubic), ("bbr", Congestion::Bbr)])
                 .live_for_new_connections(),

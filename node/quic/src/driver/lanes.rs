@@ -1,0 +1,147 @@
+//! Lanes give a few streams a larger window than the others.
+//!
+//! quinn-proto has one window for all streams, which is fixed in the handshake. It cannot be large: each stalled stream
+//! would hold all of it, and the gaps in a large window close the connection. So a stream that needs more continues on
+//! a *lane*, a unidirectional stream with a window of its own, and then on the next one:
+//!
+//! 1. The receiver grants lanes to a stream whose reader keeps up with a long path ([`tuning`]).
+//! 2. The sender opens a lane when the stream's window is full and the connection has nothing else to send, so lanes
+//!    only use spare capacity ([`outgoing`]).
+//! 3. The receiver reads the lanes in the order of their offsets ([`incoming`]).
+//!
+//! The stream itself carries no data after its first lane, but still its FIN, its reset and its STOP_SENDING. A peer
+//! that allows no unidirectional streams, as earlier versions do, receives neither grants nor lanes.
+
+mod budget;
+mod header;
+mod incoming;
+mod outgoing;
+mod tuning;
+
+use std::time::Instant;
+
+use quinn::{Dir, StreamId, VarInt};
+use quinn_proto::{Connection, ReadError, StreamEvent};
+
+pub(crate) use self::budget::LaneBudget;
+pub(super) use self::budget::LaneGuard;
+use self::header::{HEADER_BYTES, Header};
+use self::incoming::IncomingLanes;
+use self::outgoing::OutgoingLanes;
+pub(super) use self::tuning::WindowTuner;
+use super::connection::PerStream;
+
+/// The most lanes that a stream may have beyond the window that its reader is in.
+const LANES_MAX: u64 = 7;
+
+/// Unidirectional streams that a peer may open once the connection uses lanes, besides the lanes themselves: grants,
+/// and replacements for streams whose end it does not know yet.
+const SPARE_STREAMS: u64 = 64;
+
+/// The code for a unidirectional stream that is no longer needed.
+const UNUSED: VarInt = VarInt::from_u32(0);
+
+/// The lanes of a connection in both directions.
+#[derive(Debug, Default)]
+pub(super) struct Lanes {
+    pub(super) incoming: IncomingLanes,
+    pub(super) outgoing: OutgoingLanes,
+    /// The first bytes of the peer's streams whose header is incomplete.
+    headers: PerStream<Vec<u8>>,
+    /// The number of unidirectional streams that the peer may have open.
+    streams_allowed: u64,
+}
+
+/// A stream whose task must be woken.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Wake {
+    Reader(StreamId),
+    Writer(StreamId),
+}
+
+impl Lanes {
+    /// Returns whether `event` concerns a unidirectional stream, so that it belongs to [`Self::handle`].
+    pub(super) fn concerns(event: &StreamEvent) -> bool {
+        match event {
+            StreamEvent::Opened { dir } | StreamEvent::Available { dir } => *dir == Dir::Uni,
+            StreamEvent::Readable { id }
+            | StreamEvent::Writable { id }
+            | StreamEvent::Finished { id }
+            | StreamEvent::Stopped { id, .. } => id.dir() == Dir::Uni,
+        }
+    }
+
+    /// Handles an event of a unidirectional stream.
+    pub(super) fn handle(
+        &mut self,
+        proto: &mut Connection,
+        event: &StreamEvent,
+        now: Instant,
+        wakes: &mut Vec<Wake>,
+    ) {
+        match *event {
+            StreamEvent::Opened { .. } => {
+                while let Some(id) = proto.streams().accept(Dir::Uni) {
+                    wakes.extend(self.read_header(proto, id, Vec::new(), now));
+                }
+            }
+            StreamEvent::Readable { id } => wakes.extend(match self.headers.remove(&id) {
+                Some(first) => self.read_header(proto, id, first, now),
+                None => self.incoming.stream_of(id).map(Wake::Reader),
+            }),
+            StreamEvent::Writable { id } => {
+                wakes.extend(self.outgoing.stream_of(id).map(Wake::Writer));
+            }
+            StreamEvent::Finished { id } => self.outgoing.acknowledged(proto, id),
+            StreamEvent::Stopped { id, .. } => self.outgoing.refused(proto, id),
+            StreamEvent::Available { .. } => {}
+        }
+    }
+
+    /// Continues to read the header of the peer's stream `id` after the bytes `first`, and acts on a complete one.
+    fn read_header(
+        &mut self,
+        proto: &mut Connection,
+        id: StreamId,
+        mut first: Vec<u8>,
+        now: Instant,
+    ) -> Option<Wake> {
+        let mut stream = proto.recv_stream(id);
+        let mut chunks = stream.read(true).ok()?;
+        while first.len() < HEADER_BYTES {
+            match chunks.next(HEADER_BYTES - first.len()) {
+                Ok(Some(chunk)) => first.extend_from_slice(&chunk.bytes),
+                Ok(None) | Err(ReadError::Reset(_)) => return None,
+                Err(ReadError::Blocked) => {
+                    self.headers.insert(id, first);
+                    return None;
+                }
+            }
+        }
+        drop(chunks);
+        let wake = match Header::decode(&first) {
+            Some(Header::Lane { stream, offset }) if self.incoming.add(stream, offset, id) => {
+                return Some(Wake::Reader(stream));
+            }
+            Some(Header::Grant { stream, lanes }) => {
+                self.allow_streams(proto);
+                self.outgoing.granted(proto, stream, lanes, now);
+                Some(Wake::Writer(stream))
+            }
+            Some(Header::Lane { .. }) | None => None,
+        };
+        let _ = proto.recv_stream(id).stop(UNUSED);
+        wake
+    }
+
+    /// Lets the peer open enough unidirectional streams. Only connections with lanes pay for them.
+    pub(super) fn allow_streams(&mut self, proto: &mut Connection) {
+        // For each stream: its lanes, the one that is being read, and one for the eighth that quinn announces late.
+        let needed = SPARE_STREAMS + self.incoming.streams() as u64 * (LANES_MAX + 2);
+        if needed > self.streams_allowed {
+            self.streams_allowed = needed;
+            let count = VarInt::from_u64(needed).unwrap_or(VarInt::MAX);
+            proto.set_max_concurrent_streams(Dir::Uni, count);
+        }
+    }
+}

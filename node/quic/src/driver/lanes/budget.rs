@@ -1,0 +1,56 @@
+//! Counts the lanes of a node that wait for their readers. Each holds up to a window.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use tokio::sync::Notify;
+
+/// The number of waiting lanes of a node, and its limit.
+#[derive(Debug)]
+pub(crate) struct LaneBudget {
+    pub(in crate::driver) window_bytes: u64,
+    waiting: AtomicUsize,
+    /// From this number on, no further lanes are granted. Those that were granted before still arrive.
+    waiting_max: usize,
+    grew: Notify,
+}
+
+/// Counts as one waiting lane until it is dropped.
+#[derive(Debug)]
+pub(in crate::driver) struct LaneGuard(Arc<LaneBudget>);
+
+impl LaneBudget {
+    pub(crate) fn new(window_bytes: u64, waiting_max: usize) -> Arc<Self> {
+        Arc::new(Self {
+            window_bytes,
+            waiting: AtomicUsize::new(0),
+            waiting_max,
+            grew: Notify::new(),
+        })
+    }
+
+    pub(crate) fn waiting(&self) -> usize {
+        self.waiting.load(Ordering::Relaxed)
+    }
+
+    /// Completes when [`Self::waiting`] has grown since the last call.
+    pub(crate) async fn grew(&self) {
+        self.grew.notified().await;
+    }
+
+    pub(in crate::driver) fn has_room(&self) -> bool {
+        self.waiting() < self.waiting_max
+    }
+
+    pub(super) fn add(self: &Arc<Self>) -> LaneGuard {
+        self.waiting.fetch_add(1, Ordering::Relaxed);
+        self.grew.notify_one();
+        LaneGuard(self.clone())
+    }
+}
+
+impl Drop for LaneGuard {
+    fn drop(&mut self) {
+        self.0.waiting.fetch_sub(1, Ordering::Relaxed);
+    }
+}

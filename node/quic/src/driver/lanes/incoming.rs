@@ -1,0 +1,180 @@
+//! The receiver's side of lanes: grants them, and reads them in order.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use quinn::{StreamId, VarInt};
+use quinn_proto::{Chunk, Connection};
+
+use super::UNUSED;
+use super::budget::{LaneBudget, LaneGuard};
+use super::header::Header;
+use crate::driver::connection::PerStream;
+use crate::driver::source::{End, next_chunk};
+
+/// The interval at which an unchanged grant is repeated, because the sender lets it expire.
+const GRANT_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The streams of a connection to which this side has granted lanes.
+#[derive(Debug, Default)]
+pub(in crate::driver) struct IncomingLanes {
+    readers: PerStream<LaneReader>,
+    /// The stream of each lane.
+    streams: PerStream<StreamId>,
+}
+
+/// The lanes of one stream.
+#[derive(Debug)]
+struct LaneReader {
+    /// The number of bytes that were taken from the stream and its lanes.
+    offset: u64,
+    current: Option<StreamId>,
+    /// Later lanes by their offsets.
+    waiting: BTreeMap<u64, (StreamId, LaneGuard)>,
+    /// The number of lanes that have been `current`.
+    entered: u64,
+    /// The number in the last grant, and its time.
+    granted: u64,
+    granted_at: Instant,
+    budget: Arc<LaneBudget>,
+}
+
+impl IncomingLanes {
+    /// Returns the number of streams with a grant.
+    pub(super) fn streams(&self) -> usize {
+        self.readers.len()
+    }
+
+    /// Returns whether `stream` has had a grant, so that [`Self::next`] must read it.
+    pub(in crate::driver) fn has(&self, stream: StreamId) -> bool {
+        self.readers.contains_key(&stream)
+    }
+
+    pub(super) fn stream_of(&self, lane: StreamId) -> Option<StreamId> {
+        self.streams.get(&lane).copied()
+    }
+
+    /// Returns the number of lanes that wait for the reader of `stream`.
+    pub(in crate::driver) fn waiting(&self, stream: StreamId) -> usize {
+        self.readers
+            .get(&stream)
+            .map_or(0, |reader| reader.waiting.len())
+    }
+
+    /// Counts all lanes that were granted to `stream` and not yet read as waiting, for a caller that takes their bytes.
+    pub(in crate::driver) fn reserve(&self, stream: StreamId) -> Vec<LaneGuard> {
+        let Some(reader) = self.readers.get(&stream) else {
+            return Vec::new();
+        };
+        let lanes = reader.entered..reader.granted;
+        lanes.map(|_| reader.budget.add()).collect()
+    }
+
+    /// Lets the sender of `stream` be `lanes` ahead of its reader, which is at `offset`. Returns whether that sent a
+    /// grant.
+    pub(in crate::driver) fn grant(
+        &mut self,
+        proto: &mut Connection,
+        (stream, offset): (StreamId, u64),
+        lanes: u64,
+        now: Instant,
+        budget: &Arc<LaneBudget>,
+    ) -> bool {
+        let lanes = match self.readers.get(&stream) {
+            Some(reader) => {
+                let is_recent = now < reader.granted_at + GRANT_INTERVAL;
+                if is_recent && reader.entered + lanes <= reader.granted {
+                    return false;
+                }
+                reader.entered + lanes
+            }
+            None => lanes,
+        };
+        let Some(message) = (Header::Grant { stream, lanes }).open(proto) else {
+            return false;
+        };
+        let _ = proto.send_stream(message).finish();
+        let reader = self.readers.entry(stream).or_insert_with(|| LaneReader {
+            offset,
+            current: None,
+            waiting: BTreeMap::new(),
+            entered: 0,
+            granted: 0,
+            granted_at: now,
+            budget: budget.clone(),
+        });
+        (reader.granted, reader.granted_at) = (reader.granted.max(lanes), now);
+        true
+    }
+
+    /// Adds the `lane` that continues `stream` at `offset`. Returns `false` if the stream is no longer read, or if the
+    /// peer must not open this lane.
+    pub(super) fn add(&mut self, stream: StreamId, offset: u64, lane: StreamId) -> bool {
+        let Some(reader) = self.readers.get_mut(&stream) else {
+            return false;
+        };
+        if reader.entered + reader.waiting.len() as u64 >= reader.granted
+            || offset < reader.offset
+            || reader.waiting.contains_key(&offset)
+        {
+            return false;
+        }
+        reader.waiting.insert(offset, (lane, reader.budget.add()));
+        self.streams.insert(lane, stream);
+        true
+    }
+
+    /// Returns the next bytes of `stream`, at most `max`, with their offset in the whole stream.
+    pub(in crate::driver) fn next(
+        &mut self,
+        proto: &mut Connection,
+        stream: StreamId,
+        max: usize,
+    ) -> Result<Chunk, End> {
+        let Some(reader) = self.readers.get_mut(&stream) else {
+            return next_chunk(proto, stream, max);
+        };
+        loop {
+            if reader.current.is_none()
+                && let Some((lane, _)) = reader.waiting.remove(&reader.offset)
+            {
+                reader.current = Some(lane);
+                reader.entered += 1;
+            }
+            // While the next lane is missing, the stream itself has nothing to read: its FIN follows all lanes.
+            match next_chunk(proto, reader.current.unwrap_or(stream), max) {
+                Ok(mut chunk) => {
+                    chunk.offset = reader.offset;
+                    reader.offset += chunk.bytes.len() as u64;
+                    return Ok(chunk);
+                }
+                Err(End::Finished) => match reader.current.take() {
+                    Some(lane) => drop(self.streams.remove(&lane)),
+                    None if reader.waiting.is_empty() => return Err(End::Finished),
+                    // Bytes are missing before a lane, so the stream must not look complete.
+                    None => return Err(End::Reset(UNUSED)),
+                },
+                Err(end) => return Err(end),
+            }
+        }
+    }
+
+    /// Stops the lanes of `stream`, and those that still arrive.
+    pub(in crate::driver) fn stop(
+        &mut self,
+        proto: &mut Connection,
+        stream: StreamId,
+        code: VarInt,
+    ) {
+        let Some(reader) = self.readers.remove(&stream) else {
+            return;
+        };
+        let waiting = reader.waiting.values().map(|(lane, _)| lane);
+        for lane in reader.current.iter().chain(waiting) {
+            self.streams.remove(lane);
+            // Fails if the lane was reset.
+            let _ = proto.recv_stream(*lane).stop(code);
+        }
+    }
+}

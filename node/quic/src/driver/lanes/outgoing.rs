@@ -1,0 +1,209 @@
+//! The sender's side of lanes: opens them, and ends a stream after all of them have arrived.
+
+use std::collections::VecDeque;
+use std::time::{Duration, Instant};
+
+use quinn::{StreamId, VarInt};
+use quinn_proto::{Connection, FinishError, WriteError};
+
+use super::UNUSED;
+use super::header::Header;
+use crate::driver::connection::PerStream;
+use crate::driver::tail::reason;
+
+/// How long a grant is valid. A stream that has paused must prove again that its reader keeps up.
+const GRANT_LIFETIME: Duration = Duration::from_secs(2);
+
+/// The streams of a connection to which the peer has granted lanes.
+#[derive(Debug, Default)]
+pub(in crate::driver) struct OutgoingLanes {
+    writers: PerStream<LaneWriter>,
+    /// The stream of each lane.
+    streams: PerStream<StreamId>,
+    /// Streams with a full window and an unused grant, with their offsets. The first has waited longest.
+    full: VecDeque<(StreamId, u64)>,
+}
+
+/// The lanes of one stream.
+#[derive(Debug)]
+struct LaneWriter {
+    /// The highest number in a grant, and the time of the last grant.
+    granted: u64,
+    granted_at: Instant,
+    opened: u64,
+    /// The lanes that have not arrived completely. The last one takes further bytes.
+    unacknowledged: Vec<StreamId>,
+    /// The stream's FIN waits for these lanes.
+    is_finished: bool,
+    /// The peer has stopped a lane, so the stream must get no FIN. Its own STOP_SENDING follows, with the reason.
+    is_refused: bool,
+}
+
+impl LaneWriter {
+    fn has_grant(&self, now: Instant) -> bool {
+        now < self.granted_at + GRANT_LIFETIME
+    }
+
+    fn may_open(&self, now: Instant) -> bool {
+        self.opened < self.granted && self.has_grant(now) && !self.is_finished && !self.is_refused
+    }
+}
+
+impl OutgoingLanes {
+    pub(super) fn stream_of(&self, lane: StreamId) -> Option<StreamId> {
+        self.streams.get(&lane).copied()
+    }
+
+    /// Records that `stream` may have opened `lanes` in total.
+    pub(super) fn granted(
+        &mut self,
+        proto: &mut Connection,
+        stream: StreamId,
+        lanes: u64,
+        now: Instant,
+    ) {
+        if let Some(writer) = self.writers.get_mut(&stream) {
+            (writer.granted, writer.granted_at) = (writer.granted.max(lanes), now);
+        } else if proto.send_stream(stream).stopped() == Ok(None) {
+            // Nothing else removes a grant that arrived after its stream had ended here.
+            self.writers
+                .retain(|_, writer| writer.opened > 0 || writer.has_grant(now));
+            let writer = LaneWriter {
+                granted: lanes,
+                granted_at: now,
+                opened: 0,
+                unacknowledged: Vec::new(),
+                is_finished: false,
+                is_refused: false,
+            };
+            self.writers.insert(stream, writer);
+        }
+    }
+
+    /// Returns the QUIC stream that takes the next bytes of `stream`: itself, or its last lane.
+    pub(in crate::driver) fn carrier(&self, stream: StreamId) -> Result<StreamId, WriteError> {
+        match self.writers.get(&stream) {
+            Some(writer) if writer.is_finished => Err(WriteError::ClosedStream),
+            Some(writer) if writer.is_refused => Err(WriteError::Blocked),
+            Some(writer) => Ok(writer.unacknowledged.last().copied().unwrap_or(stream)),
+            None => Ok(stream),
+        }
+    }
+
+    /// Returns whether `stream` could get a lane, and does not wait for one yet.
+    pub(in crate::driver) fn may_request(&self, stream: StreamId, now: Instant) -> bool {
+        let writer = self.writers.get(&stream);
+        writer.is_some_and(|writer| writer.may_open(now))
+            && self.full.iter().all(|(full, _)| *full != stream)
+    }
+
+    /// Lets `stream`, whose window is full at `offset`, wait for [`Self::open`].
+    pub(in crate::driver) fn request(&mut self, stream: StreamId, offset: u64) {
+        self.full.push_back((stream, offset));
+    }
+
+    /// Withdraws the request of `stream`. Each write must call this, because it changes the offset.
+    pub(in crate::driver) fn withdraw(&mut self, stream: StreamId) {
+        self.full.retain(|(full, _)| *full != stream);
+    }
+
+    pub(in crate::driver) fn has_requests(&self) -> bool {
+        !self.full.is_empty()
+    }
+
+    /// Opens a lane for the stream that has waited longest, and returns that stream.
+    pub(in crate::driver) fn open(
+        &mut self,
+        proto: &mut Connection,
+        now: Instant,
+    ) -> Option<StreamId> {
+        while let Some((stream, offset)) = self.full.pop_front() {
+            let writer = self.writers.get_mut(&stream);
+            let Some(writer) = writer.filter(|writer| writer.may_open(now)) else {
+                continue;
+            };
+            // Without a lane, the stream waits for its window.
+            let lane = Header::Lane { stream, offset }.open(proto)?;
+            if let Some(previous) = writer.unacknowledged.last() {
+                let _ = proto.send_stream(*previous).finish();
+            }
+            writer.opened += 1;
+            writer.unacknowledged.push(lane);
+            self.streams.insert(lane, stream);
+            return Some(stream);
+        }
+        None
+    }
+
+    /// Finishes `stream`. Its FIN waits until all lanes have arrived, because the receiver would otherwise see the end
+    /// before a lane of which it knows nothing yet.
+    pub(in crate::driver) fn finish(
+        &mut self,
+        proto: &mut Connection,
+        stream: StreamId,
+    ) -> Result<(), FinishError> {
+        self.withdraw(stream);
+        let writer = self.writers.get_mut(&stream);
+        let Some(writer) = writer.filter(|writer| writer.opened > 0) else {
+            self.writers.remove(&stream);
+            return proto.send_stream(stream).finish();
+        };
+        if std::mem::replace(&mut writer.is_finished, true) {
+            return Err(FinishError::ClosedStream);
+        }
+        if let Some(last) = writer.unacknowledged.last() {
+            let _ = proto.send_stream(*last).finish();
+        }
+        Ok(())
+    }
+
+    /// Records that all bytes of a unidirectional stream have arrived.
+    pub(super) fn acknowledged(&mut self, proto: &mut Connection, lane: StreamId) {
+        let Some((stream, writer)) = self.remove_lane(lane) else {
+            return;
+        };
+        if writer.is_finished && writer.unacknowledged.is_empty() && !writer.is_refused {
+            self.writers.remove(&stream);
+            let mut stream = proto.send_stream(stream);
+            if let Err(FinishError::Stopped(code)) = stream.finish() {
+                let _ = stream.reset(reason(code));
+            }
+        }
+    }
+
+    /// Records that the peer has stopped a unidirectional stream.
+    pub(super) fn refused(&mut self, proto: &mut Connection, lane: StreamId) {
+        let _ = proto.send_stream(lane).reset(UNUSED);
+        if let Some((_, writer)) = self.remove_lane(lane) {
+            writer.is_refused = true;
+        }
+    }
+
+    fn remove_lane(&mut self, lane: StreamId) -> Option<(StreamId, &mut LaneWriter)> {
+        let stream = self.streams.remove(&lane)?;
+        let writer = self.writers.get_mut(&stream)?;
+        writer.unacknowledged.retain(|other| *other != lane);
+        Some((stream, writer))
+    }
+
+    /// Resets the lanes of `stream`, which is being reset or was stopped by the peer.
+    pub(in crate::driver) fn reset(
+        &mut self,
+        proto: &mut Connection,
+        stream: StreamId,
+        code: VarInt,
+    ) {
+        self.withdraw(stream);
+        let Some(writer) = self.writers.remove(&stream) else {
+            return;
+        };
+        for lane in writer.unacknowledged {
+            self.streams.remove(&lane);
+            let _ = proto.send_stream(lane).reset(code);
+        }
+        // Its handle may have been dropped, and nothing else would end it.
+        if writer.is_finished {
+            let _ = proto.send_stream(stream).reset(code);
+        }
+    }
+}

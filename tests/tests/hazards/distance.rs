@@ -1,0 +1,142 @@
+//! One stream fills a long path with default settings, and the other streams do not pay for it. All rates and times are
+//! those of the simulator.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use anyhow::ensure;
+use mesh_tests::Result;
+use mesh_tests::sim::{Link, NodeId, Service, World, run};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::task::JoinSet;
+
+use super::sharing::count;
+
+const MS: Duration = Duration::from_millis(1);
+const SECOND: Duration = Duration::from_secs(1);
+
+/// Returns a link whose queue holds the bytes of one round trip.
+fn link(rtt_millis: u32, mbit_per_second: u64) -> Link {
+    let queue_bytes = u64::from(rtt_millis) * mbit_per_second * 125;
+    Link::latency(rtt_millis * MS / 2).limited(mbit_per_second * 1_000_000, queue_bytes as usize)
+}
+
+/// An agent, and a proxy at the other end of a link.
+struct Path {
+    proxy: NodeId,
+    agent: NodeId,
+    tasks: JoinSet<()>,
+}
+
+impl Path {
+    async fn start(world: &mut World, link: Link) -> Result<Self> {
+        world.net().set_default_link(link);
+        let proxy = world.start_proxies(1).await?[0];
+        let agent = world
+            .start_agents_with(1, |_, plan| plan.allow(&["127.0.0.1:*".into()]))
+            .await?[0];
+        world.serve_loopback(agent, 7, Service::Echo)?;
+        world.serve_loopback(agent, 9, Service::Source(u64::MAX))?;
+        world
+            .until("the agent is connected", |w| w.all_hold(&[agent], 1))
+            .await?;
+        let tasks = JoinSet::new();
+        Ok(Self {
+            proxy,
+            agent,
+            tasks,
+        })
+    }
+
+    /// Starts a download, and returns the counter of its bytes.
+    async fn download(&mut self, world: &World) -> Result<Arc<AtomicU64>> {
+        let stream = world.dial(self.proxy, self.agent, "127.0.0.1:9").await?;
+        let arrived = Arc::new(AtomicU64::new(0));
+        self.tasks.spawn(count(stream, arrived.clone()));
+        Ok(arrived)
+    }
+
+    /// Sends small requests for `time`, and returns their latencies in ascending order.
+    async fn latencies(&self, world: &mut World, time: Duration) -> Result<Vec<Duration>> {
+        let until = world.elapsed() + time;
+        let mut stream = world.dial(self.proxy, self.agent, "127.0.0.1:7").await?;
+        let mut latencies = Vec::new();
+        while world.elapsed() < until {
+            let began = world.elapsed();
+            stream.write_all(&[7; 64]).await?;
+            stream.read_exact(&mut [0; 64]).await?;
+            latencies.push(world.elapsed() - began);
+        }
+        latencies.sort();
+        Ok(latencies)
+    }
+}
+
+fn mbit_per_second(bytes: u64, time: Duration) -> u64 {
+    bytes * 8 / time.as_micros() as u64
+}
+
+/// Checks the rate of a download from its third second on, and the median latency of small requests beside it.
+fn download_reaches(name: &str, link: Link, mbit_min: u64, median_max: Duration) -> Result {
+    run(name, 1, async |world| {
+        let mut path = Path::start(world, link).await?;
+        let arrived = path.download(world).await?;
+        world.run_for(3 * SECOND).await;
+        arrived.store(0, Ordering::Relaxed);
+        let began = world.elapsed();
+        let latencies = path.latencies(world, 3 * SECOND).await?;
+        let rate = mbit_per_second(arrived.load(Ordering::Relaxed), world.elapsed() - began);
+        let median = latencies[latencies.len() / 2];
+        ensure!(rate >= mbit_min, "{rate} Mbit/s");
+        ensure!(median <= median_max, "{latencies:?}");
+        Ok(())
+    })
+}
+
+#[test]
+fn a_download_fills_a_long_path() -> Result {
+    download_reaches(
+        "a_download_fills_a_long_path",
+        link(150, 300),
+        275,
+        165 * MS,
+    )
+}
+
+#[test]
+fn a_download_fills_a_fast_path() -> Result {
+    download_reaches("a_download_fills_a_fast_path", link(50, 500), 460, 58 * MS)
+}
+
+#[test]
+fn a_download_fills_a_lossy_path() -> Result {
+    let link = link(50, 200).lossy(0.01);
+    download_reaches("a_download_fills_a_lossy_path", link, 180, 60 * MS)
+}
+
+#[test]
+fn jitter_is_no_queue() -> Result {
+    let link = link(150, 200).jittery(10 * MS);
+    download_reaches("jitter_is_no_queue", link, 170, 190 * MS)
+}
+
+#[test]
+fn a_later_download_gets_its_share() -> Result {
+    run("a_later_download_gets_its_share", 1, async |world| {
+        let mut path = Path::start(world, link(150, 300)).await?;
+        let first = path.download(world).await?;
+        world.run_for(2 * SECOND).await;
+        let second = path.download(world).await?;
+        world.run_for(2 * SECOND).await;
+        for arrived in [&first, &second] {
+            arrived.store(0, Ordering::Relaxed);
+        }
+        world.run_for(2 * SECOND).await;
+        let rates = [first, second]
+            .map(|arrived| mbit_per_second(arrived.load(Ordering::Relaxed), 2 * SECOND));
+        // Without lanes, each has 98.
+        ensure!(rates.iter().all(|rate| *rate > 110), "{rates:?}");
+        Ok(())
+    })
+}
