@@ -38,7 +38,7 @@ impl Served {
         let service = Service::start(tokio::runtime::Handle::current())?;
         let entry = Fleet::free_port()?;
         let target = service.addr();
-        let fleet = Fleet::start_with(&format!(
+        let fleet = Fleet::start(&binary()?, &format!(
             "{more}[[ingress]]\nkind = \"tcp\"\nlisten = \"{entry}\"\nagent = \"a1\"\ntarget = \"{target}\"\n"
         ))
         .await?;

@@ -1,22 +1,27 @@
 //! `compare`: measures `node` and other tunnels with the same loads, in several rounds.
 
+pub(crate) mod distance;
+mod https;
+pub(crate) mod interactive;
 mod peers;
 pub(crate) mod phases;
 pub(crate) mod times;
 
 use std::fs;
 use std::path::PathBuf;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
+use clap::builder::PossibleValuesParser;
 use clap::{Args, ValueEnum};
 use tokio::signal::unix::{SignalKind, signal};
 
 use self::peers::Peer;
 use self::phases::Bench;
 use self::times::Times;
+use crate::loads::https::CASES;
 use crate::machine::Machine;
-use crate::report::Report;
+use crate::report::{Report, chart};
 use crate::service::Service;
 use crate::subjects::Subject;
 use crate::subjects::node::{self, Node};
@@ -28,7 +33,7 @@ const WORKERS: usize = 2;
 /// Options of `compare`.
 #[derive(Debug, Args)]
 pub(crate) struct CompareArgs {
-    /// Runs only one short round, in less than two minutes.
+    /// Runs only one short round.
     #[arg(long)]
     quick: bool,
     /// The maximum number of rounds. The time limit can end the run earlier.
@@ -37,6 +42,16 @@ pub(crate) struct CompareArgs {
     /// Measures only these loads.
     #[arg(long, value_enum, value_delimiter = ',', value_name = "LOAD,…")]
     loads: Vec<Load>,
+    /// Measures only these cases of the loads `distance` and `https`.
+    #[arg(long, value_delimiter = ',', value_name = "CASE,…", value_parser = case_names())]
+    cases: Vec<String>,
+    /// The duration of each measurement of the loads `distance`, `https` and `interactive`, without its warm-up.
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=3600))]
+    seconds: Option<u64>,
+    /// The number of threads of each HTTPS front: shards of the proxy, workers of nginx. By default, the proxy has its
+    /// own default, and nginx one worker for each core.
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=64))]
+    front_threads: Option<u8>,
     /// Measures only this subject, by its name in the tables, such as "node, WebSocket". Can be repeated.
     #[arg(long, value_name = "NAME")]
     subject: Vec<String>,
@@ -53,6 +68,9 @@ pub(crate) struct CompareArgs {
     /// Writes all values to this file, as JSON.
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
+    /// Draws the loads `distance`, `https` and `interactive` into this file, as SVG.
+    #[arg(long, value_name = "FILE")]
+    chart: Option<PathBuf>,
     /// Stays in the caller's network namespace, even as root.
     #[arg(long)]
     here: bool,
@@ -75,6 +93,17 @@ enum Load {
     Agents,
     /// A link with delay and packet loss.
     Link,
+    /// One download or upload over long, fast links. Needs root.
+    Distance,
+    /// HTTPS requests through a site. Needs nginx and h2load.
+    Https,
+    /// One download beside 25 small requests a second.
+    Interactive,
+}
+
+fn case_names() -> PossibleValuesParser {
+    let distance = distance::CASES.iter().map(|case| case.name);
+    PossibleValuesParser::new(distance.chain(CASES.iter().map(|case| case.name)))
 }
 
 impl CompareArgs {
@@ -84,6 +113,37 @@ impl CompareArgs {
 
     fn wants(&self, load: Load) -> bool {
         self.loads.is_empty() || self.loads.contains(&load)
+    }
+
+    fn wants_case(&self, name: &str) -> bool {
+        self.cases.is_empty() || self.cases.iter().any(|wanted| wanted == name)
+    }
+
+    /// Whether to measure a load that has requirements. If they are not met, a load that was selected by name is an
+    /// error, and another is skipped with a note.
+    fn admits(
+        &self,
+        load: Load,
+        requirements: anyhow::Result<()>,
+        report: &mut Report,
+    ) -> anyhow::Result<bool> {
+        match requirements {
+            _ if !self.wants(load) => Ok(false),
+            Ok(()) => Ok(true),
+            Err(error) if self.loads.is_empty() => {
+                report.failed(&error);
+                Ok(false)
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    /// The selected ones of `node` with packets of 1500 bytes, and of the peers.
+    fn tunnels(&self) -> Vec<Box<dyn Subject>> {
+        let mut subjects: Vec<Box<dyn Subject>> = vec![Box::new(Node::mtu_1500(&self.set))];
+        subjects.extend(self.peer.iter().map(|peer| peer.subject(&self.set)));
+        subjects.retain(|subject| self.wants_subject(subject.name()));
+        subjects
     }
 }
 
@@ -114,12 +174,18 @@ pub(crate) fn run(args: &CompareArgs) -> anyhow::Result<()> {
         fs::write(file, report.json()?).with_context(|| file.display().to_string())?;
     }
     println!("{}", report.markdown());
+    if let Some(file) = &args.chart {
+        chart::write(&report.json()?, file)?;
+    }
     Ok(())
 }
 
 async fn measure(args: &CompareArgs, machine: Machine) -> anyhow::Result<Report> {
     let started = Instant::now();
-    let times = Times::new(args.quick);
+    let mut times = Times::new(args.quick);
+    if let Some(time) = args.seconds.map(Duration::from_secs) {
+        (times.distance, times.https, times.interactive) = (time, time, time);
+    }
     let baseline = Relay::Plain.name().to_owned();
     let service = Service::start(tokio::runtime::Handle::current())?;
     let mut subjects: Vec<Box<dyn Subject>> = vec![
@@ -138,7 +204,19 @@ async fn measure(args: &CompareArgs, machine: Machine) -> anyhow::Result<Report>
         times,
     };
 
+    let has_distance = args.admits(Load::Distance, distance::requirements(), &mut bench.report)?;
+    let has_https = args.admits(Load::Https, https::requirements(), &mut bench.report)?;
+
     bench.rounds(args, &subjects).await?;
+    if args.wants(Load::Interactive) {
+        bench.interactive(args).await?;
+    }
+    if has_https {
+        bench.https(args).await;
+    }
+    if has_distance {
+        bench.distance(args).await;
+    }
     if args.wants(Load::Streams) {
         bench.idle_streams(args).await?;
     }

@@ -2,6 +2,7 @@
 
 pub(crate) mod bulk;
 pub(crate) mod connections;
+pub(crate) mod https;
 pub(crate) mod idle;
 pub(crate) mod latency;
 pub(crate) mod over_link;

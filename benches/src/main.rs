@@ -1,8 +1,8 @@
 //! Benchmarks of complete tunnels, with real processes, sockets and time.
 //!
 //! ```sh
-//! cargo run --release -p mesh-benches -- compare            # under ten minutes
-//! cargo run --release -p mesh-benches -- compare --quick    # under two
+//! cargo run --release -p mesh-benches -- compare            # about twenty minutes
+//! cargo run --release -p mesh-benches -- compare --quick    # about five
 //! cargo run --release -p mesh-benches -- cpu_when_idle
 //! cargo run --release -p mesh-benches -- scale
 //! cargo run --release -p mesh-benches -- scrape
@@ -15,11 +15,11 @@
 //! |---|---|
 //! | [`compare`] | `node` and other tunnels with the same loads, in rounds |
 //! | [`congestion`] | congestion controllers on several kinds of links |
-//! | [`subjects`] | the measured tunnels: our own relays, `node`, and others |
+//! | [`subjects`] | the measured tunnels: our own relays, `node`, and others; fronts for HTTPS |
 //! | [`service`] | the service behind the tunnels |
 //! | [`loads`] | the loads for a subject |
 //! | [`link`] | a link with delay, limited rate, a queue and packet loss |
-//! | [`report`] | medians and ratios, as JSON and as Markdown |
+//! | [`report`] | medians and ratios, as JSON, as Markdown and as a chart |
 //! | [`machine`] | the machine, its limits, and a private network namespace |
 //! | [`process`] | child processes and their resource usage |
 //! | [`cpu_when_idle`] | the CPU time of an idle agent |
@@ -60,9 +60,11 @@ mod scrape;
 mod service;
 mod subjects;
 
+use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use anyhow::Context as _;
 use clap::{Parser, Subcommand};
 
 /// Benchmarks tunnels.
@@ -71,12 +73,22 @@ use clap::{Parser, Subcommand};
 struct Cli {
     #[command(subcommand)]
     command: Command,
+    /// The `mesh` binary to measure. The default is the one in the directory of this program.
+    #[arg(long, global = true, value_name = "PATH")]
+    binary: Option<PathBuf>,
 }
 
 #[derive(Debug, Subcommand)]
 enum Command {
     /// Compares `node` with a plain relay, a TLS relay, a QUIC relay and other tunnels.
     Compare(compare::CompareArgs),
+    /// Draws the chart of a comparison from its JSON.
+    Chart {
+        /// The file that `compare --json` has written.
+        json: PathBuf,
+        /// The SVG file to write.
+        svg: PathBuf,
+    },
     /// Compares congestion controllers on several kinds of links, alone and competing with each other. Needs root, and
     /// takes less than ten minutes.
     Congestion(congestion::CongestionArgs),
@@ -103,7 +115,17 @@ enum Command {
 }
 
 fn main() -> anyhow::Result<ExitCode> {
-    let within = match Cli::parse().command {
+    let cli = Cli::parse();
+    if let Some(binary) = &cli.binary {
+        subjects::node::select(binary)?;
+    }
+    let within = match cli.command {
+        Command::Chart { json, svg } => {
+            let text =
+                std::fs::read_to_string(&json).with_context(|| json.display().to_string())?;
+            report::chart::write(&text, &svg)?;
+            true
+        }
         Command::Compare(args) => {
             compare::run(&args)?;
             true

@@ -100,8 +100,66 @@ pub(crate) fn used(pid: u32) -> anyhow::Result<Used> {
     })
 }
 
+/// Measures the CPU time of the threads of several processes.
+#[derive(Debug)]
+pub(crate) struct CpuMeter {
+    pids: Vec<u32>,
+    before: BTreeMap<PathBuf, Duration>,
+    began: Instant,
+}
+
+/// The use of the CPUs during a measurement.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(crate) struct CpuUse {
+    /// Seconds of CPU time per second.
+    pub(crate) cores: f64,
+    /// The busiest thread's part of it, from 0 to 1.
+    pub(crate) busiest_share: f64,
+}
+
+impl CpuMeter {
+    pub(crate) fn start(pids: &[u32]) -> anyhow::Result<Self> {
+        Ok(Self {
+            pids: pids.to_vec(),
+            before: Self::threads(pids)?,
+            began: Instant::now(),
+        })
+    }
+
+    pub(crate) fn stop(self) -> anyhow::Result<CpuUse> {
+        let after = Self::threads(&self.pids)?;
+        Ok(CpuUse::between(&self.before, &after, self.began.elapsed()))
+    }
+
+    fn threads(pids: &[u32]) -> anyhow::Result<BTreeMap<PathBuf, Duration>> {
+        let mut threads = BTreeMap::new();
+        for pid in pids {
+            threads.extend(thread_cpu(*pid)?);
+        }
+        Ok(threads)
+    }
+}
+
+impl CpuUse {
+    fn between(
+        before: &BTreeMap<PathBuf, Duration>,
+        after: &BTreeMap<PathBuf, Duration>,
+        time: Duration,
+    ) -> Self {
+        let threads = after.iter().map(|(thread, cpu)| {
+            cpu.saturating_sub(before.get(thread).copied().unwrap_or_default())
+        });
+        let total: Duration = threads.clone().sum();
+        let busiest = threads.max().unwrap_or_default();
+        Self {
+            cores: total.div_duration_f64(time),
+            busiest_share: busiest.div_duration_f64(total.max(Duration::from_nanos(1))),
+        }
+    }
+}
+
 /// The CPU time of each thread, by its directory in `/proc`.
-pub(crate) fn thread_cpu(pid: u32) -> anyhow::Result<BTreeMap<PathBuf, Duration>> {
+fn thread_cpu(pid: u32) -> anyhow::Result<BTreeMap<PathBuf, Duration>> {
     let mut threads = BTreeMap::new();
     for task in fs::read_dir(format!("/proc/{pid}/task"))? {
         let task = task?.path();
@@ -140,6 +198,20 @@ fn field(file: &Path, name: &str) -> anyhow::Result<u64> {
     Ok(number.parse()?)
 }
 
+/// Finds a program in `PATH`, or in `/usr/sbin`, which only root has in it.
+pub(crate) fn find(program: &str, package: &str) -> anyhow::Result<PathBuf> {
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    std::env::split_paths(&path)
+        .chain([PathBuf::from("/usr/sbin")])
+        .map(|dir| dir.join(program))
+        .find(|file| file.is_file())
+        .with_context(|| {
+            format!(
+                "{program} is not installed: on Debian or Ubuntu, run `apt-get install {package}`"
+            )
+        })
+}
+
 /// Runs a command. Returns an error if it fails.
 pub(crate) fn run(command: &mut Command) -> anyhow::Result<()> {
     let output = command
@@ -153,4 +225,28 @@ pub(crate) fn run(command: &mut Command) -> anyhow::Result<()> {
         String::from_utf8_lossy(&output.stderr).trim()
     );
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn cpu_use_counts_only_the_measured_time_and_includes_new_threads() {
+        let threads = |list: &[(&str, u64)]| {
+            let list = list.iter();
+            list.map(|(name, seconds)| (PathBuf::from(name), Duration::from_secs(*seconds)))
+                .collect()
+        };
+        let before = threads(&[("a", 100), ("b", 5)]);
+        let after = threads(&[("a", 101), ("b", 11), ("new", 1)]);
+        let used = CpuUse::between(&before, &after, Duration::from_secs(4));
+        assert_eq!((used.cores, used.busiest_share), (2.0, 0.75));
+    }
+
+    #[test]
+    fn a_missing_program_is_reported_with_its_package() {
+        let error = find("no-such-program", "its-package").unwrap_err();
+        assert!(error.to_string().contains("apt-get install its-package"));
+    }
 }

@@ -1,10 +1,14 @@
 //! The results of a comparison: all values, medians, and ratios to the plain relay of the same round.
 
+pub(crate) mod chart;
 mod markdown;
 
 use serde::Serialize;
 
 use crate::machine::Machine;
+
+/// The only metric of a subject and a load of which a measurement has failed.
+const ABORTED: &str = "aborted";
 
 /// One measured value.
 #[derive(Debug, Clone, Serialize)]
@@ -92,6 +96,20 @@ impl Report {
         self.notes.push(format!("Not measured: {line}"));
     }
 
+    /// Records that a subject has failed under a load, and discards its values of earlier rounds, whose median would
+    /// hide the failure.
+    pub(crate) fn abort(&mut self, subject: &str, load: &str, error: anyhow::Error) {
+        self.failed(&error.context(format!("{subject}, {load}")));
+        self.samples
+            .retain(|sample| sample.subject != subject || sample.load != load);
+        self.add(0, subject, load, &[(ABORTED, 1.0)]);
+    }
+
+    /// Whether the subject has failed under the load. It must then get no more values.
+    pub(crate) fn is_aborted(&self, subject: &str, load: &str) -> bool {
+        self.values(subject, load, ABORTED).next().is_some()
+    }
+
     /// Adds a remark, unless the report already has it.
     pub(crate) fn note(&mut self, note: String) {
         if !self.notes.contains(&note) {
@@ -135,11 +153,16 @@ impl Report {
 
     /// The median of the ratios to the baseline of the same round.
     fn ratio(&self, subject: &str, load: &str, metric: &str) -> Option<f64> {
+        self.ratio_to(&self.baseline, subject, load, metric)
+    }
+
+    /// The median of the ratios to another subject in the same round.
+    fn ratio_to(&self, other: &str, subject: &str, load: &str, metric: &str) -> Option<f64> {
         let ratios = self
             .values(subject, load, metric)
             .filter_map(|(round, value)| {
                 let (_, base) = self
-                    .values(&self.baseline, load, metric)
+                    .values(other, load, metric)
                     .find(|(of, _)| *of == round)?;
                 (base > 0.0).then(|| value / base)
             });
@@ -240,6 +263,19 @@ mod tests {
         assert_eq!(report.ratio("node", load, "gbit_per_s"), Some(0.5));
         assert_eq!(report.ratio("plain relay", load, "gbit_per_s"), Some(1.0));
         assert_eq!(report.ratio("node", load, "cpu"), None);
+    }
+
+    #[test]
+    fn a_failed_round_discards_the_earlier_ones() {
+        let mut report = report();
+        let load = "bulk down 1";
+        report.abort("node", load, anyhow::anyhow!("3 requests failed"));
+        assert_eq!(report.median("node", load, "gbit_per_s"), None);
+        assert_eq!(report.median("plain relay", load, "gbit_per_s"), Some(20.0));
+        assert!(report.is_aborted("node", load));
+        let text = report.markdown();
+        assert!(text.contains("| failed "), "{text}");
+        assert!(text.contains("Not measured: node, bulk down 1: 3 requests failed"));
     }
 
     #[test]

@@ -3,7 +3,9 @@
 //! To measure another tunnel, implement [`Subject`] in a file here, and add its name to `compare/peers.rs`.
 
 pub(crate) mod agents;
+pub(crate) mod fronts;
 pub(crate) mod frp;
+pub(crate) mod nginx;
 pub(crate) mod node;
 pub(crate) mod rathole;
 pub(crate) mod relay;

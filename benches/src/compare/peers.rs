@@ -45,6 +45,17 @@ impl FromStr for Peer {
 }
 
 impl Peer {
+    /// The subject, if this is another build of `node`.
+    pub(crate) fn node(&self, settings: &[String]) -> Option<Node> {
+        matches!(self.kind, Kind::Node).then(|| Node::other(self.binary.clone(), settings))
+    }
+
+    /// The subject, if this is rathole.
+    pub(crate) fn rathole(&self) -> Option<Rathole> {
+        let binary = self.binary.clone();
+        matches!(self.kind, Kind::Rathole).then_some(Rathole { binary })
+    }
+
     /// Creates the subject. `settings` apply only to `node`.
     pub(crate) fn subject(&self, settings: &[String]) -> Box<dyn Subject> {
         let binary = self.binary.clone();

@@ -1,6 +1,5 @@
 //! The phases of a comparison.
 
-use std::path::Path;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
@@ -9,10 +8,10 @@ use anyhow::Context as _;
 use super::times::Times;
 use super::{CompareArgs, Load};
 use crate::link::LinkConfig;
+use crate::link::tun::TunLink;
 use crate::loads::bulk::{Bulk, Direction};
 use crate::loads::over_link::Over;
 use crate::loads::{connections, idle, latency};
-use crate::machine::Machine;
 use crate::process::resident_bytes;
 use crate::report::Report;
 use crate::service::Service;
@@ -52,7 +51,7 @@ pub(crate) struct Bench {
 }
 
 impl Bench {
-    fn loopback(&self) -> Place {
+    pub(super) fn loopback(&self) -> Place {
         Place::loopback(self.service.addr())
     }
 
@@ -192,7 +191,7 @@ impl Bench {
         Ok(micros(&latencies))
     }
 
-    /// Measures the memory of an idle stream, in newly started tunnels.
+    /// Measures the memory of an idle stream, in newly started tunnels. Each proxy has one thread.
     pub(crate) async fn idle_streams(&mut self, args: &CompareArgs) -> anyhow::Result<()> {
         for wanted in self.times.idle_streams.iter().copied() {
             let load = format!("streams {wanted}");
@@ -209,13 +208,19 @@ impl Bench {
             if streams < wanted / 2 {
                 continue;
             }
+            let idle = |node: Node| -> Box<dyn Subject> {
+                Box::new(node.shards(1).streams_max(streams * 2))
+            };
             let mut subjects: Vec<Box<dyn Subject>> = vec![
                 Box::new(Relay::Plain),
                 Box::new(Relay::Tls),
-                Box::new(Node::new(&args.set).streams_max(streams * 2)),
-                Box::new(Node::websocket(&args.set).streams_max(streams * 2)),
+                idle(Node::new(&args.set)),
+                idle(Node::websocket(&args.set)),
             ];
-            subjects.extend(args.peer.iter().map(|peer| peer.subject(&args.set)));
+            subjects.extend(args.peer.iter().map(|peer| {
+                let node = peer.node(&args.set);
+                node.map_or_else(|| peer.subject(&args.set), idle)
+            }));
             subjects.retain(|subject| args.wants_subject(subject.name()));
             for subject in subjects {
                 let mut running = Running::start(&*subject, &self.loopback()).await?;
@@ -235,12 +240,15 @@ impl Bench {
     /// Measures the memory of an idle agent and of its connection at the proxy.
     pub(crate) async fn idle_agents(&mut self, args: &CompareArgs) -> anyhow::Result<()> {
         let count = args.agents.unwrap_or(self.times.idle_agents);
-        for (name, is_websocket) in [("node", false), (WEBSOCKET, true)] {
+        let mut nodes = vec![Node::new(&[]), Node::websocket(&[])];
+        nodes.extend(args.peer.iter().filter_map(|peer| peer.node(&[])));
+        for node in &nodes {
+            let name = node.name();
             if !args.wants_subject(name) {
                 continue;
             }
-            let mut fleet = Fleet::start().await?;
-            fleet.is_websocket = is_websocket;
+            let mut fleet = Fleet::start(&node.binary()?, "").await?;
+            fleet.is_websocket = name == WEBSOCKET;
             let before = resident_bytes(fleet.proxy.id())?;
             let time = fleet.connect(count).await?;
             tokio::time::sleep(Duration::from_secs(1)).await;
@@ -250,6 +258,7 @@ impl Bench {
             let values = [
                 ("near_kib", each(near)),
                 ("far_kib", each(far)),
+                ("base_mib", before as f64 / f64::from(1 << 20)),
                 ("seconds", time.as_secs_f64()),
             ];
             self.report
@@ -260,7 +269,7 @@ impl Bench {
 
     /// Measures a bulk download and small requests at the same time, over a link with delay and packet loss.
     pub(crate) async fn link(&mut self, args: &CompareArgs) -> anyhow::Result<()> {
-        let is_whole = Machine::is_root() && Path::new("/dev/net/tun").exists();
+        let is_whole = TunLink::is_possible();
         let service = if is_whole {
             None
         } else {

@@ -15,6 +15,12 @@ pub(crate) struct Times {
     /// The warm-up on the slow link, where congestion control needs longer.
     pub(crate) link_warm_up: Duration,
     pub(crate) link: Duration,
+    /// The warm-up over a distance, where windows need many round trips to grow.
+    pub(crate) distance_warm_up: Duration,
+    pub(crate) distance: Duration,
+    pub(crate) https: Duration,
+    /// The duration of a download beside a few small requests.
+    pub(crate) interactive: Duration,
     pub(crate) rounds: usize,
     /// No round starts if it would probably end after this time.
     pub(crate) rounds_time: Duration,
@@ -33,6 +39,10 @@ impl Times {
                 connections: Duration::from_millis(700),
                 link_warm_up: Duration::from_millis(1500),
                 link: Duration::from_secs(4),
+                distance_warm_up: Duration::from_secs(3),
+                distance: Duration::from_secs(2),
+                https: Duration::from_secs(1),
+                interactive: Duration::from_secs(2),
                 rounds: 1,
                 rounds_time: Duration::from_secs(60),
                 idle_streams: &[1_000],
@@ -47,6 +57,10 @@ impl Times {
                 connections: Duration::from_secs(1),
                 link_warm_up: Duration::from_secs(2),
                 link: Duration::from_secs(5),
+                distance_warm_up: Duration::from_secs(4),
+                distance: Duration::from_secs(6),
+                https: Duration::from_millis(1500),
+                interactive: Duration::from_secs(5),
                 rounds: 5,
                 rounds_time: Duration::from_secs(320),
                 idle_streams: &[1_000, 10_000],

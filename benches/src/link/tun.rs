@@ -8,13 +8,14 @@ use std::net::Ipv4Addr;
 use std::process::Command;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::thread;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use tokio::runtime::Runtime;
 use tokio_tun::Tun;
 
 use super::{LinkConfig, Wire};
+use crate::machine::Machine;
 use crate::process::run;
 
 /// The maximum size of an IP packet on the link, in bytes.
@@ -42,7 +43,7 @@ impl TunLink {
         let [near, far] = &mut namespaces;
         near.join(Ipv4Addr::new(10, 98, 1, 1), ENTRY)?;
         far.join(SERVICE, Ipv4Addr::new(10, 98, 2, 2))?;
-        // One thread is sufficient for 20,000 packets per second in each direction.
+        // One thread is sufficient for 45,000 packets per second in each direction.
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(1)
             .enable_all()
@@ -68,6 +69,19 @@ impl TunLink {
         let [near, far] = &self.namespaces;
         near.route(NEAR, FAR, congestion)?;
         far.route(FAR, NEAR, congestion)
+    }
+
+    /// Whether this process can create such a link.
+    pub(crate) fn is_possible() -> bool {
+        Machine::is_root() && std::path::Path::new("/dev/net/tun").exists()
+    }
+
+    /// How long the link's thread has worked so far, including its waits for a CPU.
+    pub(crate) fn busy(&self) -> Duration {
+        let runtime = self.runtime.as_ref();
+        runtime.map_or(Duration::ZERO, |runtime| {
+            runtime.metrics().worker_total_busy_duration(0)
+        })
     }
 
     /// The names of both namespaces.

@@ -41,22 +41,50 @@ impl Latencies {
     pub(crate) fn micros(&self, quantile: f64) -> f64 {
         self.0.value_at_quantile(quantile) as f64 / 1e3
     }
+
+    pub(crate) fn count(&self) -> u64 {
+        self.0.len()
+    }
+
+    /// Adds the latencies of another measurement.
+    pub(crate) fn add(&mut self, other: &Self) -> anyhow::Result<()> {
+        Ok(self.0.add(&other.0)?)
+    }
 }
 
-/// Sends the requests, and waits for all responses.
+/// Open connections for the requests of a schedule.
+#[derive(Debug)]
+pub(crate) struct Requests {
+    sockets: Vec<TcpStream>,
+    schedule: Schedule,
+}
+
+impl Requests {
+    pub(crate) async fn open(entry: SocketAddr, schedule: Schedule) -> anyhow::Result<Self> {
+        let sockets = tokio::task::spawn_blocking(move || open_all(entry, schedule)).await??;
+        Ok(Self { sockets, schedule })
+    }
+
+    /// Sends the requests, and waits for all responses.
+    pub(crate) async fn run(self) -> anyhow::Result<Latencies> {
+        tokio::task::spawn_blocking(move || run_threads(self.sockets, self.schedule)).await?
+    }
+}
+
+/// Opens the connections, sends the requests, and waits for all responses.
 pub(crate) async fn run(entry: SocketAddr, schedule: Schedule) -> anyhow::Result<Latencies> {
-    tokio::task::spawn_blocking(move || run_threads(entry, schedule)).await?
+    Requests::open(entry, schedule).await?.run().await
 }
 
-fn run_threads(entry: SocketAddr, schedule: Schedule) -> anyhow::Result<Latencies> {
+fn open_all(entry: SocketAddr, schedule: Schedule) -> anyhow::Result<Vec<TcpStream>> {
     // Connect concurrently: on a slow link, connecting one by one would take longer than the measurement.
     let sockets: Vec<_> = (0..schedule.connections)
         .map(|_| thread::spawn(move || open(entry)))
         .collect();
-    let sockets = sockets
-        .into_iter()
-        .map(joined)
-        .collect::<anyhow::Result<Vec<_>>>()?;
+    sockets.into_iter().map(joined).collect()
+}
+
+fn run_threads(sockets: Vec<TcpStream>, schedule: Schedule) -> anyhow::Result<Latencies> {
     let begin = Instant::now() + LEAD;
     let threads: Vec<_> = (0..)
         .zip(sockets)

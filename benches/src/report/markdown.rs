@@ -5,6 +5,10 @@ use std::fmt::Write as _;
 use comfy_table::{Table, presets};
 
 use super::Report;
+use crate::compare::{distance, interactive};
+use crate::loads::https;
+use crate::subjects::fronts::{NGINX_RATHOLE, TWO_NGINX};
+use crate::subjects::rathole::RATHOLE;
 
 /// A column of a table: one metric of one load.
 struct Column {
@@ -13,6 +17,8 @@ struct Column {
     metric: &'static str,
     decimals: usize,
     ratio: bool,
+    /// The subject to which the ratio refers, if it is not the baseline.
+    reference: Option<&'static str>,
 }
 
 fn column(heading: &str, load: &str, metric: &'static str, decimals: usize, ratio: bool) -> Column {
@@ -22,6 +28,17 @@ fn column(heading: &str, load: &str, metric: &'static str, decimals: usize, rati
         metric,
         decimals,
         ratio,
+        reference: None,
+    }
+}
+
+impl Column {
+    fn relative_to(self, subject: &'static str) -> Self {
+        Self {
+            ratio: true,
+            reference: Some(subject),
+            ..self
+        }
     }
 }
 
@@ -66,7 +83,7 @@ impl Report {
             text,
             ". Load generator, service and both processes of a subject share the CPUs; load \
              average before: {}. {} in {:.0} s{}. Medians; in brackets the ratio to the {} of the \
-             same round.",
+             same round, unless a table names another subject.",
             machine.load_before,
             match self.rounds {
                 0 => "No rounds".to_owned(),
@@ -89,9 +106,10 @@ impl Report {
             .iter()
             .filter(|column| {
                 let subjects = self.subjects(|load| load == column.load);
-                subjects
-                    .iter()
-                    .any(|subject| self.median(subject, &column.load, column.metric).is_some())
+                subjects.iter().any(|subject| {
+                    self.median(subject, &column.load, column.metric).is_some()
+                        || self.is_aborted(subject, &column.load)
+                })
             })
             .collect();
         let subjects = self.subjects(|load| columns.iter().any(|column| column.load == load));
@@ -112,11 +130,15 @@ impl Report {
     }
 
     fn cell(&self, subject: &str, column: &Column) -> String {
+        if self.is_aborted(subject, &column.load) {
+            return "failed".into();
+        }
         let Some(median) = self.median(subject, &column.load, column.metric) else {
             return "–".into();
         };
         let value = format!("{median:.*}", column.decimals);
-        match self.ratio(subject, &column.load, column.metric) {
+        let reference = column.reference.unwrap_or(&self.baseline);
+        match self.ratio_to(reference, subject, &column.load, column.metric) {
             Some(ratio) if column.ratio => {
                 let decimals = if ratio < 0.01 { 4 } else { 2 };
                 format!("{value} ({ratio:.decimals$})")
@@ -212,9 +234,19 @@ fn tables() -> Vec<(String, Vec<Column>)> {
             1,
             false,
         ));
+        agents.push(column(
+            &heading("MiB of the proxy before"),
+            &load,
+            "base_mib",
+            1,
+            false,
+        ));
         agents.push(column(&heading("connected, s"), &load, "seconds", 1, false));
     }
-    tables.push(("Memory of an idle agent, KiB resident".into(), agents));
+    tables.push((
+        "Memory of an idle agent, KiB resident, at a proxy with one thread".into(),
+        agents,
+    ));
     for percent in [0, 1, 3] {
         let load = format!("link {percent}");
         tables.push((
@@ -226,7 +258,69 @@ fn tables() -> Vec<(String, Vec<Column>)> {
             ],
         ));
     }
+    tables.extend(distance_tables());
+    tables.extend(https_tables());
+    let load = interactive::LOAD;
+    tables.push((
+        "One download beside 25 small requests a second; percentiles of all rounds together".into(),
+        vec![
+            column("alone, Gbit/s", load, "alone_gbit_per_s", 1, false),
+            column("beside them", load, "gbit_per_s", 1, false),
+            column("% of alone", load, "percent", 0, false),
+            column("p50, ms", load, "p50_ms", 2, false),
+            column("p99, ms", load, "p99_ms", 2, false),
+            column("requests", load, "requests", 0, false),
+        ],
+    ));
     tables
+}
+
+fn distance_tables() -> impl Iterator<Item = (String, Vec<Column>)> {
+    distance::CASES.iter().map(|case| {
+        let load = case.name;
+        (
+            format!("{} ({load}); ratio to rathole", case.title()),
+            vec![
+                column("Mbit/s", load, "mbit_per_s", 0, true).relative_to(RATHOLE),
+                column("% of the link", load, "percent", 1, false),
+                column("small requests p50, ms", load, "p50_ms", 0, false),
+                column("p99, ms", load, "p99_ms", 0, false),
+                column("emulator busy, %", load, "emulator_percent", 0, false),
+            ],
+        )
+    })
+}
+
+fn https_tables() -> [(String, Vec<Column>); 5] {
+    let table = |title: &str, metric, reference| {
+        let columns = https::CASES.iter().map(|case| {
+            let column = column(case.name, case.name, metric, 0, false);
+            match reference {
+                Some(subject) => column.relative_to(subject),
+                None => column,
+            }
+        });
+        (format!("HTTPS, {title}"), columns.collect())
+    };
+    [
+        table(
+            "requests per second; ratio to nginx and rathole",
+            "per_s",
+            Some(NGINX_RATHOLE),
+        ),
+        table(
+            "requests per second; ratio to two nginx",
+            "per_s",
+            Some(TWO_NGINX),
+        ),
+        table("µs of CPU per request near the user", "near_us", None),
+        table("µs of CPU per request near the service", "far_us", None),
+        table(
+            "the busiest thread's part of the CPU time near the user, %",
+            "busiest_percent",
+            None,
+        ),
+    ]
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use super::CurveData;
 use crate::process::{cpu_of, resident_bytes};
 use crate::subjects::agents::Fleet;
+use crate::subjects::node::binary;
 
 /// The time after which connected agents are idle.
 const SETTLE: Duration = Duration::from_secs(5);
@@ -26,7 +27,7 @@ pub(super) async fn measure(sizes: &[usize]) -> anyhow::Result<CurveData> {
     );
     for count in sizes.iter().copied() {
         eprintln!("{count} agents");
-        let mut fleet = Fleet::start().await?;
+        let mut fleet = Fleet::start(&binary()?, "").await?;
         let proxy = fleet.proxy.id();
         let (memory, cpu) = (resident_bytes(proxy)?, cpu_of(&[proxy])?);
         let time = fleet.connect(count).await?;

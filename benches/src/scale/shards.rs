@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use super::CurveData;
 use crate::loads::bulk::{Bulk, Direction};
-use crate::process::{Process, run, thread_cpu};
+use crate::process::{CpuMeter, Process, run};
 use crate::service::Service;
 use crate::subjects::agents::Fleet;
 use crate::subjects::node::binary;
@@ -34,7 +34,7 @@ pub(super) async fn measure(service: &Service) -> anyhow::Result<CurveData> {
     );
     let target = service.addr();
     for shards in SHARDS {
-        let mut config = format!("shards = {shards}\nmtu_max = 1452\n");
+        let mut config = "mtu_max = 1452\n".to_owned();
         let entries = (0..AGENTS)
             .map(|_| Fleet::free_port())
             .collect::<anyhow::Result<Vec<_>>>()?;
@@ -44,7 +44,7 @@ pub(super) async fn measure(service: &Service) -> anyhow::Result<CurveData> {
                 "[[ingress]]\nkind = 'tcp'\nlisten = '{entry}'\nagent = 'b{number}'\ntarget = '{target}'"
             )?;
         }
-        let fleet = Fleet::start_with(&config).await?;
+        let fleet = Fleet::start_with(&binary()?, shards, &config).await?;
         let mut agents = Vec::new();
         for number in 0..AGENTS {
             agents.push(start_agent(&fleet, &format!("b{number}"), target).await?);
@@ -52,17 +52,11 @@ pub(super) async fn measure(service: &Service) -> anyhow::Result<CurveData> {
         let mut bulk = Bulk::start_at(entries, Direction::Down, service.counters()).await?;
         tokio::time::sleep(WARM_UP).await;
         let proxy = fleet.proxy.id();
-        let before = thread_cpu(proxy)?;
+        let meter = CpuMeter::start(&[proxy])?;
         let (moved, ()) = bulk.during(&[proxy], tokio::time::sleep(TIME)).await?;
-        let threads = thread_cpu(proxy)?.into_iter();
-        let busiest = threads
-            .filter_map(|(thread, cpu)| cpu.checked_sub(*before.get(&thread)?))
-            .max();
+        let share = meter.stop()?.busiest_share;
         bulk.end().await;
-        let (cpu, share) = (
-            moved.cpu_s_per_gib(),
-            busiest.unwrap_or_default().div_duration_f64(moved.cpu),
-        );
+        let cpu = moved.cpu_s_per_gib();
         curve
             .rows
             .push(vec![shards.into(), moved.gbit_per_s(), cpu, cpu * share]);

@@ -28,7 +28,7 @@ pub(super) async fn measure(service: &Service, descriptors: u64) -> anyhow::Resu
         let streams = wanted.min(room);
         eprintln!("{streams} streams");
         let room = streams.max(idle::BEFORE) * 2;
-        let subject = Node::new(&[]).streams_max(room);
+        let subject = Node::new(&[]).shards(1).streams_max(room);
         let mut running = Running::start(&subject, &Place::loopback(service.addr())).await?;
         let cpu = cpu_of(&running.pids())?;
         let measured = idle::memory(running.entry(), running.pids(), streams).await;

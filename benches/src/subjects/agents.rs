@@ -15,7 +15,7 @@ use node::agent::AgentParts;
 use node::config::{AgentConfig, Settings, TransportMode};
 
 use super::Place;
-use super::node::{PROXY_TLS, binary, certificates};
+use super::node::{PROXY_TLS, certificates};
 use crate::process::Process;
 
 /// The number of agents that connect concurrently.
@@ -94,9 +94,9 @@ pub(crate) struct Fleet {
 }
 
 impl Fleet {
-    /// Starts the proxy.
-    pub(crate) async fn start() -> anyhow::Result<Self> {
-        Self::start_with("").await
+    /// Starts a proxy with one thread, so that its memory and its load do not depend on the machine's cores.
+    pub(crate) async fn start(binary: &Path, more: &str) -> anyhow::Result<Self> {
+        Self::start_with(binary, 1, more).await
     }
 
     /// Returns a free address on loopback.
@@ -107,15 +107,17 @@ impl Fleet {
     }
 
     /// Starts the proxy. `more` is added to its config.
-    pub(crate) async fn start_with(more: &str) -> anyhow::Result<Self> {
+    pub(crate) async fn start_with(binary: &Path, shards: u32, more: &str) -> anyhow::Result<Self> {
         let dir = tempfile::Builder::new().prefix("mesh-benches-").tempdir()?;
         certificates(dir.path())?;
         let quic = Self::free_port()?;
         fs::write(
             dir.path().join("proxy.toml"),
-            format!("role = \"proxy\"\n{PROXY_TLS}[quic]\nlisten = \"{quic}\"\n{more}"),
+            format!(
+                "role = \"proxy\"\n{PROXY_TLS}[quic]\nlisten = \"{quic}\"\nshards = {shards}\n{more}"
+            ),
         )?;
-        let mut command = Command::new(binary()?);
+        let mut command = Command::new(binary);
         command.args(["--config", "proxy.toml"]);
         let mut proxy = Process::start(command, dir.path(), "proxy")?;
         proxy.logged("proxy started", PATIENCE).await?;

@@ -6,6 +6,7 @@ use std::fs;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::OnceLock;
 
 use anyhow::{Context as _, ensure};
 
@@ -16,11 +17,14 @@ use crate::process::{Process, run};
 /// The name of the subject that uses the WebSocket transport.
 pub(crate) const WEBSOCKET: &str = "node, WebSocket";
 
+/// The name of the subject with packets of 1500 bytes.
+pub(crate) const NODE_1500: &str = "node, MTU 1500";
+
+/// The binary that `--binary` has selected.
+static SELECTED: OnceLock<PathBuf> = OnceLock::new();
+
 /// The maximum UDP payload for packets of 1500 bytes, also with IPv6 headers.
 const MTU_1500: u16 = 1452;
-
-/// A limit that is sufficient for the streams of all loads.
-const OTHER_STREAMS: usize = 20_000;
 
 /// A proxy and an agent.
 #[derive(Debug, Default, Clone)]
@@ -28,6 +32,10 @@ pub(crate) struct Node {
     name: String,
     /// Lines for the section `[quic]` of both configs.
     quic: String,
+    /// The number of the proxy's threads, if it is not the default.
+    shards: Option<usize>,
+    /// The limit of streams, if it is not the default.
+    streams_max: Option<usize>,
     /// The values of `--set` for both processes.
     settings: Vec<String>,
     /// Another binary than the one in the directory of this program.
@@ -40,6 +48,8 @@ impl Node {
         Self {
             name: "node".into(),
             quic: String::new(),
+            shards: None,
+            streams_max: None,
             settings: settings.to_vec(),
             binary: None,
         }
@@ -47,7 +57,7 @@ impl Node {
 
     /// With packets for a path MTU of 1500 bytes.
     pub(crate) fn mtu_1500(settings: &[String]) -> Self {
-        let mut node = Self::new(settings).called("node, MTU 1500");
+        let mut node = Self::new(settings).called(NODE_1500);
         let _ = writeln!(node.quic, "mtu_max = {MTU_1500}");
         node
     }
@@ -63,9 +73,7 @@ impl Node {
     pub(crate) fn other(binary: PathBuf, settings: &[String]) -> Self {
         Self {
             binary: Some(binary),
-            ..Self::mtu_1500(settings)
-                .streams_max(OTHER_STREAMS)
-                .called("other node, MTU 1500")
+            ..Self::mtu_1500(settings).called("other node, MTU 1500")
         }
     }
 
@@ -77,22 +85,33 @@ impl Node {
 
     /// With another limit of streams than the default.
     pub(crate) fn streams_max(mut self, streams: usize) -> Self {
-        let _ = writeln!(self.quic, "streams_max = {streams}");
+        self.streams_max = Some(streams);
         self
+    }
+
+    /// With this number of threads in the proxy.
+    pub(crate) fn shards(mut self, shards: usize) -> Self {
+        self.shards = Some(shards);
+        self
+    }
+
+    /// The path of this subject's binary.
+    pub(crate) fn binary(&self) -> anyhow::Result<PathBuf> {
+        self.binary.clone().map_or_else(binary, Ok)
     }
 
     fn called(mut self, name: &str) -> Self {
         name.clone_into(&mut self.name);
         self
     }
-}
 
-impl Subject for Node {
-    fn name(&self) -> &str {
-        &self.name
-    }
-
-    fn start(&self, place: &Place, dir: &Path) -> anyhow::Result<Tunnel> {
+    /// Starts both processes. `ingress` has the keys of the ingress, except for its address and its limit.
+    pub(crate) fn start_with(
+        &self,
+        place: &Place,
+        dir: &Path,
+        ingress: &str,
+    ) -> anyhow::Result<Tunnel> {
         certificates(dir)?;
         let entry = SocketAddr::new(place.entry, place.port()?);
         let quic = SocketAddr::new(place.near, place.port()?);
@@ -103,7 +122,11 @@ impl Subject for Node {
         // The agent uses this address, and the proxy must also advertise it.
         let dialled = link.as_ref().map_or(quic, UdpLink::addr);
         let target = place.target;
-        let limits = &self.quic;
+        let line = |key: &str, value: Option<usize>| {
+            value.map_or_else(String::new, |value| format!("{key} = {value}\n"))
+        };
+        let limits = self.quic.clone() + &line("streams_max", self.streams_max);
+        let shards = line("shards", self.shards);
         // With namespaces, users connect from outside the proxy's host.
         let open = if entry.ip().is_loopback() {
             ""
@@ -114,9 +137,8 @@ impl Subject for Node {
             dir.join("proxy.toml"),
             format!(
                 "role = \"proxy\"\n{PROXY_TLS}[quic]\nlisten = \"{quic}\"\n\
-                 advertise = [\"{dialled}\"]\n{limits}\
-                 [[ingress]]\nkind = \"tcp\"\nlisten = \"{entry}\"\nconnections_max = 20000\n{open}\
-                 agent = \"a1\"\ntarget = \"{target}\"\n"
+                 advertise = [\"{dialled}\"]\n{limits}{shards}\
+                 [[ingress]]\nlisten = \"{entry}\"\nconnections_max = 20000\n{open}{ingress}"
             ),
         )?;
         fs::write(
@@ -126,10 +148,7 @@ impl Subject for Node {
                  [agent]\nproxies = [\"{dialled}\"]\nallow = [\"{target}\"]\n"
             ),
         )?;
-        let binary = match &self.binary {
-            Some(binary) => binary.clone(),
-            None => binary()?,
-        };
+        let binary = self.binary()?;
         let start = |mut command: Command, name: &str| {
             command.args(["--config", &format!("{name}.toml")]);
             for setting in &self.settings {
@@ -145,6 +164,18 @@ impl Subject for Node {
             ],
             _link: link,
         })
+    }
+}
+
+impl Subject for Node {
+    fn name(&self) -> &str {
+        &self.name
+    }
+
+    fn start(&self, place: &Place, dir: &Path) -> anyhow::Result<Tunnel> {
+        let target = place.target;
+        let ingress = format!("kind = \"tcp\"\nagent = \"a1\"\ntarget = \"{target}\"\n");
+        self.start_with(place, dir, &ingress)
     }
 }
 
@@ -165,21 +196,37 @@ pub(crate) fn certificates(dir: &Path) -> anyhow::Result<()> {
     certs(&["issue", "agent", "a1"])
 }
 
-/// The path of the binary `mesh` in the directory of this program.
+/// Selects the binary to measure.
+pub(crate) fn select(path: &Path) -> anyhow::Result<()> {
+    // The processes run in other directories.
+    let path = std::path::absolute(path)?;
+    ensure!(
+        path.is_file(),
+        "--binary: {} does not exist",
+        path.display()
+    );
+    SELECTED.get_or_init(|| path);
+    Ok(())
+}
+
+/// The path of the selected binary, or else of `mesh` in the directory of this program.
 pub(crate) fn binary() -> anyhow::Result<PathBuf> {
+    if let Some(selected) = SELECTED.get() {
+        return Ok(selected.clone());
+    }
     let node = env::current_exe()?.with_file_name("mesh");
     ensure!(
         node.exists(),
-        "{} does not exist: build it with the same profile",
+        "{} does not exist: build it with the same profile, or name another with --binary",
         node.display()
     );
     Ok(node)
 }
 
-/// Builds `mesh` with the profile of this program, if it was started by `cargo run`. Otherwise uses the existing
-/// binary.
+/// Builds `mesh` with the profile of this program, if it was started by `cargo run` without `--binary`. Otherwise
+/// uses the existing binary.
 pub(crate) fn build() -> anyhow::Result<()> {
-    let Some(cargo) = env::var_os("CARGO") else {
+    let Some(cargo) = env::var_os("CARGO").filter(|_| SELECTED.get().is_none()) else {
         return binary().map(drop);
     };
     let mut command = Command::new(cargo);

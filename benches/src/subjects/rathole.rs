@@ -10,17 +10,20 @@ use std::process::Command;
 use super::{Place, Subject, Tunnel};
 use crate::process::{Process, run};
 
+/// The name of the subject.
+pub(crate) const RATHOLE: &str = "rathole, TLS";
+
 const SERVER_NAME: &str = "rathole.test";
 
 /// A rathole server and client.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct Rathole {
     pub(crate) binary: PathBuf,
 }
 
 impl Subject for Rathole {
     fn name(&self) -> &str {
-        "rathole, TLS"
+        RATHOLE
     }
 
     fn start(&self, place: &Place, dir: &Path) -> anyhow::Result<Tunnel> {

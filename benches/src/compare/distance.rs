@@ -1,0 +1,175 @@
+//! One download or upload over a long, fast link.
+
+use std::time::Duration;
+
+use anyhow::ensure;
+
+use super::CompareArgs;
+use super::phases::Bench;
+use crate::link::LinkConfig;
+use crate::link::tun::TunLink;
+use crate::loads::bulk::{Bulk, Direction};
+use crate::loads::latency::{Requests, Schedule};
+use crate::loads::over_link::between;
+use crate::subjects::{Running, Subject};
+
+pub(crate) const CASES: [Case; 6] = [
+    Case::new("far-down", Direction::Down, 150, 300, 0),
+    Case::new("far-up", Direction::Up, 150, 300, 0),
+    Case::new("fast-down", Direction::Down, 50, 500, 0),
+    Case::new("fast-up", Direction::Up, 50, 500, 0),
+    Case::new("lossy-down", Direction::Down, 50, 200, 1),
+    Case::new("lossy-up", Direction::Up, 50, 200, 1),
+];
+
+/// The number of connections for small requests.
+const CONNECTIONS: u32 = 8;
+
+/// The round trips between two requests of a connection. A full queue makes a request take two.
+const ROUND_TRIPS: u32 = 3;
+
+/// If the link's thread is busy for more than this part of the time, it may limit the rate.
+const EMULATOR_BUSY_MAX: f64 = 0.9;
+
+/// A link and a direction.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Case {
+    pub(crate) name: &'static str,
+    direction: Direction,
+    rtt_ms: u32,
+    mbit_per_s: u32,
+    loss_percent: u32,
+}
+
+impl Case {
+    const fn new(
+        name: &'static str,
+        direction: Direction,
+        rtt_ms: u32,
+        mbit_per_s: u32,
+        loss_percent: u32,
+    ) -> Self {
+        Self {
+            name,
+            direction,
+            rtt_ms,
+            mbit_per_s,
+            loss_percent,
+        }
+    }
+
+    pub(crate) fn title(&self) -> String {
+        let direction = match self.direction {
+            Direction::Down => "Download",
+            Direction::Up => "Upload",
+        };
+        let title = format!(
+            "{direction}, {} ms, {} Mbit/s",
+            self.rtt_ms, self.mbit_per_s
+        );
+        match self.loss_percent {
+            0 => title,
+            percent => format!("{title}, {percent} % loss"),
+        }
+    }
+
+    fn rtt(&self) -> Duration {
+        Duration::from_millis(self.rtt_ms.into())
+    }
+
+    /// The link. Its queue holds the data of one round trip, so that a sender can halve its window and keep it full.
+    fn link(&self) -> LinkConfig {
+        let bits_per_s = u64::from(self.mbit_per_s) * 1_000_000;
+        LinkConfig {
+            delay: self.rtt() / 2,
+            bits_per_s,
+            queue_bytes: bits_per_s / 8 * u64::from(self.rtt_ms) / 1_000,
+            loss: f64::from(self.loss_percent) / 100.0,
+            late: 0.0,
+        }
+    }
+}
+
+pub(super) fn requirements() -> anyhow::Result<()> {
+    ensure!(
+        TunLink::is_possible(),
+        "the load `distance` needs network namespaces and /dev/net/tun: run it as root"
+    );
+    Ok(())
+}
+
+impl Bench {
+    /// Measures each case once, because the link limits the rate, not the machine.
+    pub(super) async fn distance(&mut self, args: &CompareArgs) {
+        for case in CASES.iter().filter(|case| args.wants_case(case.name)) {
+            for subject in args.tunnels() {
+                match self.transfer(case, &*subject).await {
+                    Ok(values) => self.report.add(0, subject.name(), case.name, &values),
+                    Err(error) => self.report.abort(subject.name(), case.name, error),
+                }
+            }
+        }
+    }
+
+    async fn transfer(
+        &mut self,
+        case: &Case,
+        subject: &dyn Subject,
+    ) -> anyhow::Result<[(&'static str, f64); 5]> {
+        let link = TunLink::new(case.link(), "bbr")?;
+        let running = Running::start(subject, &between(&link, &self.service)?).await?;
+        let schedule = Schedule {
+            connections: CONNECTIONS,
+            interval: case.rtt() * ROUND_TRIPS,
+            time: self.times.distance,
+        };
+        let requests = Requests::open(running.entry(), schedule).await?;
+        let mut bulk =
+            Bulk::start(running.entry(), case.direction, 1, self.service.counters()).await?;
+        tokio::time::sleep(self.times.distance_warm_up).await;
+        let (busy, pids) = (link.busy(), running.pids());
+        // Late responses must not extend the time for which the rate is measured.
+        let window = async {
+            tokio::time::sleep(schedule.time).await;
+            link.busy().saturating_sub(busy)
+        };
+        let ((moved, busy), latencies) =
+            tokio::try_join!(bulk.during(&pids, window), requests.run())?;
+        // Without the tunnel, the stream ends at once instead of after its buffers have crossed the link.
+        drop(running);
+        bulk.end().await;
+        let busy = busy.div_duration_f64(moved.time);
+        if busy > EMULATOR_BUSY_MAX {
+            self.report.note(format!(
+                "{}, {}: the link's emulator was always busy and may have limited the rate; use a faster machine.",
+                subject.name(),
+                case.name
+            ));
+        }
+        let mbit_per_s = moved.gbit_per_s() * 1e3;
+        Ok([
+            ("mbit_per_s", mbit_per_s),
+            ("percent", mbit_per_s * 100.0 / f64::from(case.mbit_per_s)),
+            ("p50_ms", latencies.micros(0.5) / 1e3),
+            ("p99_ms", latencies.micros(0.99) / 1e3),
+            ("emulator_percent", busy * 100.0),
+        ])
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_queue_holds_one_round_trip() {
+        let link = CASES[0].link();
+        assert_eq!(link.delay, Duration::from_millis(75));
+        assert_eq!(
+            (link.bits_per_s, link.queue_bytes),
+            (300_000_000, 5_625_000)
+        );
+        assert_eq!(CASES[5].link().loss, 0.01);
+        assert_eq!(CASES[5].title(), "Upload, 50 ms, 200 Mbit/s, 1 % loss");
+    }
+}

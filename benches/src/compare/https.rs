@@ -1,0 +1,58 @@
+//! HTTPS requests through a site, for each front in turn.
+
+use super::CompareArgs;
+use super::phases::Bench;
+use crate::loads::https::{CASES, Case, h2load};
+use crate::subjects::fronts::{Front, RunningFront};
+use crate::subjects::nginx;
+use crate::subjects::node::Node;
+
+pub(super) fn requirements() -> anyhow::Result<()> {
+    nginx::binary()?;
+    h2load::binary().map(drop)
+}
+
+impl Bench {
+    pub(super) async fn https(&mut self, args: &CompareArgs) {
+        let mut fronts = vec![Front::Node(Node::mtu_1500(&args.set))];
+        for peer in &args.peer {
+            fronts.extend(peer.node(&args.set).map(Front::Node));
+            fronts.extend(peer.rathole().map(Front::NginxRathole));
+        }
+        fronts.push(Front::TwoNginx);
+        fronts.retain(|front| args.wants_subject(front.name()));
+        if let Some(threads) = args.front_threads {
+            self.report
+                .note(format!("Threads of each HTTPS front: {threads}."));
+        }
+        for case in CASES.iter().filter(|case| args.wants_case(case.name)) {
+            self.https_case(args, case, &fronts).await;
+        }
+    }
+
+    /// Each case has new processes, so that it does not inherit the connections of another.
+    async fn https_case(&mut self, args: &CompareArgs, case: &Case, fronts: &[Front]) {
+        let threads = args.front_threads.map(usize::from);
+        let mut running = Vec::new();
+        for front in fronts {
+            match RunningFront::start(front, case, threads).await {
+                Ok(started) => running.push((front.name(), started)),
+                Err(error) => self.report.abort(front.name(), case.name, error),
+            }
+        }
+        for round in 0..args.rounds.unwrap_or(self.times.rounds) {
+            running.retain(|(name, _)| !self.report.is_aborted(name, case.name));
+            if running.is_empty() {
+                break;
+            }
+            for (name, front) in &mut running {
+                match case.measure(front, self.times.https).await {
+                    Ok(served) => self.report.add(round, name, case.name, &served.values()),
+                    Err(error) => self.report.abort(name, case.name, front.explain(error)),
+                }
+            }
+            running.rotate_left(1);
+            self.report.rounds = self.report.rounds.max(round + 1);
+        }
+    }
+}
