@@ -35,18 +35,30 @@ impl Bench {
         let threads = args.front_threads.map(usize::from);
         let mut running = Vec::new();
         for front in fronts {
+            if case.is_crowd() && args.cases.is_empty() && !matches!(front, Front::Node(_)) {
+                self.report.note(format!(
+                    "nginx takes minutes to connect the clients of {0}: measure it with --cases {0}.",
+                    case.name
+                ));
+                continue;
+            }
             match RunningFront::start(front, case, threads).await {
                 Ok(started) => running.push((front.name(), started)),
                 Err(error) => self.report.abort(front.name(), case.name, error),
             }
         }
-        for round in 0..args.rounds.unwrap_or(self.times.rounds) {
+        // A crowd connects only once, and is measured for the time of all rounds.
+        let (rounds, time) = match args.rounds.unwrap_or(self.times.rounds) {
+            rounds if case.is_crowd() => (rounds.min(1), self.times.https.mul_f64(rounds as f64)),
+            rounds => (rounds, self.times.https),
+        };
+        for round in 0..rounds {
             running.retain(|(name, _)| !self.report.is_aborted(name, case.name));
             if running.is_empty() {
                 break;
             }
             for (name, front) in &mut running {
-                match case.measure(front, self.times.https).await {
+                match case.measure(front, time).await {
                     Ok(served) => self.report.add(round, name, case.name, &served.values()),
                     Err(error) => self.report.abort(name, case.name, front.explain(error)),
                 }

@@ -214,6 +214,7 @@ impl Bench {
             let mut subjects: Vec<Box<dyn Subject>> = vec![
                 Box::new(Relay::Plain),
                 Box::new(Relay::Tls),
+                idle(Node::mtu_1500(&args.set)),
                 idle(Node::new(&args.set)),
                 idle(Node::websocket(&args.set)),
             ];
@@ -240,14 +241,14 @@ impl Bench {
     /// Measures the memory of an idle agent and of its connection at the proxy.
     pub(crate) async fn idle_agents(&mut self, args: &CompareArgs) -> anyhow::Result<()> {
         let count = args.agents.unwrap_or(self.times.idle_agents);
-        let mut nodes = vec![Node::new(&[]), Node::websocket(&[])];
+        let mut nodes = vec![Node::mtu_1500(&[]), Node::new(&[]), Node::websocket(&[])];
         nodes.extend(args.peer.iter().filter_map(|peer| peer.node(&[])));
         for node in &nodes {
             let name = node.name();
             if !args.wants_subject(name) {
                 continue;
             }
-            let mut fleet = Fleet::start(&node.binary()?, "").await?;
+            let mut fleet = Fleet::start(&node.binary()?, node.quic()).await?;
             fleet.is_websocket = name == WEBSOCKET;
             let before = resident_bytes(fleet.proxy.id())?;
             let time = fleet.connect(count).await?;

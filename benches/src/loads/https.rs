@@ -86,6 +86,11 @@ impl Case {
         self.clients * self.streams.unwrap_or(1)
     }
 
+    /// Whether there are so many clients that connecting them takes far longer than the measurement.
+    pub(crate) fn is_crowd(&self) -> bool {
+        self.clients > 1_000
+    }
+
     /// Returns an error if any request fails, or has a status other than 2xx.
     pub(crate) async fn measure(
         &self,

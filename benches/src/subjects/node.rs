@@ -95,6 +95,11 @@ impl Node {
         self
     }
 
+    /// The lines for the section `[quic]` that distinguish this subject.
+    pub(crate) fn quic(&self) -> &str {
+        &self.quic
+    }
+
     /// The path of this subject's binary.
     pub(crate) fn binary(&self) -> anyhow::Result<PathBuf> {
         self.binary.clone().map_or_else(binary, Ok)

@@ -25,7 +25,7 @@ const AT_ONCE: usize = 64;
 const WARM_RESPONSES: usize = 3;
 
 /// The timeout for each step of the start, and for the last responses.
-const PATIENCE: Duration = Duration::from_secs(30);
+const PATIENCE: Duration = Duration::from_secs(120);
 
 /// Clients that send requests until they are stopped.
 #[derive(Debug)]
