@@ -79,9 +79,11 @@ struct Panel {
     metric: &'static str,
     /// The value of a full bar, unless one of its row is larger.
     full: f64,
-    /// Creates the text beside a bar, from a function that returns the value of a metric.
-    label: fn(&dyn Fn(&str) -> f64) -> String,
+    label: Label,
 }
+
+/// Creates the text beside a bar, from a function that returns the value of a metric.
+type Label = fn(&dyn Fn(&str) -> f64) -> String;
 
 /// The part of a report's JSON that the chart needs.
 #[derive(Debug, Deserialize)]
