@@ -2,7 +2,8 @@
 //!
 //! A proxy sends a stateless reset only for packets of its own earlier connections. It recognizes them by the id,
 //! which consists of a random part and a tag: a MAC of the random part under a key that is kept in `state_dir`. The
-//! first byte identifies the shard, so that the kernel can select the socket of that shard.
+//! first byte identifies the shard, so that the kernel can select the socket of that shard. With several shards,
+//! the second byte distinguishes the id from the random bytes of a stateless reset.
 
 use aws_lc_rs::hmac;
 use quinn_proto::{ConnectionId, ConnectionIdGenerator, InvalidCid};
@@ -38,9 +39,15 @@ impl Shard {
     }
 
     fn owns(self, id: &[u8]) -> bool {
-        id.first()
-            .is_some_and(|first| first % self.of == self.number)
+        // An id without the mark is from before a restart, with one shard.
+        matches!(*id, [first, second, ..]
+            if first % self.of == self.number || (self.number == 0 && second != mark(first)))
     }
+}
+
+/// Returns the second byte of an id of one of several shards.
+pub(crate) fn mark(first_byte: u8) -> u8 {
+    first_byte ^ 0xa5
 }
 
 /// Generates and validates connection ids.
@@ -68,6 +75,9 @@ impl ConnectionIdGenerator for SignedConnectionIds {
         let mut id = [0; NONCE_BYTES + TAG_BYTES];
         self.rng.fill_bytes(&mut id[..NONCE_BYTES]);
         id[0] = self.shard.first_byte(id[0]);
+        if self.shard.of > 1 {
+            id[1] = mark(id[0]);
+        }
         let tag = self.tag(&id[..NONCE_BYTES]);
         id[NONCE_BYTES..].copy_from_slice(&tag);
         ConnectionId::new(&id)
@@ -109,6 +119,21 @@ mod tests {
         }
         assert!(restarted.validate(&ConnectionId::new(&[1; 4])).is_err());
         assert!(restarted.validate(&ConnectionId::new(&[])).is_err());
+    }
+
+    /// The shard to which the kernel delivers an old id must answer it with a stateless reset.
+    #[test]
+    fn ids_are_valid_after_a_restart_with_other_shards() {
+        let ids = |number, of| {
+            SignedConnectionIds::new(7, Shard { number, of }, StdRng::seed_from_u64(1))
+        };
+        for (mut before, of) in [(ids(0, 1), 8), (ids(2, 3), 8), (ids(5, 8), 1)] {
+            for _ in 0..300 {
+                let id = before.generate_cid();
+                let number = if id[1] == mark(id[0]) { id[0] % of } else { 0 };
+                assert!(ids(number, of).validate(&id).is_ok(), "{id} of {of}");
+            }
+        }
     }
 
     #[test]

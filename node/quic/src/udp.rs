@@ -86,6 +86,15 @@ pub fn bind(address: SocketAddr, shards: u16) -> io::Result<UdpBinding> {
     })
 }
 
+/// Returns whether this system delivers packets to the shards of their connections. It sends two packets over loopback.
+#[must_use]
+pub fn can_steer() -> bool {
+    #[cfg(target_os = "linux")]
+    return steering::probe().is_ok();
+    #[cfg(not(target_os = "linux"))]
+    false
+}
+
 /// Returns the largest UDP payload that this host can send to `remote` without fragmentation, in bytes.
 #[must_use]
 pub fn datagram_bytes_max(remote: SocketAddr) -> Option<u16> {

@@ -114,7 +114,8 @@ pub trait Listener: Send + Sync + fmt::Debug {
 pub trait Network: Send + Sync + fmt::Debug + 'static {
     /// Binds a UDP socket on the caller's runtime. `shards` is the number of sockets that share the address, including
     /// this one; they are bound in the order of their shards. A socket receives the packets whose connection id
-    /// belongs to its shard: the first byte modulo `shards` is the number of the shard.
+    /// belongs to its shard: the first byte modulo `shards` is the number of the shard. Packets whose id no
+    /// shard has issued may reach any of them.
     ///
     /// # Errors
     /// Returns an error if the address is in use or does not belong to this host.

@@ -50,6 +50,14 @@ fn bind_shards(
     let mut address = config.common.quic.listen;
     // The config allows at most 64 shards.
     let of = u8::try_from(shards.len()).unwrap_or(u8::MAX);
+    if of > 1 {
+        // Sockets that share a port would also share it with another proxy of the same user, and take its packets.
+        address = env
+            .network
+            .bind_udp(address, 1)
+            .and_then(|alone| alone.socket.local_addr())
+            .map_err(|error| EndpointError::Bind { address, error })?;
+    }
     for (number, shard) in (0..of).zip(shards) {
         // The socket and driver of an endpoint stay on the runtime on which they are created.
         let bound = {
@@ -65,7 +73,6 @@ fn bind_shards(
         env.node_metrics
             .udp_rcvbuf_bytes
             .set(gauge_value(bound.receive_buffer_bytes));
-        // With port 0, the first endpoint gets a port and the others use the same one.
         address = bound
             .endpoint
             .local_addr()

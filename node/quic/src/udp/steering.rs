@@ -4,14 +4,18 @@
 //! behind a NAT, its packets would reach another shard. So would responses to connections that a proxy dials from the
 //! port that it listens on. The connection id does not change (RFC 8999, section 5), and its first byte identifies
 //! the shard; see [`crate::connection_id`]. Clients choose random ids for their first packets, which spreads
-//! new connections over all shards. A stateless reset does not identify a shard and may reach the wrong one; its
-//! connection then ends by its idle timeout.
+//! new connections over all shards. A stateless reset has random bytes in place of an id. It goes to the first shard,
+//! which has the connections that a proxy dials.
 
 use std::io;
+use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::os::fd::AsFd;
+use std::time::Duration;
 
 use nix::libc::{self, sock_filter, sock_fprog};
 use nix::sys::socket::{setsockopt, sockopt};
+
+use crate::connection_id::mark;
 
 /// The bit of the first byte that marks a long header.
 const LONG_HEADER: u32 = 0x80;
@@ -20,6 +24,9 @@ const LONG_HEADER: u32 = 0x80;
 /// header.
 const ID_IN_LONG: u32 = 6;
 const ID_IN_SHORT: u32 = 1;
+
+/// How long [`probe`] waits for a packet over loopback.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Makes the kernel select among the sockets that are bound to the same address by the connection id. The result is an
 /// index in the order in which the sockets were bound. `socket` is one of them.
@@ -42,8 +49,17 @@ pub(super) fn steer(socket: &impl AsFd, shards: u16) -> io::Result<()> {
             ..op(libc::BPF_JMP | libc::BPF_JSET | libc::BPF_K, LONG_HEADER)
         },
         op(load_byte, ID_IN_LONG),
-        op(libc::BPF_JMP | libc::BPF_JA, 1),
+        op(libc::BPF_JMP | libc::BPF_JA, 6),
+        // A short header: the result is 0 unless the second byte of the id is the mark of the first.
+        op(load_byte, ID_IN_SHORT + 1),
+        op(libc::BPF_ALU | libc::BPF_XOR | libc::BPF_K, mark(0).into()),
+        op(libc::BPF_MISC | libc::BPF_TAX, 0),
         op(load_byte, ID_IN_SHORT),
+        sock_filter {
+            jt: 1,
+            ..op(libc::BPF_JMP | libc::BPF_JEQ | libc::BPF_X, 0)
+        },
+        op(libc::BPF_RET | libc::BPF_K, 0),
         op(
             libc::BPF_ALU | libc::BPF_MOD | libc::BPF_K,
             u32::from(shards.max(1)),
@@ -57,48 +73,59 @@ pub(super) fn steer(socket: &impl AsFd, shards: u16) -> io::Result<()> {
     Ok(setsockopt(socket, sockopt::AttachReusePortCbpf, &program)?)
 }
 
+/// Fails unless steering works. Some sandboxes accept the filter and ignore it.
+pub(super) fn probe() -> io::Result<()> {
+    let sockets = steered_sockets(2)?;
+    let sender = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?;
+    for (shard, socket) in (0..).zip(&sockets) {
+        sender.send_to(&[0x40, shard, mark(shard)], socket.local_addr()?)?;
+        socket.set_read_timeout(Some(PROBE_TIMEOUT))?;
+        socket.recv(&mut [0; 3])?;
+    }
+    Ok(())
+}
+
+/// Binds sockets to one port of loopback.
+fn steered_sockets(shards: u16) -> io::Result<Vec<UdpSocket>> {
+    // For a shared socket, the kernel could choose the port of a running proxy.
+    let address: SocketAddr = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?;
+    let bind = |_| {
+        let socket = socket2::Socket::new(socket2::Domain::IPV4, socket2::Type::DGRAM, None)?;
+        socket.set_reuse_port(true)?;
+        socket.bind(&address.into())?;
+        steer(&socket, shards)?;
+        Ok(socket.into())
+    };
+    (0..shards).map(bind).collect()
+}
+
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-
-    use std::net::UdpSocket;
-    use std::time::Duration;
 
     use super::*;
 
     /// The sender's address does not matter.
     #[test]
     fn packets_are_steered_by_connection_id() {
-        const SHARDS: u16 = 3;
-        let mut address = "127.0.0.1:0".parse().unwrap();
-        let sockets: Vec<UdpSocket> = (0..SHARDS)
-            .map(|_| {
-                let socket =
-                    socket2::Socket::new(socket2::Domain::IPV4, socket2::Type::DGRAM, None)
-                        .unwrap();
-                socket.set_reuse_port(true).unwrap();
-                socket.bind(&socket2::SockAddr::from(address)).unwrap();
-                steer(&socket, SHARDS).unwrap();
-                let socket = UdpSocket::from(socket);
-                socket
-                    .set_read_timeout(Some(Duration::from_secs(10)))
-                    .unwrap();
-                address = socket.local_addr().unwrap();
-                socket
-            })
-            .collect();
+        probe().unwrap();
+        let sockets = steered_sockets(3).unwrap();
         for from in 0..8 {
             let sender = UdpSocket::bind("127.0.0.1:0").unwrap();
             for (shard, socket) in (0u8..).zip(&sockets) {
                 let id = from * 3 + shard;
-                for packet in [
-                    &[0x40, id, 9, 9, 9, 9, 9, 9, 9][..],
-                    &[0xc0, 0, 0, 0, 1, 8, id, 9, 9],
+                for (packet, receiver) in [
+                    ([0x40, id, mark(id), 9, 9, 9, 9, 9, 9], socket),
+                    ([0xc0, 0, 0, 0, 1, 8, id, 9, 9], socket),
+                    // A stateless reset.
+                    ([0x40, id, id, 9, 9, 9, 9, 9, 9], &sockets[0]),
                 ] {
-                    sender.send_to(packet, address).unwrap();
+                    let address = receiver.local_addr().unwrap();
+                    sender.send_to(&packet, address).unwrap();
                     let mut received = [0; 16];
-                    let bytes = socket.recv(&mut received).unwrap();
-                    assert_eq!(&received[..bytes], packet);
+                    receiver.set_read_timeout(Some(10 * PROBE_TIMEOUT)).unwrap();
+                    let bytes = receiver.recv(&mut received).unwrap();
+                    assert_eq!(received[..bytes], packet);
                 }
             }
         }
