@@ -2,8 +2,8 @@
 //!
 //! | thread | contents |
 //! |---|---|
-//! | main | the first shard, and the ingress listeners |
-//! | `shard-N`, if `quic.shards` is above 1 | one QUIC endpoint each, on the same UDP port |
+//! | main | the first shard, which also accepts the connections of ingresses |
+//! | `shard-N`, if `quic.shards` is above 1 | one QUIC endpoint each, on the same UDP port, and connections of ingresses |
 //! | `admin` | the listeners for health, metrics and the admin API, so that a scrape never waits for traffic |
 //! | `stderr` | writes the log, so that no other thread waits for its reader |
 //!
@@ -32,6 +32,10 @@ use crate::observe::log::{Log, LogError};
 /// poll of bulk traffic takes 0.1 ms or more, so that with tokio's default of 61 a small request next
 /// to it would wait for hundreds of them.
 const EVENT_INTERVAL: u32 = 4;
+
+/// The number of task polls after which a runtime runs a task that another thread has woken. With tokio's default of
+/// 31, the driver of QUIC would wait behind that many requests of its own thread.
+const REMOTE_WAKE_INTERVAL: u32 = 2;
 
 /// The time limit at the end for file reads that still run.
 const BLOCKED_GRACE: Duration = Duration::from_secs(1);
@@ -74,7 +78,7 @@ pub(super) fn run_node(
     }
     let shards = loaded.settings.quic().shards;
     let threads = Threads::start(shards)
-        .map_err(|error| CliError::Failed(format!("cannot start a thread: {error}")))?;
+        .map_err(|error| CliError::Failed(format!("cannot start the threads for {shards} shards: {error}; lower quic.shards, or raise the limit of tasks (TasksMax, ulimit -u)")))?;
     let outcome = threads.main.block_on(async {
         let mut signals = Signals::new()?;
         let runtimes = threads.runtimes.clone();
@@ -274,5 +278,6 @@ pub(super) fn single_threaded() -> std::io::Result<Runtime> {
     Builder::new_current_thread()
         .enable_all()
         .event_interval(EVENT_INTERVAL)
+        .global_queue_interval(REMOTE_WAKE_INTERVAL)
         .build()
 }

@@ -1,10 +1,19 @@
 //! The tasks that hyper spawns.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
 use futures_util::FutureExt as _;
 use futures_util::future::{AbortHandle, Abortable};
 use tokio_util::future::FutureExt as _;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
+
+static THREADS: AtomicUsize = AtomicUsize::new(0);
+
+thread_local! {
+    static THREAD_NUMBER: usize = THREADS.fetch_add(1, Ordering::Relaxed);
+}
 
 tokio::task_local! {
     static ABORT: AbortHandle;
@@ -28,14 +37,23 @@ pub(crate) fn abort_handle() -> Option<AbortHandle> {
 #[derive(Debug, Clone)]
 pub(crate) struct TrackedExecutor {
     tasks: TaskTracker,
-    cut: CancellationToken,
+    /// One for each thread, because each poll of a task locks its token.
+    cuts: Arc<[CancellationToken]>,
 }
 
 impl TrackedExecutor {
     pub(crate) fn new(cut: CancellationToken) -> Self {
         Self {
             tasks: TaskTracker::new(),
-            cut,
+            cuts: Arc::new([cut]),
+        }
+    }
+
+    /// For tasks on so many threads.
+    pub(crate) fn for_threads(threads: usize, cut: &CancellationToken) -> Self {
+        Self {
+            tasks: TaskTracker::new(),
+            cuts: (0..threads.max(1)).map(|_| cut.child_token()).collect(),
         }
     }
 
@@ -52,7 +70,8 @@ where
 {
     fn execute(&self, task: F) {
         let task = std::panic::AssertUnwindSafe(abortable(task)).catch_unwind();
-        let task = task.with_cancellation_token_owned(self.cut.clone());
+        let cut = THREAD_NUMBER.with(|number| self.cuts[number % self.cuts.len()].clone());
+        let task = task.with_cancellation_token_owned(cut);
         // Not an async block, for the same reason as in `Tasks::spawn_until`.
         self.tasks.spawn(task.map(|ended| {
             if let Some(Err(panic)) = ended {

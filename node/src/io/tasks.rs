@@ -1,9 +1,14 @@
 //! A set of tasks with one owner, and optional waits.
 
 use std::future::Future;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
+use futures_util::task::AtomicWaker;
 use tokio::runtime::Handle;
 use tokio::task::{JoinError, JoinSet};
 use tokio::time::Instant;
@@ -24,6 +29,36 @@ pub(crate) fn or_pending<F: Future>(future: Option<F>) -> impl Future<Output = F
 /// Sleeps until `deadline`, or forever if there is none.
 pub(crate) fn sleep_until(deadline: Option<Instant>) -> impl Future<Output = ()> {
     or_pending(deadline.map(tokio::time::sleep_until))
+}
+
+/// Polls `event` only after it has woken the task. For rare events in a `select!` of a busy task: each poll of a
+/// cancellation or a notification takes a lock that all threads share.
+pub(crate) async fn when_woken<F: Future>(event: F) -> F::Output {
+    let flag = Arc::new(WakeFlag {
+        is_set: AtomicBool::new(true),
+        task: AtomicWaker::new(),
+    });
+    let (mut event, waker) = (pin!(event), Waker::from(flag.clone()));
+    std::future::poll_fn(|cx| {
+        flag.task.register(cx.waker());
+        if flag.is_set.swap(false, Ordering::AcqRel) {
+            return event.as_mut().poll(&mut Context::from_waker(&waker));
+        }
+        Poll::Pending
+    })
+    .await
+}
+
+struct WakeFlag {
+    is_set: AtomicBool,
+    task: AtomicWaker,
+}
+
+impl Wake for WakeFlag {
+    fn wake(self: Arc<Self>) {
+        self.is_set.store(true, Ordering::Release);
+        self.task.wake();
+    }
 }
 
 /// The tasks of one owner. Dropping the set aborts them.

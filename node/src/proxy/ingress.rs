@@ -11,6 +11,7 @@ mod http;
 mod open_files;
 mod proxy_protocol;
 mod running;
+mod shards;
 mod sites;
 mod tcp;
 mod tls;
@@ -26,12 +27,12 @@ use mesh_proto::site::SiteTable;
 use parking_lot::Mutex;
 use prometheus::IntGauge;
 use tokio::sync::Semaphore;
-use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 pub(super) use self::acme::Acme;
 pub(super) use self::running::Ingresses;
 use self::running::{ConfigEntry, PreparedIngress};
+pub(super) use self::shards::Shards;
 use self::tls::ClientTls;
 use super::environment::Environment;
 use super::lifecycle::Lifecycle;
@@ -114,8 +115,7 @@ pub(super) struct IngressContext {
     pub(super) router: Arc<Router>,
     pub(super) websocket: Arc<WebSocketServer>,
     pub(super) acme: Arc<Acme>,
-    /// The number of shards.
-    pub(super) shards: usize,
+    pub(super) shards: Arc<Shards>,
 }
 
 /// A bound ingress.
@@ -172,32 +172,12 @@ impl Ingress {
         identity.unwrap_or(&self.anonymous).clone()
     }
 
-    /// Forwards on the shard that owns the tunnel's connection. With one shard, that is the current one.
+    /// Forwards between a user's socket and its stream.
     async fn forward(&self, socket: Box<dyn Socket>, stream: Stream) -> Result<(), ForwardError> {
-        let tunnel = match stream {
-            Stream::Tunnel(tunnel) => tunnel,
-            Stream::Direct(target) => return forward::sockets(socket, Box::new(target)).await,
-        };
-        let home = match &tunnel.home {
-            Some(home) if self.context.shards > 1 => home.clone(),
-            Some(_) | None => return forward::socket(socket, tunnel).await,
-        };
-        let mut elsewhere = JoinSet::new();
-        elsewhere.spawn_on(
-            async move {
-                let socket = socket.rehome().map_err(ForwardError::Socket)?;
-                forward::socket(socket, tunnel).await
-            },
-            &home,
-        );
-        match elsewhere.join_next().await {
-            Some(Ok(result)) => result,
-            // A panic of that task is propagated to this one.
-            Some(Err(error)) => match error.try_into_panic() {
-                Ok(panic) => std::panic::resume_unwind(panic),
-                Err(_) => Ok(()),
-            },
-            None => Ok(()),
+        shards::set_home(self.context.shards.home_of(&stream));
+        match stream {
+            Stream::Tunnel(tunnel) => forward::socket(socket, tunnel).await,
+            Stream::Direct(target) => forward::sockets(socket, Box::new(target)).await,
         }
     }
 }
@@ -213,14 +193,19 @@ struct IngressSettings {
     target_tls: Option<Arc<rustls::ClientConfig>>,
 }
 
-/// Accepts connections until the ingress is leaving, then waits until they end or are cut.
+/// Accepts connections on the first shard until the ingress is leaving, then waits until they end or are cut.
 async fn serve<S: ServeConnection>(
     listener: Box<dyn Listener>,
     ingress: Arc<Ingress>,
     server: Arc<S>,
     connections: IntGauge,
 ) {
-    let cut = &ingress.context.lifecycle.cut;
+    let (cut, shards) = (&ingress.context.lifecycle.cut, &ingress.context.shards);
+    let last_home = Arc::default();
+    let only_copies = {
+        let config = &ingress.settings().config;
+        matches!(config.protocol, IngressProtocol::Tcp(_)) && !config.has_tls()
+    };
     let permits = Arc::new(Semaphore::new(
         ingress.settings().config.connections_max as usize,
     ));
@@ -246,13 +231,18 @@ async fn serve<S: ServeConnection>(
             (Ok(permit), Ok(socket)) => {
                 let (ingress, server) = (ingress.clone(), server.clone());
                 let counted = GaugeGuard::new(&connections);
-                tasks.spawn_until(cut, async move {
+                let serve = move |socket| async move {
                     let socket = ingress.accept_proxy_header(socket).await;
                     if let Some(socket) = socket {
                         server.serve(ingress.bandwidth.apply(socket)).await;
                     }
                     drop((permit, counted));
-                });
+                };
+                if shards.count() == 1 {
+                    tasks.spawn_until(cut, serve(socket));
+                } else {
+                    tasks.spawn(shards.serve(socket, &last_home, only_copies, cut.clone(), serve));
+                }
             }
             (Ok(_), Err(error)) => {
                 tracing::warn!(listen = %ingress.address, %error, "cannot accept a connection of a user; is the limit of open files (ulimit -n) reached?");

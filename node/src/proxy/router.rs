@@ -19,6 +19,7 @@
 //! | `inbound.rs` | streams on which users, agents and other proxies send requests |
 //! | `find.rs` | queries all peers whether they hold an agent |
 //! | `journal.rs` | records the hops that a dial tried, for `mesh explain` |
+//! | `stream_waits.rs` | the dials that wait for a stream |
 //! | `trace.rs` | trace ids, which all nodes on the path of a dial log |
 
 mod balance;
@@ -31,6 +32,7 @@ mod inbound;
 mod journal;
 mod search;
 mod signer;
+mod stream_waits;
 mod trace;
 mod usage;
 
@@ -54,6 +56,7 @@ pub(super) use self::hop::NextHop;
 pub(super) use self::inbound::InboundStream;
 pub(super) use self::journal::{Journal, JournalEntry};
 use self::search::Search;
+pub(super) use self::stream_waits::StreamWaits;
 use self::trace::Traces;
 use self::usage::AgentUsage;
 pub(super) use self::usage::LoadGuard;
@@ -208,6 +211,7 @@ pub(super) struct Router {
     chooser: Chooser,
     usage: Arc<AgentUsage>,
     pub(super) budget: Arc<StallBudget>,
+    pub(super) stream_waits: Arc<StreamWaits>,
     pub(super) traces: Traces,
     pub(super) refusals: Refusals,
     pub(super) streams: Arc<Streams>,
@@ -231,6 +235,7 @@ impl Router {
             chooser: Chooser::default(),
             usage: Arc::default(),
             budget,
+            stream_waits: Arc::default(),
             traces: Traces::new(&env.random),
             refusals: Refusals::default(),
             streams: Arc::default(),

@@ -16,7 +16,7 @@ use super::control::AgentServer;
 use super::directory::AgentDirectory;
 use super::environment::Environment;
 use super::imbalance::ImbalanceMonitor;
-use super::ingress::{self, IngressContext, Ingresses};
+use super::ingress::{self, IngressContext, Ingresses, Shards};
 use super::isolation::IsolationMonitor;
 use super::join::JoinMonitor;
 use super::lifecycle::Lifecycle;
@@ -84,7 +84,7 @@ pub struct ProxyParts {
     pub clock: WallClock,
     /// The hooks of the embedding application.
     pub hooks: Hooks,
-    /// One runtime per shard; the first one also serves the ingress listeners.
+    /// One runtime per shard; the first one also accepts the connections of ingresses, and all of them serve those.
     pub shards: Vec<Handle>,
 }
 
@@ -206,7 +206,11 @@ impl Proxy {
             settings: settings.clone(),
             lifecycle: lifecycle.clone(),
             router: router.clone(),
-            shards: parts.shards.len(),
+            shards: Arc::new(Shards::new(if parts.shards.is_empty() {
+                vec![first.clone()]
+            } else {
+                parts.shards.clone()
+            })),
         };
         let mut ingresses = Ingresses::new(context, first.clone());
         // All ingresses are bound before any is served, so that a port in use leaves nothing running.
@@ -287,7 +291,7 @@ impl Proxy {
         tracing::info!(
             proxy = %proxy.name(), cluster = %proxy.cluster(),
             group = %config.group, generation = %config.generation, epoch,
-            quic = %quic_addr, "proxy started"
+            quic = %quic_addr, shards = parts.shards.len(), "proxy started"
         );
         Ok(proxy)
     }

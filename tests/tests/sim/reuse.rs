@@ -6,13 +6,14 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use bytes::Bytes;
+use futures_util::future::try_join_all;
 use http::{Method, Request};
 use http_body_util::{BodyExt as _, Full};
 use hyper::client::conn::http1::SendRequest;
 use hyper_util::rt::TokioIo;
 use mesh_tests::Result;
-use mesh_tests::sim::{Answer, Link, NodeId, Running, Service, World, run};
-use node::config::{IngressConfig, IngressKind, NodeConfig};
+use mesh_tests::sim::{Answer, HostId, Link, NodeId, Running, Service, World, run};
+use node::config::{IngressConfig, IngressKind, NodeConfig, QuicConfig};
 
 const MS: Duration = Duration::from_millis(1);
 const SECOND: Duration = Duration::from_secs(1);
@@ -29,11 +30,16 @@ struct Fleet {
     proxies: Vec<NodeId>,
     agent: NodeId,
     services: [Running; 2],
+    user: HostId,
     users: Vec<SendRequest<Full<Bytes>>>,
 }
 
 impl Fleet {
     async fn start(world: &mut World) -> Result<Self> {
+        Self::with_streams_max(world, QuicConfig::default().streams_max).await
+    }
+
+    async fn with_streams_max(world: &mut World, streams_max: u32) -> Result<Self> {
         world.net().set_default_link(Link::latency(10 * MS));
         let proxies = world
             .start_proxies_with(2, |_, plan| {
@@ -55,6 +61,7 @@ impl Fleet {
             .start_agents_with(1, |_, plan| {
                 plan.config.proxies = first.clone();
                 plan.config.connection_count = Some(1);
+                plan.config.common.quic.streams_max = streams_max;
                 let service = mesh_tests::fleet::service("web", services[0].address)?;
                 plan.config.services.push(service);
                 plan.allow(&[services[0].rule(), services[1].rule()])?;
@@ -81,6 +88,7 @@ impl Fleet {
             proxies,
             agent: agents[0],
             services,
+            user,
             users,
         })
     }
@@ -101,6 +109,26 @@ impl Fleet {
             response.into_body().collect().await?;
         }
         Ok(statuses)
+    }
+
+    /// Sends so many requests at once through the first proxy to a service, and expects that all succeed.
+    async fn burst(&self, world: &World, service: usize, requests: usize) -> Result {
+        let ingress = SocketAddr::new(world.net().ip(self.proxies[0]), 8123);
+        let path = format!("/client/a-1/http/{}/", self.services[service].address);
+        let request = async || {
+            let socket = world.connect(self.user, ingress).await?;
+            let (mut sender, connection) =
+                hyper::client::conn::http1::handshake(TokioIo::new(socket)).await?;
+            tokio::spawn(connection);
+            let request = Request::get(&path).header("host", "proxy.test");
+            let request = request.body(Full::<Bytes>::default())?;
+            let status = sender.send_request(request).await?.status();
+            ensure!(status == 200, "{status}");
+            Ok(())
+        };
+        try_join_all((0..requests).map(|_| request()))
+            .await
+            .map(drop)
     }
 
     fn accepted(&self) -> [usize; 2] {
@@ -253,4 +281,41 @@ fn an_agent_that_was_killed_and_is_back_serves_at_once() -> Result {
         })?;
     }
     Ok(())
+}
+
+#[test]
+fn many_clients_keep_their_connections_while_they_use_them() -> Result {
+    run(
+        "many_clients_keep_their_connections_while_they_use_them",
+        1,
+        async |world| {
+            let fleet = Fleet::start(world).await?;
+            for _ in 0..20 {
+                fleet.burst(world, 0, 200).await?;
+            }
+            ensure!(fleet.accepted()[0] < 600, "{:?} dials", fleet.accepted());
+            world.run_for(3 * SECOND).await;
+            assert_eq!(fleet.services[0].stats.open(), 32);
+            Ok(())
+        },
+    )
+}
+
+#[test]
+fn idle_connections_are_closed_for_dials_that_wait() -> Result {
+    run(
+        "idle_connections_are_closed_for_dials_that_wait",
+        1,
+        async |world| {
+            let fleet = Fleet::with_streams_max(world, 128).await?;
+            for _ in 0..10 {
+                fleet.burst(world, 0, 100).await?;
+            }
+            assert_eq!(fleet.services[0].stats.open(), 100);
+            let started = world.elapsed();
+            fleet.burst(world, 1, 80).await?;
+            ensure!(world.elapsed() - started < SECOND / 2);
+            Ok(())
+        },
+    )
 }

@@ -25,11 +25,11 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use super::support::{Deployment, TLS, TOKEN, TOKEN_AUTH, site};
 
-const CLIENT_CA: &str = "auth = { client_ca = 'clients.pem' }";
-const INGRESS_FILE: &str = "conf.d/ingress.toml";
+pub(super) const CLIENT_CA: &str = "auth = { client_ca = 'clients.pem' }";
+pub(super) const INGRESS_FILE: &str = "conf.d/ingress.toml";
 
 /// Returns an ingress for [`INGRESS_FILE`], from which the other files are one directory up.
-fn ingress(kind: &str, listen: SocketAddr, more: &str) -> String {
+pub(super) fn ingress(kind: &str, listen: SocketAddr, more: &str) -> String {
     let more = ["web.", "tokens.", "clients."]
         .iter()
         .fold(more.to_owned(), |more, file| {
@@ -49,14 +49,14 @@ fn start(ingress: impl FnOnce(&Deployment) -> String) -> Result<Deployment> {
 }
 
 /// Replaces a file, and waits until the proxy has applied it.
-fn reload(mesh: &mut Deployment, file: &str, text: &str) -> Result {
+pub(super) fn reload(mesh: &mut Deployment, file: &str, text: &str) -> Result {
     const RELOADED: &str = "reloaded the config: changed";
     let count = mesh.nodes[0].log().matches(RELOADED).count();
     mesh.write(file, text)?;
     mesh.nodes[0].wait_for_logs(RELOADED, count + 1)
 }
 
-async fn connect_tls(mesh: &Deployment, as_alice: bool) -> Result<TlsStream<TcpStream>> {
+pub(super) async fn connect_tls(mesh: &Deployment, as_alice: bool) -> Result<TlsStream<TcpStream>> {
     handshake(mesh, TcpStream::connect(mesh.secure).await?, as_alice).await
 }
 
@@ -121,7 +121,7 @@ impl KeptConnection {
     }
 }
 
-async fn echoes(socket: &mut (impl AsyncRead + AsyncWrite + Unpin)) -> Result<bool> {
+pub(super) async fn echoes(socket: &mut (impl AsyncRead + AsyncWrite + Unpin)) -> Result<bool> {
     let exchange = async {
         socket.write_u8(7).await?;
         socket.flush().await?;

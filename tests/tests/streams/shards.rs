@@ -1,8 +1,15 @@
 //! Nodes with several shards, which are runtimes on threads of their own.
 
+use std::collections::HashSet;
+use std::sync::Arc;
 use std::thread::JoinHandle;
+use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
+use bytes::Bytes;
+use futures_util::future::try_join_all;
+use http_body_util::{BodyExt as _, Empty};
+use hyper_util::rt::{TokioExecutor, TokioIo};
 use mesh_tests::Result;
 use mesh_tests::fleet::{Node, agent_config, http_ingress, proxy_config, tcp_ingress};
 use mesh_tests::pki::Pki;
@@ -10,6 +17,8 @@ use mesh_tests::services::Service;
 use mesh_tests::{http, probe};
 use node::app::{Parts, Runtimes};
 use node::config::NodeConfig;
+use node::hooks::DialInfo;
+use parking_lot::Mutex;
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
 use tokio::runtime::{Builder, Handle};
@@ -147,6 +156,58 @@ async fn shards_carry_traffic() -> Result {
     for shard in proxy_shards.iter().chain(&agent_shards) {
         probe::until("the shard has no task left", || shard.tasks() == 0).await?;
     }
+    Ok(())
+}
+
+/// The connections begin on one idle shard, and have to move.
+#[tokio::test]
+async fn few_busy_http2_connections_to_one_agent_spread() -> Result {
+    let shards = [Shard::start()?, Shard::start()?, Shard::start()?];
+    let page = pages(|_| body(1000).to_vec()).await?;
+    let pki = Pki::new("test.example.com")?;
+    let mut config = proxy_config(&pki, "proxy-1")?;
+    config.ingresses.push(http_ingress());
+    let threads = Arc::new(Mutex::new(HashSet::new()));
+    let (mut parts, seen) = (parts(&shards), threads.clone());
+    parts.hooks.authorizer = Some(Arc::new(move |_: &DialInfo| {
+        seen.lock().insert(std::thread::current().id());
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "keeps the shard busy on any host"
+        )]
+        std::thread::sleep(Duration::from_millis(2));
+        Ok(())
+    }));
+    let proxy = Node::start(NodeConfig::Proxy(Box::new(config)), parts).await?;
+    let config = agent_config(&pki, "a1", &[proxy.quic_addr()?], &[page.rule()])?;
+    let _agent = Node::start(NodeConfig::Agent(Box::new(config)), Parts::current()).await?;
+    proxy.agent_connections(1).await?;
+
+    let (ingress, mut connections) = (proxy.ingress(0)?, JoinSet::new());
+    let mut senders = Vec::new();
+    for _ in 0..6 {
+        let socket = TokioIo::new(TcpStream::connect(ingress).await?);
+        let (sender, connection) =
+            hyper::client::conn::http2::handshake(TokioExecutor::new(), socket).await?;
+        connections.spawn(connection);
+        senders.extend(vec![sender; 4]);
+    }
+    let url = &format!("http://{ingress}/client/a1/http/{}/", page.addr);
+    let threads = &threads;
+    let requests = senders.into_iter().map(|mut sender| async move {
+        while threads.lock().len() < 3 {
+            let request = ::http::Request::get(url).body(Empty::<Bytes>::new())?;
+            let response = sender.send_request(request).await?;
+            ensure!(
+                response.collect().await?.to_bytes() == body(1000),
+                "wrong bytes"
+            );
+        }
+        Ok(())
+    });
+    tokio::time::timeout(probe::PATIENCE, try_join_all(requests))
+        .await
+        .context("a shard has served no request")??;
     Ok(())
 }
 

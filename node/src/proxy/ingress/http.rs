@@ -51,12 +51,13 @@ use self::notice::LastRequest;
 use self::upgrade::AfterHttp;
 use self::upstream::Upstream;
 use super::tls::ClientTls;
-use super::{Ingress, IngressError, ServeConnection};
+use super::{Ingress, IngressError, ServeConnection, shards};
 use crate::config::IngressProtocol;
 use crate::http::connection::{ConnectionState, HEAD_TIMEOUT, UserIo};
 use crate::http::executor::{TrackedExecutor, abortable};
 use crate::http::server::{HttpServer, preface};
 use crate::io::net::Socket;
+use crate::io::tasks::when_woken;
 
 /// Serves HTTP on an `http` or `sites` ingress.
 pub(super) struct Server {
@@ -93,7 +94,7 @@ impl Server {
                 tokio::select! {
                     // A denied certificate must not get its first request through.
                     biased;
-                    why = self.ingress.context.settings.denied(certificate.as_ref()) => {
+                    why = when_woken(self.ingress.context.settings.denied(certificate.as_ref())) => {
                         tracing::warn!(listen = %self.ingress.address, ?peer, why, "ended a connection of a user");
                     }
                     () = served => {}
@@ -123,7 +124,7 @@ impl Server {
         };
         let served = self
             .http
-            .serve(io, &user.state, self.service(&user), leaving);
+            .serve(io, &user.state, self.service(&user), when_woken(leaving));
         if let Err(error) = served.await {
             self.log_failure(&user, &error);
         }
@@ -149,7 +150,7 @@ impl Server {
         let (server, user) = (self.clone(), user.clone());
         service_fn(move |mut request| {
             let (server, user) = (server.clone(), user.clone());
-            Box::pin(async move {
+            Box::pin(shards::in_connection(async move {
                 // A client can delay the end of an HTTP/2 connection, and a removed ingress gets no new `auth`.
                 if server.ingress.removed.is_cancelled() && !user.state.is_http1() {
                     return Err(h2::Error::from(h2::Reason::REFUSED_STREAM));
@@ -163,7 +164,7 @@ impl Server {
                     last.close_after(&mut response, &user);
                 }
                 Ok(response)
-            })
+            }))
         })
     }
 
@@ -185,7 +186,7 @@ impl ServeConnection for Server {
 
     fn new(ingress: Arc<Ingress>) -> Result<Self, IngressError> {
         let (context, config) = (&ingress.context, &ingress.settings().config);
-        let executor = TrackedExecutor::new(context.lifecycle.cut.clone());
+        let executor = TrackedExecutor::for_threads(context.shards.count(), &context.lifecycle.cut);
         let is_sites = matches!(config.protocol, IngressProtocol::Sites { .. });
         Ok(Self {
             kind: if is_sites { "sites" } else { "http" },

@@ -8,7 +8,7 @@ use tokio::io::AsyncWriteExt as _;
 
 use super::client_hello::{self, Opening};
 use super::tls::ClientTls;
-use super::{Ingress, IngressError, ServeConnection, http, tcp};
+use super::{Ingress, IngressError, ServeConnection, http, shards, tcp};
 use crate::config::{AuthSpec, Backend, SiteScheme};
 use crate::io::net::Socket;
 use crate::io::net::rewound::Rewound;
@@ -139,6 +139,7 @@ impl ServeConnection for Server {
                 self.http.clone().serve_accepted(socket, client).await;
             }
             Ok(Some(SiteConnection::Passthrough(socket, backend))) => {
+                shards::pin_to_home();
                 Box::pin(tcp::forward_to(
                     &self.ingress,
                     "sites",

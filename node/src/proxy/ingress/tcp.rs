@@ -8,6 +8,7 @@ use super::tls::ClientTls;
 use super::{Ingress, IngressError, ServeConnection, proxy_protocol};
 use crate::config::{AuthSpec, Backend, IngressProtocol};
 use crate::io::net::Socket;
+use crate::io::tasks::when_woken;
 use crate::link::dial::EarlyBytes;
 
 pub(super) struct Server {
@@ -32,7 +33,7 @@ impl ServeConnection for Server {
                 tokio::select! {
                     // A rejected client must not cause a dial.
                     biased;
-                    why = rejected(&self.ingress, &client) => {
+                    why = when_woken(rejected(&self.ingress, &client)) => {
                         tracing::warn!(listen = %self.ingress.address, ?peer, why, "ended a connection of a user");
                     }
                     () = forward_to(&self.ingress, "tcp", &backend, socket, identity) => {}

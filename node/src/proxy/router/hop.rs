@@ -112,7 +112,8 @@ impl NextHop {
     ) -> Result<Stream, DialFailure> {
         let connection = self.connection();
         let in_use = connection.streams.token();
-        let pending = PendingDial::open(connection, until, &router.env.node_metrics, early).await?;
+        let opening = PendingDial::open(connection, until, &router.env.node_metrics, early);
+        let pending = router.stream_waits.during(opening).await?;
         let meter = pending.meter().clone();
         let silent = or_pending(silence_timeout.map(|timeout| self.silent_for(timeout)));
         // Pinned here, because each function that takes the future itself would reserve memory for it.

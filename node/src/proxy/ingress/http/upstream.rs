@@ -29,13 +29,14 @@ pub(super) use self::http2::Http2Lease;
 use super::access::AccessLogEntry;
 use super::body::RequestBody;
 use super::path::Scheme;
-use super::pool::{Pool, PoolKey};
+use super::pool::{KeptCounts, Pool, PoolKey, PoolLimits, SURPLUS_IDLE_MAX};
 use super::route::Route;
 use super::target_tls;
 use crate::config::AgentSelector;
 use crate::http::executor::TrackedExecutor;
 use crate::proxy::Stream;
 use crate::proxy::ingress::Ingress;
+use crate::proxy::ingress::shards::{self, PerShard, Shards};
 use crate::proxy::router::{DialError, DialRequest, DialScope, Router};
 
 /// The interval at which idle connections are checked, if there are any.
@@ -81,30 +82,55 @@ pub(super) struct Upstream {
     executor: TrackedExecutor,
     idle: Arc<IdleConnections>,
     /// HTTP/2 connections, which stay in their pool while they are in use.
-    http2: Mutex<Pool<Http2Lease>>,
+    http2: PerShard<Mutex<Pool<Http2Lease>>>,
 }
 
-#[derive(Debug, Default)]
+/// The idle HTTP/1 connections, by the shard that has used them last.
+#[derive(Debug)]
 struct IdleConnections {
-    pool: Mutex<Pool<Connection>>,
+    shards: Arc<Shards>,
+    pools: PerShard<Mutex<Pool<Connection>>>,
     /// Notified when a pool is no longer empty.
     filled: Notify,
 }
 
 impl IdleConnections {
+    /// Locks the pool of the caller's shard.
     fn lock(&self) -> MutexGuard<'_, Pool<Connection>> {
-        self.pool.lock()
+        self.pools.get(self.shards.current()).lock()
+    }
+
+    /// A shard that rarely needs `key` takes a connection of another one, which saves a round trip to the agent. A
+    /// shard that needs it often dials its own.
+    fn take(&self, key: &PoolKey, is_repeatable: bool) -> Option<Connection> {
+        let (mut own, now) = (self.lock(), Instant::now());
+        let connection = match own.take(key, is_repeatable, now) {
+            Some(connection) => connection,
+            None if own.knows(key) => return None,
+            None => {
+                drop(own);
+                let mut pools = self.pools.iter();
+                pools.find_map(|pool| pool.lock().give(key, is_repeatable, now))?
+            }
+        };
+        shards::set_home(connection.home);
+        Some(connection)
     }
 }
 
 impl Upstream {
     pub(super) fn new(ingress: Arc<Ingress>, executor: TrackedExecutor) -> Self {
+        let (router, shards) = (&ingress.context.router, &ingress.context.shards);
         Self {
-            router: ingress.context.router.clone(),
+            idle: Arc::new(IdleConnections {
+                shards: shards.clone(),
+                pools: pools(shards, router),
+                filled: Notify::new(),
+            }),
+            http2: pools(shards, router),
+            router: router.clone(),
             ingress,
             executor,
-            idle: Arc::default(),
-            http2: Mutex::default(),
         }
     }
 
@@ -193,31 +219,30 @@ impl Upstream {
             // The agent's cluster is no longer trusted.
             None => true,
         };
-        let evicted = self.idle.lock().evict(uses_agent);
-        let shared = self.http2_pool().evict(uses_agent);
-        tracing::debug!(%agent, connections = evicted.len() + shared.len(), "closed the idle connections through an agent");
+        let evicted = remove(&self.idle.pools, |pool| pool.evict(uses_agent));
+        let shared = remove(&self.http2, |pool| pool.evict(uses_agent));
+        tracing::debug!(%agent, connections = evicted + shared, "closed the idle connections through an agent");
     }
 
     /// Closes all idle connections.
     fn evict_all(&self) {
-        let evicted = self.idle.lock().evict(|_| true);
-        let shared = self.http2_pool().evict(|_| true);
-        drop((evicted, shared));
+        remove(&self.idle.pools, |pool| pool.evict(|_| true));
+        remove(&self.http2, |pool| pool.evict(|_| true));
     }
 
     /// Closes all idle connections, and keeps none from now on.
     pub(super) fn close(&self) {
-        let closed = self.idle.lock().close();
-        let shared = self.http2_pool().close();
-        drop((closed, shared));
+        remove(&self.idle.pools, Pool::close);
+        remove(&self.http2, Pool::close);
     }
 
-    /// Closes the idle connections that have expired, or whose agent has changed. Never completes.
+    /// Closes the idle connections that have expired, whose agent has changed, or whose streams are needed. Never completes.
     pub(super) async fn sweep(&self) {
         loop {
             self.idle.filled.notified().await;
             // Only ingresses with idle connections subscribe, because each change of an agent wakes them all.
             let mut changed = self.router.agent_changes();
+            let mut waits = self.router.stream_waits.watch();
             let mut next = Instant::now() + SWEEP_INTERVAL;
             while self.has_idle_connections() {
                 tokio::select! {
@@ -226,6 +251,7 @@ impl Upstream {
                         self.close_useless();
                         next = Instant::now() + SWEEP_INTERVAL;
                     }
+                    () = waits.changed() => self.trim(Instant::now()),
                     agent = changed.recv() => match agent {
                         Ok(Some(agent)) => self.evict(&agent),
                         Ok(None) | Err(RecvError::Lagged(_)) => self.evict_all(),
@@ -237,17 +263,25 @@ impl Upstream {
     }
 
     fn has_idle_connections(&self) -> bool {
-        let has_http1 = !self.idle.lock().is_empty();
-        has_http1 || !self.http2_pool().is_empty()
+        self.idle.pools.iter().any(|pool| !pool.lock().is_empty())
+            || self.http2.iter().any(|pool| !pool.lock().is_empty())
     }
 
     fn close_useless(&self) {
+        let now = Instant::now();
         let is_useless = |connection: &Connection| !connection.is_usable(&self.router);
-        let swept = self.idle.lock().sweep(Instant::now(), is_useless);
-        let shared = self
-            .http2_pool()
-            .sweep(Instant::now(), |lease| !lease.is_usable(&self.router));
-        drop((swept, shared));
+        remove(&self.idle.pools, |pool| pool.sweep(now, is_useless));
+        let is_useless = |lease: &Http2Lease| !lease.is_usable(&self.router);
+        remove(&self.http2, |pool| pool.sweep(now, is_useless));
+        if let Some(since) = now.checked_sub(SURPLUS_IDLE_MAX) {
+            self.trim(since);
+        }
+    }
+
+    /// Closes the surplus of the connections that have been idle since `since`.
+    fn trim(&self, since: Instant) {
+        let mut kept = KeptCounts::new();
+        remove(&self.idle.pools, |pool| pool.trim(since, &mut kept));
     }
 
     async fn dial(
@@ -258,6 +292,7 @@ impl Upstream {
         until: Instant,
     ) -> Result<Transport, DialError> {
         let tunnel = self.router.dial(request, DialScope::Mesh, None).await?;
+        shards::set_home(self.idle.shards.home_of(&tunnel));
         if scheme == Scheme::Http {
             return Ok(Either::Left(tunnel));
         }
@@ -285,6 +320,20 @@ impl Upstream {
             )),
         }
     }
+}
+
+fn pools<C>(shards: &Shards, router: &Router) -> PerShard<Mutex<Pool<C>>> {
+    let limits = PoolLimits::new(shards.count(), router.stream_waits.clone());
+    PerShard::new(shards.count(), || Mutex::new(Pool::new(limits.clone())))
+}
+
+/// Closes the connections that `select` removes from each pool, and returns their number.
+fn remove<C>(
+    pools: &PerShard<Mutex<Pool<C>>>,
+    mut select: impl FnMut(&mut Pool<C>) -> Vec<C>,
+) -> usize {
+    let removed = pools.iter().map(|pool| select(&mut pool.lock()));
+    removed.map(|connections| connections.len()).sum()
 }
 
 /// Returns the stream below TLS.

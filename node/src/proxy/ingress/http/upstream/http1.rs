@@ -36,6 +36,8 @@ pub(super) struct Connection {
     sender: SendRequest<RequestBody>,
     request_line: RequestLine,
     meter: Weak<StreamMeter>,
+    /// The shard of its QUIC connection.
+    pub(super) home: Option<usize>,
     key: PoolKey,
     /// The site for which it was dialled. A reserved connection serves no other.
     site: Option<String>,
@@ -203,10 +205,7 @@ impl Upstream {
                     Some(connection) => (connection, true),
                     // The target might close a pooled connection between two messages of the authentication.
                     None if authenticates => return None,
-                    None => {
-                        let pooled = self.idle.lock().take(key, is_repeatable, Instant::now());
-                        (pooled?, false)
-                    }
+                    None => (self.idle.take(key, is_repeatable)?, false),
                 };
             let is_usable = if is_reserved {
                 connection.keeps_login(&self.router)
@@ -279,13 +278,19 @@ impl Upstream {
             .await?;
         let is_single_use = stream_of(&transport).is_single_use();
         let meter = Arc::downgrade(stream_of(&transport).meter());
-        let (sender, request_line) = client::http1(transport, &self.executor)
+        let home = self.idle.shards.home_of(stream_of(&transport));
+        let handshake = client::http1(transport, &self.executor);
+        let (sender, request_line) = self
+            .idle
+            .shards
+            .spawning_at(home, handshake)
             .await
             .map_err(|error| dial.error(Reason::Internal, error.to_string()))?;
         Ok(Connection {
             sender,
             request_line,
             meter,
+            home,
             key: key.clone(),
             site: delivery.site.map(str::to_owned),
             dial_version,

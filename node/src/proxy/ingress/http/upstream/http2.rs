@@ -53,7 +53,7 @@ impl Http2Lease {
 
 impl Upstream {
     pub(super) fn http2_pool(&self) -> MutexGuard<'_, Pool<Http2Lease>> {
-        self.http2.lock()
+        self.http2.get(self.idle.shards.current()).lock()
     }
 
     /// Sends a request. The extensions of the response contain its [`Http2Lease`].
