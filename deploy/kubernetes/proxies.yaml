@@ -97,6 +97,7 @@ spec:
             httpGet: { path: /healthz, port: metrics }
             periodSeconds: 10
             failureThreshold: 3
+          # The proxy has a thread for each core of the node, or of `limits.cpu` if it is set; quic.shards overrides that.
           resources:
             requests: { cpu: 100m, memory: 128Mi }
             limits: { memory: 1Gi }

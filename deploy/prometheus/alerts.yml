@@ -222,7 +222,7 @@ groups:
         annotations:
           summary: Shard {{ $labels.shard }} of {{ $labels.instance }} is at its limit.
           description: Its thread is busy {{ $value | humanizePercentage }} of the time. Latency grows for all that it serves.
-          remedy: Add a proxy, or a shard (quic.shards); docs/ALERTS.md#meshshardbusy
+          remedy: Add cores, a proxy, or an agent for a busy service; docs/ALERTS.md#meshshardbusy
 
       - alert: MeshConnectionsNearLimit
         expr: >-

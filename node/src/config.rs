@@ -16,6 +16,7 @@
 //! | [`model`] | the public structs that the sections declare |
 //! | `spec`, `settings` | all settings of a node as one value; its public form |
 //! | `deny_list`, `http_proxy` | the entries of `tls.deny`; the HTTP proxy of a node |
+//! | `cores` | the number of shards that suits the host |
 //! | `declare`, `setting`, `values`, `key` | the parts of a declaration |
 //! | `load`, `loaded` | loads the sources into settings; the result for programs |
 //! | `layers`, `files`, `include`, `environment`, `origins` | merges the layers, and keeps the origin of each value |
@@ -33,6 +34,7 @@
 
 mod annotate;
 mod checker;
+mod cores;
 mod declare;
 mod deny_list;
 mod environment;
@@ -69,6 +71,7 @@ mod values;
 pub(crate) mod tests;
 
 pub(crate) use checker::LINES_FILE_BYTES_MAX;
+pub(crate) use cores::DefaultShards;
 pub use deny_list::InvalidDenyEntry;
 pub(crate) use deny_list::{DenyEntry, DenyList};
 #[cfg(target_os = "linux")]

@@ -163,6 +163,9 @@ pub async fn examine(
     findings.push(host::buffers());
     if let Some(spec) = node {
         let node = &spec.base;
+        if let NodeConfig::Proxy(_) = node {
+            findings.push(host::cores());
+        }
         findings.extend(names::check(node, &spec.transport).await);
         findings.extend(check_paths(spec).await);
         if let NodeConfig::Agent(agent) = node {

@@ -15,5 +15,6 @@ mod login;
 mod many_ingresses;
 mod names;
 mod reloads;
+mod shards;
 mod share;
 mod support;

@@ -35,6 +35,8 @@ pub(super) struct Checker<'a> {
     /// These may have expired, because the running node no longer uses them.
     pub(super) replaced: ReplacedCertificates,
     pub(super) loaded: LoadedFiles,
+    /// Returns the default of `quic.shards` for a proxy.
+    pub(super) proxy_shards: fn() -> u16,
 }
 
 impl<'a> Checker<'a> {
@@ -52,6 +54,7 @@ impl<'a> Checker<'a> {
             warnings: Vec::new(),
             replaced: ReplacedCertificates::default(),
             loaded: LoadedFiles::default(),
+            proxy_shards: || 1,
             now,
         }
     }

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use serde_json::{Value, json};
 
 use super::checker::Checker;
+use super::cores::DefaultShards;
 use super::errors::ConfigErrors;
 use super::files::{ConfigFiles, ConfigTexts};
 use super::layers::Layers;
@@ -94,34 +95,35 @@ impl EffectiveConfig {
 
 /// Reads and merges all layers, and validates the result. Returns the errors of all layers at once.
 pub(crate) fn resolve(sources: &Sources) -> Result<Resolved, ConfigErrors> {
-    load_from(sources, &ConfigFiles::Disk, ReplacedCertificates::default())
+    load_at(sources, unix_time())
 }
 
-/// As [`resolve`], with the config files of `files`, for a node that has renewed the certificates in `replaced`.
+/// As [`resolve`], for the binary, whose proxies use all cores by default. It reads the config files of `files`, for a
+/// node that has renewed the certificates in `replaced`.
 pub(crate) fn load_from(
     sources: &Sources,
     files: &ConfigFiles,
     replaced: ReplacedCertificates,
 ) -> Result<Resolved, ConfigErrors> {
+    let shards = || DefaultShards::of_host().count;
+    load_layers(sources, files, unix_time(), replaced, shards)
+}
+
+fn unix_time() -> i64 {
     let now = certs::system_time()
         .current_time()
         .map_or(0, |time| time.as_secs());
-    load_layers(
-        sources,
-        files,
-        i64::try_from(now).unwrap_or(i64::MAX),
-        replaced,
-    )
+    i64::try_from(now).unwrap_or(i64::MAX)
 }
 
 /// As [`resolve`], with the current time in Unix seconds.
-#[cfg(test)]
 pub(super) fn load_at(sources: &Sources, now: i64) -> Result<Resolved, ConfigErrors> {
     load_layers(
         sources,
         &ConfigFiles::Disk,
         now,
         ReplacedCertificates::default(),
+        || 1,
     )
 }
 
@@ -130,6 +132,7 @@ fn load_layers(
     files: &ConfigFiles,
     now: i64,
     replaced: ReplacedCertificates,
+    proxy_shards: fn() -> u16,
 ) -> Result<Resolved, ConfigErrors> {
     let mut layers = Layers::default();
     let main = sources.file.as_deref();
@@ -155,6 +158,7 @@ fn load_layers(
 
     let mut check = Checker::new(values, &origins, &mut report, now);
     check.replaced = replaced;
+    check.proxy_shards = proxy_shards;
     let mut spec = sections::read(&mut check);
     let ignored_variable = spec
         .as_mut()

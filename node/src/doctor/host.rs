@@ -9,7 +9,7 @@ use nix::sys::resource::{Resource, getrlimit};
 
 use super::{Finding, NETWORK};
 use crate::api::expiry::Lifetime;
-use crate::config::{AgentConfig, CommonConfig, NodeConfig, NodeSpec};
+use crate::config::{AgentConfig, CommonConfig, DefaultShards, NodeConfig, NodeSpec};
 use crate::io::clock::WallClock;
 use crate::io::net::{self, Network as _, connector};
 
@@ -137,6 +137,18 @@ pub(super) fn buffers() -> Finding {
         format!(
             "sysctl -w net.core.rmem_max={WANTED} net.core.wmem_max={WANTED}; to keep it, write both into /etc/sysctl.d/60-mesh.conf"
         ),
+    )
+}
+
+/// Reports the default of `quic.shards`. Fewer shards than cores suffice for most proxies, so this is never a warning.
+pub(super) fn cores() -> Finding {
+    let DefaultShards { count, limit } = DefaultShards::of_host();
+    let why = limit.map_or("one thread for each core".into(), |why| {
+        format!("because {why}")
+    });
+    Finding::ok(
+        "cores",
+        format!("the default of quic.shards is {count} here, {why}"),
     )
 }
 

@@ -147,7 +147,7 @@ fn tls(name: &str) -> String {
 /// `rest` continues the table `[quic]`.
 fn proxy_config(dir: &Path, name: &str, quic: SocketAddr, rest: &str) -> Result {
     let config = format!(
-        "role = \"proxy\"\n{}[proxy]\nstate_dir = \"{name}\"\n[quic]\nlisten = \"{quic}\"\n{rest}",
+        "role = \"proxy\"\n{}[proxy]\nstate_dir = \"{name}\"\n[quic]\nlisten = \"{quic}\"\nshards = 1\n{rest}",
         tls(name)
     );
     Ok(fs::write(dir.join(format!("{name}.toml")), config)?)

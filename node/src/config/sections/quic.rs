@@ -8,6 +8,7 @@ use serde_json::Value;
 
 use super::transport::{TransportMode, WebSocketListen, http_proxy_or_off, listen_address_or_off};
 use crate::config::checker::Checker;
+use crate::config::cores::SHARDS_MAX;
 use crate::config::declare::{Section as _, settings};
 use crate::config::http_proxy::HttpProxy;
 use crate::config::key::full_key;
@@ -96,7 +97,11 @@ settings! {
             word([("tolerant", Congestion::Tolerant), ("cubic", Congestion::Cubic), ("bbr", Congestion::Bbr)])
                 .live_for_new_connections(),
         /// The number of QUIC endpoints, each on a thread of its own.
-        shards: u16 = 1 => integer(1..=64),
+        ///
+        /// The threads of a proxy also serve its ingresses. The default of the library is 1 for both roles.
+        shards: u16 = 1 => integer(1..=SHARDS_MAX.into())
+            .if_absent("the available cores for a proxy, 1 for an agent")
+            .example("1"),
     }
     other_keys {
         /// The transport of outgoing connections.
@@ -144,12 +149,17 @@ pub enum Congestion {
 
 impl QuicSection {
     pub(super) fn validate(
-        self,
+        mut self,
         check: &mut Checker<'_>,
         role: Option<Role>,
     ) -> Option<QuicConfig> {
         if role == Some(Role::Agent) {
             ignore_proxy_keys(check);
+        }
+        if role == Some(Role::Proxy) && !check.is_set("quic.shards") {
+            let shards = (check.proxy_shards)();
+            self.shards = Some(shards);
+            check.show("quic.shards", shards);
         }
         if let (Some(advertise), Some(peer)) = (&self.advertise, &self.peer_advertise) {
             let bytes: usize = advertise.iter().chain(peer).map(String::len).sum();

@@ -136,7 +136,9 @@ fn released_config_files_yield_the_same_values() -> Result {
     }
     let mut changed = Vec::new();
     for config in configs {
-        let released = shown(Released, dir, &config)?;
+        let mut released = shown(Released, dir, &config)?;
+        // The default of a proxy depends on the cores of the host.
+        released.retain(|value| value != ".quic.shards = 1");
         changed.extend(lost(&config, &released, &shown(Current, dir, &config)?));
     }
     ensure!(changed.is_empty(), "changed: {changed:#?}");
