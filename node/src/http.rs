@@ -5,7 +5,9 @@
 //! |---|---|
 //! | `server` | serves HTTP/1 and HTTP/2 on the socket of a user |
 //! | `connection` | that socket, as hyper sees it |
-//! | `client` | HTTP/1 and HTTP/2 to a target |
+//! | `client` | HTTP/1 to a target |
+//! | `http2` | HTTP/2 with users and targets, and its windows |
+//! | `error` | failures of both versions |
 //! | `target_io` | the socket of a target, as hyper sees it |
 //! | `body` | received bodies, which fail if they are incomplete |
 //! | `hop_by_hop` | hop-by-hop header fields, and the protocol that a request needs |
@@ -22,10 +24,12 @@
 pub(crate) mod body;
 pub(crate) mod client;
 pub(crate) mod connection;
+pub(crate) mod error;
 pub(crate) mod exchanges;
 pub(crate) mod executor;
 pub(crate) mod fetch;
 pub(crate) mod hop_by_hop;
+pub(crate) mod http2;
 pub(crate) mod page;
 pub(crate) mod request_target;
 mod scanner;
@@ -35,16 +39,3 @@ pub(crate) mod target_io;
 pub(crate) mod transparent;
 pub(crate) mod upgrade;
 pub(crate) mod web;
-
-/// The maximum size of an HTTP/2 message's head, in bytes.
-const HTTP2_HEADER_BYTES_MAX: u32 = 64 << 10;
-
-/// The flow-control window of an HTTP/2 stream, in bytes.
-const HTTP2_STREAM_WINDOW_BYTES: u32 = 256 << 10;
-
-/// The flow-control window of an HTTP/2 connection, in bytes. It is large enough that several
-/// stalled uploads do not block the others.
-const HTTP2_CONNECTION_WINDOW_BYTES: u32 = 4 << 20;
-
-/// The maximum of unsent data of an HTTP/2 stream, in bytes.
-const HTTP2_SEND_BUFFER_BYTES_MAX: usize = 256 << 10;

@@ -8,17 +8,16 @@ use bytes::{Bytes, BytesMut};
 use http::{Request, Response};
 use http_body::Body;
 use hyper::body::Incoming;
-use hyper::server::conn::{http1, http2};
-use hyper::service::Service;
+use hyper::server::conn::http1;
+use hyper::service::{Service, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::io::AsyncReadExt as _;
 
+use super::body::ReceivedBody;
 use super::connection::{ConnectionState, UserIo};
+use super::error::HttpError;
 use super::executor::TrackedExecutor;
-use super::{
-    HTTP2_CONNECTION_WINDOW_BYTES, HTTP2_HEADER_BYTES_MAX, HTTP2_SEND_BUFFER_BYTES_MAX,
-    HTTP2_STREAM_WINDOW_BYTES,
-};
+use super::http2::Http2Server;
 use crate::io::net::{BoxFuture, Socket};
 
 /// The maximum idle time of a user's connection between requests.
@@ -33,16 +32,6 @@ pub(crate) const HEAD_BYTES_MAX: usize = 64 << 10;
 /// The maximum number of header fields in a request.
 pub(super) const HEADERS_MAX: usize = 128;
 
-/// The maximum number of concurrent requests on an HTTP/2 connection.
-const HTTP2_STREAMS_MAX: u32 = 256;
-
-/// The interval of HTTP/2 pings. Their responses show that a client with a quiet stream still exists.
-const HTTP2_PING_INTERVAL: Duration = Duration::from_secs(20);
-
-/// hyper's timeout for the response to a ping, which cannot be disabled. It must not expire, because a ping waits
-/// behind all data that a slow client has not read yet.
-const HTTP2_PING_TIMEOUT: Duration = Duration::from_secs(365 * 24 * 3600);
-
 /// The interval at which an HTTP/2 connection is checked for progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(30);
 
@@ -56,8 +45,7 @@ pub(crate) const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 #[derive(Debug)]
 pub(crate) struct HttpServer {
     http1: http1::Builder,
-    http2: http2::Builder<TrackedExecutor>,
-    sends_pings: bool,
+    http2: Http2Server,
 }
 
 impl HttpServer {
@@ -74,33 +62,16 @@ impl HttpServer {
             // Some clients and devices compare header names case-sensitively.
             .preserve_header_case(true)
             .title_case_headers(true);
-        let mut http2 = http2::Builder::new(executor);
-        http2
-            .timer(TokioTimer::new())
-            .max_header_list_size(HTTP2_HEADER_BYTES_MAX)
-            .max_concurrent_streams(HTTP2_STREAMS_MAX)
-            .initial_stream_window_size(HTTP2_STREAM_WINDOW_BYTES)
-            .initial_connection_window_size(HTTP2_CONNECTION_WINDOW_BYTES)
-            .max_send_buf_size(HTTP2_SEND_BUFFER_BYTES_MAX)
-            .keep_alive_interval(HTTP2_PING_INTERVAL)
-            .keep_alive_timeout(HTTP2_PING_TIMEOUT);
-        Self {
-            http1,
-            http2,
-            sends_pings: true,
-        }
+        let http2 = Http2Server::new(executor);
+        Self { http1, http2 }
     }
 
-    /// Adds no `Date`, and sends no pings, which a client in a debugger would miss. HTTP/1 does not read while it waits
+    /// Adds no `Date`, and sends no regular pings, which a client in a debugger would miss. HTTP/1 does not read while it waits
     /// for a response, so the caller must watch for a reset.
     pub(super) fn transparent(executor: TrackedExecutor) -> Self {
         let mut server = Self::new(executor);
         server.http1.auto_date_header(false).half_close(true);
-        server
-            .http2
-            .auto_date_header(false)
-            .keep_alive_interval(None);
-        server.sends_pings = false;
+        server.http2.is_transparent = true;
         server
     }
 
@@ -112,41 +83,44 @@ impl HttpServer {
         state: &'a ConnectionState,
         service: S,
         leaving: impl Future<Output = ()> + Send + 'a,
-    ) -> BoxFuture<'a, hyper::Result<()>>
+    ) -> BoxFuture<'a, Result<(), HttpError>>
     where
-        S: Service<Request<Incoming>, Response = Response<B>, Error = h2::Error> + Send + 'static,
+        S: Service<Request<ReceivedBody>, Response = Response<B>, Error = h2::Error>
+            + Send
+            + 'static,
         S::Future: Send + 'static,
-        B: Body<Data = Bytes> + Send + 'static,
+        B: Body<Data = Bytes> + Send + Unpin + 'static,
         B::Error: Into<Box<dyn Error + Send + Sync>>,
     {
         if state.is_http1() {
             let io = TokioIo::new(io);
+            let service = service_fn(move |request: Request<Incoming>| {
+                service.call(request.map(ReceivedBody::Http1))
+            });
             let mut connection = Box::pin(self.http1.serve_connection(io, service).with_upgrades());
             return Box::pin(async move {
                 tokio::select! {
-                    served = connection.as_mut() => return served,
+                    served = connection.as_mut() => return Ok(served?),
                     () = leaving => {}
                 }
                 connection.as_mut().graceful_shutdown();
-                connection.await
+                Ok(connection.await?)
             });
         }
         io.limit_unsent_bytes();
-        let mut connection = Box::pin(self.http2.serve_connection(TokioIo::new(io), service));
-        let served = async move {
+        let closing = async move {
             tokio::select! {
-                served = connection.as_mut() => return served,
+                biased;
                 () = leaving => {}
                 () = idle(state) => {}
             }
-            connection.as_mut().graceful_shutdown();
-            connection.await
         };
-        let sends_pings = self.sends_pings;
+        let served = Box::pin(self.http2.clone().serve(io, service, closing));
+        let sends_pings = !self.http2.is_transparent;
         Box::pin(async move {
             tokio::select! {
                 biased;
-                served = served => served,
+                served = served => Ok(served?),
                 () = stalled(state, sends_pings) => {
                     tracing::debug!("closed an HTTP/2 connection whose client neither reads nor responds");
                     Ok(())

@@ -14,7 +14,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::header::{CONNECTION, UPGRADE};
 use http::{Method, Request, Response, StatusCode, Version};
-use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper::upgrade::OnUpgrade;
 use tokio_util::sync::CancellationToken;
@@ -25,6 +24,7 @@ use self::detect::{ClientProtocol, detect};
 pub(crate) use self::half_close::ClientEnd;
 use self::half_close::ClientSocket;
 pub(crate) use self::upstream::{Upstream, send_once};
+use super::body::ReceivedBody;
 use super::connection::{ConnectionState, UserIo};
 use super::executor::TrackedExecutor;
 use super::hop_by_hop::list_has;
@@ -155,12 +155,11 @@ impl<H: Handler> RelayedConnection<H> {
 
     async fn exchange(
         self: Arc<Self>,
-        request: Request<Incoming>,
+        request: Request<ReceivedBody>,
     ) -> Result<Response<RelayBody>, h2::Error> {
         self.first_request.cancel();
         let (mut head, body) = request.into_parts();
-        let (progress, body) =
-            ExchangeProgress::begin(self.state.clone(), received(body, head.version));
+        let (progress, body) = ExchangeProgress::begin(self.state.clone(), received(body));
         let (method, upgrade) = (head.method.clone(), head.extensions.remove::<OnUpgrade>());
         // After an upgrade, the half-close must follow the client's remaining bytes.
         if method != Method::CONNECT && !head.headers.contains_key(UPGRADE) {

@@ -6,11 +6,9 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
-use http::Version;
 use http_body::{Body, Frame, SizeHint};
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt as _, Full};
-use hyper::body::Incoming;
 
 use crate::http::body::ReceivedBody;
 use crate::http::connection::ConnectionState;
@@ -25,10 +23,8 @@ pub(crate) fn full(bytes: impl Into<Bytes>) -> RelayBody {
         .boxed_unsync()
 }
 
-pub(super) fn received(body: Incoming, version: Version) -> RelayBody {
-    ReceivedBody::new(body, version)
-        .map_err(io::Error::other)
-        .boxed_unsync()
+pub(super) fn received(body: ReceivedBody) -> RelayBody {
+    body.map_err(io::Error::other).boxed_unsync()
 }
 
 /// Reports the progress of one request and its response to the client's socket.

@@ -286,7 +286,7 @@ async fn http2_passes_trailers_and_reset_codes_and_reconnects() {
     let (client, mut targets) = start(std::future::pending());
     tokio::spawn(async move {
         while let Some(target) = targets.recv().await {
-            let echo = service_fn(|request: Request<Incoming>| async {
+            let echo = service_fn(|request: Request<hyper::body::Incoming>| async {
                 if request.uri().path() == "/refuse" {
                     return Err(h2::Error::from(h2::Reason::REFUSED_STREAM));
                 }
@@ -300,7 +300,9 @@ async fn http2_passes_trailers_and_reset_codes_and_reconnects() {
         }
     });
     let executor = TrackedExecutor::new(CancellationToken::new());
-    let mut sender = crate::http::client::http2(client, &executor).await.unwrap();
+    let sender = crate::http::http2::Http2Sender::start(client, &executor)
+        .await
+        .unwrap();
     let trailers = HeaderMap::from_iter([("grpc-status".parse().unwrap(), 0.into())]);
     let data = Bytes::from(vec![7; 1 << 20]);
     for path in ["/", "/", "/once", "/"] {
@@ -309,14 +311,14 @@ async fn http2_passes_trailers_and_reset_codes_and_reconnects() {
         let request = Request::post(format!("http://web{path}"))
             .body(body)
             .unwrap();
-        let response = sender.send_request(request).await.unwrap();
+        let response = sender.send(request).await.unwrap();
         assert!(response.headers().is_empty());
         let body = response.collect().await.unwrap();
         assert_eq!(body.trailers(), Some(&trailers));
         assert!(body.to_bytes() == data);
     }
     let request = Request::get("http://web/refuse").body(full("")).unwrap();
-    let error = sender.send_request(request).await.unwrap_err();
+    let error = sender.send(request).await.unwrap_err().error;
     assert_eq!(
         reset_reason(&io::Error::other(error)),
         h2::Reason::REFUSED_STREAM

@@ -5,15 +5,16 @@ use std::sync::Arc;
 
 use http::{Request, Response, Version};
 use http_body::Body as _;
-use hyper::body::Incoming;
-use hyper::client::conn::{TrySendError, http1, http2};
+use hyper::client::conn::{TrySendError, http1};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::OnceCell;
 
 use super::Handler;
 use super::body::{RelayBody, full, received};
 use super::half_close::{HalfClose, TargetSocket};
+use crate::http::body::ReceivedBody;
 use crate::http::executor::TrackedExecutor;
+use crate::http::http2::{Http2Sender, SendFailure};
 use crate::http::target_io::RequestLine;
 use crate::http::{client, hop_by_hop, request_target};
 use crate::io::net::Socket;
@@ -31,7 +32,7 @@ pub(crate) struct Upstream {
 struct KeptConnection {
     unused: Option<Box<dyn Socket>>,
     http1: Option<Http1Sender>,
-    http2: Arc<OnceCell<http2::SendRequest<RelayBody>>>,
+    http2: Arc<OnceCell<Http2Sender>>,
 }
 
 impl Upstream {
@@ -108,12 +109,11 @@ impl Upstream {
         for _ in 0..ATTEMPTS_MAX {
             let shared = self.lock().http2.clone();
             let start = || async { start_http2(self.socket(handler).await?, &self.executor).await };
-            let mut sender = shared.get_or_try_init(start).await?.clone();
-            request = match sender.try_send_request(request).await {
+            request = match shared.get_or_try_init(start).await?.send(request).await {
                 Ok(response) => return Ok(relayed(response)),
-                Err(mut error) => error
-                    .take_message()
-                    .ok_or_else(|| io::Error::other(error.into_error()))?,
+                Err(SendFailure { error, unsent }) => {
+                    *unsent.ok_or_else(|| io::Error::other(error))?
+                }
             };
             let mut connection = self.lock();
             if Arc::ptr_eq(&connection.http2, &shared) {
@@ -143,19 +143,16 @@ pub(crate) async fn send_once(
     executor: &TrackedExecutor,
 ) -> io::Result<Response<RelayBody>> {
     let response = if request.version() == Version::HTTP_2 {
-        start_http2(socket, executor)
-            .await?
-            .try_send_request(request)
-            .await
+        let sent = start_http2(socket, executor).await?.send(request).await;
+        sent.map_err(|failure| io::Error::other(failure.error))
     } else {
-        Http1Sender::start(socket, executor)
+        let sent = Http1Sender::start(socket, executor)
             .await?
             .send(request)
-            .await
+            .await;
+        sent.map_err(|error| io::Error::other(error.into_error()))
     };
-    response
-        .map(relayed)
-        .map_err(|error| io::Error::other(error.into_error()))
+    response.map(relayed)
 }
 
 struct Http1Sender {
@@ -186,7 +183,7 @@ impl Http1Sender {
     async fn send(
         &mut self,
         request: Request<RelayBody>,
-    ) -> Result<Response<Incoming>, TrySendError<Request<RelayBody>>> {
+    ) -> Result<Response<ReceivedBody>, TrySendError<Request<RelayBody>>> {
         // If the connection is closed, `try_send_request` returns the request.
         let _ = self.sender.ready().await;
         if request
@@ -197,22 +194,22 @@ impl Http1Sender {
             self.request_line.restore_next();
         }
         let request = self.half_close.follow(request);
-        self.sender.try_send_request(request).await
+        let response = self.sender.try_send_request(request).await?;
+        Ok(response.map(ReceivedBody::Http1))
     }
 }
 
 async fn start_http2(
     socket: Box<dyn Socket>,
     executor: &TrackedExecutor,
-) -> io::Result<http2::SendRequest<RelayBody>> {
+) -> io::Result<Http2Sender> {
     // Frames show whether a message is complete.
     socket.set_reset_on_close(false);
-    let sender = Box::pin(client::http2(socket, executor)).await;
+    let sender = Http2Sender::start(socket, executor).await;
     sender.ok_or_else(|| io::Error::other("the server does not speak HTTP/2"))
 }
 
-fn relayed(mut response: Response<Incoming>) -> Response<RelayBody> {
+fn relayed(mut response: Response<ReceivedBody>) -> Response<RelayBody> {
     hop_by_hop::remove_overridden_length(response.headers_mut());
-    let version = response.version();
-    response.map(|body| received(body, version))
+    response.map(received)
 }

@@ -53,7 +53,9 @@ use self::upstream::Upstream;
 use super::tls::ClientTls;
 use super::{Ingress, IngressError, ServeConnection, shards};
 use crate::config::IngressProtocol;
+use crate::http::body::ReceivedBody;
 use crate::http::connection::{ConnectionState, HEAD_TIMEOUT, UserIo};
+use crate::http::error::HttpError;
 use crate::http::executor::{TrackedExecutor, abortable};
 use crate::http::server::{HttpServer, preface};
 use crate::io::net::Socket;
@@ -141,7 +143,7 @@ impl Server {
         self: &Arc<Self>,
         user: &Arc<UserConnection>,
     ) -> impl hyper::service::Service<
-        http::Request<hyper::body::Incoming>,
+        http::Request<ReceivedBody>,
         Response = http::Response<Either<body::ResponseBody, String>>,
         Error = h2::Error,
         Future: Send + 'static,
@@ -169,8 +171,10 @@ impl Server {
     }
 
     /// Logs a connection that ended with an error, and counts a request that hyper rejected.
-    fn log_failure(&self, user: &UserConnection, error: &hyper::Error) {
-        if error.is_parse() {
+    fn log_failure(&self, user: &UserConnection, error: &HttpError) {
+        if let HttpError::Http1(error) = error
+            && error.is_parse()
+        {
             // hyper has sent the response itself.
             self.ingress.context.env.metrics.http_request(
                 self.kind,

@@ -8,7 +8,6 @@ use bytes::Bytes;
 use http::header::HeaderName;
 use http::{HeaderMap, Method, Request, Response, StatusCode, Uri, Version};
 use http_body::Body as _;
-use hyper::body::Incoming;
 use hyper::upgrade::OnUpgrade;
 use mesh_proto::refusal::Reason;
 use mesh_proto::target::Target;
@@ -25,6 +24,7 @@ use super::upgrade::{AfterHttp, Upgrade};
 use super::upstream::{ReservedConnections, SendError};
 use crate::http::body::ReceivedBody;
 use crate::http::connection::ConnectionState;
+use crate::http::error::HttpError;
 use crate::http::hop_by_hop;
 use crate::proxy::ingress::tls::ClientTls;
 use crate::proxy::websocket;
@@ -85,7 +85,7 @@ impl Server {
     pub(super) fn answer_node(
         &self,
         connection: &UserConnection,
-        request: &mut Request<Incoming>,
+        request: &mut Request<ReceivedBody>,
     ) -> Option<Response<String>> {
         if !websocket::is_from_node(request) || !self.ingress.accepts_nodes() {
             return None;
@@ -106,7 +106,7 @@ impl Server {
     pub(super) async fn answer(
         &self,
         connection: &UserConnection,
-        mut request: Request<Incoming>,
+        mut request: Request<ReceivedBody>,
     ) -> Result<Response<ResponseBody>, h2::Error> {
         let method = request.method().clone();
         let user_trace = request
@@ -189,7 +189,7 @@ impl Server {
     async fn exchange(
         &self,
         connection: &UserConnection,
-        mut request: Request<Incoming>,
+        mut request: Request<ReceivedBody>,
         route: &Route,
         identity: HeaderMap,
         is_grpc: bool,
@@ -227,7 +227,7 @@ impl Server {
                 ErrorResponse::bad_request(format!("the URL cannot be forwarded: {error}"))
             })?;
         }
-        let body = RequestBody::new(Some(ReceivedBody::new(body, version)), access.clone())
+        let body = RequestBody::new(Some(body), access.clone())
             .without_trailers(route.identity_fields.clone());
         let request = Request::from_parts(head, body);
         let reserved = (version < Version::HTTP_2).then_some(&connection.reserved);
@@ -245,7 +245,7 @@ impl Server {
 /// Converts the target's response to the response for the user.
 fn finish(
     connection: &UserConnection,
-    mut response: Response<Incoming>,
+    mut response: Response<ReceivedBody>,
     target: &Target,
     access: &Arc<AccessLogEntry>,
     user_upgrade: Option<OnUpgrade>,
@@ -272,8 +272,8 @@ fn finish(
     let status = response.status();
     headers::to_user(response.headers_mut(), status, version);
     // The version of the target does not affect that of the user's connection.
-    let target_version = std::mem::replace(response.version_mut(), Version::HTTP_11);
-    Ok(response.map(|body| ReceivedBody::new(body, target_version)))
+    *response.version_mut() = Version::HTTP_11;
+    Ok(response)
 }
 
 /// Converts an error to a response.
@@ -285,7 +285,7 @@ fn failure(error: &SendError, target: &Target) -> ErrorResponse {
     if causes(error).any(|cause| cause.is::<UserBodyError>()) {
         return ErrorResponse::bad_request("the request's body ended early");
     }
-    if is_not_http(error) {
+    if matches!(error, HttpError::Http1(error) if is_not_http(error)) {
         return ErrorResponse::new(
             Reason::Unsupported,
             format!(
@@ -310,7 +310,7 @@ fn is_not_http(error: &hyper::Error) -> bool {
         || error.is_canceled()
         || error.is_closed()
         || error.is_body_write_aborted()
-        || causes(error).any(|cause| cause.is::<std::io::Error>() || cause.is::<h2::Error>());
+        || causes(error).any(|cause| cause.is::<std::io::Error>());
     error.is_parse() || !broke
 }
 

@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use http::header::{ACCEPT, AUTHORIZATION, COOKIE};
 use http::{HeaderMap, HeaderName, HeaderValue, Request};
-use hyper::body::Incoming;
 use mesh_proto::refusal::Reason;
 
 use super::forwarded::Client;
@@ -12,6 +11,7 @@ use super::respond::ErrorResponse;
 use super::route::requested;
 use super::site_path::PathReadings;
 use crate::config::LoginService;
+use crate::http::body::ReceivedBody;
 use crate::http::web;
 use crate::http::{hop_by_hop, request_target};
 use crate::proxy::ingress::auth;
@@ -27,7 +27,7 @@ impl LoginQuery {
     /// Describes `request`. For a site, `host` must be the name that selected it.
     pub(super) fn new(
         service: &Arc<LoginService>,
-        request: &Request<Incoming>,
+        request: &Request<ReceivedBody>,
         client: &Client,
         host: Option<&str>,
     ) -> Result<Self, ErrorResponse> {

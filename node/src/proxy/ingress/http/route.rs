@@ -2,7 +2,6 @@
 
 use http::uri::{Authority, PathAndQuery};
 use http::{HeaderMap, HeaderValue, Method, Request, Version};
-use hyper::body::Incoming;
 use mesh_proto::principal::Principal;
 use mesh_proto::refusal::Reason;
 use mesh_proto::site::SiteTable;
@@ -20,6 +19,7 @@ use super::site_path::{PathReadings, UrlMapping};
 use crate::config::{
     AgentSelector, AuthSpec, Authorities, Backend, IngressProtocol, Site, SiteScheme,
 };
+use crate::http::body::ReceivedBody;
 use crate::http::web;
 use crate::http::{hop_by_hop, request_target};
 use crate::proxy::ingress::{IngressSettings, auth};
@@ -61,7 +61,7 @@ impl Server {
     pub(super) fn route(
         &self,
         connection: &UserConnection,
-        request: &mut Request<Incoming>,
+        request: &mut Request<ReceivedBody>,
         access: &AccessLogEntry,
     ) -> Result<Route, ErrorResponse> {
         let settings = self.ingress.settings();
@@ -137,7 +137,7 @@ impl Server {
 impl Lookup<'_> {
     fn by_path(
         self,
-        request: &mut Request<Incoming>,
+        request: &mut Request<ReceivedBody>,
         host: Option<&HeaderValue>,
     ) -> Result<Route, ErrorResponse> {
         let (server, settings, access) = (self.server, self.settings, self.access);
@@ -186,7 +186,7 @@ impl Lookup<'_> {
 
     fn by_site(
         self,
-        request: &mut Request<Incoming>,
+        request: &mut Request<ReceivedBody>,
         host: HeaderValue,
         name: &str,
     ) -> Result<Route, ErrorResponse> {
@@ -307,7 +307,7 @@ impl Lookup<'_> {
 
     fn authenticate(
         &self,
-        request: &mut Request<Incoming>,
+        request: &mut Request<ReceivedBody>,
         site: &Site,
         name: &str,
     ) -> Result<Principal, ErrorResponse> {
@@ -351,7 +351,7 @@ impl Lookup<'_> {
     }
 }
 
-pub(super) fn requested(request: &Request<Incoming>) -> &str {
+pub(super) fn requested(request: &Request<ReceivedBody>) -> &str {
     request
         .uri()
         .path_and_query()

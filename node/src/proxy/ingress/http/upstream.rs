@@ -13,7 +13,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::{Request, Response, Version};
-use hyper::body::Incoming;
 use mesh_proto::name::{AgentName, AgentRef};
 use mesh_proto::refusal::Reason;
 use parking_lot::{Mutex, MutexGuard};
@@ -33,6 +32,8 @@ use super::pool::{KeptCounts, Pool, PoolKey, PoolLimits, SURPLUS_IDLE_MAX};
 use super::route::Route;
 use super::target_tls;
 use crate::config::AgentSelector;
+use crate::http::body::ReceivedBody;
+use crate::http::error::HttpError;
 use crate::http::executor::TrackedExecutor;
 use crate::proxy::Stream;
 use crate::proxy::ingress::Ingress;
@@ -53,7 +54,7 @@ pub(super) enum SendError {
     Dial(#[from] DialError),
     /// The connection broke, or the target did not respond with HTTP.
     #[error("through agent {0}: {1}")]
-    Http(AgentRef, hyper::Error),
+    Http(AgentRef, HttpError),
 }
 
 /// The attempt to send a request through one agent.
@@ -70,6 +71,8 @@ enum DeliveryError {
     Unreached(DialError, Box<Request<RequestBody>>),
     /// The target may have received the request.
     Http(hyper::Error),
+    /// The same over HTTP/2.
+    Http2(HttpError),
     /// Like `Http`, but on a new connection, so the cause is not a timeout of idle connections.
     NewConnection(hyper::Error),
 }
@@ -142,7 +145,7 @@ impl Upstream {
         mut request: Request<RequestBody>,
         reserved: Option<&ReservedConnections>,
         access: &Arc<AccessLogEntry>,
-    ) -> Result<Response<Incoming>, SendError> {
+    ) -> Result<Response<ReceivedBody>, SendError> {
         let backend = &route.backend;
         let bound = reserved
             .and_then(|reserved| reserved.agent_for(route, &self.router))
@@ -174,7 +177,8 @@ impl Upstream {
             let sent = if request.version() == Version::HTTP_2 {
                 Box::pin(self.send_http2(&delivery, request)).await
             } else {
-                self.send_http1(&delivery, request).await
+                let sent = self.send_http1(&delivery, request).await;
+                sent.map(|response| response.map(ReceivedBody::Http1))
             };
             match sent {
                 Ok(response) => {
@@ -193,9 +197,12 @@ impl Upstream {
                     let lost = attempt.request.error(Reason::Lost, error.to_string());
                     let agent = lost.agent.clone();
                     attempts.failed(attempt, lost);
-                    return Err(SendError::Http(agent, error));
+                    return Err(SendError::Http(agent, error.into()));
                 }
                 Err(DeliveryError::Http(error) | DeliveryError::NewConnection(error)) => {
+                    return Err(SendError::Http(attempt.request.agent, error.into()));
+                }
+                Err(DeliveryError::Http2(error)) => {
                     return Err(SendError::Http(attempt.request.agent, error));
                 }
             }

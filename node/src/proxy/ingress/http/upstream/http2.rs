@@ -3,8 +3,6 @@
 use std::sync::Arc;
 
 use http::{Request, Response};
-use hyper::body::Incoming;
-use hyper::client::conn::http2::SendRequest;
 use mesh_proto::name::AgentRef;
 use mesh_proto::refusal::Reason;
 use mesh_proto::wire::TraceContext;
@@ -13,8 +11,9 @@ use tokio::sync::OnceCell;
 use tokio::time::Instant;
 
 use super::{Delivery, DeliveryError, Pool, RequestBody, Transport, Upstream, stream_of};
-use crate::http::client::{self, HTTP2_REQUESTS_MAX};
+use crate::http::body::ReceivedBody;
 use crate::http::hop_by_hop;
+use crate::http::http2::{Http2Sender, REQUESTS_MAX, SendFailure};
 use crate::proxy::router::{DialError, DialVersion, Router};
 
 /// Keeps a connection open. The pool has one lease, and each request has one until its response ends.
@@ -26,19 +25,20 @@ struct Http2Connection {
     agent: AgentRef,
     dial_version: DialVersion,
     /// The first request dials, and the others wait for its result.
-    dialled: OnceCell<Result<Http2Sender, DialError>>,
+    dialled: OnceCell<Result<DialledSender, DialError>>,
 }
 
 #[derive(Debug)]
-struct Http2Sender {
-    requests: SendRequest<RequestBody>,
+struct DialledSender {
+    requests: Http2Sender,
     dialled_by: TraceContext,
     is_single_use: bool,
 }
 
 impl Http2Lease {
     pub(super) fn is_usable(&self, router: &Router) -> bool {
-        let is_open = |sender: &Http2Sender| !sender.is_single_use && !sender.requests.is_closed();
+        let is_open =
+            |sender: &DialledSender| !sender.is_single_use && !sender.requests.is_closed();
         self.0
             .dialled
             .get()
@@ -47,7 +47,13 @@ impl Http2Lease {
     }
 
     fn has_capacity(&self) -> bool {
-        Arc::strong_count(&self.0) <= HTTP2_REQUESTS_MAX as usize
+        let sender = self
+            .0
+            .dialled
+            .get()
+            .and_then(|dialled| dialled.as_ref().ok());
+        Arc::strong_count(&self.0) <= REQUESTS_MAX as usize
+            && !sender.is_some_and(|sender| sender.requests.has_bulk_transfer())
     }
 }
 
@@ -61,7 +67,7 @@ impl Upstream {
         &self,
         delivery: &Delivery<'_>,
         mut request: Request<RequestBody>,
-    ) -> Result<Response<Incoming>, DeliveryError> {
+    ) -> Result<Response<ReceivedBody>, DeliveryError> {
         let mut may_share = !hop_by_hop::authenticates_connection(request.headers());
         loop {
             let lease = if may_share {
@@ -86,7 +92,6 @@ impl Upstream {
                 continue;
             }
             delivery.access.set_dial_trace(sender.dialled_by);
-            let mut requests = sender.requests.clone();
             let silence = async {
                 // The call cannot be repeated, but later ones avoid the connection once the silence is detected.
                 self.router.silence(delivery.dial).await;
@@ -94,7 +99,7 @@ impl Upstream {
             };
             let sent = tokio::select! {
                 biased;
-                sent = requests.try_send_request(request) => sent,
+                sent = sender.requests.send(request) => sent,
                 never = silence => never,
             };
             match sent {
@@ -102,9 +107,9 @@ impl Upstream {
                     response.extensions_mut().insert(lease);
                     return Ok(response);
                 }
-                Err(mut failed) => match failed.take_message().filter(|_| is_reused) {
-                    Some(unsent) => request = unsent,
-                    None => return Err(DeliveryError::Http(failed.into_error())),
+                Err(SendFailure { error, unsent }) => match unsent.filter(|_| is_reused) {
+                    Some(unsent) => request = *unsent,
+                    None => return Err(DeliveryError::Http2(error)),
                 },
             }
         }
@@ -131,7 +136,7 @@ impl Upstream {
         lease
     }
 
-    async fn connect_http2(&self, delivery: &Delivery<'_>) -> Result<Http2Sender, DialError> {
+    async fn connect_http2(&self, delivery: &Delivery<'_>) -> Result<DialledSender, DialError> {
         let Delivery { key, dial, .. } = delivery;
         let until = Instant::now() + dial.deadline;
         let unsupported = || {
@@ -153,8 +158,8 @@ impl Upstream {
             return Err(unsupported());
         }
         let is_single_use = stream_of(&transport).is_single_use();
-        match tokio::time::timeout_at(until, client::http2(transport, &self.executor)).await {
-            Ok(Some(requests)) => Ok(Http2Sender { requests, dialled_by: dial.trace, is_single_use }),
+        match tokio::time::timeout_at(until, Http2Sender::start(transport, &self.executor)).await {
+            Ok(Some(requests)) => Ok(DialledSender { requests, dialled_by: dial.trace, is_single_use }),
             Ok(None) => Err(unsupported()),
             Err(_) => Err(dial.error(Reason::Timeout, format!("the target did not begin HTTP/2 within {:?}; check that a gRPC server listens there", dial.deadline))),
         }

@@ -1,0 +1,102 @@
+//! The head and the body of a message that is sent.
+
+use std::error::Error;
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+
+use bytes::Bytes;
+use h2::{Reason, SendStream};
+use http::header::{CONNECTION, CONTENT_LENGTH, TE, TRANSFER_ENCODING, UPGRADE};
+use http::{HeaderMap, HeaderName};
+use http_body::{Body, Frame};
+
+/// The fields that HTTP/2 forbids (RFC 9113, section 8.2.2).
+static CONNECTION_FIELDS: [HeaderName; 5] = [
+    CONNECTION,
+    TRANSFER_ENCODING,
+    UPGRADE,
+    HeaderName::from_static("keep-alive"),
+    HeaderName::from_static("proxy-connection"),
+];
+
+/// Removes the fields for which h2 would reject a message, and adds the length of `body` if it is known.
+pub(super) fn prepare_head(headers: &mut HeaderMap, body: &impl Body) {
+    for name in &CONNECTION_FIELDS {
+        headers.remove(name);
+    }
+    if headers.get_all(TE).iter().any(|value| value != "trailers") {
+        headers.remove(TE);
+    }
+    if !body.is_end_stream()
+        && let Some(length) = body.size_hint().exact()
+    {
+        headers
+            .entry(CONTENT_LENGTH)
+            .or_insert_with(|| length.into());
+    }
+}
+
+/// Sends `body` until it ends or the peer resets the stream. If it fails, resets the stream with the code in its error.
+pub(super) async fn send_body<B>(mut stream: SendStream<Bytes>, mut body: B)
+where
+    B: Body<Data = Bytes, Error: Into<Box<dyn Error + Send + Sync>>> + Unpin,
+{
+    let mut waiting = None;
+    if let Err(reason) = poll_fn(|cx| poll_send(&mut stream, &mut body, &mut waiting, cx)).await {
+        // Has no effect if the stream is closed.
+        stream.send_reset(reason);
+    }
+}
+
+/// `waiting` has data for which the stream has no room yet, and whether it is the last.
+fn poll_send<B>(
+    stream: &mut SendStream<Bytes>,
+    body: &mut B,
+    waiting: &mut Option<(Bytes, bool)>,
+    cx: &mut Context<'_>,
+) -> Poll<Result<(), Reason>>
+where
+    B: Body<Data = Bytes, Error: Into<Box<dyn Error + Send + Sync>>> + Unpin,
+{
+    let failed = |_: h2::Error| Reason::INTERNAL_ERROR;
+    while stream.poll_reset(cx).is_pending() {
+        if waiting.is_some() {
+            while stream.capacity() == 0 {
+                ready!(stream.poll_capacity(cx))
+                    .ok_or(Reason::INTERNAL_ERROR)?
+                    .map_err(failed)?;
+            }
+        }
+        if let Some((data, is_last)) = waiting.take() {
+            stream.send_data(data, is_last).map_err(failed)?;
+            if is_last {
+                break;
+            }
+        }
+        let frame = ready!(Pin::new(&mut *body).poll_frame(cx)).transpose();
+        let Some(frame) = frame.map_err(|error| reset_reason(&*error.into()))? else {
+            return Poll::Ready(stream.send_data(Bytes::new(), true).map_err(failed));
+        };
+        match frame.into_data().map_err(Frame::into_trailers) {
+            // Peers limit the number of empty frames.
+            Ok(data) if data.is_empty() => {}
+            Ok(data) => {
+                // Only now, and only one byte, because reserved room is missing for the connection's other streams.
+                stream.reserve_capacity(1);
+                *waiting = Some((data, body.is_end_stream()));
+            }
+            Err(Ok(trailers)) => {
+                return Poll::Ready(stream.send_trailers(trailers).map_err(failed));
+            }
+            Err(Err(_)) => {}
+        }
+    }
+    Poll::Ready(Ok(()))
+}
+
+fn reset_reason(error: &(dyn Error + 'static)) -> Reason {
+    std::iter::successors(Some(error), |&cause| cause.source())
+        .find_map(|cause| cause.downcast_ref::<h2::Error>()?.reason())
+        .unwrap_or(Reason::INTERNAL_ERROR)
+}

@@ -1,0 +1,300 @@
+//! Windows on a path of 300 Mbit/s, in virtual time. Each test checks uploads and downloads.
+
+use std::convert::Infallible;
+use std::future::pending;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use futures_util::{StreamExt as _, stream};
+use http::{Request, Response};
+use http_body::Frame;
+use http_body_util::{BodyExt as _, StreamBody};
+use hyper::service::service_fn;
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, duplex, split};
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio_util::sync::CancellationToken;
+
+use super::windows::{GROWTH_BYTES_MAX, STREAM_BYTES_MIN, WindowBudget};
+use super::{Http2Sender, Http2Server, SEND_BUFFER_BYTES_MAX};
+use crate::http::body::ReceivedBody;
+use crate::http::executor::TrackedExecutor;
+use crate::http::transparent::{RelayBody, full};
+
+const SECOND: Duration = Duration::from_secs(1);
+const LONG: Duration = Duration::from_millis(150);
+const BYTES_PER_SECOND: f64 = 300e6 / 8.0;
+const BUDGET_BYTES: usize = 128 << 20;
+const FRAME_BYTES: usize = 16 << 10;
+
+/// The most bytes that a stalled stream takes from its source if its window has not grown.
+const STALLED_BYTES: usize = STREAM_BYTES_MIN as usize + SEND_BUFFER_BYTES_MAX + 2 * FRAME_BYTES;
+
+#[derive(Debug, Clone, Copy)]
+enum Direction {
+    Upload,
+    Download,
+}
+
+const DIRECTIONS: [Direction; 2] = [Direction::Upload, Direction::Download];
+
+/// A connection whose server passes each request to the test.
+struct Path {
+    direction: Direction,
+    sender: Http2Sender,
+    requests: mpsc::Receiver<(ReceivedBody, mpsc::Sender<RelayBody>)>,
+    budget: &'static WindowBudget,
+    tasks: JoinSet<()>,
+}
+
+impl Path {
+    async fn new(direction: Direction, round_trip: Duration, budget_bytes: usize) -> Self {
+        let budget = &*Box::leak(Box::new(WindowBudget::new(budget_bytes)));
+        let ((client, near), (far, accepted)) = (duplex(64 << 10), duplex(64 << 10));
+        let (near, far) = (split(near), split(far));
+        let mut tasks = JoinSet::new();
+        tasks.spawn(carry(near.0, far.1, round_trip / 2));
+        tasks.spawn(carry(far.0, near.1, round_trip / 2));
+        let (received, requests) = mpsc::channel(1);
+        let service = service_fn(move |request: Request<ReceivedBody>| {
+            let received = received.clone();
+            async move {
+                let (respond, mut response) = mpsc::channel(1);
+                received.send((request.into_body(), respond)).await.unwrap();
+                Ok::<_, h2::Error>(Response::new(response.recv().await.unwrap()))
+            }
+        });
+        let executor = TrackedExecutor::new(CancellationToken::new());
+        let mut server = Http2Server::new(executor.clone());
+        server.budget = budget;
+        tasks.spawn(async { drop(server.serve(accepted, service, pending()).await) });
+        let sender = Http2Sender::with_budget(client, &executor, budget).await;
+        Self {
+            direction,
+            sender: sender.unwrap(),
+            requests,
+            budget,
+            tasks,
+        }
+    }
+
+    /// Sends `body`, and returns its receiving end.
+    async fn send(&mut self, body: RelayBody) -> ReceivedBody {
+        let (upload, download) = match self.direction {
+            Direction::Upload => (body, full("")),
+            Direction::Download => (full(""), body),
+        };
+        let request = Request::post("http://web/").body(upload).unwrap();
+        let (response, upload) = tokio::join!(self.sender.send(request), async {
+            let (upload, respond) = self.requests.recv().await.unwrap();
+            respond.try_send(download).unwrap();
+            upload
+        });
+        match self.direction {
+            Direction::Upload => upload,
+            Direction::Download => response.unwrap().into_body(),
+        }
+    }
+
+    /// Sends an endless body. Also returns the number of bytes that were taken from it.
+    async fn open(&mut self, frame_bytes: usize) -> (ReceivedBody, Arc<AtomicUsize>) {
+        let taken = Arc::new(AtomicUsize::new(0));
+        let (counter, data) = (taken.clone(), Bytes::from(vec![7; frame_bytes]));
+        let frames = stream::repeat_with(move || {
+            counter.fetch_add(frame_bytes, Ordering::Relaxed);
+            Ok(Frame::data(data.clone()))
+        });
+        let body = self.send(StreamBody::new(frames).boxed_unsync()).await;
+        (body, taken)
+    }
+
+    fn free_bytes(&self) -> usize {
+        *self.budget.free_bytes.lock()
+    }
+}
+
+/// One direction of the path. Its queue holds more than all windows.
+async fn carry(
+    mut from: impl AsyncRead + Unpin,
+    mut to: impl AsyncWrite + Unpin,
+    latency: Duration,
+) {
+    let (sent, mut arriving) = mpsc::channel(1 << 16);
+    let sending = async move {
+        let (mut busy_until, mut bytes) = (Instant::now(), BytesMut::new());
+        loop {
+            bytes.reserve(FRAME_BYTES);
+            let Ok(length @ 1..) = from.read_buf(&mut bytes).await else {
+                break;
+            };
+            busy_until =
+                busy_until.max(Instant::now()) + SECOND.mul_f64(length as f64 / BYTES_PER_SECOND);
+            let _ = sent.send((busy_until + latency, bytes.split())).await;
+        }
+    };
+    let delivering = async {
+        while let Some((at, bytes)) = arriving.recv().await {
+            sleep_until(at).await;
+            let _ = to.write_all(&bytes).await;
+        }
+        let _ = to.shutdown().await;
+    };
+    tokio::join!(sending, delivering);
+}
+
+/// Reads for `time`, and returns the number of bytes.
+async fn read_for(body: &mut ReceivedBody, time: Duration) -> usize {
+    let mut bytes = 0;
+    let reading = async {
+        loop {
+            let frame = body.frame().await.unwrap().unwrap();
+            bytes += frame.into_data().unwrap().len();
+        }
+    };
+    let _: Result<Infallible, _> = timeout(time, reading).await;
+    bytes
+}
+
+async fn megabits(body: &mut ReceivedBody) -> usize {
+    read_for(body, SECOND).await * 8 / 1_000_000
+}
+
+#[tokio::test(start_paused = true)]
+async fn one_stream_fills_a_long_path() {
+    for direction in DIRECTIONS {
+        let mut path = Path::new(direction, LONG, BUDGET_BYTES).await;
+        let (mut body, _) = path.open(FRAME_BYTES).await;
+        read_for(&mut body, 2 * SECOND).await;
+        for _ in 0..3 {
+            let rate = megabits(&mut body).await;
+            assert!(rate >= 295, "{direction:?}: {rate} Mbit/s");
+        }
+        let is_download = matches!(direction, Direction::Download);
+        assert_eq!(path.sender.has_bulk_transfer(), is_download);
+        drop(body);
+        assert!(!path.sender.has_bulk_transfer());
+        sleep(3 * SECOND).await;
+        assert_eq!(path.free_bytes(), BUDGET_BYTES, "{direction:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_budget_limits_growth_and_returns_when_a_connection_breaks() {
+    for direction in DIRECTIONS {
+        for (budget_bytes, rates) in [(0, 9..16), (2 << 20, 80..140)] {
+            let mut path = Path::new(direction, LONG, budget_bytes).await;
+            let (mut body, _) = path.open(FRAME_BYTES).await;
+            read_for(&mut body, 2 * SECOND).await;
+            let rate = megabits(&mut body).await;
+            assert!(rates.contains(&rate), "{direction:?}: {rate} Mbit/s");
+            assert_eq!(path.free_bytes(), 0);
+            let budget = path.budget;
+            path.tasks.shutdown().await;
+            drop((path, body));
+            sleep(LONG).await;
+            assert_eq!(*budget.free_bytes.lock(), budget_bytes, "{direction:?}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn unread_and_slow_streams_keep_small_windows() {
+    for direction in DIRECTIONS {
+        let mut path = Path::new(direction, LONG, BUDGET_BYTES).await;
+        let mut unread = Vec::new();
+        for _ in 0..10 {
+            unread.push(path.open(FRAME_BYTES).await);
+        }
+        let (mut slow, _) = path.open(FRAME_BYTES).await;
+        for _ in 0..100 {
+            slow.frame().await.unwrap().unwrap();
+            sleep(SECOND / 20).await;
+            assert_eq!(path.free_bytes(), BUDGET_BYTES, "{direction:?}");
+        }
+        for (_, taken) in unread {
+            assert!(taken.load(Ordering::Relaxed) <= STALLED_BYTES, "{taken:?}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn small_frames_keep_small_windows() {
+    for direction in DIRECTIONS {
+        let mut path = Path::new(direction, LONG, BUDGET_BYTES).await;
+        let (mut body, _) = path.open(200).await;
+        read_for(&mut body, SECOND).await;
+        assert_eq!(path.free_bytes(), BUDGET_BYTES, "{direction:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn fast_streams_that_stall_are_bounded_and_block_no_other() {
+    const STREAMS: usize = 8;
+    for direction in DIRECTIONS {
+        let mut path = Path::new(direction, LONG, BUDGET_BYTES).await;
+        let mut stalled = Vec::new();
+        for _ in 0..STREAMS {
+            let (mut body, taken) = path.open(FRAME_BYTES).await;
+            let read = read_for(&mut body, 2 * SECOND).await;
+            assert!(read > 1 << 20, "{direction:?}: {read}");
+            stalled.push((body, taken, read));
+        }
+        sleep(5 * SECOND).await;
+        let held = stalled
+            .iter()
+            .map(|(_, taken, read)| taken.load(Ordering::Relaxed) - read);
+        let growth = held.sum::<usize>() - STREAMS * STALLED_BYTES;
+        assert!(growth <= BUDGET_BYTES - path.free_bytes(), "{direction:?}");
+        assert!(
+            growth <= GROWTH_BYTES_MAX * 3 / 2,
+            "{direction:?}: {growth}"
+        );
+        // Each continues after what it holds.
+        for (mut body, ..) in stalled {
+            read_for(&mut body, LONG).await;
+            assert!(read_for(&mut body, 4 * LONG).await > 0, "{direction:?}");
+        }
+        sleep(5 * SECOND).await;
+        assert_eq!(path.free_bytes(), BUDGET_BYTES, "{direction:?}");
+    }
+}
+
+/// The pause comes at several amounts, because h2 has renewed another part of the window at each.
+#[tokio::test(start_paused = true)]
+async fn a_stream_continues_after_its_window_has_shrunk() {
+    for direction in DIRECTIONS {
+        for frames in [300, 350, 400] {
+            let mut path = Path::new(direction, LONG, BUDGET_BYTES).await;
+            let data = Bytes::from(vec![7; FRAME_BYTES]);
+            let pause = stream::once(sleep(10 * SECOND)).map(|()| Bytes::from("end"));
+            let source = stream::repeat(data).take(frames).chain(pause);
+            let source = StreamBody::new(source.map(|data| Ok(Frame::data(data))));
+            let body = path.send(source.boxed_unsync()).await;
+            let body = timeout(15 * SECOND, body.collect()).await.unwrap().unwrap();
+            assert_eq!(body.to_bytes().len(), frames * FRAME_BYTES + 3);
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn responses_get_a_date_and_a_length_and_lose_forbidden_fields() {
+    let (client, accepted) = duplex(1024);
+    let executor = TrackedExecutor::new(CancellationToken::new());
+    let service = service_fn(|_| async {
+        let response = Response::builder().header("connection", "close");
+        Ok::<_, h2::Error>(response.body(full("text")).unwrap())
+    });
+    tokio::spawn(Http2Server::new(executor.clone()).serve(accepted, service, pending()));
+    let sender = Http2Sender::start(client, &executor).await.unwrap();
+    let request = Request::get("http://web/").header("te", "gzip");
+    let response = sender.send(request.body(full("")).unwrap()).await.unwrap();
+    assert_eq!(response.headers().len(), 2);
+    assert_eq!(response.headers()["content-length"], "4");
+    assert!(response.headers().contains_key("date"));
+    // The connection ends with its last user.
+    drop((sender, response));
+    timeout(5 * SECOND, executor.join()).await.unwrap();
+}

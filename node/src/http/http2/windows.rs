@@ -1,0 +1,318 @@
+//! The receive windows of a connection.
+//!
+//! A stream carries at most one window in a round trip, and holds one window when its reader stalls. The window is
+//! therefore small, and grows only while a reader takes a large part of it in each round trip. h2 has one size for all
+//! streams of a connection, so each open body counts with that size, against a limit for the connection and a budget
+//! for the process. The connection's window grows by the same amount, so that stalled streams leave the others as much
+//! room as before.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use h2::{FlowControl, Ping, PingPong};
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tokio::time::{Instant, timeout, timeout_at};
+
+/// The window of a stream before it grows, in bytes.
+pub(super) const STREAM_BYTES_MIN: u32 = 256 << 10;
+const BASE_BYTES: usize = STREAM_BYTES_MIN as usize;
+
+/// The most bytes by which the windows of a connection's streams grow together.
+pub(super) const GROWTH_BYTES_MAX: usize = 16 << 20;
+
+/// The most bytes that a connection takes from the budget. New streams have the grown window for a round trip, until the
+/// peer knows the smaller one.
+const GRANT_BYTES_MAX: usize = 2 * GROWTH_BYTES_MAX;
+
+/// A window holds the data of this many round trips. h2 renews it when a third was read, so less than 1.5 limits the rate.
+const ROUND_TRIPS: f64 = 3.0;
+
+/// On shorter paths, windows do not grow, because the measured time is mostly that of busy processors.
+const ROUND_TRIP_MIN: Duration = Duration::from_millis(2);
+
+/// Longer times count as this one, because the peer may have been stopped.
+const ROUND_TRIP_MAX: Duration = Duration::from_secs(1);
+
+/// The least duration of a sample of the rate. It otherwise takes a round trip.
+const SAMPLE_MIN: Duration = Duration::from_millis(20);
+
+/// How long a window is kept after its last use, so that it outlasts a loss, or the pause before the next request.
+const HOLD: Duration = Duration::from_secs(2);
+
+/// Sampling ends after this many samples without a grown window, by which time the peer has acknowledged the small one.
+const QUIET_SAMPLES: u32 = 3;
+
+/// Smaller bodies are not watched, and fewer bytes start no sample.
+const SMALL_BYTES: usize = 64 << 10;
+
+/// Smaller frames cause no growth, because h2 closes a connection on which too many of them wait.
+const FRAME_BYTES_MIN: usize = 256;
+
+/// The window from which a transfer counts as bulk, in bytes.
+const BULK_BYTES: usize = 2 << 20;
+
+pub(super) static PROCESS_BUDGET: WindowBudget = WindowBudget::new(128 << 20);
+
+/// The bytes by which windows may still grow. Without any, transfers continue with the windows that they have.
+#[derive(Debug)]
+pub(super) struct WindowBudget {
+    pub(super) free_bytes: Mutex<usize>,
+}
+
+impl WindowBudget {
+    pub(super) const fn new(bytes: usize) -> Self {
+        Self {
+            free_bytes: Mutex::new(bytes),
+        }
+    }
+}
+
+/// The windows of one connection, shared by its task and its bodies.
+#[derive(Debug)]
+pub(super) struct Windows {
+    budget: &'static WindowBudget,
+    /// Locked before h2's streams and the budget.
+    state: Mutex<State>,
+    /// Wakes [`Self::tune`].
+    changed: Notify,
+    body_began: Notify,
+}
+
+#[derive(Debug)]
+struct State {
+    /// By stream ID.
+    bodies: BTreeMap<u32, WatchedBody>,
+    /// The shortest measured time.
+    round_trip: Option<Duration>,
+    /// The window of each stream, as it was last sent to the peer.
+    stream_bytes: usize,
+    /// Taken from the budget.
+    granted_bytes: usize,
+    /// Whether streams can hold more than before their growth, as far as the last check found.
+    has_grown: bool,
+    is_sampling: bool,
+}
+
+#[derive(Debug)]
+struct WatchedBody {
+    flow: FlowControl,
+    /// Since the start of the last sample.
+    read_bytes: usize,
+    /// The part of them in frames of at least [`FRAME_BYTES_MIN`].
+    bulk_bytes: usize,
+}
+
+impl Windows {
+    pub(super) fn new(budget: &'static WindowBudget) -> Arc<Self> {
+        Arc::new(Self {
+            budget,
+            state: Mutex::new(State {
+                bodies: BTreeMap::new(),
+                round_trip: None,
+                stream_bytes: BASE_BYTES,
+                granted_bytes: 0,
+                has_grown: false,
+                is_sampling: false,
+            }),
+            changed: Notify::new(),
+            body_began: Notify::new(),
+        })
+    }
+
+    /// Counts a body until the result is dropped, unless its `length` is small.
+    pub(super) fn watch(
+        self: &Arc<Self>,
+        flow: &FlowControl,
+        length: Option<u64>,
+    ) -> Option<BodyMeter> {
+        if length.is_some_and(|length| length <= SMALL_BYTES as u64) {
+            return None;
+        }
+        let (id, flow) = (flow.stream_id().as_u32(), flow.clone());
+        let mut state = self.state.lock();
+        state.bodies.insert(
+            id,
+            WatchedBody {
+                flow,
+                read_bytes: 0,
+                bulk_bytes: 0,
+            },
+        );
+        if state.has_grown {
+            self.changed.notify_one();
+        }
+        self.body_began.notify_one();
+        let windows = self.clone();
+        Some(BodyMeter { windows, id })
+    }
+
+    /// Completes when a body was watched.
+    pub(super) async fn first_body(&self) {
+        self.body_began.notified().await;
+    }
+
+    /// Sends a ping, and records its time. Windows do not grow before the first one.
+    pub(super) async fn measure(&self, pings: &mut PingPong) -> Result<(), h2::Error> {
+        let sent_at = Instant::now();
+        pings.ping(Ping::opaque()).await?;
+        let round_trip = &mut self.state.lock().round_trip;
+        *round_trip = Some(round_trip.unwrap_or(ROUND_TRIP_MAX).min(sent_at.elapsed()));
+        Ok(())
+    }
+
+    pub(super) fn has_bulk_transfer(&self) -> bool {
+        let state = self.state.lock();
+        state.stream_bytes >= BULK_BYTES && !state.bodies.is_empty()
+    }
+
+    /// Adjusts the windows while it is polled. `set_stream` sets that of each stream, and returns false while the peer
+    /// has not acknowledged the previous one. `set_connection` receives the bytes to add to that of the connection.
+    pub(super) async fn tune(
+        &self,
+        set_stream: impl Fn(u32) -> bool,
+        set_connection: impl Fn(u32),
+    ) -> Infallible {
+        let fit = |wanted| {
+            let state = &mut *self.state.lock();
+            let before = state.granted_bytes;
+            state.fit(wanted, self.budget, &set_stream);
+            if state.granted_bytes != before {
+                set_connection(u32::try_from(state.granted_bytes).unwrap_or_default());
+            }
+        };
+        loop {
+            let has_grown = self.state.lock().has_grown;
+            if has_grown {
+                // h2 does not report when stalled streams have less data, or when the peer acknowledges a window.
+                let _ = timeout(HOLD, self.changed.notified()).await;
+            } else {
+                self.changed.notified().await;
+            }
+            let (mut wanted, mut used_at) = (BASE_BYTES, Instant::now());
+            let mut quiet_samples = 0;
+            while quiet_samples < QUIET_SAMPLES {
+                let began = Instant::now();
+                let end = began + self.state.lock().begin_sample();
+                while timeout_at(end, self.changed.notified()).await.is_ok() {
+                    fit(wanted);
+                }
+                let needed = self.state.lock().needed_bytes(began.elapsed());
+                let is_expired = used_at.elapsed() > HOLD;
+                if needed > wanted || is_expired {
+                    wanted = needed;
+                }
+                if needed > wanted / 2 {
+                    used_at = Instant::now();
+                }
+                fit(wanted);
+                let is_quiet = wanted.max(self.state.lock().stream_bytes) == BASE_BYTES;
+                quiet_samples = if is_quiet { quiet_samples + 1 } else { 0 };
+            }
+            self.state.lock().is_sampling = false;
+        }
+    }
+}
+
+impl Drop for Windows {
+    fn drop(&mut self) {
+        self.state.get_mut().set_grant(0, self.budget);
+    }
+}
+
+impl State {
+    /// Returns the duration of the sample.
+    fn begin_sample(&mut self) -> Duration {
+        self.is_sampling = true;
+        for body in self.bodies.values_mut() {
+            (body.read_bytes, body.bulk_bytes) = (0, 0);
+        }
+        self.round_trip.unwrap_or_default().max(SAMPLE_MIN)
+    }
+
+    /// Returns the window for the fastest reader of a sample.
+    fn needed_bytes(&self, sample: Duration) -> usize {
+        let Some(round_trip) = self.round_trip.filter(|time| *time >= ROUND_TRIP_MIN) else {
+            return BASE_BYTES;
+        };
+        let fastest = self.bodies.values().map(|body| body.bulk_bytes).max();
+        let bytes = fastest.unwrap_or(0) as f64 * ROUND_TRIPS * round_trip.div_duration_f64(sample);
+        (bytes as usize).clamp(BASE_BYTES, BASE_BYTES + GROWTH_BYTES_MAX)
+    }
+
+    /// Sets the window as close to `wanted` as the limits allow, and keeps as much of the budget as streams can fill.
+    fn fit(&mut self, wanted: usize, budget: &WindowBudget, set_stream: impl Fn(u32) -> bool) {
+        let excess = |bytes: usize| bytes.saturating_sub(BASE_BYTES);
+        let streams = self.bodies.len().max(1);
+        let unread = self.bodies.values().map(|body| body.flow.used_capacity());
+        let backlog: usize = unread.map(excess).sum();
+        let growth = excess(wanted)
+            .saturating_mul(streams)
+            .saturating_add(backlog)
+            .min(GROWTH_BYTES_MAX);
+        self.set_grant(growth.max(self.granted_bytes), budget);
+        let next = BASE_BYTES + growth.min(self.granted_bytes).saturating_sub(backlog) / streams;
+        // Small changes are not worth a frame.
+        let is_worthwhile =
+            next.abs_diff(self.stream_bytes) > self.stream_bytes / 4 || next == BASE_BYTES;
+        if next != self.stream_bytes && is_worthwhile && u32::try_from(next).is_ok_and(set_stream) {
+            self.stream_bytes = next;
+        }
+        let mut fillable = 0_usize;
+        for WatchedBody { flow, .. } in self.bodies.values_mut() {
+            // After a window has shrunk, h2 renews it only at the next read, for which no data may be able to arrive.
+            let _ = flow.release_capacity(0);
+            let unread = flow.used_capacity();
+            let acknowledged = unread.saturating_add_signed(flow.available_capacity());
+            fillable =
+                fillable.saturating_add(excess(self.stream_bytes.max(acknowledged).max(unread)));
+        }
+        let fillable = fillable.clamp(excess(self.stream_bytes), GRANT_BYTES_MAX);
+        self.has_grown = fillable > 0;
+        self.set_grant(fillable, budget);
+    }
+
+    /// Takes bytes from the budget or returns them, until the connection has `bytes` or the budget is empty.
+    fn set_grant(&mut self, bytes: usize, budget: &WindowBudget) {
+        if bytes != self.granted_bytes {
+            let mut free = budget.free_bytes.lock();
+            let available = *free + self.granted_bytes;
+            self.granted_bytes = bytes.min(available);
+            *free = available - self.granted_bytes;
+        }
+    }
+}
+
+/// Reports the reads of one body.
+#[derive(Debug)]
+pub(super) struct BodyMeter {
+    windows: Arc<Windows>,
+    id: u32,
+}
+
+impl BodyMeter {
+    pub(super) fn record_frame(&self, bytes: usize) {
+        let state = &mut *self.windows.state.lock();
+        if let Some(body) = state.bodies.get_mut(&self.id) {
+            body.read_bytes += bytes;
+            if bytes >= FRAME_BYTES_MIN {
+                body.bulk_bytes += bytes;
+            }
+            if !state.is_sampling && body.read_bytes >= SMALL_BYTES {
+                self.windows.changed.notify_one();
+            }
+        }
+    }
+}
+
+impl Drop for BodyMeter {
+    fn drop(&mut self) {
+        let mut state = self.windows.state.lock();
+        state.bodies.remove(&self.id);
+        if state.has_grown {
+            self.windows.changed.notify_one();
+        }
+    }
+}
