@@ -5,6 +5,7 @@
 //! |---|---|
 //! | `server` | serves HTTP/1 and HTTP/2 on the socket of a user |
 //! | `connection` | that socket, as hyper sees it |
+//! | `batch` | joins the writes of an HTTP/2 connection |
 //! | `client` | HTTP/1 to a target |
 //! | `http2` | HTTP/2 with users and targets, and its windows |
 //! | `error` | failures of both versions |
@@ -21,6 +22,7 @@
 //! | `exchanges` | pairs requests with responses, in bytes that are only copied |
 //! | `executor` | the tasks that hyper spawns |
 
+mod batch;
 pub(crate) mod body;
 pub(crate) mod client;
 pub(crate) mod connection;

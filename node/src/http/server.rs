@@ -13,6 +13,7 @@ use hyper::service::{Service, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::io::AsyncReadExt as _;
 
+use super::batch::batched;
 use super::body::ReceivedBody;
 use super::connection::{ConnectionState, UserIo};
 use super::error::HttpError;
@@ -108,6 +109,7 @@ impl HttpServer {
             });
         }
         io.limit_unsent_bytes();
+        let (io, flusher) = batched(io);
         let closing = async move {
             tokio::select! {
                 biased;
@@ -115,7 +117,7 @@ impl HttpServer {
                 () = idle(state) => {}
             }
         };
-        let served = Box::pin(self.http2.clone().serve(io, service, closing));
+        let served = flusher.run(self.http2.clone().serve(io, service, closing));
         let sends_pings = !self.http2.is_transparent;
         Box::pin(async move {
             tokio::select! {
