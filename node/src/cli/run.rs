@@ -26,6 +26,7 @@ use super::reload::{self, Reloader};
 use super::supervisor::Supervisor;
 use crate::app::{self, Bound, Parts, Runtimes};
 use crate::config::{ConfigFiles, LogConfig, ReplacedCertificates, Resolved, Sources};
+use crate::io::escape;
 use crate::observe::log::{Log, LogError};
 
 /// The number of task polls after which a runtime checks its sockets, even if more tasks are ready. A
@@ -180,7 +181,7 @@ pub(super) fn report_dropped(lines: u64) {
 /// If the filter is invalid, or logging was started before.
 pub(super) fn init_log(config: &LogConfig) -> Result<Log, CliError> {
     let write = |line: &[u8]| {
-        output::write(&String::from_utf8_lossy(line));
+        output::write(&escape::utf8_lossy(line));
         Ok(())
     };
     Log::start(config, write).map_err(|error| match error {

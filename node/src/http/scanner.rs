@@ -2,9 +2,12 @@
 //!
 //! It rejects nothing: after bytes that it cannot follow, it ignores the rest of the direction.
 
+use std::mem::MaybeUninit;
+
 use httparse::{EMPTY_HEADER, Header, Status};
 
 use super::server::{HEAD_BYTES_MAX, HEADERS_MAX};
+use crate::io::escape::utf8_lossy;
 
 /// The first capacity of the buffer for a head, in bytes. Most heads fit.
 const HEAD_BYTES_USUAL: usize = 1 << 10;
@@ -83,8 +86,7 @@ impl MessageScanner {
                 {
                     // httparse requires UTF-8 in a request target, but servers do not.
                     let head = std::mem::take(&mut self.buffer);
-                    self.part =
-                        after_head(&String::from_utf8_lossy(&head)).unwrap_or(MessagePart::Opaque);
+                    self.part = after_head(&utf8_lossy(&head)).unwrap_or(MessagePart::Opaque);
                 }
             }
             MessagePart::ChunkSize => {
@@ -128,10 +130,10 @@ pub(crate) struct RequestHead<'a> {
 
 impl<'a> RequestHead<'a> {
     pub(super) fn parse(head: &'a str) -> Option<Self> {
-        let mut fields = [EMPTY_HEADER; HEADERS_MAX];
-        let mut request = httparse::Request::new(&mut fields);
+        let mut fields = [MaybeUninit::uninit(); HEADERS_MAX];
+        let mut request = httparse::Request::new(&mut []);
         request
-            .parse(head.as_bytes())
+            .parse_with_uninit_headers(head.as_bytes(), &mut fields)
             .ok()
             .filter(Status::is_complete)?;
         let method = request.method?;

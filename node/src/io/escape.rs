@@ -14,6 +14,16 @@ pub(crate) fn is_unprintable(character: char) -> bool {
         || matches!(character, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
+/// Like [`String::from_utf8_lossy`], which is several times slower for valid text.
+pub(crate) fn utf8_lossy(bytes: &[u8]) -> Cow<'_, str> {
+    str::from_utf8(bytes).map_or_else(|_| String::from_utf8_lossy(bytes), Cow::Borrowed)
+}
+
+/// Whether all bytes satisfy `is_plain`. Unlike [`Iterator::all`], it compiles to vector instructions.
+pub(crate) fn has_only(text: &str, is_plain: impl Fn(u8) -> bool) -> bool {
+    text.bytes().fold(true, |all, byte| all & is_plain(byte))
+}
+
 /// Escapes all unprintable characters of a value that belongs on one line.
 pub(crate) fn line(text: &str) -> Cow<'_, str> {
     escape(text, |_| false)
@@ -32,6 +42,11 @@ pub(crate) fn output(text: &str) -> Cow<'_, str> {
 
 /// `is_kept` receives the text from an unprintable character on.
 fn escape(text: &str, is_kept: impl Fn(&str) -> bool) -> Cow<'_, str> {
+    // The usual line of the log.
+    let end = text.len() - usize::from(text.ends_with('\n') && is_kept("\n"));
+    if has_only(&text[..end], |byte| matches!(byte, b' '..=b'~')) {
+        return Cow::Borrowed(text);
+    }
     let (mut escaped, mut copied) = (String::new(), 0);
     for (at, character) in text.char_indices() {
         if !is_unprintable(character) || is_kept(&text[at..]) {
@@ -60,6 +75,8 @@ mod tests {
         let text = "é\x1b[2J\x1b[8m\r\u{9b}\u{2028}\u{202e}!";
         let escaped = r"é\u001b[2J\u001b[8m\u000d\u009b\u2028\u202e!";
         assert_eq!([line(text), output(text)], [escaped; 2]);
+        assert_eq!([line("a\n"), output("a\n")], ["a\\n", "a\n"]);
+        assert_eq!(output("a\x7f\n"), "a\\u007f\n");
         let styled = "\x1b[31m日本\x1b[0m\t\\\n";
         assert_eq!(output(styled), styled);
         assert_eq!(line(styled), r"\u001b[31m日本\u001b[0m\u0009\\n");

@@ -15,6 +15,12 @@ use tracing_subscriber::fmt::time::FormatTime;
 
 use crate::io::escape;
 
+/// The field that is written without its name.
+const MESSAGE: &str = "message";
+
+/// The first capacity of the buffer for a value, in bytes.
+const VALUE_BYTES_USUAL: usize = 128;
+
 /// The current time in UTC in RFC 3339 format, with microseconds.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Utc;
@@ -39,7 +45,7 @@ impl<'line> FormatFields<'line> for TextFields {
     fn format_fields<R: RecordFields>(&self, line: Writer<'line>, fields: R) -> fmt::Result {
         let mut visitor = FieldWriter {
             line,
-            value: String::new(),
+            value: String::with_capacity(VALUE_BYTES_USUAL),
             is_empty: true,
             result: Ok(()),
         };
@@ -57,18 +63,22 @@ struct FieldWriter<'line> {
 }
 
 impl FieldWriter<'_> {
-    fn write(&mut self, name: &str, value: &dyn fmt::Debug) -> fmt::Result {
+    /// Writes a field, whose value `write_value` writes.
+    fn write(&mut self, field: &Field, write_value: impl FnOnce(&mut Self) -> fmt::Result) {
         // The metadata of lines from the crate `log`, which the subscriber writes itself.
-        if name.starts_with("log.") {
-            return Ok(());
+        if self.result.is_ok() && !field.name().starts_with("log.") {
+            self.result = self
+                .write_name(field.name())
+                .and_then(|()| write_value(self));
         }
+    }
+
+    fn write_name(&mut self, name: &str) -> fmt::Result {
         if !std::mem::take(&mut self.is_empty) {
             self.line.write_char(' ')?;
         }
-        self.value.clear();
-        write!(self.value, "{value:?}")?;
-        if name == "message" {
-            return self.line.write_str(&escape::line(&self.value));
+        if name == MESSAGE {
+            return Ok(());
         }
         let name = name.strip_prefix("r#").unwrap_or(name);
         if self.line.has_ansi_escapes() {
@@ -77,26 +87,41 @@ impl FieldWriter<'_> {
         } else {
             self.line.write_str(name)?;
         }
-        self.line.write_char('=')?;
-        if is_word(&self.value) || is_quoted(&self.value) {
-            self.line.write_str(&self.value)
-        } else {
-            write!(self.line, "{:?}", self.value)
-        }
+        self.line.write_char('=')
     }
 }
 
 impl Visit for FieldWriter<'_> {
     fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
-        self.result = self.result.and_then(|()| self.write(field.name(), value));
+        self.write(field, |this| {
+            this.value.clear();
+            write!(this.value, "{value:?}")?;
+            if field.name() == MESSAGE {
+                this.line.write_str(&escape::line(&this.value))
+            } else if is_word(&this.value) || is_quoted(&this.value) {
+                this.line.write_str(&this.value)
+            } else {
+                write!(this.line, "{:?}", this.value)
+            }
+        });
     }
 
     fn record_str(&mut self, field: &Field, value: &str) {
-        if field.name() == "message" {
-            self.record_debug(field, &format_args!("{value}"));
-        } else {
-            self.record_debug(field, &value);
-        }
+        self.write(field, |this| {
+            if field.name() == MESSAGE {
+                this.line.write_str(&escape::line(value))
+            } else if is_word(value) {
+                this.line.write_char('"')?;
+                this.line.write_str(value)?;
+                this.line.write_char('"')
+            } else {
+                write!(this.line, "{value:?}")
+            }
+        });
+    }
+
+    fn record_u64(&mut self, field: &Field, value: u64) {
+        self.write(field, |this| write!(this.line, "{value}"));
     }
 
     fn record_error(&mut self, field: &Field, value: &(dyn std::error::Error + 'static)) {
@@ -110,7 +135,7 @@ impl Visit for FieldWriter<'_> {
 fn is_word(value: &str) -> bool {
     let is_plain =
         |byte: u8| byte.is_ascii_graphic() && !matches!(byte, b'"' | b'\\' | b'=' | b'{' | b'}');
-    !value.is_empty() && value.bytes().all(is_plain)
+    !value.is_empty() && escape::has_only(value, is_plain)
 }
 
 /// Whether a value is exactly one quoted and escaped text, as `Debug` writes strings and paths.
@@ -211,6 +236,16 @@ mod tests {
                 text,
                 format!("conn{{value={expected}}}: one\\n<3>two\\u000d value={expected}\n")
             );
+        }
+    }
+
+    #[test]
+    fn a_string_is_quoted_as_by_debug() {
+        for code in (0..0x100).chain([0x61c, 0x200e, 0x2028, 0x202e, 0x2066]) {
+            let value = format!("a{}", char::from_u32(code).unwrap());
+            let text = written(|| tracing::info!(value));
+            assert_eq!(text, format!("value={value:?}\n"));
+            assert_eq!(escape::output(&text), text);
         }
     }
 

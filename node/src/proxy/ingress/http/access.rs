@@ -1,5 +1,6 @@
 //! The access log: one line for each request, after its end.
 
+use std::fmt::{Display, Write as _};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -199,20 +200,28 @@ impl StreamClient for AccessLogEntry {
     }
 }
 
+/// Like `to_string`, which would grow its buffer several times for an address.
+fn text(value: &impl Display) -> String {
+    let mut text = String::with_capacity(64);
+    // Writing to a string cannot fail.
+    let _ = write!(text, "{value}");
+    text
+}
+
 impl Drop for AccessLogEntry {
     fn drop(&mut self) {
         self.connection.request_over();
         let status = self.status.load(Ordering::Relaxed);
         let destination = self.destination.get_mut().as_ref();
-        let client = self.client.get().map(ToString::to_string);
+        let client = || self.client.get().map(text);
         tracing::info!(
             target: "access",
             kind = "http",
             site = self.site.get(),
             method = %self.method,
             agent = destination.map(|(agent, _)| agent.as_str()),
-            target = destination.map(|(_, target)| target.to_string()),
-            principal = self.principal.get().map(ToString::to_string),
+            target = destination.map(|(_, target)| text(target)),
+            principal = self.principal.get().map(text),
             path = %self.path,
             // None if the user disconnected before there was a response.
             status = (status > 0).then_some(status),
@@ -220,7 +229,7 @@ impl Drop for AccessLogEntry {
             duration_ms = u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX),
             sent_bytes = self.sent_bytes.load(Ordering::Relaxed),
             received_bytes = self.received_bytes.load(Ordering::Relaxed),
-            peer = client.or_else(|| self.peer.map(|peer| peer.to_string())),
+            peer = client().or_else(|| self.peer.as_ref().map(text)),
             complete = self.complete.load(Ordering::Relaxed),
             cut = self.cut.get(),
             trace = %self.trace.id(),
