@@ -389,13 +389,12 @@ impl ProxyMetrics {
 
     /// Counts an HTTP request of an ingress of this kind.
     pub(super) fn http_request(&self, kind: &str, status: u16) {
-        let code = status.to_string();
-        let code = if CODES.contains(&code.as_str()) {
-            code
-        } else {
-            format!("{}xx", (status / 100).clamp(1, 5))
-        };
-        self.requests.with_label_values(&[kind, &code]).inc();
+        let own = http::StatusCode::from_u16(status).ok();
+        let own = own.as_ref().map(http::StatusCode::as_str);
+        let class =
+            ["1xx", "2xx", "3xx", "4xx", "5xx"][usize::from((status / 100).clamp(1, 5) - 1)];
+        let code = own.filter(|code| CODES.contains(code)).unwrap_or(class);
+        self.requests.with_label_values(&[kind, code]).inc();
     }
 
     /// Counts a connection of an ingress that dials once for each connection.

@@ -14,6 +14,11 @@ const X_FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto
 const X_FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 const X_FORWARDED_PREFIX: HeaderName = HeaderName::from_static("x-forwarded-prefix");
 
+const UNKNOWN: HeaderValue = HeaderValue::from_static("unknown");
+
+/// The first capacity of the buffer for an element of a list, in bytes.
+const ELEMENT_BYTES_USUAL: usize = 96;
+
 /// The sender of a request, and the scheme and host of the URL that it used.
 #[derive(Debug, Clone)]
 pub(super) struct Client {
@@ -112,9 +117,6 @@ impl Client {
 
     /// Writes `Forwarded` and `X-Forwarded-*`. An empty `prefix` is not sent.
     pub(super) fn write_fields(&self, headers: &mut HeaderMap, prefix: &str) {
-        let text = |address: Option<IpAddr>| {
-            address.map_or_else(|| "unknown".to_owned(), |address| address.to_string())
-        };
         let removed = match self.received {
             ReceivedFields::Extended => {
                 vec![X_FORWARDED_PROTO, X_FORWARDED_HOST, X_FORWARDED_PREFIX]
@@ -136,14 +138,11 @@ impl Client {
             headers.remove(name);
         }
         if self.address != self.peer && !headers.contains_key(X_FORWARDED_FOR) {
-            append(headers, &X_FORWARDED_FOR, &text(self.address));
+            append(headers, X_FORWARDED_FOR, address_value(self.address));
         }
-        append(headers, &X_FORWARDED_FOR, &text(self.peer));
-        append(
-            headers,
-            &FORWARDED,
-            &element(self.address, self.scheme, self.host()),
-        );
+        append(headers, X_FORWARDED_FOR, address_value(self.peer));
+        let element = element(self.address, self.scheme, self.host());
+        append(headers, FORWARDED, field_value(element));
         headers
             .entry(X_FORWARDED_PROTO)
             .or_insert(HeaderValue::from_static(self.scheme.as_str()));
@@ -158,6 +157,22 @@ impl Client {
             headers.entry(X_FORWARDED_PREFIX).or_insert(prefix);
         }
     }
+}
+
+/// Returns an element of `X-Forwarded-For`.
+fn address_value(address: Option<IpAddr>) -> HeaderValue {
+    let Some(address) = address else {
+        return UNKNOWN;
+    };
+    let mut text = String::with_capacity(ELEMENT_BYTES_USUAL);
+    // Writing to a string cannot fail.
+    let _ = write!(text, "{address}");
+    field_value(text)
+}
+
+/// Addresses, and hosts from a field, are valid in a field.
+fn field_value(text: String) -> HeaderValue {
+    HeaderValue::try_from(text).unwrap_or(UNKNOWN)
 }
 
 /// CGI and its successors do not distinguish `_` from `-` in names.
@@ -197,10 +212,12 @@ fn parse_address(text: &str) -> Option<IpAddr> {
 
 /// Formats an element of `Forwarded` (RFC 7239, section 4).
 pub(super) fn element(peer: Option<IpAddr>, scheme: Scheme, host: Option<&str>) -> String {
-    let mut element = match peer {
-        Some(IpAddr::V4(ip)) => format!("for={ip}"),
-        Some(IpAddr::V6(ip)) => format!("for=\"[{ip}]\""),
-        None => "for=unknown".to_owned(),
+    let mut element = String::with_capacity(ELEMENT_BYTES_USUAL);
+    // Writing to a string cannot fail.
+    let _ = match peer {
+        Some(IpAddr::V4(ip)) => write!(element, "for={ip}"),
+        Some(IpAddr::V6(ip)) => write!(element, "for=\"[{ip}]\""),
+        None => element.write_str("for=unknown"),
     };
     if let Some(host) = host {
         element.push_str(";host=");
@@ -217,8 +234,7 @@ pub(super) fn element(peer: Option<IpAddr>, scheme: Scheme, host: Option<&str>) 
             element.push('"');
         }
     }
-    // Writing to a string cannot fail.
-    let _ = write!(element, ";proto={scheme}");
+    element.extend([";proto=", scheme.as_str()]);
     element
 }
 

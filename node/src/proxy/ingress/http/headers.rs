@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use http::header::{HOST, HeaderMap, HeaderName, HeaderValue, ORIGIN, VIA};
+use http::header::{Entry, HOST, HeaderMap, HeaderName, HeaderValue, ORIGIN, VIA};
 use http::{StatusCode, Version};
 use mesh_proto::target::Target;
 
@@ -19,8 +19,8 @@ pub(super) const X_MESH_ERROR: HeaderName = HeaderName::from_static("x-mesh-erro
 /// The trace id of a request that the mesh itself has answered, as in the logs of all nodes.
 pub(super) const X_MESH_TRACE: HeaderName = HeaderName::from_static("x-mesh-trace");
 
-/// The name of the mesh in `Via`.
-const PSEUDONYM: &str = "mesh";
+/// The number of fields that [`to_target`] usually adds.
+const ADDED_FIELDS: usize = 6;
 
 /// The properties of a user's request that the target receives in header fields.
 #[derive(Debug, Clone)]
@@ -47,11 +47,9 @@ pub(super) fn to_target(
 ) {
     hop_by_hop::to_target(headers, arrival.version, upgrade, has_body);
     headers.remove(X_MESH_TOKEN);
-    append(
-        headers,
-        &VIA,
-        &format!("{} {PSEUDONYM}", version(arrival.version)),
-    );
+    // Fails only far above the limit of fields in a request.
+    let _ = headers.try_reserve(ADDED_FIELDS);
+    append(headers, VIA, via(arrival.version));
     arrival.client.write_fields(headers, arrival.prefix);
     // Applications that compare `Origin` with `Host` must accept their own pages.
     if arrival.replaces_host
@@ -93,9 +91,16 @@ pub(super) fn host_of(target: &Target, scheme: Scheme) -> HeaderValue {
 }
 
 /// Appends an element to a comma-separated list, and joins the list to one field.
-pub(super) fn append(headers: &mut HeaderMap, name: &HeaderName, element: &str) {
+pub(super) fn append(headers: &mut HeaderMap, name: HeaderName, element: HeaderValue) {
+    let mut entry = match headers.entry(name) {
+        Entry::Occupied(entry) => entry,
+        Entry::Vacant(entry) => {
+            entry.insert(element);
+            return;
+        }
+    };
     let mut list = Vec::new();
-    for value in headers.get_all(name) {
+    for value in entry.iter() {
         if !value.as_bytes().trim_ascii().is_empty() {
             list.extend_from_slice(value.as_bytes());
             list.extend_from_slice(b", ");
@@ -103,18 +108,19 @@ pub(super) fn append(headers: &mut HeaderMap, name: &HeaderName, element: &str) 
     }
     list.extend_from_slice(element.as_bytes());
     match HeaderValue::from_bytes(&list) {
-        Ok(value) => headers.insert(name, value),
+        Ok(value) => entry.insert(value),
         // Unreachable: joining valid values gives a valid one.
-        Err(_) => headers.remove(name),
+        Err(_) => entry.remove(),
     };
 }
 
-fn version(version: Version) -> &'static str {
-    match version {
-        Version::HTTP_10 => "1.0",
-        Version::HTTP_2 => "2",
-        _ => "1.1",
-    }
+/// Returns the element of the mesh in `Via`.
+fn via(version: Version) -> HeaderValue {
+    HeaderValue::from_static(match version {
+        Version::HTTP_10 => "1.0 mesh",
+        Version::HTTP_2 => "2 mesh",
+        _ => "1.1 mesh",
+    })
 }
 
 #[cfg(test)]
