@@ -266,10 +266,13 @@ impl Controller for Governor {
             if self.signals.uses_lanes.swap(false, Ordering::Relaxed) {
                 self.queue.lanes_used(now);
             }
-            self.queue.round_ended(now, quickest, rtt.min());
+            self.queue
+                .round_ended(now, quickest, rtt.min(), self.rate.per_milli());
         }
         self.min_rtt = Some(rtt.min());
-        self.rate.acknowledged(now, bytes, rtt.min());
+        // A pause of the streams shows nothing about the path.
+        let is_pause = app_limited && self.queue.windows(0).is_some();
+        self.rate.acknowledged(now, bytes, rtt.min(), is_pause);
         // CUBIC's window must not grow while it is not used, because it would then take many losses to reduce the
         // rate. BBR's window follows its measurements, which stop while the application limits the rate.
         let is_unused = self.is_cubic && self.inner.window() >= self.window_max();
@@ -304,7 +307,9 @@ impl Controller for Governor {
             .is_some_and(|losses| losses.lost(lost_bytes, self.mtu));
         // With ECN (RFC 3168), routers mark packets instead of dropping them: no bytes are lost.
         let is_loss = lost_bytes > 0 && !is_persistent_congestion;
-        if is_loss && is_random {
+        if !is_loss {
+            self.queue.congested(now);
+        } else if is_random {
             return;
         }
         self.inner
@@ -438,7 +443,7 @@ mod tests {
             governor.rate = DeliveryRate::new(now - time);
             governor
                 .rate
-                .acknowledged(now, mbit_per_second * 125_000, Duration::ZERO);
+                .acknowledged(now, mbit_per_second * 125_000, Duration::ZERO, false);
             for (micros, travelling) in [(100, 150_000), (1_000, 1_500_000), (50_000, 75_000_000)] {
                 governor.min_rtt = Some(Duration::from_micros(micros));
                 let max = governor.window_max();

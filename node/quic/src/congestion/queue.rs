@@ -2,7 +2,7 @@
 //!
 //! With lanes, one download is fast enough for CUBIC to fill the queue of the path, and each small request would wait in
 //! it. The window is therefore what the path delivers in its lowest round-trip time and a few milliseconds. If a queue
-//! remains, other traffic fills it and would displace this connection, so CUBIC alone decides for a while.
+//! remains although the rate falls, other traffic is displacing this connection, so CUBIC alone decides for a while.
 
 use std::time::{Duration, Instant};
 
@@ -11,11 +11,14 @@ use super::loss::queue_threshold;
 /// How long the window is fitted after the last use of lanes.
 const LIFETIME: Duration = Duration::from_secs(3);
 
-/// A queue that lasts this long is that of other traffic. The estimate of the rate can be outdated for a second.
-const OWN_QUEUE_MAX: Duration = Duration::from_millis(1500);
+/// If the rate falls by this fraction while a queue lasts, the queue is that of other traffic, or the path is longer.
+const DISPLACED_SHARE: u64 = 8;
 
 /// How long CUBIC then competes with that traffic.
-const COMPETE_FOR: Duration = Duration::from_secs(15);
+const COMPETE_FOR: Duration = Duration::from_secs(10);
+
+/// How long CUBIC's reductions apply in full after a signal that is certainly congestion.
+const CONGESTED_FOR: Duration = Duration::from_secs(10);
 
 /// Round trips without any queue after which the path is assumed to have become faster.
 const EMPTY_ROUNDS: u32 = 4;
@@ -29,7 +32,9 @@ pub(super) struct QueueControl {
     /// Whether a queue was seen since the lanes came into use.
     has_filled: bool,
     empty_rounds: u32,
-    long_since: Option<Instant>,
+    /// The highest rate while the queue has been above its target, in bytes per millisecond.
+    rate_with_queue: u64,
+    congested_until: Option<Instant>,
     competes_until: Option<Instant>,
 }
 
@@ -38,8 +43,20 @@ impl QueueControl {
         self.lanes_used_at = Some(now);
     }
 
-    /// Records a round trip whose fastest packet took `quickest`.
-    pub(super) fn round_ended(&mut self, now: Instant, quickest: Duration, min_rtt: Duration) {
+    /// Records an ECN mark or persistent congestion.
+    pub(super) fn congested(&mut self, now: Instant) {
+        self.congested_until = Some(now + CONGESTED_FOR);
+        self.spans = self.spans.map(|[_, most]| [Duration::ZERO, most]);
+    }
+
+    /// Records a round trip whose fastest packet took `quickest`, on a path that delivers `bytes_per_milli`.
+    pub(super) fn round_ended(
+        &mut self,
+        now: Instant,
+        quickest: Duration,
+        min_rtt: Duration,
+        bytes_per_milli: u64,
+    ) {
         if self.lanes_used_at.is_none_or(|at| at + LIFETIME <= now) {
             *self = Self::default();
             return;
@@ -47,16 +64,25 @@ impl QueueControl {
         if self.competes_until.is_some_and(|until| now < until) {
             return;
         }
-        let (queue, threshold) = (quickest.saturating_sub(min_rtt), queue_threshold(min_rtt));
+        let queue = quickest.saturating_sub(min_rtt);
         // Below the threshold, so that random losses still count as random.
-        let target = threshold / 2;
+        let target = queue_threshold(min_rtt) / 2;
         self.has_filled |= queue >= target;
         self.empty_rounds = if queue < target / 4 {
             self.empty_rounds.saturating_add(1)
         } else {
             0
         };
-        self.long_since = (queue > threshold).then(|| self.long_since.unwrap_or(now));
+        self.rate_with_queue = if queue > target {
+            self.rate_with_queue.max(bytes_per_milli)
+        } else {
+            0
+        };
+        if bytes_per_milli < self.rate_with_queue - self.rate_with_queue / DISPLACED_SHARE {
+            (self.spans, self.rate_with_queue) = (None, 0);
+            self.competes_until = Some(now + COMPETE_FOR);
+            return;
+        }
         let surplus = if !self.has_filled {
             min_rtt / 2
         } else if self.empty_rounds >= EMPTY_ROUNDS {
@@ -64,11 +90,13 @@ impl QueueControl {
         } else {
             target
         };
-        self.spans = Some([min_rtt + target, min_rtt + surplus.max(target)]);
-        let is_foreign = |since: &mut Instant| now >= *since + OWN_QUEUE_MAX.max(4 * quickest);
-        if self.long_since.take_if(is_foreign).is_some() {
-            (self.spans, self.competes_until) = (None, Some(now + COMPETE_FOR));
-        }
+        let is_congested = self.congested_until.is_some_and(|until| now < until);
+        let least = if is_congested {
+            Duration::ZERO
+        } else {
+            min_rtt + target
+        };
+        self.spans = Some([least, min_rtt + surplus.max(target)]);
     }
 
     /// Returns the least and the largest window in bytes for a path that delivers `bytes_per_milli`, or `None` if CUBIC
@@ -98,7 +126,7 @@ mod tests {
             if keeps_using_lanes {
                 control.lanes_used(now);
             }
-            control.round_ended(now, quickest, MIN_RTT);
+            control.round_ended(now, quickest, MIN_RTT, 1000);
             control.windows(1).map(|[_, most]| most)
         });
         spans.collect()
@@ -111,11 +139,41 @@ mod tests {
     }
 
     #[test]
-    fn cubic_competes_with_traffic_that_keeps_a_queue() {
-        let spans = spans(&[140; 60], true);
-        assert_eq!(spans[..5], [Some(168); 5]);
-        assert_eq!(spans[5..55], [None; 50]);
-        assert_eq!(spans[55..], [Some(168); 5]);
+    fn cubic_competes_when_the_rate_falls_and_the_queue_stays() {
+        let start = tokio::time::Instant::now().into_std();
+        let mut control = QueueControl::default();
+        for (seconds, queue_millis, rate, is_fitted) in [
+            (0, 12, 1000, true),
+            (1, 12, 900, true),
+            (2, 4, 800, true),
+            (3, 12, 800, true),
+            (4, 12, 690, false),
+            (13, 100, 1000, false),
+            (14, 100, 1000, true),
+        ] {
+            let now = start + Duration::from_secs(seconds);
+            control.lanes_used(now);
+            let quickest = MIN_RTT + Duration::from_millis(queue_millis);
+            control.round_ended(now, quickest, MIN_RTT, rate);
+            assert_eq!(control.windows(1).is_some(), is_fitted, "{seconds}");
+        }
+    }
+
+    #[test]
+    fn marked_packets_remove_the_least_window() {
+        let start = tokio::time::Instant::now().into_std();
+        let mut control = QueueControl::default();
+        let mut least_after = |time, is_marked| {
+            if is_marked {
+                control.congested(start + time);
+            }
+            control.lanes_used(start + time);
+            control.round_ended(start + time, MIN_RTT, MIN_RTT, 1);
+            control.windows(1).map(|[least, _]| least)
+        };
+        assert_eq!(least_after(Duration::ZERO, false), Some(168));
+        assert_eq!(least_after(Duration::ZERO, true), Some(0));
+        assert_eq!(least_after(CONGESTED_FOR, false), Some(168));
     }
 
     #[test]

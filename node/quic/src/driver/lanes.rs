@@ -36,7 +36,7 @@ const LANES_MAX: u64 = 7;
 
 /// Unidirectional streams that a peer may open once the connection uses lanes, besides the lanes themselves: grants,
 /// and replacements for streams whose end it does not know yet.
-const SPARE_STREAMS: u64 = 64;
+const SPARE_STREAMS: u64 = 16;
 
 /// The code for a unidirectional stream that is no longer needed.
 const UNUSED: VarInt = VarInt::from_u32(0);
@@ -120,15 +120,19 @@ impl Lanes {
         }
         drop(chunks);
         let wake = match Header::decode(&first) {
-            Some(Header::Lane { stream, offset }) if self.incoming.add(stream, offset, id) => {
-                return Some(Wake::Reader(stream));
+            Some(Header::Lane { stream, offset }) => {
+                if self.incoming.add(stream, offset, id) {
+                    return Some(Wake::Reader(stream));
+                }
+                Some(Wake::Reader(stream))
             }
-            Some(Header::Grant { stream, lanes }) => {
+            Some(Header::Grant { stream, lanes })
+                if self.outgoing.granted(proto, stream, lanes, now) =>
+            {
                 self.allow_streams(proto);
-                self.outgoing.granted(proto, stream, lanes, now);
                 Some(Wake::Writer(stream))
             }
-            Some(Header::Lane { .. }) | None => None,
+            Some(Header::Grant { .. }) | None => None,
         };
         let _ = proto.recv_stream(id).stop(UNUSED);
         wake

@@ -233,6 +233,9 @@ impl RecvStream {
             }
             Some(End::Reset(code)) => {
                 self.reset = Some(code);
+                if let Some(lanes) = &mut state.lanes {
+                    lanes.incoming.stop(&mut state.proto, self.id, code);
+                }
                 match taken {
                     0 => Poll::Ready(Err(ReadError::Reset(code))),
                     _ => Poll::Ready(Ok(taken)),

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use mesh_proto::close::ResetCode;
 use quinn::{StreamId, VarInt};
 use quinn_proto::{Chunk, Connection};
 
-use super::UNUSED;
 use super::budget::{LaneBudget, LaneGuard};
 use super::header::Header;
 use crate::driver::connection::PerStream;
@@ -38,6 +38,8 @@ struct LaneReader {
     granted: u64,
     granted_at: Instant,
     budget: Arc<LaneBudget>,
+    /// A lane was refused, so bytes may be missing.
+    is_broken: bool,
 }
 
 impl IncomingLanes {
@@ -103,13 +105,14 @@ impl IncomingLanes {
             granted: 0,
             granted_at: now,
             budget: budget.clone(),
+            is_broken: false,
         });
         (reader.granted, reader.granted_at) = (reader.granted.max(lanes), now);
         true
     }
 
     /// Adds the `lane` that continues `stream` at `offset`. Returns `false` if the stream is no longer read, or if the
-    /// peer must not open this lane.
+    /// peer must not open this lane, which fails the stream.
     pub(super) fn add(&mut self, stream: StreamId, offset: u64, lane: StreamId) -> bool {
         let Some(reader) = self.readers.get_mut(&stream) else {
             return false;
@@ -118,6 +121,7 @@ impl IncomingLanes {
             || offset < reader.offset
             || reader.waiting.contains_key(&offset)
         {
+            reader.is_broken = true;
             return false;
         }
         reader.waiting.insert(offset, (lane, reader.budget.add()));
@@ -135,6 +139,10 @@ impl IncomingLanes {
         let Some(reader) = self.readers.get_mut(&stream) else {
             return next_chunk(proto, stream, max);
         };
+        let broken = End::Reset(ResetCode::ProtocolError.code().into());
+        if reader.is_broken {
+            return Err(broken);
+        }
         loop {
             if reader.current.is_none()
                 && let Some((lane, _)) = reader.waiting.remove(&reader.offset)
@@ -153,7 +161,7 @@ impl IncomingLanes {
                     Some(lane) => drop(self.streams.remove(&lane)),
                     None if reader.waiting.is_empty() => return Err(End::Finished),
                     // Bytes are missing before a lane, so the stream must not look complete.
-                    None => return Err(End::Reset(UNUSED)),
+                    None => return Err(broken),
                 },
                 Err(end) => return Err(end),
             }

@@ -31,6 +31,8 @@ struct LaneWriter {
     granted: u64,
     granted_at: Instant,
     opened: u64,
+    /// The offset of the last lane.
+    last_offset: Option<u64>,
     /// The lanes that have not arrived completely. The last one takes further bytes.
     unacknowledged: Vec<StreamId>,
     /// The stream's FIN waits for these lanes.
@@ -54,14 +56,14 @@ impl OutgoingLanes {
         self.streams.get(&lane).copied()
     }
 
-    /// Records that `stream` may have opened `lanes` in total.
+    /// Records that `stream` may have opened `lanes` in total. Returns `false` if this side no longer sends on it.
     pub(super) fn granted(
         &mut self,
         proto: &mut Connection,
         stream: StreamId,
         lanes: u64,
         now: Instant,
-    ) {
+    ) -> bool {
         if let Some(writer) = self.writers.get_mut(&stream) {
             (writer.granted, writer.granted_at) = (writer.granted.max(lanes), now);
         } else if proto.send_stream(stream).stopped() == Ok(None) {
@@ -72,12 +74,14 @@ impl OutgoingLanes {
                 granted: lanes,
                 granted_at: now,
                 opened: 0,
+                last_offset: None,
                 unacknowledged: Vec::new(),
                 is_finished: false,
                 is_refused: false,
             };
             self.writers.insert(stream, writer);
         }
+        self.writers.contains_key(&stream)
     }
 
     /// Returns the QUIC stream that takes the next bytes of `stream`: itself, or its last lane.
@@ -122,12 +126,17 @@ impl OutgoingLanes {
             let Some(writer) = writer.filter(|writer| writer.may_open(now)) else {
                 continue;
             };
+            // An empty lane is not full: the limit of the connection has blocked the stream.
+            if writer.last_offset == Some(offset) {
+                continue;
+            }
             // Without a lane, the stream waits for its window.
             let lane = Header::Lane { stream, offset }.open(proto)?;
             if let Some(previous) = writer.unacknowledged.last() {
                 let _ = proto.send_stream(*previous).finish();
             }
             writer.opened += 1;
+            writer.last_offset = Some(offset);
             writer.unacknowledged.push(lane);
             self.streams.insert(lane, stream);
             return Some(stream);

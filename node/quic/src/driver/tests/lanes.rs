@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use mesh_proto::close::ResetCode;
-use quinn::Dir;
+use quinn::{Dir, VarInt};
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -15,6 +15,9 @@ use super::path::{Path, RTT};
 use crate::{StreamError, TunnelRecv, TunnelSend, TunnelStream};
 
 const WINDOW: usize = 64 << 10;
+
+/// The id of the first stream that the proxy opens.
+const FIRST_STREAM: VarInt = VarInt::from_u32(1);
 
 /// Virtual time in which everything here ends, unless it hangs.
 const HANG: Duration = Duration::from_secs(300);
@@ -271,4 +274,49 @@ async fn the_bytes_before_a_failure_arrive() {
     assert!(rest == sent[60 * WINDOW..], "{} bytes", rest.len());
     drop((near, far));
     assert_nothing_is_left(&path).await;
+}
+
+/// The limit of the connection also blocks a stream whose last lane is still empty.
+#[tokio::test(start_paused = true)]
+async fn no_two_lanes_begin_at_one_offset() {
+    let path = path(512).await;
+    let (mut near, mut far) = path.open().await;
+    let bytes = body(20 * WINDOW);
+    let (written, ()) = tokio::join!(far.write_all(&bytes), skip(&mut near.recv, 20));
+    written.expect("open");
+    let shared = path.pair.agent.shared();
+    let mut state = shared.lock();
+    let opened = [(); 2].map(|()| {
+        let lanes = state.lanes.as_mut().expect("a grant");
+        lanes
+            .outgoing
+            .request(FIRST_STREAM.into(), bytes.len() as u64);
+        state.open_lane(shared.now())
+    });
+    assert_eq!(opened, [true, false]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_misplaced_lane_fails_the_stream() {
+    for offset in [0, 1 << 40] {
+        let path = path(512).await;
+        let (mut near, mut far) = path.open().await;
+        let bytes = body(20 * WINDOW);
+        let (written, ()) = tokio::join!(far.write_all(&bytes), skip(&mut near.recv, 20));
+        written.expect("open");
+        {
+            let shared = path.pair.agent.shared();
+            let mut state = shared.lock();
+            let lanes = state.lanes.as_mut().expect("a grant");
+            lanes.outgoing.request(FIRST_STREAM.into(), offset);
+            assert!(state.open_lane(shared.now()));
+        }
+        far.send.finish();
+        let end = timeout(HANG, near.read(&mut [0])).await.expect("in time");
+        let error = end.expect_err("not complete");
+        let cause = StreamError::find_in(&error).map(StreamError::cause);
+        assert_eq!(cause, Some("protocol_error"), "{offset}");
+        drop((near, far));
+        assert_nothing_is_left(&path).await;
+    }
 }
