@@ -57,7 +57,7 @@ pub(crate) fn to_http2(head: &mut http::request::Parts, scheme: &str) -> http::R
         .path_and_query(path)
         .build()?;
     head.version = Version::HTTP_2;
-    // hyper would remove `TE` with the `Connection` that lists it.
+    // HTTP/2 forbids them (RFC 9113, section 8.2.2).
     head.headers.remove(CONNECTION);
     head.headers.remove(TRANSFER_ENCODING);
     Ok(())

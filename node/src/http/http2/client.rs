@@ -17,7 +17,7 @@ use tokio::sync::{Semaphore, oneshot};
 use tokio_util::io::InspectReader;
 
 use super::send::{prepare_head, send_body};
-use super::windows::{PROCESS_BUDGET, STREAM_BYTES_MIN, WindowBudget, Windows};
+use super::windows::{STREAM_BYTES_MIN, TARGETS_BUDGET, WindowBudget, Windows};
 use super::{HEAD_BYTES_MAX, Http2Body, SEND_BUFFER_BYTES_MAX};
 use crate::http::body::ReceivedBody;
 use crate::http::error::HttpError;
@@ -71,7 +71,7 @@ impl Http2Sender {
         stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
         executor: &TrackedExecutor,
     ) -> Option<Self> {
-        Box::pin(Self::with_budget(stream, executor, &PROCESS_BUDGET)).await
+        Box::pin(Self::with_budget(stream, executor, &TARGETS_BUDGET)).await
     }
 
     pub(super) async fn with_budget(

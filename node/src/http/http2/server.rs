@@ -21,7 +21,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{sleep, timeout};
 
 use super::send::{prepare_head, send_body};
-use super::windows::{PROCESS_BUDGET, STREAM_BYTES_MIN, WindowBudget, Windows};
+use super::windows::{STREAM_BYTES_MIN, USERS_BUDGET, WindowBudget, Windows};
 use super::{HEAD_BYTES_MAX, Http2Body, SEND_BUFFER_BYTES_MAX};
 use crate::http::body::ReceivedBody;
 use crate::http::executor::TrackedExecutor;
@@ -50,7 +50,7 @@ impl Http2Server {
     pub(crate) fn new(executor: TrackedExecutor) -> Self {
         Self {
             executor,
-            budget: &PROCESS_BUDGET,
+            budget: &USERS_BUDGET,
             is_transparent: false,
         }
     }

@@ -54,7 +54,12 @@ const FRAME_BYTES_MIN: usize = 256;
 /// The window from which a transfer counts as bulk, in bytes.
 const BULK_BYTES: usize = 2 << 20;
 
-pub(super) static PROCESS_BUDGET: WindowBudget = WindowBudget::new(128 << 20);
+/// A body that has received nothing for this long has no frame on its way.
+const RECEIVING_FOR: Duration = Duration::from_millis(500);
+
+/// The budgets of the process. They are separate, because anonymous clients can use up the first.
+pub(super) static USERS_BUDGET: WindowBudget = WindowBudget::new(128 << 20);
+pub(super) static TARGETS_BUDGET: WindowBudget = WindowBudget::new(64 << 20);
 
 /// The bytes by which windows may still grow. Without any, transfers continue with the windows that they have.
 #[derive(Debug)]
@@ -91,6 +96,8 @@ struct State {
     stream_bytes: usize,
     /// Taken from the budget.
     granted_bytes: usize,
+    /// The bytes that all watched bodies have delivered. Credit cannot be revoked, so a connection gets no more.
+    delivered_bytes: usize,
     /// Whether streams can hold more than before their growth, as far as the last check found.
     has_grown: bool,
     is_sampling: bool,
@@ -103,6 +110,22 @@ struct WatchedBody {
     read_bytes: usize,
     /// The part of them in frames of at least [`FRAME_BYTES_MIN`].
     bulk_bytes: usize,
+    /// The unread bytes at the last check, less those that were read since, and when more had arrived.
+    seen_bytes: isize,
+    arrived_at: Instant,
+}
+
+impl WatchedBody {
+    /// Returns the least window to which one of `stream_bytes` can shrink now. Go and Chrome may send a frame after their
+    /// acknowledgement, and h2 resets a stream without room for it. Up to a third of a window is not renewed yet.
+    fn window_min(&mut self, stream_bytes: usize) -> usize {
+        let unread = self.flow.used_capacity();
+        if std::mem::replace(&mut self.seen_bytes, unread.cast_signed()) != unread.cast_signed() {
+            self.arrived_at = Instant::now();
+        }
+        let is_receiving = self.arrived_at.elapsed() < RECEIVING_FOR;
+        stream_bytes.min(stream_bytes / 2 + if is_receiving { unread } else { 0 })
+    }
 }
 
 impl Windows {
@@ -114,6 +137,7 @@ impl Windows {
                 round_trip: None,
                 stream_bytes: BASE_BYTES,
                 granted_bytes: 0,
+                delivered_bytes: 0,
                 has_grown: false,
                 is_sampling: false,
             }),
@@ -139,6 +163,8 @@ impl Windows {
                 flow,
                 read_bytes: 0,
                 bulk_bytes: 0,
+                seen_bytes: 0,
+                arrived_at: Instant::now(),
             },
         );
         if state.has_grown {
@@ -175,12 +201,14 @@ impl Windows {
         set_stream: impl Fn(u32) -> bool,
         set_connection: impl Fn(u32),
     ) -> Infallible {
-        let fit = |wanted| {
+        let _grant = GrantGuard(self);
+        let mut extra_bytes = 0;
+        let mut fit = |wanted| {
             let state = &mut *self.state.lock();
-            let before = state.granted_bytes;
             state.fit(wanted, self.budget, &set_stream);
-            if state.granted_bytes != before {
-                set_connection(u32::try_from(state.granted_bytes).unwrap_or_default());
+            let extra = state.granted_bytes.min(state.delivered_bytes);
+            if std::mem::replace(&mut extra_bytes, extra) != extra {
+                set_connection(u32::try_from(extra).unwrap_or_default());
             }
         };
         loop {
@@ -216,9 +244,12 @@ impl Windows {
     }
 }
 
-impl Drop for Windows {
+/// Returns the grant when the connection ends, even if a pool still holds its sender.
+struct GrantGuard<'a>(&'a Windows);
+
+impl Drop for GrantGuard<'_> {
     fn drop(&mut self) {
-        self.state.get_mut().set_grant(0, self.budget);
+        self.0.state.lock().set_grant(0, self.0.budget);
     }
 }
 
@@ -254,6 +285,10 @@ impl State {
             .min(GROWTH_BYTES_MAX);
         self.set_grant(growth.max(self.granted_bytes), budget);
         let next = BASE_BYTES + growth.min(self.granted_bytes).saturating_sub(backlog) / streams;
+        let bodies = self.bodies.values_mut();
+        let next = bodies.fold(next, |next, body| {
+            next.max(body.window_min(self.stream_bytes))
+        });
         // Small changes are not worth a frame.
         let is_worthwhile =
             next.abs_diff(self.stream_bytes) > self.stream_bytes / 4 || next == BASE_BYTES;
@@ -296,6 +331,8 @@ impl BodyMeter {
     pub(super) fn record_frame(&self, bytes: usize) {
         let state = &mut *self.windows.state.lock();
         if let Some(body) = state.bodies.get_mut(&self.id) {
+            state.delivered_bytes = state.delivered_bytes.saturating_add(bytes);
+            body.seen_bytes = body.seen_bytes.saturating_sub_unsigned(bytes);
             body.read_bytes += bytes;
             if bytes >= FRAME_BYTES_MIN {
                 body.bulk_bytes += bytes;
