@@ -38,7 +38,7 @@ const EVENT_INTERVAL: u32 = 4;
 /// 31, the driver of QUIC would wait behind that many requests of its own thread.
 const REMOTE_WAKE_INTERVAL: u32 = 2;
 
-/// The time limit at the end for file reads that still run.
+/// The time limit at the end for file reads and name lookups that still run.
 const BLOCKED_GRACE: Duration = Duration::from_secs(1);
 
 /// Arguments of a node.
@@ -234,9 +234,11 @@ impl Threads {
             let handle = runtime.handle().clone();
             let stopped = stop.clone().cancelled_owned();
             #[expect(clippy::disallowed_methods, reason = "main creates the threads")]
-            let join = thread::Builder::new()
-                .name(name)
-                .spawn(move || runtime.block_on(stopped))?;
+            let join = thread::Builder::new().name(name).spawn(move || {
+                runtime.block_on(stopped);
+                // A name lookup may still hang.
+                runtime.shutdown_timeout(BLOCKED_GRACE);
+            })?;
             joins.push(join);
             std::io::Result::Ok(handle)
         };

@@ -1,5 +1,6 @@
 //! HTTP/1 to a target, over a connected stream.
 
+use std::convert::Infallible;
 use std::error::Error;
 
 use bytes::Bytes;
@@ -8,6 +9,7 @@ use hyper::client::conn::http1;
 use hyper::rt::Executor as _;
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::sync::oneshot;
 
 use super::executor::TrackedExecutor;
 use super::target_io::{RequestLine, TargetIo};
@@ -18,11 +20,14 @@ const BUFFER_BYTES_MAX: usize = 256 << 10;
 /// The maximum number of header fields in a response.
 const HEADERS_MAX: usize = 256;
 
+/// Completes, with an error, when the task of a connection has ended.
+pub(crate) type Ended = oneshot::Receiver<Infallible>;
+
 /// Starts an HTTP/1.1 connection, which ends when the sender and its last response are dropped.
 pub(crate) async fn http1<T, B>(
     stream: T,
     executor: &TrackedExecutor,
-) -> hyper::Result<(http1::SendRequest<B>, RequestLine)>
+) -> hyper::Result<(http1::SendRequest<B>, RequestLine, Ended)>
 where
     T: AsyncRead + AsyncWrite + Send + Unpin + 'static,
     B: Body<Data = Bytes, Error: Error + Send + Sync> + Send + 'static,
@@ -39,10 +44,12 @@ where
         .allow_obsolete_multiline_headers_in_responses(true)
         .handshake(TokioIo::new(io))
         .await?;
+    let (running, ended) = oneshot::channel();
     executor.execute(async move {
+        let _running = running;
         if let Err(error) = connection.with_upgrades().await {
             tracing::debug!(%error, "a connection to a target failed");
         }
     });
-    Ok((sender, request_line))
+    Ok((sender, request_line, ended))
 }

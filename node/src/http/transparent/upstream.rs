@@ -170,7 +170,7 @@ impl Http1Sender {
             socket,
             half_close: half_close.clone(),
         });
-        let (sender, request_line) = client::http1(socket, executor)
+        let (sender, request_line, _) = client::http1(socket, executor)
             .await
             .map_err(io::Error::other)?;
         Ok(Self {

@@ -38,7 +38,7 @@ use crate::http::executor::TrackedExecutor;
 use crate::proxy::Stream;
 use crate::proxy::ingress::Ingress;
 use crate::proxy::ingress::shards::{self, PerShard, Shards};
-use crate::proxy::router::{DialError, DialRequest, DialScope, Router};
+use crate::proxy::router::{DialError, DialRequest, DialScope, Router, StreamWaits};
 
 /// The interval at which idle connections are checked, if there are any.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
@@ -127,10 +127,11 @@ impl Upstream {
         Self {
             idle: Arc::new(IdleConnections {
                 shards: shards.clone(),
-                pools: pools(shards, router),
+                pools: pools(shards, router.stream_waits.clone()),
                 filled: Notify::new(),
             }),
-            http2: pools(shards, router),
+            // These connections are in use, so closing them would free no stream.
+            http2: pools(shards, Arc::default()),
             router: router.clone(),
             ingress,
             executor,
@@ -329,8 +330,8 @@ impl Upstream {
     }
 }
 
-fn pools<C>(shards: &Shards, router: &Router) -> PerShard<Mutex<Pool<C>>> {
-    let limits = PoolLimits::new(shards.count(), router.stream_waits.clone());
+fn pools<C>(shards: &Shards, waits: Arc<StreamWaits>) -> PerShard<Mutex<Pool<C>>> {
+    let limits = PoolLimits::new(shards.count(), waits);
     PerShard::new(shards.count(), || Mutex::new(Pool::new(limits.clone())))
 }
 

@@ -4,6 +4,7 @@ use std::io::{self, IoSlice};
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -18,6 +19,7 @@ pub(super) struct FollowingSocket {
     socket: Option<Box<dyn Socket>>,
     placement: Arc<Placement>,
     registered_at: usize,
+    resets_on_close: AtomicBool,
 }
 
 impl FollowingSocket {
@@ -27,6 +29,7 @@ impl FollowingSocket {
             socket: Some(socket),
             placement,
             registered_at: 0,
+            resets_on_close: AtomicBool::new(false),
         }
     }
 
@@ -43,13 +46,20 @@ impl FollowingSocket {
     }
 
     fn register(&mut self) -> io::Result<()> {
-        self.socket = self.socket.take().map(Socket::rehome).transpose()?;
+        let Some(socket) = self.socket.take() else {
+            return Ok(());
+        };
+        // A failure closes the socket, and a cut response must not look complete.
+        socket.set_reset_on_close(true);
+        let socket = self.socket.insert(socket.rehome()?);
+        socket.set_reset_on_close(*self.resets_on_close.get_mut());
         Ok(())
     }
 }
 
 impl Socket for FollowingSocket {
     fn set_reset_on_close(&self, reset: bool) {
+        self.resets_on_close.store(reset, Ordering::Relaxed);
         if let Some(socket) = &self.socket {
             socket.set_reset_on_close(reset);
         }

@@ -1,5 +1,6 @@
 //! Requests to targets over HTTP/1.1.
 
+use std::pin::pin;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -35,6 +36,7 @@ const RESERVED_CONNECTIONS_MAX: usize = 16;
 pub(super) struct Connection {
     sender: SendRequest<RequestBody>,
     request_line: RequestLine,
+    ended: client::Ended,
     meter: Weak<StreamMeter>,
     /// The shard of its QUIC connection.
     pub(super) home: Option<usize>,
@@ -239,7 +241,17 @@ impl Upstream {
         if let Some(meter) = connection.meter.upgrade() {
             meter.set_client(delivery.access);
         }
-        let response = connection.sender.try_send_request(request).await?;
+        let mut sent = pin!(connection.sender.try_send_request(request));
+        let response = tokio::select! {
+            biased;
+            sent = &mut sent => sent?,
+            // A task that ends on another thread can miss a request in its channel, which then waits as long as the
+            // sender exists.
+            _ = &mut connection.ended => {
+                drop(connection);
+                return sent.await;
+            }
+        };
         if response.status() == StatusCode::SWITCHING_PROTOCOLS {
             return Ok(response);
         }
@@ -280,7 +292,7 @@ impl Upstream {
         let meter = Arc::downgrade(stream_of(&transport).meter());
         let home = self.idle.shards.home_of(stream_of(&transport));
         let handshake = client::http1(transport, &self.executor);
-        let (sender, request_line) = self
+        let (sender, request_line, ended) = self
             .idle
             .shards
             .spawning_at(home, handshake)
@@ -289,6 +301,7 @@ impl Upstream {
         Ok(Connection {
             sender,
             request_line,
+            ended,
             meter,
             home,
             key: key.clone(),
