@@ -38,7 +38,7 @@ const STALLED_CHECKS: u64 = 2;
 /// A reader makes progress when it has read this fraction of a stream window. One that reads less keeps the window full.
 const PROGRESS_DIVISOR: u64 = 4;
 
-/// No lanes are granted while those that wait for their readers take this fraction of the budget.
+/// No lanes are permitted while those that wait for their readers take this fraction of the budget.
 const LANES_DIVISOR: usize = 4;
 
 /// How long resets are reported after the last one.

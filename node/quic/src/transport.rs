@@ -90,7 +90,7 @@ pub fn admit(connection: &Connection, limits: &Limits, streams: u32) {
     let window = stream_window_bytes(limits);
     connection.set_stream_window(usize::try_from(window).unwrap_or(usize::MAX));
     connection.set_send_room(window * SEND_WINDOWS, window);
-    connection.accept_grants();
+    connection.accept_permits();
     // A silent WebSocket is replaced instead, which needs the time that QUIC's own timer leaves.
     if connection.transport() == PacketTransport::Udp {
         connection.watch_silence(limits.keepalive, limits.idle_timeout);

@@ -62,7 +62,7 @@ pub(super) struct State {
     pub(super) writers: PerStream<BlockedWriter>,
     /// Streams whose sender has announced where they break off.
     pub(super) tails: PerStream<Tail>,
-    /// `None` until the first grant in either direction.
+    /// `None` until the first permit in either direction.
     pub(super) lanes: Option<Box<Lanes>>,
     /// Maximum bytes of a stream that may wait to be read.
     stream_window_bytes: usize,
@@ -154,7 +154,7 @@ impl State {
         now: Instant,
         writers: &mut Vec<BlockedWriter>,
     ) {
-        // The peer permits grants on each connection, and most never have one.
+        // Each connection has room for a permit, and most never use it.
         if matches!(event, StreamEvent::Available { .. }) {
             return;
         }
@@ -587,8 +587,8 @@ impl Connection {
         self.state().stream_window_bytes = bytes;
     }
 
-    /// Lets the peer grant lanes to the streams of this side.
-    pub(crate) fn accept_grants(&self) {
+    /// Lets the peer permit lanes for the streams of this side.
+    pub(crate) fn accept_permits(&self) {
         let mut state = self.state();
         if state.lanes.is_none() {
             state

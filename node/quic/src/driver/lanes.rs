@@ -4,13 +4,13 @@
 //! would hold all of it, and the gaps in a large window close the connection. So a stream that needs more continues on
 //! a *lane*, a unidirectional stream with a window of its own, and then on the next one:
 //!
-//! 1. The receiver grants lanes to a stream whose reader keeps up with a long path ([`tuning`]).
+//! 1. The receiver permits lanes for a stream whose reader keeps up with a long path ([`tuning`]).
 //! 2. The sender opens a lane when the stream's window is full and the connection has nothing else to send, so lanes
 //!    only use spare capacity ([`outgoing`]).
 //! 3. The receiver reads the lanes in the order of their offsets ([`incoming`]).
 //!
 //! The stream itself carries no data after its first lane, but still its FIN, its reset and its STOP_SENDING. A peer
-//! that allows no unidirectional streams, as earlier versions do, receives neither grants nor lanes.
+//! that allows no unidirectional streams, as earlier versions do, receives neither permits nor lanes.
 
 mod budget;
 mod header;
@@ -34,7 +34,7 @@ use super::connection::PerStream;
 /// The most lanes that a stream may have beyond the window that its reader is in.
 const LANES_MAX: u64 = 7;
 
-/// Unidirectional streams that a peer may open once the connection uses lanes, besides the lanes themselves: grants,
+/// Unidirectional streams that a peer may open once the connection uses lanes, besides the lanes themselves: permits,
 /// and replacements for streams whose end it does not know yet.
 const SPARE_STREAMS: u64 = 16;
 
@@ -126,13 +126,13 @@ impl Lanes {
                 }
                 Some(Wake::Reader(stream))
             }
-            Some(Header::Grant { stream, lanes })
-                if self.outgoing.granted(proto, stream, lanes, now) =>
+            Some(Header::Permit { stream, lanes })
+                if self.outgoing.permitted(proto, stream, lanes, now) =>
             {
                 self.allow_streams(proto);
                 Some(Wake::Writer(stream))
             }
-            Some(Header::Grant { .. }) | None => None,
+            Some(Header::Permit { .. }) | None => None,
         };
         let _ = proto.recv_stream(id).stop(UNUSED);
         wake

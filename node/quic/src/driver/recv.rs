@@ -145,7 +145,7 @@ impl RecvStream {
         1 + state.tails.get(&self.id).map_or(waiting, Tail::lanes)
     }
 
-    /// Grants lanes if the window limits the reader. Call it after each read.
+    /// Permits lanes if the window limits the reader. Call it after each read.
     pub(crate) fn tune_window(&mut self, budget: &Arc<LaneBudget>) {
         if !self.tuner.is_due(self.offset, budget.window_bytes) {
             return;
@@ -163,7 +163,7 @@ impl RecvStream {
         let (lanes, proto) = (state.lanes.get_or_insert_default(), &mut state.proto);
         if lanes
             .incoming
-            .grant(proto, (self.id, self.offset), wanted, now, budget)
+            .permit(proto, (self.id, self.offset), wanted, now, budget)
         {
             lanes.allow_streams(proto);
             drop(locked);

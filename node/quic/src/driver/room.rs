@@ -50,7 +50,7 @@ pub(super) struct SendRoom {
     bulk_max: u64,
     /// Additional space for small writes, in bytes.
     reserve: u64,
-    /// Whether the peer has granted lanes.
+    /// Whether the peer has permitted lanes.
     has_lanes: bool,
 }
 

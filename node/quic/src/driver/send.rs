@@ -155,7 +155,7 @@ impl SendStream {
         }
     }
 
-    /// Requests a lane if the stream has a grant and the window of its `carrier` is full. Returns whether it did.
+    /// Requests a lane if the stream has a permit and the window of its `carrier` is full. Returns whether it did.
     fn request_lane(&self, state: &mut State, carrier: StreamId, now: Instant) -> bool {
         let lanes = state.lanes.as_ref();
         if !lanes.is_some_and(|lanes| lanes.outgoing.may_request(self.id, now)) {

@@ -25,7 +25,7 @@ pub(super) const GROWTH_BYTES_MAX: usize = 16 << 20;
 
 /// The most bytes that a connection takes from the budget. New streams have the grown window for a round trip, until the
 /// peer knows the smaller one.
-const GRANT_BYTES_MAX: usize = 2 * GROWTH_BYTES_MAX;
+const RESERVED_BYTES_MAX: usize = 2 * GROWTH_BYTES_MAX;
 
 /// A window holds the data of this many round trips. h2 renews it when a third was read, so less than 1.5 limits the rate.
 const ROUND_TRIPS: f64 = 3.0;
@@ -95,7 +95,7 @@ struct State {
     /// The window of each stream, as it was last sent to the peer.
     stream_bytes: usize,
     /// Taken from the budget.
-    granted_bytes: usize,
+    reserved_bytes: usize,
     /// The bytes that all watched bodies have delivered. Credit cannot be revoked, so a connection gets no more.
     delivered_bytes: usize,
     /// Whether streams can hold more than before their growth, as far as the last check found.
@@ -136,7 +136,7 @@ impl Windows {
                 bodies: BTreeMap::new(),
                 round_trip: None,
                 stream_bytes: BASE_BYTES,
-                granted_bytes: 0,
+                reserved_bytes: 0,
                 delivered_bytes: 0,
                 has_grown: false,
                 is_sampling: false,
@@ -201,12 +201,12 @@ impl Windows {
         set_stream: impl Fn(u32) -> bool,
         set_connection: impl Fn(u32),
     ) -> Infallible {
-        let _grant = GrantGuard(self);
+        let _reservation = ReservationGuard(self);
         let mut extra_bytes = 0;
         let mut fit = |wanted| {
             let state = &mut *self.state.lock();
             state.fit(wanted, self.budget, &set_stream);
-            let extra = state.granted_bytes.min(state.delivered_bytes);
+            let extra = state.reserved_bytes.min(state.delivered_bytes);
             if std::mem::replace(&mut extra_bytes, extra) != extra {
                 set_connection(u32::try_from(extra).unwrap_or_default());
             }
@@ -244,12 +244,12 @@ impl Windows {
     }
 }
 
-/// Returns the grant when the connection ends, even if a pool still holds its sender.
-struct GrantGuard<'a>(&'a Windows);
+/// Returns the reserved bytes when the connection ends, even if a pool still holds its sender.
+struct ReservationGuard<'a>(&'a Windows);
 
-impl Drop for GrantGuard<'_> {
+impl Drop for ReservationGuard<'_> {
     fn drop(&mut self) {
-        self.0.state.lock().set_grant(0, self.0.budget);
+        self.0.state.lock().reserve(0, self.0.budget);
     }
 }
 
@@ -283,8 +283,8 @@ impl State {
             .saturating_mul(streams)
             .saturating_add(backlog)
             .min(GROWTH_BYTES_MAX);
-        self.set_grant(growth.max(self.granted_bytes), budget);
-        let next = BASE_BYTES + growth.min(self.granted_bytes).saturating_sub(backlog) / streams;
+        self.reserve(growth.max(self.reserved_bytes), budget);
+        let next = BASE_BYTES + growth.min(self.reserved_bytes).saturating_sub(backlog) / streams;
         let bodies = self.bodies.values_mut();
         let next = bodies.fold(next, |next, body| {
             next.max(body.window_min(self.stream_bytes))
@@ -304,18 +304,18 @@ impl State {
             fillable =
                 fillable.saturating_add(excess(self.stream_bytes.max(acknowledged).max(unread)));
         }
-        let fillable = fillable.clamp(excess(self.stream_bytes), GRANT_BYTES_MAX);
+        let fillable = fillable.clamp(excess(self.stream_bytes), RESERVED_BYTES_MAX);
         self.has_grown = fillable > 0;
-        self.set_grant(fillable, budget);
+        self.reserve(fillable, budget);
     }
 
     /// Takes bytes from the budget or returns them, until the connection has `bytes` or the budget is empty.
-    fn set_grant(&mut self, bytes: usize, budget: &WindowBudget) {
-        if bytes != self.granted_bytes {
+    fn reserve(&mut self, bytes: usize, budget: &WindowBudget) {
+        if bytes != self.reserved_bytes {
             let mut free = budget.free_bytes.lock();
-            let available = *free + self.granted_bytes;
-            self.granted_bytes = bytes.min(available);
-            *free = available - self.granted_bytes;
+            let available = *free + self.reserved_bytes;
+            self.reserved_bytes = bytes.min(available);
+            *free = available - self.reserved_bytes;
         }
     }
 }

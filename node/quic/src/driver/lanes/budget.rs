@@ -10,7 +10,7 @@ use tokio::sync::Notify;
 pub(crate) struct LaneBudget {
     pub(in crate::driver) window_bytes: u64,
     waiting: AtomicUsize,
-    /// From this number on, no further lanes are granted. Those that were granted before still arrive.
+    /// From this number on, no further lanes are permitted. Those that were permitted before still arrive.
     waiting_max: usize,
     grew: Notify,
 }

@@ -9,14 +9,14 @@ use super::UNUSED;
 /// The length of a header: a kind, a stream id and a number.
 pub(super) const HEADER_BYTES: usize = 17;
 
-const GRANT: u8 = 1;
+const PERMIT: u8 = 1;
 const LANE: u8 = 2;
 
 /// The purpose of a unidirectional stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Header {
     /// The peer may have opened this many `lanes` for `stream` in total.
-    Grant { stream: StreamId, lanes: u64 },
+    Permit { stream: StreamId, lanes: u64 },
     /// The bytes of `stream` from `offset` on follow.
     Lane { stream: StreamId, offset: u64 },
 }
@@ -24,7 +24,7 @@ pub(super) enum Header {
 impl Header {
     fn encode(self) -> [u8; HEADER_BYTES] {
         let (kind, stream, number) = match self {
-            Self::Grant { stream, lanes } => (GRANT, stream, lanes),
+            Self::Permit { stream, lanes } => (PERMIT, stream, lanes),
             Self::Lane { stream, offset } => (LANE, stream, offset),
         };
         let mut bytes = [0; HEADER_BYTES];
@@ -41,7 +41,7 @@ impl Header {
         let stream = StreamId::from(VarInt::from_u64(bytes.try_get_u64().ok()?).ok()?);
         let number = bytes.try_get_u64().ok()?;
         match (kind, stream.dir()) {
-            (GRANT, Dir::Bi) => Some(Self::Grant {
+            (PERMIT, Dir::Bi) => Some(Self::Permit {
                 stream,
                 lanes: number,
             }),
@@ -57,7 +57,7 @@ impl Header {
     pub(super) fn open(self, proto: &mut Connection) -> Option<StreamId> {
         let id = proto.streams().open(Dir::Uni)?;
         let mut stream = proto.send_stream(id);
-        if let Self::Grant { .. } = self {
+        if let Self::Permit { .. } = self {
             let _ = stream.set_priority(i32::MAX);
         }
         if stream.write(&self.encode()) == Ok(HEADER_BYTES) {
@@ -77,7 +77,7 @@ mod tests {
         let stream = StreamId::from(VarInt::from_u32(0x0105));
         for (header, bytes) in [
             (
-                Header::Grant { stream, lanes: 9 },
+                Header::Permit { stream, lanes: 9 },
                 b"\x01\0\0\0\0\0\0\x01\x05\0\0\0\0\0\0\0\x09",
             ),
             (

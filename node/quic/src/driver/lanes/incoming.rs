@@ -1,4 +1,4 @@
-//! The receiver's side of lanes: grants them, and reads them in order.
+//! The receiver's side of lanes: permits them, and reads them in order.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,10 +13,10 @@ use super::header::Header;
 use crate::driver::connection::PerStream;
 use crate::driver::source::{End, next_chunk};
 
-/// The interval at which an unchanged grant is repeated, because the sender lets it expire.
-const GRANT_INTERVAL: Duration = Duration::from_millis(500);
+/// The interval at which an unchanged permit is repeated, because the sender lets it expire.
+const PERMIT_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The streams of a connection to which this side has granted lanes.
+/// The streams of a connection to which this side has permitted lanes.
 #[derive(Debug, Default)]
 pub(in crate::driver) struct IncomingLanes {
     readers: PerStream<LaneReader>,
@@ -34,21 +34,21 @@ struct LaneReader {
     waiting: BTreeMap<u64, (StreamId, LaneGuard)>,
     /// The number of lanes that have been `current`.
     entered: u64,
-    /// The number in the last grant, and its time.
-    granted: u64,
-    granted_at: Instant,
+    /// The number in the last permit, and its time.
+    permitted: u64,
+    permitted_at: Instant,
     budget: Arc<LaneBudget>,
     /// A lane was refused, so bytes may be missing.
     is_broken: bool,
 }
 
 impl IncomingLanes {
-    /// Returns the number of streams with a grant.
+    /// Returns the number of streams with a permit.
     pub(super) fn streams(&self) -> usize {
         self.readers.len()
     }
 
-    /// Returns whether `stream` has had a grant, so that [`Self::next`] must read it.
+    /// Returns whether `stream` has had a permit, so that [`Self::next`] must read it.
     pub(in crate::driver) fn has(&self, stream: StreamId) -> bool {
         self.readers.contains_key(&stream)
     }
@@ -64,18 +64,18 @@ impl IncomingLanes {
             .map_or(0, |reader| reader.waiting.len())
     }
 
-    /// Counts all lanes that were granted to `stream` and not yet read as waiting, for a caller that takes their bytes.
+    /// Counts all lanes that were permitted to `stream` and not yet read as waiting, for a caller that takes their bytes.
     pub(in crate::driver) fn reserve(&self, stream: StreamId) -> Vec<LaneGuard> {
         let Some(reader) = self.readers.get(&stream) else {
             return Vec::new();
         };
-        let lanes = reader.entered..reader.granted;
+        let lanes = reader.entered..reader.permitted;
         lanes.map(|_| reader.budget.add()).collect()
     }
 
     /// Lets the sender of `stream` be `lanes` ahead of its reader, which is at `offset`. Returns whether that sent a
-    /// grant.
-    pub(in crate::driver) fn grant(
+    /// permit.
+    pub(in crate::driver) fn permit(
         &mut self,
         proto: &mut Connection,
         (stream, offset): (StreamId, u64),
@@ -85,15 +85,15 @@ impl IncomingLanes {
     ) -> bool {
         let lanes = match self.readers.get(&stream) {
             Some(reader) => {
-                let is_recent = now < reader.granted_at + GRANT_INTERVAL;
-                if is_recent && reader.entered + lanes <= reader.granted {
+                let is_recent = now < reader.permitted_at + PERMIT_INTERVAL;
+                if is_recent && reader.entered + lanes <= reader.permitted {
                     return false;
                 }
                 reader.entered + lanes
             }
             None => lanes,
         };
-        let Some(message) = (Header::Grant { stream, lanes }).open(proto) else {
+        let Some(message) = (Header::Permit { stream, lanes }).open(proto) else {
             return false;
         };
         let _ = proto.send_stream(message).finish();
@@ -102,12 +102,12 @@ impl IncomingLanes {
             current: None,
             waiting: BTreeMap::new(),
             entered: 0,
-            granted: 0,
-            granted_at: now,
+            permitted: 0,
+            permitted_at: now,
             budget: budget.clone(),
             is_broken: false,
         });
-        (reader.granted, reader.granted_at) = (reader.granted.max(lanes), now);
+        (reader.permitted, reader.permitted_at) = (reader.permitted.max(lanes), now);
         true
     }
 
@@ -117,7 +117,7 @@ impl IncomingLanes {
         let Some(reader) = self.readers.get_mut(&stream) else {
             return false;
         };
-        if reader.entered + reader.waiting.len() as u64 >= reader.granted
+        if reader.entered + reader.waiting.len() as u64 >= reader.permitted
             || offset < reader.offset
             || reader.waiting.contains_key(&offset)
         {

@@ -11,25 +11,25 @@ use super::header::Header;
 use crate::driver::connection::PerStream;
 use crate::driver::tail::reason;
 
-/// How long a grant is valid. A stream that has paused must prove again that its reader keeps up.
-const GRANT_LIFETIME: Duration = Duration::from_secs(2);
+/// How long a permit is valid. A stream that has paused must prove again that its reader keeps up.
+const PERMIT_LIFETIME: Duration = Duration::from_secs(2);
 
-/// The streams of a connection to which the peer has granted lanes.
+/// The streams of a connection to which the peer has permitted lanes.
 #[derive(Debug, Default)]
 pub(in crate::driver) struct OutgoingLanes {
     writers: PerStream<LaneWriter>,
     /// The stream of each lane.
     streams: PerStream<StreamId>,
-    /// Streams with a full window and an unused grant, with their offsets. The first has waited longest.
+    /// Streams with a full window and an unused permit, with their offsets. The first has waited longest.
     full: VecDeque<(StreamId, u64)>,
 }
 
 /// The lanes of one stream.
 #[derive(Debug)]
 struct LaneWriter {
-    /// The highest number in a grant, and the time of the last grant.
-    granted: u64,
-    granted_at: Instant,
+    /// The highest number in a permit, and the time of the last permit.
+    permitted: u64,
+    permitted_at: Instant,
     opened: u64,
     /// The offset of the last lane.
     last_offset: Option<u64>,
@@ -42,12 +42,15 @@ struct LaneWriter {
 }
 
 impl LaneWriter {
-    fn has_grant(&self, now: Instant) -> bool {
-        now < self.granted_at + GRANT_LIFETIME
+    fn has_permit(&self, now: Instant) -> bool {
+        now < self.permitted_at + PERMIT_LIFETIME
     }
 
     fn may_open(&self, now: Instant) -> bool {
-        self.opened < self.granted && self.has_grant(now) && !self.is_finished && !self.is_refused
+        self.opened < self.permitted
+            && self.has_permit(now)
+            && !self.is_finished
+            && !self.is_refused
     }
 }
 
@@ -57,7 +60,7 @@ impl OutgoingLanes {
     }
 
     /// Records that `stream` may have opened `lanes` in total. Returns `false` if this side no longer sends on it.
-    pub(super) fn granted(
+    pub(super) fn permitted(
         &mut self,
         proto: &mut Connection,
         stream: StreamId,
@@ -65,14 +68,14 @@ impl OutgoingLanes {
         now: Instant,
     ) -> bool {
         if let Some(writer) = self.writers.get_mut(&stream) {
-            (writer.granted, writer.granted_at) = (writer.granted.max(lanes), now);
+            (writer.permitted, writer.permitted_at) = (writer.permitted.max(lanes), now);
         } else if proto.send_stream(stream).stopped() == Ok(None) {
-            // Nothing else removes a grant that arrived after its stream had ended here.
+            // Nothing else removes a permit that arrived after its stream had ended here.
             self.writers
-                .retain(|_, writer| writer.opened > 0 || writer.has_grant(now));
+                .retain(|_, writer| writer.opened > 0 || writer.has_permit(now));
             let writer = LaneWriter {
-                granted: lanes,
-                granted_at: now,
+                permitted: lanes,
+                permitted_at: now,
                 opened: 0,
                 last_offset: None,
                 unacknowledged: Vec::new(),

@@ -92,9 +92,9 @@ async fn a_fast_stream_has_several_windows_in_flight() {
     assert!((50..=80).contains(&windows), "{windows}");
 }
 
-/// Earlier versions allow no unidirectional streams, and grant nothing.
+/// Earlier versions allow no unidirectional streams, and permit nothing.
 #[tokio::test(start_paused = true)]
-async fn without_grants_a_stream_has_one_window() {
+async fn without_permits_a_stream_has_one_window() {
     let path = path(3).await;
     let windows = rate(&path).await;
     assert!((8..=11).contains(&windows), "{windows}");
@@ -123,7 +123,7 @@ async fn a_reader_that_slows_down_returns_its_lanes() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_grant_expires_while_its_stream_is_idle() {
+async fn a_permit_expires_while_its_stream_is_idle() {
     let path = path(512).await;
     let (mut near, mut far) = path.open().await;
     let bytes = body(60 * WINDOW);
@@ -287,7 +287,7 @@ async fn no_two_lanes_begin_at_one_offset() {
     let shared = path.pair.agent.shared();
     let mut state = shared.lock();
     let opened = [(); 2].map(|()| {
-        let lanes = state.lanes.as_mut().expect("a grant");
+        let lanes = state.lanes.as_mut().expect("a permit");
         lanes
             .outgoing
             .request(FIRST_STREAM.into(), bytes.len() as u64);
@@ -307,7 +307,7 @@ async fn a_misplaced_lane_fails_the_stream() {
         {
             let shared = path.pair.agent.shared();
             let mut state = shared.lock();
-            let lanes = state.lanes.as_mut().expect("a grant");
+            let lanes = state.lanes.as_mut().expect("a permit");
             lanes.outgoing.request(FIRST_STREAM.into(), offset);
             assert!(state.open_lane(shared.now()));
         }
