@@ -41,6 +41,10 @@ const PROGRESS_DIVISOR: u64 = 4;
 /// No lanes are permitted while those that wait for their readers take this fraction of the budget.
 const LANES_DIVISOR: usize = 4;
 
+/// The first bytes of a stream earn no lanes, because a socket's buffer and the window of a next hop take them at once,
+/// even if no program reads them.
+const BYTES_BEFORE_LANES: u64 = 6 << 20;
+
 /// How long resets are reported after the last one.
 const REPORT_DURATION: Duration = Duration::from_secs(300);
 
@@ -186,6 +190,20 @@ impl StallBudget {
     /// the streams that it resets.
     #[must_use]
     pub fn new(stream_window_bytes: u32, buffer_bytes_max: u64, cut: IntCounter) -> Arc<Self> {
+        Self::with_lanes_after(
+            BYTES_BEFORE_LANES,
+            stream_window_bytes,
+            buffer_bytes_max,
+            cut,
+        )
+    }
+
+    pub(crate) fn with_lanes_after(
+        ignored_bytes: u64,
+        stream_window_bytes: u32,
+        buffer_bytes_max: u64,
+        cut: IntCounter,
+    ) -> Arc<Self> {
         let windows_max = buffer_bytes_max / u64::from(stream_window_bytes.max(1));
         let windows_max = usize::try_from(windows_max).unwrap_or(usize::MAX);
         let lane_bytes = stream_window_bytes.min(STREAM_WINDOW_BYTES_MAX);
@@ -193,7 +211,11 @@ impl StallBudget {
             stream_window_bytes: stream_window_bytes.into(),
             buffer_bytes_max,
             windows_max,
-            lanes: LaneBudget::new(lane_bytes.into(), windows_max / LANES_DIVISOR),
+            lanes: LaneBudget::new(
+                lane_bytes.into(),
+                ignored_bytes,
+                windows_max / LANES_DIVISOR,
+            ),
             stalled_per_connection_max: AtomicUsize::new(usize::MAX),
             checks: AtomicU64::new(0),
             slots: Mutex::default(),

@@ -147,7 +147,9 @@ impl RecvStream {
 
     /// Permits lanes if the window limits the reader. Call it after each read.
     pub(crate) fn tune_window(&mut self, budget: &Arc<LaneBudget>) {
-        if !self.tuner.is_due(self.offset, budget.window_bytes) {
+        if self.offset < budget.ignored_bytes
+            || !self.tuner.is_due(self.offset, budget.window_bytes)
+        {
             return;
         }
         let shared = self.connection.shared();

@@ -41,9 +41,10 @@ settings! {
         /// The address at which other proxies dial this one, if it differs.
         peer_advertise: Option<String> = None =>
             advertised_address().optional().if_absent("`advertise`").only(Role::Proxy).live(),
-        /// The flow-control window of a stream: the bytes that a node buffers for a slow reader.
+        /// The most bytes that a node buffers for one stream whose reader is slow.
         ///
-        /// A stream whose reader keeps up with a long path gets up to eight windows. Values above 3 MiB act as 3 MiB.
+        /// This is the flow-control window of a stream. While its reader keeps up with a long path, a stream gets up
+        /// to eight, which it can fill if the reader then stalls. Values above 3 MiB act as 3 MiB.
         stream_window_bytes: u32 = 2 << 20 => size(64 * KIB..=4 * MIB).named("stream_window"),
         /// The number of stalled streams that do not block the others of their connection.
         ///

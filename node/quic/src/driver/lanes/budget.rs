@@ -9,6 +9,8 @@ use tokio::sync::Notify;
 #[derive(Debug)]
 pub(crate) struct LaneBudget {
     pub(in crate::driver) window_bytes: u64,
+    /// The bytes of a stream that do not count for the rate of its reader.
+    pub(in crate::driver) ignored_bytes: u64,
     waiting: AtomicUsize,
     /// From this number on, no further lanes are permitted. Those that were permitted before still arrive.
     waiting_max: usize,
@@ -20,9 +22,10 @@ pub(crate) struct LaneBudget {
 pub(in crate::driver) struct LaneGuard(Arc<LaneBudget>);
 
 impl LaneBudget {
-    pub(crate) fn new(window_bytes: u64, waiting_max: usize) -> Arc<Self> {
+    pub(crate) fn new(window_bytes: u64, ignored_bytes: u64, waiting_max: usize) -> Arc<Self> {
         Arc::new(Self {
             window_bytes,
+            ignored_bytes,
             waiting: AtomicUsize::new(0),
             waiting_max,
             grew: Notify::new(),

@@ -29,11 +29,9 @@ impl WindowTuner {
         self.has_waited = true;
     }
 
-    /// Returns whether [`Self::lanes`] should be called. The first window does not count, because socket buffers take
-    /// it at once even if no program reads them.
+    /// Returns whether [`Self::lanes`] should be called.
     pub(in crate::driver) const fn is_due(&self, offset: u64, window_bytes: u64) -> bool {
-        offset >= window_bytes
-            && offset - self.decided_at_offset >= window_bytes / DECISIONS_PER_WINDOW
+        offset - self.decided_at_offset >= window_bytes / DECISIONS_PER_WINDOW
     }
 
     /// Returns the number of lanes for a stream whose reader has reached `offset`.
@@ -105,7 +103,6 @@ mod tests {
         let now = tokio::time::Instant::now().into_std();
         let mut tuner = WindowTuner::default();
         tuner.reader_waits();
-        assert!(!tuner.is_due(WINDOW - 1, WINDOW));
         for offset in [WINDOW, 2 * WINDOW, 3 * WINDOW] {
             assert_eq!(tuner.lanes(now, offset, WINDOW, Duration::from_secs(1)), 0);
         }

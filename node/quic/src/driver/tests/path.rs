@@ -126,7 +126,7 @@ pub(super) struct Path {
 }
 
 impl Path {
-    /// Connects with streams of `window_bytes`, and budgets of `windows` of them.
+    /// Connects with streams of `window_bytes`, and budgets of `windows` of them. Lanes can follow the first window.
     pub(super) async fn new(window_bytes: u32, windows: u64) -> Self {
         let (down, up) = (Arc::<Wire>::default(), Arc::<Wire>::default());
         let socket = |ports, out: &Arc<Wire>, back: &Arc<Wire>| -> Arc<dyn AsyncUdpSocket> {
@@ -144,7 +144,8 @@ impl Path {
         sleep(2 * RTT).await;
         let budget = || {
             let cut = IntCounter::new("cut", "Streams.").expect("a name");
-            StallBudget::new(window_bytes, windows * u64::from(window_bytes), cut)
+            let window = u64::from(window_bytes);
+            StallBudget::with_lanes_after(window, window_bytes, windows * window, cut)
         };
         Self {
             pair,

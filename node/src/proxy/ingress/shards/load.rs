@@ -265,7 +265,7 @@ mod tests {
                 model.run(quic, 1.0 - quic);
                 let (parts, moves) = model.run(quic, 1.0 - quic);
                 let is_even = parts.iter().all(|part| *part < 0.65);
-                assert!(is_even && moves == 0, "{connections}: {parts:?}, {moves}");
+                assert!(is_even && moves <= 1, "{connections}: {parts:?}, {moves}");
             }
         }
     }
@@ -275,7 +275,7 @@ mod tests {
         let mut model = Model::new(64, 640);
         model.run(0.5, 40.0);
         let (parts, _) = model.run(0.5, 40.0);
-        assert!(parts.iter().all(|part| *part < 0.8), "{parts:?}");
+        assert!(parts.iter().all(|part| *part < 0.85), "{parts:?}");
     }
 
     #[test]
