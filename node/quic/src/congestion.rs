@@ -13,7 +13,7 @@ mod rate;
 
 use std::any::Any;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use quinn::congestion::{BbrConfig, Controller, ControllerFactory, ControllerMetrics, CubicConfig};
@@ -42,8 +42,12 @@ const SLACK_BYTES_MAX: u64 = 1_800_000;
 /// Minimum surplus in bytes, so that a slow connection can become faster.
 const SLACK_BYTES_MIN: u64 = 600_000;
 
-/// Surplus in bytes while bulk data yields to small writes. A much smaller window halves the rate.
-const YIELDING_SLACK_BYTES: u64 = 32_000;
+/// Surplus while bulk data yields, as the data delivered in this time, divided by the number of recent small writes.
+/// One or two of them cost about a tenth of the rate.
+const YIELDING_SLACK_MICROS: u64 = 700;
+
+/// Minimum surplus in bytes while bulk data yields. A much smaller window halves the rate.
+const YIELDING_SLACK_BYTES_MIN: u64 = 32_000;
 
 /// Assumed capacity of each path, in bytes per microsecond: 12 Gbit/s. A connection cannot be faster, because one
 /// thread serves it on each side.
@@ -84,10 +88,10 @@ pub(super) fn lift_window(controller: &dyn Controller, is_lifted: bool) {
     }
 }
 
-/// Sets whether the surplus of the window is [`YIELDING_SLACK_BYTES`].
-pub(super) fn set_yielding(controller: &dyn Controller, is_yielding: bool) {
+/// Sets the number of recent `small_writes` to which bulk data yields. With 0, it does not yield.
+pub(super) fn set_yielding(controller: &dyn Controller, small_writes: u8) {
     if let Some(signals) = signals(controller) {
-        signals.is_yielding.store(is_yielding, Ordering::Relaxed);
+        signals.small_writes.store(small_writes, Ordering::Relaxed);
     }
 }
 
@@ -129,7 +133,7 @@ pub(super) fn acknowledgements(controller: &dyn Controller) -> Option<u64> {
 #[derive(Default)]
 struct Signals {
     is_lifted: AtomicBool,
-    is_yielding: AtomicBool,
+    small_writes: AtomicU8,
     acknowledgements: AtomicU64,
     /// See [`Demand`].
     was_asked: AtomicBool,
@@ -232,13 +236,15 @@ impl Governor {
     fn window_max(&self) -> u64 {
         self.min_rtt.map_or(u64::MAX, |min_rtt| {
             let micros = u64::try_from(min_rtt.as_micros()).unwrap_or(u64::MAX);
-            let slack = if self.signals.is_yielding.load(Ordering::Relaxed) {
-                YIELDING_SLACK_BYTES
-            } else {
-                self.rate
-                    .per_milli()
+            let per_milli = self.rate.per_milli();
+            let slack = match self.signals.small_writes.load(Ordering::Relaxed) {
+                0 => per_milli
                     .saturating_mul(SLACK_MILLIS)
-                    .clamp(SLACK_BYTES_MIN, SLACK_BYTES_MAX)
+                    .clamp(SLACK_BYTES_MIN, SLACK_BYTES_MAX),
+                writes => {
+                    (per_milli.saturating_mul(YIELDING_SLACK_MICROS) / 1000 / u64::from(writes))
+                        .clamp(YIELDING_SLACK_BYTES_MIN, SLACK_BYTES_MAX)
+                }
             };
             let window = micros.saturating_mul(BYTES_PER_MICRO).saturating_add(slack);
             let fitted = self.queue.windows(self.rate.per_milli());
@@ -449,6 +455,22 @@ mod tests {
                 let max = governor.window_max();
                 assert_eq!(max, travelling + slack, "{mbit_per_second}, {micros} us");
             }
+        }
+    }
+
+    #[test]
+    fn the_surplus_shrinks_with_the_number_of_small_writes() {
+        let mut governor = governor(&EventCounter::default());
+        let now = tokio::time::Instant::now().into_std();
+        governor.rate = DeliveryRate::new(now);
+        let second = Duration::from_secs(1);
+        governor
+            .rate
+            .acknowledged(now + second, 500_000_000, Duration::ZERO, false);
+        governor.min_rtt = Some(Duration::ZERO);
+        for (writes, slack) in [(1, 350_000), (2, 175_000), (32, 32_000), (0, 1_500_000)] {
+            set_yielding(&governor, writes);
+            assert_eq!(governor.window_max(), slack, "{writes}");
         }
     }
 

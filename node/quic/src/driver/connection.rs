@@ -236,7 +236,7 @@ impl ConnectionInner {
     /// Handles the events of quinn-proto and wakes the tasks that wait for them.
     pub(super) fn forward_events(&self, state: &mut State) {
         if let Some(room) = state.room {
-            room.before_wakes(&mut state.proto, state.schedule.is_yielding);
+            room.before_wakes(&mut state.proto, state.schedule.is_yielding());
         }
         let mut writers = Vec::new();
         while let Some(event) = state.proto.poll() {

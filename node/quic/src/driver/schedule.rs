@@ -8,7 +8,7 @@
 //!   each. A run gets its priority from the number of bytes that the connection wrote before it, so older runs leave
 //!   first. Runs of small writes are placed before the waiting bulk data.
 //! - **Little data is in flight while there are small writes**, because they cannot overtake data that waits in the
-//!   peer's socket. This lowers the rate, so it ends soon after the last small write.
+//!   peer's socket. This lowers the rate, so it is in proportion to their number, and ends soon after the last one.
 
 use std::time::{Duration, Instant};
 
@@ -31,9 +31,11 @@ const LEAD_BYTES: u64 = 16 << 20;
 /// The time without bulk data after which the priorities start anew.
 const RESET_AFTER: Duration = Duration::from_secs(600);
 
-/// How long bulk data yields after a small write: long enough for the next step of the same exchange, and so short that
-/// the price is proportional to the number of small writes.
-const YIELD_FOR: Duration = Duration::from_millis(2);
+/// How long bulk data yields after a small write.
+const YIELD_FOR: Duration = Duration::from_millis(50);
+
+/// From this many small writes in a [`PERIOD`] on, bulk data yields no further.
+const SMALL_WRITES_MAX: u8 = 32;
 
 /// How long a connection collects the short writes of a stream that has very many.
 const COLLECT_FOR: Duration = Duration::from_millis(1);
@@ -51,8 +53,10 @@ pub(super) struct SendSchedule {
     lead_bytes_left: u64,
     bulk_at: Instant,
     yields_until: Instant,
-    /// Bulk data has a small window, and takes short turns.
-    pub(super) is_yielding: bool,
+    /// The small writes of the current period and of the previous one.
+    small_writes: [u8; 2],
+    /// The number of small writes in a period to which bulk data yields.
+    yields_to: u8,
     /// The connection sends nothing before this time.
     pub(super) collects_until: Option<Instant>,
 }
@@ -76,7 +80,8 @@ impl SendSchedule {
             lead_bytes_left: 0,
             bulk_at: now,
             yields_until: now,
-            is_yielding: false,
+            small_writes: [0; 2],
+            yields_to: 0,
             collects_until: None,
         }
     }
@@ -114,6 +119,7 @@ impl SendSchedule {
         }
         if is_small {
             self.yields_until = now + YIELD_FOR;
+            self.small_writes[0] = SMALL_WRITES_MAX.min(self.small_writes[0] + 1);
         } else {
             self.bulk_at = now;
         }
@@ -130,17 +136,26 @@ impl SendSchedule {
         self.collects_until.is_some()
     }
 
-    /// Begins a turn of sending. Returns whether bulk data yields, if that changes.
-    pub(super) fn begin_turn(&mut self, now: Instant, min_rtt: Duration) -> Option<bool> {
+    /// Returns whether bulk data has a small window, and takes short turns.
+    pub(super) const fn is_yielding(&self) -> bool {
+        self.yields_to > 0
+    }
+
+    /// Begins a turn of sending. Returns the number of small writes to which bulk data yields, if that changes.
+    pub(super) fn begin_turn(&mut self, now: Instant, min_rtt: Duration) -> Option<u8> {
         let elapsed = now.saturating_duration_since(self.period_since);
         if elapsed >= PERIOD {
             self.is_fast =
                 self.period_bytes >= FAST_BYTES && elapsed < 2 * PERIOD && min_rtt <= FAST_RTT_MAX;
             (self.period_since, self.period_bytes) = (now, 0);
+            self.small_writes = [0, self.small_writes[0]];
         }
-        let is_yielding = self.is_fast && now < self.yields_until;
-        (std::mem::replace(&mut self.is_yielding, is_yielding) != is_yielding)
-            .then_some(is_yielding)
+        let yields_to = if self.is_fast && now < self.yields_until {
+            self.small_writes[0].max(self.small_writes[1])
+        } else {
+            0
+        };
+        (std::mem::replace(&mut self.yields_to, yields_to) != yields_to).then_some(yields_to)
     }
 
     /// Records packets that were sent.
@@ -248,10 +263,30 @@ mod tests {
     fn bulk_data_yields_only_after_a_small_write() {
         let (mut schedule, now) = fast();
         schedule.written(now, 64, true);
-        assert_eq!(schedule.begin_turn(now, MILLI), Some(true));
+        assert_eq!(schedule.begin_turn(now, MILLI), Some(1));
         schedule.sent(FAST_BYTES);
         assert_eq!(schedule.begin_turn(now + YIELD_FOR - MILLI, MILLI), None);
-        assert_eq!(schedule.begin_turn(now + YIELD_FOR, MILLI), Some(false));
+        assert_eq!(schedule.begin_turn(now + YIELD_FOR, MILLI), Some(0));
+    }
+
+    #[test]
+    fn bulk_data_yields_in_proportion_to_small_writes() {
+        for (interval_millis, expected) in [(40, 1..=2), (5, 10..=10), (1, 32..=32)] {
+            let (mut schedule, mut now) = fast();
+            for millis in 0..500 {
+                now += MILLI;
+                schedule.begin_turn(now, MILLI);
+                schedule.sent(500_000);
+                if millis % interval_millis == 0 {
+                    schedule.written(now, 64, true);
+                }
+                let found = schedule.yields_to;
+                assert!(
+                    millis < 100 || expected.contains(&found),
+                    "{interval_millis}: {found}"
+                );
+            }
+        }
     }
 
     #[test]

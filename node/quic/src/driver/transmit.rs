@@ -50,8 +50,8 @@ pub(super) fn send(
         state.unsent = Some(unsent);
         return Sent::Blocked;
     }
-    if let Some(is_yielding) = state.schedule.begin_turn(now, state.proto.min_rtt()) {
-        congestion::set_yielding(state.proto.congestion_state(), is_yielding);
+    if let Some(small_writes) = state.schedule.begin_turn(now, state.proto.min_rtt()) {
+        congestion::set_yielding(state.proto.congestion_state(), small_writes);
     }
     let lanes = state.lanes.as_ref();
     let has_requests = lanes.is_some_and(|lanes| lanes.outgoing.has_requests());
@@ -83,7 +83,7 @@ pub(super) fn send(
             return Sent::Blocked;
         }
         sent += transmit.size;
-        if state.schedule.is_yielding {
+        if state.schedule.is_yielding() {
             break;
         }
     }
