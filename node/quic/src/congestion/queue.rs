@@ -12,7 +12,7 @@ use super::loss::queue_threshold;
 const LIFETIME: Duration = Duration::from_secs(3);
 
 /// If the rate falls by this fraction while a queue lasts, the queue is that of other traffic, or the path is longer.
-const DISPLACED_SHARE: u64 = 8;
+const DISPLACED_SHARE: u64 = 4;
 
 /// How long CUBIC then competes with that traffic.
 const COMPETE_FOR: Duration = Duration::from_secs(10);
@@ -147,7 +147,7 @@ mod tests {
             (1, 12, 900, true),
             (2, 4, 800, true),
             (3, 12, 800, true),
-            (4, 12, 690, false),
+            (4, 12, 590, false),
             (13, 100, 1000, false),
             (14, 100, 1000, true),
         ] {

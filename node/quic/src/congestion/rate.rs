@@ -3,8 +3,11 @@
 use std::time::{Duration, Instant};
 
 /// Minimum duration of a measurement. Acknowledgements arrive in bursts, a few milliseconds apart if a thread is
-/// busy. On a long path, a measurement takes half a round trip.
+/// busy.
 const SAMPLE_TIME: Duration = Duration::from_millis(10);
+
+/// On a longer path, a measurement takes two round trips, up to this time, because its error becomes a queue.
+const SAMPLE_TIME_MAX: Duration = Duration::from_millis(100);
 
 /// The fastest measurement counts for one to two periods of this length, so that a short pause of the sender does not
 /// reduce the rate.
@@ -40,7 +43,7 @@ impl DeliveryRate {
     ) {
         self.bytes = self.bytes.saturating_add(bytes);
         let time = now.saturating_duration_since(self.since);
-        if time < SAMPLE_TIME.max(min_rtt / 2) {
+        if time < (2 * min_rtt).clamp(SAMPLE_TIME, SAMPLE_TIME_MAX) {
             return;
         }
         if now.saturating_duration_since(self.period_since) >= PERIOD && !keeps_maximum {

@@ -1,5 +1,7 @@
 //! A connection: its shared state, and the methods of its handles.
 
+mod streams;
+
 use std::any::Any;
 use std::collections::HashMap;
 use std::fmt;
@@ -11,22 +13,18 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use mesh_proto::transport_selection::PacketTransport;
 use mesh_proto::wire::clean_message;
-use quinn::{
-    ClosedStream, ConnectionError, ConnectionStats, Dir, Runtime, SendDatagramError, StreamId,
-    VarInt,
-};
-use quinn_proto::{ConnectionHandle, Event, FinishError, StreamEvent, WriteError};
+use quinn::{ConnectionError, ConnectionStats, Dir, Runtime, SendDatagramError, StreamId, VarInt};
+use quinn_proto::{ConnectionHandle, Event, StreamEvent};
 use rustc_hash::FxBuildHasher;
 use tokio::sync::Notify;
 
-use super::lanes::{Lanes, Wake};
+use super::lanes::Lanes;
 use super::queue::{Queue, Queued};
 use super::recv::RecvStream;
 use super::room::{BlockedWriter, SendRoom};
 use super::schedule::SendSchedule;
 use super::send::SendStream;
 use super::silence::SilenceTimer;
-use super::source::Source;
 use super::tail::{Tail, reason};
 use super::transmit::Unsent;
 use crate::congestion;
@@ -85,93 +83,6 @@ pub(super) struct State {
     pub(super) is_blocked: bool,
     /// Whether a panic has left the state inconsistent.
     pub(super) is_broken: bool,
-}
-
-impl State {
-    /// Returns the receiving direction of stream `id`.
-    pub(super) fn source(&mut self, id: StreamId) -> Source<'_> {
-        Source::new(&mut self.proto, &mut self.lanes, id)
-    }
-
-    /// Returns the QUIC stream that takes the next bytes of stream `id`.
-    pub(super) fn carrier(&self, id: StreamId) -> Result<StreamId, WriteError> {
-        let lanes = self.lanes.as_ref();
-        lanes.map_or(Ok(id), |lanes| lanes.outgoing.carrier(id))
-    }
-
-    /// Finishes stream `id` with its lanes.
-    pub(super) fn finish(&mut self, id: StreamId) -> Result<(), FinishError> {
-        match &mut self.lanes {
-            Some(lanes) => lanes.outgoing.finish(&mut self.proto, id),
-            None => self.proto.send_stream(id).finish(),
-        }
-    }
-
-    /// Resets stream `id` with its lanes.
-    pub(super) fn reset(&mut self, id: StreamId, code: VarInt) -> Result<(), ClosedStream> {
-        self.proto.send_stream(id).reset(code)?;
-        if let Some(lanes) = &mut self.lanes {
-            lanes.outgoing.reset(&mut self.proto, id, code);
-        }
-        Ok(())
-    }
-
-    pub(super) fn make_room_for_small_write(&mut self) {
-        if let Some(room) = self.room {
-            room.before_write(&mut self.proto, true);
-        }
-    }
-
-    /// Opens a lane for a stream that waits for one. Returns whether it did.
-    pub(super) fn open_lane(&mut self, now: Instant) -> bool {
-        self.make_room_for_small_write();
-        let Some(lanes) = &mut self.lanes else {
-            return false;
-        };
-        let Some(stream) = lanes.outgoing.open(&mut self.proto, now) else {
-            return false;
-        };
-        if let Some(writer) = self.writers.remove(&stream) {
-            writer.waker.wake();
-        }
-        true
-    }
-
-    /// Handles data for stream `id`.
-    fn wake_reader(&mut self, id: StreamId) {
-        if let Some(tail) = self.tails.get_mut(&id) {
-            tail.take_arrived(&mut Source::new(&mut self.proto, &mut self.lanes, id));
-        }
-        if let Some(waker) = self.readers.remove(&id) {
-            waker.wake();
-        }
-    }
-
-    /// Handles an event of a unidirectional stream, and adds the writers that can continue to `writers`.
-    fn forward_lane_event(
-        &mut self,
-        event: &StreamEvent,
-        now: Instant,
-        writers: &mut Vec<BlockedWriter>,
-    ) {
-        // Each connection has room for a permit, and most never use it.
-        if matches!(event, StreamEvent::Available { .. }) {
-            return;
-        }
-        let mut wakes = Vec::new();
-        let lanes = self.lanes.get_or_insert_default();
-        lanes.handle(&mut self.proto, event, now, &mut wakes);
-        for wake in wakes {
-            match wake {
-                Wake::Reader(id) => self.wake_reader(id),
-                Wake::Writer(id) => {
-                    self.room = self.room.map(SendRoom::with_lanes);
-                    congestion::lanes_used(self.proto.congestion_state());
-                    writers.extend(self.writers.remove(&id));
-                }
-            }
-        }
-    }
 }
 
 impl ConnectionInner {

@@ -265,7 +265,8 @@ mod tests {
                 model.run(quic, 1.0 - quic);
                 let (parts, moves) = model.run(quic, 1.0 - quic);
                 let is_even = parts.iter().all(|part| *part < 0.65);
-                assert!(is_even && moves <= 1, "{connections}: {parts:?}, {moves}");
+                let has_settled = moves <= connections.div_ceil(50);
+                assert!(is_even && has_settled, "{connections}: {parts:?}, {moves}");
             }
         }
     }

@@ -1,0 +1,103 @@
+//! Operations on a stream that also concern its lanes, if it has any.
+
+use std::time::Instant;
+
+use quinn::{ClosedStream, StreamId, VarInt};
+use quinn_proto::{FinishError, StreamEvent, WriteError};
+
+use super::State;
+use crate::congestion;
+use crate::driver::lanes::Wake;
+use crate::driver::room::{BlockedWriter, SendRoom};
+use crate::driver::source::Source;
+
+impl State {
+    /// Returns the receiving direction of stream `id`.
+    pub(in crate::driver) fn source(&mut self, id: StreamId) -> Source<'_> {
+        Source::new(&mut self.proto, &mut self.lanes, id)
+    }
+
+    /// Returns the QUIC stream that takes the next bytes of stream `id`.
+    pub(in crate::driver) fn carrier(&self, id: StreamId) -> Result<StreamId, WriteError> {
+        let lanes = self.lanes.as_ref();
+        lanes.map_or(Ok(id), |lanes| lanes.outgoing.carrier(id))
+    }
+
+    /// Finishes stream `id` with its lanes.
+    pub(in crate::driver) fn finish(&mut self, id: StreamId) -> Result<(), FinishError> {
+        match &mut self.lanes {
+            Some(lanes) => lanes.outgoing.finish(&mut self.proto, id),
+            None => self.proto.send_stream(id).finish(),
+        }
+    }
+
+    /// Resets stream `id` with its lanes.
+    pub(in crate::driver) fn reset(
+        &mut self,
+        id: StreamId,
+        code: VarInt,
+    ) -> Result<(), ClosedStream> {
+        self.proto.send_stream(id).reset(code)?;
+        if let Some(lanes) = &mut self.lanes {
+            lanes.outgoing.reset(&mut self.proto, id, code);
+        }
+        Ok(())
+    }
+
+    pub(in crate::driver) fn make_room_for_small_write(&mut self) {
+        if let Some(room) = self.room {
+            room.before_write(&mut self.proto, true);
+        }
+    }
+
+    /// Opens a lane for a stream that waits for one. Returns whether it did.
+    pub(in crate::driver) fn open_lane(&mut self, now: Instant) -> bool {
+        self.make_room_for_small_write();
+        let Some(lanes) = &mut self.lanes else {
+            return false;
+        };
+        let Some(stream) = lanes.outgoing.open(&mut self.proto, now) else {
+            return false;
+        };
+        if let Some(writer) = self.writers.remove(&stream) {
+            writer.waker.wake();
+        }
+        true
+    }
+
+    /// Handles data for stream `id`.
+    pub(super) fn wake_reader(&mut self, id: StreamId) {
+        if let Some(tail) = self.tails.get_mut(&id) {
+            tail.take_arrived(&mut Source::new(&mut self.proto, &mut self.lanes, id));
+        }
+        if let Some(waker) = self.readers.remove(&id) {
+            waker.wake();
+        }
+    }
+
+    /// Handles an event of a unidirectional stream, and adds the writers that can continue to `writers`.
+    pub(super) fn forward_lane_event(
+        &mut self,
+        event: &StreamEvent,
+        now: Instant,
+        writers: &mut Vec<BlockedWriter>,
+    ) {
+        // Each connection has room for a permit, and most never use it.
+        if matches!(event, StreamEvent::Available { .. }) {
+            return;
+        }
+        let mut wakes = Vec::new();
+        let lanes = self.lanes.get_or_insert_default();
+        lanes.handle(&mut self.proto, event, now, &mut wakes);
+        for wake in wakes {
+            match wake {
+                Wake::Reader(id) => self.wake_reader(id),
+                Wake::Writer(id) => {
+                    self.room = self.room.map(SendRoom::with_lanes);
+                    congestion::lanes_used(self.proto.congestion_state());
+                    writers.extend(self.writers.remove(&id));
+                }
+            }
+        }
+    }
+}
