@@ -267,13 +267,13 @@ impl Controller for Governor {
         rtt: &RttEstimator,
     ) {
         if let Some(losses) = &mut self.losses
-            && let Some(quickest) = losses.acknowledged(now, sent, bytes, rtt.min(), self.mtu)
+            && let Some(times) = losses.acknowledged(now, sent, bytes, rtt.min(), self.mtu)
         {
             if self.signals.uses_lanes.swap(false, Ordering::Relaxed) {
                 self.queue.lanes_used(now);
             }
             self.queue
-                .round_ended(now, quickest, rtt.min(), self.rate.per_milli());
+                .round_ended(now, times, rtt.min(), self.rate.per_milli());
         }
         self.min_rtt = Some(rtt.min());
         // A pause of the streams shows nothing about the path.

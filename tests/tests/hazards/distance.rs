@@ -100,25 +100,25 @@ fn a_download_fills_a_long_path() -> Result {
         "a_download_fills_a_long_path",
         link(150, 300),
         275,
-        165 * MS,
+        170 * MS,
     )
 }
 
 #[test]
 fn a_download_fills_a_fast_path() -> Result {
-    download_reaches("a_download_fills_a_fast_path", link(50, 500), 460, 58 * MS)
+    download_reaches("a_download_fills_a_fast_path", link(50, 500), 460, 62 * MS)
 }
 
 #[test]
 fn a_download_fills_a_lossy_path() -> Result {
     let link = link(50, 200).lossy(0.01);
-    download_reaches("a_download_fills_a_lossy_path", link, 180, 60 * MS)
+    download_reaches("a_download_fills_a_lossy_path", link, 180, 62 * MS)
 }
 
 #[test]
 fn jitter_is_no_queue() -> Result {
     let link = link(150, 200).jittery(10 * MS);
-    download_reaches("jitter_is_no_queue", link, 170, 190 * MS)
+    download_reaches("jitter_is_no_queue", link, 170, 200 * MS)
 }
 
 #[test]

@@ -46,8 +46,17 @@ struct Round {
     /// Round-trip time of the fastest packet, and the number of packets.
     quickest: Duration,
     samples: u32,
+    /// The sum of their round-trip times.
+    total: Duration,
     /// `quickest` of the last round trip with enough samples.
     last: Option<Duration>,
+}
+
+/// The times of the packets of a round trip that has ended.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct RoundTimes {
+    pub(super) quickest: Duration,
+    pub(super) mean: Duration,
 }
 
 /// Lost bytes, and all bytes that were acknowledged or lost.
@@ -63,21 +72,27 @@ impl Round {
             began,
             quickest: Duration::MAX,
             samples: 0,
+            total: Duration::ZERO,
             last: None,
         }
     }
 
-    /// Adds a packet. If it ends a round trip with enough samples, returns the time of its fastest packet.
-    fn add(&mut self, now: Instant, sent: Instant) -> Option<Duration> {
+    /// Adds a packet. If it ends a round trip with enough samples, returns its times.
+    fn add(&mut self, now: Instant, sent: Instant) -> Option<RoundTimes> {
         let mut ended = None;
         if sent >= self.began {
-            ended = (self.samples >= SAMPLES_MIN).then_some(self.quickest);
+            ended = (self.samples >= SAMPLES_MIN).then(|| RoundTimes {
+                quickest: self.quickest,
+                mean: self.total / self.samples,
+            });
             *self = Self {
                 last: self.quickest(),
                 ..Self::new(now)
             };
         }
-        self.quickest = self.quickest.min(now.saturating_duration_since(sent));
+        let time = now.saturating_duration_since(sent);
+        self.quickest = self.quickest.min(time);
+        self.total = self.total.saturating_add(time);
         self.samples = self.samples.saturating_add(1);
         ended
     }
@@ -113,7 +128,7 @@ impl LossClassifier {
     }
 
     /// Records that `bytes` of a packet sent at `sent` were acknowledged. `min_rtt` is the lowest round-trip time so
-    /// far. If the packet ends a round trip, returns the time of its fastest packet.
+    /// far. If the packet ends a round trip, returns its times.
     pub(super) fn acknowledged(
         &mut self,
         now: Instant,
@@ -121,7 +136,7 @@ impl LossClassifier {
         bytes: u64,
         min_rtt: Duration,
         mtu: u64,
-    ) -> Option<Duration> {
+    ) -> Option<RoundTimes> {
         self.count(0, bytes, mtu);
         self.min_rtt = min_rtt;
         self.round.add(now, sent)

@@ -6,7 +6,7 @@
 
 use std::time::{Duration, Instant};
 
-use super::loss::queue_threshold;
+use super::loss::{RoundTimes, queue_threshold};
 
 /// How long the window is fitted after the last use of lanes.
 const LIFETIME: Duration = Duration::from_secs(3);
@@ -49,11 +49,11 @@ impl QueueControl {
         self.spans = self.spans.map(|[_, most]| [Duration::ZERO, most]);
     }
 
-    /// Records a round trip whose fastest packet took `quickest`, on a path that delivers `bytes_per_milli`.
+    /// Records a round trip on a path that delivers `bytes_per_milli`.
     pub(super) fn round_ended(
         &mut self,
         now: Instant,
-        quickest: Duration,
+        RoundTimes { quickest, mean }: RoundTimes,
         min_rtt: Duration,
         bytes_per_milli: u64,
     ) {
@@ -66,7 +66,7 @@ impl QueueControl {
         }
         let queue = quickest.saturating_sub(min_rtt);
         // Below the threshold, so that random losses still count as random.
-        let target = queue_threshold(min_rtt) / 2;
+        let target = queue_threshold(min_rtt) * 3 / 4;
         self.has_filled |= queue >= target;
         self.empty_rounds = if queue < target / 4 {
             self.empty_rounds.saturating_add(1)
@@ -90,13 +90,15 @@ impl QueueControl {
         } else {
             target
         };
+        // Radio links and busy threads delay most packets, although the fastest one finds no queue.
+        let span = min_rtt + mean.saturating_sub(quickest).min(min_rtt / 2);
         let is_congested = self.congested_until.is_some_and(|until| now < until);
         let least = if is_congested {
             Duration::ZERO
         } else {
-            min_rtt + target
+            span + target
         };
-        self.spans = Some([least, min_rtt + surplus.max(target)]);
+        self.spans = Some([least, (span + target).max(min_rtt + surplus)]);
     }
 
     /// Returns the least and the largest window in bytes for a path that delivers `bytes_per_milli`, or `None` if CUBIC
@@ -115,6 +117,21 @@ mod tests {
 
     const MIN_RTT: Duration = Duration::from_millis(160);
 
+    fn steady(quickest: Duration) -> RoundTimes {
+        let mean = quickest;
+        RoundTimes { quickest, mean }
+    }
+
+    #[test]
+    fn the_window_covers_jitter() {
+        let now = tokio::time::Instant::now().into_std();
+        let mut control = QueueControl::default();
+        control.lanes_used(now);
+        let [quickest, mean] = [172, 192].map(Duration::from_millis);
+        control.round_ended(now, RoundTimes { quickest, mean }, MIN_RTT, 1);
+        assert_eq!(control.windows(1), Some([192, 192]));
+    }
+
     /// Returns the larger span in milliseconds after each round trip with these milliseconds in the queue.
     fn spans(queues: &[u64], keeps_using_lanes: bool) -> Vec<Option<u64>> {
         let mut now = tokio::time::Instant::now().into_std();
@@ -126,7 +143,7 @@ mod tests {
             if keeps_using_lanes {
                 control.lanes_used(now);
             }
-            control.round_ended(now, quickest, MIN_RTT, 1000);
+            control.round_ended(now, steady(quickest), MIN_RTT, 1000);
             control.windows(1).map(|[_, most]| most)
         });
         spans.collect()
@@ -134,8 +151,8 @@ mod tests {
 
     #[test]
     fn the_window_grows_until_there_is_a_queue_and_again_when_it_stays_empty() {
-        let expected = [240, 168, 168, 168, 168, 168, 200, 168].map(Some);
-        assert_eq!(spans(&[0, 80, 8, 0, 0, 0, 0, 30], true), expected);
+        let expected = [240, 172, 172, 172, 172, 172, 200, 172].map(Some);
+        assert_eq!(spans(&[0, 80, 12, 0, 0, 0, 0, 30], true), expected);
     }
 
     #[test]
@@ -143,18 +160,18 @@ mod tests {
         let start = tokio::time::Instant::now().into_std();
         let mut control = QueueControl::default();
         for (seconds, queue_millis, rate, is_fitted) in [
-            (0, 12, 1000, true),
-            (1, 12, 900, true),
+            (0, 14, 1000, true),
+            (1, 14, 900, true),
             (2, 4, 800, true),
-            (3, 12, 800, true),
-            (4, 12, 590, false),
+            (3, 14, 800, true),
+            (4, 14, 590, false),
             (13, 100, 1000, false),
             (14, 100, 1000, true),
         ] {
             let now = start + Duration::from_secs(seconds);
             control.lanes_used(now);
             let quickest = MIN_RTT + Duration::from_millis(queue_millis);
-            control.round_ended(now, quickest, MIN_RTT, rate);
+            control.round_ended(now, steady(quickest), MIN_RTT, rate);
             assert_eq!(control.windows(1).is_some(), is_fitted, "{seconds}");
         }
     }
@@ -168,17 +185,17 @@ mod tests {
                 control.congested(start + time);
             }
             control.lanes_used(start + time);
-            control.round_ended(start + time, MIN_RTT, MIN_RTT, 1);
+            control.round_ended(start + time, steady(MIN_RTT), MIN_RTT, 1);
             control.windows(1).map(|[least, _]| least)
         };
-        assert_eq!(least_after(Duration::ZERO, false), Some(168));
+        assert_eq!(least_after(Duration::ZERO, false), Some(172));
         assert_eq!(least_after(Duration::ZERO, true), Some(0));
-        assert_eq!(least_after(CONGESTED_FOR, false), Some(168));
+        assert_eq!(least_after(CONGESTED_FOR, false), Some(172));
     }
 
     #[test]
     fn cubic_decides_without_lanes() {
-        let spans = spans(&[8; 18], false);
-        assert_eq!(spans[16..], [Some(168), None]);
+        let spans = spans(&[12; 18], false);
+        assert_eq!(spans[16..], [Some(172), None]);
     }
 }

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 const SAMPLE_TIME: Duration = Duration::from_millis(10);
 
 /// On a longer path, a measurement takes two round trips, up to this time, because its error becomes a queue.
-const SAMPLE_TIME_MAX: Duration = Duration::from_millis(100);
+const SAMPLE_TIME_MAX: Duration = Duration::from_millis(50);
 
 /// The fastest measurement counts for one to two periods of this length, so that a short pause of the sender does not
 /// reduce the rate.

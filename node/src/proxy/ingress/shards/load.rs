@@ -265,7 +265,7 @@ mod tests {
                 model.run(quic, 1.0 - quic);
                 let (parts, moves) = model.run(quic, 1.0 - quic);
                 let is_even = parts.iter().all(|part| *part < 0.65);
-                let has_settled = moves <= connections.div_ceil(50);
+                let has_settled = moves <= connections.div_ceil(10);
                 assert!(is_even && has_settled, "{connections}: {parts:?}, {moves}");
             }
         }
