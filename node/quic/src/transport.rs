@@ -90,7 +90,10 @@ pub fn admit(connection: &Connection, limits: &Limits, streams: u32) {
     let window = stream_window_bytes(limits);
     connection.set_stream_window(usize::try_from(window).unwrap_or(usize::MAX));
     connection.set_send_room(window * SEND_WINDOWS, window);
-    connection.accept_permits();
+    // TCP and quinn's BBR would fill the queue of the path with the larger window, and small requests would wait in it.
+    if connection.transport() == PacketTransport::Udp && limits.congestion != Algorithm::Bbr {
+        connection.accept_permits();
+    }
     // A silent WebSocket is replaced instead, which needs the time that QUIC's own timer leaves.
     if connection.transport() == PacketTransport::Udp {
         connection.watch_silence(limits.keepalive, limits.idle_timeout);

@@ -12,6 +12,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::body;
 use super::path::{Path, RTT};
+use crate::transport::Algorithm;
 use crate::{StreamError, TunnelRecv, TunnelSend, TunnelStream};
 
 const WINDOW: usize = 64 << 10;
@@ -92,7 +93,16 @@ async fn a_fast_stream_has_several_windows_in_flight() {
     assert!((50..=80).contains(&windows), "{windows}");
 }
 
-/// Earlier versions allow no unidirectional streams, and permit nothing.
+/// Like earlier versions, such a sender allows no unidirectional streams.
+#[tokio::test(start_paused = true)]
+async fn a_sender_with_bbr_gets_no_permit() {
+    let path = Path::with_congestion(WINDOW as u32, 512, Algorithm::Bbr).await;
+    let windows = rate(&path).await;
+    assert!(windows <= 11, "{windows}");
+    assert!(path.pair.agent.shared().lock().lanes.is_none());
+}
+
+/// The budget of the receiver is too small for any lane.
 #[tokio::test(start_paused = true)]
 async fn without_permits_a_stream_has_one_window() {
     let path = path(3).await;

@@ -18,7 +18,7 @@ use super::{Pair, pair_over};
 use crate::TunnelStream;
 use crate::meter::{StreamMeter, StreamMetrics};
 use crate::stall::StallBudget;
-use crate::transport::Limits;
+use crate::transport::{Algorithm, Limits};
 
 pub(super) const RTT: Duration = Duration::from_millis(100);
 
@@ -128,6 +128,14 @@ pub(super) struct Path {
 impl Path {
     /// Connects with streams of `window_bytes`, and budgets of `windows` of them. Lanes can follow the first window.
     pub(super) async fn new(window_bytes: u32, windows: u64) -> Self {
+        Self::with_congestion(window_bytes, windows, Algorithm::Tolerant).await
+    }
+
+    pub(super) async fn with_congestion(
+        window_bytes: u32,
+        windows: u64,
+        congestion: Algorithm,
+    ) -> Self {
         let (down, up) = (Arc::<Wire>::default(), Arc::<Wire>::default());
         let socket = |ports, out: &Arc<Wire>, back: &Arc<Wire>| -> Arc<dyn AsyncUdpSocket> {
             let (out, back) = (out.clone(), back.clone());
@@ -136,6 +144,7 @@ impl Path {
         let limits = Limits {
             stream_window_bytes: window_bytes,
             mtu_max: 1200,
+            congestion,
             idle_timeout: Duration::from_secs(600),
             ..Limits::FOR_TESTS
         };
