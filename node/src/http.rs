@@ -20,7 +20,7 @@
 //! | `serve`, `web` | the listeners of the admin API and the inspector, and the checks that all listeners share |
 //! | `page` | the files of the admin page and of the inspector |
 //! | `exchanges` | pairs requests with responses, in bytes that are only copied |
-//! | `executor` | the tasks that hyper spawns |
+//! | `executor` | the tasks of connections and requests |
 
 mod batch;
 pub(crate) mod body;

@@ -1,4 +1,4 @@
-//! The tasks that hyper spawns.
+//! The tasks of HTTP connections and requests.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -28,12 +28,12 @@ pub(crate) fn abortable<F: Future<Output = ()>>(work: F) -> impl Future<Output =
 }
 
 /// Returns the handle that ends the current HTTP/2 request or HTTP/1 connection. An error of the response's body
-/// cannot do that, because hyper does not poll the body while the client does not read.
+/// cannot do that, because the body is not polled while the client does not read.
 pub(crate) fn abort_handle() -> Option<AbortHandle> {
     ABORT.try_with(AbortHandle::clone).ok()
 }
 
-/// Runs hyper's tasks, so that their owner can wait for them. Cancels them when the node is cut.
+/// Runs these tasks, so that their owner can wait for them. Cancels them when the node is cut.
 #[derive(Debug, Clone)]
 pub(crate) struct TrackedExecutor {
     tasks: TaskTracker,

@@ -286,21 +286,27 @@ async fn the_bytes_before_a_failure_arrive() {
     assert_nothing_is_left(&path).await;
 }
 
-/// The limit of the connection also blocks a stream whose last lane is still empty.
-#[tokio::test(start_paused = true)]
-async fn no_two_lanes_begin_at_one_offset() {
-    let path = path(512).await;
+/// Returns both ends of a stream that has carried 20 windows, and so has a permit.
+async fn idle_with_permit(path: &Path) -> (TunnelStream, TunnelStream) {
     let (mut near, mut far) = path.open().await;
     let bytes = body(20 * WINDOW);
     let (written, ()) = tokio::join!(far.write_all(&bytes), skip(&mut near.recv, 20));
     written.expect("open");
+    (near, far)
+}
+
+/// The limit of the connection also blocks a stream whose last lane is still empty.
+#[tokio::test(start_paused = true)]
+async fn no_two_lanes_begin_at_one_offset() {
+    let path = path(512).await;
+    let _ends = idle_with_permit(&path).await;
     let shared = path.pair.agent.shared();
     let mut state = shared.lock();
     let opened = [(); 2].map(|()| {
         let lanes = state.lanes.as_mut().expect("a permit");
         lanes
             .outgoing
-            .request(FIRST_STREAM.into(), bytes.len() as u64);
+            .request(FIRST_STREAM.into(), 20 * WINDOW as u64);
         state.open_lane(shared.now())
     });
     assert_eq!(opened, [true, false]);
@@ -310,10 +316,7 @@ async fn no_two_lanes_begin_at_one_offset() {
 async fn a_misplaced_lane_fails_the_stream() {
     for offset in [0, 1 << 40] {
         let path = path(512).await;
-        let (mut near, mut far) = path.open().await;
-        let bytes = body(20 * WINDOW);
-        let (written, ()) = tokio::join!(far.write_all(&bytes), skip(&mut near.recv, 20));
-        written.expect("open");
+        let (mut near, mut far) = idle_with_permit(&path).await;
         {
             let shared = path.pair.agent.shared();
             let mut state = shared.lock();
