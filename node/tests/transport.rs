@@ -91,12 +91,31 @@ fn no_proxy_lists_exceptions() {
         (list, "192.0.2.1:7443", true),
         (list, "[::1]:7443", false),
         ("*", "192.0.2.1:7443", false),
+        (".example.com", "example.com:7443", false),
+        ("*.Example.com", "a.p1.example.com:7443", false),
+        ("*.example.com", "EXAMPLE.com:7443", true),
+        ("*.example.com", "myexample.com:7443", true),
+        ("*example.com", "myexample.com:7443", true),
+        ("*.example.com:7443", "p1.example.com:7443", false),
+        ("*.example.com:443", "p1.example.com:7443", true),
+        ("a:1, example.com:7443", "example.com:7443", false),
+        ("example.com:7443", "p1.example.com:7443", false),
+        ("example.com:443", "example.com:7443", true),
+        ("example.com:https", "example.com:443", true),
+        ("192.0.2.1:7443", "192.0.2.1:7443", false),
+        ("192.0.2.1:443", "192.0.2.1:7443", true),
+        ("[2001:db8::1]:7443", "[2001:db8::1]:7443", false),
+        ("[2001:db8::1]:443", "[2001:db8::1]:7443", true),
+        ("[2001:db8::1]", "[2001:db8::1]:7443", false),
+        ("2001:db8::1:7443", "[2001:db8::1]:7443", true),
+        ("2001:db8::/32", "[2001:db8::1]:7443", false),
+        (":7443,*:7443,*.,[],,", "example.com:7443", true),
     ] {
         let loaded = load_with(&files, "", &[("HTTPS_PROXY", "a:1"), ("no_proxy", list)]).unwrap();
         assert_eq!(
             http_proxy(&loaded).unwrap().applies_to(address),
             applies,
-            "{address}"
+            "{address} with {list}"
         );
     }
 }

@@ -77,7 +77,11 @@ impl HttpProxy {
         let Ok(uri) = format!("https://{host_and_port}").parse::<Uri>() else {
             return true;
         };
-        let matcher = Matcher::builder().https(&self.address).no(&self.exceptions);
+        let entries = self.exceptions.split(',').map(str::trim);
+        let hosts: Vec<_> = entries
+            .filter_map(|entry| excepted_hosts(entry, &uri))
+            .collect();
+        let matcher = Matcher::builder().https(&self.address).no(hosts.join(","));
         matcher.build().intercept(&uri).is_some()
     }
 
@@ -186,6 +190,25 @@ impl fmt::Display for HttpProxy {
             Some(user) => write!(f, "http://{user}@{address}"),
             None => write!(f, "http://{address}"),
         }
+    }
+}
+
+/// Converts an entry of `NO_PROXY` for [`Matcher`], which lacks Go's forms `host:port` and `*.domain`. Returns `None` if
+/// the entry cannot match `uri`.
+fn excepted_hosts<'a>(entry: &'a str, uri: &Uri) -> Option<&'a str> {
+    let hosts = match entry.rsplit_once(':') {
+        // An IPv6 address has a port only after brackets.
+        Some((host, port)) if host.ends_with(']') || !host.contains(':') => {
+            (port.parse() == Ok(uri.port_u16()?)).then_some(host)?
+        }
+        Some(_) | None => entry,
+    };
+    match hosts.strip_prefix('*') {
+        Some(suffix) => {
+            let domain = suffix.strip_prefix('.')?;
+            (!domain.eq_ignore_ascii_case(uri.host()?)).then_some(suffix)
+        }
+        None => Some(hosts.trim_matches(['[', ']'])),
     }
 }
 
