@@ -30,6 +30,9 @@ const V1_PREFIX: &[u8] = b"PROXY ";
 /// The size of the fixed part in version 2, in bytes. It ends with the length of the rest.
 const V2_FIXED_BYTES: usize = 16;
 
+/// The byte after the prefix, for version 2 with the command `LOCAL`.
+const V2_LOCAL: u8 = 0x20;
+
 /// The address of a client, and the address to which it connected. `None` for `LOCAL` and `UNKNOWN`.
 type Addresses = Option<(SocketAddr, SocketAddr)>;
 
@@ -196,12 +199,17 @@ fn decode(header: &[u8]) -> Result<Addresses, HeaderError> {
             },
         );
     }
-    let header = v2::Header::try_from(header).map_err(malformed)?;
-    Ok(match (header.command, header.addresses) {
-        (v2::Command::Proxy, v2::Addresses::IPv4(pair)) => Some(ipv4(pair)),
-        (v2::Command::Proxy, v2::Addresses::IPv6(pair)) => Some(ipv6(pair)),
-        _ => None,
-    })
+    // The receiver must ignore the family of `LOCAL` (proxy-protocol.txt, 2.2), but `ppp` requires its addresses.
+    if header.get(v2::PROTOCOL_PREFIX.len()) == Some(&V2_LOCAL) {
+        return Ok(None);
+    }
+    Ok(
+        match v2::Header::try_from(header).map_err(malformed)?.addresses {
+            v2::Addresses::IPv4(pair) => Some(ipv4(pair)),
+            v2::Addresses::IPv6(pair) => Some(ipv6(pair)),
+            v2::Addresses::Unspecified | v2::Addresses::Unix(_) => None,
+        },
+    )
 }
 
 #[cfg(test)]
@@ -265,6 +273,8 @@ mod tests {
             (b"PROXY UNKNOWN ::1 ::2 1 2\r\n", None),
             (LOCAL, None),
             (&[&LOCAL[..13], &V2[13..]].concat(), None),
+            (&[&LOCAL[..13], b"\x11\0\0"].concat(), None),
+            (&[&LOCAL[..13], b"\xff\0\x02ab"].concat(), None),
         ] {
             let bytes = [header, DATA].concat();
             for at in 0..bytes.len() {
