@@ -42,9 +42,15 @@ impl WebSocket {
         }
     }
 
-    /// Returns the next message, and answers pings.
+    /// Returns the next message, and answers pings and a Close.
     pub(super) fn poll_receive(&mut self, cx: &mut Context<'_>) -> Poll<Result<Message>> {
         if let Poll::Ready(message) = self.poll_codec(cx, |codec, io| codec.read(io))? {
+            if message.is_close() {
+                // RFC 6455, section 5.5.1. The caller drops the WebSocket next, so a full socket loses the answer.
+                let _ = self.poll_flush(cx);
+                // The codec of a server ends without flushing the socket.
+                let _ = Pin::new(&mut *self.io).poll_flush(cx);
+            }
             let header = FrameHeader {
                 mask: (self.role == Role::Server).then_some([0; 4]),
                 ..FrameHeader::default()
@@ -138,8 +144,8 @@ fn or_would_block<T>(polled: Poll<io::Result<T>>) -> io::Result<T> {
 mod tests {
     use std::task::Waker;
 
-    use tokio_tungstenite::tungstenite::protocol::frame::Frame;
-    use tokio_tungstenite::tungstenite::protocol::frame::coding::{Data, OpCode};
+    use tokio_tungstenite::tungstenite::protocol::frame::coding::{CloseCode, Data, OpCode};
+    use tokio_tungstenite::tungstenite::protocol::frame::{CloseFrame, Frame};
 
     use super::*;
 
@@ -177,6 +183,27 @@ mod tests {
             let (ping, pong) = (Message::Ping("a".into()), Message::Pong("a".into()));
             assert_eq!(send(&mut pair, ping.clone()), [ping, pong]);
             assert!(pair.iter().all(|side| side.codec.is_none()));
+        }
+    }
+
+    #[test]
+    fn a_close_is_answered_before_the_websocket_is_dropped() {
+        let cx = &mut Context::from_waker(Waker::noop());
+        let close = Message::Close(Some(CloseFrame {
+            code: CloseCode::Away,
+            reason: "reload".into(),
+        }));
+        for roles in [(Role::Client, Role::Server), (Role::Server, Role::Client)] {
+            let (near, far) = tokio::io::duplex(1024);
+            let mut closer = WebSocket::new(near, roles.0);
+            // Like TLS, this writer may keep bytes until it is flushed.
+            let mut other = WebSocket::new(tokio::io::BufWriter::new(far), roles.1);
+            closer.start_send(cx, close.clone()).unwrap();
+            let received = other.poll_receive(cx).map(Result::unwrap);
+            assert_eq!(received, Poll::Ready(close.clone()));
+            drop(other);
+            let answer = closer.poll_receive(cx).map(Result::unwrap);
+            assert_eq!(answer, Poll::Ready(close.clone()));
         }
     }
 
