@@ -11,6 +11,7 @@
 
 mod error;
 mod handshake;
+mod rejection;
 mod remote;
 mod replacement;
 mod transports;

@@ -14,8 +14,10 @@ use mesh_tests::sshd::Sshd;
 use mesh_tests::{Result, depth, probe, web};
 
 use super::support::{
-    Cluster, Hosts, SshSession, connect, file_server, metric, reaches, start, wait_for_metric,
+    Cluster, Hosts, Ports, SshSession, connect, file_server, metric, reaches, start,
+    wait_for_metric,
 };
+use crate::real_nginx::Nginx;
 
 const NGINX: &str = include_str!("../../../deploy/nginx-balancer/websocket.conf");
 
@@ -218,5 +220,31 @@ async fn one_url_leads_to_all_proxies() -> Result {
         "{}",
         agent.log()
     );
+    Ok(())
+}
+
+#[test]
+fn an_agent_names_the_mistake_of_its_load_balancer() -> Result {
+    let (cluster, ports) = (Cluster::new()?, Ports::new()?);
+    let _proxy = start(
+        cluster.proxy("proxy-1", &ports.config(""))?,
+        "proxy started",
+    )?;
+    let locations = format!(
+        "location /moved/ {{ return 301 https://$host$request_uri; }}\n\
+         location /plain/ {{ proxy_pass http://{}; }}",
+        ports.quic
+    );
+    let nginx = Nginx::start("", "", &locations)?;
+    for (prefix, expected) in [
+        (
+            "moved",
+            "follow no redirects: dial https://127.0.0.1/moved instead",
+        ),
+        ("plain", "arrived without its upgrade (426)"),
+    ] {
+        let url = format!("http://{}/{prefix}", nginx.addr);
+        start(cluster.agent(prefix, &url, "")?, expected)?;
+    }
     Ok(())
 }

@@ -117,6 +117,15 @@ async fn agents_connect_through_an_http_proxy() -> Result {
     )?);
     agents.push(start(
         agent(
+            "anonymous",
+            PROXY,
+            "",
+            &[("HTTPS_PROXY", "http://203.0.113.10:3128")],
+        )?,
+        "requires a login (407): add a user and a password to HTTPS_PROXY",
+    )?);
+    agents.push(start(
+        agent(
             "port",
             "proxy.mesh.test:7444",
             "",

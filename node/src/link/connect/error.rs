@@ -166,7 +166,8 @@ impl From<EndpointError> for HandshakeError {
 
 impl WebSocketError {
     pub(crate) fn kind(&self) -> ConnectErrorKind {
-        if matches!(self, Self::Status(http::StatusCode::SERVICE_UNAVAILABLE)) {
+        if matches!(self, Self::Status { status, .. } if *status == http::StatusCode::SERVICE_UNAVAILABLE)
+        {
             ConnectErrorKind::Refused
         } else {
             ConnectErrorKind::Failed

@@ -1,15 +1,17 @@
 //! Opens a WebSocket to a proxy: TCP, CONNECT at an HTTP proxy, TLS, and the upgrade.
 
+use std::future::poll_fn;
 use std::io;
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use http::header::{self, HeaderValue};
-use http::{HeaderMap, Request, StatusCode};
+use http::{Request, StatusCode, response};
 use http_body_util::Empty;
-use hyper::upgrade::Parts;
+use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
 use mesh_proto::backoff::Backoff;
 use mesh_proto::name::NodeName;
@@ -23,7 +25,7 @@ use rustls_pki_types::ServerName;
 use tokio::time::Instant;
 use tokio_rustls::TlsConnector;
 
-use super::{Remote, Transports};
+use super::{Remote, Transports, rejection};
 use crate::config::HttpProxy;
 use crate::io::net::rewound::Rewound;
 use crate::io::net::{Socket, connector, resolve_address};
@@ -50,38 +52,20 @@ pub(crate) enum WebSocketError {
         proxy: Box<HttpProxy>,
         error: io::Error,
     },
-    #[error("the HTTP proxy {} {}", proxy.address(), explain_rejection(proxy, *status, *port))]
+    #[error("the HTTP proxy {} {explanation}", proxy.address())]
     HttpProxyStatus {
         proxy: Box<HttpProxy>,
-        status: StatusCode,
-        port: u16,
+        explanation: String,
     },
-    #[error(
-        "the request for a WebSocket was answered with {0}: check that the address leads to a proxy that accepts connections, and that a load balancer forwards the header Upgrade"
-    )]
-    Status(StatusCode),
+    #[error("the request for a WebSocket {explanation}")]
+    Status {
+        status: StatusCode,
+        explanation: String,
+    },
     #[error("the proxy {0} does not know the connection")]
     UnknownToken(NodeName),
     #[error("a URL needs WebSocket: set quic.transport to \"auto\" or \"websocket\"")]
     Disabled,
-}
-
-fn explain_rejection(proxy: &HttpProxy, status: StatusCode, port: u16) -> String {
-    match status {
-        StatusCode::PROXY_AUTHENTICATION_REQUIRED => format!(
-            "rejected the user or password (407): check {}",
-            proxy.origin()
-        ),
-        StatusCode::FORBIDDEN if port == 443 => {
-            "does not allow this address (403): allow it there".to_owned()
-        }
-        StatusCode::FORBIDDEN => format!(
-            "does not allow port {port} (403): allow it there, or move the proxy to port 443 (quic.listen)"
-        ),
-        _ => format!(
-            "did not connect ({status}): check that the proxy runs and that TCP port {port} is open"
-        ),
-    }
 }
 
 /// A WebSocket that a proxy has accepted.
@@ -133,9 +117,11 @@ pub(super) async fn open(
     if let Some(token) = token {
         request = request.header(TOKEN_HEADER, token);
     }
-    let (mut headers, parts) = upgrade(socket, request)
-        .await?
-        .map_err(|head| rejection(&head))?;
+    let (head, parts) = send(socket, request).await?;
+    if head.status != StatusCode::SWITCHING_PROTOCOLS {
+        return Err(upgrade_error(&head));
+    }
+    let mut headers = head.headers;
     let has = |name, value: &str| headers.get(name).is_some_and(|found| found == value);
     if !has(
         header::SEC_WEBSOCKET_ACCEPT,
@@ -158,11 +144,14 @@ pub(super) async fn open(
     })
 }
 
-fn rejection(head: &http::response::Parts) -> WebSocketError {
+fn upgrade_error(head: &response::Parts) -> WebSocketError {
     let proxy = head.headers.get(PROXY_HEADER);
     match proxy.and_then(|name| name.to_str().ok()?.parse().ok()) {
         Some(proxy) if head.status == StatusCode::GONE => WebSocketError::UnknownToken(proxy),
-        _ => WebSocketError::Status(head.status),
+        _ => WebSocketError::Status {
+            status: head.status,
+            explanation: rejection::of_upgrade(head),
+        },
     }
 }
 
@@ -239,27 +228,25 @@ async fn through_http_proxy(
         if let Some(credentials) = proxy.authorization() {
             request = request.header(header::PROXY_AUTHORIZATION, credentials);
         }
-        upgrade(socket, request).await
+        send(socket, request).await
     };
     match tunnel.await {
         // Nothing was read beyond the head, because the dialer sends first.
-        Ok(Ok((_, parts))) => Ok(parts.io.into_inner()),
-        Ok(Err(head)) => Err(WebSocketError::HttpProxyStatus {
+        Ok((head, parts)) if head.status.is_success() => Ok(parts.io.into_inner()),
+        Ok((head, _)) => Err(WebSocketError::HttpProxyStatus {
+            explanation: rejection::of_connect(&head, &proxy, remote.port()),
             proxy,
-            status: head.status,
-            port: remote.port(),
         }),
         Err(error) => Err(WebSocketError::HttpProxyIo { proxy, error }),
     }
 }
 
-type Upgraded = (HeaderMap, Parts<TokioIo<Box<dyn Socket>>>);
-
-/// Sends a CONNECT or a request for an upgrade. Returns the head of the response if the server rejects it.
-async fn upgrade(
+/// Sends a CONNECT or a request for an upgrade. Returns the head of the response, and the socket with the bytes that
+/// were read after it.
+async fn send(
     socket: Box<dyn Socket>,
     request: http::request::Builder,
-) -> io::Result<Result<Upgraded, http::response::Parts>> {
+) -> io::Result<(response::Parts, http1::Parts<TokioIo<Box<dyn Socket>>>)> {
     // Web application firewalls reject requests without this header.
     let request = request.header(
         header::USER_AGENT,
@@ -268,34 +255,27 @@ async fn upgrade(
     let request = request
         .body(Empty::<Bytes>::new())
         .map_err(io::Error::other)?;
-    let (mut client, connection) = hyper::client::conn::http1::Builder::new()
+    let (mut client, mut connection) = http1::Builder::new()
         .max_buf_size(HEAD_BYTES_MAX)
         .max_header_size(HEAD_BYTES_MAX)
         .title_case_headers(true)
+        .allow_obsolete_multiline_headers_in_responses(true)
         .handshake(TokioIo::new(socket))
         .await
         .map_err(io::Error::other)?;
-    let exchange = async move {
-        let mut response = client
-            .send_request(request)
-            .await
-            .map_err(io::Error::other)?;
-        let upgraded = hyper::upgrade::on(&mut response).await.ok();
-        Ok(
-            match upgraded.and_then(|upgraded| upgraded.downcast().ok()) {
-                Some(parts) => Ok((response.into_parts().0.headers, parts)),
-                None => Err(response.into_parts().0),
-            },
-        )
-    };
-    let driver = async {
-        // The exchange returns the errors of the connection.
-        let _ = connection.with_upgrades().await;
-        std::future::pending().await
-    };
-    tokio::select! {
+    // `hyper::upgrade` does not return the socket if a CONNECT is answered with 204.
+    let mut response = pin!(client.send_request(request));
+    let received = tokio::select! {
         biased;
-        result = exchange => result,
-        never = driver => never,
-    }
+        received = &mut response => Some(received),
+        // The response returns the errors of the connection.
+        _ = poll_fn(|cx| connection.poll_without_shutdown(cx)) => None,
+    };
+    // This also fails a request that is still unanswered.
+    let parts = connection.into_parts();
+    let response = match received {
+        Some(received) => received,
+        None => response.await,
+    };
+    Ok((response.map_err(io::Error::other)?.into_parts().0, parts))
 }

@@ -99,6 +99,17 @@ fn a_dialer_accepts_only_a_plain_bounded_upgrade() -> Result {
                     "{bytes} bytes of {valid}"
                 );
             }
+            let mut accepted = vec![format!("{valid}Via: 1.1 a,\r\n 1.1 b\r\n")];
+            if valid == CONNECTED {
+                accepted.extend([
+                    "HTTP/1.1 204 No Content\r\n".into(),
+                    "HTTP/1.0 204 No Content\r\n".into(),
+                    "HTTP/1.1 299 \r\nContent-Length: 7\r\n".into(),
+                ]);
+            }
+            for head in accepted {
+                assert!(server.answer(&head, 500).await?, "{head}");
+            }
             let location = format!("Location: http://{}/mesh-transport", other.address);
             let mut invalid = Vec::from([301, 302, 303, 307, 308].map(|status| {
                 format!("HTTP/1.1 {status} Moved\r\n{location}\r\nContent-Length: 0\r\n")
