@@ -10,6 +10,7 @@ mod connections;
 mod edge;
 mod forwarded;
 mod grpc;
+mod health;
 mod ingress_reloads;
 mod login;
 mod many_ingresses;

@@ -123,16 +123,16 @@ async fn check(
         .await
         .with_context(late)?
         .map_err(|refused| anyhow!(refused.message))?;
-    let HealthCheck::Http(path) = kind else {
+    let HealthCheck::Http(http) = kind else {
         return Ok(());
     };
-    let (name, authority) = match &service.address {
-        Target::Address(address) => (address.ip().to_string(), address.to_string()),
-        Target::Host { host, port } => (host.to_string(), format!("{host}:{port}")),
-        Target::Unix(_) | Target::Service(_) => ("localhost".into(), "localhost".into()),
+    let host = match (&http.host, service.address.port()) {
+        (Some(host), _) => host.clone(),
+        (None, Some(_)) => service.address.to_string(),
+        (None, None) => "localhost".to_owned(),
     };
-    let request = Request::get(path)
-        .header(header::HOST, authority)
+    let request = Request::get(&http.path)
+        .header(header::HOST, &host)
         .header(header::USER_AGENT, "mesh-health-check")
         .header(header::CONNECTION, "close")
         .body(Full::default())?;
@@ -142,7 +142,7 @@ async fn check(
         }
         // The check carries no data of clients, and only the ingress knows the authority of the service.
         let connector = TlsConnector::from(Arc::new(certs::unauthenticated_client_config()?));
-        let tls = connector.connect(ServerName::try_from(name)?, socket);
+        let tls = connector.connect(server_name(&host)?, socket);
         Ok(fetch::send(tls.await?, request).await?)
     };
     let (response, _connection) = tokio::time::timeout_at(until, exchange)
@@ -151,6 +151,19 @@ async fn check(
     let status = response.status();
     // Unread data would reset the connection, which many servers log as an error.
     let _ = tokio::time::timeout_at(until, fetch::read_body(response, BODY_BYTES_MAX)).await;
-    ensure!(status.is_success(), "{} answered {status}", service.address);
+    ensure!(
+        http.accepts(status),
+        "{} answered {status} for the host {host}; if it is healthy, set check_host or check_status",
+        service.address
+    );
     Ok(())
+}
+
+/// Returns the TLS server name for the value of a `Host` field.
+fn server_name(host: &str) -> anyhow::Result<ServerName<'static>> {
+    match Target::default_port(host, 443)? {
+        Target::Address(address) => Ok(address.ip().into()),
+        Target::Host { host, .. } => Ok(host.to_string().try_into()?),
+        Target::Unix(_) | Target::Service(_) => Err(anyhow!("{host} is not a host")),
+    }
 }

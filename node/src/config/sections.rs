@@ -193,10 +193,7 @@ pub(super) fn read(check: &mut Checker<'_>) -> Option<NodeSpec<NodeConfig>> {
         let services = RootSection::service().read(check, "").unwrap_or_default();
         let workloads = RootSection::workload().read(check, "").unwrap_or_default();
         listeners.extend((0..services.len()).map(|index| format!("service[{index}].listen")));
-        spec.checks = services
-            .iter()
-            .filter_map(|service| service.name.clone().zip(service.check.clone()?))
-            .collect();
+        spec.checks = health::validate(check, &services);
         let kubernetes = RootSection::kubernetes().read(check, "").flatten();
         let kubernetes = kubernetes.and_then(|section| section.validate(check));
         spec.sessions = SessionsConfig::validate(check, &agent, &services, workloads, kubernetes);

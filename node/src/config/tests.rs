@@ -4,6 +4,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
 
 mod documents;
+mod health;
 mod ingresses;
 mod settings;
 pub(crate) mod sites;

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,7 +13,7 @@ use mesh_proto::target::Target;
 use mesh_proto::wire::Protocol;
 
 use super::common::{CommonConfig, drain_deadline};
-use super::health::{HealthCheck, health_check};
+use super::health::{HealthCheck, check_host, check_statuses, health_check};
 use crate::config::checker::Checker;
 use crate::config::declare::settings;
 use crate::config::errors::quoted;
@@ -106,10 +107,18 @@ settings! {
         ///
         /// Clients are not authenticated, and fail while the agent is down: use it for development and staging.
         listen: Option<SocketAddr> => listen_address().optional().example(r#""0.0.0.0:8080""#).live(),
-        /// The health check: a path that must answer with 2xx, or `"tcp"` to connect only.
+        /// The health check: a path to request with GET, or `"tcp"` to connect only.
         ///
         /// Among the agents of a pattern, proxies skip one whose check fails while that of another passes.
         check: Option<HealthCheck> => health_check().optional().example(r#""/healthz""#).live(),
+        /// The `Host` of the health check, and its TLS server name.
+        check_host: Option<String> =>
+            check_host().optional().if_absent("`address`").example(r#""shop.example.com""#).live(),
+        /// The statuses with which the health check passes.
+        ///
+        /// Examples: `"401"`, `"200-399"`, `"3xx"`. A redirect is not followed.
+        check_status: Option<Vec<RangeInclusive<u16>>> =>
+            check_statuses().optional().if_absent("2xx").example(r#"["2xx", "401"]"#).live(),
     }
 }
 

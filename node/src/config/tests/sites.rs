@@ -321,7 +321,7 @@ fn health_checks_are_validated_and_reloaded() {
     let mut report = Reloaded::default();
     let mut applied = with("/up?db=1").unwrap();
     running.reload_other_keys(&mut applied, &mut report);
-    assert_eq!(applied.checks["web"], HealthCheck::Http("/up?db=1".into()));
+    assert!(matches!(&applied.checks["web"], HealthCheck::Http(http) if http.path == "/up?db=1"));
     assert_eq!(report.changed, ["service"]);
     for invalid in ["", "healthz", "/a b", "/a\r\nHost: b", "/a#b"] {
         let errors = with(invalid).unwrap_err().to_string();
