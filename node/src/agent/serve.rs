@@ -280,7 +280,7 @@ pub(super) async fn connect_target(
         list: "agent.allow in its config",
         reveals_dns: true,
     };
-    tokio::time::timeout_at(until, targets.connect(target, until))
+    tokio::time::timeout_at(until, context.share.connect(&targets, target, until))
         .await
         .unwrap_or_else(|_| {
             let message = format!("{target} did not answer the agent within {deadline:?}");

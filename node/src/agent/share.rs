@@ -10,12 +10,17 @@ use mesh_proto::refusal::Reason;
 use mesh_proto::target::Target;
 use mesh_proto::wire::{Members, Refused};
 use tokio::sync::mpsc;
+use tokio::time::Instant;
 
 use self::requests::RequestLog;
-use crate::io::net::{Socket, observed};
+use crate::io::net::{Socket, loopback, observed};
+use crate::link::targets::Targets;
 
 /// The name of the only service.
 pub(crate) const SERVICE: &str = "share";
+
+/// The host of a shared port that may listen on either loopback address.
+pub(crate) const LOCAL_HOST: &str = "localhost";
 
 /// An event of a share.
 #[derive(Debug)]
@@ -85,6 +90,25 @@ impl ShareState {
         let message =
             format!("this agent is a share, which does not allow {target}; dial service:{SERVICE}");
         Err(Refused::new(Reason::NotAllowed, &message))
+    }
+
+    /// Connects to a target. For a share, `localhost` is both loopback addresses, as it is for browsers.
+    pub(super) async fn connect(
+        &self,
+        targets: &Targets<'_>,
+        target: &Target,
+        until: Instant,
+    ) -> Result<Box<dyn Socket>, Refused> {
+        if self.is_enabled()
+            && let Target::Host { host, port } = targets.resolve_service(target)?
+            && host.as_str() == LOCAL_HOST
+        {
+            let attempt =
+                |address| async move { targets.connect(&Target::Address(address), until).await };
+            // Boxed, so that the dials of other agents do not hold its state.
+            return Box::pin(loopback::connect(*port, attempt)).await;
+        }
+        targets.connect(target, until).await
     }
 
     /// Reports the traffic of a connection to the target.

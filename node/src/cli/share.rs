@@ -17,7 +17,7 @@ use super::run::{Signals, init_log, report_dropped, single_threaded};
 use super::{CliError, program};
 use crate::agent::Agent;
 use crate::agent::AgentParts;
-use crate::agent::share::{SERVICE, ShareEvent};
+use crate::agent::share::{LOCAL_HOST, SERVICE, ShareEvent};
 use crate::config::{self, AgentSpec, Role, RoleSpec, Sources};
 use crate::io::tasks::sleep_until;
 
@@ -48,7 +48,7 @@ Examples:
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub(super) struct ShareArgs {
-    /// The port to publish. Without HOST, it is a port of 127.0.0.1.
+    /// The port to publish. Without HOST, it is a port of 127.0.0.1, or else of ::1.
     #[arg(value_name = "[HOST:]PORT", value_parser = shared_port)]
     shared: SharedPort,
     /// A file of `mesh certs bundle agent NAME`. NAME becomes part of the URL, and no other agent may use it.
@@ -60,6 +60,8 @@ pub(super) struct ShareArgs {
 struct SharedPort {
     target: Target,
     port: u16,
+    /// The end of the line with a URL. Scripts read its first words.
+    description: String,
 }
 
 /// Runs `mesh share` until a signal ends it.
@@ -83,7 +85,7 @@ pub(super) fn run(args: &ShareArgs) -> Result<(), CliError> {
     let reporter = ShareReporter {
         printer: output.printer(),
         agent: config.common.name.clone(),
-        target: args.shared.target.clone(),
+        description: args.shared.description.clone(),
     };
     let outcome = runtime.block_on(serve(*config, reporter));
     // Dropping the runtime would wait for a resolver that does not answer.
@@ -93,7 +95,7 @@ pub(super) fn run(args: &ShareArgs) -> Result<(), CliError> {
 }
 
 fn sources(args: &ShareArgs) -> Sources {
-    let SharedPort { target, port } = &args.shared;
+    let SharedPort { target, port, .. } = &args.shared;
     let mut env = super::config::variables();
     for (name, value) in DEFAULTS {
         if !env.iter().any(|(set, _)| set == name) {
@@ -139,7 +141,8 @@ async fn serve(config: AgentSpec, reporter: ShareReporter) -> Result<(), CliErro
 struct ShareReporter {
     printer: Printer,
     agent: NodeName,
-    target: Target,
+    /// See [`SharedPort::description`].
+    description: String,
 }
 
 impl ShareReporter {
@@ -148,7 +151,7 @@ impl ShareReporter {
         let Self {
             printer,
             agent,
-            target,
+            description,
         } = self;
         let print = |text| printer.line(false, text, &Value::Null);
         let mut printed = BTreeSet::new();
@@ -168,7 +171,7 @@ impl ShareReporter {
                     hint_at.get_or_insert(Instant::now() + URL_GRACE);
                     for url in urls {
                         if printed.len() < SHARE_URLS_MAX && printed.insert(url.clone()) {
-                            print(format!("{url} leads to {target} until Ctrl-C"));
+                            print(format!("{url} leads to {description}"));
                         }
                     }
                 }
@@ -205,12 +208,22 @@ impl ShareReporter {
 
 fn shared_port(text: &str) -> Result<SharedPort, &'static str> {
     const REMEDY: &str = "write a port from 1 to 65535, as in 3000, localhost:3000 or [::1]:3000";
-    let host = if text.contains(':') { "" } else { "127.0.0.1:" };
-    let target = format!("{host}{text}").parse().map_err(|_| REMEDY)?;
-    let port = match &target {
-        Target::Address(address) => address.port(),
-        Target::Host { port, .. } => *port,
-        Target::Unix(_) | Target::Service(_) => return Err(REMEDY),
+    let has_host = text.contains(':');
+    let text = if has_host {
+        text.to_owned()
+    } else {
+        format!("{LOCAL_HOST}:{text}")
     };
-    Ok(SharedPort { target, port })
+    let target: Target = text.parse().map_err(|_| REMEDY)?;
+    let port = target.port().ok_or(REMEDY)?;
+    let description = if has_host {
+        format!("{target} until Ctrl-C")
+    } else {
+        format!("127.0.0.1:{port} until Ctrl-C (or to [::1]:{port})")
+    };
+    Ok(SharedPort {
+        target,
+        port,
+        description,
+    })
 }

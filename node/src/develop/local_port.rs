@@ -9,7 +9,7 @@ use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::namespace::sockets;
-use crate::io::net::{Network as _, Socket, SystemNetwork};
+use crate::io::net::{Network as _, Socket, SystemNetwork, loopback};
 
 /// Less than the time that an agent waits for the session's answer.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -45,30 +45,14 @@ impl LocalPort {
             {
                 break;
             }
-            match self
-                .on_loopback(|address| sockets::connect(directory, address))
-                .await
+            match loopback::connect(self.port, |address| sockets::connect(directory, address)).await
             {
                 // A program has just started on the host, or has just exited in the namespace.
                 Err(_) if on_host.iter().any(IpAddr::is_unspecified) => sleep(RETRY_PAUSE).await,
                 result => return result,
             }
         }
-        self.on_loopback(|address| SystemNetwork.connect(address))
-            .await
-    }
-
-    async fn on_loopback<F>(&self, connect: impl Fn(SocketAddr) -> F) -> io::Result<Box<dyn Socket>>
-    where
-        F: Future<Output = io::Result<Box<dyn Socket>>>,
-    {
-        let error = match connect((Ipv4Addr::LOCALHOST, self.port).into()).await {
-            Ok(socket) => return Ok(socket),
-            Err(error) => error,
-        };
-        connect((Ipv6Addr::LOCALHOST, self.port).into())
-            .await
-            .or(Err(error))
+        loopback::connect(self.port, |address| SystemNetwork.connect(address)).await
     }
 }
 

@@ -5,6 +5,7 @@
 
 pub(crate) mod connector;
 mod delegate;
+pub(crate) mod loopback;
 pub(crate) mod observed;
 pub(crate) mod pipe;
 pub(crate) mod race;

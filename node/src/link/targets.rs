@@ -79,7 +79,7 @@ impl Targets<'_> {
     }
 
     /// Returns the address of a service, and other targets unchanged.
-    fn resolve_service<'t>(&'t self, target: &'t Target) -> Result<&'t Target, Refused> {
+    pub(crate) fn resolve_service<'t>(&'t self, target: &'t Target) -> Result<&'t Target, Refused> {
         let Target::Service(name) = target else {
             return Ok(target);
         };

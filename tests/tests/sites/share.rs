@@ -8,6 +8,7 @@ use mesh_proto::wire::{ALPN_AGENT, AgentFrame, AgentHello, Answer, Open, OpenCon
 use mesh_tests::binary::{self, Process, free_port};
 use mesh_tests::curl::{curled, download};
 use mesh_tests::installation::{Installation, Site};
+use mesh_tests::programs::{self, Daemon};
 use mesh_tests::{Result, quic, web};
 
 const SITE: &str = "[[site]]\nname = \"*.localhost\"\nagent = \"{}\"\ntarget = \"service:share\"\n";
@@ -176,6 +177,35 @@ fn share_warns_if_nothing_listens() -> Result {
     let (mut share, url) = share(&mesh, &closed.to_string())?;
     assert!(curled(&["-i", &url])?.starts_with("HTTP/1.1 502"));
     share.wait_for_log(&format!("warning: {closed} refused"))
+}
+
+#[test]
+fn share_follows_its_server_between_the_loopback_addresses() -> Result {
+    let (mesh, port) = (start(SITE, &[])?, free_port()?.port());
+    for (host, shown) in [("", "127.0.0.1"), ("localhost:", "localhost")] {
+        let (mut share, url) = share(&mesh, &format!("{host}{port}"))?;
+        share.wait_for_log(&format!("{url} leads to {shown}:{port} until Ctrl-C"))?;
+        for address in ["::1", "127.0.0.1", "::1"] {
+            let root = tempfile::tempdir()?;
+            fs::write(root.path().join("index.html"), address)?;
+            let mut server = programs::command("python3")?;
+            server
+                .args([
+                    "-u",
+                    "-m",
+                    "http.server",
+                    &port.to_string(),
+                    "--bind",
+                    address,
+                ])
+                .current_dir(&root);
+            let _server = Daemon::start_when(server, "Serving HTTP on")?;
+            assert_eq!(curled(&["--fail", &url])?, address);
+        }
+        share.signal("INT")?;
+        assert!(share.wait()?.success(), "{}", share.log());
+    }
+    mesh.stop()
 }
 
 #[test]
