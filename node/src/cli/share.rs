@@ -1,6 +1,7 @@
 //! `mesh share`: publishes one local port until a signal ends it.
 
 use std::collections::BTreeSet;
+use std::net::{Ipv4Addr, Ipv6Addr};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -214,13 +215,23 @@ fn shared_port(text: &str) -> Result<SharedPort, &'static str> {
     } else {
         format!("{LOCAL_HOST}:{text}")
     };
-    let target: Target = text.parse().map_err(|_| REMEDY)?;
+    let mut target: Target = text.parse().map_err(|_| REMEDY)?;
     let port = target.port().ok_or(REMEDY)?;
     let description = if has_host {
         format!("{target} until Ctrl-C")
     } else {
         format!("127.0.0.1:{port} until Ctrl-C (or to [::1]:{port})")
     };
+    // Servers print 0.0.0.0 as their address. The kernel would dial loopback too, but the rule would cause a warning.
+    if let Target::Address(address) = &mut target
+        && address.ip().is_unspecified()
+    {
+        address.set_ip(if address.is_ipv4() {
+            Ipv4Addr::LOCALHOST.into()
+        } else {
+            Ipv6Addr::LOCALHOST.into()
+        });
+    }
     Ok(SharedPort {
         target,
         port,

@@ -8,6 +8,7 @@ mod health;
 mod ingresses;
 mod settings;
 pub(crate) mod sites;
+mod warnings;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

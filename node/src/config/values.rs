@@ -334,18 +334,23 @@ pub(super) fn allow_list() -> Setting<AllowList> {
         .at_most(1024, "use networks and port ranges")
         .and_then(|check, key, rules| {
             for (index, rule) in rules.iter().enumerate() {
-                warn_if_unrestricted(check, &format!("{key}[{index}]"), rule);
+                warn_if_unspecified(check, &format!("{key}[{index}]"), rule);
             }
             Some(AllowList(rules))
         })
         .shown(|allow| strings(&allow.0))
 }
 
-fn warn_if_unrestricted(check: &mut Checker<'_>, key: &str, rule: &AllowRule) {
+fn warn_if_unspecified(check: &mut Checker<'_>, key: &str, rule: &AllowRule) {
     // The canonical text covers all spellings of a rule.
     let text = rule.to_string();
     if text.starts_with("0.0.0.0/0:") || text.starts_with("[::]/0:") {
         check.warn(key, &format!("{text:?} permits every address that this host can reach, its own included: name networks where you can"));
+    }
+    for (any, loopback) in [("0.0.0.0", "127.0.0.1"), ("[::]", "[::1]")] {
+        if let Some(ports) = text.strip_prefix(any).filter(|rest| rest.starts_with(':')) {
+            check.warn(key, &format!("{text:?} permits only the target {any} itself, and no other address: write \"{loopback}{ports}\" for this host, or name a network"));
+        }
     }
 }
 

@@ -46,8 +46,8 @@ fn share(mesh: &Installation, port: &str) -> Result<(Process, String)> {
 async fn share_answers_as_soon_as_it_prints_its_url() -> Result {
     let web = web::start().await?;
     let mesh = start(SITE, &[])?;
-    // The second share uses the name directly after the first one.
-    for host in ["", "localhost:"] {
+    // Each share uses the name directly after the previous one.
+    for host in ["", "localhost:", "0.0.0.0:"] {
         let (mut share, url) = share(&mesh, &format!("{host}{}", web.addr.port()))?;
         assert_eq!(
             url,
@@ -70,7 +70,7 @@ async fn share_answers_as_soon_as_it_prints_its_url() -> Result {
             assert!(log.contains(line), "{log}");
         }
         assert!(
-            !log.contains("secret") && !log.contains("deadline"),
+            !log.contains("secret") && !log.contains("deadline") && !log.contains("agent.allow"),
             "{log}"
         );
     }

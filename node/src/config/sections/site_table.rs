@@ -17,6 +17,9 @@ use crate::config::values::is_loopback;
 /// The most ingresses that serve the sites, because each site is checked against each of them.
 const SITES_INGRESSES_MAX: usize = 256;
 
+/// The most warnings about names without a certificate, because one wrong file can affect thousands.
+const UNCERTIFIED_WARNINGS_MAX: usize = 8;
+
 /// An ingress that serves the sites.
 struct SitesIngress<'a> {
     spec: &'a IngressSpec,
@@ -66,7 +69,13 @@ pub(super) fn validate(
         }
     }
     check_shared_names(check, &sites, &serving);
-    table_of(sites.into_iter().map(|(_, site)| site))
+    let tables: Vec<_> = sites
+        .iter()
+        .map(|(table, site)| (table.clone(), site.name.clone()))
+        .collect();
+    let sites = table_of(sites.into_iter().map(|(_, site)| site));
+    warn_if_uncertified(check, &tables, &sites, &serving);
+    sites
 }
 
 /// Suspends the added and changed sites that rely on the protection of their ingresses, if an ingress keeps
@@ -172,6 +181,42 @@ fn check_inherited_access(
             };
             return check.error(&full_key(table, "name"), what, remedy);
         }
+    }
+}
+
+/// Warns about the names for which no ingress with TLS has a certificate. One ingress suffices, because they can
+/// be meant for different sites. `tables` has the key and the name of each site.
+fn warn_if_uncertified(
+    check: &mut Checker<'_>,
+    tables: &[(String, String)],
+    sites: &SiteTable<Site>,
+    ingresses: &[SitesIngress<'_>],
+) {
+    let specs = || ingresses.iter().map(|ingress| ingress.spec);
+    // ACME orders the missing names, and its rules reject those that it cannot order.
+    if specs().any(|spec| spec.acme.is_some()) {
+        return;
+    }
+    let mut secure = specs().filter(|spec| spec.has_tls());
+    let Some(mut names) = secure.next().map(|spec| spec.uncertified_names(sites)) else {
+        return;
+    };
+    while !names.is_empty()
+        && let Some(spec) = secure.next()
+    {
+        names = &names & &spec.uncertified_names(sites);
+    }
+    let count = names.len();
+    let uncertified = tables
+        .iter()
+        .filter(|(_, name)| names.remove(name.as_str()));
+    for (number, (table, name)) in (1..=UNCERTIFIED_WARNINGS_MAX).zip(uncertified) {
+        let others = if number == UNCERTIFIED_WARNINGS_MAX && count > number {
+            format!(" and {} more", count - number)
+        } else {
+            String::new()
+        };
+        check.warn(&full_key(table, "name"), &format!("no certificate covers {name}{others}, so clients reject the TLS handshake: add one to tls of the ingress; a wildcard covers one label"));
     }
 }
 
