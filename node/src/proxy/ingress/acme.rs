@@ -4,9 +4,13 @@
 //! config and the clock start orders; clients cannot.
 
 mod challenge;
+mod failure;
+mod files;
 mod https;
 mod manager;
 mod order;
+mod renewal;
+mod schedule;
 mod state;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,8 +31,8 @@ use crate::io::live::Live;
 pub(in crate::proxy) struct Acme {
     wanted: Live<WantedCertificates>,
     certificates: Live<BTreeMap<String, Arc<CertifiedKey>>>,
-    /// The challenge of the order in progress.
-    challenge: Live<Option<Challenge>>,
+    /// The challenges of open orders, by name. The authority may validate one while its order waits for a retry.
+    challenges: Live<BTreeMap<String, Challenge>>,
     problems: Live<Vec<Problem>>,
     /// Cancelled when the stored certificates were read after the start.
     loaded: CancellationToken,
@@ -45,7 +49,7 @@ impl Acme {
         Self {
             wanted: Live::new(WantedCertificates::default()),
             certificates: Live::new(BTreeMap::new()),
-            challenge: Live::new(None),
+            challenges: Live::new(BTreeMap::new()),
             problems: Live::new(Vec::new()),
             loaded: CancellationToken::new(),
         }
@@ -86,6 +90,6 @@ impl Acme {
     }
 
     pub(super) fn challenge(&self, name: &str) -> Option<Challenge> {
-        Option::clone(&self.challenge.now()).filter(|challenge| challenge.name == name)
+        self.challenges.now().get(name).cloned()
     }
 }

@@ -20,7 +20,6 @@ pub(in crate::proxy::ingress) const ALPN: &[u8] = b"acme-tls/1";
 /// The proof that this proxy serves a name.
 #[derive(Debug, Clone)]
 pub(in crate::proxy::ingress) struct Challenge {
-    pub(super) name: String,
     tls: Arc<ServerConfig>,
 }
 
@@ -36,10 +35,7 @@ impl Challenge {
             .with_cert_resolver(Arc::new(SingleCertAndKey::from(self_signed(&params)?)));
         tls.alpn_protocols = vec![ALPN.to_vec()];
         tls.send_tls13_tickets = 0;
-        Ok(Self {
-            name: name.to_owned(),
-            tls: Arc::new(tls),
-        })
+        Ok(Self { tls: Arc::new(tls) })
     }
 
     /// Performs the handshake and closes the connection. It must carry no request, because `client_ca` was not checked.

@@ -9,11 +9,17 @@ use http::{HeaderValue, Request, Response, header};
 use http_body_util::{BodyExt as _, Full};
 use instant_acme::{BodyWrapper, BytesResponse, HttpClient};
 use rustls::ClientConfig;
+use serde::de::DeserializeOwned;
 use tokio_rustls::TlsConnector;
 
+use super::failure::{AcmeFailure, AcmeFailureKind, parse_retry_after};
+use crate::config::AcmeSettings;
 use crate::http::fetch;
+use crate::io::clock::WallClock;
 use crate::io::net::connector::{self, ConnectorError};
 use crate::io::net::{BoxFuture, Network};
+use crate::proxy::ingress::IngressContext;
+use crate::proxy::ingress::http::target_tls;
 
 /// The time from the start of a request to the end of its response.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
@@ -26,8 +32,9 @@ const USER_AGENT: &str = concat!("mesh-node/", env!("CARGO_PKG_VERSION"));
 /// Opens one connection for each request.
 #[derive(Clone)]
 pub(super) struct DirectoryClient {
-    pub(super) network: Arc<dyn Network>,
-    pub(super) tls: Arc<ClientConfig>,
+    network: Arc<dyn Network>,
+    clock: WallClock,
+    tls: Arc<ClientConfig>,
 }
 
 impl HttpClient for DirectoryClient {
@@ -35,18 +42,72 @@ impl HttpClient for DirectoryClient {
         &self,
         request: Request<BodyWrapper<Bytes>>,
     ) -> BoxFuture<'static, Result<BytesResponse, instant_acme::Error>> {
-        let (client, url) = (self.clone(), request.uri().clone());
+        let client = self.clone();
         Box::pin(async move {
-            tokio::time::timeout(REQUEST_TIMEOUT, client.send(request))
-                .await
-                .unwrap_or_else(|_| Err(anyhow!("no answer within {REQUEST_TIMEOUT:?}")))
-                .map_err(|error| instant_acme::Error::Other(format!("{url}: {error:#}").into()))
+            match client.exchange(request).await {
+                Ok((response, _)) => Ok(response.map(Full::new).into()),
+                Err(failure) => Err(instant_acme::Error::Other(failure.into())),
+            }
         })
     }
 }
 
 impl DirectoryClient {
-    async fn send(self, request: Request<BodyWrapper<Bytes>>) -> Result<BytesResponse> {
+    pub(super) fn new(
+        context: &IngressContext,
+        settings: &AcmeSettings,
+    ) -> Result<Self, AcmeFailure> {
+        let tls = target_tls::client_config(settings.directory_ca.as_deref(), &context.env.clock);
+        Ok(Self {
+            network: context.env.network.clone(),
+            clock: context.env.clock.clone(),
+            tls: Arc::new(tls.map_err(AcmeFailure::refusal)?),
+        })
+    }
+
+    /// Returns a document that needs no account, and the seconds of its `Retry-After`.
+    pub(super) async fn get<T: DeserializeOwned>(
+        &self,
+        url: &str,
+    ) -> Result<(T, Option<u64>), AcmeFailure> {
+        let request = Request::get(url).body(BodyWrapper::default());
+        let (response, retry_after) = self
+            .exchange(request.map_err(AcmeFailure::refusal)?)
+            .await?;
+        if !response.status().is_success() {
+            return Err(AcmeFailure::refusal(format!(
+                "{url}: {}",
+                response.status()
+            )));
+        }
+        let document = serde_json::from_slice(response.body());
+        Ok((document.map_err(instant_acme::Error::Json)?, retry_after))
+    }
+
+    async fn exchange(
+        &self,
+        request: Request<BodyWrapper<Bytes>>,
+    ) -> Result<(Response<Bytes>, Option<u64>), AcmeFailure> {
+        let url = request.uri().clone();
+        let mut response = tokio::time::timeout(REQUEST_TIMEOUT, Box::pin(self.send(request)))
+            .await
+            .unwrap_or_else(|_| Err(anyhow!("no answer within {REQUEST_TIMEOUT:?}")))
+            .map_err(|error| {
+                AcmeFailure::new(AcmeFailureKind::Outage, format!("{url}: {error:#}"))
+            })?;
+        let headers = response.headers_mut();
+        let retry_after = headers
+            .remove(header::RETRY_AFTER)
+            .and_then(|value| parse_retry_after(value.to_str().ok()?, self.clock.unix_seconds()));
+        // The ACME client reads this field when it polls, and panics if the time overflows.
+        headers.extend(retry_after.map(|secs| (header::RETRY_AFTER, HeaderValue::from(secs))));
+        match AcmeFailure::from_response(url, response.status(), retry_after, response.body()) {
+            Some(failure) => Err(failure),
+            None => Ok((response, retry_after)),
+        }
+    }
+
+    async fn send(&self, request: Request<BodyWrapper<Bytes>>) -> Result<Response<Bytes>> {
         let (mut head, body) = request.into_parts();
         let url = head.uri.clone();
         ensure!(url.scheme_str() == Some("https"), "ACME requires https");
@@ -75,6 +136,6 @@ impl DirectoryClient {
         let (response, _connection) = fetch::send(stream, request).await?;
         let (head, body) = response.into_parts();
         let body = fetch::read_body(Response::new(body), RESPONSE_BYTES_MAX).await?;
-        Ok(Response::from_parts(head, Full::new(body)).into())
+        Ok(Response::from_parts(head, body))
     }
 }

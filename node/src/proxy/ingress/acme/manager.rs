@@ -5,12 +5,17 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::ensure;
 use certs::format_utc;
-use serde::Serialize;
+use rand::rngs::StdRng;
+use tokio::time::Instant;
 
-use super::order;
-use super::state::{self, AccountFile, NameState, SiteCertificate};
+use super::failure::{AcmeFailure, AcmeFailureKind};
+use super::files::StateFiles;
+use super::https::DirectoryClient;
+use super::order::OrderAttempt;
+use super::renewal::RenewalEndpoint;
+use super::schedule::{self, AcmeTask, AuthorityPauses, NameState};
+use super::state::{AccountFile, SiteCertificate};
 use crate::api::admin_api::{Problem, ProblemKind};
 use crate::config::AcmeSettings;
 use crate::proxy::Phase;
@@ -19,11 +24,15 @@ use crate::proxy::ingress::IngressContext;
 /// The longest time between two readings of the wall clock, which can jump, and between attempts to write a file.
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
+/// The time between two queries of renewal information. After a start, those of all names are due.
+const QUERY_SPACING: Duration = Duration::from_millis(100);
+
 /// The most failed names that are listed as problems.
 const PROBLEMS_MAX: usize = 20;
 
 const ACCOUNT: &str = "account.json";
 const CERTIFICATE: &str = "certificate.json";
+const ORDER: &str = "order.json";
 const WAIT: &str = "wait.json";
 
 /// Runs until the proxy drains, because no challenge can be answered after that.
@@ -35,26 +44,43 @@ pub(in crate::proxy::ingress) async fn run(context: Arc<IngressContext>) {
     let manager = OrderManager {
         context: context.clone(),
         root: state_dir.join("acme"),
-        account: None,
+        accounts: None,
         names: BTreeMap::new(),
-        unsaved: BTreeMap::new(),
-        save_error: None,
+        files: StateFiles::default(),
     };
     tokio::select! {
         biased;
         () = context.lifecycle.wait_for(|phase| phase == Phase::Draining) => {}
-        () = manager.run() => {}
+        () = Box::pin(manager.run()) => {}
     }
 }
 
 struct OrderManager {
     context: Arc<IngressContext>,
     root: PathBuf,
-    account: Option<AccountFile>,
+    accounts: Option<AccountFile>,
     names: BTreeMap<String, NameState>,
-    /// The files that must still be written, or removed if they have no content.
-    unsaved: BTreeMap<PathBuf, Option<Vec<u8>>>,
-    save_error: Option<String>,
+    files: StateFiles,
+}
+
+/// The state of the configured authority, until the next reload.
+struct AcmeAuthority<'a> {
+    settings: &'a AcmeSettings,
+    /// Kept because the system's authorities are slow to read.
+    client: Option<DirectoryClient>,
+    renewal_endpoint: RenewalEndpoint,
+    pauses: AuthorityPauses,
+    rng: StdRng,
+    /// The earliest repetition of failed writes, which would otherwise precede each query.
+    next_save: Instant,
+}
+
+impl AcmeAuthority<'_> {
+    fn client(&mut self, context: &IngressContext) -> Result<DirectoryClient, AcmeFailure> {
+        let client = self.client.take();
+        let client = client.map_or_else(|| DirectoryClient::new(context, self.settings), Ok)?;
+        Ok(self.client.insert(client).clone())
+    }
 }
 
 impl OrderManager {
@@ -70,8 +96,16 @@ impl OrderManager {
                 changes.changed().await;
                 continue;
             };
+            let mut authority = AcmeAuthority {
+                settings,
+                client: None,
+                renewal_endpoint: RenewalEndpoint::default(),
+                pauses: AuthorityPauses::default(),
+                rng: self.context.env.random.generator(),
+                next_save: Instant::now(),
+            };
             loop {
-                let pause = self.step(settings).await;
+                let pause = self.step(&mut authority).await;
                 tokio::select! {
                     biased;
                     () = changes.changed() => break,
@@ -85,10 +119,11 @@ impl OrderManager {
     async fn load(&mut self, names: &BTreeSet<String>) {
         let mut before = std::mem::take(&mut self.names);
         for name in names {
+            let is_known = before.contains_key(name);
             let mut known = before.remove(name).unwrap_or_default();
-            let (certificate, wait) = (self.path(name, CERTIFICATE), self.path(name, WAIT));
+            let certificate = self.path(name, CERTIFICATE);
             if known.certificate.is_none()
-                && let Some(file) = state::read(&certificate).await
+                && let Some(file) = self.files.read(&certificate).await
             {
                 match SiteCertificate::parse(file, name) {
                     Ok(parsed) => known.certificate = Some(parsed),
@@ -97,9 +132,10 @@ impl OrderManager {
                     }
                 }
             }
-            if !self.unsaved.contains_key(&wait) {
-                known.wait = state::read(&wait).await;
+            if !is_known {
+                known.order = self.files.read(&self.path(name, ORDER)).await;
             }
+            known.wait = self.files.read(&self.path(name, WAIT)).await;
             self.names.insert(name.clone(), known);
         }
         for name in before.keys() {
@@ -110,56 +146,65 @@ impl OrderManager {
         }
     }
 
-    /// Orders a certificate if one is due. Returns the time until the next step.
-    async fn step(&mut self, settings: &AcmeSettings) -> Duration {
-        if !self.unsaved.is_empty() {
+    /// Runs a task if one is due. Returns the time until the next step.
+    async fn step(&mut self, authority: &mut AcmeAuthority<'_>) -> Duration {
+        if self.files.error.is_some() && authority.next_save <= Instant::now() {
             self.save().await;
+            authority.next_save = Instant::now() + CHECK_INTERVAL / 2;
         }
         let now = self.context.env.clock.unix_time();
-        let next = self
-            .names
-            .iter()
-            .map(|(name, known)| (known.due(&settings.directory, now), name))
-            .min();
-        match next {
-            Some((due, name)) if due <= now => {
-                let name = name.clone();
-                self.order(settings, &name).await;
+        let directory = &authority.settings.directory;
+        let Some((start, task, name)) =
+            schedule::next(&self.names, &authority.pauses, directory, now)
+        else {
+            return CHECK_INTERVAL;
+        };
+        if start > now {
+            return Duration::from_secs(start.abs_diff(now)).min(CHECK_INTERVAL);
+        }
+        let name = name.to_owned();
+        match task {
+            AcmeTask::Order => {
+                self.order(authority, &name).await;
                 Duration::ZERO
             }
-            Some((due, _)) => Duration::from_secs(due.abs_diff(now)).min(CHECK_INTERVAL),
-            None => CHECK_INTERVAL,
+            AcmeTask::QueryRenewal => {
+                self.query_renewal(authority, &name).await;
+                QUERY_SPACING
+            }
         }
     }
 
-    async fn order(&mut self, settings: &AcmeSettings, name: &str) {
-        if self.account.is_none() {
-            self.account = state::read(&self.root.join(ACCOUNT)).await;
-        }
-        let mut account = self.account.clone();
-        let issued = order::certificate(&self.context, settings, &mut account, name).await;
-        if account != self.account {
-            self.queue(self.root.join(ACCOUNT), account.as_ref());
-            self.account = account;
-        }
+    async fn order(&mut self, authority: &mut AcmeAuthority<'_>, name: &str) {
+        let issued = self.attempt(authority, name).await;
         let now = self.context.env.clock.unix_time();
         let mut known = self.names.remove(name).unwrap_or_default();
         let result = issued.and_then(|issued| {
-            self.queue(self.path(name, CERTIFICATE), Some(&issued.file));
+            self.files
+                .queue(self.path(name, CERTIFICATE), Some(&issued.file));
             let issued = known.certificate.insert(issued);
+            issued.renewal.record_receipt(now);
             // Without a wait, the proxy would order in a loop.
-            ensure!(
-                issued.renew_at() > now,
-                "the new certificate is already due for renewal: check this host's clock"
-            );
+            if issued.renewal.renew_at() <= now {
+                return Err(AcmeFailure::refusal(
+                    "the new certificate is already due for renewal: check this host's clock",
+                ));
+            }
             known.wait = None;
             Ok(format_utc(issued.not_after))
         });
-        let result = result.map_err(|error| {
-            let wait = known.record_failure(&settings.directory, &format!("{error:#}"), now);
+        authority.pauses.record_order(result.as_ref().err(), now);
+        let result = result.map_err(|failure| {
+            // The system may have new authorities at the next attempt.
+            authority
+                .client
+                .take_if(|_| failure.kind == AcmeFailureKind::Outage);
+            let wait = known.record_failure(&authority.settings.directory, &failure, now);
             (wait.error.clone(), format_utc(wait.until))
         });
-        self.queue(self.path(name, WAIT), known.wait.as_ref());
+        self.files
+            .queue(self.path(name, ORDER), known.order.as_ref());
+        self.files.queue(self.path(name, WAIT), known.wait.as_ref());
         self.names.insert(name.to_owned(), known);
         self.save().await;
         match result {
@@ -172,30 +217,90 @@ impl OrderManager {
         }
     }
 
-    fn queue(&mut self, path: PathBuf, content: Option<&impl Serialize>) {
-        // Strings and numbers can always be serialized.
-        if let Ok(json) = content.map(serde_json::to_vec_pretty).transpose() {
-            self.unsaved.insert(path, json);
+    async fn attempt(
+        &mut self,
+        authority: &mut AcmeAuthority<'_>,
+        name: &str,
+    ) -> Result<SiteCertificate, AcmeFailure> {
+        if self.accounts.is_none() {
+            self.accounts = self.files.read(&self.root.join(ACCOUNT)).await;
+        }
+        let (acme, settings) = (self.context.acme.clone(), authority.settings);
+        let (accounts, directory) = (self.accounts.as_ref(), &settings.directory);
+        let known = self.names.entry(name.to_owned()).or_default();
+        let mut attempt = OrderAttempt {
+            acme: &acme,
+            client: authority.client(&self.context)?,
+            settings,
+            name,
+            previous_serial: known.serial().map(str::to_owned),
+            replaces: known.replaces(directory),
+            account: accounts.and_then(|file| file.get(directory)).cloned(),
+            order: known.resumable_order(directory).cloned(),
+        };
+        let authorized = attempt.authorize().await;
+        self.record_progress(&attempt);
+        let (order, key) = authorized?;
+        // The key is stored before its certificate exists, so that a restart cannot lose it.
+        self.files
+            .queue(self.path(name, ORDER), attempt.order.as_ref());
+        self.files.save().await;
+        let issued = attempt.collect(order, &key).await;
+        self.record_progress(&attempt);
+        issued
+    }
+
+    fn record_progress(&mut self, attempt: &OrderAttempt<'_>) {
+        if let Some(account) = attempt.account.clone() {
+            let accounts = Some(AccountFile::new(account, self.accounts.as_ref()));
+            if accounts != self.accounts {
+                self.files.queue(self.root.join(ACCOUNT), accounts.as_ref());
+                self.accounts = accounts;
+            }
+        }
+        if let Some(known) = self.names.get_mut(attempt.name) {
+            known.order.clone_from(&attempt.order);
+        }
+    }
+
+    async fn query_renewal(&mut self, authority: &mut AcmeAuthority<'_>, name: &str) {
+        let known = self.names.get_mut(name);
+        let Some(SiteCertificate {
+            id: Some(id),
+            renewal,
+            ..
+        }) = known.and_then(|known| known.certificate.as_mut())
+        else {
+            return;
+        };
+        let (clock, directory) = (&self.context.env.clock, &authority.settings.directory);
+        let answer = match authority.client(&self.context) {
+            Ok(client) => {
+                let endpoint = &mut authority.renewal_endpoint;
+                endpoint
+                    .query(&client, directory, id, clock.unix_time())
+                    .await
+            }
+            Err(failure) => Err(failure),
+        };
+        let (now, before) = (clock.unix_time(), renewal.renew_at());
+        renewal.record_answer(&answer, now, &mut authority.rng);
+        authority.pauses.record_query(answer.as_ref().err(), now);
+        let renew_at = format_utc(renewal.renew_at().max(now));
+        if let Err(error) = answer {
+            tracing::info!(site = %name, %error, %renew_at, "cannot get the renewal information of ACME");
+        } else if renewal.renew_at() != before {
+            tracing::info!(site = %name, %renew_at, "the ACME authority suggested a time for the renewal");
         }
     }
 
     /// Writes the queued files, and publishes the state even if that fails.
     async fn save(&mut self) {
-        let mut failure = None;
-        for (path, content) in std::mem::take(&mut self.unsaved) {
-            if let Err(error) = state::write(path.clone(), content.clone()).await {
-                failure = Some(format!("{error:#}"));
-                self.unsaved.insert(path, content);
-            }
-        }
-        if let (Some(error), None) = (&failure, &self.save_error) {
-            tracing::warn!(%error, "cannot store the state of ACME: a restart would order the certificates again");
-        }
-        self.save_error = failure;
+        self.files.save().await;
         self.publish();
     }
 
-    /// Updates the certificates of the ingresses, the metrics and the problems.
+    /// Updates the certificates and challenges of the ingresses, the metrics and the problems.
     fn publish(&self) {
         let metrics = &self.context.env.node_metrics;
         let (mut certificates, mut problems) = (BTreeMap::new(), Vec::new());
@@ -208,22 +313,33 @@ impl OrderManager {
             if let Some(wait) = &known.wait
                 && problems.len() < PROBLEMS_MAX
             {
+                let check = if wait.transient_failures > 0 {
+                    "if this lasts, check the authority's status and rate limits, and that this host reaches it"
+                } else {
+                    "check that port 443 of this name leads to the ingress"
+                };
                 problems.push(Problem::new(
                     ProblemKind::Certificates,
                     format!("the ACME order for {name} failed: {}", wait.error),
                     format!(
-                        "check that port 443 of this name leads to the ingress; the next order is at {}, or after you remove {} and reload",
+                        "{check}; the next order is at {}, or after you remove {} and reload",
                         format_utc(wait.until),
                         self.path(name, WAIT).display()
                     ),
                 ));
             }
         }
-        problems.extend(self.save_error.iter().map(|error| Problem::new(
+        problems.extend(self.files.error.iter().map(|error| Problem::new(
             ProblemKind::StateDir,
             format!("the state of ACME cannot be stored: {error}"),
             "make the directory writable before the next restart; the proxy retries every minute".into(),
         )));
+        self.context.acme.challenges.edit(|challenges| {
+            challenges.retain(|name, _| {
+                let order = self.names.get(name).and_then(|known| known.order.as_ref());
+                order.is_some_and(|order| order.key.is_none())
+            });
+        });
         self.context.acme.certificates.replace(certificates);
         self.context.acme.problems.replace(problems);
     }

@@ -1,128 +1,198 @@
-//! One order of a certificate, and the account that it needs.
+//! One attempt to get a certificate: it creates or resumes an order, and the account that it needs.
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, anyhow, bail};
 use instant_acme::{
-    Account, AuthorizationStatus, ChallengeType, Identifier, NewAccount, NewOrder, Order,
-    OrderStatus, RetryPolicy,
+    Account, AuthorizationStatus, CertificateIdentifier, ChallengeStatus, ChallengeType,
+    Identifier, NewAccount, NewOrder, Order, OrderStatus, RetryPolicy,
 };
+use rcgen::{CertificateParams, CertificateSigningRequest, DistinguishedName, KeyPair};
 
-use super::Challenge;
+use super::failure::{AcmeFailure, AcmeFailureKind};
 use super::https::DirectoryClient;
-use super::state::{AccountFile, CertificateFile, SiteCertificate};
+use super::state::{CertificateFile, OrderFile, SiteCertificate, StoredAccount};
+use super::{Acme, Challenge};
 use crate::config::AcmeSettings;
-use crate::proxy::ingress::IngressContext;
-use crate::proxy::ingress::http::target_tls;
 
-/// The time limit of a whole order.
-const ORDER_TIMEOUT: Duration = Duration::from_secs(300);
+/// The time limit of [`OrderAttempt::authorize`], and that of [`OrderAttempt::collect`].
+const PHASE_TIMEOUT: Duration = Duration::from_secs(150);
 
-const UNKNOWN_ACCOUNT: &str = "urn:ietf:params:acme:error:accountDoesNotExist";
+/// A slower order is resumed later, so that it does not block other names.
+const POLLS: RetryPolicy = RetryPolicy::new().timeout(Duration::from_secs(70));
 
-/// Orders a certificate with a new key. Creates or updates `account` if needed, also if the order then fails.
-pub(super) async fn certificate(
-    context: &IngressContext,
-    settings: &AcmeSettings,
-    account: &mut Option<AccountFile>,
-    name: &str,
-) -> Result<SiteCertificate> {
-    let attempt = Box::pin(async {
-        let mut order = create(context, settings, account, name).await;
-        if order.as_ref().is_err_and(is_unknown_account) {
-            *account = None;
-            order = create(context, settings, account, name).await;
-        }
-        let mut order = order?;
-        let polls = RetryPolicy::default().timeout(ORDER_TIMEOUT);
-        validate(context, &mut order, name, &polls).await?;
-        let file = CertificateFile {
-            directory: settings.directory.clone(),
-            key: order.finalize().await?,
-            chain: order.poll_certificate(&polls).await?,
-        };
-        SiteCertificate::parse(file, name).context("the issued certificate cannot be used")
-    });
-    let result = tokio::time::timeout(ORDER_TIMEOUT, attempt).await;
-    context.acme.challenge.replace(None);
-    result.map_err(|_| anyhow!("the order was not complete within {ORDER_TIMEOUT:?}"))?
+/// The caller stores `account` and `order` after each phase, also if it fails.
+pub(super) struct OrderAttempt<'a> {
+    pub(super) acme: &'a Acme,
+    pub(super) client: DirectoryClient,
+    pub(super) settings: &'a AcmeSettings,
+    pub(super) name: &'a str,
+    pub(super) previous_serial: Option<String>,
+    pub(super) replaces: Option<CertificateIdentifier<'static>>,
+    pub(super) account: Option<StoredAccount>,
+    pub(super) order: Option<OrderFile>,
 }
 
-async fn create(
-    context: &IngressContext,
-    settings: &AcmeSettings,
-    stored: &mut Option<AccountFile>,
-    name: &str,
-) -> Result<Order> {
-    let tls = target_tls::client_config(settings.directory_ca.as_deref(), &context.env.clock)
-        .map_err(anyhow::Error::msg)?;
-    let builder = Account::builder_with_http(Box::new(DirectoryClient {
-        network: context.env.network.clone(),
-        tls: Arc::new(tls),
-    }));
-    let mailto = settings
-        .contact
-        .as_ref()
-        .map(|address| format!("mailto:{address}"));
-    let contact = Vec::from_iter(mailto.as_deref());
-    let account = match stored {
-        Some(file) if file.directory == settings.directory => {
-            // The parser's message could quote the key.
-            let credentials = serde_json::from_value(file.credentials.clone())
-                .ok()
-                .context(
-                    "acme/account.json in proxy.state_dir is damaged: remove it and restart",
-                )?;
-            let account = builder.from_credentials(credentials).await?;
-            if file.contact != settings.contact {
-                account.update_contacts(&contact).await?;
-                file.contact.clone_from(&settings.contact);
-            }
-            account
-        }
-        Some(_) | None => {
-            let new = NewAccount {
-                contact: &contact,
-                terms_of_service_agreed: true,
-                only_return_existing: false,
+impl OrderAttempt<'_> {
+    /// Returns an order whose name is validated, and the key for its certificate.
+    pub(super) async fn authorize(&mut self) -> Result<(Order, KeyPair), AcmeFailure> {
+        with_timeout(Box::pin(async {
+            let mut order = match self.open().await {
+                Err(failure) if failure.is_unknown_account => {
+                    self.account = None;
+                    self.open().await?
+                }
+                opened => opened?,
             };
-            let (account, credentials) = builder
-                .create(&new, settings.directory.clone(), None)
-                .await?;
-            *stored = Some(AccountFile {
-                directory: settings.directory.clone(),
-                contact: settings.contact.clone(),
-                credentials: serde_json::to_value(credentials)?,
+            let file = self.order.get_or_insert_with(|| OrderFile {
+                directory: self.settings.directory.clone(),
+                url: order.url().to_owned(),
+                previous_serial: self.previous_serial.clone(),
+                key: None,
+                refusals: 0,
             });
-            account
+            if let OrderStatus::Pending | OrderStatus::Invalid = order.state().status {
+                validate(self.acme, &mut order, self.name).await?;
+            }
+            let key = file
+                .key
+                .as_deref()
+                .map_or_else(KeyPair::generate, KeyPair::from_pem)
+                // The parser's message could quote the key.
+                .map_err(|_| AcmeFailure::refusal("the key of the order cannot be used"))?;
+            file.key = Some(key.serialize_pem());
+            Ok((order, key))
+        }))
+        .await
+    }
+
+    /// Finalizes the order unless an earlier attempt did, and downloads its certificate.
+    pub(super) async fn collect(
+        &mut self,
+        mut order: Order,
+        key: &KeyPair,
+    ) -> Result<SiteCertificate, AcmeFailure> {
+        let chain = with_timeout(Box::pin(async {
+            if order.state().status == OrderStatus::Ready {
+                let request = signing_request(self.name, key).map_err(AcmeFailure::refusal)?;
+                order.finalize_csr(request.der()).await?;
+            }
+            Ok(order.poll_certificate(&POLLS).await?)
+        }))
+        .await;
+        let status = order.state().status;
+        let is_refused = matches!(&chain, Err(failure) if failure.kind == AcmeFailureKind::Refusal);
+        if status == OrderStatus::Invalid || (status == OrderStatus::Ready && is_refused) {
+            self.order = None;
         }
-    };
-    let identifiers = [Identifier::Dns(name.to_owned())];
-    Ok(account.new_order(&NewOrder::new(&identifiers)).await?)
+        let file = CertificateFile {
+            directory: self.settings.directory.clone(),
+            key: key.serialize_pem(),
+            chain: chain?,
+        };
+        let certificate = SiteCertificate::parse(file, self.name).map_err(|error| {
+            AcmeFailure::refusal(error.context("the issued certificate cannot be used"))
+        })?;
+        self.order = None;
+        Ok(certificate)
+    }
+
+    async fn open(&mut self) -> Result<Order, AcmeFailure> {
+        let account = self.open_account().await?;
+        if let Some(file) = &self.order {
+            let mut order = account.order(file.url.clone()).await?;
+            // A failed validation must be reported. An order that failed after its validation is replaced.
+            if order.state().status != OrderStatus::Invalid || file.key.is_none() {
+                return Ok(order);
+            }
+            self.order = None;
+        }
+        let identifiers = [Identifier::Dns(self.name.to_owned())];
+        if let Some(id) = self.replaces.clone() {
+            let replacing = NewOrder::new(&identifiers).replaces(id);
+            match account
+                .new_order(&replacing)
+                .await
+                .map_err(AcmeFailure::from)
+            {
+                // For example `alreadyReplaced`, or the certificate belongs to another account.
+                Err(failure) if failure.kind == AcmeFailureKind::Refusal => {}
+                created => return created,
+            }
+        }
+        Ok(account.new_order(&NewOrder::new(&identifiers)).await?)
+    }
+
+    async fn open_account(&mut self) -> Result<Account, AcmeFailure> {
+        let settings = self.settings;
+        let builder = Account::builder_with_http(Box::new(self.client.clone()));
+        let mailto = settings
+            .contact
+            .as_ref()
+            .map(|address| format!("mailto:{address}"));
+        let contact = Vec::from_iter(mailto.as_deref());
+        if let Some(stored) = &mut self.account {
+            // The parser's message could quote the key.
+            let credentials = serde_json::from_value(stored.credentials.clone()).map_err(|_| {
+                AcmeFailure::refusal(
+                    "acme/account.json in proxy.state_dir is damaged: remove it and restart",
+                )
+            })?;
+            let account = builder.from_credentials(credentials).await?;
+            // A rejected contact must not end an open order.
+            if stored.contact != settings.contact && self.order.is_none() {
+                account.update_contacts(&contact).await?;
+                stored.contact.clone_from(&settings.contact);
+            }
+            return Ok(account);
+        }
+        // An order belongs to its account.
+        self.order = None;
+        let new = NewAccount {
+            contact: &contact,
+            terms_of_service_agreed: true,
+            only_return_existing: false,
+        };
+        let (account, credentials) = builder
+            .create(&new, settings.directory.clone(), None)
+            .await?;
+        self.account = Some(StoredAccount {
+            directory: settings.directory.clone(),
+            contact: settings.contact.clone(),
+            credentials: serde_json::to_value(credentials).map_err(AcmeFailure::refusal)?,
+        });
+        Ok(account)
+    }
 }
 
 /// Answers the challenge, unless the authority still accepts an earlier one.
-async fn validate(
-    context: &IngressContext,
-    order: &mut Order,
-    name: &str,
-    polls: &RetryPolicy,
-) -> Result<()> {
+async fn validate(acme: &Acme, order: &mut Order, name: &str) -> Result<(), AcmeFailure> {
     let mut authorizations = order.authorizations();
     while let Some(authorization) = authorizations.next().await {
         let mut authorization = authorization?;
         if matches!(authorization.status, AuthorizationStatus::Pending) {
             let mut offered = authorization
                 .challenge(ChallengeType::TlsAlpn01)
-                .context("the authority does not offer the challenge TLS-ALPN-01")?;
-            let challenge = Challenge::new(name, offered.key_authorization().digest().as_ref())?;
-            context.acme.challenge.replace(Some(challenge));
-            offered.set_ready().await?;
+                .ok_or_else(|| {
+                    AcmeFailure::refusal("the authority does not offer the challenge TLS-ALPN-01")
+                })?;
+            let challenge = Challenge::new(name, offered.key_authorization().digest().as_ref())
+                .map_err(AcmeFailure::refusal)?;
+            acme.challenges.edit(|challenges| {
+                challenges.insert(name.to_owned(), challenge.clone());
+            });
+            if offered.status == ChallengeStatus::Pending {
+                offered.set_ready().await?;
+            }
         }
     }
-    if order.poll_ready(polls).await? == OrderStatus::Ready {
-        return Ok(());
+    match order.poll_ready(&POLLS).await {
+        Ok(OrderStatus::Ready) => return Ok(()),
+        Ok(_) => {}
+        // A failed validation counts against the authority's limit, whatever its cause.
+        Err(error) if order.state().status == OrderStatus::Invalid => {
+            return Err(AcmeFailure::refusal(error));
+        }
+        Err(error) => return Err(error.into()),
     }
     // The cause may be only in the challenge.
     let mut authorizations = order.authorizations();
@@ -130,13 +200,27 @@ async fn validate(
         let mut authorization = authorization?;
         for challenge in &authorization.refresh().await?.challenges {
             if let Some(error) = &challenge.error {
-                bail!("{error}");
+                return Err(AcmeFailure::refusal(error));
             }
         }
     }
-    bail!("the authority could not validate the name")
+    Err(AcmeFailure::refusal(
+        "the authority could not validate the name",
+    ))
 }
 
-fn is_unknown_account(error: &anyhow::Error) -> bool {
-    matches!(error.downcast_ref(), Some(instant_acme::Error::Api(problem)) if problem.r#type.as_deref() == Some(UNKNOWN_ACCOUNT))
+fn signing_request(name: &str, key: &KeyPair) -> Result<CertificateSigningRequest, rcgen::Error> {
+    let mut params = CertificateParams::new([name.to_owned()])?;
+    params.distinguished_name = DistinguishedName::new();
+    params.serialize_request(key)
+}
+
+async fn with_timeout<T>(
+    phase: impl Future<Output = Result<T, AcmeFailure>>,
+) -> Result<T, AcmeFailure> {
+    let result = tokio::time::timeout(PHASE_TIMEOUT, phase).await;
+    result.map_err(|_| {
+        let message = format!("the order was not complete within {PHASE_TIMEOUT:?}");
+        AcmeFailure::new(AcmeFailureKind::Delay, message)
+    })?
 }

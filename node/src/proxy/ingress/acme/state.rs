@@ -1,38 +1,61 @@
-//! The files below `acme` in `proxy.state_dir`, and the times of orders that follow from them. All times are in Unix
-//! seconds. Types that contain a key do not implement `Debug`.
+//! The contents of the files below `acme` in `proxy.state_dir`. All times are in Unix seconds. Types that contain a key
+//! do not implement `Debug`.
+//!
+//! Version 0.1.0 ignores unknown fields and files, so it can read this state after a rollback. New fields need a default.
 
-use std::fs;
-use std::io::ErrorKind;
-use std::os::unix::fs::DirBuilderExt as _;
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use certs::Inspection;
-use mesh_proto::backoff::Backoff;
+use instant_acme::CertificateIdentifier;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::link::quic::state_dir;
+use super::renewal::RenewalPlan;
 
-const WAIT_MAX: Duration = Duration::from_secs(86_400);
+/// The most accounts that are kept besides the last one.
+const OTHER_ACCOUNTS_MAX: usize = 63;
 
-/// The waits after failed orders. Authorities limit the rate of failures.
-const WAITS: Backoff = Backoff::new(Duration::from_secs(3600), WAIT_MAX);
-
-/// The most characters of an error that are kept.
-const ERROR_CHARS_MAX: usize = 500;
-
-/// `account.json`.
-#[derive(Clone, PartialEq, Serialize, Deserialize)]
+/// `account.json`, with one account for each directory.
+#[derive(PartialEq, Serialize, Deserialize)]
 pub(super) struct AccountFile {
+    #[serde(flatten)]
+    last: StoredAccount,
+    /// The most recently used one is first.
+    #[serde(default)]
+    others: Vec<StoredAccount>,
+}
+
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+pub(super) struct StoredAccount {
     pub(super) directory: String,
     pub(super) contact: Option<String>,
     pub(super) credentials: serde_json::Value,
+}
+
+impl AccountFile {
+    /// Returns the accounts of `before`, with `last` as that of its directory.
+    pub(super) fn new(last: StoredAccount, before: Option<&Self>) -> Self {
+        let others = before
+            .into_iter()
+            .flat_map(Self::accounts)
+            .filter(|account| account.directory != last.directory)
+            .take(OTHER_ACCOUNTS_MAX)
+            .cloned()
+            .collect();
+        Self { last, others }
+    }
+
+    pub(super) fn get(&self, directory: &str) -> Option<&StoredAccount> {
+        self.accounts()
+            .find(|account| account.directory == directory)
+    }
+
+    fn accounts(&self) -> impl Iterator<Item = &StoredAccount> {
+        std::iter::once(&self.last).chain(&self.others)
+    }
 }
 
 /// `sites/NAME/certificate.json`. Key and chain are in PEM, and in one file so that they are replaced together.
@@ -43,13 +66,29 @@ pub(super) struct CertificateFile {
     pub(super) chain: String,
 }
 
-/// `sites/NAME/wait.json`, which exists if the last order failed.
+/// `sites/NAME/order.json`, which exists while an order can be resumed.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct OrderFile {
+    pub(super) directory: String,
+    pub(super) url: String,
+    /// The serial number of the name's certificate when the order was created. With another one, the order is obsolete.
+    pub(super) previous_serial: Option<String>,
+    /// In PEM. It is set before the order is finalized, so the authority may have issued a certificate for it.
+    pub(super) key: Option<String>,
+    /// The number of refused attempts to get that certificate.
+    pub(super) refusals: u32,
+}
+
+/// `sites/NAME/wait.json`, which exists if the last attempt failed.
 #[derive(Serialize, Deserialize)]
 pub(super) struct WaitFile {
-    directory: String,
-    /// The number of consecutive failures.
-    failures: u32,
-    failed_at: i64,
+    pub(super) directory: String,
+    /// The number of refusals since the last certificate.
+    pub(super) failures: u32,
+    /// The number of transient failures since the last refusal or certificate.
+    #[serde(default)]
+    pub(super) transient_failures: u32,
+    pub(super) failed_at: i64,
     pub(super) until: i64,
     pub(super) error: String,
 }
@@ -58,8 +97,12 @@ pub(super) struct WaitFile {
 pub(super) struct SiteCertificate {
     pub(super) file: CertificateFile,
     pub(super) certified: Arc<CertifiedKey>,
+    pub(super) serial: String,
+    /// Its name in renewal information; `None` if it does not identify the key of its issuer.
+    pub(super) id: Option<CertificateIdentifier<'static>>,
     pub(super) not_before: i64,
     pub(super) not_after: i64,
+    pub(super) renewal: RenewalPlan,
 }
 
 impl SiteCertificate {
@@ -71,112 +114,85 @@ impl SiteCertificate {
             .ok()
             .context("it has no key")?;
         let certified = CertifiedKey::from_der(chain, key, &certs::provider())?;
-        let leaf = Inspection::from_der(certified.end_entity_cert()?)?;
+        let der = certified.end_entity_cert()?;
+        let leaf = Inspection::from_der(der)?;
         ensure!(
             leaf.dns.iter().any(|dns| dns.eq_ignore_ascii_case(name)),
             "it is not for {name}"
         );
         Ok(Self {
             file,
+            id: CertificateIdentifier::try_from(der).ok(),
             certified: Arc::new(certified),
+            serial: leaf.serial,
             not_before: leaf.not_before,
             not_after: leaf.not_after,
-        })
-    }
-
-    /// Returns the end of the second third of its life.
-    pub(super) fn renew_at(&self) -> i64 {
-        self.not_after - (self.not_after - self.not_before) / 3
-    }
-}
-
-/// The results of the orders for one name.
-#[derive(Default)]
-pub(super) struct NameState {
-    pub(super) certificate: Option<SiteCertificate>,
-    pub(super) wait: Option<WaitFile>,
-}
-
-impl NameState {
-    /// Returns the time of the next order at `directory`. The results of other directories do not delay it.
-    pub(super) fn due(&self, directory: &str, now: i64) -> i64 {
-        let certificate = self
-            .certificate
-            .as_ref()
-            .filter(|certificate| certificate.file.directory == directory);
-        // A failure in the far future was recorded with a wrong clock.
-        let latest = now.saturating_add_unsigned(WAIT_MAX.as_secs());
-        let wait = self
-            .wait
-            .as_ref()
-            .filter(|wait| wait.directory == directory && wait.failed_at <= latest);
-        certificate
-            .map_or(0, SiteCertificate::renew_at)
-            .max(wait.map_or(0, |wait| wait.until))
-    }
-
-    pub(super) fn record_failure(&mut self, directory: &str, error: &str, now: i64) -> &WaitFile {
-        let earlier = self
-            .wait
-            .take()
-            .filter(|wait| wait.directory == directory)
-            .map_or(0, |wait| wait.failures);
-        self.wait.insert(WaitFile {
-            directory: directory.to_owned(),
-            failures: earlier.saturating_add(1),
-            failed_at: now,
-            until: now.saturating_add_unsigned(WAITS.delay(earlier).as_secs()),
-            // The authority chooses parts of the text.
-            error: error
-                .replace(char::is_control, " ")
-                .chars()
-                .take(ERROR_CHARS_MAX)
-                .collect(),
+            renewal: RenewalPlan::new(leaf.not_before, leaf.not_after),
         })
     }
 }
 
-/// Returns `None` if the file is missing or cannot be used.
-pub(super) async fn read<T: DeserializeOwned>(path: &Path) -> Option<T> {
-    let file = path.to_owned();
-    #[expect(
-        clippy::disallowed_methods,
-        reason = "the disk may be slow, and this thread serves connections"
-    )]
-    let read = tokio::task::spawn_blocking(move || state_dir::read_bounded(&file)).await;
-    let error = match read
-        .unwrap_or_else(|error| Err(error.into()))
-        .map(|json| serde_json::from_slice(&json))
-    {
-        Ok(Ok(value)) => return Some(value),
-        // The parser's message could quote a key.
-        Ok(Err(_)) => "it is damaged".to_owned(),
-        Err(error) if error.kind() == ErrorKind::NotFound => return None,
-        Err(error) => error.to_string(),
-    };
-    tracing::warn!(path = %path.display(), %error, "ignoring a file of ACME");
-    None
-}
+#[cfg(test)]
+pub(super) mod tests {
+    use serde::de::DeserializeOwned;
+    use serde_json::{Value, json};
+    use time::OffsetDateTime;
 
-/// Replaces a file atomically, or removes it if there is no content.
-pub(super) async fn write(path: PathBuf, content: Option<Vec<u8>>) -> Result<()> {
-    #[expect(
-        clippy::disallowed_methods,
-        reason = "the disk may be slow, and this thread serves connections"
-    )]
-    let written = tokio::task::spawn_blocking(move || -> Result<()> {
-        let place = || path.display().to_string();
-        if let (Some(content), Some(parent)) = (content, path.parent()) {
-            fs::DirBuilder::new()
-                .recursive(true)
-                .mode(0o700)
-                .create(parent)
-                .with_context(place)?;
-            state_dir::replace(&path, &content)?;
-        } else if path.exists() {
-            fs::remove_file(&path).with_context(place)?;
+    use super::*;
+
+    /// Returns `certificate.json` of version 0.1.0 for `a.test`, valid for the first 90 days of 1970.
+    pub(in crate::proxy::ingress::acme) fn certificate_json(directory: &str) -> Value {
+        let mut params = rcgen::CertificateParams::new(["a.test".to_owned()]).unwrap();
+        params.not_before = OffsetDateTime::UNIX_EPOCH;
+        params.not_after = OffsetDateTime::UNIX_EPOCH + time::Duration::days(90);
+        params.serial_number = Some(vec![0x87, 0x65].into());
+        params.key_identifier_method = rcgen::KeyIdMethod::PreSpecified(vec![0xfb, 0xff]);
+        params.use_authority_key_identifier_extension = true;
+        let key = rcgen::KeyPair::generate().unwrap();
+        let chain = params.self_signed(&key).unwrap().pem();
+        json!({ "directory": directory, "key": key.serialize_pem(), "chain": chain })
+    }
+
+    fn account_json(directory: &str, id: &str) -> Value {
+        let credentials = json!({ "id": id, "key_pkcs8": "AAAA", "directory": directory });
+        json!({ "directory": directory, "contact": "ops@example.com", "credentials": credentials })
+    }
+
+    /// Reads a file, and asserts that it would be written with all its fields unchanged.
+    fn reopen<T: Serialize + DeserializeOwned>(released: &Value) -> T {
+        let file: T = serde_json::from_str(&released.to_string()).unwrap();
+        let written = serde_json::to_value(&file).unwrap();
+        for (field, value) in released.as_object().unwrap() {
+            assert_eq!(&written[field], value, "{field}");
         }
-        Ok(())
-    });
-    written.await?
+        file
+    }
+
+    #[test]
+    fn files_of_the_first_release_are_read_and_written_whole() {
+        let accounts: AccountFile = reopen(&account_json("ca", "1"));
+        assert_eq!(accounts.get("ca").unwrap().credentials["id"], "1");
+        let certificate = SiteCertificate::parse(reopen(&certificate_json("ca")), "a.test");
+        // The serial number has a leading zero in DER.
+        assert_eq!(certificate.unwrap().id.unwrap().to_string(), "-_8.AIdl");
+        let wait: WaitFile = reopen(&json!({
+            "directory": "ca", "failures": 2, "failed_at": 100, "until": 7300, "error": "no DNS",
+        }));
+        assert_eq!(wait.transient_failures, 0);
+    }
+
+    #[test]
+    fn each_directory_keeps_its_account() {
+        let mut file = None;
+        for (directory, id) in [("staging", "1"), ("production", "2"), ("production", "3")] {
+            let account = reopen(&account_json(directory, id));
+            file = Some(AccountFile::new(account, file.as_ref()));
+        }
+        let mut expected = account_json("production", "3");
+        expected["others"] = json!([account_json("staging", "1")]);
+        assert_eq!(serde_json::to_value(&file).unwrap(), expected);
+        let file: AccountFile = reopen(&expected);
+        assert_eq!(file.get("staging").unwrap().credentials["id"], "1");
+        assert!(file.get("another").is_none());
+    }
 }

@@ -1,0 +1,359 @@
+//! Decides which request is next, and how long failures delay one name or all. All times are in Unix seconds.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use instant_acme::CertificateIdentifier;
+use mesh_proto::backoff::Backoff;
+
+use super::failure::{AcmeFailure, AcmeFailureKind, RETRY_AFTER_SECS_MAX};
+use super::state::{OrderFile, SiteCertificate, WaitFile};
+
+/// The waits of a name after refusals. Authorities limit the rate of failed validations.
+const REFUSAL_WAITS: Backoff = Backoff::new(Duration::from_secs(3600), Duration::from_secs(86_400));
+
+/// The waits after transient failures.
+const QUICK_WAITS: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(60));
+
+/// After this many, a name waits [`SLOW_WAIT_SECS`], because each attempt may create an order.
+const QUICK_RETRIES_MAX: u32 = 20;
+const SLOW_WAIT_SECS: u64 = 600;
+
+/// How often the authority may refuse a certificate that it has possibly issued. Its replicas can lag behind.
+const DOWNLOAD_REFUSALS_MAX: u32 = 10;
+
+/// The pauses of all names after the failure of one. The cause may be the account, and apply to each of them.
+const DELAY_PAUSE_SECS: u64 = 5;
+const REFUSAL_PAUSE_SECS: u64 = 1;
+const PAUSE_SECS_MAX: u64 = 3600;
+
+/// The pauses of all queries after transient failures of queries.
+const QUERY_PAUSES: Backoff =
+    Backoff::new(Duration::from_secs(60), Duration::from_secs(PAUSE_SECS_MAX));
+
+/// The most characters of an error that are kept.
+const ERROR_CHARS_MAX: usize = 500;
+
+/// Of two tasks that are due at the same time, the order is first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum AcmeTask {
+    Order,
+    QueryRenewal,
+}
+
+/// Returns the next task, with its time and its name. Overdue tasks run in the order in which they became due, so a name
+/// that fails does not keep others waiting.
+pub(super) fn next<'a>(
+    names: &'a BTreeMap<String, NameState>,
+    pauses: &AuthorityPauses,
+    directory: &str,
+    now: i64,
+) -> Option<(i64, AcmeTask, &'a str)> {
+    let orders_at = plausible(pauses.all_until, now).max(now);
+    let queries_at = plausible(pauses.queries_until, now).max(orders_at);
+    let tasks = names.iter().flat_map(|(name, known)| {
+        let due = known.order_due(directory, now);
+        let order = (due.max(orders_at), due, AcmeTask::Order, name);
+        let due = known.query_due(directory, now);
+        let query = due.map(|due| (due.max(queries_at), due, AcmeTask::QueryRenewal, name));
+        std::iter::once(order).chain(query)
+    });
+    let (start, _, task, name) = tasks.min()?;
+    Some((start, task, name))
+}
+
+/// The results of the orders for one name.
+#[derive(Default)]
+pub(super) struct NameState {
+    pub(super) certificate: Option<SiteCertificate>,
+    pub(super) order: Option<OrderFile>,
+    pub(super) wait: Option<WaitFile>,
+}
+
+impl NameState {
+    pub(super) fn serial(&self) -> Option<&str> {
+        Some(&self.certificate.as_ref()?.serial)
+    }
+
+    pub(super) fn resumable_order(&self, directory: &str) -> Option<&OrderFile> {
+        self.order.as_ref().filter(|order| {
+            order.directory == directory && order.previous_serial.as_deref() == self.serial()
+        })
+    }
+
+    /// Returns the field `replaces` of a new order. It is omitted after many failures, because it may be their cause.
+    pub(super) fn replaces(&self, directory: &str) -> Option<CertificateIdentifier<'static>> {
+        let certificate = self.certificate_from(directory)?;
+        let failures = self.wait.as_ref().map_or(0, |wait| wait.transient_failures);
+        let is_useful = certificate.renewal.has_suggestion() && failures < QUICK_RETRIES_MAX;
+        certificate.id.clone().filter(|_| is_useful)
+    }
+
+    /// Starts the wait, and forgets the order if it cannot succeed.
+    pub(super) fn record_failure(
+        &mut self,
+        directory: &str,
+        failure: &AcmeFailure,
+        now: i64,
+    ) -> &WaitFile {
+        let earlier = self.wait.take().filter(|wait| wait.directory == directory);
+        let (mut failures, mut transient_failures) =
+            earlier.map_or((0, 0), |wait| (wait.failures, wait.transient_failures));
+        let secs = if failure.kind == AcmeFailureKind::Refusal && !self.keep_refused_order() {
+            let secs = REFUSAL_WAITS.delay(failures).as_secs();
+            (failures, transient_failures) = (failures.saturating_add(1), 0);
+            secs
+        } else {
+            let secs = if transient_failures < QUICK_RETRIES_MAX {
+                QUICK_WAITS.delay(transient_failures).as_secs()
+            } else {
+                SLOW_WAIT_SECS
+            };
+            transient_failures = transient_failures.saturating_add(1);
+            secs
+        };
+        self.wait.insert(WaitFile {
+            directory: directory.to_owned(),
+            failures,
+            transient_failures,
+            failed_at: now,
+            until: now.saturating_add_unsigned(secs.max(requested_secs(failure))),
+            // The authority chooses parts of the text.
+            error: failure
+                .to_string()
+                .replace(char::is_control, " ")
+                .chars()
+                .take(ERROR_CHARS_MAX)
+                .collect(),
+        })
+    }
+
+    fn keep_refused_order(&mut self) -> bool {
+        self.order
+            .take_if(|order| order.key.is_none() || order.refusals >= DOWNLOAD_REFUSALS_MAX);
+        if let Some(order) = &mut self.order {
+            order.refusals += 1;
+        }
+        self.order.is_some()
+    }
+
+    /// The results of other directories do not delay an order.
+    fn order_due(&self, directory: &str, now: i64) -> i64 {
+        let wait = self.wait.as_ref().filter(|wait| {
+            wait.directory == directory && plausible(wait.failed_at, now) == wait.failed_at
+        });
+        self.certificate_from(directory)
+            .filter(|_| self.resumable_order(directory).is_none())
+            .map_or(0, |certificate| certificate.renewal.renew_at())
+            .max(wait.map_or(0, |wait| wait.until))
+    }
+
+    fn query_due(&self, directory: &str, now: i64) -> Option<i64> {
+        self.certificate_from(directory)
+            .filter(|certificate| certificate.id.is_some() && now < certificate.not_after)
+            .map(|certificate| plausible(certificate.renewal.next_query, now))
+    }
+
+    fn certificate_from(&self, directory: &str) -> Option<&SiteCertificate> {
+        self.certificate
+            .as_ref()
+            .filter(|certificate| certificate.file.directory == directory)
+    }
+}
+
+/// The pauses that apply to all names, so that the rate of failing requests does not grow with their number.
+#[derive(Default)]
+pub(super) struct AuthorityPauses {
+    all_until: i64,
+    outages: u32,
+    queries_until: i64,
+    failed_queries: u32,
+}
+
+impl AuthorityPauses {
+    pub(super) fn record_order(&mut self, failure: Option<&AcmeFailure>, now: i64) {
+        let outages = std::mem::take(&mut self.outages);
+        let secs = failure.map_or(0, |failure| match failure.kind {
+            AcmeFailureKind::Outage => {
+                self.outages = outages.saturating_add(1);
+                pause_secs(&QUICK_WAITS, outages, failure)
+            }
+            AcmeFailureKind::Delay => DELAY_PAUSE_SECS,
+            AcmeFailureKind::Refusal => REFUSAL_PAUSE_SECS,
+        });
+        self.all_until = now.saturating_add_unsigned(secs);
+    }
+
+    /// Renewal information is optional, so its failures delay no order.
+    pub(super) fn record_query(&mut self, failure: Option<&AcmeFailure>, now: i64) {
+        let failed = std::mem::take(&mut self.failed_queries);
+        if let Some(failure) = failure.filter(|failure| failure.kind != AcmeFailureKind::Refusal) {
+            self.failed_queries = failed.saturating_add(1);
+            self.queries_until =
+                now.saturating_add_unsigned(pause_secs(&QUERY_PAUSES, failed, failure));
+        }
+    }
+}
+
+fn pause_secs(backoff: &Backoff, earlier: u32, failure: &AcmeFailure) -> u64 {
+    let requested = requested_secs(failure).min(PAUSE_SECS_MAX);
+    backoff.delay(earlier).as_secs().max(requested)
+}
+
+/// Returns `Retry-After` and one more second, because the clock is rounded down.
+fn requested_secs(failure: &AcmeFailure) -> u64 {
+    failure.retry_after_secs.map_or(0, |secs| secs + 1)
+}
+
+/// Returns 0 for a time so far in the future that it was recorded with a wrong clock.
+fn plausible(time: i64, now: i64) -> i64 {
+    if time <= now.saturating_add_unsigned(RETRY_AFTER_SECS_MAX) {
+        time
+    } else {
+        0
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::AcmeFailureKind::{Delay, Outage, Refusal};
+    use super::AcmeTask::{Order, QueryRenewal};
+    use super::*;
+    use crate::proxy::ingress::acme::state::tests::certificate_json;
+
+    const DAY: i64 = 86_400;
+
+    fn failure(kind: AcmeFailureKind, retry_after_secs: Option<u64>) -> AcmeFailure {
+        let mut failure = AcmeFailure::new(kind, "failed");
+        failure.retry_after_secs = retry_after_secs;
+        failure
+    }
+
+    fn certified() -> NameState {
+        let file = serde_json::from_value(certificate_json("ca")).unwrap();
+        NameState {
+            certificate: Some(SiteCertificate::parse(file, "a.test").unwrap()),
+            ..NameState::default()
+        }
+    }
+
+    fn order(previous_serial: Option<&str>, key: Option<&str>) -> Option<OrderFile> {
+        Some(OrderFile {
+            directory: "ca".into(),
+            url: "order".into(),
+            previous_serial: previous_serial.map(str::to_owned),
+            key: key.map(str::to_owned),
+            refusals: 0,
+        })
+    }
+
+    #[test]
+    fn waits_and_pauses_depend_on_the_failure() {
+        let (mut known, mut pauses) = (NameState::default(), AuthorityPauses::default());
+        for (kind, retry_after, wait, pause) in [
+            (Outage, None, 2, 2),
+            (Outage, Some(0), 4, 4),
+            (Outage, Some(120), 121, 121),
+            (Outage, Some(86_400), 86_401, 3600),
+            (Refusal, None, 3600, 1),
+            (Outage, None, 2, 2),
+            (Delay, None, 4, 5),
+            (Delay, Some(7200), 7201, 5),
+            (Refusal, None, 7200, 1),
+        ] {
+            let failure = failure(kind, retry_after);
+            pauses.record_order(Some(&failure), 0);
+            let until = known.record_failure("ca", &failure, 0).until;
+            assert_eq!((until, pauses.all_until), (wait, pause), "{failure:?}");
+        }
+    }
+
+    #[test]
+    fn waits_in_a_long_outage_are_bounded() {
+        let mut known = NameState::default();
+        let waits = [(); 100].map(|()| known.record_failure("ca", &failure(Outage, None), 0).until);
+        let expected = [&[2, 4, 8, 16, 32][..], &[60; 15], &[600; 80]].concat();
+        assert_eq!(waits[..], expected);
+    }
+
+    #[test]
+    fn many_names_take_turns_in_an_outage() {
+        let names = (0..4096).map(|index| (format!("{index:04}"), NameState::default()));
+        let (mut names, mut pauses) = (BTreeMap::from_iter(names), AuthorityPauses::default());
+        let (mut now, mut attempts) = (0, 0);
+        while now < 3600 {
+            let (start, _, name) = next(&names, &pauses, "ca", now).unwrap();
+            assert_eq!(name, format!("{attempts:04}"));
+            let (name, failure) = (name.to_owned(), failure(Outage, None));
+            (now, attempts) = (start, attempts + 1);
+            let known = names.get_mut(&name).unwrap();
+            known.record_failure("ca", &failure, now);
+            pauses.record_order(Some(&failure), now);
+        }
+        assert_eq!(attempts, 65);
+        pauses.record_order(None, now);
+        assert_eq!(next(&names, &pauses, "ca", now), Some((now, Order, "0065")));
+    }
+
+    #[test]
+    fn finalized_orders_outlast_failures() {
+        for (key, kind, expected) in [
+            (None, Refusal, 0),
+            (None, Outage, 100),
+            (Some("key"), Refusal, 10),
+            (Some("key"), Outage, 100),
+            (Some("key"), Delay, 100),
+        ] {
+            let mut known = NameState {
+                order: order(None, key),
+                ..NameState::default()
+            };
+            let survived = (0..100).take_while(|_| {
+                let until = known.record_failure("ca", &failure(kind, None), 0).until;
+                assert_eq!(known.order.is_some(), until < 3600);
+                known.order.is_some()
+            });
+            assert_eq!(survived.count(), expected, "{key:?} {kind:?}");
+        }
+    }
+
+    #[test]
+    fn only_current_orders_are_resumed() {
+        let mut known = certified();
+        known.order = order(known.serial(), Some("key"));
+        assert_eq!(known.order_due("ca", DAY), 0);
+        assert!(known.resumable_order("another").is_none());
+        known.order = order(Some("01"), Some("key"));
+        assert_eq!(known.order_due("ca", DAY), 60 * DAY);
+    }
+
+    #[test]
+    fn waits_of_another_directory_or_a_wrong_clock_are_ignored() {
+        let mut known = NameState::default();
+        known.record_failure("ca", &failure(Refusal, None), 9 * DAY);
+        assert_eq!(known.order_due("ca", 9 * DAY), 9 * DAY + 3600);
+        assert_eq!(known.order_due("another", 9 * DAY), 0);
+        assert_eq!(known.order_due("ca", DAY), 0);
+    }
+
+    #[test]
+    fn failed_queries_delay_no_order() {
+        let names = BTreeMap::from([("a".to_owned(), certified())]);
+        for (directory, now, failed_queries, delay, task) in [
+            ("ca", DAY, 0, 0, QueryRenewal),
+            ("ca", DAY, 2, 120, QueryRenewal),
+            ("ca", DAY, 50, 3600, QueryRenewal),
+            ("ca", 61 * DAY, 0, 0, QueryRenewal),
+            ("ca", 61 * DAY, 1, 0, Order),
+            ("ca", 91 * DAY, 0, 0, Order),
+            ("another", DAY, 0, 0, Order),
+        ] {
+            let mut pauses = AuthorityPauses::default();
+            for _ in 0..failed_queries {
+                pauses.record_query(Some(&failure(Outage, None)), now);
+            }
+            let expected = Some((now + delay, task, "a"));
+            assert_eq!(next(&names, &pauses, directory, now), expected);
+        }
+    }
+}
