@@ -13,6 +13,7 @@ use super::support::{Deployment, ingress, site};
 
 const ISSUED: &str = "received a certificate through ACME";
 const FAILED: &str = "cannot order a certificate through ACME";
+const SUGGESTED: &str = "the ACME authority suggested a time for the renewal";
 const TRUST: &[&str] = &["--cacert", "root.pem"];
 const NINETY_DAYS: u32 = 90 * 86_400;
 
@@ -75,6 +76,24 @@ impl Pebble {
             address,
             dns_control,
         })
+    }
+
+    /// Starts `acme_front.py` at `address`, with the responses in `front.json`.
+    fn start_front(&self, mesh: &Deployment, address: SocketAddr) -> Result<Daemon> {
+        mesh.write("front.py", include_str!("acme_front.py"))?;
+        let mut python = command("/usr/bin/python3")?;
+        python
+            .arg("front.py")
+            .args([address, self.address].map(|address| address.port().to_string()))
+            .current_dir(mesh.dir());
+        Daemon::start(python, address)
+    }
+
+    /// Returns [`Self::tables`] with the directory at `front`.
+    fn tables_through(&self, mesh: &Deployment, front: SocketAddr, names: &[&str]) -> String {
+        let directory = |address| format!("{address}/dir");
+        self.tables(mesh, names)
+            .replace(&directory(self.address), &directory(front))
     }
 
     /// Returns an entry of `tls`.
@@ -152,6 +171,15 @@ fn state_file(name: &str, file: &str) -> String {
 
 fn read_json(mesh: &Deployment, file: &str) -> Result<Value> {
     Ok(serde_json::from_slice(&fs::read(mesh.dir().join(file))?)?)
+}
+
+/// Sets the responses that the front sends in place of pebble's.
+fn inject(mesh: &Deployment, responses: &Value) -> Result {
+    mesh.write("front.json", &responses.to_string())
+}
+
+fn problem(status: u16, name: &str, fields: &Value) -> Value {
+    json!([status, fields, { "type": format!("urn:ietf:params:acme:error:{name}") }])
 }
 
 fn restart(mesh: &mut Deployment, tables: &str) -> Result {
@@ -318,7 +346,6 @@ async fn certificates_are_kept_until_another_authority_replaces_them() -> Result
     assert_eq!(pebble.requests(), [0, 0]);
     assert!(handshake(&mesh, "shop", &[])?.contains("Pebble"));
 
-    fs::remove_file(mesh.dir().join(state_file("shop", "wait")))?;
     restart(&mut mesh, &tables)?;
     mesh.nodes[0].wait_for_log(ISSUED)?;
     assert_trusted(&mesh, "shop");
@@ -343,5 +370,100 @@ async fn certificates_that_cannot_be_stored_are_served() -> Result {
     wait_for_problems(&mesh, &[]).await?;
     read_json(&mesh, &state_file("shop", "certificate"))?;
     assert_eq!(pebble.requests(), [1, 1]);
+    Ok(())
+}
+
+#[tokio::test]
+async fn an_order_survives_outages_and_a_restart() -> Result {
+    let (mut mesh, address) = (Deployment::new()?, free_port()?);
+    let pebble = Pebble::start(&mesh, free_port()?, NINETY_DAYS)?;
+    let tables = pebble.tables_through(&mesh, address, &["shop"]);
+    mesh.start_proxy(&tables)?;
+    mesh.nodes[0].wait_for_log("Connection refused")?;
+
+    // The authority validates the name while the order cannot be polled.
+    inject(&mesh, &json!({ "/my-order/": [502, {}, ""] }))?;
+    let _front = pebble.start_front(&mesh, address)?;
+    mesh.nodes[0].wait_for_log("502 Bad Gateway")?;
+    let busy = problem(503, "rateLimited", &json!({ "Retry-After": "900" }));
+    inject(&mesh, &json!({ "/certZ/": busy }))?;
+    mesh.nodes[0].wait_for_log("503 Service Unavailable")?;
+    let file = state_file("shop", "wait");
+    let wait = read_json(&mesh, &file)?;
+    assert_eq!(wait["until"], wait["failed_at"].as_i64().unwrap() + 901);
+
+    inject(&mesh, &json!({ "/certZ/": [404, {}, ""] }))?;
+    fs::remove_file(mesh.dir().join(file))?;
+    restart(&mut mesh, &tables)?;
+    mesh.nodes[0].wait_for_log("404 Not Found")?;
+    inject(&mesh, &json!({}))?;
+    mesh.nodes[0].wait_for_log(ISSUED)?;
+    assert_trusted(&mesh, "shop");
+    assert_eq!(pebble.requests(), [1, 1]);
+    assert_eq!(pebble.server.log().matches("Issued certificate").count(), 1);
+    assert!(!mesh.dir().join(state_file("shop", "order")).exists());
+    wait_for_problems(&mesh, &[]).await
+}
+
+#[tokio::test]
+async fn a_rate_limit_delays_only_its_name() -> Result {
+    let (mut mesh, address) = (Deployment::new()?, free_port()?);
+    let pebble = Pebble::start(&mesh, free_port()?, NINETY_DAYS)?;
+    let fields = json!({ "Retry-After": "Fri, 31 Dec 9999 23:59:59 GMT" });
+    let limited = problem(429, "rateLimited", &fields);
+    inject(&mesh, &json!({ "blog.example": limited }))?;
+    let front = pebble.start_front(&mesh, address)?;
+    mesh.start_proxy(&pebble.tables_through(&mesh, address, &["blog", "shop"]))?;
+    mesh.nodes[0].wait_for_log(ISSUED)?;
+    assert_trusted(&mesh, "shop");
+    assert_eq!(front.log().matches("blog.example").count(), 1);
+    let wait = read_json(&mesh, &state_file("blog", "wait"))?;
+    assert_eq!(wait["until"], wait["failed_at"].as_i64().unwrap() + 86_401);
+    Ok(())
+}
+
+#[tokio::test]
+async fn renewal_information_advances_the_renewal() -> Result {
+    let (mut mesh, address) = (Deployment::new()?, free_port()?);
+    let pebble = Pebble::start(&mesh, free_port()?, NINETY_DAYS)?;
+    let window = json!({ "start": "2020-01-01T00:00:00Z", "end": "2020-01-02T00:00:00Z" });
+    let mut responses = json!({ "/renewal-info/": [200, {}, { "suggestedWindow": window }] });
+    inject(&mesh, &responses)?;
+    let front = pebble.start_front(&mesh, address)?;
+    let tables = pebble.tables_through(&mesh, address, &["shop"]);
+    // A certificate that was just received is not renewed, whatever its window is.
+    mesh.start_proxy(&tables)?;
+    mesh.nodes[0].wait_for_log(SUGGESTED)?;
+
+    // The second renewal is refused with `replaces`, and repeated without it.
+    for orders in [2, 3] {
+        let log = front.log();
+        let (_, query) = log.rsplit_once("GET /renewal-info/").unwrap();
+        let id = query.split_whitespace().next().unwrap();
+        restart(&mut mesh, &tables)?;
+        mesh.nodes[0].wait_for_logs(SUGGESTED, 2)?;
+        assert_trusted(&mesh, "shop");
+        assert_eq!(pebble.requests(), [1, orders]);
+        let replaces = format!(r#""replaces":"{id}""#);
+        assert_eq!(front.log().matches(&replaces).count(), 1);
+        responses["\"replaces\""] = problem(409, "alreadyReplaced", &json!({}));
+        inject(&mesh, &responses)?;
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn each_directory_keeps_its_account() -> Result {
+    let (mut mesh, address) = (Deployment::new()?, free_port()?);
+    let pebble = Pebble::start(&mesh, free_port()?, NINETY_DAYS)?;
+    inject(&mesh, &json!({}))?;
+    let _front = pebble.start_front(&mesh, address)?;
+    let first = pebble.tables(&mesh, &["shop"]);
+    let second = pebble.tables_through(&mesh, address, &["shop"]);
+    for tables in [&first, &second, &first, &second] {
+        restart(&mut mesh, tables)?;
+        mesh.nodes[0].wait_for_log(ISSUED)?;
+    }
+    assert_eq!(pebble.requests(), [2, 4]);
     Ok(())
 }
