@@ -102,13 +102,22 @@ fn verify_time_and_name(
         return verify_server_name(&ParsedCertificate::try_from(certificate)?, server_name);
     }
     // Some devices create certificates with only a common name. curl accepts these, too.
-    let is_named = |name: &str| name.eq_ignore_ascii_case(&server_name.to_str());
-    let mut names = parsed.subject().iter_common_name();
-    if names.any(|name| name.as_str().is_ok_and(is_named)) {
-        Ok(())
-    } else {
-        Err(CertificateError::NotValidForName.into())
+    let names = parsed.subject().iter_common_name();
+    let names: Vec<_> = names.filter_map(|name| name.as_str().ok()).collect();
+    if names
+        .iter()
+        .any(|name| name.eq_ignore_ascii_case(&server_name.to_str()))
+    {
+        return Ok(());
     }
+    let error = CertificateError::NotValidForNameContext {
+        expected: server_name.to_owned(),
+        presented: names
+            .iter()
+            .map(|name| format!("CommonName({name:?})"))
+            .collect(),
+    };
+    Err(error.into())
 }
 
 #[cfg(test)]

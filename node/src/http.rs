@@ -7,6 +7,7 @@
 //! | `connection` | that socket, as hyper sees it |
 //! | `batch` | joins the writes of an HTTP/2 connection |
 //! | `client` | HTTP/1 to a target |
+//! | `idle` | how long a target keeps idle connections |
 //! | `http2` | HTTP/2 with users and targets, and its windows |
 //! | `error` | failures of both versions |
 //! | `target_io` | the socket of a target, as hyper sees it |
@@ -32,6 +33,7 @@ pub(crate) mod executor;
 pub(crate) mod fetch;
 pub(crate) mod hop_by_hop;
 pub(crate) mod http2;
+pub(crate) mod idle;
 pub(crate) mod page;
 pub(crate) mod request_target;
 mod scanner;

@@ -115,8 +115,11 @@ fn keys(schema: &Value, prefix: &str, found: &mut BTreeSet<String>) {
 
 /// Collects the keys of a config file in the same form.
 fn written(value: &toml::Value, prefix: &str, found: &mut BTreeSet<String>) {
-    // The names of variables are not keys.
-    if let Some(table) = value.as_table().filter(|_| prefix != ".workload.env") {
+    // The names of variables and of header fields are not keys.
+    if let Some(table) = value
+        .as_table()
+        .filter(|_| prefix != ".workload.env" && !prefix.ends_with("_headers"))
+    {
         for (name, inner) in table {
             written(inner, &format!("{prefix}.{name}"), found);
         }

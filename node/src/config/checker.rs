@@ -153,6 +153,13 @@ impl<'a> Checker<'a> {
         None
     }
 
+    /// Whether the first entry of the list at `key` was left out because of an error.
+    pub(super) fn has_invalid_entry(&self, key: &str) -> bool {
+        self.report
+            .invalid_keys
+            .contains(&format!("{}[0]", self.origins.find(key).1))
+    }
+
     /// Adds a warning at `key`.
     pub(super) fn warn(&mut self, key: &str, text: &str) {
         let (place, key) = self.origins.find(key);

@@ -1,5 +1,7 @@
 //! Tokens that users present, and the files that contain them.
 
+mod proof;
+
 use std::collections::BTreeMap;
 use std::fmt;
 

@@ -239,6 +239,7 @@ impl<T: 'static> Setting<Vec<T>> {
         self.key.accepts += ", not empty";
         let parse = self.parse;
         self.parse = Box::new(move |check, key, declared| match check.list_len(key) {
+            0 if check.has_invalid_entry(key) => None,
             0 => check.reject(key, "is empty", declared.remedy()),
             _ => parse(check, key, declared),
         });

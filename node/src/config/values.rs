@@ -219,6 +219,17 @@ pub(super) fn parse_listen_address(
     })
 }
 
+/// The value of a `Host` field. The remedy for an invalid one has `example`.
+pub(super) fn host_field(example: &'static str) -> Setting<String> {
+    string("host, optional port", move |check, key, text| {
+        if Target::default_port(text, 80).is_ok_and(|target| target.port().is_some()) {
+            return Some(text.to_owned());
+        }
+        let remedy = format!("write host, host:port or [v6]:port, as in {example:?}");
+        check.reject(key, format!("{} is not a host", quoted(text)), remedy)
+    })
+}
+
 /// Whether only this host can reach a listener at this address.
 pub(super) fn is_loopback(address: SocketAddr) -> bool {
     address.ip().to_canonical().is_loopback()
@@ -304,25 +315,30 @@ pub(super) fn without_forms(rule: &str) -> &str {
 
 /// The networks of peers that may report the address of a client.
 pub(super) fn peer_networks() -> Setting<Vec<IpNet>> {
-    string("network", parse_peer_network)
-        .shown(IpNet::to_string)
+    let peer = network().and_then(|check, key, network| {
+        if network.prefix_len() == 0 {
+            check.warn(key, &format!("\"{network}\" lets every client claim any address: name the network of the load balancer"));
+        }
+        Some(network)
+    });
+    peer.shown(IpNet::to_string)
         .list()
         .at_most(64, "use larger networks")
 }
 
-fn parse_peer_network(check: &mut Checker<'_>, key: &str, text: &str) -> Option<IpNet> {
+/// An IP network, or one address.
+pub(super) fn network() -> Setting<IpNet> {
+    string("network", parse_network).shown(IpNet::to_string)
+}
+
+fn parse_network(check: &mut Checker<'_>, key: &str, text: &str) -> Option<IpNet> {
     let remedy = match text.parse::<IpAddr>().map(IpNet::from).or_else(|_| text.parse::<IpNet>()) {
         Err(_) => "write an IP address or a network without a port, as in \"10.0.0.0/24\" or \"fd00::/64\"".to_owned(),
         Ok(network) if network.addr() != network.addr().to_canonical() => "write it as IPv4".to_owned(),
         Ok(network) if network != network.trunc() => {
             format!("write \"{}\", or \"{}\" for one host", network.trunc(), network.addr())
         }
-        Ok(network) => {
-            if network.prefix_len() == 0 {
-                check.warn(key, &format!("{text:?} lets every client claim any address: name the network of the load balancer"));
-            }
-            return Some(network);
-        }
+        Ok(network) => return Some(network),
     };
     check.reject(key, format!("{} is not a network", quoted(text)), remedy)
 }

@@ -1,6 +1,5 @@
 //! HTTP/1 to a target, over a connected stream.
 
-use std::convert::Infallible;
 use std::error::Error;
 
 use bytes::Bytes;
@@ -10,6 +9,7 @@ use hyper::rt::Executor as _;
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::oneshot;
+use tokio::time::Instant;
 
 use super::executor::TrackedExecutor;
 use super::target_io::{RequestLine, TargetIo};
@@ -20,8 +20,8 @@ const BUFFER_BYTES_MAX: usize = 256 << 10;
 /// The maximum number of header fields in a response.
 const HEADERS_MAX: usize = 256;
 
-/// Completes, with an error, when the task of a connection has ended.
-pub(crate) type Ended = oneshot::Receiver<Infallible>;
+/// Receives the time at which a connection has ended, or an error if its task was cut.
+pub(crate) type Ended = oneshot::Receiver<Instant>;
 
 /// Starts an HTTP/1.1 connection, which ends when the sender and its last response are dropped.
 pub(crate) async fn http1<T, B>(
@@ -46,10 +46,10 @@ where
         .await?;
     let (running, ended) = oneshot::channel();
     executor.execute(async move {
-        let _running = running;
         if let Err(error) = connection.with_upgrades().await {
             tracing::debug!(%error, "a connection to a target failed");
         }
+        let _ = running.send(Instant::now());
     });
     Ok((sender, request_line, ended))
 }

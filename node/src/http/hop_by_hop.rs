@@ -7,7 +7,10 @@ use http::header::{
     AUTHORIZATION, CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, COOKIE, HOST, HeaderMap, HeaderName,
     HeaderValue, TE, TRANSFER_ENCODING, UPGRADE,
 };
-use http::{StatusCode, Uri, Version};
+use http::{Request, StatusCode, Uri, Version};
+use http_body::Body;
+
+use super::request_target;
 
 const KEEP_ALIVE: HeaderName = HeaderName::from_static("keep-alive");
 const PROXY_STATUS: HeaderName = HeaderName::from_static("proxy-status");
@@ -54,7 +57,7 @@ pub(crate) fn to_http2(head: &mut http::request::Parts, scheme: &str) -> http::R
     head.uri = Uri::builder()
         .scheme(scheme)
         .authority(authority)
-        .path_and_query(path)
+        .path_and_query(&*request_target::encoded(path))
         .build()?;
     head.version = Version::HTTP_2;
     // HTTP/2 forbids them (RFC 9113, section 8.2.2).
@@ -157,6 +160,12 @@ pub(crate) fn authenticates_connection(headers: &HeaderMap) -> bool {
             .iter()
             .any(|scheme_of_connection| scheme.eq_ignore_ascii_case(scheme_of_connection))
     })
+}
+
+/// Whether a request may be sent again although the target may have received it (RFC 9110, section 9.2.2). A body would
+/// not be available again.
+pub(crate) fn is_repeatable(request: &Request<impl Body>) -> bool {
+    request.body().is_end_stream() && request.method().is_idempotent()
 }
 
 /// Whether a request is a gRPC call, which needs HTTP/2 to the target. gRPC-Web does not.

@@ -6,18 +6,24 @@
 //! | `server` | serves the connection of a user |
 //! | `client` | sends requests to a target |
 //! | `receive`, `send` | messages in each direction |
+//! | `inbox` | received data that was not read yet |
+//! | `load`, `replay` | counts the requests of a connection; copies of their bodies |
 //! | `windows` | flow-control windows that follow the path |
 
 mod client;
+mod inbox;
+mod load;
 mod receive;
+mod replay;
 mod send;
 mod server;
 #[cfg(test)]
 mod tests;
 mod windows;
 
-pub(crate) use self::client::{Http2Sender, REQUESTS_MAX, SendFailure};
+pub(crate) use self::client::{Attempts, Http2Sender, REQUESTS_MAX, SendFailure};
 pub(crate) use self::receive::Http2Body;
+pub(crate) use self::replay::ReplayBody;
 pub(super) use self::server::Http2Server;
 
 /// The maximum size of a message's head, in bytes.

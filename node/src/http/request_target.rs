@@ -7,6 +7,8 @@
 
 use std::borrow::Cow;
 
+use percent_encoding::{AsciiSet, CONTROLS, percent_encode};
+
 use super::scanner::{MessagePart, MessageScanner, RequestHead};
 
 /// The replacement of byte 0. That of byte `n` is `n` characters later.
@@ -55,6 +57,16 @@ pub(crate) fn restore(text: &str) -> Vec<u8> {
         }
     }
     bytes
+}
+
+/// Percent-encodes the replaced bytes, for HTTP/2, whose requests cannot be restored when they are written.
+pub(crate) fn encoded(text: &str) -> Cow<'_, str> {
+    const REPLACED: &AsciiSet = &CONTROLS.add(b'"').add(b'<').add(b'>').add(b'`').add(b'#');
+    if has_replacements(text) {
+        Cow::Owned(percent_encode(&restore(text), REPLACED).collect())
+    } else {
+        Cow::Borrowed(text)
+    }
 }
 
 /// Returns the text that the user sent, for logs and messages.

@@ -26,6 +26,7 @@ use self::half_close::ClientSocket;
 pub(crate) use self::upstream::{Upstream, send_once};
 use super::body::ReceivedBody;
 use super::connection::{ConnectionState, UserIo};
+use super::error::is_unprocessed;
 use super::executor::TrackedExecutor;
 use super::hop_by_hop::list_has;
 use super::server::HttpServer;
@@ -201,10 +202,7 @@ fn reset_reason(error: &io::Error) -> h2::Reason {
     let mut causes = std::iter::successors(error.source(), |&cause| cause.source());
     let reason = causes.find_map(|cause| {
         let cause = cause.downcast_ref::<h2::Error>()?;
-        // The target has not processed the streams after its GOAWAY (RFC 9113, section 6.8).
-        let is_unprocessed =
-            cause.is_go_away() && cause.is_remote() && cause.reason() == Some(h2::Reason::NO_ERROR);
-        is_unprocessed
+        is_unprocessed(cause)
             .then_some(h2::Reason::REFUSED_STREAM)
             .or(cause.reason())
     });

@@ -4,7 +4,7 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use data_encoding::BASE64;
 use http::HeaderMap;
-use http::header::{AUTHORIZATION, HOST, ORIGIN};
+use http::header::{AUTHORIZATION, COOKIE, HOST, ORIGIN};
 use http::uri::Authority;
 
 /// The value of `WWW-Authenticate` that makes a browser show its dialog.
@@ -54,6 +54,14 @@ fn host_of(authority: &str) -> Option<String> {
     let authority: Authority = authority.parse().ok()?;
     // Neither header may contain user information.
     (!authority.as_str().contains('@')).then(|| authority.host().to_owned())
+}
+
+/// Returns the cookies of a request, each as `name=value`.
+pub(crate) fn cookies(headers: &HeaderMap) -> impl Iterator<Item = &[u8]> {
+    let fields = headers.get_all(COOKIE).into_iter();
+    fields
+        .flat_map(|field| field.as_bytes().split(|byte| *byte == b';'))
+        .map(<[u8]>::trim_ascii)
 }
 
 /// Returns the token of a request, from `X-Mesh-Token` or from `Authorization: Bearer`.

@@ -13,7 +13,7 @@ use mesh_proto::target::Target;
 use mesh_proto::wire::Protocol;
 
 use super::common::{CommonConfig, drain_deadline};
-use super::health::{HealthCheck, check_host, check_statuses, health_check};
+use super::health::{HealthCheck, check_statuses, health_check};
 use crate::config::checker::Checker;
 use crate::config::declare::settings;
 use crate::config::errors::quoted;
@@ -23,8 +23,8 @@ use crate::config::role::Role;
 use crate::config::setting::Setting;
 use crate::config::spec::AgentSpec;
 use crate::config::values::{
-    allow_list, boolean, dial_addresses, integer, listen_address, name, parsed, string, strings,
-    undialable, without_forms, word,
+    allow_list, boolean, dial_addresses, host_field, integer, listen_address, name, parsed, string,
+    strings, undialable, without_forms, word,
 };
 
 /// The text of the warning about an empty `agent.allow`, by which the signer recognizes it.
@@ -113,7 +113,7 @@ settings! {
         check: Option<HealthCheck> => health_check().optional().example(r#""/healthz""#).live(),
         /// The `Host` of the health check, and its TLS server name.
         check_host: Option<String> =>
-            check_host().optional().if_absent("`address`").example(r#""shop.example.com""#).live(),
+            host_field("shop.example.com").optional().if_absent("`address`").example(r#""shop.example.com""#).live(),
         /// The statuses with which the health check passes.
         ///
         /// Examples: `"401"`, `"200-399"`, `"3xx"`. A redirect is not followed.

@@ -6,7 +6,6 @@ use std::ops::RangeInclusive;
 use http::StatusCode;
 use http::uri::PathAndQuery;
 use mesh_proto::name::ServiceName;
-use mesh_proto::target::Target;
 
 use super::agent::ServiceSection;
 use crate::config::checker::Checker;
@@ -88,16 +87,6 @@ pub(super) fn health_check() -> Setting<HealthCheck> {
             let what = format!("{} is not a health check", quoted(text));
             check.reject(key, what, "write a path, as in \"/healthz\", or \"tcp\"")
         }
-    })
-}
-
-pub(super) fn check_host() -> Setting<String> {
-    string("host, optional port", |check, key, text| {
-        if Target::default_port(text, 80).is_ok_and(|target| target.port().is_some()) {
-            return Some(text.to_owned());
-        }
-        let remedy = "write host, host:port or [v6]:port, as in \"shop.example.com\"";
-        check.reject(key, format!("{} is not a host", quoted(text)), remedy)
     })
 }
 

@@ -5,6 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use mesh_proto::target::HostName;
 
 use super::auth::{AUTH_FORMS, AuthFile, AuthMethod, AuthSpec, IngressAuth, IngressAuthSection};
+use super::clients::{ClientNetworks, allow_from};
 use super::ingress_kind::{IngressKind, KindSection, KindSpec};
 use super::ingress_spec::{IngressProtocol, IngressSpec};
 use super::ingress_tls::{self, IngressTls, TlsEntry};
@@ -52,6 +53,10 @@ settings! {
             .or(Vec::new()),
         /// The authentication of users: `tokens_file`, `client_ca` or `forward_auth`.
         auth: Option<IngressAuthSection> => table().optional().live(),
+        /// The networks whose clients are admitted.
+        ///
+        /// It does not replace `auth` or `open`, and does not apply to nodes that use the port. An empty list admits no client.
+        allow_from: ClientNetworks => allow_from().live_for_new_connections(),
         /// The bandwidth in each direction, for all clients together.
         bytes_per_second: Option<u64> =>
             size::<u64>(64 * KIB..=100 * GIB).optional().example(r#""10MiB""#).live_for_new_connections(),
@@ -132,6 +137,7 @@ impl IngressSection {
             certificates,
             acme,
             auth: auth?,
+            allow_from: self.listener.allow_from?,
             bytes_per_second: self.listener.bytes_per_second?,
             upstream_ca: upstream_ca?,
             trusted_proxies: trusted_proxies?,
@@ -160,7 +166,7 @@ impl IngressSection {
                 format!("add {forms}, or open = true to accept every client"),
             );
         }
-        if self.is_plain() {
+        if self.is_plain() && !self.listener.allow_from.as_ref()?.is_restricted() {
             check.warn(&full_key(table, "open"), &format!("every client that reaches {listen} may use it, and in the clear: add auth and tls unless that is intended"));
         }
         Some(AuthSpec::Open)

@@ -11,6 +11,7 @@ use super::acme::AcmeSettings;
 use super::auth::AuthSpec;
 use super::authorities::Authorities;
 use super::backend::{AgentSelector, Backend};
+use super::clients::ClientNetworks;
 use super::ingress::{IngressConfig, ListenerSection};
 use super::ingress_kind::{IngressKind, KindSection};
 use super::ingress_tls::IngressCertificate;
@@ -30,6 +31,7 @@ pub(crate) struct IngressSpec {
     /// A reload can change the method, even to one that the kind or the lack of TLS makes impossible. Such an
     /// ingress must accept no client.
     pub(crate) auth: AuthSpec,
+    pub(crate) allow_from: ClientNetworks,
     pub(crate) bytes_per_second: Option<u64>,
     /// The authorities of `https` targets; `None`: the system's.
     pub(crate) upstream_ca: Option<Authorities>,
@@ -72,6 +74,7 @@ impl From<IngressConfig> for IngressSpec {
             certificates: Vec::from_iter(config.tls.map(IngressCertificate::new)),
             acme: None,
             auth: config.auth.into(),
+            allow_from: ClientNetworks::default(),
             bytes_per_second: None,
             upstream_ca: upstream_ca.map(Authorities::from),
             trusted_proxies: None,
@@ -165,12 +168,24 @@ impl IngressSpec {
         if !same_kind {
             report.needs_restart.push(full_key(table, "kind"));
         }
+        let written = new.allow_from.clone();
+        // Like `auth`, it only becomes stricter while the listener waits for a restart.
+        if !(same_listener && keeps_tls) {
+            new.allow_from = self.allow_from.intersection(&written);
+        }
+        if new.allow_from != self.allow_from {
+            report.changed.push(full_key(table, "allow_from"));
+        }
+        if new.allow_from != written {
+            report.needs_restart.push(full_key(table, "allow_from"));
+        }
         if !same_listener {
             *new = Self {
                 connections_max: new.connections_max,
                 certificates: new.certificates.clone(),
                 acme: new.acme.clone(),
                 auth: new.auth.clone(),
+                allow_from: new.allow_from.clone(),
                 ..self.clone()
             };
         }
@@ -222,7 +237,10 @@ impl IngressSpec {
 
     /// Whether both ingresses give the same clients access to the same things.
     pub(super) fn has_same_access(&self, other: &Self) -> bool {
-        self.listen == other.listen && self.auth == other.auth && self.protocol == other.protocol
+        self.listen == other.listen
+            && self.auth == other.auth
+            && self.allow_from == other.allow_from
+            && self.protocol == other.protocol
     }
 }
 

@@ -1,19 +1,25 @@
 //! `[[site]]`: the keys of one site.
 
+use std::sync::Arc;
+
 use http::HeaderValue;
+use http::uri::Authority;
 use mesh_proto::{HostName, NodeName, Target};
+use rustls::pki_types::ServerName;
 
 use super::auth::{AuthMethod, AuthSpec, IngressAuthSection};
 use super::backend::{
     AgentSelector, Backend, KnownClusters, ProxyVersion, SEND_PROXY_REMEDY, parse_agents,
     proxy_version,
 };
+use super::clients::{ClientNetworks, allow_from};
+use super::header_edits::{HeaderEdits, header_edits, secret_header_edits};
 use super::ingress_spec::IngressSpec;
 use crate::config::checker::Checker;
 use crate::config::declare::section;
 use crate::config::errors::quoted;
 use crate::config::key::full_key;
-use crate::config::values::{flag, string, table, word};
+use crate::config::values::{flag, host_field, string, table, word};
 
 /// The most sites of a proxy, and so the most certificates of an ingress.
 pub(super) const SITES_MAX: usize = 4096;
@@ -40,8 +46,15 @@ pub(crate) struct Site {
     pub(crate) target_path: Option<String>,
     pub(crate) scheme: SiteScheme,
     pub(crate) target_host: Option<HeaderValue>,
+    pub(crate) target_tls_name: TargetTlsName,
+    pub(crate) target_http2: bool,
+    /// `None` without any change.
+    pub(crate) request_headers: Option<Arc<HeaderEdits>>,
+    pub(crate) response_headers: Option<Arc<HeaderEdits>>,
     /// `None`: that of the ingress.
     pub(crate) auth: Option<AuthSpec>,
+    pub(crate) open_preflight: bool,
+    pub(crate) allow_from: ClientNetworks,
     /// The site is not served, because it relies on settings of an ingress that need a restart.
     pub(super) awaits_restart: bool,
     agents: Templated<AgentSelector>,
@@ -57,6 +70,16 @@ pub(crate) enum SiteScheme {
     Https,
     /// TLS is forwarded without being decrypted.
     Passthrough,
+}
+
+/// The name that the certificate of an `https` target must have. It is also sent in the handshake (SNI).
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
+pub(crate) enum TargetTlsName {
+    /// The host or the service in `target`.
+    #[default]
+    Own,
+    OwnOr(ServerName<'static>),
+    Only(ServerName<'static>),
 }
 
 /// A value, or its text with [`PLACEHOLDER`] in it.
@@ -93,15 +116,42 @@ section! {
         target_path: Option<String> =>
             string("URL path", parse_path).shown(String::clone).optional().if_absent("as `path`").example(r#""/app""#).live(),
         /// The `Host` that the target receives.
-        target_host: Option<HeaderValue> => string("host, optional port", parse_target_host)
+        target_host: Option<HeaderValue> => host_field("localhost:3000")
+            .and_then(|_, _, host| HeaderValue::try_from(host).ok())
             .optional()
             .if_absent("the client's")
             .example(r#""localhost:3000""#)
             .live(),
+        /// The name in the certificate of the target.
+        ///
+        /// Only for `https`.
+        target_tls_name: Option<ServerName<'static>> => string("host name or IP address", parse_tls_name)
+            .optional()
+            .if_absent("that in `target` or in `target_host`")
+            .example(r#""shop.internal""#)
+            .live(),
+        /// Send requests to the target over HTTP/2.
+        ///
+        /// gRPC does not need it. Upgrades, NTLM and Negotiate still use HTTP/1.1.
+        target_http2: bool => flag().live(),
+        /// The header fields to set in requests to the target.
+        ///
+        /// `""` removes a field, and `"{client}"` is the client's address.
+        request_headers: HeaderEdits => secret_header_edits().example(r#"{ X-Real-IP = "{client}" }"#).live(),
+        /// The header fields to set in responses of the target.
+        ///
+        /// `""` removes a field.
+        response_headers: HeaderEdits => header_edits().example(r#"{ X-Frame-Options = "DENY", Server = "" }"#).live(),
         /// Accept every client, whatever the `auth` of the ingress is.
         open: bool => flag().live(),
         /// The authentication of users: `tokens_file`, `client_ca` or `forward_auth`.
         auth: Option<IngressAuthSection> => table().optional().if_absent("that of the ingress").live(),
+        /// Pass CORS preflights to the target without a token or a login.
+        open_preflight: bool => flag().live(),
+        /// The networks whose clients are admitted.
+        ///
+        /// It applies besides `auth` and the `allow_from` of the ingress. An empty list admits no client.
+        allow_from: ClientNetworks => allow_from().live(),
         /// Lead one client address always to the same agent of a pattern.
         sticky: bool => flag().live(),
         /// The PROXY header that the target receives first.
@@ -189,14 +239,31 @@ impl SiteSection {
         if target_path.is_some() {
             check.warn(&full_key(table, "target_path"), "links in pages and Digest login fail when the path changes: give the service a host name of its own");
         }
+        let target_host = self.target_host?;
+        let second_name = target_host
+            .as_ref()
+            .filter(|_| self.scheme == Some(SiteScheme::Https));
+        let target_tls_name = match (self.target_tls_name?, second_name.and_then(tls_name_of)) {
+            (Some(name), _) => TargetTlsName::Only(name),
+            (None, Some(name)) => TargetTlsName::OwnOr(name),
+            (None, None) => TargetTlsName::Own,
+        };
+        let shared =
+            |edits: HeaderEdits| (edits != HeaderEdits::default()).then(|| Arc::new(edits));
         Some(Site {
             label: format!("{name}{path}"),
             name,
             path,
             target_path,
             scheme: self.scheme?,
-            target_host: self.target_host?,
+            target_host,
+            target_tls_name,
+            target_http2: self.target_http2?,
+            request_headers: shared(self.request_headers?),
+            response_headers: shared(self.response_headers?),
             auth,
+            open_preflight: self.open_preflight?,
+            allow_from: self.allow_from?,
             awaits_restart: false,
             agents: self.agent?,
             target: self.target?,
@@ -206,9 +273,27 @@ impl SiteSection {
     }
 
     fn check_scheme(&self, check: &mut Checker<'_>, table: &str) {
+        let tls_name = full_key(table, "target_tls_name");
+        if self.scheme == Some(SiteScheme::Http) && check.is_set(&tls_name) {
+            check.error(
+                &tls_name,
+                "is only for scheme = \"https\"",
+                "add that scheme, or remove this key",
+            );
+        }
         let (names, what, remedy): (&[&str], _, _) = match self.scheme {
             Some(SiteScheme::Passthrough) => (
-                &["path", "target_path", "target_host", "auth"],
+                &[
+                    "path",
+                    "target_path",
+                    "target_host",
+                    "target_tls_name",
+                    "target_http2",
+                    "request_headers",
+                    "response_headers",
+                    "auth",
+                    "open_preflight",
+                ],
                 "cannot be used with scheme = \"passthrough\", because TLS is not decrypted",
                 "remove it",
             ),
@@ -320,13 +405,24 @@ fn parse_target(check: &mut Checker<'_>, key: &str, text: &str) -> Option<Templa
     check.reject(key, format!("{} is not a target", quoted(text)), remedy)
 }
 
-fn parse_target_host(check: &mut Checker<'_>, key: &str, text: &str) -> Option<HeaderValue> {
-    let is_host = Target::default_port(text, 80).is_ok_and(|target| target.port().is_some());
-    HeaderValue::from_str(text)
+fn parse_tls_name(check: &mut Checker<'_>, key: &str, text: &str) -> Option<ServerName<'static>> {
+    ServerName::try_from(text.to_owned()).ok().or_else(|| {
+        let remedy =
+            "write a DNS name or an IP address without a port or `*`, as in \"shop.internal\"";
+        check.reject(
+            key,
+            format!("{} is not a server name", quoted(text)),
+            remedy,
+        )
+    })
+}
+
+fn tls_name_of(host: &HeaderValue) -> Option<ServerName<'static>> {
+    let authority = Authority::try_from(host.as_bytes()).ok()?;
+    authority
+        .host()
+        .trim_matches(['[', ']'])
+        .to_owned()
+        .try_into()
         .ok()
-        .filter(|_| is_host)
-        .or_else(|| {
-            let remedy = "write host, host:port or [v6]:port, as in \"localhost:3000\"";
-            check.reject(key, format!("{} is not a host", quoted(text)), remedy)
-        })
 }

@@ -94,6 +94,30 @@ fn a_listener_that_waits_for_a_restart_loses_tokens_and_gains_none() {
 }
 
 #[test]
+fn a_listener_that_waits_for_a_restart_loses_networks_and_gains_none() {
+    const NEXT: &str = "allow_from = ['10.1.0.0/16', '192.0.2.0/24']";
+    for (listen, keys, expected) in [
+        ("0.0.0.0:1", NEXT.to_owned(), [true, false, true]),
+        ("127.0.0.1:1", NEXT.to_owned(), [true, false, false]),
+        ("0.0.0.0:1", TLS.to_owned(), [true, true, false]),
+    ] {
+        let files = Files::new();
+        let mut proxy = files.proxy(&[ingress("sites", "0.0.0.0:1", "allow_from = '10.0.0.0/8'")]);
+        let report = proxy.reload(files.proxy(&[ingress("sites", listen, &keys)]));
+        let networks = specs(&proxy).remove(0).allow_from;
+        let admitted = ["10.1.0.1", "10.2.0.1", "192.0.2.1"]
+            .map(|client| networks.admits(client.parse().ok()));
+        assert_eq!(admitted, expected, "{listen} {keys}");
+        assert_eq!(
+            report
+                .needs_restart
+                .contains(&"ingress[0].allow_from".into()),
+            !expected[2]
+        );
+    }
+}
+
+#[test]
 fn ten_thousand_ingresses_share_their_files() {
     let files = Files::new();
     let tables: Vec<_> = (1..=10_000)

@@ -9,52 +9,74 @@ use h2::{Reason, RecvStream};
 use http::HeaderMap;
 use http::header::CONTENT_LENGTH;
 use http_body::{Body, Frame, SizeHint};
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
 
+use super::inbox::Inbox;
+use super::load::CountedRequest;
 use super::windows::{BodyMeter, Windows};
 use crate::http::body::BodyError;
 
 /// A body that only END_STREAM completes, and no RST_STREAM or GOAWAY with NO_ERROR (RFC 9113, section 8.1).
 #[derive(Debug)]
 pub(crate) struct Http2Body {
-    stream: RecvStream,
+    /// `None` if the message has ended with its head.
+    inbox: Option<Arc<Mutex<Inbox>>>,
     /// The bytes that were not read yet, if the length is known.
     remaining: Option<u64>,
     meter: Option<BodyMeter>,
+    request: Option<SentRequest>,
+}
+
+/// The request to which a response belongs.
+#[derive(Debug)]
+pub(super) struct SentRequest {
+    pub(super) _counted: Arc<CountedRequest>,
+    /// Ends an upload that continues. While it waits for the target, it would not notice that its user has left.
+    pub(super) cancel_upload: Option<oneshot::Sender<()>>,
+}
+
+impl Drop for Http2Body {
+    fn drop(&mut self) {
+        let cancel = self
+            .request
+            .as_mut()
+            .and_then(|request| request.cancel_upload.take());
+        if let Some(cancel) = cancel.filter(|_| !self.is_end_stream()) {
+            let _ = cancel.send(());
+        }
+    }
 }
 
 impl Http2Body {
-    pub(super) fn new(mut stream: RecvStream, headers: &HeaderMap, windows: &Arc<Windows>) -> Self {
+    /// `request` is set for a response, whose request counts until this body is dropped.
+    pub(super) fn new(
+        stream: RecvStream,
+        headers: &HeaderMap,
+        windows: &Arc<Windows>,
+        request: Option<SentRequest>,
+    ) -> Self {
         let has_ended = stream.is_end_stream();
         let remaining = content_length(headers).or(has_ended.then_some(0));
-        let meter = if has_ended {
-            None
-        } else {
-            windows.watch(stream.flow_control(), remaining)
-        };
+        let inbox = (!has_ended).then(|| Arc::new(Mutex::new(Inbox::new(stream))));
+        let meter = inbox
+            .as_ref()
+            .and_then(|inbox| windows.watch(inbox, remaining));
         Self {
-            stream,
+            inbox,
             remaining,
             meter,
+            request,
         }
     }
 
-    fn poll_stream(
-        &mut self,
-        cx: &mut Context<'_>,
-    ) -> Poll<Result<Option<Frame<Bytes>>, h2::Error>> {
-        let Some(data) = ready!(self.stream.poll_data(cx)).transpose()? else {
-            let trailers = ready!(self.stream.poll_trailers(cx))?;
-            return Poll::Ready(Ok(trailers.map(Frame::trailers)));
-        };
-        // Fails only for more bytes than were received.
-        let _ = self.stream.flow_control().release_capacity(data.len());
+    fn count(&mut self, bytes: usize) {
         if let Some(remaining) = &mut self.remaining {
-            *remaining = remaining.saturating_sub(data.len() as u64);
+            *remaining = remaining.saturating_sub(bytes as u64);
         }
         if let Some(meter) = &self.meter {
-            meter.record_frame(data.len());
+            meter.record_frame(bytes);
         }
-        Poll::Ready(Ok(Some(Frame::data(data))))
     }
 }
 
@@ -66,15 +88,24 @@ impl Body for Http2Body {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
-        Poll::Ready(match ready!(self.poll_stream(cx)) {
-            Ok(Some(frame)) => Some(Ok(frame)),
+        let Some(inbox) = &self.inbox else {
+            return Poll::Ready(None);
+        };
+        let polled = ready!(inbox.lock().poll_frame(cx));
+        Poll::Ready(match polled {
+            Ok(Some(frame)) => {
+                self.count(frame.data_ref().map_or(0, Bytes::len));
+                Some(Ok(frame))
+            }
             Err(error) if error.reason() != Some(Reason::NO_ERROR) => Some(Err(error.into())),
             Ok(None) | Err(_) => (!self.is_end_stream()).then_some(Err(BodyError::Unfinished)),
         })
     }
 
     fn is_end_stream(&self) -> bool {
-        self.stream.is_end_stream()
+        self.inbox
+            .as_ref()
+            .is_none_or(|inbox| inbox.lock().is_end_stream())
     }
 
     fn size_hint(&self) -> SizeHint {

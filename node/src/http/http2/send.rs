@@ -1,7 +1,6 @@
 //! The head and the body of a message that is sent.
 
 use std::error::Error;
-use std::future::poll_fn;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
@@ -37,62 +36,89 @@ pub(super) fn prepare_head(headers: &mut HeaderMap, body: &impl Body) {
     }
 }
 
-/// Sends `body` until it ends or the peer resets the stream. If it fails, resets the stream with the code in its error.
-pub(super) async fn send_body<B>(mut stream: SendStream<Bytes>, mut body: B)
-where
-    B: Body<Data = Bytes, Error: Into<Box<dyn Error + Send + Sync>>> + Unpin,
-{
-    let mut waiting = None;
-    if let Err(reason) = poll_fn(|cx| poll_send(&mut stream, &mut body, &mut waiting, cx)).await {
-        // Has no effect if the stream is closed.
-        stream.send_reset(reason);
-    }
+/// Sends a body on its stream.
+pub(super) struct BodySender<B> {
+    pub(super) body: B,
+    stream: SendStream<Bytes>,
+    /// Data for which the stream has no room yet, and whether it is the last.
+    waiting: Option<(Bytes, bool)>,
+    /// Whether the stream has sent or waited before. A new one waits once, until it is open.
+    is_open: bool,
 }
 
-/// `waiting` has data for which the stream has no room yet, and whether it is the last.
-fn poll_send<B>(
-    stream: &mut SendStream<Bytes>,
-    body: &mut B,
-    waiting: &mut Option<(Bytes, bool)>,
-    cx: &mut Context<'_>,
-) -> Poll<Result<(), Reason>>
+impl<B> BodySender<B>
 where
     B: Body<Data = Bytes, Error: Into<Box<dyn Error + Send + Sync>>> + Unpin,
 {
-    let failed = |_: h2::Error| Reason::INTERNAL_ERROR;
-    while stream.poll_reset(cx).is_pending() {
-        if waiting.is_some() {
-            while stream.capacity() == 0 {
-                ready!(stream.poll_capacity(cx))
-                    .ok_or(Reason::INTERNAL_ERROR)?
-                    .map_err(failed)?;
-            }
-        }
-        if let Some((data, is_last)) = waiting.take() {
-            stream.send_data(data, is_last).map_err(failed)?;
-            if is_last {
-                break;
-            }
-        }
-        let frame = ready!(Pin::new(&mut *body).poll_frame(cx)).transpose();
-        let Some(frame) = frame.map_err(|error| reset_reason(&*error.into()))? else {
-            return Poll::Ready(stream.send_data(Bytes::new(), true).map_err(failed));
-        };
-        match frame.into_data().map_err(Frame::into_trailers) {
-            // Peers limit the number of empty frames.
-            Ok(data) if data.is_empty() => {}
-            Ok(data) => {
-                // Only now, and only one byte, because reserved room is missing for the connection's other streams.
-                stream.reserve_capacity(1);
-                *waiting = Some((data, body.is_end_stream()));
-            }
-            Err(Ok(trailers)) => {
-                return Poll::Ready(stream.send_trailers(trailers).map_err(failed));
-            }
-            Err(Err(_)) => {}
+    pub(super) fn new(stream: SendStream<Bytes>, body: B) -> Self {
+        Self {
+            body,
+            stream,
+            waiting: None,
+            is_open: false,
         }
     }
-    Poll::Ready(Ok(()))
+
+    /// Whether the last poll ended because the peer takes no more data.
+    pub(super) fn is_blocked(&self) -> bool {
+        self.is_open && self.waiting.is_some()
+    }
+
+    /// Completes when the body has ended or the peer has reset the stream. If the body fails, resets the stream with the
+    /// code in its error.
+    pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        self.is_open |= self.waiting.is_some();
+        if let Err(reason) = ready!(self.poll_send(cx)) {
+            // Has no effect if the stream is closed.
+            self.stream.send_reset(reason);
+        }
+        self.waiting = None;
+        Poll::Ready(())
+    }
+
+    fn poll_send(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Reason>> {
+        let Self {
+            body,
+            stream,
+            waiting,
+            is_open,
+        } = self;
+        let failed = |_: h2::Error| Reason::INTERNAL_ERROR;
+        while stream.poll_reset(cx).is_pending() {
+            if waiting.is_some() {
+                while stream.capacity() == 0 {
+                    ready!(stream.poll_capacity(cx))
+                        .ok_or(Reason::INTERNAL_ERROR)?
+                        .map_err(failed)?;
+                }
+            }
+            if let Some((data, is_last)) = waiting.take() {
+                stream.send_data(data, is_last).map_err(failed)?;
+                *is_open = true;
+                if is_last {
+                    break;
+                }
+            }
+            let frame = ready!(Pin::new(&mut *body).poll_frame(cx)).transpose();
+            let Some(frame) = frame.map_err(|error| reset_reason(&*error.into()))? else {
+                return Poll::Ready(stream.send_data(Bytes::new(), true).map_err(failed));
+            };
+            match frame.into_data().map_err(Frame::into_trailers) {
+                // Peers limit the number of empty frames.
+                Ok(data) if data.is_empty() => {}
+                Ok(data) => {
+                    // Only now, and only one byte, because reserved room is missing for the connection's other streams.
+                    stream.reserve_capacity(1);
+                    *waiting = Some((data, body.is_end_stream()));
+                }
+                Err(Ok(trailers)) => {
+                    return Poll::Ready(stream.send_trailers(trailers).map_err(failed));
+                }
+                Err(Err(_)) => {}
+            }
+        }
+        Poll::Ready(Ok(()))
+    }
 }
 
 fn reset_reason(error: &(dyn Error + 'static)) -> Reason {

@@ -20,7 +20,8 @@ use time::macros::format_description;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{sleep, timeout};
 
-use super::send::{prepare_head, send_body};
+use super::inbox::CollectingIo;
+use super::send::{BodySender, prepare_head};
 use super::windows::{STREAM_BYTES_MIN, USERS_BUDGET, WindowBudget, Windows};
 use super::{HEAD_BYTES_MAX, Http2Body, SEND_BUFFER_BYTES_MAX};
 use crate::http::body::ReceivedBody;
@@ -29,8 +30,7 @@ use crate::http::executor::TrackedExecutor;
 /// The maximum number of concurrent requests on a connection.
 const STREAMS_MAX: u32 = 256;
 
-/// The window of a connection before that of its streams grows, in bytes. It is large enough that several stalled
-/// uploads do not block the others.
+/// The window of a connection before it grows, in bytes.
 const CONNECTION_WINDOW_BYTES: u32 = 4 << 20;
 
 /// The interval of pings. Their responses show that a client with a quiet stream still exists. They have no timeout,
@@ -67,24 +67,20 @@ impl Http2Server {
         S::Future: Send + 'static,
         B: Body<Data = Bytes, Error: Into<Box<dyn Error + Send + Sync>>> + Send + Unpin + 'static,
     {
+        let windows = Windows::new(self.budget, CONNECTION_WINDOW_BYTES);
         let handshake = Builder::new()
             .max_header_list_size(HEAD_BYTES_MAX)
             .max_concurrent_streams(STREAMS_MAX)
             .initial_window_size(STREAM_BYTES_MIN)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
             .max_send_buffer_size(SEND_BUFFER_BYTES_MAX)
-            .handshake(io);
+            .handshake(CollectingIo::new(io, windows.clone()));
         // Boxed, so that the connection does not keep memory for its handshake.
         let connection = Mutex::new(Box::pin(handshake).await?);
         let pings = connection.lock().ping_pong();
-        let windows = Windows::new(self.budget);
         let tuning = windows.tune(
             |bytes| connection.lock().set_initial_window_size(bytes).is_ok(),
-            |extra| {
-                connection
-                    .lock()
-                    .set_target_window_size(CONNECTION_WINDOW_BYTES + extra);
-            },
+            |bytes| connection.lock().set_target_window_size(bytes),
         );
         let closing = async {
             closing.await;
@@ -99,7 +95,8 @@ impl Http2Server {
                     return Poll::Ready(Ok(()));
                 };
                 let (head, stream) = request.into_parts();
-                let body = ReceivedBody::Http2(Http2Body::new(stream, &head.headers, windows));
+                let body =
+                    ReceivedBody::Http2(Http2Body::new(stream, &head.headers, windows, None));
                 let answer = service.call(Request::from_parts(head, body));
                 server
                     .executor
@@ -168,7 +165,8 @@ async fn respond<B>(
             }
         }
     };
-    send_body(stream, body).await;
+    let mut sender = BodySender::new(stream, body);
+    poll_fn(|cx| sender.poll(cx)).await;
 }
 
 /// Returns the value of `Date` (RFC 9110, section 5.6.7).

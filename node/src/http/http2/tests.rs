@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use futures_util::{StreamExt as _, stream};
-use http::{Request, Response};
+use http::{HeaderMap, Request, Response};
 use http_body::Frame;
 use http_body_util::{BodyExt as _, StreamBody};
 use hyper::service::service_fn;
@@ -19,9 +19,10 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::windows::{GROWTH_BYTES_MAX, STREAM_BYTES_MIN, WindowBudget};
-use super::{Http2Sender, Http2Server, SEND_BUFFER_BYTES_MAX};
+use super::{Http2Sender, Http2Server, ReplayBody, SEND_BUFFER_BYTES_MAX};
 use crate::http::body::ReceivedBody;
 use crate::http::executor::TrackedExecutor;
+use crate::http::idle::{IdleLimit, IdleTimer};
 use crate::http::transparent::{RelayBody, full};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -71,7 +72,8 @@ impl Path {
         let mut server = Http2Server::new(executor.clone());
         server.budget = budget;
         tasks.spawn(async { drop(server.serve(accepted, service, pending()).await) });
-        let sender = Http2Sender::with_budget(client, &executor, budget).await;
+        let sender =
+            Http2Sender::with_budget(client, IdleTimer::default(), &executor, budget).await;
         Self {
             direction,
             sender: sender.unwrap(),
@@ -173,9 +175,10 @@ async fn one_stream_fills_a_long_path() {
             assert!(rate >= 295, "{direction:?}: {rate} Mbit/s");
         }
         let is_download = matches!(direction, Direction::Download);
-        assert_eq!(path.sender.has_bulk_transfer(), is_download);
+        assert!(!(is_download && path.sender.has_room()));
         drop(body);
-        assert!(!path.sender.has_bulk_transfer());
+        sleep(LONG).await;
+        assert!(path.sender.has_room());
         sleep(3 * SECOND).await;
         assert_eq!(path.free_bytes(), BUDGET_BYTES, "{direction:?}");
     }
@@ -221,12 +224,187 @@ async fn unread_and_slow_streams_keep_small_windows() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn small_frames_keep_small_windows() {
+async fn small_frames_wait_for_a_slow_reader_in_order() {
+    const FRAMES: u32 = 100_000;
     for direction in DIRECTIONS {
-        let mut path = Path::new(direction, LONG, BUDGET_BYTES).await;
-        let (mut body, _) = path.open(200).await;
-        read_for(&mut body, SECOND).await;
-        assert_eq!(path.free_bytes(), BUDGET_BYTES, "{direction:?}");
+        let mut path = Path::new(direction, Duration::ZERO, BUDGET_BYTES).await;
+        let frame = |number: u32| Bytes::from([&[0][..], &number.to_be_bytes()].concat());
+        let mut bodies = Vec::new();
+        for _ in 0..2 {
+            let frames =
+                stream::iter((0..FRAMES).map(move |number| Ok(Frame::data(frame(number)))));
+            bodies.push(path.send(StreamBody::new(frames).boxed_unsync()).await);
+        }
+        sleep(SECOND).await;
+        let expected: Vec<u8> = (0..FRAMES).flat_map(frame).collect();
+        for body in bodies {
+            assert!(
+                body.collect().await.unwrap().to_bytes() == expected,
+                "{direction:?}"
+            );
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn unread_uploads_block_others_only_without_a_budget() {
+    const UNREAD: usize = 60;
+    for budget_bytes in [BUDGET_BYTES, 0] {
+        let mut path = Path::new(Direction::Upload, Duration::ZERO, budget_bytes).await;
+        let mut unread = Vec::new();
+        for _ in 0..UNREAD {
+            unread.push(path.open(FRAME_BYTES).await);
+        }
+        sleep(5 * SECOND).await;
+        let taken = budget_bytes - path.free_bytes();
+        assert!(taken <= UNREAD * STREAM_BYTES_MIN as usize);
+        let other = path.send(full("text")).await;
+        assert_eq!(
+            timeout(SECOND, other.collect()).await.is_ok(),
+            budget_bytes > 0
+        );
+
+        // The client keeps its credit until it has sent as much again.
+        drop(unread);
+        sleep(5 * SECOND).await;
+        assert_eq!(path.free_bytes(), budget_bytes - taken);
+        let large = path.send(full(vec![7; taken + (1 << 20)])).await;
+        large.collect().await.unwrap();
+        sleep(5 * SECOND).await;
+        assert_eq!(path.free_bytes(), budget_bytes);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_connection_with_a_blocked_upload_has_no_room() {
+    let mut path = Path::new(Direction::Upload, Duration::ZERO, BUDGET_BYTES).await;
+    let upload = path.open(FRAME_BYTES).await;
+    sleep(SECOND).await;
+    assert!(!path.sender.has_room());
+    drop(upload);
+    sleep(SECOND).await;
+    assert!(path.sender.has_room());
+}
+
+/// Starts a connection to h2 with its default windows of 64 KiB, and returns the requests that it accepts.
+async fn small_target(
+    idle: IdleTimer,
+) -> (
+    Http2Sender,
+    mpsc::Receiver<(Request<h2::RecvStream>, h2::server::SendResponse<Bytes>)>,
+) {
+    let (client, accepted) = duplex(64 << 10);
+    let (received, requests) = mpsc::channel(100);
+    tokio::spawn(async move {
+        let mut connection = h2::server::handshake(accepted).await.unwrap();
+        while let Some(Some(Ok(request))) = tokio::select! { request = connection.accept() => Some(request), () = received.closed() => None }
+        {
+            received.try_send(request).unwrap();
+        }
+    });
+    let executor = TrackedExecutor::new(CancellationToken::new());
+    (
+        Http2Sender::start(client, idle, &executor).await.unwrap(),
+        requests,
+    )
+}
+
+fn post(body: RelayBody) -> Request<RelayBody> {
+    Request::post("http://web/").body(body).unwrap()
+}
+
+#[tokio::test(start_paused = true)]
+async fn small_uploads_take_room_only_when_the_window_is_full() {
+    for (uploads, has_room) in [(30, true), (40, false)] {
+        let (sender, _requests) = small_target(IdleTimer::default()).await;
+        let uploads = (0..uploads).map(|_| sender.send(post(full(vec![7; 2000]))));
+        let mut uploads = std::pin::pin!(futures_util::future::join_all(uploads));
+        assert!(timeout(SECOND, &mut uploads).await.is_err());
+        assert_eq!(sender.has_room(), has_room);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn dropping_a_response_cancels_its_blocked_upload() {
+    let (sender, mut requests) = small_target(IdleTimer::default()).await;
+    let endless = stream::repeat_with(|| Ok(Frame::data(Bytes::from(vec![7; FRAME_BYTES]))));
+    let (response, (_unread, mut download)) = tokio::join!(
+        sender.send(post(StreamBody::new(endless).boxed_unsync())),
+        async {
+            let (request, mut respond) = requests.recv().await.unwrap();
+            (
+                request,
+                respond.send_response(Response::new(()), false).unwrap(),
+            )
+        }
+    );
+    sleep(SECOND).await;
+    drop(response);
+    let reset = timeout(SECOND, std::future::poll_fn(|cx| download.poll_reset(cx))).await;
+    assert_eq!(reset.unwrap().unwrap(), h2::Reason::CANCEL);
+    assert!(sender.has_room());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_post_avoids_a_connection_that_is_as_idle_as_one_that_was_closed() {
+    let limit = Arc::<IdleLimit>::default();
+    for is_known in [false, true] {
+        let (sender, requests) = small_target(IdleTimer::new(limit.clone(), Duration::ZERO)).await;
+        sleep(SECOND / 2).await;
+        let mut request = post(full("text"));
+        assert_eq!(sender.is_too_idle(&request), is_known);
+        assert!(!sender.is_too_idle(&Request::new(full(""))));
+        *request.version_mut() = http::Version::HTTP_2;
+        request
+            .headers_mut()
+            .insert("content-type", "application/grpc".parse().unwrap());
+        assert!(!sender.is_too_idle(&request));
+        drop(requests);
+        sleep(SECOND).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_refused_request_returns_whole_unless_it_is_too_large() {
+    for (frames, is_returned) in [(0, true), (3, true), (256, true), (400, false)] {
+        let (client, accepted) = duplex(64 << 10);
+        let executor = TrackedExecutor::new(CancellationToken::new());
+        let service = service_fn(|request: Request<ReceivedBody>| async {
+            request.collect().await.unwrap();
+            Err::<Response<RelayBody>, _>(h2::Reason::REFUSED_STREAM.into())
+        });
+        tokio::spawn(Http2Server::new(executor.clone()).serve(accepted, service, pending()));
+        let sender = Http2Sender::start(client, IdleTimer::default(), &executor)
+            .await
+            .unwrap();
+        let data: Vec<_> = (0..frames)
+            .map(|number| Bytes::from(vec![number as u8; FRAME_BYTES]))
+            .collect();
+        let trailers = HeaderMap::from_iter([("sum".parse().unwrap(), 1.into())]);
+        let body = data
+            .clone()
+            .into_iter()
+            .map(Frame::data)
+            .chain([Frame::trailers(trailers.clone())]);
+        let body: RelayBody = StreamBody::new(stream::iter(body.map(Ok))).boxed_unsync();
+        let mut request = Some(Box::new(
+            Request::post("http://web/")
+                .body(ReplayBody::new(body))
+                .unwrap(),
+        ));
+        for _ in 0..2 {
+            if let Some(sent) = request.take() {
+                let failure = sender.reserve().unwrap().send(*sent).await.unwrap_err();
+                assert!(failure.error.is_unprocessed());
+                request = failure.unprocessed;
+            }
+        }
+        assert_eq!(request.is_some(), is_returned, "{frames}");
+        if let Some(request) = request {
+            let body = request.collect().await.unwrap();
+            assert_eq!(body.trailers(), Some(&trailers));
+            assert!(body.to_bytes() == data.concat());
+        }
     }
 }
 
@@ -288,7 +466,9 @@ async fn responses_get_a_date_and_a_length_and_lose_forbidden_fields() {
         Ok::<_, h2::Error>(response.body(full("text")).unwrap())
     });
     tokio::spawn(Http2Server::new(executor.clone()).serve(accepted, service, pending()));
-    let sender = Http2Sender::start(client, &executor).await.unwrap();
+    let sender = Http2Sender::start(client, IdleTimer::default(), &executor)
+        .await
+        .unwrap();
     let request = Request::get("http://web/").header("te", "gzip");
     let response = sender.send(request.body(full("")).unwrap()).await.unwrap();
     assert_eq!(response.headers().len(), 2);

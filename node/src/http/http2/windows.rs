@@ -4,7 +4,7 @@
 //! therefore small, and grows only while a reader takes a large part of it in each round trip. h2 has one size for all
 //! streams of a connection, so each open body counts with that size, against a limit for the connection and a budget
 //! for the process. The connection's window grows by the same amount, so that stalled streams leave the others as much
-//! room as before.
+//! room as before. It also grows by the data of many stalled streams with small windows, from the same budget.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -15,6 +15,8 @@ use h2::{FlowControl, Ping, PingPong};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout, timeout_at};
+
+use super::inbox::Inbox;
 
 /// The window of a stream before it grows, in bytes.
 pub(super) const STREAM_BYTES_MIN: u32 = 256 << 10;
@@ -48,8 +50,8 @@ const QUIET_SAMPLES: u32 = 3;
 /// Smaller bodies are not watched, and fewer bytes start no sample.
 const SMALL_BYTES: usize = 64 << 10;
 
-/// Smaller frames cause no growth, because h2 closes a connection on which too many of them wait.
-const FRAME_BYTES_MIN: usize = 256;
+/// The part of a connection's window that stalled streams leave to the others, in bytes.
+const FREE_BYTES_MIN: usize = 1 << 20;
 
 /// The window from which a transfer counts as bulk, in bytes.
 const BULK_BYTES: usize = 2 << 20;
@@ -73,13 +75,25 @@ impl WindowBudget {
             free_bytes: Mutex::new(bytes),
         }
     }
+
+    /// Takes bytes or returns them, until `held` equals `wanted` or the budget is empty.
+    fn adjust(&self, held: &mut usize, wanted: usize) {
+        if wanted != *held {
+            let mut free = self.free_bytes.lock();
+            let available = *free + *held;
+            *held = wanted.min(available);
+            *free = available - *held;
+        }
+    }
 }
 
 /// The windows of one connection, shared by its task and its bodies.
 #[derive(Debug)]
 pub(super) struct Windows {
     budget: &'static WindowBudget,
-    /// Locked before h2's streams and the budget.
+    /// The window of the connection before it grows, in bytes.
+    connection_bytes: u32,
+    /// Locked before inboxes, h2's streams and the budget.
     state: Mutex<State>,
     /// Wakes [`Self::tune`].
     changed: Notify,
@@ -101,15 +115,37 @@ struct State {
     /// Whether streams can hold more than before their growth, as far as the last check found.
     has_grown: bool,
     is_sampling: bool,
+    stalls: StallCredit,
+}
+
+/// The growth of a connection's window for the data of stalled streams.
+#[derive(Debug, Default)]
+struct StallCredit {
+    window_bytes: usize,
+    /// Taken from the budget. After the window has shrunk, they return only as the peer uses up its credit.
+    reserved_bytes: usize,
+    /// [`State::delivered_bytes`] at the last change.
+    delivered_bytes: usize,
+}
+
+impl StallCredit {
+    fn fit(&mut self, wanted: usize, delivered_bytes: usize, budget: &WindowBudget) {
+        let used = delivered_bytes - std::mem::replace(&mut self.delivered_bytes, delivered_bytes);
+        let unused = self
+            .reserved_bytes
+            .saturating_sub(used)
+            .max(self.window_bytes);
+        budget.adjust(&mut self.reserved_bytes, unused.max(wanted));
+        self.window_bytes = wanted.min(self.reserved_bytes);
+    }
 }
 
 #[derive(Debug)]
 struct WatchedBody {
+    inbox: Arc<Mutex<Inbox>>,
     flow: FlowControl,
     /// Since the start of the last sample.
     read_bytes: usize,
-    /// The part of them in frames of at least [`FRAME_BYTES_MIN`].
-    bulk_bytes: usize,
     /// The unread bytes at the last check, less those that were read since, and when more had arrived.
     seen_bytes: isize,
     arrived_at: Instant,
@@ -129,9 +165,10 @@ impl WatchedBody {
 }
 
 impl Windows {
-    pub(super) fn new(budget: &'static WindowBudget) -> Arc<Self> {
+    pub(super) fn new(budget: &'static WindowBudget, connection_bytes: u32) -> Arc<Self> {
         Arc::new(Self {
             budget,
+            connection_bytes,
             state: Mutex::new(State {
                 bodies: BTreeMap::new(),
                 round_trip: None,
@@ -140,6 +177,7 @@ impl Windows {
                 delivered_bytes: 0,
                 has_grown: false,
                 is_sampling: false,
+                stalls: StallCredit::default(),
             }),
             changed: Notify::new(),
             body_began: Notify::new(),
@@ -149,20 +187,23 @@ impl Windows {
     /// Counts a body until the result is dropped, unless its `length` is small.
     pub(super) fn watch(
         self: &Arc<Self>,
-        flow: &FlowControl,
+        inbox: &Arc<Mutex<Inbox>>,
         length: Option<u64>,
     ) -> Option<BodyMeter> {
         if length.is_some_and(|length| length <= SMALL_BYTES as u64) {
             return None;
         }
-        let (id, flow) = (flow.stream_id().as_u32(), flow.clone());
+        let flow = inbox.lock().flow_control().clone();
+        // Frames that have arrived with the head have missed a collection.
+        inbox.lock().collect();
+        let id = flow.stream_id().as_u32();
         let mut state = self.state.lock();
         state.bodies.insert(
             id,
             WatchedBody {
+                inbox: inbox.clone(),
                 flow,
                 read_bytes: 0,
-                bulk_bytes: 0,
                 seen_bytes: 0,
                 arrived_at: Instant::now(),
             },
@@ -173,6 +214,24 @@ impl Windows {
         self.body_began.notify_one();
         let windows = self.clone();
         Some(BodyMeter { windows, id })
+    }
+
+    /// Collects the unread frames of all bodies, and checks whether they leave enough room for others.
+    pub(super) fn collect(&self) {
+        let state = self.state.lock();
+        for body in state.bodies.values() {
+            body.inbox.lock().collect();
+        }
+        if self.missing_bytes(&state) > state.stalls.window_bytes {
+            self.changed.notify_one();
+        }
+    }
+
+    /// Returns the growth of the connection's window that stalled streams need, apart from that of their own windows.
+    fn missing_bytes(&self, state: &State) -> usize {
+        let unread = state.bodies.values().map(|body| body.flow.used_capacity());
+        let unread: usize = unread.map(|bytes| bytes.min(BASE_BYTES)).sum();
+        (unread + FREE_BYTES_MIN).saturating_sub(self.connection_bytes as usize)
     }
 
     /// Completes when a body was watched.
@@ -195,7 +254,7 @@ impl Windows {
     }
 
     /// Adjusts the windows while it is polled. `set_stream` sets that of each stream, and returns false while the peer
-    /// has not acknowledged the previous one. `set_connection` receives the bytes to add to that of the connection.
+    /// has not acknowledged the previous one. `set_connection` sets that of the connection.
     pub(super) async fn tune(
         &self,
         set_stream: impl Fn(u32) -> bool,
@@ -206,9 +265,14 @@ impl Windows {
         let mut fit = |wanted| {
             let state = &mut *self.state.lock();
             state.fit(wanted, self.budget, &set_stream);
-            let extra = state.reserved_bytes.min(state.delivered_bytes);
+            let missing = self.missing_bytes(state);
+            state
+                .stalls
+                .fit(missing, state.delivered_bytes, self.budget);
+            state.has_grown |= state.stalls.window_bytes > 0;
+            let extra = state.reserved_bytes.min(state.delivered_bytes) + state.stalls.window_bytes;
             if std::mem::replace(&mut extra_bytes, extra) != extra {
-                set_connection(u32::try_from(extra).unwrap_or_default());
+                set_connection(self.connection_bytes + u32::try_from(extra).unwrap_or_default());
             }
         };
         loop {
@@ -249,7 +313,9 @@ struct ReservationGuard<'a>(&'a Windows);
 
 impl Drop for ReservationGuard<'_> {
     fn drop(&mut self) {
-        self.0.state.lock().reserve(0, self.0.budget);
+        let state = &mut *self.0.state.lock();
+        self.0.budget.adjust(&mut state.reserved_bytes, 0);
+        self.0.budget.adjust(&mut state.stalls.reserved_bytes, 0);
     }
 }
 
@@ -258,7 +324,7 @@ impl State {
     fn begin_sample(&mut self) -> Duration {
         self.is_sampling = true;
         for body in self.bodies.values_mut() {
-            (body.read_bytes, body.bulk_bytes) = (0, 0);
+            body.read_bytes = 0;
         }
         self.round_trip.unwrap_or_default().max(SAMPLE_MIN)
     }
@@ -268,7 +334,7 @@ impl State {
         let Some(round_trip) = self.round_trip.filter(|time| *time >= ROUND_TRIP_MIN) else {
             return BASE_BYTES;
         };
-        let fastest = self.bodies.values().map(|body| body.bulk_bytes).max();
+        let fastest = self.bodies.values().map(|body| body.read_bytes).max();
         let bytes = fastest.unwrap_or(0) as f64 * ROUND_TRIPS * round_trip.div_duration_f64(sample);
         (bytes as usize).clamp(BASE_BYTES, BASE_BYTES + GROWTH_BYTES_MAX)
     }
@@ -283,7 +349,8 @@ impl State {
             .saturating_mul(streams)
             .saturating_add(backlog)
             .min(GROWTH_BYTES_MAX);
-        self.reserve(growth.max(self.reserved_bytes), budget);
+        let kept = growth.max(self.reserved_bytes);
+        budget.adjust(&mut self.reserved_bytes, kept);
         let next = BASE_BYTES + growth.min(self.reserved_bytes).saturating_sub(backlog) / streams;
         let bodies = self.bodies.values_mut();
         let next = bodies.fold(next, |next, body| {
@@ -306,17 +373,7 @@ impl State {
         }
         let fillable = fillable.clamp(excess(self.stream_bytes), RESERVED_BYTES_MAX);
         self.has_grown = fillable > 0;
-        self.reserve(fillable, budget);
-    }
-
-    /// Takes bytes from the budget or returns them, until the connection has `bytes` or the budget is empty.
-    fn reserve(&mut self, bytes: usize, budget: &WindowBudget) {
-        if bytes != self.reserved_bytes {
-            let mut free = budget.free_bytes.lock();
-            let available = *free + self.reserved_bytes;
-            self.reserved_bytes = bytes.min(available);
-            *free = available - self.reserved_bytes;
-        }
+        budget.adjust(&mut self.reserved_bytes, fillable);
     }
 }
 
@@ -334,9 +391,6 @@ impl BodyMeter {
             state.delivered_bytes = state.delivered_bytes.saturating_add(bytes);
             body.seen_bytes = body.seen_bytes.saturating_sub_unsigned(bytes);
             body.read_bytes += bytes;
-            if bytes >= FRAME_BYTES_MIN {
-                body.bulk_bytes += bytes;
-            }
             if !state.is_sampling && body.read_bytes >= SMALL_BYTES {
                 self.windows.changed.notify_one();
             }

@@ -8,6 +8,7 @@ use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
 use super::*;
+use crate::http::idle::IdleTimer;
 use crate::io::net::pipe;
 
 const GET: &str = "GET / HTTP/1.1\r\nHost: web\r\n\r\n";
@@ -282,6 +283,24 @@ async fn closed_connections_are_replaced_and_only_idempotent_requests_are_repeat
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_post_avoids_a_connection_that_the_target_may_be_closing() {
+    for (first, is_replaced) in [
+        (GET, true),
+        ("GET / HTTP/1.1\r\nAuthorization: NTLM a\r\n\r\n", false),
+    ] {
+        let (mut client, mut targets) = start(std::future::pending());
+        let mut target = open(&mut client, &mut targets, first).await;
+        pass(&mut target, &mut client, OK).await;
+        sleep(Duration::from_millis(990)).await;
+        if is_replaced {
+            open(&mut client, &mut targets, POST).await;
+        } else {
+            pass(&mut client, &mut target, POST).await;
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn http2_passes_trailers_and_reset_codes_and_reconnects() {
     let (client, mut targets) = start(std::future::pending());
     tokio::spawn(async move {
@@ -300,7 +319,7 @@ async fn http2_passes_trailers_and_reset_codes_and_reconnects() {
         }
     });
     let executor = TrackedExecutor::new(CancellationToken::new());
-    let sender = crate::http::http2::Http2Sender::start(client, &executor)
+    let sender = crate::http::http2::Http2Sender::start(client, IdleTimer::default(), &executor)
         .await
         .unwrap();
     let trailers = HeaderMap::from_iter([("grpc-status".parse().unwrap(), 0.into())]);
@@ -318,7 +337,7 @@ async fn http2_passes_trailers_and_reset_codes_and_reconnects() {
         assert!(body.to_bytes() == data);
     }
     let request = Request::get("http://web/refuse").body(full("")).unwrap();
-    let error = sender.send(request).await.unwrap_err().error;
+    let error = sender.send(request).await.unwrap_err();
     assert_eq!(
         reset_reason(&io::Error::other(error)),
         h2::Reason::REFUSED_STREAM

@@ -2,29 +2,34 @@
 
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use http::{Request, Response, Version};
-use http_body::Body as _;
+use http_body::Body;
 use hyper::client::conn::{TrySendError, http1};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::OnceCell;
+use tokio::time::Instant;
 
 use super::Handler;
 use super::body::{RelayBody, full, received};
 use super::half_close::{HalfClose, TargetSocket};
 use crate::http::body::ReceivedBody;
 use crate::http::executor::TrackedExecutor;
-use crate::http::http2::{Http2Sender, SendFailure};
+use crate::http::http2::{Attempts, Http2Sender, ReplayBody, SendFailure};
+use crate::http::idle::{IdleLimit, IdleTimer};
 use crate::http::target_io::RequestLine;
 use crate::http::{client, hop_by_hop, request_target};
 use crate::io::net::Socket;
 
-/// The most connections that one request is tried on.
+/// The most connections that one HTTP/1 request is tried on.
 const ATTEMPTS_MAX: usize = 3;
 
-/// The connection of one client to the default target. It is replaced when the target has closed it.
+/// The connection of one client to the default target. It is replaced when the target has closed it or is about to. With
+/// HTTP/2, further ones take the requests for which it has no room.
 pub(crate) struct Upstream {
     connection: Mutex<KeptConnection>,
+    idle_limit: Arc<IdleLimit>,
     executor: TrackedExecutor,
 }
 
@@ -32,7 +37,7 @@ pub(crate) struct Upstream {
 struct KeptConnection {
     unused: Option<Box<dyn Socket>>,
     http1: Option<Http1Sender>,
-    http2: Arc<OnceCell<Http2Sender>>,
+    http2: Vec<Arc<OnceCell<Http2Sender>>>,
 }
 
 impl Upstream {
@@ -45,6 +50,7 @@ impl Upstream {
                 unused,
                 ..KeptConnection::default()
             }),
+            idle_limit: Arc::default(),
             executor,
         }
     }
@@ -78,14 +84,19 @@ impl Upstream {
     ) -> io::Result<Response<RelayBody>> {
         for _ in 0..ATTEMPTS_MAX {
             let kept = self.lock().http1.take();
-            let kept = kept.filter(|sender| !sender.half_close.has_begun());
             // A target may close a kept connection while a request is on its way (RFC 9112, section 9.3.1).
+            let is_repeatable = hop_by_hop::is_repeatable(&request);
             let (head, body) = request.into_parts();
-            let may_repeat = kept.is_some() && head.method.is_idempotent() && body.is_end_stream();
+            let kept =
+                kept.and_then(|mut sender| sender.may_serve(is_repeatable).then_some(sender));
+            let may_repeat = kept.is_some() && is_repeatable;
             let repetition = may_repeat.then(|| Request::from_parts(head.clone(), full("")));
             let mut sender = match kept {
                 Some(sender) => sender,
-                None => Http1Sender::start(self.socket(handler).await?, &self.executor).await?,
+                None => {
+                    let socket = self.socket(handler).await?;
+                    Http1Sender::start(socket, self.idle_limit.clone(), &self.executor).await?
+                }
             };
             request = match sender.send(Request::from_parts(head, body)).await {
                 Ok(response) => {
@@ -103,24 +114,57 @@ impl Upstream {
 
     async fn send_http2(
         &self,
-        mut request: Request<RelayBody>,
+        request: Request<RelayBody>,
         handler: &impl Handler,
     ) -> io::Result<Response<RelayBody>> {
-        for _ in 0..ATTEMPTS_MAX {
-            let shared = self.lock().http2.clone();
-            let start = || async { start_http2(self.socket(handler).await?, &self.executor).await };
-            request = match shared.get_or_try_init(start).await?.send(request).await {
-                Ok(response) => return Ok(relayed(response)),
-                Err(SendFailure { error, unsent }) => {
-                    *unsent.ok_or_else(|| io::Error::other(error))?
-                }
+        let (mut request, mut attempts) = (request.map(ReplayBody::new), Attempts::default());
+        loop {
+            let is_last = attempts.is_last();
+            let connection = if is_last {
+                Arc::default()
+            } else {
+                self.shared_http2(&request)
             };
-            let mut connection = self.lock();
-            if Arc::ptr_eq(&connection.http2, &shared) {
-                connection.http2 = Arc::default();
+            let start = || async {
+                let began = Instant::now();
+                let socket = self.socket(handler).await?;
+                let idle = IdleTimer::new(self.idle_limit.clone(), began.elapsed());
+                start_http2(socket, idle, &self.executor).await
+            };
+            let sender = connection.get_or_try_init(start).await?;
+            let sent = match sender.reserve() {
+                Some(slot) => slot.send(request).await,
+                None if sender.requests_max() == 0 => {
+                    return Err(io::ErrorKind::ConnectionRefused.into());
+                }
+                None => continue,
+            };
+            match sent {
+                Ok(response) => return Ok(relayed(response)),
+                Err(SendFailure { error, unprocessed }) => {
+                    let unprocessed = unprocessed.filter(|_| !is_last);
+                    request = *unprocessed.ok_or_else(|| io::Error::other(error))?;
+                }
             }
+            attempts.failed(sender);
         }
-        Err(io::ErrorKind::ConnectionAborted.into())
+    }
+
+    /// Returns a connection with room for a request, which may not be started yet.
+    fn shared_http2(&self, request: &Request<impl Body>) -> Arc<OnceCell<Http2Sender>> {
+        let connections = &mut self.lock().http2;
+        connections.retain(|connection| {
+            connection
+                .get()
+                .is_none_or(|sender| !sender.is_closed() && !sender.is_too_idle(request))
+        });
+        let mut usable = connections
+            .iter()
+            .filter(|it| it.get().is_none_or(Http2Sender::has_room));
+        usable
+            .next()
+            .cloned()
+            .unwrap_or_else(|| connections.push_mut(Arc::default()).clone())
     }
 
     async fn socket(&self, handler: &impl Handler) -> io::Result<Box<dyn Socket>> {
@@ -143,10 +187,13 @@ pub(crate) async fn send_once(
     executor: &TrackedExecutor,
 ) -> io::Result<Response<RelayBody>> {
     let response = if request.version() == Version::HTTP_2 {
-        let sent = start_http2(socket, executor).await?.send(request).await;
-        sent.map_err(|failure| io::Error::other(failure.error))
+        let sent = start_http2(socket, IdleTimer::default(), executor)
+            .await?
+            .send(request)
+            .await;
+        sent.map_err(io::Error::other)
     } else {
-        let sent = Http1Sender::start(socket, executor)
+        let sent = Http1Sender::start(socket, Arc::default(), executor)
             .await?
             .send(request)
             .await;
@@ -159,10 +206,18 @@ struct Http1Sender {
     sender: http1::SendRequest<RelayBody>,
     request_line: RequestLine,
     half_close: HalfClose,
+    ended: client::Ended,
+    idle: IdleTimer,
+    /// Whether the client has logged in on this connection, so that it cannot be replaced.
+    has_login: bool,
 }
 
 impl Http1Sender {
-    async fn start(socket: Box<dyn Socket>, executor: &TrackedExecutor) -> io::Result<Self> {
+    async fn start(
+        socket: Box<dyn Socket>,
+        idle_limit: Arc<IdleLimit>,
+        executor: &TrackedExecutor,
+    ) -> io::Result<Self> {
         // This has no effect after both sides have closed in order.
         socket.set_reset_on_close(true);
         let half_close = HalfClose::default();
@@ -170,14 +225,23 @@ impl Http1Sender {
             socket,
             half_close: half_close.clone(),
         });
-        let (sender, request_line, _) = client::http1(socket, executor)
+        let (sender, request_line, ended) = client::http1(socket, executor)
             .await
             .map_err(io::Error::other)?;
         Ok(Self {
             sender,
             request_line,
             half_close,
+            ended,
+            idle: IdleTimer::new(idle_limit, Duration::MAX),
+            has_login: false,
         })
+    }
+
+    fn may_serve(&mut self, is_repeatable: bool) -> bool {
+        !self.half_close.has_begun()
+            && self.idle.check(&mut self.ended)
+            && (is_repeatable || self.has_login || self.idle.is_safe(Instant::now()))
     }
 
     async fn send(
@@ -193,19 +257,23 @@ impl Http1Sender {
         {
             self.request_line.restore_next();
         }
-        let request = self.half_close.follow(request);
-        let response = self.sender.try_send_request(request).await?;
+        self.has_login |= hop_by_hop::authenticates_connection(request.headers());
+        let (request, sent_at) = (self.half_close.follow(request), Instant::now());
+        let response = self.sender.try_send_request(request).await;
+        let response = response.inspect_err(|_| self.idle.failed(sent_at))?;
+        self.idle.answered(response.headers(), sent_at);
         Ok(response.map(ReceivedBody::Http1))
     }
 }
 
 async fn start_http2(
     socket: Box<dyn Socket>,
+    idle: IdleTimer,
     executor: &TrackedExecutor,
 ) -> io::Result<Http2Sender> {
     // Frames show whether a message is complete.
     socket.set_reset_on_close(false);
-    let sender = Http2Sender::start(socket, executor).await;
+    let sender = Http2Sender::start(socket, idle, executor).await;
     sender.ok_or_else(|| io::Error::other("the server does not speak HTTP/2"))
 }
 

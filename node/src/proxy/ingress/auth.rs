@@ -1,6 +1,6 @@
 //! Authentication of users by token.
 
-use http::header::{AUTHORIZATION, ORIGIN};
+use http::header::{AUTHORIZATION, COOKIE, ORIGIN};
 use http::{HeaderMap, HeaderValue, Method};
 use mesh_proto::principal::Principal;
 
@@ -9,6 +9,9 @@ use crate::http::web;
 
 /// The preferred header for the token, because `Authorization` may be meant for the target.
 const TOKEN_HEADER: &str = "x-mesh-token";
+
+/// The cookie with the proof of a token. Browsers let only the host itself set a cookie with this prefix.
+const PROOF_COOKIE: &str = "__Host-mesh-token=";
 
 /// Why a request could not be authenticated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -56,8 +59,67 @@ pub(super) fn by_token(
     Ok(Principal::Token(name))
 }
 
+/// Like [`by_token_or_password`], for a site of the name `host`. Also returns a `Set-Cookie` for the response.
+///
+/// The `Authorization` of an application replaces the password that a browser has stored. A browser therefore gets a
+/// cookie with a proof of its token, which counts beside such a field.
+pub(super) fn at_site(
+    tokens: &TokenTable,
+    host: &str,
+    method: &Method,
+    headers: &mut HeaderMap,
+    is_own_origin: impl Fn(&HeaderValue) -> bool,
+) -> Result<(Principal, Option<HeaderValue>), AuthError> {
+    let is_page = headers
+        .get("sec-fetch-dest")
+        .is_some_and(|destination| destination == "document");
+    let password = is_page.then(|| web::browser_password(headers)).flatten();
+    match by_token_or_password(tokens, method, headers, &is_own_origin) {
+        Ok(principal) => {
+            let cookie = password
+                .filter(|password| tokens.matches(password).is_some())
+                .map(|password| TokenTable::proof(&password, host))
+                .filter(|proof| presented_proof(headers) != Some(proof.as_bytes()))
+                .map(|proof| {
+                    format!("{PROOF_COOKIE}{proof}; Path=/; Secure; HttpOnly; SameSite=Strict")
+                });
+            Ok((principal, cookie.and_then(|cookie| cookie.try_into().ok())))
+        }
+        Err(error)
+            if headers.contains_key(TOKEN_HEADER) || !headers.contains_key(AUTHORIZATION) =>
+        {
+            Err(error)
+        }
+        Err(error) => {
+            let name = presented_proof(headers).and_then(|proof| tokens.matches_proof(proof, host));
+            let name = name.ok_or(error)?;
+            if is_cross_site(method, headers, is_own_origin) {
+                return Err(AuthError::CrossSite);
+            }
+            Ok((Principal::Token(name.clone()), None))
+        }
+    }
+}
+
+fn presented_proof(headers: &HeaderMap) -> Option<&[u8]> {
+    web::cookies(headers).find_map(|cookie| cookie.strip_prefix(PROOF_COOKIE.as_bytes()))
+}
+
+fn remove_proof(headers: &mut HeaderMap) {
+    if presented_proof(headers).is_none() {
+        return;
+    }
+    let others =
+        web::cookies(headers).filter(|cookie| !cookie.starts_with(PROOF_COOKIE.as_bytes()));
+    let others = HeaderValue::try_from(others.collect::<Vec<_>>().join(&b"; "[..]));
+    match others.ok().filter(|others| !others.is_empty()) {
+        Some(others) => headers.insert(COOKIE, others),
+        None => headers.remove(COOKIE),
+    };
+}
+
 /// Like [`by_token`], but also accepts the token as the password of Basic authentication.
-pub(super) fn by_token_or_password(
+fn by_token_or_password(
     tokens: &TokenTable,
     method: &Method,
     headers: &mut HeaderMap,
@@ -80,12 +142,13 @@ pub(super) fn by_token_or_password(
     Ok(principal)
 }
 
-/// Removes each `Authorization` that contains a token of one of `auths`, whether or not the request needs it. A browser
-/// sends its password to all paths of a name.
+/// Removes each `Authorization` that contains a token of one of `auths`, and the cookie of [`at_site`], whether or not
+/// the request needs them. A browser sends both to all paths of a name.
 pub(super) fn remove_tokens<'a>(
     auths: impl IntoIterator<Item = &'a AuthSpec>,
     headers: &mut HeaderMap,
 ) {
+    remove_proof(headers);
     let values: Vec<_> = headers.get_all(AUTHORIZATION).iter().cloned().collect();
     if values.is_empty() {
         return;

@@ -8,6 +8,8 @@
 //! | `login`, `login_client` | `forward_auth`: its header fields, and the connections to login services |
 //! | `path` | the parser for `/client/…` |
 //! | `site_path` | paths of sites: ambiguous ones, and `target_path` |
+//! | `webdav` | the URLs in the header fields of WebDAV |
+//! | `preflight` | CORS preflights, which have no credentials |
 //! | `hosts` | the host names of an ingress |
 //! | `headers` | conversion of header fields |
 //! | `forwarded` | the client behind trusted proxies; `Forwarded` and `X-Forwarded-*` |
@@ -31,6 +33,7 @@ mod login_client;
 mod notice;
 mod path;
 mod pool;
+mod preflight;
 mod respond;
 mod route;
 mod site_path;
@@ -39,6 +42,7 @@ pub(super) mod target_tls;
 mod tests;
 mod upgrade;
 mod upstream;
+mod webdav;
 
 use std::sync::Arc;
 

@@ -30,7 +30,7 @@ enum SiteConnection {
 }
 
 impl Server {
-    /// Returns `None` if the client sent nothing or only validated a name, or if the ingress is leaving.
+    /// Returns `None` if the client sent nothing, only validated a name or is not admitted, or if the ingress is leaving.
     async fn accept(&self, mut socket: Box<dyn Socket>) -> io::Result<Option<SiteConnection>> {
         let (opening, read) = tokio::select! {
             biased;
@@ -51,9 +51,9 @@ impl Server {
             Opening::AcmeChallenge(name) => match self.ingress.context.acme.challenge(&name) {
                 Some(challenge) => challenge.answer(socket).await.map(|()| None),
                 // A passthrough site can order its own certificate.
-                None => self.accept_named(socket, Some(name)).await.map(Some),
+                None => self.accept_named(socket, Some(name)).await,
             },
-            Opening::Tls(name) => self.accept_named(socket, name).await.map(Some),
+            Opening::Tls(name) => self.accept_named(socket, name).await,
         }
     }
 
@@ -76,7 +76,7 @@ impl Server {
         &self,
         socket: Box<dyn Socket>,
         name: Option<String>,
-    ) -> io::Result<SiteConnection> {
+    ) -> io::Result<Option<SiteConnection>> {
         let settings = self.ingress.settings();
         let may_be_node = self.may_be_node(name.as_deref());
         // An ingress that redirects needs neither `auth` nor `open`, so it must not reach any target.
@@ -101,7 +101,10 @@ impl Server {
                 found.as_ref().and_then(|found| site.backend(found.covered)),
             ) {
                 (AuthSpec::Open, Some(backend)) => {
-                    return Ok(SiteConnection::Passthrough(socket, backend));
+                    let is_admitted = [&settings.config.allow_from, &site.allow_from]
+                        .into_iter()
+                        .all(|networks| tcp::admits(&self.ingress, "sites", networks, &*socket));
+                    return Ok(is_admitted.then(|| SiteConnection::Passthrough(socket, backend)));
                 }
                 (_, None) => format!("no site for {name}"),
                 (_, Some(_)) => {
@@ -113,7 +116,7 @@ impl Server {
                 self.ingress.context.acme.loaded().await;
             }
             let (socket, client) = tls.accept(socket, auth).await?;
-            return Ok(SiteConnection::Http(socket, client));
+            return Ok(Some(SiteConnection::Http(socket, client)));
         } else {
             format!("the ingress has no tls, and serves no passthrough site for {name}")
         };

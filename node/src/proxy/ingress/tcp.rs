@@ -3,10 +3,11 @@
 use std::sync::Arc;
 
 use mesh_proto::principal::Principal;
+use mesh_proto::refusal::Reason;
 
 use super::tls::ClientTls;
 use super::{Ingress, IngressError, ServeConnection, proxy_protocol};
-use crate::config::{AuthSpec, Backend, IngressProtocol};
+use crate::config::{AuthSpec, Backend, ClientNetworks, IngressProtocol};
 use crate::io::net::Socket;
 use crate::io::tasks::when_woken;
 use crate::link::dial::EarlyBytes;
@@ -26,6 +27,14 @@ impl ServeConnection for Server {
         let IngressProtocol::Tcp(backend) = self.ingress.settings().config.protocol.clone() else {
             return;
         };
+        if !admits(
+            &self.ingress,
+            "tcp",
+            &self.ingress.settings().config.allow_from,
+            &*socket,
+        ) {
+            return;
+        }
         match self.ingress.accept_tls(socket).await {
             Ok((socket, client)) => {
                 let identity = client.identity.as_ref();
@@ -44,6 +53,27 @@ impl ServeConnection for Server {
             }
         }
     }
+}
+
+/// Whether the peer is in `networks`. Otherwise this reports the refusal, and dropping the socket resets it.
+pub(super) fn admits(
+    ingress: &Ingress,
+    kind: &str,
+    networks: &ClientNetworks,
+    socket: &dyn Socket,
+) -> bool {
+    let peer = socket.peer_addr();
+    let is_admitted = networks.admits(peer.map(|peer| peer.ip()));
+    if !is_admitted {
+        socket.set_reset_on_close(true);
+        ingress
+            .context
+            .env
+            .metrics
+            .ingress_dial(kind, Some(Reason::NotAllowed));
+        tracing::info!(listen = %ingress.address, ?peer, error = "the address is not in allow_from", "refused a connection");
+    }
+    is_admitted
 }
 
 /// Completes with the reason when the client's certificate is denied or of a former authority, or when it has none and the ingress has `auth`.

@@ -9,8 +9,8 @@ use http_body::{Body, Frame, SizeHint};
 
 use super::access::AccessLogEntry;
 use super::login::IdentityFields;
-use super::upstream::Http2Lease;
 use crate::http::body::{BodyError, ReceivedBody};
+use crate::http::http2::ReplayBody;
 use crate::link::quic::StreamError;
 
 /// The request's body is incomplete, because the user disconnected or violated the protocol.
@@ -23,16 +23,19 @@ pub(super) enum UserBodyError {
     Closed,
 }
 
-/// The body of a request, from the user to the target.
+/// The body of a request to the target.
+pub(super) type RequestBody = ReplayBody<UserBody>;
+
+/// The body of a request from the user.
 #[derive(Debug)]
-pub(super) struct RequestBody {
+pub(super) struct UserBody {
     /// `None` without a body, as in a repeated request.
     inner: Option<ReceivedBody>,
     removed_trailers: IdentityFields,
     access: Arc<AccessLogEntry>,
 }
 
-impl RequestBody {
+impl UserBody {
     pub(super) fn new(inner: Option<ReceivedBody>, access: Arc<AccessLogEntry>) -> Self {
         Self {
             inner,
@@ -49,7 +52,7 @@ impl RequestBody {
     }
 }
 
-impl Body for RequestBody {
+impl Body for UserBody {
     type Data = Bytes;
     type Error = UserBodyError;
 
@@ -96,7 +99,6 @@ impl Body for RequestBody {
 #[derive(Debug)]
 pub(super) struct ResponseBody {
     inner: Inner,
-    _lease: Option<Http2Lease>,
     access: Arc<AccessLogEntry>,
 }
 
@@ -109,15 +111,8 @@ enum Inner {
 
 impl ResponseBody {
     /// Returns the body of a target's response.
-    pub(super) fn target(
-        inner: ReceivedBody,
-        lease: Option<Http2Lease>,
-        access: Arc<AccessLogEntry>,
-    ) -> Self {
-        Self {
-            _lease: lease,
-            ..Self::new(Inner::Target(inner), access)
-        }
+    pub(super) fn target(inner: ReceivedBody, access: Arc<AccessLogEntry>) -> Self {
+        Self::new(Inner::Target(inner), access)
     }
 
     /// Returns the body of a response by this proxy or a login service.
@@ -126,11 +121,7 @@ impl ResponseBody {
     }
 
     fn new(inner: Inner, access: Arc<AccessLogEntry>) -> Self {
-        let body = Self {
-            inner,
-            _lease: None,
-            access,
-        };
+        let body = Self { inner, access };
         body.note_end();
         body
     }

@@ -5,23 +5,24 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use http::header::HeaderName;
-use http::{HeaderMap, Method, Request, Response, StatusCode, Uri, Version};
+use http::header::{CONTENT_LENGTH, HeaderName, SET_COOKIE};
+use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Uri, Version};
 use http_body::Body as _;
 use hyper::upgrade::OnUpgrade;
+use mesh_proto::name::AgentRef;
 use mesh_proto::refusal::Reason;
 use mesh_proto::target::Target;
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
-use super::Server;
 use super::access::AccessLogEntry;
-use super::body::{RequestBody, ResponseBody, UserBodyError};
+use super::body::{RequestBody, ResponseBody, UserBody, UserBodyError};
 use super::headers::{self, Arrival};
 use super::respond::ErrorResponse;
 use super::route::Route;
 use super::upgrade::{AfterHttp, Upgrade};
 use super::upstream::{ReservedConnections, SendError};
+use super::{Server, preflight};
 use crate::http::body::ReceivedBody;
 use crate::http::connection::ConnectionState;
 use crate::http::error::HttpError;
@@ -74,10 +75,22 @@ impl UserConnection {
 }
 
 enum LoginResult {
-    /// Has the fields for the target.
-    Accepted(HeaderMap),
+    /// Has the fields for the target, and the cookies for the user.
+    Accepted(HeaderMap, Vec<HeaderValue>),
     /// Has the response for the user.
     Rejected(Response<Bytes>),
+}
+
+enum ExchangeError {
+    /// The target has not processed the request, so the user can repeat it.
+    Unprocessed(ErrorResponse),
+    Other(ErrorResponse),
+}
+
+impl From<ErrorResponse> for ExchangeError {
+    fn from(response: ErrorResponse) -> Self {
+        Self::Other(response)
+    }
 }
 
 impl Server {
@@ -126,19 +139,33 @@ impl Server {
             trace,
         ));
         let is_grpc = hop_by_hop::is_grpc(request.headers(), request.version());
+        let is_http2 = request.version() == Version::HTTP_2;
+        let mut cookies = Vec::new();
         let result = match self.route(connection, &mut request, &access) {
             Ok(route)
                 if route.site.is_some()
                     && !is_grpc
-                    && request.version() == Version::HTTP_2
+                    && is_http2
                     && hop_by_hop::authenticates_connection(request.headers()) =>
             {
                 return Err(h2::Reason::HTTP_1_1_REQUIRED.into());
             }
             Ok(route) => match self.check_login(&route).await {
-                Ok(LoginResult::Accepted(identity)) => {
-                    self.exchange(connection, request, &route, identity, is_grpc, &access)
+                Ok(LoginResult::Accepted(identity, renewed)) => {
+                    cookies.extend(renewed.into_iter().chain(route.cookie.clone()));
+                    match self
+                        .exchange(connection, request, &route, identity, is_grpc, &access)
                         .await
+                    {
+                        Ok(response) => Ok(response),
+                        Err(ExchangeError::Unprocessed(error)) if is_http2 => {
+                            access.answered(self.kind, error.status.as_u16(), error.reason);
+                            return Err(h2::Reason::REFUSED_STREAM.into());
+                        }
+                        Err(ExchangeError::Unprocessed(error) | ExchangeError::Other(error)) => {
+                            Err(error)
+                        }
+                    }
                 }
                 Ok(LoginResult::Rejected(mut response)) => {
                     let status = response.status();
@@ -154,11 +181,10 @@ impl Server {
             },
             Err(refusal) => Err(refusal),
         };
-        Ok(match result {
-            Ok(mut response) => {
+        let mut response = match result {
+            Ok(response) => {
                 access.answered(self.kind, response.status().as_u16(), None);
-                let lease = response.extensions_mut().remove();
-                response.map(|body| ResponseBody::target(body, lease, access))
+                response
             }
             Err(refusal) => {
                 access.answered(self.kind, refusal.status.as_u16(), refusal.reason);
@@ -169,18 +195,22 @@ impl Server {
                     refusal.response(ResponseBody::text(text, access), trace.id())
                 }
             }
-        })
+        };
+        // Also with an error, because the login service may no longer accept the previous cookie.
+        headers::add_cookies(response.headers_mut(), cookies);
+        Ok(response)
     }
 
     /// Queries the login service, if the route has one.
     async fn check_login(&self, route: &Route) -> Result<LoginResult, ErrorResponse> {
         let Some(query) = &route.login else {
-            return Ok(LoginResult::Accepted(HeaderMap::new()));
+            return Ok(LoginResult::Accepted(HeaderMap::new(), Vec::new()));
         };
         // Boxed, so that other requests reserve no memory for it.
         let answer = Box::pin(self.login.query(query)).await?;
         Ok(if answer.status().is_success() {
-            LoginResult::Accepted(query.copied_fields(answer.headers()))
+            let cookies = answer.headers().get_all(SET_COOKIE).iter().cloned();
+            LoginResult::Accepted(query.copied_fields(answer.headers()), cookies.collect())
         } else {
             LoginResult::Rejected(answer)
         })
@@ -194,42 +224,26 @@ impl Server {
         identity: HeaderMap,
         is_grpc: bool,
         access: &Arc<AccessLogEntry>,
-    ) -> Result<Response<ReceivedBody>, ErrorResponse> {
+    ) -> Result<Response<ResponseBody>, ExchangeError> {
         let version = request.version();
+        let fetched = request.method().is_safe().then(|| route.path.as_str());
         let upgrade = hop_by_hop::wanted_upgrade(request.headers(), version);
         let user_upgrade = Some(hyper::upgrade::on(&mut request)).filter(|_| upgrade.is_some());
+        let uses_http2 = is_grpc
+            || (route.prefers_http2
+                && upgrade.is_none()
+                && !hop_by_hop::authenticates_connection(request.headers()));
         // The extensions stay, because they contain the original case of header names.
         let (mut head, body) = request.into_parts();
-        let arrival = Arrival {
-            client: route.client.clone(),
-            target_scheme: route.scheme,
-            version,
-            replaces_host: route.replaces_host,
-            prefix: &route.prefix,
-        };
-        route.identity_fields.remove_from(&mut head.headers);
-        headers::to_target(
-            &mut head.headers,
-            &arrival,
-            route.host.clone(),
-            upgrade,
-            !body.is_end_stream(),
-        );
-        route
-            .mapping
-            .map_referer(&mut head.headers, &route.client, route.scheme);
-        // After the conversion, so that the client's `Connection` cannot remove these fields.
-        head.headers.extend(identity);
-        head.uri = Uri::from(route.path.clone());
-        head.version = Version::HTTP_11;
-        if is_grpc {
+        to_target(&mut head, route, identity, upgrade, !body.is_end_stream());
+        if uses_http2 {
             hop_by_hop::to_http2(&mut head, route.scheme.as_str()).map_err(|error| {
                 ErrorResponse::bad_request(format!("the URL cannot be forwarded: {error}"))
             })?;
         }
-        let body = RequestBody::new(Some(body), access.clone())
+        let body = UserBody::new(Some(body), access.clone())
             .without_trailers(route.identity_fields.clone());
-        let request = Request::from_parts(head, body);
+        let request = Request::from_parts(head, RequestBody::new(body));
         let reserved = (version < Version::HTTP_2).then_some(&connection.reserved);
         let target = &route.backend.target;
         let mut response = self
@@ -237,9 +251,70 @@ impl Server {
             .send(route, request, reserved, access)
             .await
             .map_err(|error| failure(&error, target))?;
-        route.mapping.to_user(response.headers_mut(), &route.client);
-        finish(connection, response, target, access, user_upgrade, version)
+        route
+            .mapping
+            .to_user(response.headers_mut(), &route.client, fetched);
+        let mut response = finish(connection, response, target, access, user_upgrade, version)?;
+        if route.is_open_preflight {
+            preflight::reduce_response(response.headers_mut());
+        }
+        if let Some(edits) = &route.response_headers {
+            edits.apply(response.headers_mut(), route.client.address);
+        }
+        Ok(response.map(|body| {
+            if route.is_open_preflight {
+                ResponseBody::text(None, access.clone())
+            } else {
+                ResponseBody::target(body, access.clone())
+            }
+        }))
     }
+}
+
+/// Converts the head of the user's request to that of an HTTP/1.1 request to the target.
+fn to_target(
+    head: &mut http::request::Parts,
+    route: &Route,
+    identity: HeaderMap,
+    upgrade: Option<HeaderValue>,
+    has_body: bool,
+) {
+    let arrival = Arrival {
+        client: route.client.clone(),
+        target_scheme: route.scheme,
+        version: head.version,
+        replaces_host: route.replaces_host,
+        prefix: &route.prefix,
+        adds_via: route.site.is_none(),
+    };
+    let fields = &mut head.headers;
+    route.identity_fields.remove_from(fields);
+    let has_target_origin =
+        headers::to_target(fields, &arrival, route.host.clone(), upgrade, has_body);
+    route
+        .mapping
+        .map_referer(fields, &route.client, route.scheme);
+    if route.site.is_some()
+        && has_target_origin
+        && !head.method.is_safe()
+        && route.scheme != route.client.scheme
+    {
+        headers::adapt_to_django(fields, &route.host);
+    }
+    // HTTP/2 needs no length, but some HTTP/1 servers answer 411 without one.
+    if !has_body
+        && head.version == Version::HTTP_2
+        && [Method::POST, Method::PUT, Method::PATCH].contains(&head.method)
+    {
+        fields.entry(CONTENT_LENGTH).or_insert(HeaderValue::from(0));
+    }
+    // After the conversion, so that the client's `Connection` cannot remove these fields.
+    fields.extend(identity);
+    if let Some(edits) = &route.request_headers {
+        edits.apply(fields, route.client.address);
+    }
+    head.uri = Uri::from(route.path.clone());
+    head.version = Version::HTTP_11;
 }
 
 /// Converts the target's response to the response for the user.
@@ -277,11 +352,23 @@ fn finish(
 }
 
 /// Converts an error to a response.
-fn failure(error: &SendError, target: &Target) -> ErrorResponse {
-    let (agent, error) = match error {
-        SendError::Dial(error) => return ErrorResponse::from(error),
-        SendError::Http(agent, error) => (agent, error),
-    };
+fn failure(error: &SendError, target: &Target) -> ExchangeError {
+    match error {
+        SendError::Dial(error) => ErrorResponse::from(error).into(),
+        SendError::Http(agent, error) if error.is_unprocessed() => {
+            ExchangeError::Unprocessed(ErrorResponse::new(
+                Reason::Overloaded,
+                format!(
+                    "{target} (through agent {agent}) refused the request without processing it: {}; repeat it",
+                    chain(error)
+                ),
+            ))
+        }
+        SendError::Http(agent, error) => broken_exchange(error, agent, target).into(),
+    }
+}
+
+fn broken_exchange(error: &HttpError, agent: &AgentRef, target: &Target) -> ErrorResponse {
     if causes(error).any(|cause| cause.is::<UserBodyError>()) {
         return ErrorResponse::bad_request("the request's body ended early");
     }

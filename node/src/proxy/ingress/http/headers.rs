@@ -2,13 +2,16 @@
 
 use std::net::IpAddr;
 
-use http::header::{Entry, HOST, HeaderMap, HeaderName, HeaderValue, ORIGIN, VIA};
+use http::header::{
+    CACHE_CONTROL, Entry, HOST, HeaderMap, HeaderName, HeaderValue, ORIGIN, REFERER, SET_COOKIE,
+    VIA,
+};
 use http::{StatusCode, Version};
 use mesh_proto::target::Target;
 
 use super::forwarded::Client;
 use super::path::Scheme;
-use crate::http::hop_by_hop;
+use crate::http::{hop_by_hop, web};
 
 /// The user's token for the ingress. Never forwarded.
 pub(super) const X_MESH_TOKEN: HeaderName = HeaderName::from_static("x-mesh-token");
@@ -34,34 +37,80 @@ pub(super) struct Arrival<'a> {
     pub(super) replaces_host: bool,
     /// The part of the path that is not forwarded. Empty if the path is unchanged.
     pub(super) prefix: &'a str,
+    /// Not at a site, because servers such as nginx do not compress for a request with `Via`.
+    pub(super) adds_via: bool,
 }
 
 /// Converts the header fields of a user's request to those of the request to the target. `has_body`
-/// is true if there is or may be a body.
+/// is true if there is or may be a body. Returns whether `Origin` was replaced by that of the target.
 pub(super) fn to_target(
     headers: &mut HeaderMap,
     arrival: &Arrival<'_>,
     host: HeaderValue,
     upgrade: Option<HeaderValue>,
     has_body: bool,
-) {
+) -> bool {
     hop_by_hop::to_target(headers, arrival.version, upgrade, has_body);
     headers.remove(X_MESH_TOKEN);
     // Fails only far above the limit of fields in a request.
     let _ = headers.try_reserve(ADDED_FIELDS);
-    append(headers, VIA, via(arrival.version));
+    if arrival.adds_via {
+        append(headers, VIA, via(arrival.version));
+    }
     arrival.client.write_fields(headers, arrival.prefix);
     // Applications that compare `Origin` with `Host` must accept their own pages.
-    if arrival.replaces_host
-        && headers
-            .get(ORIGIN)
-            .is_some_and(|origin| arrival.client.is_own_origin(origin))
-        && let Ok(host) = host.to_str()
-        && let Ok(origin) = HeaderValue::try_from(format!("{}://{host}", arrival.target_scheme))
-    {
-        headers.insert(ORIGIN, origin);
-    }
+    let is_own = |origin| arrival.replaces_host && arrival.client.is_own_origin(origin);
+    let origin = headers
+        .get(ORIGIN)
+        .filter(|origin| is_own(*origin))
+        .and_then(|_| {
+            format!("{}://{}", arrival.target_scheme, host.to_str().ok()?)
+                .try_into()
+                .ok()
+        });
     headers.insert(HOST, host);
+    origin
+        .map(|origin| headers.insert(ORIGIN, origin))
+        .is_some()
+}
+
+/// Replaces the mapped `Origin` of a request for Django, which it recognizes by its cookie.
+///
+/// Django compares the scheme of `Origin` with its own. `runserver` takes that from the connection and gunicorn from
+/// `X-Forwarded-Proto`, so no value suits both. Without `Origin`, Django checks `Referer`, and only under HTTPS. Other
+/// applications may require `Origin`, or a true `X-Forwarded-Proto`.
+pub(super) fn adapt_to_django(headers: &mut HeaderMap, host: &HeaderValue) {
+    let mut names =
+        web::cookies(headers).filter_map(|cookie| cookie.split(|byte| *byte == b'=').next());
+    if !names.any(|name| name.ends_with(b"csrftoken")) {
+        return;
+    }
+    drop(names);
+    let page = headers
+        .get(REFERER)
+        .and_then(|url| url.to_str().ok()?.splitn(4, '/').nth(3));
+    let referer = format!(
+        "https://{}/{}",
+        host.to_str().unwrap_or_default(),
+        page.unwrap_or_default()
+    );
+    if let Ok(referer) = referer.try_into() {
+        headers.insert(REFERER, referer);
+        headers.remove(ORIGIN);
+    }
+}
+
+/// Adds cookies of the ingress or a login service to a response, which a shared cache then must not store.
+pub(super) fn add_cookies(headers: &mut HeaderMap, cookies: Vec<HeaderValue>) {
+    if !cookies.is_empty() {
+        append(headers, CACHE_CONTROL, HeaderValue::from_static("private"));
+        // First, so that the target's own cookie of the same name wins, as after a logout.
+        let own: Vec<_> = headers.get_all(SET_COOKIE).iter().cloned().collect();
+        headers.remove(SET_COOKIE);
+        for cookie in cookies.into_iter().chain(own) {
+            headers.append(SET_COOKIE, cookie);
+        }
+    }
 }
 
 /// Converts the header fields of a target's response to those of the response to the user.

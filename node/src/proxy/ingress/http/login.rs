@@ -10,7 +10,7 @@ use super::forwarded::Client;
 use super::respond::ErrorResponse;
 use super::route::requested;
 use super::site_path::PathReadings;
-use crate::config::LoginService;
+use crate::config::{HeaderEdits, LoginService};
 use crate::http::body::ReceivedBody;
 use crate::http::web;
 use crate::http::{hop_by_hop, request_target};
@@ -112,6 +112,13 @@ impl IdentityFields {
             }
         }
         Self(names)
+    }
+
+    /// Adds the fields that a site sets or removes itself.
+    pub(super) fn with_edits(mut self, edits: Option<&HeaderEdits>) -> Self {
+        self.0
+            .extend(edits.into_iter().flat_map(HeaderEdits::names).cloned());
+        self
     }
 
     /// Also removes names that differ only in punctuation, because CGI and PHP do not distinguish them.

@@ -15,6 +15,7 @@ use mesh_proto::target::Target;
 use tokio::time::Instant;
 
 use super::path::Scheme;
+use crate::config::TargetTlsName;
 use crate::proxy::router::StreamWaits;
 
 /// The number of idle connections that a key can always keep.
@@ -30,20 +31,13 @@ pub(super) const SURPLUS_IDLE_MAX: Duration = Duration::from_secs(1);
 /// address, which only a new dial detects.
 pub(super) const AGE_MAX: Duration = Duration::from_secs(10);
 
-/// The maximum idle time of a connection for requests that cannot be repeated, if the target does
-/// not specify its own limit. Many services close idle connections after 5 s.
-const IDLE_MAX: Duration = Duration::from_secs(2);
-
-/// The margin before a target's own limit, because the target may close the connection earlier than
-/// expected here.
-const KEEP_ALIVE_MARGIN: Duration = Duration::from_secs(1);
-
 /// The properties that requests must share to use the same connection.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(super) struct PoolKey {
     pub(super) agent: AgentRef,
     pub(super) target: Target,
     pub(super) scheme: Scheme,
+    pub(super) tls_name: TargetTlsName,
     pub(super) principal: Principal,
 }
 
@@ -52,18 +46,11 @@ struct Idle<C> {
     connection: C,
     since: Instant,
     opened: Instant,
-    /// The limit that the target specified in `Keep-Alive: timeout=…`.
-    keep_alive: Option<Duration>,
 }
 
 impl<C> Idle<C> {
-    fn may_serve(&self, now: Instant, is_repeatable: bool) -> bool {
-        let idle_max = match self.keep_alive {
-            Some(limit) => limit.saturating_sub(KEEP_ALIVE_MARGIN),
-            None => IDLE_MAX,
-        };
-        now.duration_since(self.opened) < AGE_MAX
-            && (is_repeatable || now.duration_since(self.since) < idle_max)
+    fn is_too_old(&self, now: Instant) -> bool {
+        now.duration_since(self.opened) >= AGE_MAX
     }
 }
 
@@ -158,7 +145,6 @@ impl<C> Pool<C> {
         key: PoolKey,
         connection: C,
         opened: Instant,
-        keep_alive: Option<Duration>,
         now: Instant,
     ) -> Option<C> {
         let age = now.duration_since(opened);
@@ -186,7 +172,6 @@ impl<C> Pool<C> {
             connection,
             since: now,
             opened,
-            keep_alive,
         });
         if list.idle.len() > list.limit {
             list.closed += 1;
@@ -196,32 +181,36 @@ impl<C> Pool<C> {
         None
     }
 
-    /// Removes and returns the connection that became idle last, if it can serve the request. Closes those that are too
+    /// Removes and returns the connection that became idle last, if `may_serve` accepts it. Closes those that are too
     /// old on the way.
-    pub(super) fn take(&mut self, key: &PoolKey, is_repeatable: bool, now: Instant) -> Option<C> {
+    pub(super) fn take(
+        &mut self,
+        key: &PoolKey,
+        may_serve: impl Fn(&C) -> bool,
+        now: Instant,
+    ) -> Option<C> {
         let list = self.by_key.get_mut(key)?;
-        while list
-            .idle
-            .pop_back_if(|idle| !idle.may_serve(now, true))
-            .is_some()
-        {
+        while list.idle.pop_back_if(|idle| idle.is_too_old(now)).is_some() {
             self.count -= 1;
         }
         if list.idle.is_empty() && list.closed > 0 {
             list.closed -= 1;
             list.limit += 1;
         }
-        let taken = list
-            .idle
-            .pop_back_if(|idle| idle.may_serve(now, is_repeatable))?;
+        let taken = list.idle.pop_back_if(|idle| may_serve(&idle.connection))?;
         self.count -= 1;
         Some(taken.connection)
     }
 
     /// Like [`Self::take`], for a request on another shard. The pool forgets a key whose last connection it gives away.
-    pub(super) fn give(&mut self, key: &PoolKey, is_repeatable: bool, now: Instant) -> Option<C> {
+    pub(super) fn give(
+        &mut self,
+        key: &PoolKey,
+        may_serve: impl Fn(&C) -> bool,
+        now: Instant,
+    ) -> Option<C> {
         self.by_key.get(key)?.idle.back()?;
-        let taken = self.take(key, is_repeatable, now);
+        let taken = self.take(key, may_serve, now);
         if self
             .by_key
             .get(key)
@@ -237,14 +226,17 @@ impl<C> Pool<C> {
     pub(super) fn shared(&self, key: &PoolKey, now: Instant) -> impl Iterator<Item = &C> {
         let list = self.by_key.get(key).into_iter();
         list.flat_map(|list| &list.idle)
-            .filter(move |idle| idle.may_serve(now, true))
+            .filter(move |idle| !idle.is_too_old(now))
             .map(|idle| &idle.connection)
     }
 
     /// Removes connections that are too old, or for which `is_useless` returns true.
-    pub(super) fn sweep(&mut self, now: Instant, is_useless: impl Fn(&C) -> bool) -> Vec<C> {
-        let removed =
-            self.remove(|idle| !idle.may_serve(now, true) || is_useless(&idle.connection));
+    pub(super) fn sweep(
+        &mut self,
+        now: Instant,
+        mut is_useless: impl FnMut(&mut C) -> bool,
+    ) -> Vec<C> {
+        let removed = self.remove(|idle| is_useless(&mut idle.connection) || idle.is_too_old(now));
         // All connections of a busy key can be in use at this moment, so its list ends only in steps.
         self.by_key.retain(|_, list| {
             list.closed = 0;
@@ -290,11 +282,11 @@ impl<C> Pool<C> {
         self.evict(|_| true)
     }
 
-    fn remove(&mut self, is_removed: impl Fn(&Idle<C>) -> bool) -> Vec<C> {
+    fn remove(&mut self, mut is_removed: impl FnMut(&mut Idle<C>) -> bool) -> Vec<C> {
         let mut removed = Vec::new();
         for list in self.by_key.values_mut() {
             let mut idle = Vec::from(std::mem::take(&mut list.idle));
-            let extracted = idle.extract_if(.., |idle| is_removed(idle));
+            let extracted = idle.extract_if(.., &mut is_removed);
             removed.extend(extracted.map(|idle| idle.connection));
             list.idle = idle.into();
         }
@@ -320,6 +312,7 @@ mod tests {
             agent: agent.parse().unwrap(),
             target: "127.0.0.1:80".parse().unwrap(),
             scheme: Scheme::Http,
+            tls_name: TargetTlsName::Own,
             principal: "user:alice".parse().unwrap(),
         }
     }
@@ -330,10 +323,10 @@ mod tests {
 
     /// Serves `requests` at the same time, and returns the number of dials.
     fn burst(pool: &mut Pool<()>, requests: usize, now: Instant) -> usize {
-        let reused = (0..requests).filter_map(|_| pool.take(&key("a1"), true, now));
+        let reused = (0..requests).filter_map(|_| pool.take(&key("a1"), |_| true, now));
         let dials = requests - reused.count();
         for _ in 0..requests {
-            pool.put(key("a1"), (), now, None, now);
+            pool.put(key("a1"), (), now, now);
         }
         dials
     }
@@ -343,40 +336,19 @@ mod tests {
     }
 
     #[test]
-    fn idle_connections_are_reused_within_their_limits() {
-        // The target's own limit, the idle time and the age in seconds, and whether the connection serves a request
-        // that can be repeated, and one that cannot.
-        for (keep_alive, idle, age, repeatable, other) in [
-            (None, 0.0, 0.0, true, true),
-            (None, 1.9, 5.0, true, true),
-            (None, 2.0, 5.0, true, false),
-            (None, 2.0, 9.9, true, false),
-            (None, 0.1, 10.0, false, false),
-            (Some(5), 3.9, 5.0, true, true),
-            (Some(5), 4.0, 5.0, true, false),
-            (Some(1), 0.0, 5.0, true, false),
-            (Some(0), 0.0, 5.0, true, false),
-            (Some(600), 9.0, 9.9, true, true),
+    fn connections_are_reused_until_they_are_too_old() {
+        let opened = Instant::now();
+        for (age, may_serve, is_taken, count) in [
+            (9.9, true, true, 0),
+            (9.9, false, false, 1),
+            (10.0, true, false, 0),
         ] {
-            let now = Instant::now() + seconds(60.0);
-            for (is_repeatable, expected) in [(true, repeatable), (false, other)] {
-                let mut pool = pool();
-                let opened = now - seconds(age);
-                let since = now - seconds(idle);
-                let keep_alive = keep_alive.map(Duration::from_secs);
-                assert_eq!(
-                    pool.put(key("a1"), 7, opened, keep_alive, since),
-                    (since - opened >= AGE_MAX).then_some(7)
-                );
-                let taken = pool.take(&key("a1"), is_repeatable, now);
-                assert_eq!(
-                    taken.is_some(),
-                    expected,
-                    "{keep_alive:?}, idle {idle}, age {age}, {is_repeatable}"
-                );
-                assert_eq!(pool.count == 0, taken.is_some() || now - opened >= AGE_MAX);
-            }
+            let mut pool = pool();
+            assert_eq!(pool.put(key("a1"), 7, opened, opened), None);
+            let taken = pool.take(&key("a1"), |_| may_serve, opened + seconds(age));
+            assert_eq!((taken.is_some(), pool.count), (is_taken, count), "{age}");
         }
+        assert_eq!(pool().put(key("a1"), 7, opened, opened + AGE_MAX), Some(7));
     }
 
     #[test]
@@ -384,14 +356,14 @@ mod tests {
         let now = Instant::now();
         let mut pool = pool();
         for number in 0..PER_KEY_MIN {
-            assert_eq!(pool.put(key("a1"), number, now, None, now), None);
+            assert_eq!(pool.put(key("a1"), number, now, now), None);
         }
-        assert_eq!(pool.put(key("a1"), 99, now, None, now), Some(0));
-        assert_eq!(pool.take(&key("a2"), true, now), None);
-        assert_eq!(pool.take(&key("a1"), true, now), Some(99));
+        assert_eq!(pool.put(key("a1"), 99, now, now), Some(0));
+        assert_eq!(pool.take(&key("a2"), |_| true, now), None);
+        assert_eq!(pool.take(&key("a1"), |_| true, now), Some(99));
         assert_eq!(pool.count, PER_KEY_MIN - 1);
         for number in (1..PER_KEY_MIN).rev() {
-            assert_eq!(pool.take(&key("a1"), true, now), Some(number));
+            assert_eq!(pool.take(&key("a1"), |_| true, now), Some(number));
         }
         pool.sweep(now, |_| false);
         assert!(pool.is_empty());
@@ -402,7 +374,7 @@ mod tests {
         let now = Instant::now();
         let mut pool = pool();
         for (agent, number) in [("a1", 1), ("a1", 2), ("a2", 3), ("a3", 4)] {
-            assert_eq!(pool.put(key(agent), number, now, None, now), None);
+            assert_eq!(pool.put(key(agent), number, now, now), None);
         }
         assert_eq!(pool.sweep(now, |number| *number == 2), [2]);
         assert_eq!(pool.evict(|key| key.agent.as_str() == "a1"), [1]);
@@ -410,9 +382,9 @@ mod tests {
         old.sort_unstable();
         assert_eq!(old, [3, 4]);
         assert!(pool.is_empty());
-        pool.put(key("a1"), 5, now, None, now);
+        pool.put(key("a1"), 5, now, now);
         assert_eq!(pool.close(), [5]);
-        assert_eq!(pool.put(key("a1"), 6, now, None, now), Some(6));
+        assert_eq!(pool.put(key("a1"), 6, now, now), Some(6));
         assert!(pool.is_empty());
     }
 
@@ -423,11 +395,11 @@ mod tests {
         let mut pools = [Pool::new(limits.clone()), Pool::new(limits)];
         for number in 0..CONNECTIONS_MAX {
             let agent = key(&format!("a{}", number / PER_KEY_MIN));
-            assert_eq!(pools[number % 2].put(agent, number, now, None, now), None);
+            assert_eq!(pools[number % 2].put(agent, number, now, now), None);
         }
-        assert_eq!(pools[0].put(key("b"), 0, now, None, now), Some(0));
+        assert_eq!(pools[0].put(key("b"), 0, now, now), Some(0));
         assert_eq!(pools[1].evict(|_| true).len(), CONNECTIONS_MAX / 2);
-        assert_eq!(pools[0].put(key("b"), 0, now, None, now), None);
+        assert_eq!(pools[0].put(key("b"), 0, now, now), None);
     }
 
     #[test]
@@ -465,9 +437,9 @@ mod tests {
         burst(&mut pool, 500, start);
         burst(&mut pool, 500, start);
         let expired = [4.9, 7.5, 9.99].map(|age| {
-            while pool.take(&key("a1"), true, start).is_some() {}
+            while pool.take(&key("a1"), |_| true, start).is_some() {}
             let opened = (0..500).map(|number| start + Duration::from_micros(number));
-            let put = |opened| pool.put(key("a1"), (), opened, None, opened + seconds(age));
+            let put = |opened| pool.put(key("a1"), (), opened, opened + seconds(age));
             opened.filter_map(put).count()
         });
         let is_spread = matches!(expired, [0, 200..300, 490..=500]);
@@ -478,9 +450,9 @@ mod tests {
     fn a_pool_forgets_a_key_that_it_has_given_away() {
         let (now, mut pool) = (Instant::now(), pool());
         burst(&mut pool, 1, now);
-        assert!(pool.take(&key("a1"), true, now).is_some() && pool.knows(&key("a1")));
+        assert!(pool.take(&key("a1"), |_| true, now).is_some() && pool.knows(&key("a1")));
         burst(&mut pool, 1, now);
-        assert!(pool.give(&key("a1"), true, now).is_some() && !pool.knows(&key("a1")));
+        assert!(pool.give(&key("a1"), |_| true, now).is_some() && !pool.knows(&key("a1")));
         assert_eq!(pool.limits.reserved.load(Ordering::Relaxed), 0);
     }
 }

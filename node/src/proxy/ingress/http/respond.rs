@@ -1,5 +1,7 @@
 //! Responses of the mesh itself.
 
+use std::net::IpAddr;
+
 use http::header::{
     ALLOW, CACHE_CONTROL, CONNECTION, CONTENT_TYPE, HeaderName, HeaderValue, LOCATION, RETRY_AFTER,
     WWW_AUTHENTICATE,
@@ -102,15 +104,37 @@ impl ErrorResponse {
         }
     }
 
-    /// The user must authenticate, and may enter the token in the dialog of a browser.
-    pub(super) fn unauthorized_at_site(error: AuthError) -> Self {
+    /// The client's address is not in the `allow_from` of `owner`.
+    pub(super) fn not_admitted(client: Option<IpAddr>, owner: &str) -> Self {
+        let client = client.map_or_else(|| "unknown".to_owned(), |client| client.to_string());
+        Self::new(
+            Reason::NotAllowed,
+            format!("the client's address ({client}) is not in the allow_from of this {owner}"),
+        )
+    }
+
+    /// A WebDAV request would reach a path that is not published in the same way as its own.
+    pub(super) fn outside_site() -> Self {
+        Self::new(
+            Reason::NotAllowed,
+            "the Destination is ambiguous or has another target, or the request involves a path with other access rules: download and upload the files instead",
+        )
+    }
+
+    /// The user must authenticate for `path`, and may enter the token in the dialog of a browser.
+    pub(super) fn unauthorized_at_site(error: AuthError, path: &str) -> Self {
         // After a 401, a browser would discard its valid password, so any page could log the user out.
         if error == AuthError::CrossSite {
             return Self::new(Reason::NotAllowed, error.to_string());
         }
         let mut response = Self::unauthorized(error);
+        // Clients of a container registry take the realm of a Bearer challenge for the URL of a token service.
+        if path == "/v2" || path.starts_with("/v2/") {
+            response.fields.clear();
+        }
+        // First, because some clients read only one challenge.
         let challenge = HeaderValue::from_static(web::BASIC_CHALLENGE);
-        response.fields.push((WWW_AUTHENTICATE, challenge));
+        response.fields.insert(0, (WWW_AUTHENTICATE, challenge));
         response
     }
 

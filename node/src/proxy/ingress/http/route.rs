@@ -1,23 +1,26 @@
 //! Authenticates a request, and finds its target. The result does not depend on the connected agents.
 
+use std::sync::Arc;
+
 use http::uri::{Authority, PathAndQuery};
 use http::{HeaderMap, HeaderValue, Method, Request, Version};
 use mesh_proto::principal::Principal;
 use mesh_proto::refusal::Reason;
-use mesh_proto::site::SiteTable;
+use mesh_proto::site::{NameMatch, SiteTable};
 
 use super::Server;
 use super::access::AccessLogEntry;
 use super::exchange::UserConnection;
 use super::forwarded::Client;
-use super::headers;
 use super::hosts::{self, Hosts};
 use super::login::{IdentityFields, LoginQuery};
 use super::path::{self, PathError, Scheme};
 use super::respond::ErrorResponse;
 use super::site_path::{PathReadings, UrlMapping};
+use super::{headers, preflight, webdav};
 use crate::config::{
-    AgentSelector, AuthSpec, Authorities, Backend, IngressProtocol, Site, SiteScheme,
+    AgentSelector, AuthSpec, Authorities, Backend, HeaderEdits, IngressProtocol, Site, SiteScheme,
+    TargetTlsName,
 };
 use crate::http::body::ReceivedBody;
 use crate::http::web;
@@ -30,12 +33,19 @@ pub(super) struct Route {
     pub(super) client: Client,
     pub(super) principal: Principal,
     pub(super) login: Option<LoginQuery>,
+    /// The request is a CORS preflight that passes without credentials.
+    pub(super) is_open_preflight: bool,
+    /// A `Set-Cookie` for the response.
+    pub(super) cookie: Option<HeaderValue>,
     pub(super) identity_fields: IdentityFields,
     /// The name and path of the site, as in the config.
     pub(super) site: Option<String>,
     pub(super) backend: Backend,
     /// The scheme of the request to the target.
     pub(super) scheme: Scheme,
+    pub(super) tls_name: TargetTlsName,
+    /// Whether requests other than gRPC calls also use HTTP/2.
+    pub(super) prefers_http2: bool,
     /// The `Host` that the target receives.
     pub(super) host: HeaderValue,
     /// Whether `host` is the target's own, and not the requested one.
@@ -45,6 +55,8 @@ pub(super) struct Route {
     /// The part of the requested path that is not forwarded.
     pub(super) prefix: String,
     pub(super) mapping: UrlMapping,
+    pub(super) request_headers: Option<Arc<HeaderEdits>>,
+    pub(super) response_headers: Option<Arc<HeaderEdits>>,
 }
 
 /// The inputs of the search for a route.
@@ -54,6 +66,7 @@ struct Lookup<'a> {
     connection: &'a UserConnection,
     access: &'a AccessLogEntry,
     client: Client,
+    is_preflight: bool,
 }
 
 impl Server {
@@ -110,12 +123,16 @@ impl Server {
         if let Some(address) = client.address {
             access.set_client(address);
         }
+        if !config.allow_from.admits(client.address) {
+            return Err(ErrorResponse::not_admitted(client.address, "ingress"));
+        }
         let lookup = Lookup {
             server: self,
             settings: &settings,
             connection,
             access,
             client,
+            is_preflight: preflight::is_preflight(request),
         };
         if !is_sites {
             return lookup.by_path(request, host.as_ref());
@@ -161,10 +178,12 @@ impl Lookup<'_> {
             PathError::Malformed(why) => ErrorResponse::bad_path(&why),
         })?;
         let client = self.client;
-        Ok(Route {
+        let route = Route {
             login: login
                 .map(|login| LoginQuery::new(login, request, &client, client.host()))
                 .transpose()?,
+            is_open_preflight: false,
+            cookie: None,
             identity_fields: IdentityFields::new(login, None),
             client,
             principal,
@@ -178,10 +197,20 @@ impl Lookup<'_> {
                 send_proxy: None,
             },
             scheme: path.scheme,
+            tls_name: TargetTlsName::Own,
+            prefers_http2: false,
             path: path.rest,
             prefix: path.prefix,
             mapping: UrlMapping::default(),
-        })
+            request_headers: None,
+            response_headers: None,
+        };
+        if webdav::has_urls(request.headers()) {
+            let mapping = UrlMapping::new(&route.prefix, Some("/"), None);
+            let map_path = |path: &str| mapping.to_target(path).or_else(|| Some(path.to_owned()));
+            webdav::map_urls(request, &route, map_path)?;
+        }
+        Ok(route)
     }
 
     fn by_site(
@@ -213,23 +242,32 @@ impl Lookup<'_> {
             .backend(found.covered)
             .ok_or_else(|| ErrorResponse::no_site(name))?;
         self.access.set_site(&site.label);
+        if !site.allow_from.admits(self.client.address) {
+            return Err(ErrorResponse::not_admitted(self.client.address, "site"));
+        }
         let scheme = match site.scheme {
             SiteScheme::Http => Scheme::Http,
             SiteScheme::Https => Scheme::Https,
             SiteScheme::Passthrough => return Err(ErrorResponse::misdirected(name)),
         };
-        let mapping = UrlMapping::new(
-            &site.path,
-            site.target_path.as_deref(),
-            site.target_host.clone(),
-        );
+        let mapping = mapping_of(site).with_listener(scheme, backend.target.port());
         self.check_path(path, site, &mapping, found.sites())?;
         let path = mapping
             .to_target(requested(request))
             .and_then(|path| path.try_into().ok());
         let path =
             path.ok_or_else(|| ErrorResponse::bad_request("the path cannot be forwarded"))?;
-        let principal = self.authenticate(request, site, name)?;
+        let needs_credentials = matches!(self.auth(site), AuthSpec::Tokens(_) | AuthSpec::Login(_));
+        let is_open_preflight = site.open_preflight && needs_credentials && self.is_preflight;
+        let auth = if is_open_preflight {
+            &AuthSpec::Open
+        } else {
+            self.auth(site)
+        };
+        let (principal, cookie) = self.authenticate(request, auth, name)?;
+        if is_open_preflight {
+            preflight::reduce_request(request.headers_mut());
+        }
         self.access.set_principal(&principal);
         let config = &self.settings.config;
         let auths = || {
@@ -237,7 +275,7 @@ impl Lookup<'_> {
             of_sites.chain([&config.auth])
         };
         auth::remove_tokens(auths(), request.headers_mut());
-        let login = self.auth(site).login();
+        let login = auth.login();
         let query = login.map(|login| {
             LoginQuery::new(
                 login,
@@ -250,27 +288,90 @@ impl Lookup<'_> {
                 )),
             )
         });
-        Ok(Route {
+        let route = Route {
             login: query.transpose()?,
-            identity_fields: IdentityFields::new(login, auths().filter_map(AuthSpec::login)),
-            client: self.client,
+            is_open_preflight,
+            cookie,
+            identity_fields: IdentityFields::new(login, auths().filter_map(AuthSpec::login))
+                .with_edits(site.request_headers.as_deref()),
+            client: self.client.clone(),
             principal,
             site: Some(site.label.clone()),
             backend,
             scheme,
+            tls_name: site.target_tls_name.clone(),
+            prefers_http2: site.target_http2,
             host: site.target_host.clone().unwrap_or(host),
             replaces_host: site.target_host.is_some(),
             path,
             prefix: mapping.removed_prefix().to_owned(),
             mapping,
-        })
+            request_headers: site.request_headers.clone(),
+            response_headers: site.response_headers.clone(),
+        };
+        if webdav::has_urls(request.headers()) {
+            let is_transfer = webdav::is_transfer(request.method());
+            let reaches_protected = |path: &str| {
+                let readings = PathReadings::new(path);
+                is_transfer
+                    && found.sites().any(|other| {
+                        self.is_protected(other, site) && readings.may_contain(&other.path)
+                    })
+            };
+            if reaches_protected(request.uri().path()) {
+                return Err(ErrorResponse::outside_site());
+            }
+            let map_path = |path: &str| {
+                self.second_path(path, site, &found)
+                    .filter(|_| !reaches_protected(path))
+            };
+            webdav::map_urls(request, &route, map_path)?;
+        }
+        Ok(route)
+    }
+
+    /// Maps a path that a request to `own` names in a header field, if the client could also request it.
+    fn second_path(
+        &self,
+        requested: &str,
+        own: &Site,
+        found: &NameMatch<'_, Site>,
+    ) -> Option<String> {
+        let is_whole_target = !mapping_of(own).has_prefix()
+            && found.sites().all(|other| !self.is_protected(other, own));
+        let path = requested
+            .split('?')
+            .next()
+            .filter(|path| path.starts_with('/'));
+        let Some((path, site)) = path.and_then(|path| Some((path, found.for_path(path)?))) else {
+            return is_whole_target.then(|| requested.to_owned());
+        };
+        let is_same_server = site.backend(found.covered) == own.backend(found.covered)
+            && (site.scheme, &site.target_host, &site.request_headers)
+                == (own.scheme, &own.target_host, &own.request_headers);
+        if !is_same_server {
+            return is_whole_target.then(|| requested.to_owned());
+        }
+        let mapping = mapping_of(site);
+        self.check_path(path, site, &mapping, found.sites()).ok()?;
+        mapping
+            .to_target(requested)
+            .filter(|_| !self.is_protected(site, own))
+    }
+
+    /// Whether a client of `own` may lack the right to use `other`.
+    fn is_protected(&self, other: &Site, own: &Site) -> bool {
+        let has_other_auth = self.auth(other) != self.auth(own)
+            || (self.is_preflight && own.open_preflight && !other.open_preflight);
+        (*self.auth(other) != AuthSpec::Open && has_other_auth)
+            || !other.allow_from.admits(self.client.address)
     }
 
     fn auth<'a>(&'a self, site: &'a Site) -> &'a AuthSpec {
         site.auth_at(&self.settings.config)
     }
 
-    /// Rejects a path that the target could resolve to one outside the site, or to that of a site with other `auth`.
+    /// Rejects a path that the target could resolve to one outside the site, or to that of a site with other access.
     fn check_path<'a>(
         &self,
         path: &str,
@@ -280,11 +381,7 @@ impl Lookup<'_> {
     ) -> Result<(), ErrorResponse> {
         let mut protected = same_name
             .into_iter()
-            .filter(|other| {
-                other.path != site.path
-                    && *self.auth(other) != AuthSpec::Open
-                    && self.auth(other) != self.auth(site)
-            })
+            .filter(|other| self.is_protected(other, site))
             .peekable();
         if !mapping.has_prefix() && protected.peek().is_none() {
             return Ok(());
@@ -305,24 +402,25 @@ impl Lookup<'_> {
         Ok(())
     }
 
+    /// Returns the principal, and a `Set-Cookie` for the response.
     fn authenticate(
         &self,
         request: &mut Request<ReceivedBody>,
-        site: &Site,
+        auth: &AuthSpec,
         name: &str,
-    ) -> Result<Principal, ErrorResponse> {
+    ) -> Result<(Principal, Option<HeaderValue>), ErrorResponse> {
         let (ingress, tls) = (&self.server.ingress, &self.connection.tls);
-        match (self.auth(site), &tls.client_ca) {
+        match (auth, &tls.client_ca) {
             // The login service is queried later, with `Route::login`.
-            (AuthSpec::Open | AuthSpec::Login(_), None) => Ok(ingress.principal(None)),
+            (AuthSpec::Open | AuthSpec::Login(_), None) => Ok((ingress.principal(None), None)),
             (AuthSpec::Tokens(tokens), None) => {
                 let method = request.method().clone();
-                auth::by_token_or_password(tokens, &method, request.headers_mut(), |origin| {
+                auth::at_site(tokens, name, &method, request.headers_mut(), |origin| {
                     self.client.is_own_origin(origin)
                 })
-                .map_err(ErrorResponse::unauthorized_at_site)
+                .map_err(|error| ErrorResponse::unauthorized_at_site(error, request.uri().path()))
             }
-            (AuthSpec::ClientCa(required), _) => self.by_certificate(required, name),
+            (AuthSpec::ClientCa(required), _) => Ok((self.by_certificate(required, name)?, None)),
             (AuthSpec::Open | AuthSpec::Tokens(_) | AuthSpec::Login(_), Some(_)) => {
                 self.connection.closing.cancel();
                 Err(ErrorResponse::misdirected(name))
@@ -349,6 +447,14 @@ impl Lookup<'_> {
         }
         Ok(self.server.ingress.principal(client.identity.as_ref()))
     }
+}
+
+fn mapping_of(site: &Site) -> UrlMapping {
+    UrlMapping::new(
+        &site.path,
+        site.target_path.as_deref(),
+        site.target_host.clone(),
+    )
 }
 
 pub(super) fn requested(request: &Request<ReceivedBody>) -> &str {

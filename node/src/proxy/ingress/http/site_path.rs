@@ -4,6 +4,7 @@
 use http::header::{
     CONTENT_LOCATION, Entry, HeaderMap, HeaderName, HeaderValue, LOCATION, REFERER, SET_COOKIE,
 };
+use http::uri::Authority;
 use percent_encoding::percent_decode_str;
 
 use super::forwarded::Client;
@@ -32,6 +33,14 @@ impl PathReadings {
         self.0.iter().flatten().any(|segment| segment == "..")
     }
 
+    /// Whether the path could be read as a directory above `other`.
+    pub(super) fn may_contain(&self, other: &str) -> bool {
+        let other = segments(other);
+        self.0
+            .iter()
+            .any(|reading| reading.len() < other.len() && other.starts_with(reading))
+    }
+
     /// Whether the path, which belongs to the site at `own`, could also be read as one of the site at `other`.
     pub(super) fn may_belong_to(&self, other: &str, own: &str) -> bool {
         let [other, own] =
@@ -55,6 +64,8 @@ pub(super) struct UrlMapping {
     path: String,
     target_path: String,
     target_host: Option<HeaderValue>,
+    /// The scheme of a site's target, and its port if the proxy knows it.
+    listener: Option<(Scheme, Option<u16>)>,
 }
 
 impl UrlMapping {
@@ -67,6 +78,15 @@ impl UrlMapping {
             path: path.trim_end_matches('/').to_owned(),
             target_path: target_path.unwrap_or(path).trim_end_matches('/').to_owned(),
             target_host,
+            listener: None,
+        }
+    }
+
+    /// Also maps the URLs that a target builds from the site's name and its own scheme and port.
+    pub(super) fn with_listener(self, scheme: Scheme, port: Option<u16>) -> Self {
+        Self {
+            listener: Some((scheme, port)),
+            ..self
         }
     }
 
@@ -101,20 +121,41 @@ impl UrlMapping {
         });
     }
 
-    /// Maps the URLs in the fields of a response.
-    pub(super) fn to_user(&self, headers: &mut HeaderMap, client: &Client) {
-        let maps_paths = self.path != self.target_path;
-        if maps_paths || self.target_host.is_some() {
-            for name in [LOCATION, CONTENT_LOCATION] {
-                rewrite(headers, name, |url| self.location(url, client));
-            }
+    /// Maps the URLs in the fields of a response. `fetched` is the target's path of a request that a redirect would repeat.
+    pub(super) fn to_user(&self, headers: &mut HeaderMap, client: &Client, fetched: Option<&str>) {
+        if self.listener.is_none() {
+            return;
         }
-        if maps_paths {
+        rewrite(headers, LOCATION, |url| self.location(url, client, fetched));
+        rewrite(headers, CONTENT_LOCATION, |url| {
+            self.location(url, client, None)
+        });
+        if self.path != self.target_path {
             rewrite(headers, SET_COOKIE, |cookie| self.cookie(cookie));
         }
     }
 
-    fn location(&self, url: &str, client: &Client) -> Option<String> {
+    /// Whether a URL has the client's host name, but the scheme of the target, and its port or the client's.
+    fn is_of_listener(&self, scheme: &str, authority: &str, client: &Client) -> Option<bool> {
+        let (own_scheme, own_port) = self.listener?;
+        let (url, requested) = (
+            Authority::try_from(authority).ok()?,
+            Authority::try_from(client.host()?).ok()?,
+        );
+        let port = url.port_u16().unwrap_or(own_scheme.default_port());
+        let enforces_tls = (own_scheme, client.scheme, port) == (Scheme::Https, Scheme::Http, 443);
+        Some(
+            scheme
+                .strip_suffix(':')?
+                .eq_ignore_ascii_case(own_scheme.as_str())
+                && url.host().eq_ignore_ascii_case(requested.host())
+                && (own_port.is_none_or(|own| own == port)
+                    || url.port_u16() == requested.port_u16())
+                && !enforces_tls,
+        )
+    }
+
+    fn location(&self, url: &str, client: &Client, fetched: Option<&str>) -> Option<String> {
         let public_path = |path| replace_prefix(path, &self.target_path, &self.path);
         let is_path = |url: &str| url.starts_with('/') && !url[1..].starts_with(['/', '\\']);
         if is_path(url) {
@@ -141,15 +182,19 @@ impl UrlMapping {
                 host.eq_ignore_ascii_case(without_port),
             )
         };
+        // A target that insists on its scheme or port would redirect again and again.
+        let is_of_listener =
+            fetched != Some(path) && self.is_of_listener(scheme, authority, client) == Some(true);
         let path = public_path(path).unwrap_or_else(|| path.to_owned());
         let host = client.host()?;
         let target_host = self
             .target_host
             .as_ref()
             .and_then(|host| host.to_str().ok());
-        if target_host
-            .map(is_host)
-            .is_some_and(|(exactly, by_name)| exactly || by_name)
+        if is_of_listener
+            || target_host
+                .map(is_host)
+                .is_some_and(|(exactly, by_name)| exactly || by_name)
         {
             return Some(format!("{}://{host}{path}", client.scheme));
         }
@@ -197,7 +242,10 @@ fn replace_prefix(path: &str, from: &str, to: &str) -> Option<String> {
 
 /// Replaces the values of a field for which `map` returns a new one.
 fn rewrite(headers: &mut HeaderMap, name: HeaderName, map: impl Fn(&str) -> Option<String>) {
-    if let Entry::Occupied(mut entry) = headers.entry(name) {
+    // `entry` would make room for a missing field.
+    if headers.contains_key(&name)
+        && let Entry::Occupied(mut entry) = headers.entry(name)
+    {
         for value in entry.iter_mut() {
             let mapped = std::str::from_utf8(value.as_bytes()).ok().and_then(&map);
             if let Some(mapped) = mapped.and_then(|mapped| mapped.try_into().ok()) {
@@ -215,7 +263,8 @@ mod tests {
         let mut headers = HeaderMap::from_iter([(name.clone(), value.parse().unwrap())]);
         let client = Client::new(None, Scheme::Https, "shop".parse().ok());
         UrlMapping::new(path, Some(target_path), "inner".parse().ok())
-            .to_user(&mut headers, &client);
+            .with_listener(Scheme::Http, Some(8080))
+            .to_user(&mut headers, &client, None);
         headers[name].clone()
     }
 
@@ -319,6 +368,53 @@ mod tests {
             "?a=http://inner/",
         ] {
             assert_eq!(to_user("/", "/v1", &CONTENT_LOCATION, url), url);
+        }
+    }
+
+    #[test]
+    fn redirects_to_the_listener_of_the_target_are_mapped_back() {
+        let (http, https) = (Scheme::Http, Scheme::Https);
+        // The requested origin, the target's scheme and port, its redirect from `/a`, and whether that is mapped.
+        for (origin, scheme, port, url, is_mapped) in [
+            ("https://shop", http, Some(8080), "http://shop:8080/b", true),
+            ("https://shop", http, None, "http://Shop:3000/b", true),
+            ("https://shop", http, Some(8080), "http://shop/b", true),
+            ("http://shop:81", http, Some(80), "http://shop/b", true),
+            (
+                "https://shop:444",
+                http,
+                Some(80),
+                "http://shop:444/b",
+                true,
+            ),
+            ("http://shop", https, None, "https://shop:8443/b", true),
+            (
+                "https://shop",
+                http,
+                Some(8080),
+                "http://shop:9000/b",
+                false,
+            ),
+            ("https://shop", http, None, "https://shop:8443/b", false),
+            ("https://shop", http, None, "http://other/b", false),
+            ("http://shop", https, Some(443), "https://shop/b", false),
+            ("https://shop", http, None, "http://shop/a", false),
+        ] {
+            let (own_scheme, host) = origin.split_once("://").unwrap();
+            let client = Client::new(
+                None,
+                if own_scheme == "http" { http } else { https },
+                host.parse().ok(),
+            );
+            let mut headers = HeaderMap::from_iter([(LOCATION, url.parse().unwrap())]);
+            let mapping = UrlMapping::new("/", None, None).with_listener(scheme, port);
+            mapping.to_user(&mut headers, &client, Some("/a"));
+            let expected = if is_mapped {
+                format!("{origin}/b")
+            } else {
+                url.to_owned()
+            };
+            assert_eq!(headers[LOCATION], expected, "{origin} {url}");
         }
     }
 

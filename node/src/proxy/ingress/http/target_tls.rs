@@ -4,9 +4,10 @@ use std::io;
 
 use mesh_proto::target::Target;
 use rustls::pki_types::{CertificateDer, ServerName};
-use rustls::{ClientConfig, RootCertStore};
+use rustls::{CertificateError, ClientConfig, RootCertStore};
 use tokio_rustls::TlsConnector;
 
+use crate::config::TargetTlsName;
 use crate::io::clock::WallClock;
 use crate::proxy::ingress::Ingress;
 
@@ -60,8 +61,51 @@ fn system_authorities() -> RootCertStore {
     roots
 }
 
-/// Returns the expected name in the target's certificate.
-pub(super) fn server_name(target: &Target) -> Result<ServerName<'static>, String> {
+/// Returns the names that the target's certificate may have.
+pub(super) fn server_names(
+    target: &Target,
+    configured: &TargetTlsName,
+) -> Result<Vec<ServerName<'static>>, String> {
+    let mut names = match configured {
+        TargetTlsName::Own => vec![server_name(target)?],
+        TargetTlsName::OwnOr(name) => server_name(target)
+            .into_iter()
+            .chain([name.clone()])
+            .collect(),
+        TargetTlsName::Only(name) => vec![name.clone()],
+    };
+    names.dedup();
+    Ok(names)
+}
+
+/// Returns the message for the failed handshakes of one dial, each with its name.
+pub(super) fn describe_failure(errors: &[(ServerName<'_>, io::Error)]) -> String {
+    let has_other_name = errors.iter().any(|(_, error)| {
+        matches!(
+            error.get_ref().and_then(|cause| cause.downcast_ref()),
+            Some(rustls::Error::InvalidCertificate(
+                CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. }
+            ))
+        )
+    });
+    let remedy = if has_other_name {
+        "use a name of the certificate in the target, or as the target_tls_name of a site"
+    } else {
+        "use `http` for a target that speaks plain HTTP; if the system does not trust the certificate, add it or its authority to the ingress's upstream_ca"
+    };
+    let causes = match errors {
+        [(_, error)] => error.to_string(),
+        _ => {
+            let causes = errors
+                .iter()
+                .map(|(name, error)| format!("as {}: {error}", name.to_str()));
+            causes.collect::<Vec<_>>().join("; ")
+        }
+    };
+    format!("TLS with the target failed: {causes}; {remedy}")
+}
+
+fn server_name(target: &Target) -> Result<ServerName<'static>, String> {
     let name = match target {
         Target::Address(address) => return Ok(ServerName::IpAddress(address.ip().into())),
         Target::Host { host, .. } => host.to_string(),

@@ -8,6 +8,7 @@
 
 mod http1;
 mod http2;
+mod notes;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,9 +25,10 @@ use tokio_util::either::Either;
 
 use self::http1::Connection;
 pub(super) use self::http1::ReservedConnections;
-pub(super) use self::http2::Http2Lease;
+use self::http2::Http2Lease;
+use self::notes::TargetNotes;
 use super::access::AccessLogEntry;
-use super::body::RequestBody;
+use super::body::{RequestBody, UserBody};
 use super::path::Scheme;
 use super::pool::{KeptCounts, Pool, PoolKey, PoolLimits, SURPLUS_IDLE_MAX};
 use super::route::Route;
@@ -35,6 +37,7 @@ use crate::config::AgentSelector;
 use crate::http::body::ReceivedBody;
 use crate::http::error::HttpError;
 use crate::http::executor::TrackedExecutor;
+use crate::http::hop_by_hop::is_repeatable;
 use crate::proxy::Stream;
 use crate::proxy::ingress::Ingress;
 use crate::proxy::ingress::shards::{self, PerShard, Shards};
@@ -86,6 +89,7 @@ pub(super) struct Upstream {
     idle: Arc<IdleConnections>,
     /// HTTP/2 connections, which stay in their pool while they are in use.
     http2: PerShard<Mutex<Pool<Http2Lease>>>,
+    notes: TargetNotes,
 }
 
 /// The idle HTTP/1 connections, by the shard that has used them last.
@@ -107,13 +111,14 @@ impl IdleConnections {
     /// shard that needs it often dials its own.
     fn take(&self, key: &PoolKey, is_repeatable: bool) -> Option<Connection> {
         let (mut own, now) = (self.lock(), Instant::now());
-        let connection = match own.take(key, is_repeatable, now) {
+        let may_serve = |connection: &Connection| is_repeatable || connection.idle.is_safe(now);
+        let connection = match own.take(key, may_serve, now) {
             Some(connection) => connection,
             None if own.knows(key) => return None,
             None => {
                 drop(own);
                 let mut pools = self.pools.iter();
-                pools.find_map(|pool| pool.lock().give(key, is_repeatable, now))?
+                pools.find_map(|pool| pool.lock().give(key, may_serve, now))?
             }
         };
         shards::set_home(connection.home);
@@ -132,6 +137,7 @@ impl Upstream {
             }),
             // These connections are in use, so closing them would free no stream.
             http2: pools(shards, Arc::default()),
+            notes: TargetNotes::default(),
             router: router.clone(),
             ingress,
             executor,
@@ -165,6 +171,7 @@ impl Upstream {
                 agent: attempt.request.agent.clone(),
                 target: backend.target.clone(),
                 scheme: route.scheme,
+                tls_name: route.tls_name.clone(),
                 principal: route.principal.clone(),
             });
             attempt.request.agent = key.agent.clone();
@@ -277,9 +284,9 @@ impl Upstream {
 
     fn close_useless(&self) {
         let now = Instant::now();
-        let is_useless = |connection: &Connection| !connection.is_usable(&self.router);
+        let is_useless = |connection: &mut Connection| !connection.is_usable(&self.router);
         remove(&self.idle.pools, |pool| pool.sweep(now, is_useless));
-        let is_useless = |lease: &Http2Lease| !lease.is_usable(&self.router);
+        let is_useless = |lease: &mut Http2Lease| !lease.is_usable(&self.router);
         remove(&self.http2, |pool| pool.sweep(now, is_useless));
         if let Some(since) = now.checked_sub(SURPLUS_IDLE_MAX) {
             self.trim(since);
@@ -294,39 +301,72 @@ impl Upstream {
 
     async fn dial(
         &self,
-        scheme: Scheme,
+        key: &PoolKey,
         protocols: &[&[u8]],
         request: &DialRequest,
         until: Instant,
     ) -> Result<Transport, DialError> {
-        let tunnel = self.router.dial(request, DialScope::Mesh, None).await?;
-        shards::set_home(self.idle.shards.home_of(&tunnel));
-        if scheme == Scheme::Http {
+        let tunnel = self.open(request).await?;
+        if key.scheme == Scheme::Http {
             return Ok(Either::Left(tunnel));
         }
-        let name = target_tls::server_name(&request.target)
+        let stream = Box::pin(self.start_tls(tunnel, key, protocols, request, until)).await?;
+        Ok(Either::Right(Box::new(stream)))
+    }
+
+    async fn open(&self, request: &DialRequest) -> Result<Stream, DialError> {
+        let tunnel = self.router.dial(request, DialScope::Mesh, None).await?;
+        shards::set_home(self.idle.shards.home_of(&tunnel));
+        Ok(tunnel)
+    }
+
+    /// Each accepted name gets a handshake of its own, because a target selects its certificate by the name.
+    async fn start_tls(
+        &self,
+        tunnel: Stream,
+        key: &PoolKey,
+        protocols: &[&[u8]],
+        request: &DialRequest,
+        until: Instant,
+    ) -> Result<TlsStream<Stream>, DialError> {
+        let mut names = target_tls::server_names(&request.target, &key.tls_name)
             .map_err(|why| request.error(Reason::BadTarget, why))?;
-        let protocols = protocols.iter().map(|protocol| protocol.to_vec()).collect();
-        let handshake = target_tls::connector(&self.ingress)
-            .map_err(|error| request.error(Reason::Unsupported, error.to_string()))?
-            .with_alpn(protocols)
-            .connect(name, tunnel);
-        match tokio::time::timeout_at(until, handshake).await {
-            Ok(Ok(stream)) => Ok(Either::Right(Box::new(stream))),
-            Ok(Err(error)) => Err(request.error(
-                Reason::Unreachable,
-                format!(
-                    "TLS with the target failed: {error}; use `http` for a target that speaks plain HTTP; if the system does not trust the certificate, add it or its authority to the ingress's upstream_ca"
-                ),
-            )),
-            Err(_) => Err(request.error(
+        let accepted = self.notes.accepted_name(key);
+        names.sort_by_key(|name| Some(name) != accepted.as_ref());
+        let connector = target_tls::connector(&self.ingress)
+            .map_err(|error| request.error(Reason::Unsupported, error.to_string()))?;
+        let handshakes = async {
+            let (mut tunnel, mut errors) = (Some(tunnel), Vec::new());
+            for name in names {
+                let tunnel = match tunnel.take() {
+                    Some(tunnel) => tunnel,
+                    None => self.open(request).await?,
+                };
+                let protocols = protocols.iter().map(|protocol| protocol.to_vec()).collect();
+                match connector
+                    .with_alpn(protocols)
+                    .connect(name.clone(), tunnel)
+                    .await
+                {
+                    Ok(stream) if errors.is_empty() => return Ok(stream),
+                    Ok(stream) => {
+                        self.notes.accept_name(key, name);
+                        return Ok(stream);
+                    }
+                    Err(error) => errors.push((name, error)),
+                }
+            }
+            Err(request.error(Reason::Unreachable, target_tls::describe_failure(&errors)))
+        };
+        tokio::time::timeout_at(until, handshakes).await.unwrap_or_else(|_| {
+            Err(request.error(
                 Reason::Timeout,
                 format!(
                     "TLS with the target was not established within {:?}; check whether the target is overloaded, or raise proxy.dial_deadline",
                     request.deadline
                 ),
-            )),
-        }
+            ))
+        })
     }
 }
 
@@ -342,6 +382,22 @@ fn remove<C>(
 ) -> usize {
     let removed = pools.iter().map(|pool| select(&mut pool.lock()));
     removed.map(|connections| connections.len()).sum()
+}
+
+/// Returns a copy of a request, if it is repeatable.
+fn repetition(
+    request: &Request<RequestBody>,
+    access: &Arc<AccessLogEntry>,
+) -> Option<Request<RequestBody>> {
+    is_repeatable(request).then(|| {
+        let mut repeated = Request::new(RequestBody::new(UserBody::new(None, access.clone())));
+        *repeated.method_mut() = request.method().clone();
+        *repeated.uri_mut() = request.uri().clone();
+        *repeated.version_mut() = request.version();
+        *repeated.headers_mut() = request.headers().clone();
+        *repeated.extensions_mut() = request.extensions().clone();
+        repeated
+    })
 }
 
 /// Returns the stream below TLS.

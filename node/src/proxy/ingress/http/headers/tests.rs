@@ -34,6 +34,7 @@ fn arrival<'a>(peer: &str, host: Option<&'a HeaderValue>) -> Arrival<'a> {
         version: Version::HTTP_11,
         replaces_host: true,
         prefix: "/client/foo/http/h:8125",
+        adds_via: true,
     }
 }
 

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use http::uri::PathAndQuery;
 use http::{Request, Response, StatusCode};
-use http_body::Body as _;
 use hyper::body::Incoming;
 use hyper::client::conn::TrySendError;
 use hyper::client::conn::http1::SendRequest;
@@ -19,10 +18,11 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use super::{
-    AccessLogEntry, Delivery, DeliveryError, IdleConnections, PoolKey, RequestBody, Route,
-    Upstream, stream_of,
+    Delivery, DeliveryError, IdleConnections, PoolKey, RequestBody, Route, Upstream, is_repeatable,
+    repetition, stream_of,
 };
 use crate::config::AgentSelector;
+use crate::http::idle::IdleTimer;
 use crate::http::target_io::RequestLine;
 use crate::http::{client, hop_by_hop, request_target};
 use crate::observe::metrics::StreamMeter;
@@ -49,13 +49,15 @@ pub(super) struct Connection {
     dialled_by: TraceContext,
     /// Whether it must not be kept for other requests.
     is_single_use: bool,
-    /// The limit that the target specified in `Keep-Alive: timeout=…`.
-    keep_alive: Option<Duration>,
+    pub(super) idle: IdleTimer,
 }
 
 impl Connection {
-    pub(super) fn is_usable(&self, router: &Router) -> bool {
-        !self.sender.is_closed() && router.dial_version(&self.key.agent) == self.dial_version
+    /// Only for a connection from the pool.
+    pub(super) fn is_usable(&mut self, router: &Router) -> bool {
+        self.idle.check(&mut self.ended)
+            && !self.sender.is_closed()
+            && router.dial_version(&self.key.agent) == self.dial_version
     }
 
     /// Like [`Self::is_usable`], but ignores unrelated reloads, because a new connection needs a new login.
@@ -121,12 +123,12 @@ impl ReservedConnections {
 }
 
 impl IdleConnections {
-    fn put(&self, connection: Connection) {
+    fn put(&self, mut connection: Connection) {
         let (key, opened) = (connection.key.clone(), connection.opened);
-        let keep_alive = connection.keep_alive;
+        connection.idle.restart();
         let mut pool = self.lock();
         let was_empty = pool.is_empty();
-        let closed = pool.put(key, connection, opened, keep_alive, Instant::now());
+        let closed = pool.put(key, connection, opened, Instant::now());
         let is_filled = was_empty && !pool.is_empty();
         drop(pool);
         drop(closed);
@@ -142,8 +144,7 @@ impl Upstream {
         delivery: &Delivery<'_>,
         mut request: Request<RequestBody>,
     ) -> Result<Response<Incoming>, DeliveryError> {
-        // RFC 9110, section 9.2.2: idempotent requests can be repeated. A body would not be available again.
-        let is_repeatable = request.body().is_end_stream() && request.method().is_idempotent();
+        let is_repeatable = is_repeatable(&request);
         let authenticates = hop_by_hop::authenticates_connection(request.headers());
         let mut is_reserved = false;
         while let Some((connection, was_reserved)) = self
@@ -152,7 +153,7 @@ impl Upstream {
         {
             is_reserved |= was_reserved;
             delivery.access.set_dial_trace(connection.dialled_by);
-            let repeated = is_repeatable.then(|| without_body(&request, delivery.access));
+            let repeated = repetition(&request, delivery.access);
             let sending = self.send_over(connection, request, is_reserved, delivery);
             let (sent, repeated) = match repeated {
                 // A silent agent may still deliver its copy, even after later requests.
@@ -241,21 +242,24 @@ impl Upstream {
         if let Some(meter) = connection.meter.upgrade() {
             meter.set_client(delivery.access);
         }
+        let sent_at = Instant::now();
         let mut sent = pin!(connection.sender.try_send_request(request));
         let response = tokio::select! {
-            biased;
-            sent = &mut sent => sent?,
-            // A task that ends on another thread can miss a request in its channel, which then waits as long as the
-            // sender exists.
-            _ = &mut connection.ended => {
-                drop(connection);
-                return sent.await;
-            }
-        };
+                   biased;
+                   sent = &mut sent => sent.inspect_err(|error| {
+        if !error.error().is_user() { connection.idle.failed(sent_at); }
+        })?,
+                   // A task that ends on another thread can miss a request in its channel, which then waits as long as the
+                   // sender exists.
+                   _ = &mut connection.ended => {
+                       drop(connection);
+                       return sent.await;
+                   }
+               };
         if response.status() == StatusCode::SWITCHING_PROTOCOLS {
             return Ok(response);
         }
-        connection.keep_alive = hop_by_hop::keep_alive_timeout(response.headers());
+        connection.idle.answered(response.headers(), sent_at);
         if is_reserved {
             if let Some(reserved) = delivery.reserved {
                 reserved.keep(connection);
@@ -286,7 +290,7 @@ impl Upstream {
         // Read before the dial, so that no change during it is missed.
         let dial_version = self.router.dial_version(&key.agent);
         let transport = self
-            .dial(key.scheme, &[b"http/1.1"], dial, opened + dial.deadline)
+            .dial(key, &[b"http/1.1"], dial, opened + dial.deadline)
             .await?;
         let is_single_use = stream_of(&transport).is_single_use();
         let meter = Arc::downgrade(stream_of(&transport).meter());
@@ -310,19 +314,7 @@ impl Upstream {
             opened,
             dialled_by: dial.trace,
             is_single_use,
-            keep_alive: None,
+            idle: IdleTimer::new(self.notes.idle_limit(key), opened.elapsed()),
         })
     }
-}
-
-fn without_body(
-    request: &Request<RequestBody>,
-    access: &Arc<AccessLogEntry>,
-) -> Request<RequestBody> {
-    let mut repeated = Request::new(RequestBody::new(None, access.clone()));
-    *repeated.method_mut() = request.method().clone();
-    *repeated.uri_mut() = request.uri().clone();
-    *repeated.headers_mut() = request.headers().clone();
-    *repeated.extensions_mut() = request.extensions().clone();
-    repeated
 }

@@ -1,4 +1,4 @@
-//! Requests to targets over HTTP/2, which gRPC requires. Concurrent requests share a connection.
+//! Requests to targets over HTTP/2. Concurrent requests share a connection.
 
 use std::sync::Arc;
 
@@ -10,20 +10,25 @@ use parking_lot::MutexGuard;
 use tokio::sync::OnceCell;
 use tokio::time::Instant;
 
-use super::{Delivery, DeliveryError, Pool, RequestBody, Transport, Upstream, stream_of};
+use super::{
+    Delivery, DeliveryError, Pool, RequestBody, Transport, Upstream, repetition, stream_of,
+};
 use crate::http::body::ReceivedBody;
 use crate::http::hop_by_hop;
-use crate::http::http2::{Http2Sender, REQUESTS_MAX, SendFailure};
+use crate::http::http2::{Attempts, Http2Sender, REQUESTS_MAX, SendFailure};
+use crate::http::idle::IdleTimer;
 use crate::proxy::router::{DialError, DialVersion, Router};
 
-/// Keeps a connection open. The pool has one lease, and each request has one until its response ends.
+/// A connection, or its dial. The pool has one lease, and each request has one until the head of its response.
 #[derive(Debug, Clone)]
-pub(in super::super) struct Http2Lease(Arc<Http2Connection>);
+pub(super) struct Http2Lease(Arc<Http2Connection>);
 
 #[derive(Debug)]
 struct Http2Connection {
     agent: AgentRef,
     dial_version: DialVersion,
+    /// The most requests that wait for the dial: the limit of another connection to the target, if there is one.
+    waiting_max: usize,
     /// The first request dials, and the others wait for its result.
     dialled: OnceCell<Result<DialledSender, DialError>>,
 }
@@ -46,34 +51,37 @@ impl Http2Lease {
             && router.dial_version(&self.0.agent) == self.0.dial_version
     }
 
-    fn has_capacity(&self) -> bool {
-        let sender = self
-            .0
-            .dialled
-            .get()
-            .and_then(|dialled| dialled.as_ref().ok());
-        Arc::strong_count(&self.0) <= REQUESTS_MAX as usize
-            && !sender.is_some_and(|sender| sender.requests.has_bulk_transfer())
+    fn sender(&self) -> Option<&Http2Sender> {
+        Some(&self.0.dialled.get()?.as_ref().ok()?.requests)
+    }
+
+    fn has_room(&self, request: &Request<RequestBody>) -> bool {
+        let may_wait = || Arc::strong_count(&self.0) <= self.0.waiting_max;
+        self.sender().map_or_else(may_wait, |sender| {
+            sender.has_room() && !sender.is_too_idle(request)
+        })
     }
 }
 
 impl Upstream {
-    pub(super) fn http2_pool(&self) -> MutexGuard<'_, Pool<Http2Lease>> {
+    fn http2_pool(&self) -> MutexGuard<'_, Pool<Http2Lease>> {
         self.http2.get(self.idle.shards.current()).lock()
     }
 
-    /// Sends a request. The extensions of the response contain its [`Http2Lease`].
+    /// Sends a request, and repeats it if the target has not processed it, as after a GOAWAY.
     pub(super) async fn send_http2(
         &self,
         delivery: &Delivery<'_>,
         mut request: Request<RequestBody>,
     ) -> Result<Response<ReceivedBody>, DeliveryError> {
         let mut may_share = !hop_by_hop::authenticates_connection(request.headers());
+        let mut attempts = Attempts::default();
         loop {
-            let lease = if may_share {
-                self.shared_lease(delivery)
+            let is_last = !may_share || attempts.is_last();
+            let lease = if is_last {
+                self.new_lease(delivery, 1)
             } else {
-                self.new_lease(delivery)
+                self.shared_lease(delivery, &request)
             };
             let mut is_reused = true;
             let dialled = lease.0.dialled.get_or_init(|| {
@@ -86,82 +94,108 @@ impl Upstream {
                     return Err(DeliveryError::Unreached(error.clone(), Box::new(request)));
                 }
             };
-            may_share = false;
+            // Other requests may have filled the connection during its dial.
+            let Some(slot) = sender.requests.reserve() else {
+                if sender.requests.requests_max() > 0 {
+                    continue;
+                }
+                let error = delivery.dial.error(
+                    Reason::Overloaded,
+                    "the target accepts no request on its HTTP/2 connection; try again later"
+                        .to_owned(),
+                );
+                return Err(DeliveryError::Unreached(error, Box::new(request)));
+            };
             // A new dial reports and records the refusal.
             if is_reused && self.router.authorize(delivery.dial).await.is_err() {
+                may_share = false;
                 continue;
             }
             delivery.access.set_dial_trace(sender.dialled_by);
+            let mut repeated = repetition(&request, delivery.access).filter(|_| is_reused);
             let silence = async {
-                // The call cannot be repeated, but later ones avoid the connection once the silence is detected.
-                self.router.silence(delivery.dial).await;
-                std::future::pending().await
-            };
-            let sent = tokio::select! {
-                biased;
-                sent = sender.requests.send(request) => sent,
-                never = silence => never,
-            };
-            match sent {
-                Ok(mut response) => {
-                    response.extensions_mut().insert(lease);
-                    return Ok(response);
+                // Even if this request cannot be repeated, later ones avoid the connection once the silence is detected.
+                let error = self.router.silence(delivery.dial).await;
+                match repeated.take_if(|repeated| repeated.method().is_safe()) {
+                    Some(repeated) => DeliveryError::Unreached(error, Box::new(repeated)),
+                    None => std::future::pending().await,
                 }
-                Err(SendFailure { error, unsent }) => match unsent.filter(|_| is_reused) {
-                    Some(unsent) => request = *unsent,
-                    None => return Err(DeliveryError::Http2(error)),
+            };
+            let SendFailure { error, unprocessed } = tokio::select! {
+                biased;
+                sent = slot.send(request) => match sent {
+                    Ok(response) => return Ok(response),
+                    Err(failure) => failure,
                 },
+                error = silence => return Err(error),
+            };
+            // A target that resets only this stream would reset a repetition too.
+            let repeated = repeated.filter(|_| sender.requests.is_closed());
+            match unprocessed
+                .map(|request| *request)
+                .or(repeated)
+                .filter(|_| !is_last)
+            {
+                Some(again) => request = again,
+                None => return Err(DeliveryError::Http2(error)),
             }
+            attempts.failed(&sender.requests);
         }
     }
 
-    fn new_lease(&self, delivery: &Delivery<'_>) -> Http2Lease {
+    fn new_lease(&self, delivery: &Delivery<'_>, waiting_max: usize) -> Http2Lease {
         let agent = delivery.key.agent.clone();
         Http2Lease(Arc::new(Http2Connection {
             dial_version: self.router.dial_version(&agent),
             agent,
+            waiting_max,
             dialled: OnceCell::new(),
         }))
     }
 
-    fn shared_lease(&self, delivery: &Delivery<'_>) -> Http2Lease {
+    fn shared_lease(&self, delivery: &Delivery<'_>, request: &Request<RequestBody>) -> Http2Lease {
         let (mut pool, now) = (self.http2_pool(), Instant::now());
-        let can_serve = |lease: &&Http2Lease| lease.has_capacity() && lease.is_usable(&self.router);
-        if let Some(lease) = pool.shared(&delivery.key, now).find(can_serve) {
-            return lease.clone();
+        let mut waiting_max = REQUESTS_MAX as usize;
+        for lease in pool.shared(&delivery.key, now) {
+            if lease.has_room(request) && lease.is_usable(&self.router) {
+                return lease.clone();
+            }
+            waiting_max = lease
+                .sender()
+                .map_or(lease.0.waiting_max, Http2Sender::requests_max);
         }
-        let lease = self.new_lease(delivery);
-        pool.put(delivery.key.clone(), lease.clone(), now, None, now);
+        let lease = self.new_lease(delivery, waiting_max);
+        pool.put(delivery.key.clone(), lease.clone(), now, now);
         self.idle.filled.notify_one();
         lease
     }
 
     async fn connect_http2(&self, delivery: &Delivery<'_>) -> Result<DialledSender, DialError> {
         let Delivery { key, dial, .. } = delivery;
-        let until = Instant::now() + dial.deadline;
+        let began = Instant::now();
+        let until = began + dial.deadline;
         let unsupported = || {
             dial.error(
                 Reason::Unsupported,
                 format!(
-                    "{} (through agent {}) does not speak HTTP/2, which gRPC requires",
+                    "{} (through agent {}) does not speak HTTP/2, which gRPC requires, as does target_http2",
                     key.target, key.agent
                 ),
             )
         };
         // With `h2` alone, a target without it would fail the handshake, and the error would blame TLS.
-        let transport = self
-            .dial(key.scheme, &[b"h2", b"http/1.1"], dial, until)
-            .await?;
+        let transport = self.dial(key, &[b"h2", b"http/1.1"], dial, until).await?;
         if let Transport::Right(tls) = &transport
             && tls.get_ref().1.alpn_protocol() != Some(b"h2")
         {
             return Err(unsupported());
         }
         let is_single_use = stream_of(&transport).is_single_use();
-        match tokio::time::timeout_at(until, Http2Sender::start(transport, &self.executor)).await {
+        let idle = IdleTimer::new(self.notes.idle_limit(key), began.elapsed());
+        match tokio::time::timeout_at(until, Http2Sender::start(transport, idle, &self.executor)).await {
             Ok(Some(requests)) => Ok(DialledSender { requests, dialled_by: dial.trace, is_single_use }),
             Ok(None) => Err(unsupported()),
-            Err(_) => Err(dial.error(Reason::Timeout, format!("the target did not begin HTTP/2 within {:?}; check that a gRPC server listens there", dial.deadline))),
+            Err(_) => Err(dial.error(Reason::Timeout, format!("the target did not begin HTTP/2 within {:?}; check that a server for HTTP/2 or gRPC listens there", dial.deadline))),
         }
     }
 }
