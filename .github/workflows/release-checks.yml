@@ -33,6 +33,10 @@ jobs:
           # The mixed fleets need the commit of the last release.
           fetch-depth: 0
           persist-credentials: false
+      # For oauth2-proxy.
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
       - uses: ./.github/actions/as-root
         with:
           run: tests/release

@@ -6,6 +6,7 @@ mod compose;
 mod containers;
 mod debian;
 mod dist;
+mod login;
 mod mixed_fleet;
 mod pods;
 mod sources;

@@ -2,6 +2,7 @@
 
 mod access;
 mod acme;
+mod addresses;
 mod applications;
 mod balance;
 mod bandwidth;
@@ -10,7 +11,9 @@ mod connections;
 mod edge;
 mod forwarded;
 mod grpc;
+mod headers;
 mod health;
+mod idle;
 mod ingress_reloads;
 mod login;
 mod many_ingresses;
@@ -18,4 +21,7 @@ mod names;
 mod reloads;
 mod shards;
 mod share;
-mod support;
+pub(crate) mod support;
+mod targets;
+mod tokens;
+mod webdav;

@@ -88,6 +88,16 @@ fn only_flagged_requests_reach_the_developer() -> Result {
 }
 
 #[test]
+fn no_grpc_call_fails_at_the_limits_of_the_original() -> Result {
+    let staging = Staging::start()?;
+    let _alice = staging.developer("alice", "a1/web --intercept 3001")?;
+    let script = staging.office.shared.path().join("limits.py");
+    std::fs::write(script, include_str!("../sites/grpc_limits.py"))?;
+    staging.original.signal("KILL")?;
+    staging.sh(&format!("eventually '! curl 127.0.0.1:3000'; /usr/bin/python3 /shared/limits.py 127.0.0.1:3000 {A1} web")).map(drop)
+}
+
+#[test]
 fn two_developers_share_two_agents_with_every_protocol() -> Result {
     let staging = Staging::start()?;
     let _second = staging.second_agent()?;

@@ -1,4 +1,4 @@
-//! Redirects, cookies and logins of nginx and Apache behind a site.
+//! Redirects, cookies and logins of nginx, Apache and Django behind a site.
 
 use std::fs::{self, Permissions};
 use std::net::SocketAddr;
@@ -32,7 +32,7 @@ fn absolute_redirects_stay_on_the_site() -> Result {
         site("renamed", nginx.addr, "target_host = 'inner.localhost'"),
     ])?;
     for (name, base, prefix, redirects) in [
-        ("same", "/app", "", ["path", "url"]),
+        ("same", "/app", "", ["own-port", "url"]),
         ("mapped", "/outer", "/outer", ["path", "url"]),
         ("renamed", "/app", "", ["path", "own-port"]),
     ] {
@@ -147,35 +147,114 @@ fn logged_in_connections_are_never_shared() -> Result {
     Ok(())
 }
 
-/// An Apache that serves `/page` after a login.
-struct Apache {
-    addr: SocketAddr,
+/// gunicorn takes the scheme from `X-Forwarded-Proto`, and `runserver` from its connection.
+#[test]
+fn django_accepts_the_forms_of_its_own_pages() -> Result {
+    let (development, production) = (free_port()?, free_port()?);
+    let local = "target_host = 'localhost'";
+    let mesh = Deployment::serving(&[
+        site("runserver", development, local),
+        site("gunicorn", production, local),
+        site("unchanged", production, ""),
+    ])?;
+    mesh.write("shop.py", include_str!("django_shop.py"))?;
+    let start = |args: &[&str], address: SocketAddr| {
+        let mut python = command("/usr/bin/python3")?;
+        python
+            .args(args)
+            .arg(address.to_string())
+            .env("DJANGO_SETTINGS_MODULE", "shop")
+            .current_dir(mesh.dir());
+        Daemon::start(python, address)
+    };
+    let _servers = [
+        start(&["-m", "django", "runserver", "--noreload"], development)?,
+        start(
+            &[
+                "-m",
+                "gunicorn",
+                "django.core.wsgi:get_wsgi_application()",
+                "--bind",
+            ],
+            production,
+        )?,
+    ];
+    for name in ["runserver", "gunicorn", "unchanged"] {
+        let (origin, form) = (mesh.https(name, ""), mesh.https(name, "/form"));
+        let token = format!(
+            "-dcsrfmiddlewaretoken={}",
+            mesh.curl(&form, &["-cjar"])?.expect(200).body
+        );
+        let post = |origin| {
+            mesh.curl(
+                &form,
+                &[
+                    "-bjar",
+                    "-L",
+                    &token,
+                    &format!("-HOrigin: {origin}"),
+                    &format!("-e{origin}/form"),
+                ],
+            )
+        };
+        assert_eq!(
+            post(&origin)?.expect(200).transfer["url_effective"],
+            form,
+            "{name}"
+        );
+        // Before version 4, Django checks the page only under HTTPS.
+        if name != "runserver" {
+            post(&mesh.https("other", ""))?.expect(403);
+        }
+    }
+    Ok(())
+}
+
+/// An Apache that serves `/page`, and may write to `/files`.
+pub(super) struct Apache {
+    pub(super) addr: SocketAddr,
     _daemon: Daemon,
     _dir: TempDir,
 }
 
 impl Apache {
-    /// `auth` has the directives for `module`, and `users` is the content of the file of that name.
+    /// Requires a login. `auth` has the directives for `module`.
     fn start(module: &str, auth: &str, users: &str) -> Result<Self> {
+        let directives =
+            format!("<Location />\nAuthName staff\nRequire valid-user\n{auth}\n</Location>");
+        Self::with(
+            &["authn_core", "authn_file", "authz_user", module],
+            &directives,
+            users,
+        )
+    }
+
+    /// `users` is the content of the file of that name.
+    pub(super) fn with(modules: &[&str], directives: &str, users: &str) -> Result<Self> {
         let dir = tempfile::Builder::new().prefix("mesh-apache-").tempdir()?;
         let addr = free_port()?;
-        let modules = [
-            "mpm_event",
-            "authn_core",
-            "authn_file",
-            "authz_core",
-            "authz_user",
-            module,
-        ]
-        .map(|name| format!("LoadModule {name}_module /usr/lib/apache2/modules/mod_{name}.so\n"))
-        .concat();
+        let modules: String = ["mpm_event", "authz_core"]
+            .iter()
+            .chain(modules)
+            .flat_map(|name| {
+                [
+                    "LoadModule ",
+                    name,
+                    "_module /usr/lib/apache2/modules/mod_",
+                    name,
+                    ".so\n",
+                ]
+            })
+            .collect();
         let config = format!(
             "{modules}Listen {addr}\nServerName localhost\nUser nobody\nGroup nogroup\nStartServers 1\n\
              DefaultRuntimeDir .\nPidFile pid\nErrorLog /dev/stderr\nDocumentRoot .\nKeepAliveTimeout 60\n\
-             <Location />\nAuthName staff\nRequire valid-user\n{auth}\n</Location>\n"
+             {directives}\n"
         );
         // The workers do not run as root.
         fs::set_permissions(&dir, Permissions::from_mode(0o755))?;
+        fs::create_dir(dir.path().join("files"))?;
+        fs::set_permissions(dir.path().join("files"), Permissions::from_mode(0o777))?;
         for (name, text) in [
             ("apache.conf", &*config),
             ("users", users),

@@ -248,3 +248,52 @@ async fn jupyter_works_without_settings() -> Result {
     ensure!(saved.to_string().contains("12321"), "{}", jupyter.log());
     Ok(())
 }
+
+#[tokio::test]
+async fn pages_send_their_own_authorization_and_permitted_preflights() -> Result {
+    let nginx = Nginx::start(
+        "",
+        "",
+        "default_type text/html; add_header Access-Control-Allow-Origin *;\n\
+         add_header Access-Control-Allow-Headers x-mesh-token; return 200 '$http_authorization|$http_cookie';",
+    )?;
+    let mesh = Deployment::serving(&[
+        site("app", nginx.addr, TOKEN_AUTH),
+        site(
+            "api",
+            nginx.addr,
+            &format!("{TOKEN_AUTH}\nopen_preflight = true"),
+        ),
+        site("closed", nginx.addr, TOKEN_AUTH),
+    ])?;
+    let mut browser = start_browser(&mesh).await?;
+    let page = mesh.https("app", "/");
+    browser
+        .visit(&page.replace("://", &format!("://any:{TOKEN}@")))
+        .await?;
+    browser.visit(&page).await?;
+    assert_eq!(
+        browser
+            .value("document.cookie = 'a=1'; document.cookie")
+            .await?,
+        "a=1"
+    );
+    for (name, field, value, expected) in [
+        ("app", "Authorization", "Bearer own", "Bearer own|a=1"),
+        (
+            "app",
+            "Authorization",
+            "Basic b3duOng=",
+            "Basic b3duOng=|a=1",
+        ),
+        ("api", "X-Mesh-Token", TOKEN, "|"),
+        ("closed", "X-Mesh-Token", TOKEN, "TypeError"),
+    ] {
+        let url = mesh.https(name, "/");
+        let read = format!(
+            "fetch('{url}', {{headers: {{'{field}': '{value}'}}}}).then(response => response.text(), error => error.name)"
+        );
+        assert_eq!(browser.value(&read).await?, expected, "{name}");
+    }
+    Ok(())
+}

@@ -53,6 +53,21 @@ fn grpc_works_for_all_four_call_types() -> Result {
     Ok(())
 }
 
+#[test]
+fn no_call_fails_at_the_limits_of_a_target() -> Result {
+    let target = free_port()?;
+    let mesh = Deployment::serving(&[site("api", target, "")])?;
+    mesh.write("limits.py", include_str!("grpc_limits.py"))?;
+    let mut python = command("/usr/bin/python3")?;
+    python.args([
+        "limits.py",
+        &target.to_string(),
+        &mesh.plain.to_string(),
+        "api.example.localhost",
+    ]);
+    run(python.current_dir(mesh.dir()))?.must().map(drop)
+}
+
 /// The call is idle twice: before the head of the response, which servers send with their first message, and after it.
 #[test]
 fn a_grpc_stream_survives_an_idle_hour() -> Result {
@@ -119,7 +134,7 @@ fn a_grpc_stream_survives_an_idle_hour() -> Result {
 }
 
 /// Returns the settings for the site `api.test` on port 80 of a simulated proxy.
-fn one_site(target: &str) -> Result<Settings> {
+pub(super) fn one_site(target: &str) -> Result<Settings> {
     let files = Deployment::new()?;
     files.write("proxy.toml", &format!(
         "role = 'proxy'\nproxy.group = 'sim'\ntls = {{ ca = 'ca.pem', cert = 'proxy-1.pem', key = 'proxy-1.key' }}\n\

@@ -18,6 +18,7 @@ fn login_service() -> Result<Nginx> {
         "location = /basic { auth_basic staff; auth_basic_user_file files/users;
              add_header Remote-User $remote_user; add_header Unlisted yes; }
          location = /redirect { add_header Set-Cookie state=1; return 302 https://login.example.localhost/; }
+         location = /renew { add_header Set-Cookie a=2; add_header Set-Cookie b=2; return 204; }
          location = /query { return 204; add_header Remote-Groups $connection; add_header Remote-User
              '$request|$content_length|$http_x_original_url|$http_cookie|$http_x_forwarded_for|$http_x_forwarded_method \
               $http_x_forwarded_proto://$http_x_forwarded_host$http_x_forwarded_uri'; }",
@@ -144,6 +145,30 @@ async fn the_login_service_receives_the_routed_request() -> Result {
             next["headers"]["remote-groups"], request["headers"]["remote-groups"],
             "the connection is reused"
         );
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn renewed_cookies_reach_the_client() -> Result {
+    let (web, nginx) = (web::start().await?, login_service()?);
+    let renew = auth(nginx.addr, "/renew");
+    let mesh = Deployment::serving(&[
+        site("up", web.addr, &renew),
+        site("down", free_port()?, &renew),
+    ])?;
+    for (name, status) in [("up", 200), ("down", 502)] {
+        let reply = mesh
+            .curl(&mesh.https(name, "/"), &["--include"])?
+            .expect(status);
+        assert!(
+            reply
+                .body
+                .contains("set-cookie: a=2\r\nset-cookie: b=2\r\n"),
+            "{}",
+            reply.body
+        );
+        assert!(reply.header("cache-control").ends_with("private"));
     }
     Ok(())
 }

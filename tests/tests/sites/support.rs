@@ -18,42 +18,42 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 /// The line of an ingress for the certificate of `*.example.localhost`.
-pub(super) const TLS: &str = "tls = { cert = 'web.pem', key = 'web.key' }";
+pub(crate) const TLS: &str = "tls = { cert = 'web.pem', key = 'web.key' }";
 
 /// The line of an ingress or a site that requires [`TOKEN`].
-pub(super) const TOKEN_AUTH: &str = "auth = { tokens_file = 'tokens.txt' }";
+pub(crate) const TOKEN_AUTH: &str = "auth = { tokens_file = 'tokens.txt' }";
 
 /// The token of `alice`.
-pub(super) const TOKEN: &str = "the-token-of-alice-0123456789";
+pub(crate) const TOKEN: &str = "the-token-of-alice-0123456789";
 
 /// Returns a `sites` ingress with further lines.
-pub(super) fn ingress(listen: SocketAddr, more: &str) -> String {
+pub(crate) fn ingress(listen: SocketAddr, more: &str) -> String {
     format!("[[ingress]]\nkind = 'sites'\nlisten = '{listen}'\n{more}\n")
 }
 
 /// Returns the site `NAME.example.localhost` of the agent `a1`, with further lines.
-pub(super) fn site(name: &str, target: SocketAddr, more: &str) -> String {
+pub(crate) fn site(name: &str, target: SocketAddr, more: &str) -> String {
     format!(
         "[[site]]\nname = '{name}.example.localhost'\nagent = 'a1'\ntarget = '{target}'\n{more}\n"
     )
 }
 
 /// A directory with certificates and configs, and the nodes that run in it.
-pub(super) struct Deployment {
+pub(crate) struct Deployment {
     /// The processes, in the order of their starts.
-    pub(super) nodes: Vec<Process>,
+    pub(crate) nodes: Vec<Process>,
     /// Free ports for an ingress without TLS, and for one with it.
-    pub(super) plain: SocketAddr,
-    pub(super) secure: SocketAddr,
-    pub(super) quic: SocketAddr,
-    pub(super) metrics: SocketAddr,
-    pub(super) pki: Pki,
+    pub(crate) plain: SocketAddr,
+    pub(crate) secure: SocketAddr,
+    pub(crate) quic: SocketAddr,
+    pub(crate) metrics: SocketAddr,
+    pub(crate) pki: Pki,
     dir: TempDir,
 }
 
 impl Deployment {
     /// Creates the files for [`TLS`] and [`TOKEN_AUTH`], `ca.pem`, and the proxy's empty `conf.d`. Starts no node.
-    pub(super) fn new() -> Result<Self> {
+    pub(crate) fn new() -> Result<Self> {
         let mesh = Self {
             nodes: Vec::new(),
             plain: free_port()?,
@@ -71,7 +71,7 @@ impl Deployment {
     }
 
     /// Starts a proxy that serves `sites` with and without TLS, and the agent `a1`.
-    pub(super) fn serving(sites: &[String]) -> Result<Self> {
+    pub(crate) fn serving(sites: &[String]) -> Result<Self> {
         let mut mesh = Self::new()?;
         mesh.start(&[
             ingress(mesh.plain, ""),
@@ -82,13 +82,13 @@ impl Deployment {
     }
 
     /// Starts the proxy with these tables, and the agent `a1`.
-    pub(super) fn start(&mut self, tables: &[String]) -> Result {
+    pub(crate) fn start(&mut self, tables: &[String]) -> Result {
         self.start_proxy(&tables.concat())?;
         self.start_agent("a1", "")
     }
 
     /// Starts `proxy-1` with further tables.
-    pub(super) fn start_proxy(&mut self, tables: &str) -> Result {
+    pub(crate) fn start_proxy(&mut self, tables: &str) -> Result {
         let config = format!(
             "role = 'proxy'\ninclude = 'conf.d'\n[quic]\nlisten = '{}'\n[metrics]\nlisten = '{}'\n\
              [proxy]\ngroup = 'test'\nstate_dir = 'state'\ndrain_notice = '0s'\n{tables}",
@@ -98,7 +98,7 @@ impl Deployment {
     }
 
     /// Starts an agent with further tables, which allows all ports of 127.0.0.1, and waits until it is connected.
-    pub(super) fn start_agent(&mut self, name: &str, tables: &str) -> Result {
+    pub(crate) fn start_agent(&mut self, name: &str, tables: &str) -> Result {
         // Rewriting `ca.pem` would make the running nodes reload, which ends their reusable connections.
         let issued = tempfile::tempdir()?;
         self.pki.write(issued.path(), Kind::Agent, name)?;
@@ -132,12 +132,12 @@ impl Deployment {
         Ok(())
     }
 
-    pub(super) fn dir(&self) -> &Path {
+    pub(crate) fn dir(&self) -> &Path {
         self.dir.path()
     }
 
     /// Replaces a file atomically, because the nodes watch their files.
-    pub(super) fn write(&self, name: &str, text: &str) -> Result {
+    pub(crate) fn write(&self, name: &str, text: &str) -> Result {
         let file = tempfile::NamedTempFile::new_in(self.dir())?;
         fs::write(&file, text)?;
         file.persist(self.dir().join(name))?;
@@ -145,14 +145,14 @@ impl Deployment {
     }
 
     /// Writes a self-signed certificate for `host` to `FILE.pem`, and its key to `FILE.key`.
-    pub(super) fn certificate(&self, file: &str, host: &str) -> Result {
+    pub(crate) fn certificate(&self, file: &str, host: &str) -> Result {
         let issued = rcgen::generate_simple_self_signed([host.to_owned()])?;
         self.write(&format!("{file}.pem"), &issued.cert.pem())?;
         self.write(&format!("{file}.key"), &issued.signing_key.serialize_pem())
     }
 
     /// Returns a URL of a [`site`] at the port without TLS.
-    pub(super) fn http(&self, name: &str, path: &str) -> String {
+    pub(crate) fn http(&self, name: &str, path: &str) -> String {
         format!(
             "http://{name}.example.localhost:{}{path}",
             self.plain.port()
@@ -160,7 +160,7 @@ impl Deployment {
     }
 
     /// Returns a URL of a [`site`] at the port with TLS.
-    pub(super) fn https(&self, name: &str, path: &str) -> String {
+    pub(crate) fn https(&self, name: &str, path: &str) -> String {
         format!(
             "https://{name}.example.localhost:{}{path}",
             self.secure.port()
@@ -168,7 +168,7 @@ impl Deployment {
     }
 
     /// Runs curl in the directory, and blocks until it has the last response. It trusts `web.pem`.
-    pub(super) fn curl(&self, url: &str, args: &[&str]) -> Result<Reply> {
+    pub(crate) fn curl(&self, url: &str, args: &[&str]) -> Result<Reply> {
         const REPORT: &str = "%{stderr}[%{json}, %{header_json}]";
         let mut curl = curl([
             "--ipv4",
@@ -198,18 +198,18 @@ impl Deployment {
 
 /// A response that curl received.
 #[derive(Debug)]
-pub(super) struct Reply {
-    pub(super) status: u64,
-    pub(super) body: String,
+pub(crate) struct Reply {
+    pub(crate) status: u64,
+    pub(crate) body: String,
     /// The variables of `--write-out`, such as `url_effective`.
-    pub(super) transfer: Value,
+    pub(crate) transfer: Value,
     headers: Value,
 }
 
 impl Reply {
     /// Asserts the status.
     #[track_caller]
-    pub(super) fn expect(self, status: u64) -> Self {
+    pub(crate) fn expect(self, status: u64) -> Self {
         assert_eq!(
             self.status, status,
             "{}: {}",
@@ -219,13 +219,13 @@ impl Reply {
     }
 
     /// Returns the first value of a field; empty if there is none. `name` is in lower case.
-    pub(super) fn header(&self, name: &str) -> &str {
+    pub(crate) fn header(&self, name: &str) -> &str {
         self.headers[name][0].as_str().unwrap_or_default()
     }
 
     /// Returns the request as [`mesh_tests::web`] received it.
     #[track_caller]
-    pub(super) fn echoed(self) -> Value {
+    pub(crate) fn echoed(self) -> Value {
         serde_json::from_str(&self.expect(200).body).unwrap()
     }
 }
