@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::net::SocketAddr;
-use std::os::unix::fs::PermissionsExt as _;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 
 use mesh_tests::binary::{self, free_port};
 use mesh_tests::programs::{Daemon, command, run};
@@ -391,6 +391,7 @@ async fn an_order_survives_outages_and_a_restart() -> Result {
     let file = state_file("shop", "wait");
     let wait = read_json(&mesh, &file)?;
     assert_eq!(wait["until"], wait["failed_at"].as_i64().unwrap() + 901);
+    assert_eq!(wait["new_orders"], 1);
 
     inject(&mesh, &json!({ "/certZ/": [404, {}, ""] }))?;
     fs::remove_file(mesh.dir().join(file))?;
@@ -403,6 +404,79 @@ async fn an_order_survives_outages_and_a_restart() -> Result {
     assert_eq!(pebble.server.log().matches("Issued certificate").count(), 1);
     assert!(!mesh.dir().join(state_file("shop", "order")).exists());
     wait_for_problems(&mesh, &[]).await
+}
+
+#[tokio::test]
+async fn stored_orders_that_cannot_succeed_are_replaced() -> Result {
+    let (mut mesh, address) = (Deployment::new()?, free_port()?);
+    let pebble = Pebble::start(&mesh, free_port()?, NINETY_DAYS)?;
+    let url = |path: &str| format!("https://{address}/{path}");
+    let order = |status: &str, authorization: &str| {
+        let order = json!({ "status": status, "authorizations": [url(authorization)], "finalize": url("none") });
+        json!([200, {}, order])
+    };
+    let authorization = |status: &str| {
+        let identifier = json!({ "type": "dns", "value": "shop.example.localhost" });
+        json!([200, {}, { "status": status, "identifier": identifier, "challenges": [] }])
+    };
+    let responses = json!({
+        "/order/deleted": problem(404, "malformed", &json!({})),
+        "/order/expired": order("invalid", "authorization/expired"),
+        "/order/purged": order("invalid", "order/deleted"),
+        "/order/processing": order("processing", "none"),
+        "/order/failed": order("invalid", "authorization/invalid"),
+        "/order/broken": [500, {}, ""],
+        "/order/busy": [503, { "Retry-After": "900" }, ""],
+        "/authorization/expired": authorization("expired"),
+        "/authorization/invalid": authorization("invalid"),
+    });
+    inject(&mesh, &responses)?;
+    let front = pebble.start_front(&mesh, address)?;
+    let tables = pebble.tables_through(&mesh, address, &["shop"]);
+    mesh.start_proxy(&tables)?;
+    mesh.nodes[0].wait_for_log(ISSUED)?;
+    let log = front.log();
+    let finalized = log
+        .split_whitespace()
+        .find(|word| word.starts_with("/my-order/"));
+    let now = fs::metadata(mesh.dir().join("front.json"))?.mtime();
+
+    // No order has a key. With a wait, the operator removes the files.
+    let cases = [
+        (&finalized.unwrap()[1..], now, 0, None),
+        ("order/processing", now, 0, None),
+        ("order/deleted", now, 0, None),
+        ("order/expired", now, 0, None),
+        ("order/purged", now, 0, None),
+        ("order/broken", now - 86_400, 1, None),
+        ("order/busy", now, 1, Some((901, &["order", "wait"][..]))),
+        ("order/failed", now, 1, Some((3600, &["wait"][..]))),
+    ];
+    for (orders, (path, created_at, failures, wait)) in (2..).zip(cases) {
+        mesh.nodes.clear();
+        fs::remove_file(mesh.dir().join(state_file("shop", "certificate")))?;
+        let order = json!({ "directory": url("dir"), "url": url(path), "created_at": created_at, "refusals": 0 });
+        mesh.write(&state_file("shop", "order"), &order.to_string())?;
+        mesh.start_proxy(&tables)?;
+        if let Some((secs, files)) = wait {
+            mesh.nodes[0].wait_for_log(FAILED)?;
+            let wait = read_json(&mesh, &state_file("shop", "wait"))?;
+            assert_eq!(wait["until"], wait["failed_at"].as_i64().unwrap() + secs);
+            for file in files {
+                fs::remove_file(mesh.dir().join(state_file("shop", file)))?;
+            }
+            mesh.nodes[0].signal("HUP")?;
+        }
+        mesh.nodes[0].wait_for_log(ISSUED)?;
+        assert_eq!(
+            mesh.nodes[0].log().matches(FAILED).count(),
+            failures,
+            "{path}"
+        );
+        assert_eq!(pebble.requests(), [1, orders], "{path}");
+    }
+    assert_trusted(&mesh, "shop");
+    Ok(())
 }
 
 #[tokio::test]

@@ -23,10 +23,22 @@ pub(super) enum AcmeFailureKind {
     Refusal,
 }
 
+/// How far a failed attempt to get a certificate came.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum AttemptStage {
+    /// It failed at the directory or the account, so no order is the cause.
+    Account,
+    /// It requested the order of an earlier attempt.
+    StoredOrder,
+    /// It requested a new order, which the authority may have created.
+    NewOrder,
+}
+
 #[derive(Debug, thiserror::Error)]
 #[error("{message}")]
 pub(super) struct AcmeFailure {
     pub(super) kind: AcmeFailureKind,
+    pub(super) stage: AttemptStage,
     pub(super) retry_after_secs: Option<u64>,
     pub(super) is_unknown_account: bool,
     message: String,
@@ -36,6 +48,7 @@ impl AcmeFailure {
     pub(super) fn new(kind: AcmeFailureKind, message: impl Display) -> Self {
         Self {
             kind,
+            stage: AttemptStage::Account,
             retry_after_secs: None,
             is_unknown_account: false,
             message: format!("{message:#}"),
@@ -44,6 +57,10 @@ impl AcmeFailure {
 
     pub(super) fn refusal(message: impl Display) -> Self {
         Self::new(AcmeFailureKind::Refusal, message)
+    }
+
+    pub(super) fn at(self, stage: AttemptStage) -> Self {
+        Self { stage, ..self }
     }
 
     /// Returns `None` for a success, and for the problems that are left to the ACME client, whose errors have neither

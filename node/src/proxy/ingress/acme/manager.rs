@@ -9,7 +9,7 @@ use certs::format_utc;
 use rand::rngs::StdRng;
 use tokio::time::Instant;
 
-use super::failure::{AcmeFailure, AcmeFailureKind};
+use super::failure::{AcmeFailure, AcmeFailureKind, AttemptStage};
 use super::files::StateFiles;
 use super::https::DirectoryClient;
 use super::order::OrderAttempt;
@@ -115,11 +115,11 @@ impl OrderManager {
         }
     }
 
-    /// Reads the files of added names, and forgets removed names. Waits are read again, so that an operator can end them.
+    /// Reads the files of added names, and forgets removed names. Orders and waits are read again, so that an operator
+    /// can end them.
     async fn load(&mut self, names: &BTreeSet<String>) {
         let mut before = std::mem::take(&mut self.names);
         for name in names {
-            let is_known = before.contains_key(name);
             let mut known = before.remove(name).unwrap_or_default();
             let certificate = self.path(name, CERTIFICATE);
             if known.certificate.is_none()
@@ -132,9 +132,7 @@ impl OrderManager {
                     }
                 }
             }
-            if !is_known {
-                known.order = self.files.read(&self.path(name, ORDER)).await;
-            }
+            known.order = self.files.read(&self.path(name, ORDER)).await;
             known.wait = self.files.read(&self.path(name, WAIT)).await;
             self.names.insert(name.clone(), known);
         }
@@ -194,6 +192,7 @@ impl OrderManager {
             Ok(format_utc(issued.not_after))
         });
         authority.pauses.record_order(result.as_ref().err(), now);
+        let order = known.order.clone();
         let result = result.map_err(|failure| {
             // The system may have new authorities at the next attempt.
             authority
@@ -202,8 +201,10 @@ impl OrderManager {
             let wait = known.record_failure(&authority.settings.directory, &failure, now);
             (wait.error.clone(), format_utc(wait.until))
         });
-        self.files
-            .queue(self.path(name, ORDER), known.order.as_ref());
+        if known.order != order {
+            self.files
+                .queue(self.path(name, ORDER), known.order.as_ref());
+        }
         self.files.queue(self.path(name, WAIT), known.wait.as_ref());
         self.names.insert(name.to_owned(), known);
         self.save().await;
@@ -237,19 +238,20 @@ impl OrderManager {
             replaces: known.replaces(directory),
             account: accounts.and_then(|file| file.get(directory)).cloned(),
             order: known.resumable_order(directory).cloned(),
+            started_at: self.context.env.clock.unix_time(),
+            stage: AttemptStage::Account,
         };
         let authorized = attempt.authorize().await;
         self.record_progress(&attempt);
-        let (order, key) = authorized?;
+        let (order, key) = authorized.map_err(|failure| failure.at(attempt.stage))?;
         // The key is stored before its certificate exists, so that a restart cannot lose it.
-        self.files
-            .queue(self.path(name, ORDER), attempt.order.as_ref());
         self.files.save().await;
         let issued = attempt.collect(order, &key).await;
         self.record_progress(&attempt);
-        issued
+        issued.map_err(|failure| failure.at(attempt.stage))
     }
 
+    /// Queues only changes, so that an attempt does not restore an order that an operator has removed.
     fn record_progress(&mut self, attempt: &OrderAttempt<'_>) {
         if let Some(account) = attempt.account.clone() {
             let accounts = Some(AccountFile::new(account, self.accounts.as_ref()));
@@ -258,8 +260,12 @@ impl OrderManager {
                 self.accounts = accounts;
             }
         }
-        if let Some(known) = self.names.get_mut(attempt.name) {
+        if let Some(known) = self.names.get_mut(attempt.name)
+            && known.order != attempt.order
+        {
             known.order.clone_from(&attempt.order);
+            self.files
+                .queue(self.path(attempt.name, ORDER), attempt.order.as_ref());
         }
     }
 

@@ -8,7 +8,7 @@ use instant_acme::{
 };
 use rcgen::{CertificateParams, CertificateSigningRequest, DistinguishedName, KeyPair};
 
-use super::failure::{AcmeFailure, AcmeFailureKind};
+use super::failure::{AcmeFailure, AcmeFailureKind, AttemptStage};
 use super::https::DirectoryClient;
 use super::state::{CertificateFile, OrderFile, SiteCertificate, StoredAccount};
 use super::{Acme, Challenge};
@@ -30,6 +30,9 @@ pub(super) struct OrderAttempt<'a> {
     pub(super) replaces: Option<CertificateIdentifier<'static>>,
     pub(super) account: Option<StoredAccount>,
     pub(super) order: Option<OrderFile>,
+    /// In Unix seconds.
+    pub(super) started_at: i64,
+    pub(super) stage: AttemptStage,
 }
 
 impl OrderAttempt<'_> {
@@ -46,6 +49,7 @@ impl OrderAttempt<'_> {
             let file = self.order.get_or_insert_with(|| OrderFile {
                 directory: self.settings.directory.clone(),
                 url: order.url().to_owned(),
+                created_at: self.started_at,
                 previous_serial: self.previous_serial.clone(),
                 key: None,
                 refusals: 0,
@@ -99,13 +103,17 @@ impl OrderAttempt<'_> {
     async fn open(&mut self) -> Result<Order, AcmeFailure> {
         let account = self.open_account().await?;
         if let Some(file) = &self.order {
-            let mut order = account.order(file.url.clone()).await?;
-            // A failed validation must be reported. An order that failed after its validation is replaced.
-            if order.state().status != OrderStatus::Invalid || file.key.is_none() {
-                return Ok(order);
+            self.stage = AttemptStage::StoredOrder;
+            match resume(&account, file).await {
+                Ok(Some(order)) => return Ok(order),
+                // Authorities delete expired orders. Without a key, no certificate is lost.
+                Err(failure) if failure.kind == AcmeFailureKind::Refusal && file.key.is_none() => {}
+                Err(failure) => return Err(failure),
+                Ok(None) => {}
             }
             self.order = None;
         }
+        self.stage = AttemptStage::NewOrder;
         let identifiers = [Identifier::Dns(self.name.to_owned())];
         if let Some(id) = self.replaces.clone() {
             let replacing = NewOrder::new(&identifiers).replaces(id);
@@ -162,6 +170,23 @@ impl OrderAttempt<'_> {
         });
         Ok(account)
     }
+}
+
+/// Returns `None` if the order can neither yield a usable certificate nor report a failed validation.
+async fn resume(account: &Account, file: &OrderFile) -> Result<Option<Order>, AcmeFailure> {
+    let mut order = account.order(file.url.clone()).await?;
+    let is_useful = match order.state().status {
+        OrderStatus::Pending | OrderStatus::Ready => true,
+        // It was finalized, possibly with a key that could not be stored.
+        OrderStatus::Processing | OrderStatus::Valid => file.key.is_some(),
+        OrderStatus::Invalid if file.key.is_some() => false,
+        // An order also becomes invalid when it expires.
+        OrderStatus::Invalid => match order.authorizations().next().await {
+            Some(authorization) => matches!(authorization?.status, AuthorizationStatus::Invalid),
+            None => false,
+        },
+    };
+    Ok(is_useful.then_some(order))
 }
 
 /// Answers the challenge, unless the authority still accepts an earlier one.

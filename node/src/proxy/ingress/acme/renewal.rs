@@ -150,7 +150,7 @@ impl SuggestedWindow {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use std::collections::BTreeSet;
 
     use rand::SeedableRng as _;
@@ -168,6 +168,10 @@ mod tests {
             window,
             retry_after_secs,
         }))
+    }
+
+    pub(in crate::proxy::ingress::acme) fn suggest(plan: &mut RenewalPlan) {
+        plan.suggested = Some((0..1, 0));
     }
 
     #[test]

@@ -6,7 +6,7 @@ use std::time::Duration;
 use instant_acme::CertificateIdentifier;
 use mesh_proto::backoff::Backoff;
 
-use super::failure::{AcmeFailure, AcmeFailureKind, RETRY_AFTER_SECS_MAX};
+use super::failure::{AcmeFailure, AcmeFailureKind, AttemptStage, RETRY_AFTER_SECS_MAX};
 use super::state::{OrderFile, SiteCertificate, WaitFile};
 
 /// The waits of a name after refusals. Authorities limit the rate of failed validations.
@@ -15,12 +15,15 @@ const REFUSAL_WAITS: Backoff = Backoff::new(Duration::from_secs(3600), Duration:
 /// The waits after transient failures.
 const QUICK_WAITS: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(60));
 
-/// After this many, a name waits [`SLOW_WAIT_SECS`], because each attempt may create an order.
-const QUICK_RETRIES_MAX: u32 = 20;
+/// After this many new orders, a name waits [`SLOW_WAIT_SECS`] after each further one. Authorities limit their rate.
+const QUICK_ORDERS_MAX: u32 = 20;
 const SLOW_WAIT_SECS: u64 = 600;
 
 /// How often the authority may refuse a certificate that it has possibly issued. Its replicas can lag behind.
 const DOWNLOAD_REFUSALS_MAX: u32 = 10;
+
+/// From this age, an order that fails is replaced, because the authority may never complete it.
+const ORDER_AGE_SECS_MAX: u64 = 6 * 3600;
 
 /// The pauses of all names after the failure of one. The cause may be the account, and apply to each of them.
 const DELAY_PAUSE_SECS: u64 = 5;
@@ -81,11 +84,11 @@ impl NameState {
         })
     }
 
-    /// Returns the field `replaces` of a new order. It is omitted after many failures, because it may be their cause.
+    /// Returns the field `replaces` of a new order. It is omitted after many failed orders, because it may be the cause.
     pub(super) fn replaces(&self, directory: &str) -> Option<CertificateIdentifier<'static>> {
         let certificate = self.certificate_from(directory)?;
-        let failures = self.wait.as_ref().map_or(0, |wait| wait.transient_failures);
-        let is_useful = certificate.renewal.has_suggestion() && failures < QUICK_RETRIES_MAX;
+        let new_orders = self.wait.as_ref().map_or(0, |wait| wait.new_orders);
+        let is_useful = certificate.renewal.has_suggestion() && new_orders < QUICK_ORDERS_MAX;
         certificate.id.clone().filter(|_| is_useful)
     }
 
@@ -97,17 +100,28 @@ impl NameState {
         now: i64,
     ) -> &WaitFile {
         let earlier = self.wait.take().filter(|wait| wait.directory == directory);
-        let (mut failures, mut transient_failures) =
-            earlier.map_or((0, 0), |wait| (wait.failures, wait.transient_failures));
-        let secs = if failure.kind == AcmeFailureKind::Refusal && !self.keep_refused_order() {
+        let (mut failures, mut transient_failures, mut new_orders) = earlier
+            .map_or((0, 0, 0), |wait| {
+                (wait.failures, wait.transient_failures, wait.new_orders)
+            });
+        let is_new_order = failure.stage == AttemptStage::NewOrder;
+        new_orders = new_orders.saturating_add(is_new_order.into());
+        let is_refusal = failure.kind == AcmeFailureKind::Refusal;
+        // Only one refused order is replaced quickly, because each may cost a certificate.
+        let is_final = is_refusal && !self.record_refusal(new_orders <= 1);
+        self.order.take_if(|order| {
+            failure.stage == AttemptStage::StoredOrder
+                && now.abs_diff(order.created_at) >= ORDER_AGE_SECS_MAX
+        });
+        let secs = if is_final {
             let secs = REFUSAL_WAITS.delay(failures).as_secs();
-            (failures, transient_failures) = (failures.saturating_add(1), 0);
+            (failures, transient_failures, new_orders) = (failures.saturating_add(1), 0, 0);
             secs
         } else {
-            let secs = if transient_failures < QUICK_RETRIES_MAX {
-                QUICK_WAITS.delay(transient_failures).as_secs()
-            } else {
+            let secs = if is_new_order && new_orders > QUICK_ORDERS_MAX {
                 SLOW_WAIT_SECS
+            } else {
+                QUICK_WAITS.delay(transient_failures).as_secs()
             };
             transient_failures = transient_failures.saturating_add(1);
             secs
@@ -116,6 +130,7 @@ impl NameState {
             directory: directory.to_owned(),
             failures,
             transient_failures,
+            new_orders,
             failed_at: now,
             until: now.saturating_add_unsigned(secs.max(requested_secs(failure))),
             // The authority chooses parts of the text.
@@ -128,13 +143,17 @@ impl NameState {
         })
     }
 
-    fn keep_refused_order(&mut self) -> bool {
-        self.order
-            .take_if(|order| order.key.is_none() || order.refusals >= DOWNLOAD_REFUSALS_MAX);
-        if let Some(order) = &mut self.order {
-            order.refusals += 1;
+    /// Returns whether the next attempt may follow quickly, which requires that the name was validated.
+    fn record_refusal(&mut self, may_replace: bool) -> bool {
+        let Some(mut order) = self.order.take().filter(|order| order.key.is_some()) else {
+            return false;
+        };
+        if order.refusals >= DOWNLOAD_REFUSALS_MAX {
+            return may_replace;
         }
-        self.order.is_some()
+        order.refusals += 1;
+        self.order = Some(order);
+        true
     }
 
     /// The results of other directories do not delay an order.
@@ -218,7 +237,9 @@ fn plausible(time: i64, now: i64) -> i64 {
 mod tests {
     use super::AcmeFailureKind::{Delay, Outage, Refusal};
     use super::AcmeTask::{Order, QueryRenewal};
+    use super::AttemptStage::{Account, NewOrder, StoredOrder};
     use super::*;
+    use crate::proxy::ingress::acme::renewal::tests::suggest;
     use crate::proxy::ingress::acme::state::tests::certificate_json;
 
     const DAY: i64 = 86_400;
@@ -241,6 +262,7 @@ mod tests {
         Some(OrderFile {
             directory: "ca".into(),
             url: "order".into(),
+            created_at: 0,
             previous_serial: previous_serial.map(str::to_owned),
             key: key.map(str::to_owned),
             refusals: 0,
@@ -269,11 +291,39 @@ mod tests {
     }
 
     #[test]
-    fn waits_in_a_long_outage_are_bounded() {
-        let mut known = NameState::default();
-        let waits = [(); 100].map(|()| known.record_failure("ca", &failure(Outage, None), 0).until);
-        let expected = [&[2, 4, 8, 16, 32][..], &[60; 15], &[600; 80]].concat();
-        assert_eq!(waits[..], expected);
+    fn only_new_orders_slow_the_retries() {
+        for (stage, late_wait, new_orders) in
+            [(Account, 60, 0), (StoredOrder, 60, 0), (NewOrder, 600, 100)]
+        {
+            let mut known = NameState::default();
+            let outage = failure(Outage, None).at(stage);
+            let waits = [(); 100].map(|()| known.record_failure("ca", &outage, 0).until);
+            let expected = [&[2, 4, 8, 16, 32][..], &[60; 15], &[late_wait; 80]].concat();
+            assert_eq!(waits[..], expected, "{stage:?}");
+            let wait = known.record_failure("ca", &outage.at(StoredOrder), 0);
+            assert_eq!((wait.until, wait.new_orders), (60, new_orders), "{stage:?}");
+        }
+    }
+
+    #[test]
+    fn only_failed_new_orders_drop_replaces() {
+        for (stage, attempts, expected) in [
+            (Account, 100, true),
+            (StoredOrder, 100, true),
+            (NewOrder, 19, true),
+            (NewOrder, 20, false),
+        ] {
+            let mut known = certified();
+            suggest(&mut known.certificate.as_mut().unwrap().renewal);
+            for _ in 0..attempts {
+                known.record_failure("ca", &failure(Outage, None).at(stage), 0);
+            }
+            assert_eq!(
+                known.replaces("ca").is_some(),
+                expected,
+                "{stage:?} {attempts}"
+            );
+        }
     }
 
     #[test]
@@ -309,11 +359,48 @@ mod tests {
                 ..NameState::default()
             };
             let survived = (0..100).take_while(|_| {
-                let until = known.record_failure("ca", &failure(kind, None), 0).until;
-                assert_eq!(known.order.is_some(), until < 3600);
+                let failure = failure(kind, None).at(StoredOrder);
+                let until = known.record_failure("ca", &failure, 0).until;
+                assert_eq!(until == 3600, key.is_none() && kind == Refusal);
                 known.order.is_some()
             });
             assert_eq!(survived.count(), expected, "{key:?} {kind:?}");
+        }
+    }
+
+    #[test]
+    fn old_orders_that_fail_are_replaced() {
+        for (key, kind, stage, age, is_kept, wait) in [
+            (Some("key"), Outage, StoredOrder, 6 * 3600 - 1, true, 2),
+            (Some("key"), Outage, StoredOrder, 6 * 3600, false, 2),
+            (Some("key"), Outage, StoredOrder, -DAY, false, 2),
+            (Some("key"), Outage, Account, DAY, true, 2),
+            (Some("key"), Delay, StoredOrder, DAY, false, 2),
+            (Some("key"), Refusal, StoredOrder, DAY, false, 2),
+            (None, Outage, StoredOrder, DAY, false, 2),
+            (None, Refusal, StoredOrder, DAY, false, 3600),
+        ] {
+            let mut known = NameState {
+                order: order(None, key),
+                ..NameState::default()
+            };
+            let failure = failure(kind, None).at(stage);
+            let until = known.record_failure("ca", &failure, age).until;
+            let found = (known.order.is_some(), until - age);
+            assert_eq!(found, (is_kept, wait), "{key:?} {failure:?} {age}");
+        }
+    }
+
+    #[test]
+    fn refused_downloads_cause_no_loop_of_orders() {
+        let mut known = NameState::default();
+        for expected in [60, 3600, 60, 7200] {
+            known.order = order(None, Some("key"));
+            for stage in [NewOrder].into_iter().chain([StoredOrder; 10]) {
+                known.record_failure("ca", &failure(Refusal, None).at(stage), 0);
+            }
+            assert!(known.order.is_none());
+            assert_eq!(known.wait.as_ref().unwrap().until, expected);
         }
     }
 

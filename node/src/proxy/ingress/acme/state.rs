@@ -67,10 +67,12 @@ pub(super) struct CertificateFile {
 }
 
 /// `sites/NAME/order.json`, which exists while an order can be resumed.
-#[derive(Clone, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
 pub(super) struct OrderFile {
     pub(super) directory: String,
     pub(super) url: String,
+    #[serde(default)]
+    pub(super) created_at: i64,
     /// The serial number of the name's certificate when the order was created. With another one, the order is obsolete.
     pub(super) previous_serial: Option<String>,
     /// In PEM. It is set before the order is finalized, so the authority may have issued a certificate for it.
@@ -88,6 +90,9 @@ pub(super) struct WaitFile {
     /// The number of transient failures since the last refusal or certificate.
     #[serde(default)]
     pub(super) transient_failures: u32,
+    /// How many of those attempts requested a new order.
+    #[serde(default)]
+    pub(super) new_orders: u32,
     pub(super) failed_at: i64,
     pub(super) until: i64,
     pub(super) error: String,
@@ -178,7 +183,7 @@ pub(super) mod tests {
         let wait: WaitFile = reopen(&json!({
             "directory": "ca", "failures": 2, "failed_at": 100, "until": 7300, "error": "no DNS",
         }));
-        assert_eq!(wait.transient_failures, 0);
+        assert_eq!((wait.transient_failures, wait.new_orders), (0, 0));
     }
 
     #[test]
