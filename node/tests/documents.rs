@@ -138,7 +138,10 @@ fn written(value: &toml::Value, prefix: &str, found: &mut BTreeSet<String>) {
 fn uncommented(example: &str) -> String {
     let is_config = |text: &str| {
         let key = text.split(" = ").next().unwrap_or_default();
-        let is_key = key != text && key.bytes().all(|b| b.is_ascii_lowercase() || b == b'_');
+        let is_key = key != text
+            && key
+                .bytes()
+                .all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'_');
         is_key || text.starts_with('[')
     };
     let lines = example.lines().map(|line| match line.strip_prefix("# ") {

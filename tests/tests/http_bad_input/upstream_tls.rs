@@ -112,11 +112,12 @@ async fn targets_over_tls_are_verified() -> Result {
             answer.mesh_error(),
             answer.text()
         );
-        ensure!(
-            answer.text().contains("upstream_ca"),
-            "{what}: {}",
-            answer.text()
-        );
+        let remedy = if target == other_name.addr {
+            "target_tls_name"
+        } else {
+            "upstream_ca"
+        };
+        ensure!(answer.text().contains(remedy), "{what}: {}", answer.text());
     }
     // A target that never answers.
     let answer = client::get(with_ca, &https(mute.addr)).await?;

@@ -74,24 +74,18 @@ async fn an_open_preflight_reveals_no_content() -> Result {
         site("api", web.addr, &format!("{TOKEN_AUTH}\npath = '/admin'")),
     ])?;
     let origin = format!("-HOrigin: {}", mesh.https("api", ""));
-    let preflight = |path, more| {
-        mesh.curl(
-            &mesh.https("api", path),
-            &[
-                "-XOPTIONS",
-                &origin,
-                "-HAccess-Control-Request-Method: PUT",
-                more,
-            ],
-        )
+    let preflight = |path, more: &[&str]| {
+        let request = ["-XOPTIONS", &origin, "-HAccess-Control-Request-Method: PUT"];
+        mesh.curl(&mesh.https("api", path), &[&request, more].concat())
     };
     for version in ["--http1.1", "--http2"] {
-        let reply = preflight("/source/9", version)?.expect(200);
+        let reply = preflight("/source/9", &[version])?.expect(200);
         assert_eq!((&*reply.body, reply.header("content-type")), ("", ""));
     }
-    preflight("/", "-dbody")?.expect(401);
-    preflight("/", "-XGET")?.expect(401);
-    preflight("/admin", "-s")?.expect(401);
-    preflight("/%61dmin", "-s")?.expect(400);
+    // In HTTP/2, curl 7.88 may lose a response that arrives before its upload.
+    preflight("/", &["-dbody", "--http1.1"])?.expect(401);
+    preflight("/", &["-XGET"])?.expect(401);
+    preflight("/admin", &[])?.expect(401);
+    preflight("/%61dmin", &[])?.expect(400);
     Ok(())
 }

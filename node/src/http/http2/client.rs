@@ -261,6 +261,7 @@ where
     B: Body<Data = Bytes, Error: Into<Box<dyn Error + Send + Sync>>> + Unpin,
 {
     let polled = upload.poll(cx);
+    counted.set_waiting(upload.is_waiting());
     counted.set_blocked(upload.is_blocked());
     polled
 }

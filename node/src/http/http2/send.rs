@@ -59,6 +59,10 @@ where
         }
     }
 
+    pub(super) fn is_waiting(&self) -> bool {
+        self.waiting.is_some()
+    }
+
     /// Whether the last poll ended because the peer takes no more data.
     pub(super) fn is_blocked(&self) -> bool {
         self.is_open && self.waiting.is_some()
