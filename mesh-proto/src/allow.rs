@@ -75,6 +75,14 @@ impl AllowList {
         self.covers(&Target::Unix(path.clone()))
     }
 
+    /// Returns the names of the name rules, as in `db.example.com` or `*.svc.local`, whatever their ports are.
+    pub fn name_patterns(&self) -> impl Iterator<Item = String> {
+        self.0.iter().filter_map(|rule| match &rule.0 {
+            Rule::Name { pattern, .. } => Some(pattern.to_string()),
+            Rule::Net { .. } | Rule::Unix(_) => None,
+        })
+    }
+
     fn covers(&self, target: &Target) -> bool {
         self.0.iter().any(|rule| rule.covers(target))
     }
@@ -150,10 +158,7 @@ impl fmt::Display for AllowRule {
                 }
                 write!(formatter, ":{ports}")
             }
-            Rule::Name { pattern, ports } => {
-                let star = if pattern.below { "*." } else { "" };
-                write!(formatter, "{star}{}:{ports}", pattern.name)
-            }
+            Rule::Name { pattern, ports } => write!(formatter, "{pattern}:{ports}"),
             Rule::Unix(path) => write!(formatter, "unix:{path}"),
         }
     }
@@ -188,6 +193,13 @@ struct NamePattern {
     name: HostName,
     /// Whether the pattern began with `*.`: names below `name`, but not `name` itself.
     below: bool,
+}
+
+impl fmt::Display for NamePattern {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let star = if self.below { "*." } else { "" };
+        write!(formatter, "{star}{}", self.name)
+    }
 }
 
 impl NamePattern {

@@ -6,6 +6,7 @@
 //! | `session.rs` | starts a session, applies changes of its workload, and ends it |
 //! | `api.rs` | the client of an agent's workload API |
 //! | `services.rs`, `listener.rs` | an address and a local listener for each service |
+//! | `network/` | the network of a namespace: real addresses, DNS, and the ports of localhost |
 //! | `agents.rs` | finds the agents of a pattern |
 //! | `intercept/` | intercepts and exposed ports, with their reverse connections |
 //! | `local_port.rs` | connects to the developer's program |
@@ -36,6 +37,7 @@ pub(crate) mod isolation;
 mod listener;
 mod local_port;
 pub(crate) mod namespace;
+pub(crate) mod network;
 pub(crate) mod processes;
 mod redirects;
 mod services;

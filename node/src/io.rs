@@ -3,6 +3,7 @@
 //! | file | contents |
 //! |---|---|
 //! | `net.rs` | sockets and name resolution, behind the trait `Network` |
+//! | `dns.rs` | sends DNS messages to the name servers of this host |
 //! | `forward.rs` | copies bytes between streams and sockets |
 //! | `clock.rs` | the wall clock, which tests replace |
 //! | `tasks.rs` | tasks with an owner |
@@ -12,6 +13,7 @@
 
 pub(crate) mod changes;
 pub mod clock;
+pub(crate) mod dns;
 pub(crate) mod escape;
 pub mod forward;
 pub(crate) mod live;

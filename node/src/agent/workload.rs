@@ -6,6 +6,7 @@ mod document;
 mod env_file;
 mod intercept_api;
 mod intercepts;
+mod resolve;
 mod reverse_connection;
 mod reverse_connection_pool;
 pub(super) mod service_listener;
@@ -186,6 +187,7 @@ async fn respond(
         .route("/v1/workloads/{name}", get(show))
         .route("/v1/workloads/{name}/events", get(events))
         .route("/v1/workloads/{name}/file", get(file))
+        .route("/v1/workloads/{name}/resolve", get(resolve::answer))
         .route("/v1/workloads/{name}/volumes/{volume}", get(volume::open))
         .route(
             "/v1/services/{name}/reverse-connection",

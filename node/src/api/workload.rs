@@ -1,5 +1,6 @@
 //! The workload API, between a developer session and an agent: its documents and limits. See docs/WIRE.md.
 
+pub(crate) mod names;
 pub(crate) mod paths;
 
 use std::collections::BTreeMap;
@@ -67,6 +68,12 @@ pub(crate) struct Workload {
     /// Those of all users, without their activity.
     #[serde(default)]
     pub(crate) intercepts: Vec<InterceptReport>,
+    /// The names that the agent resolves, as [`names::covers`] reads them.
+    #[serde(default)]
+    pub(crate) resolves: Vec<String>,
+    /// The ports of localhost that lead to the agent's localhost.
+    #[serde(default)]
+    pub(crate) sidecar_ports: Vec<u16>,
 }
 
 /// A directory that sessions can mount.
@@ -90,6 +97,9 @@ pub(crate) struct WorkloadService {
     pub(crate) is_http: bool,
     /// The port on which the original listens.
     pub(crate) address_port: Option<u16>,
+    /// The original, if it has a host and a port.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) address: Option<String>,
     /// Set for a host with several ports: services with the same value share an address.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) same_host_as: Option<ServiceName>,

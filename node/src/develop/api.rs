@@ -22,6 +22,7 @@ use tokio_rustls::{TlsConnector, TlsStream};
 use tokio_util::io::StreamReader;
 
 use crate::api::admin_api::ApiError;
+use crate::api::workload::names::NameQuery;
 use crate::api::workload::{
     ALPN, EVENTS_DURATION, FILE_BYTES_MAX, FILES_MAX, SERVICE, Workload, WorkloadList,
 };
@@ -77,6 +78,12 @@ impl WorkloadApi {
         self.get(&format!("/{name}/file?{query}")).await
     }
 
+    /// Returns the agent's answer as a DNS message.
+    pub(super) async fn resolve(&self, name: &ServiceName, query: &NameQuery) -> Result<Bytes> {
+        let query = serde_urlencoded::to_string(query)?;
+        self.get(&format!("/{name}/resolve?{query}")).await
+    }
+
     /// Sends each version of the workload after `last_id` to `updates`, until the agent ends the stream.
     pub(super) async fn follow(
         &self,
@@ -104,7 +111,7 @@ impl WorkloadApi {
     }
 
     /// Returns the dial of a service of the agent.
-    pub(super) fn dial_request(&self, service: ServiceName) -> Result<Request> {
+    fn dial_request(&self, service: ServiceName) -> Result<Request> {
         Ok(Request {
             agent: self.agent.as_str().parse()?,
             target: Target::Service(service),

@@ -74,6 +74,9 @@ pub(crate) struct SessionInfo {
     pub(crate) intercepts: Vec<InterceptInfo>,
     /// The intercepts of all users at the agent.
     pub(crate) agent_intercepts: Vec<InterceptReport>,
+    /// Only in a network namespace.
+    #[serde(default)]
+    pub(crate) routing: Option<super::network::RoutingInfo>,
 }
 
 /// The response to each request: all that is needed to start a command in the session.

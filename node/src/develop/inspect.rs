@@ -28,6 +28,7 @@ use hyper::rt::Executor as _;
 use mesh_proto::intercept::Flag;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
+pub(super) use self::outgoing::{Destination, Outgoing, OutgoingContext};
 pub(super) use self::recorder::{Connect, Direction, Recorder, Route};
 use super::listener::OwnerListener;
 use crate::http::executor::TrackedExecutor;

@@ -7,7 +7,6 @@ mod spec;
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -28,6 +27,7 @@ use super::agents;
 use super::api::WorkloadApi;
 use super::inspect::{Connect, Direction, Recorder, Route};
 use super::local_port::LocalPort;
+use super::network::Sides;
 use crate::api::workload::{ReverseQuery, Workload};
 use crate::io::tasks::Tasks;
 
@@ -49,7 +49,7 @@ pub(super) struct InterceptContext {
     pub(super) pattern: Option<String>,
     pub(super) flag: Flag,
     /// See [`LocalPort::namespace`].
-    pub(super) namespace: Option<PathBuf>,
+    pub(super) namespace: Option<Sides>,
     pub(super) moved: Arc<Notify>,
     pub(super) recorder: Recorder,
     pub(super) inspector_port: u16,

@@ -1,11 +1,12 @@
 //! The mode "network namespace".
 //!
 //! A child process ([`init`]) creates the namespaces, and keeps the capabilities that change names and redirects in
-//! them. `pasta` connects them to the host's network and loopback ports, and thereby to the session's listeners.
+//! them. `pasta` connects them to the host's network. [`super::network`] handles all other traffic.
 
 pub(crate) mod init;
 mod mounts;
 pub(super) mod sockets;
+mod ssh_config;
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -18,10 +19,10 @@ use nix::unistd::{Gid, Uid};
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, Lines};
 use tokio::process::{Child, ChildStdin, ChildStdout};
 
-use self::init::{InitRequest, RESOLVER};
+use self::init::InitRequest;
 use super::isolation::find_program;
 use super::processes;
-use super::services::LocalService;
+use super::redirects::Redirects;
 use super::undo_journal::SessionDir;
 use crate::io::tasks::or_pending;
 
@@ -79,6 +80,11 @@ impl Namespaces {
             processes::network_namespace(pid)?,
             File::open(format!("/proc/{pid}/ns/net"))?,
         ));
+        namespaces.pasta = Some(namespaces.start_pasta()?);
+        namespaces.request(&InitRequest::AwaitNetwork).await?;
+        namespaces
+            .request(&InitRequest::Copies(ssh_config::files_of_root()))
+            .await?;
         Ok(namespaces)
     }
 
@@ -100,21 +106,14 @@ impl Namespaces {
         self.request(&InitRequest::Directory(path.into())).await
     }
 
-    /// Completes when commands can reach these services.
-    pub(super) async fn set_services(
+    /// Completes when commands can reach the services and the remote networks. `entries` are lines for the hosts file.
+    pub(super) async fn set_network(
         &mut self,
-        services: &[LocalService],
+        redirects: Redirects,
         entries: String,
     ) -> Result<()> {
-        // pasta forwards the ports that are open at its start at once, and looks for others once a second.
-        if self.pasta.is_none() {
-            self.pasta = Some(self.start_pasta()?);
-        }
-        self.request(&InitRequest::Services {
-            services: services.into(),
-            entries,
-        })
-        .await
+        self.request(&InitRequest::Network { redirects, entries })
+            .await
     }
 
     /// Completes when one of the processes has exited.
@@ -140,18 +139,13 @@ impl Namespaces {
         let program = find_program("pasta").context("pasta is not installed")?;
         let log = File::create(self.directory.join("pasta.log"))?;
         processes::child(program.as_os_str(), None, &BTreeMap::new())?
-            .args([
-                "--foreground",
-                "--quiet",
-                "--config-net",
-                "--no-map-gw",
-                "-t",
-                "auto",
-                "-T",
-                "auto",
-                "--dns-forward",
-                RESOLVER,
-            ])
+            .args(["--foreground", "--quiet", "--config-net", "--no-map-gw"])
+            // The session forwards ports itself.
+            .args(
+                ["-t", "-T", "-u", "-U"]
+                    .into_iter()
+                    .flat_map(|option| [option, "none"]),
+            )
             .args(
                 if has_default_route() {
                     ""

@@ -1,14 +1,17 @@
-//! The nftables table that redirects the address of each service to its listener.
+//! The nftables tables that redirect the addresses of services and remote networks to the listeners of a session.
 
+use std::net::IpAddr;
 use std::path::Path;
 use std::process::Stdio;
 
 use anyhow::{Context as _, Result, ensure};
 use nix::unistd::Uid;
+use serde::{Deserialize, Serialize};
 use tokio::io::AsyncWriteExt as _;
 use tokio::process::Command;
 
 use super::isolation::find_program;
+use super::network::STAND_INS;
 use super::services::LocalService;
 
 /// Root does not search `PATH`, because under sudo it may list directories that the developer can write.
@@ -19,6 +22,68 @@ const SYSTEM_DIRECTORIES: [&str; 5] = [
     "/usr/local/sbin",
     "/run/current-system/sw/bin",
 ];
+
+/// All redirects of a network namespace.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Redirects {
+    pub(super) services: Vec<LocalService>,
+    /// Networks with their prefix lengths, and whether they are remote. The first one with an address decides.
+    pub(super) networks: Vec<(IpAddr, u8, bool)>,
+    /// The remote ports of localhost.
+    pub(super) sidecar_ports: Vec<u16>,
+    /// The ports of the listeners on 127.0.0.1 and, with IPv6, on ::1.
+    pub(super) port: u16,
+    pub(super) ipv6_port: Option<u16>,
+}
+
+impl Redirects {
+    pub(super) async fn apply(mut self) -> Result<()> {
+        for service in &mut self.services {
+            service.local.set_port(self.port);
+        }
+        set("mesh", &self.services, "127.1.31.0-127.1.255.255").await?;
+        let stand_ins = format!(
+            "add rule ip remote output ip daddr {STAND_INS} meta l4proto tcp redirect to :{}\n",
+            self.port
+        );
+        let mut rules = self.rules("ip", "127.0.0.1", self.port, &stand_ins);
+        rules.extend(
+            self.ipv6_port
+                .map(|port| self.rules("ip6", "::1", port, "")),
+        );
+        nft(&rules).await
+    }
+
+    fn rules(&self, family: &str, localhost: &str, port: u16, first: &str) -> String {
+        let redirect = format!("redirect to :{port}");
+        let sidecars = self
+            .sidecar_ports
+            .iter()
+            .map(|sidecar| format!("{family} daddr {localhost} tcp dport {sidecar} {redirect}"));
+        let networks = self
+            .networks
+            .iter()
+            .filter(|(network, ..)| network.is_ipv4() == (family == "ip"));
+        let networks = networks.map(|(network, length, is_remote)| {
+            format!(
+                "{family} daddr {network}/{length} meta l4proto tcp {}",
+                if *is_remote { &redirect } else { "accept" }
+            )
+        });
+        // The addresses of the namespace itself stay local in any case.
+        let rules = sidecars.chain(["oif lo accept".to_owned()]).chain(networks);
+        let rules: Vec<_> = rules
+            .map(|rule| format!("add rule {family} remote output {rule}\n"))
+            .collect();
+        format!(
+            "add table {family} remote
+             add chain {family} remote output {{ type nat hook output priority -100; }}
+             flush table {family} remote
+             {first}{}",
+            rules.concat()
+        )
+    }
+}
 
 /// Creates or replaces a table. Other connections to `closed`, a list of addresses and ranges, are refused: they would
 /// reach a local program that listens on all addresses.

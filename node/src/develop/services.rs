@@ -7,17 +7,18 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, Result, bail};
 use mesh_proto::name::ServiceName;
+use mesh_proto::target::Target;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 
-use super::api::WorkloadApi;
 use super::hosts::{ORIGIN_COMMENT, OtherEntries};
-use super::inspect::Recorder;
+use super::inspect::{Outgoing, OutgoingContext};
 use super::isolation::Mode;
 use super::listener::OwnerListener;
 use crate::api::workload::{WorkloadService, is_host_name};
 use crate::io::net::Listener as _;
-use crate::user::forward::Forwarder;
+use crate::user::Request;
+use crate::user::forward::{ConnectionRelay, Forwarder};
 use crate::user::spec::{ForwardSpec, Local};
 
 /// The most connections to one service at one time.
@@ -36,10 +37,9 @@ pub(crate) struct LocalService {
 
 /// The services of a session.
 pub(super) struct LocalServices {
-    api: WorkloadApi,
+    context: OutgoingContext,
     mode: Mode,
     pub(super) reserved_ports: Vec<u16>,
-    recorder: Recorder,
     /// Notified when a listener has rejected a connection.
     pub(super) rejected: Arc<Notify>,
     /// An address is never given to another service, because programs cache it.
@@ -49,17 +49,11 @@ pub(super) struct LocalServices {
 }
 
 impl LocalServices {
-    pub(super) fn new(
-        api: WorkloadApi,
-        mode: Mode,
-        reserved_ports: Vec<u16>,
-        recorder: Recorder,
-    ) -> Self {
+    pub(super) fn new(context: OutgoingContext, mode: Mode, reserved_ports: Vec<u16>) -> Self {
         Self {
-            api,
+            context,
             mode,
             reserved_ports,
-            recorder,
             rejected: Arc::default(),
             addresses: BTreeMap::new(),
             forwarders: BTreeMap::new(),
@@ -167,14 +161,21 @@ impl LocalServices {
         let local = listener.local_addr()?;
         let spec = ForwardSpec {
             local: Local::Tcp(local),
-            request: self.api.dial_request(name.clone())?,
+            request: Request {
+                agent: self.context.agent.clone(),
+                target: Target::Service(name.clone()),
+            },
         };
-        let relay = self
-            .recorder
-            .outgoing(service, self.api.dialer.clone(), spec.request.clone());
+        let outgoing = Outgoing::new(self.context.clone(), service.into());
+        let relay: ConnectionRelay =
+            Arc::new(move |client| Box::pin(outgoing.clone().relay(client)));
         let bound = vec![((Box::new(listener) as _, Local::Tcp(local)), spec)];
-        let forwarder =
-            Forwarder::with_listeners(self.api.dialer.clone(), bound, CONNECTIONS_MAX, Some(relay));
+        let forwarder = Forwarder::with_listeners(
+            self.context.dialer.clone(),
+            bound,
+            CONNECTIONS_MAX,
+            Some(relay),
+        );
         self.forwarders
             .insert((name.clone(), port), (local, forwarder));
         Ok((address, local))

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
+use futures_util::future::OptionFuture;
 use mesh_proto::intercept::Flag;
 use mesh_proto::name::ServiceName;
 use rand::Rng as _;
@@ -18,15 +19,16 @@ use super::control::{self, ControlRequest, SessionInfo, SessionState};
 use super::export::ExportFile;
 use super::files;
 use super::hosts::{HostsFile, OtherEntries};
-use super::inspect::Inspector;
+use super::inspect::{Inspector, OutgoingContext};
 use super::intercept::{InterceptContext, InterceptSpec, SessionIntercepts};
 use super::isolation::{Isolation, Mode, sudo_user};
 use super::namespace::Namespaces;
+use super::network::{self, NetworkPlan, RouteOptions, RouteSelector, SessionNetwork, Sides};
 use super::services::{LocalServices, hosts_entries};
 use super::undo_journal::{Change, SessionDir, sha256};
 use super::volume::{SessionVolumes, VolumeContext};
 use crate::api::workload::Workload;
-use crate::io::tasks::{Tasks, sleep_until};
+use crate::io::tasks::{Tasks, or_pending, sleep_until};
 use crate::io::throttle::Throttle;
 use crate::random::Random;
 
@@ -57,6 +59,7 @@ pub(crate) struct SessionPlan {
     pub(crate) isolation: Isolation,
     /// Ports that stay free for the developer's program.
     pub(crate) reserved_ports: Vec<u16>,
+    pub(crate) routes: RouteOptions,
     /// Whether volumes are writable where the workload permits it.
     pub(crate) write: bool,
     /// Notified when the user's client has moved to another proxy.
@@ -77,6 +80,11 @@ pub(crate) struct Session {
     directory: SessionDir,
     control: UnixListener,
     services: LocalServices,
+    /// Used when the start has created the namespaces.
+    network_plan: Option<NetworkPlan>,
+    network: Option<SessionNetwork>,
+    /// The ports of `--local localhost:PORT`.
+    local_ports: Vec<u16>,
     _inspector: Inspector,
     intercepts: SessionIntercepts,
     volumes: SessionVolumes,
@@ -95,10 +103,15 @@ impl Session {
             pattern,
             isolation,
             reserved_ports,
+            routes,
             moved,
             write,
         } = plan;
         let mode = isolation.mode();
+        ensure!(
+            mode == Mode::Namespace || routes.remote.is_empty(),
+            "--remote needs a network namespace: see `mesh session doctor`, and leave out --names"
+        );
         let directory = SessionDir::create()?;
         let flag = Flag::new(
             &api.credentials.identity().name,
@@ -114,12 +127,30 @@ impl Session {
             moved: moved.clone(),
             warnings: warn.clone(),
         });
+        let outgoing = OutgoingContext {
+            recorder: inspector.recorder(),
+            dialer: api.dialer.clone(),
+            agent: api.agent.as_str().parse()?,
+            warnings: warn.clone(),
+        };
+        let local_ports = routes
+            .local
+            .iter()
+            .filter_map(RouteSelector::port)
+            .collect();
+        let network_plan = (mode == Mode::Namespace).then(|| NetworkPlan {
+            api: api.clone(),
+            workload: workload.clone(),
+            outgoing: outgoing.clone(),
+            options: routes,
+            sides: Sides::new(&directory.path),
+        });
         let intercepts = SessionIntercepts::new(InterceptContext {
             api: api.clone(),
             workload: workload.clone(),
             pattern,
             flag: flag.clone(),
-            namespace: (mode == Mode::Namespace).then(|| directory.path.clone()),
+            namespace: network_plan.as_ref().map(|plan| plan.sides.clone()),
             moved: moved.clone(),
             recorder: inspector.recorder(),
             inspector_port: inspector.address().port(),
@@ -147,6 +178,7 @@ impl Session {
             inspector: format!("http://{}", inspector.address()),
             intercepts: Vec::new(),
             agent_intercepts: Vec::new(),
+            routing: None,
         };
         Ok(Self {
             state: SessionState {
@@ -156,7 +188,10 @@ impl Session {
             },
             control: control::listen(&directory.path, control::NAME)
                 .context("cannot create the socket of the session")?,
-            services: LocalServices::new(api.clone(), mode, reserved_ports, inspector.recorder()),
+            services: LocalServices::new(outgoing, mode, reserved_ports),
+            network_plan,
+            network: None,
+            local_ports,
             _inspector: inspector,
             intercepts,
             warnings,
@@ -183,6 +218,12 @@ impl Session {
                 let namespaces = Namespaces::create(&self.directory).await?;
                 self.state.init_pid = namespaces.init_pid();
                 self.isolation = Isolation::Namespace(Box::new(namespaces));
+                let (plan, init_pid) = self
+                    .network_plan
+                    .take()
+                    .zip(self.state.init_pid)
+                    .context("namespace-init has exited")?;
+                self.network = Some(SessionNetwork::start(plan, init_pid).await?);
             }
             Mode::Host => self.directory.record(&Change::HostNames)?,
             Mode::Container => self.directory.record(&Change::HostsBlock)?,
@@ -245,6 +286,9 @@ impl Session {
                     }
                     Err(error) => failed(error),
                 },
+                () = or_pending(self.network.as_ref().map(SessionNetwork::routes_changed)) => {
+                    self.apply(&mut retry_at, &report).await.unwrap_or_else(failed);
+                }
                 // The first failure was reported.
                 () = sleep_until(retry_at) => drop(self.apply(&mut retry_at, &report).await),
                 () = self.services.rejected.notified() => if rejections.should_report(()) {
@@ -273,7 +317,8 @@ impl Session {
         tokio::join!(
             self.volumes.stop(|_| true),
             self.services.shutdown(FLUSH_GRACE),
-            self.intercepts.shutdown(FLUSH_GRACE)
+            self.intercepts.shutdown(FLUSH_GRACE),
+            OptionFuture::from(self.network.map(|network| network.shutdown(FLUSH_GRACE)))
         );
         let ended = self.isolation.end(&self.directory.id).await;
         ended.and(self.directory.undo().await)
@@ -285,7 +330,10 @@ impl Session {
         is_closed: &mut bool,
     ) -> Result<SessionState> {
         match request {
-            ControlRequest::Status => {}
+            // A command may start next, and connect to a port that its debugger has just opened.
+            ControlRequest::Status => {
+                drop(OptionFuture::from(self.network.as_ref().map(SessionNetwork::refresh)).await)
+            }
             ControlRequest::Close => *is_closed = true,
             ControlRequest::Intercept(specs) => {
                 self.intercepts.start(&specs, &self.state.workload).await?;
@@ -351,6 +399,28 @@ impl Session {
     }
 
     async fn update_services(&mut self) -> Result<()> {
+        self.update_names().await?;
+        let SessionState { info, workload, .. } = &mut self.state;
+        let own = workload
+            .services
+            .iter()
+            .filter(|service| service.name == self.workload);
+        let mut expected: Vec<_> = own.filter_map(|service| service.address_port).collect();
+        expected.extend(self.services.reserved_ports.iter().chain(&self.local_ports));
+        expected.extend(
+            info.routing
+                .iter()
+                .flat_map(|routing| &routing.sidecar_ports),
+        );
+        info.warnings.extend(network::variables::warnings(
+            &workload.variables,
+            &expected,
+            info.routing.is_some(),
+        ));
+        Ok(())
+    }
+
+    async fn update_names(&mut self) -> Result<()> {
         let SessionState { info, workload, .. } = &mut self.state;
         let id = &self.directory.id;
         let origin = format!("{} {}", info.agent, info.certificate);
@@ -365,7 +435,16 @@ impl Session {
             Isolation::PendingNamespace => bail!("the session has not started"),
             Isolation::Namespace(namespaces) => {
                 let entries = update()?;
-                namespaces.set_services(&info.services, entries).await
+                let network = self
+                    .network
+                    .as_ref()
+                    .context("the session has not started")?;
+                let (redirects, routing) = network
+                    .update(workload, &info.services, &self.services.reserved_ports)
+                    .await;
+                namespaces.set_network(redirects, entries).await?;
+                network.applied(info.routing.insert(routing));
+                Ok(())
             }
             // Both lock first, so that two sessions do not choose the same addresses.
             Isolation::Host(names) => {
@@ -414,9 +493,11 @@ fn differs_only_in_intercepts(new: &Workload, old: &Workload) -> bool {
         files,
         volumes,
         intercepts,
+        resolves,
+        sidecar_ports,
     } = new;
     *intercepts != old.intercepts
-        && *volumes == old.volumes
+        && (volumes, resolves, sidecar_ports) == (&old.volumes, &old.resolves, &old.sidecar_ports)
         && (services, variables, withheld, files)
             == (&old.services, &old.variables, &old.withheld, &old.files)
 }

@@ -30,7 +30,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 pub(crate) use self::delegate::assert_writes_vectored;
 pub(crate) use self::delegate::delegate;
 #[cfg(target_os = "linux")]
-pub(crate) use self::socket::connect_socket;
+pub(crate) use self::socket::adopt;
 pub use self::system::SystemNetwork;
 
 /// A boxed future, as returned by the methods of object-safe traits.

@@ -91,6 +91,7 @@ pub(super) fn select(
                         names: std::mem::take(&mut names),
                         is_http: config.protocol == Protocol::Http,
                         address_port: Some(number),
+                        address: Some(config.address.to_string()),
                         same_host_as: has_several.then(|| host_name.clone()),
                     };
                     services.push(DiscoveredService {

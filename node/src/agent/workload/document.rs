@@ -1,6 +1,6 @@
 //! Builds the document of a workload from the config and the files that it names.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
@@ -70,6 +70,11 @@ pub(super) fn read(
         withheld,
         files: workload.files.clone(),
         volumes: volumes.collect(),
+        resolves: super::resolve::patterns(agent)
+            .collect::<BTreeSet<_>>()
+            .into_iter()
+            .collect(),
+        sidecar_ports: workload.sidecar_ports.clone(),
         ..Workload::default()
     };
     for (name, value) in values {
@@ -212,6 +217,7 @@ fn services(
             names: sessions.host_names(&service.name),
             is_http: service.protocol == Protocol::Http,
             address_port: address_port(service),
+            address: address_port(service).map(|_| service.address.to_string()),
             same_host_as: None,
         });
     }

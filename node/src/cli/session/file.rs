@@ -156,6 +156,14 @@ fn rights(args: &StartVerbArgs, sets_identity: bool) -> Vec<&'static str> {
         (args.names, "names (changes /etc/hosts)"),
         (args.start.write, "write (changes remote volumes)"),
         (
+            !args.start.routes.remote.is_empty(),
+            "remote (sends further traffic to the agent)",
+        ),
+        (
+            !args.start.routes.local.is_empty(),
+            "local (sends the workload's traffic to this host's networks)",
+        ),
+        (
             specs.iter().any(|spec| spec.kind.takes_all()),
             "all (receives the requests of other users)",
         ),

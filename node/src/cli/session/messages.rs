@@ -230,6 +230,31 @@ fn summary(event: &str, state: &SessionState, filter: &VariableFilter) -> (Strin
     if !environment.withheld.is_empty() {
         lines.push(withheld_text(&environment.withheld));
     }
+    if let Some(routing) = &info.routing {
+        let list = |entries: &[String]| {
+            let more = entries
+                .len()
+                .checked_sub(LISTED_MAX)
+                .filter(|more| *more > 0)
+                .map(|more| format!("{more} more"));
+            entries
+                .iter()
+                .take(LISTED_MAX)
+                .cloned()
+                .chain(more)
+                .flat_map(|entry| [", ".to_owned(), entry])
+                .collect::<String>()
+        };
+        lines.push(format!(
+            "through {}: services, private addresses{}",
+            info.agent,
+            list(&routing.remote)
+        ));
+        lines.push(format!(
+            "from this host: public addresses, other names{}",
+            list(&routing.local)
+        ));
+    }
     lines.extend(
         info.warnings
             .iter()

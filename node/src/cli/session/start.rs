@@ -17,6 +17,7 @@ use crate::cli::forward::output::Output;
 use crate::develop::environment::VariableFilter;
 use crate::develop::host_names::HostNames;
 use crate::develop::isolation::Isolation;
+use crate::develop::network::RouteOptions;
 use crate::develop::session::{Session, SessionEvent, SessionPlan};
 use crate::develop::undo_journal::lock_starts;
 
@@ -34,7 +35,7 @@ pub(super) struct StartVerbArgs {
     /// Give the names to all your programs on this machine, through /etc/hosts. Needs `sudo -E`.
     #[arg(long)]
     pub(super) names: bool,
-    /// Permit identity, intercept, expose, names and write with ./mesh-session.toml, until it changes.
+    /// Permit identity, intercept, expose, names, write, remote and local with ./mesh-session.toml, until it changes.
     #[arg(long, conflicts_with = "workload")]
     trust: bool,
 }
@@ -50,6 +51,8 @@ pub(super) struct StartArgs {
     pub(super) write: bool,
     #[command(flatten)]
     pub(super) intercepts: InterceptOptions,
+    #[command(flatten)]
+    pub(super) routes: RouteOptions,
 }
 
 impl StartArgs {
@@ -58,7 +61,10 @@ impl StartArgs {
             reserve_port,
             write,
             intercepts,
+            routes,
         } = defaults;
+        self.routes.remote.extend(routes.remote);
+        self.routes.local.extend(routes.local);
         self.reserve_port.extend(reserve_port);
         self.write |= write;
         self.intercepts.add_defaults(intercepts);
@@ -179,6 +185,7 @@ pub(super) async fn with_session<T>(
             pattern: mesh.pattern(workload),
             isolation: Isolation::select(host_names).await?,
             reserved_ports,
+            routes: args.routes.clone(),
             write: args.write,
             moved: mesh.moved.clone(),
         })?;

@@ -18,7 +18,7 @@ use crate::config::declare::settings;
 use crate::config::errors::quoted;
 use crate::config::key::{Shape, full_key};
 use crate::config::setting::Setting;
-use crate::config::values::{boolean, name, path, string};
+use crate::config::values::{boolean, integer, name, path, string};
 
 settings! {
     /// What an agent offers to the developers of one service.
@@ -56,6 +56,11 @@ settings! {
         /// All users in `who` can read them.
         volumes: Vec<VolumeConfig> = Vec::new() =>
             volumes().example(r#"[{ name = "data", path = "/srv/web", mount = "/var/lib/web", write = false }]"#).live(),
+        /// The ports of localhost that lead to the agent's localhost in sessions.
+        ///
+        /// `agent.allow` or a `[[service]]` must cover each of them.
+        sidecar_ports: Vec<u16> = Vec::new() =>
+            integer(1..=65535).list().at_most(256, "declare the others as services").example("[6379]").live(),
         /// The services whose flagged requests may go to a developer.
         intercept: Vec<ServiceName> = Vec::new() =>
             name("a service name").list().at_most(SERVICES_MAX, "name each service once").example(r#"["web"]"#).live(),

@@ -1,100 +1,183 @@
-//! Connections from the session's commands to services.
+//! Connections from the session's commands to services and other targets of the agent.
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use futures_util::FutureExt as _;
 use http::{HeaderMap, HeaderValue};
 use hyper::rt::Executor as _;
 use mesh_proto::intercept::{BAGGAGE_KEY, flags};
+use mesh_proto::name::AgentRef;
+use mesh_proto::refusal::Reason;
+use mesh_proto::target::Target;
+use parking_lot::Mutex;
+use tokio::sync::mpsc;
 
 use super::{Connect, Direction, Recorder, Route, tap};
 use crate::api::workload::WorkloadService;
-use crate::io::forward;
+use crate::io::forward::{self, ForwardError};
 use crate::io::net::{Socket, pipe};
-use crate::user::forward::ConnectionRelay;
+use crate::io::throttle::Throttle;
+use crate::link::quic::TunnelStream;
 use crate::user::{DialError, Request, UserDialer};
 
 const BAGGAGE: &str = "baggage";
 
-impl Recorder {
-    /// Returns the relay for the listener of a service.
-    pub(crate) fn outgoing(
-        &self,
-        service: &WorkloadService,
-        dialer: UserDialer,
-        request: Request,
-    ) -> ConnectionRelay {
-        let route = Route {
-            direction: Direction::Outgoing,
-            service: service.name.to_string(),
-            is_http: service.is_http,
-            connect: self.connector(dialer.clone(), request.clone()),
-        };
-        let service = Arc::new(RecordedService {
-            recorder: self.clone(),
-            route,
+/// What all outgoing connections of a session use.
+#[derive(Clone)]
+pub(crate) struct OutgoingContext {
+    pub(crate) recorder: Recorder,
+    pub(crate) dialer: UserDialer,
+    pub(crate) agent: AgentRef,
+    pub(crate) warnings: mpsc::Sender<String>,
+}
+
+/// The other end of outgoing connections.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Destination {
+    /// The name of its service, or its address.
+    pub(crate) label: String,
+    /// Its host and port for the commands of the session.
+    pub(crate) address: String,
+    pub(crate) is_http: bool,
+    /// Its forms, because a grant or an allow rule may cover only one of them. At least one.
+    pub(crate) targets: Vec<Target>,
+}
+
+impl From<&WorkloadService> for Destination {
+    fn from(service: &WorkloadService) -> Self {
+        Self {
+            label: service.name.to_string(),
             address: format!("{}:{}", service.name, service.port),
-            dialer,
-            request,
-        });
-        Arc::new(move |client| {
-            if service.route.is_http {
-                service.clone().relay_http(client).boxed()
-            } else {
-                service.clone().relay_bytes(client).boxed()
-            }
-        })
-    }
-
-    fn connector(&self, dialer: UserDialer, request: Request) -> Connect {
-        let executor = self.executor.clone();
-        Arc::new(move || {
-            let (dialer, request, executor) = (dialer.clone(), request.clone(), executor.clone());
-            Box::pin(async move {
-                let tunnel = dialer
-                    .dial(&request, None)
-                    .await
-                    .map_err(io::Error::other)?;
-                let (socket, transfer) = pipe::from_tunnel(tunnel);
-                executor.execute(transfer.map(drop));
-                Ok(socket)
-            })
-        })
+            is_http: service.is_http,
+            targets: vec![Target::Service(service.name.clone())],
+        }
     }
 }
 
-struct RecordedService {
-    recorder: Recorder,
-    route: Route,
-    address: String,
-    dialer: UserDialer,
-    request: Request,
+/// Dials, relays and records the connections to one destination.
+pub(crate) struct Outgoing {
+    context: OutgoingContext,
+    pub(crate) destination: Destination,
+    /// The position of the last target that was allowed.
+    allowed: AtomicUsize,
+    /// Each kind of failure is shown once, until a dial succeeds.
+    failures: Mutex<Throttle<&'static str>>,
 }
 
-impl RecordedService {
-    async fn relay_http(self: Arc<Self>, client: Box<dyn Socket>) -> Result<(), DialError> {
-        // The dial gets no early data, because the first request must pass the relay too.
-        let dialled = self.dialer.dial(&self.request, None).await;
-        let tunnel =
-            dialled.inspect_err(|error| self.recorder.failed(&self.route, &error.to_string()))?;
-        let (target, transfer) = pipe::from_tunnel(tunnel);
-        let serving = self
-            .recorder
-            .serve_http(&self.route, self.address.clone(), client, target);
-        let _ = tokio::join!(serving, transfer);
-        Ok(())
+impl Outgoing {
+    pub(crate) fn new(context: OutgoingContext, destination: Destination) -> Arc<Self> {
+        Arc::new(Self {
+            context,
+            destination,
+            allowed: AtomicUsize::new(0),
+            failures: Mutex::new(Throttle::once()),
+        })
     }
 
-    async fn relay_bytes(self: Arc<Self>, client: Box<dyn Socket>) -> Result<(), DialError> {
-        let recording = self.recorder.store.begin(&self.route);
-        let mut client = tap::socket(client, recording.clone());
-        let dialled = self.dialer.dial(&self.request, Some(&mut *client)).await;
-        let tunnel = dialled.inspect_err(|error| recording.fail(error))?;
-        if let Err(error) = forward::socket(client, tunnel).await {
+    /// Relays a connection to its end. If that is not orderly, the client gets a reset and the developer a warning.
+    /// The caller reports a failed dial.
+    pub(crate) async fn relay(
+        self: Arc<Self>,
+        mut client: Box<dyn Socket>,
+    ) -> Result<(), DialError> {
+        let (recorder, route) = (&self.context.recorder, self.route());
+        if route.is_http {
+            // The dial gets no early data, because the first request must pass the relay too.
+            let dialled = self.dial(None).await;
+            let tunnel =
+                dialled.inspect_err(|error| recorder.failed(&route, &error.to_string()))?;
+            let (target, transfer) = pipe::from_tunnel(tunnel);
+            let serving =
+                recorder.serve_http(&route, self.destination.address.clone(), client, target);
+            tokio::join!(serving, transfer.map(|ended| self.report_end(&ended)));
+            return Ok(());
+        }
+        let recording = recorder.store.begin(&route);
+        client = tap::socket(client, recording.clone());
+        let dialled = self.dial(Some(&mut *client)).await;
+        let ended =
+            forward::socket(client, dialled.inspect_err(|error| recording.fail(error))?).await;
+        self.report_end(&ended);
+        if let Err(error) = ended {
             recording.update(|entry| entry.error = Some(error.to_string()));
         }
         Ok(())
+    }
+
+    /// Shows a warning, unless the last one was of the same `kind`.
+    pub(crate) fn warn(&self, kind: &'static str, text: impl FnOnce(&str) -> String) {
+        if self.failures.lock().should_report(kind) {
+            // If the queue is full, the developer has enough warnings.
+            let _ = self
+                .context
+                .warnings
+                .try_send(text(&self.destination.label));
+        }
+    }
+
+    fn report_end(&self, ended: &Result<(), ForwardError>) {
+        if let Err(ForwardError::Stream(error)) = ended {
+            self.warn("cut", |label| {
+                format!("a connection to {label} was cut, and your program got a reset: {error}")
+            });
+        }
+    }
+
+    async fn dial(&self, mut client: Option<&mut dyn Socket>) -> Result<TunnelStream, DialError> {
+        let targets = &self.destination.targets;
+        let first = self.allowed.load(Ordering::Relaxed);
+        let mut refusal = None;
+        for (position, target) in targets
+            .iter()
+            .enumerate()
+            .cycle()
+            .skip(first)
+            .take(targets.len())
+        {
+            let request = Request {
+                agent: self.context.agent.clone(),
+                target: target.clone(),
+            };
+            // Early data would be lost with a refusal.
+            let early = client.take().filter(|_| targets.len() == 1);
+            match Box::pin(self.context.dialer.dial(&request, early)).await {
+                Ok(tunnel) => {
+                    self.allowed.store(position, Ordering::Relaxed);
+                    self.failures.lock().reset();
+                    return Ok(tunnel);
+                }
+                Err(
+                    error @ DialError::Refused {
+                        reason: Reason::NotAllowed,
+                        ..
+                    },
+                ) => refusal = refusal.or(Some(error)),
+                Err(error) => return Err(error),
+            }
+        }
+        Err(refusal.unwrap_or(DialError::Ended(None)))
+    }
+
+    fn route(self: &Arc<Self>) -> Route {
+        let outgoing = self.clone();
+        let connect: Connect = Arc::new(move || {
+            let outgoing = outgoing.clone();
+            Box::pin(async move {
+                let tunnel = outgoing.dial(None).await.map_err(io::Error::other)?;
+                let (socket, transfer) = pipe::from_tunnel(tunnel);
+                let executor = outgoing.context.recorder.executor.clone();
+                executor.execute(transfer.map(move |ended| outgoing.report_end(&ended)));
+                Ok(socket)
+            })
+        });
+        Route {
+            direction: Direction::Outgoing,
+            service: self.destination.label.clone(),
+            is_http: self.destination.is_http,
+            connect,
+        }
     }
 }
 

@@ -3,7 +3,6 @@
 //! Requests and responses are lines of JSON on standard input and output. The input ends when the session's process
 //! does, also after SIGKILL. This process then ends all others in the namespaces.
 
-use std::collections::BTreeSet;
 use std::fs;
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
@@ -13,18 +12,16 @@ use anyhow::{Result, ensure};
 use caps::{CapSet, Capability};
 use nix::sched::{CloneFlags, unshare};
 use nix::unistd::{Gid, Uid};
-use procfs::net::TcpState;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::time::{Instant, timeout};
 
 use super::mounts::{self, CoveredFile, FileMounts};
-use super::sockets;
-use crate::develop::services::LocalService;
-use crate::develop::{control, hosts, processes, redirects};
-
-/// The address at which pasta forwards DNS queries to the host's resolver.
-pub(super) const RESOLVER: &str = "169.254.1.1";
+use super::{has_default_route, sockets};
+use crate::develop::network::NAME_SERVER;
+use crate::develop::redirects::Redirects;
+use crate::develop::{control, hosts, processes};
+use crate::io::dns;
 
 /// Sockets of daemons that would resolve names without the session's hosts file.
 const RESOLVER_SOCKETS: [&str; 2] = [
@@ -36,9 +33,9 @@ const RESOLVER_SOCKETS: [&str; 2] = [
 /// network managers do.
 const RESTORE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The longest wait until pasta forwards a port, and the interval of the checks.
+/// The longest wait until pasta has set up the network, and the interval of the checks.
 const PASTA_TIMEOUT: Duration = Duration::from_secs(30);
-const PASTA_POLL_INTERVAL: Duration = Duration::from_millis(20);
+const PASTA_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 #[derive(Serialize, Deserialize)]
 pub(super) enum InitRequest {
@@ -48,8 +45,11 @@ pub(super) enum InitRequest {
         path: PathBuf,
         base64: String,
     },
-    Services {
-        services: Vec<LocalService>,
+    AwaitNetwork,
+    /// Covers these files with copies that the user owns.
+    Copies(Vec<PathBuf>),
+    Network {
+        redirects: Redirects,
         entries: String,
     },
 }
@@ -61,6 +61,8 @@ pub(crate) fn enter() -> Result<()> {
     fs::write("/proc/self/setgroups", "deny")?;
     fs::write("/proc/self/uid_map", format!("{uid} {uid} 1"))?;
     fs::write("/proc/self/gid_map", format!("{gid} {gid} 1"))?;
+    // A workload may listen on port 80. Without this setting, which some sandboxes forbid, only that fails.
+    let _ = fs::write("/proc/sys/net/ipv4/ip_unprivileged_port_start", "0");
     // For nft, the only child of this process.
     for set in [CapSet::Inheritable, CapSet::Ambient] {
         caps::raise(None, set, Capability::CAP_NET_ADMIN)?;
@@ -79,7 +81,9 @@ pub(crate) async fn serve(directory: &Path) -> Result<()> {
             .into_owned(),
         files: FileMounts::new(directory),
         hosts: covered(hosts::PATH),
-        resolv_conf: covered("/etc/resolv.conf"),
+        resolv_conf: covered(dns::CONFIG_PATH),
+        copies: Vec::new(),
+        directory: directory.into(),
         sockets: RESOLVER_SOCKETS.map(covered),
         entries: None,
     };
@@ -98,6 +102,8 @@ struct Init {
     hosts: CoveredFile,
     resolv_conf: CoveredFile,
     sockets: [CoveredFile; 2],
+    copies: Vec<CoveredFile>,
+    directory: PathBuf,
     /// The session's lines of the hosts file, once its services are known.
     entries: Option<String>,
 }
@@ -108,7 +114,7 @@ impl Init {
         loop {
             let Ok(line) = timeout(RESTORE_INTERVAL, requests.next_line()).await else {
                 // Fails while the host replaces a file; the next attempt follows.
-                let _ = self.cover_resolver();
+                let _ = self.cover_files();
                 continue;
             };
             let Some(line) = line? else { return Ok(()) };
@@ -127,20 +133,31 @@ impl Init {
             InitRequest::File { path, base64 } => self
                 .files
                 .add(&path, &data_encoding::BASE64.decode(base64.as_bytes())?),
-            InitRequest::Services { services, entries } => {
+            InitRequest::AwaitNetwork => wait_for_pasta().await,
+            InitRequest::Copies(paths) => {
+                self.copies = paths
+                    .iter()
+                    .map(|path| CoveredFile::new(path, &self.directory))
+                    .collect();
+                Ok(())
+            }
+            InitRequest::Network { redirects, entries } => {
                 self.files.seal()?;
-                redirects::set("mesh", &services, "127.1.31.0-127.1.255.255").await?;
-                wait_for_pasta(&services).await?;
+                redirects.apply().await?;
                 self.entries = Some(entries);
-                self.cover_resolver()
+                self.cover_files()
             }
         }
     }
 
-    fn cover_resolver(&mut self) -> Result<()> {
+    fn cover_files(&mut self) -> Result<()> {
         let Some(entries) = &self.entries else {
             return Ok(());
         };
+        for copy in &mut self.copies {
+            // Only ssh needs it, and would name the file.
+            let _ = copy.update(<[u8]>::to_vec);
+        }
         self.hosts.update(|file| {
             let file = hosts::without_host_blocks(file.into());
             [&file[..], hosts::block(&file, &self.id, entries).as_bytes()].concat()
@@ -153,43 +170,21 @@ impl Init {
     }
 }
 
-/// Replaces name servers on the host's loopback interface, which the namespace cannot reach.
+/// Replaces the name servers by that of the session.
 fn resolv_conf(host: &str) -> String {
-    let lines = host.lines().map(
-        |line| match line.split_whitespace().collect::<Vec<_>>()[..] {
-            ["nameserver", address, ..] if address.starts_with("127.") => {
-                format!("nameserver {RESOLVER}\n")
-            }
-            _ => format!("{line}\n"),
-        },
-    );
-    lines.collect()
+    let others = host.lines().filter(|line| dns::name_server(line).is_none());
+    others.flat_map(|line| [line, "\n"]).collect::<String>()
+        + &format!("nameserver {NAME_SERVER}\n")
 }
 
-/// Waits until pasta has set up the network, and listens on the port of each service.
-async fn wait_for_pasta(services: &[LocalService]) -> Result<()> {
+async fn wait_for_pasta() -> Result<()> {
     let started = Instant::now();
-    loop {
-        let sockets = [procfs::net::tcp(), procfs::net::tcp6()]
-            .into_iter()
-            .flatten()
-            .flatten();
-        let ports: BTreeSet<_> = sockets
-            .filter(|socket| socket.state == TcpState::Listen)
-            .map(|socket| socket.local_address.port())
-            .collect();
-        let has_interface = procfs::net::dev_status().is_ok_and(|interfaces| interfaces.len() > 1);
-        if has_interface
-            && services
-                .iter()
-                .all(|service| ports.contains(&service.local.port()))
-        {
-            return Ok(());
-        }
+    while !has_default_route() {
         ensure!(
             started.elapsed() < PASTA_TIMEOUT,
-            "pasta does not forward the ports of the services: upgrade the package passt"
+            "pasta does not set up the network: upgrade the package passt"
         );
         tokio::time::sleep(PASTA_POLL_INTERVAL).await;
     }
+    Ok(())
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Read as _, Seek as _};
-use std::os::unix::fs::{MetadataExt as _, symlink};
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, symlink};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
@@ -11,7 +11,9 @@ use nix::fcntl::{OFlag, openat};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sys::stat::Mode;
 
+use crate::develop::undo_journal::sha256;
 use crate::develop::{files, hosts};
+use crate::io::dns;
 
 /// Keeps the session's mounts from the host. The host's later mounts still appear.
 pub(super) fn stop_propagation() -> io::Result<()> {
@@ -32,7 +34,7 @@ impl CoveredFile {
     pub(super) fn new(path: &Path, directory: &Path) -> Self {
         Self {
             path: path.into(),
-            cover: directory.join(path.file_name().unwrap_or_default()),
+            cover: directory.join(sha256(path.as_os_str().as_encoded_bytes())),
             parent: path.parent().and_then(|parent| File::open(parent).ok()),
             original: None,
         }
@@ -58,6 +60,7 @@ impl CoveredFile {
                 .write(true)
                 .create(true)
                 .truncate(false)
+                .mode(0o644)
                 .open(&self.cover)?;
             let own = cover.metadata()?;
             let is_cover =
@@ -180,7 +183,7 @@ fn mirror(entry: &fs::DirEntry, target: &Path) -> io::Result<()> {
     }
     // These are covered later, which the kernel refuses for a mounted file that the host has replaced.
     if kind.is_file()
-        && [hosts::PATH, "/etc/resolv.conf"]
+        && [hosts::PATH, dns::CONFIG_PATH]
             .iter()
             .any(|path| entry.path() == Path::new(path))
     {

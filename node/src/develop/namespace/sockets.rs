@@ -1,12 +1,8 @@
 //! Passes sockets of the session's network namespace to the session's process, which runs outside.
-//!
-//! pasta forwards a port only up to a second after a program has opened it, and accepts connections that the program
-//! then refuses. A socket of the namespace reaches the program directly.
 
 use std::convert::Infallible;
 use std::io::{self, IoSlice, IoSliceMut};
 use std::mem::MaybeUninit;
-use std::net::SocketAddr;
 use std::os::fd::{AsFd as _, OwnedFd};
 use std::path::Path;
 use std::time::Duration;
@@ -15,26 +11,28 @@ use rustix::net::{
     RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer,
     SendAncillaryMessage, SendFlags, recvmsg, sendmsg,
 };
+use socket2::{Domain, Socket, Type};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, Interest};
-use tokio::net::{TcpSocket, UnixListener, UnixStream};
+use tokio::net::{UnixListener, UnixStream};
 
 use crate::develop::control;
-use crate::io::net::{self, Socket};
 
-/// The name of the Unix socket in the session's directory. A request is one byte: 1 for IPv6, otherwise 0.
+/// The name of the Unix socket in the session's directory. A request is one byte with the following flags.
 pub(super) const NAME: &str = "sockets";
+const IPV6: u8 = 1;
+const DATAGRAMS: u8 = 2;
 
 /// The longest wait for a request, and the pause after a failed `accept`.
 const WAIT: Duration = Duration::from_secs(1);
 
-/// Connects to an address in the namespace of the session with this directory.
-pub(crate) async fn connect(directory: &Path, address: SocketAddr) -> io::Result<Box<dyn Socket>> {
+/// Returns a new socket in the namespace of the session with this directory.
+pub(crate) async fn create(directory: &Path, domain: Domain, kind: Type) -> io::Result<Socket> {
     let mut stream = control::connect(directory, NAME).await?;
-    stream.write_u8(address.is_ipv6().into()).await?;
-    let socket = stream
-        .async_io(Interest::READABLE, || receive(&stream))
-        .await?;
-    net::connect_socket(TcpSocket::from_std_stream(socket.into()), address).await
+    let request =
+        (u8::from(domain == Domain::IPV6) * IPV6) | (u8::from(kind == Type::DGRAM) * DATAGRAMS);
+    stream.write_u8(request).await?;
+    let socket = stream.async_io(Interest::READABLE, || receive(&stream));
+    Ok(socket.await?.into())
 }
 
 /// Sends a new socket to each client. Runs in `namespace-init`.
@@ -49,10 +47,18 @@ pub(super) async fn serve(listener: UnixListener) -> Infallible {
 }
 
 async fn send(mut stream: UnixStream) -> io::Result<()> {
-    let socket = match stream.read_u8().await? {
-        0 => TcpSocket::new_v4()?,
-        _ => TcpSocket::new_v6()?,
+    let request = stream.read_u8().await?;
+    let domain = if request & IPV6 == 0 {
+        Domain::IPV4
+    } else {
+        Domain::IPV6
     };
+    let kind = if request & DATAGRAMS == 0 {
+        Type::STREAM
+    } else {
+        Type::DGRAM
+    };
+    let socket = Socket::new(domain, kind, None)?;
     let sockets = [socket.as_fd()];
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
     let mut messages = SendAncillaryBuffer::new(&mut space);

@@ -129,15 +129,11 @@ impl SystemSocket {
     }
 }
 
-/// Connects an existing socket, such as one of another network namespace. The caller must limit the time.
+/// Takes over a connected stream, such as one of another network namespace.
 #[cfg(target_os = "linux")]
-pub(crate) async fn connect_socket(
-    socket: tokio::net::TcpSocket,
-    address: SocketAddr,
-) -> io::Result<Box<dyn Socket>> {
-    let stream = socket.connect(address).await?;
+pub(crate) fn adopt(stream: tokio::net::TcpStream, peer: SocketAddr) -> Box<dyn Socket> {
     configure_tcp(&SockRef::from(&stream));
-    Ok(Box::new(SystemSocket::Tcp(SystemTcp::new(stream, address))))
+    Box::new(SystemSocket::Tcp(SystemTcp::new(stream, peer)))
 }
 
 #[derive(Debug)]

@@ -1,0 +1,129 @@
+//! Answers the DNS queries of sessions, for the names that the agent may dial.
+
+use std::io;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use axum::extract::{Path, Query, State};
+use http::StatusCode;
+use mesh_proto::target::{HostName, Target};
+use rand::Rng as _;
+use simple_dns::rdata::RData;
+use simple_dns::{
+    CLASS, Name, Packet, PacketFlag, Question, RCODE, ResourceRecord, TYPE, header_buffer,
+};
+
+use super::{Developer, RequestError};
+use crate::api::workload::names::{NameQuery, RecordKind, covers, is_localhost};
+use crate::config::AgentConfig;
+use crate::io::dns::{self, Transport};
+use crate::io::net::Network;
+use crate::random::Random;
+
+/// The longest wait for the resolver of this host.
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The most addresses in an answer.
+const ADDRESSES_MAX: usize = 1024;
+
+/// Returns the names that the agent resolves.
+pub(super) fn patterns(agent: &AgentConfig) -> impl Iterator<Item = String> {
+    let of_services = agent
+        .services
+        .iter()
+        .filter_map(|service| match &service.address {
+            Target::Host { host, .. } => Some(host.to_string()),
+            Target::Address(_) | Target::Unix(_) | Target::Service(_) => None,
+        });
+    agent
+        .allow
+        .name_patterns()
+        .chain(of_services)
+        .filter(|pattern| !is_localhost(pattern))
+}
+
+/// Returns a DNS message that has only a response code and answers.
+pub(super) async fn answer(
+    State(developer): State<Developer>,
+    Path(workload): Path<String>,
+    Query(query): Query<NameQuery>,
+) -> Result<Vec<u8>, RequestError> {
+    developer.workload(&workload)?;
+    let agent = &developer.agent;
+    let is_covered =
+        |name: &HostName| patterns(&agent.config()).any(|pattern| covers(&pattern, name.as_str()));
+    let Some(name) = query.name.parse().ok().filter(is_covered) else {
+        let message = format!(
+            "{} does not resolve this name: add a rule for it to agent.allow",
+            agent.name
+        );
+        return Err(RequestError(StatusCode::FORBIDDEN, message));
+    };
+    let answering = async {
+        match query.kind {
+            RecordKind::Address => addresses(&*agent.network, &name).await,
+            RecordKind::Srv => records(&name, TYPE::SRV).await,
+            RecordKind::Txt => records(&name, TYPE::TXT).await,
+        }
+    };
+    let answered = tokio::time::timeout(RESOLVE_TIMEOUT, answering).await;
+    answered
+        .unwrap_or_else(|elapsed| Err(elapsed.into()))
+        .map_err(|error| {
+            let message = format!("the name servers of {} have failed: {error}", agent.name);
+            RequestError(StatusCode::BAD_GATEWAY, message)
+        })
+}
+
+/// Uses the same resolver as a dial, with its hosts file and search domains.
+async fn addresses(network: &dyn Network, name: &HostName) -> io::Result<Vec<u8>> {
+    let mut reply = Packet::new_reply(0);
+    // The system's errors have no kind that distinguishes an unknown name.
+    let addresses = network.resolve(name.as_str(), 0).await.unwrap_or_default();
+    if addresses.is_empty() {
+        *reply.rcode_mut() = RCODE::NameError;
+    }
+    for address in addresses.iter().take(ADDRESSES_MAX) {
+        let data = match address.ip() {
+            IpAddr::V4(ip) => RData::A(ip.into()),
+            IpAddr::V6(ip) => RData::AAAA(ip.into()),
+        };
+        reply.answers.push(ResourceRecord::new(
+            Name::new_unchecked(name.as_str()),
+            CLASS::IN,
+            0,
+            data,
+        ));
+    }
+    reply.build_bytes_vec_compressed().map_err(io::Error::other)
+}
+
+async fn records(name: &HostName, kind: TYPE) -> io::Result<Vec<u8>> {
+    let mut query = Packet::new_query(Random::system().generator().random());
+    query.set_flags(PacketFlag::RECURSION_DESIRED);
+    query.questions.push(Question::new(
+        Name::new_unchecked(name.as_str()),
+        kind.into(),
+        CLASS::IN.into(),
+        false,
+    ));
+    let query = query.build_bytes_vec().map_err(io::Error::other)?;
+    let mut response = dns::exchange(&query, Transport::Udp).await?;
+    if header_buffer::has_flags(&response, PacketFlag::TRUNCATION).map_err(io::Error::other)? {
+        response = dns::exchange(&query, Transport::Tcp).await?;
+    }
+    let response = Packet::parse(&response).map_err(io::Error::other)?;
+    let mut reply = Packet::new_reply(0);
+    *reply.rcode_mut() = response.rcode();
+    // Other records and sections may describe names that the agent does not resolve.
+    reply.answers.extend(
+        response
+            .answers
+            .into_iter()
+            .filter(|record| record.rdata.type_code() == kind),
+    );
+    for record in &mut reply.answers {
+        record.name = Name::new_unchecked(name.as_str());
+    }
+    reply.build_bytes_vec_compressed().map_err(io::Error::other)
+}

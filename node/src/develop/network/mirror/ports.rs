@@ -1,0 +1,135 @@
+//! Reads the ports of localhost that are open on the host and in the namespace.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::{self, BufRead as _, BufReader};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::ops::RangeInclusive;
+
+use crate::develop::network::Side;
+
+/// The states in the kernel's tables of a TCP listener, and of a UDP socket that is not connected.
+const LISTENING: &str = "0A";
+const UNCONNECTED: &str = "07";
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(super) enum Protocol {
+    Tcp,
+    Udp,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(super) struct Port {
+    pub(super) protocol: Protocol,
+    pub(super) number: u16,
+}
+
+/// The addresses at which a port is open: 127.0.0.1, 0.0.0.0, ::1 and ::.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct Binding {
+    pub(super) ipv4: bool,
+    pub(super) any_ipv4: bool,
+    pub(super) ipv6: bool,
+    pub(super) any_ipv6: bool,
+}
+
+/// `init_pid` is a process in the namespace.
+pub(super) async fn read(init_pid: u32) -> io::Result<BTreeMap<(Side, Port), Binding>> {
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "reading the tables takes milliseconds"
+    )]
+    let reading = tokio::task::spawn_blocking(move || {
+        let mut ports = BTreeMap::new();
+        // The sockets of clients have such ports, and only wait for responses.
+        let of_clients = ephemeral_ports().unwrap_or(32768..=60999);
+        for (side, process) in [
+            (Side::Host, "self".to_owned()),
+            (Side::Namespace, init_pid.to_string()),
+        ] {
+            for (protocol, table) in [
+                (Protocol::Tcp, "tcp"),
+                (Protocol::Tcp, "tcp6"),
+                (Protocol::Udp, "udp"),
+                (Protocol::Udp, "udp6"),
+            ] {
+                for address in read_table(&format!("/proc/{process}/net/{table}"), protocol)? {
+                    let port = Port {
+                        protocol,
+                        number: address.port(),
+                    };
+                    let is_of_localhost = address.ip().is_unspecified()
+                        || address.ip() == Ipv4Addr::LOCALHOST
+                        || address.ip() == Ipv6Addr::LOCALHOST;
+                    if !is_of_localhost
+                        || (protocol == Protocol::Udp && of_clients.contains(&port.number))
+                    {
+                        continue;
+                    }
+                    let binding: &mut Binding = ports.entry((side, port)).or_default();
+                    *match (address.is_ipv4(), address.ip().is_unspecified()) {
+                        (true, false) => &mut binding.ipv4,
+                        (true, true) => &mut binding.any_ipv4,
+                        (false, false) => &mut binding.ipv6,
+                        (false, true) => &mut binding.any_ipv6,
+                    } = true;
+                }
+            }
+        }
+        Ok(ports)
+    });
+    reading.await?
+}
+
+fn ephemeral_ports() -> Option<RangeInclusive<u16>> {
+    let range = fs::read_to_string("/proc/sys/net/ipv4/ip_local_port_range").ok()?;
+    let mut ends = range.split_whitespace().map(str::parse);
+    Some(ends.next()?.ok()?..=ends.next()?.ok()?)
+}
+
+/// The table of TCP begins with the listeners. `procfs` would also read the thousands of closed connections that follow
+/// under load.
+fn read_table(path: &str, protocol: Protocol) -> io::Result<Vec<SocketAddr>> {
+    let table = match File::open(path) {
+        // The kernel has no IPv6.
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+        other => other?,
+    };
+    let mut addresses = Vec::new();
+    for line in BufReader::new(table).lines().skip(1) {
+        match parse_line(
+            &line?,
+            if protocol == Protocol::Tcp {
+                LISTENING
+            } else {
+                UNCONNECTED
+            },
+        ) {
+            Some(address) => addresses.push(address),
+            None if protocol == Protocol::Tcp => break,
+            None => {}
+        }
+    }
+    Ok(addresses)
+}
+
+fn parse_line(line: &str, state: &str) -> Option<SocketAddr> {
+    let mut fields = line.split_whitespace();
+    let (words, port) = fields
+        .nth(1)?
+        .split_once(':')
+        .filter(|_| fields.nth(1) == Some(state))?;
+    let mut octets = Vec::new();
+    for start in (0..words.len()).step_by(8) {
+        octets.extend(
+            u32::from_str_radix(words.get(start..start + 8)?, 16)
+                .ok()?
+                .to_ne_bytes(),
+        );
+    }
+    let ip = match <[u8; 4]>::try_from(octets) {
+        Ok(octets) => IpAddr::from(octets),
+        Err(octets) => IpAddr::from(<[u8; 16]>::try_from(octets).ok()?),
+    };
+    Some((ip.to_canonical(), u16::from_str_radix(port, 16).ok()?).into())
+}
