@@ -43,6 +43,16 @@ impl SftpError {
     pub(crate) const EOF: Self = Self::Status(StatusCode::Eof);
     pub(crate) const BAD_MESSAGE: Self = Self::Status(StatusCode::BadMessage);
 
+    /// sshfs reports `Failure` of a rename as `EXDEV`, at which programs copy instead. No other error may cause that.
+    pub(crate) fn of_rename(error: io::Error) -> Self {
+        let crosses_devices = error.kind() == ErrorKind::CrossesDevices;
+        let error = Self::from(error);
+        if error == Self::Status(StatusCode::Failure) && !crosses_devices {
+            return Self::DENIED;
+        }
+        error
+    }
+
     pub(crate) fn response(self, id: u32) -> Bytes {
         match self {
             Self::Status(code) => encode(Packet::error(id, code)),

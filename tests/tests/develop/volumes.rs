@@ -87,6 +87,28 @@ fn volume_appears_at_its_own_path() -> Result {
 }
 
 #[test]
+fn tools_give_the_results_of_a_disk() -> Result {
+    let prepare = "mkdir -p dir other mounts/stale many; (cd many; seq -f %040g 3000 | xargs touch); chown -R 2001:2001 .
+        mount -t tmpfs -o uid=2001 other other
+        mount -i -t fuse -o fd=3,rootmode=40000,user_id=0,group_id=0,allow_other stale mounts/stale 3<>/dev/fuse";
+    let office = office(prepare)?;
+    let laptop = &office.laptop;
+    std::fs::write(
+        office.shared.path().join("tools.sh"),
+        include_str!("file_tools.sh"),
+    )?;
+    laptop.sh(
+        ROOT,
+        &format!("chmod a+r /shared/tools.sh; mkdir /disk; cd /disk; {prepare}"),
+    )?;
+    assert_eq!(
+        laptop.sh(DEV, &writing("sh /shared/tools.sh"))?,
+        laptop.sh(DEV, "cd /disk; sh /shared/tools.sh")?
+    );
+    Ok(())
+}
+
+#[test]
 fn paths_cannot_leave_the_volume() -> Result {
     let office = office(
         "ln -s dir ..data; ln -s ..data/file in1; ln -s /srv/data/dir/file in2; ln -s dir/../dir/file in3; ln -s /var/lib/web/in1 dir/in4

@@ -3,6 +3,7 @@
 
 mod attributes;
 mod files;
+mod listing;
 mod open_paths;
 #[cfg(test)]
 mod tests;
@@ -90,6 +91,9 @@ pub(super) struct MountQuery {
     mount: u64,
     #[serde(default)]
     write: bool,
+    /// Set by sessions that send no `READDIR` before the previous one has its response.
+    #[serde(default)]
+    rewind: bool,
 }
 
 #[derive(PartialEq, Eq)]
@@ -272,6 +276,7 @@ impl VolumeStream {
             let first_handle = u64::from_be_bytes(agent.random.bytes());
             Arc::new(tokio::sync::Mutex::new(VolumeFiles::new(
                 config.clone(),
+                key.query.rewind,
                 [agent.volumes.handles.clone(), user_handles.clone()],
                 first_handle,
             )))

@@ -35,7 +35,7 @@ impl RemoteMount {
     ) -> Result<Self, ApiFailure> {
         let id = u64::from_be_bytes(Random::system().bytes());
         let uri = format!(
-            "/v1/workloads/{}/volumes/{}?mount={id}&write={}",
+            "/v1/workloads/{}/volumes/{}?mount={id}&write={}&rewind=true",
             context.workload, volume.name, volume.write
         );
         let (connection, _) = WorkloadStream::upgrade(&context.api, &uri, UPGRADE).await?;

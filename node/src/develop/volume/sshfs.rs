@@ -26,8 +26,10 @@ const DEVICE: &str = "/dev/fuse";
 /// `attr_timeout`: the kernel would cut a replaced file to its previous size. It now queries the cache of sshfs, which
 /// each `open` renews.
 /// `sshfs_sync`: a failed write would be reported only by `close`, whose result most programs ignore.
-const OPTIONS: &str =
-    "passive,no_check_root,dcache_timeout=1,attr_timeout=0,sshfs_sync,subtype=mesh";
+/// `sync_readdir`: the agent could not distinguish a second listing of an open directory from requests sent in advance.
+/// `renamexdev`: `mv` copies to another file system in the volume only after `EXDEV`.
+const OPTIONS: &str = "passive,no_check_root,dcache_timeout=1,attr_timeout=0,sshfs_sync,\
+    sync_readdir,workaround=renamexdev,subtype=mesh";
 
 /// The paths of sshfs and fusermount3, found before the first mount, because `PATH` may lead into a volume.
 static PROGRAMS: OnceLock<(Option<PathBuf>, Option<PathBuf>)> = OnceLock::new();

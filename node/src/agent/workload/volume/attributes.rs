@@ -1,14 +1,23 @@
 //! Reads and sets the attributes of files. Owners are neither sent nor changed.
 
+use std::ffi::OsStr;
 use std::fs::{File, FileTimes, Permissions};
+use std::io;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
+use std::time::UNIX_EPOCH;
 
-use cap_std::fs::{Dir, Metadata, MetadataExt as _};
+use cap_std::fs::{Dir, DirBuilder, DirBuilderExt as _, Metadata, MetadataExt as _};
+use nix::sys::stat::{UtimensatFlags, utimensat};
+use nix::sys::time::TimeSpec;
 use russh_sftp::protocol::{FileAttributes, OpenFlags};
 
 use super::files::open_file;
 use crate::api::sftp::SftpError;
+
+/// Bits of a mode that developers may set only on directories, where they give no program any rights.
+const SET_GID: u32 = 0o2000;
+const STICKY: u32 = 0o1000;
 
 /// Returns the attributes of the file at `path`. The top of the volume appears private, which closes a mount of root to
 /// the other users of the developer's host.
@@ -29,32 +38,45 @@ pub(super) fn mode(new: &FileAttributes) -> Option<u32> {
     new.permissions.map(|mode| mode & 0o777)
 }
 
-pub(super) fn set_at(root: &Dir, path: &Path, mut new: FileAttributes) -> Result<(), SftpError> {
+/// Sets the requested mode of a new file. The developer's umask was applied to it, so the agent's must not be.
+pub(super) fn set_initial_mode(file: &File, mode: Option<u32>) {
+    if let Some(mode) = mode {
+        // Fails on file systems without modes.
+        let _ = file.set_permissions(Permissions::from_mode(mode));
+    }
+}
+
+/// Creates a directory with the requested mode, and the set-gid bit that it inherits.
+pub(super) fn create_directory(root: &Dir, path: &Path, new: &FileAttributes) -> io::Result<()> {
+    root.create_dir_with(path, DirBuilder::new().mode(mode(new).unwrap_or(0o777)))?;
+    if let (Some(requested), Ok(created)) = (new.permissions, root.symlink_metadata(path)) {
+        let mode = (requested & (STICKY | 0o777)) | (created.mode() & SET_GID);
+        if created.is_dir() && mode != created.mode() & 0o7777 {
+            // Fails on file systems without modes.
+            let _ = set_mode(root, path, mode);
+        }
+    }
+    Ok(())
+}
+
+pub(super) fn set_at(root: &Dir, path: &Path, new: &FileAttributes) -> Result<(), SftpError> {
     let old = root.symlink_metadata(path)?;
     // The developer's kernel follows links, so this request is not meant for the target.
     if old.is_symlink() {
-        return Ok(());
+        return Ok(set_times(root, path, new)?);
     }
     if !old.is_dir() && !old.is_file() {
         return Err(SftpError::DENIED);
     }
-    // By path, because the old mode may not permit opening the file. The developer never saw the real mode of the top.
-    if let Some(mode) = mode(&new).filter(|_| !is_top(path)) {
-        let permissions = |mode| cap_std::fs::Permissions::from_std(Permissions::from_mode(mode));
-        if old.is_dir() && old.mode() & 0o3000 != 0 {
-            // The sticky and set-gid bits stay, and must not reach a file that has just replaced the directory.
-            root.open_dir(path)?
-                .set_permissions(".", permissions(mode | (old.mode() & 0o3000)))?;
-        } else {
-            root.set_permissions(path, permissions(mode))?;
-        }
+    // The developer never saw the real mode of the top.
+    if let Some(mode) = new.permissions.filter(|_| !is_top(path)) {
+        let special = if old.is_dir() { SET_GID | STICKY } else { 0 };
+        set_mode(root, path, mode & (special | 0o777))?;
     }
-    new.permissions = None;
-    match (new.size, new.mtime) {
-        (None, None) => Ok(()),
-        (None, Some(_)) => set(&open_file(root, path, OpenFlags::READ, None)?, &new),
-        (Some(_), _) => set(&open_file(root, path, OpenFlags::WRITE, None)?, &new),
+    if let Some(size) = new.size {
+        open_file(root, path, OpenFlags::WRITE, None)?.set_len(size)?;
     }
+    Ok(set_times(root, path, new)?)
 }
 
 pub(super) fn set(file: &File, new: &FileAttributes) -> Result<(), SftpError> {
@@ -72,6 +94,38 @@ pub(super) fn set(file: &File, new: &FileAttributes) -> Result<(), SftpError> {
         )?;
     }
     Ok(())
+}
+
+/// By path, because the old mode may not permit opening the file.
+fn set_mode(root: &Dir, path: &Path, mode: u32) -> io::Result<()> {
+    let permissions = cap_std::fs::Permissions::from_std(Permissions::from_mode(mode));
+    if mode & (SET_GID | STICKY) == 0 {
+        return root.set_permissions(path, permissions);
+    }
+    // These bits must not reach a file that has just replaced the directory.
+    root.open_dir(path)?.set_permissions(".", permissions)
+}
+
+/// Neither opens the file, which its mode may not permit, nor follows a link.
+fn set_times(root: &Dir, path: &Path, new: &FileAttributes) -> io::Result<()> {
+    let (Ok(accessed), Ok(modified)) = (new.accessed(), new.modified()) else {
+        return Ok(());
+    };
+    let [accessed, modified] = [accessed, modified]
+        .map(|time| TimeSpec::from(time.duration_since(UNIX_EPOCH).unwrap_or_default()));
+    // cap-std resolves all but one plain name.
+    let (directory, name) = path
+        .parent()
+        .zip(path.file_name())
+        .unwrap_or((path, OsStr::new(".")));
+    let directory = root.open_dir(Path::new(".").join(directory))?;
+    Ok(utimensat(
+        &directory,
+        name,
+        &accessed,
+        &modified,
+        UtimensatFlags::NoFollowSymlink,
+    )?)
 }
 
 fn is_top(path: &Path) -> bool {

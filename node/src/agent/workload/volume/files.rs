@@ -3,15 +3,13 @@
 
 use std::collections::BTreeMap;
 use std::fs::File;
+use std::io::ErrorKind;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cap_std::fs::{
-    Dir, DirBuilder, DirBuilderExt as _, Metadata, MetadataExt as _, OpenOptions,
-    OpenOptionsExt as _,
-};
+use cap_std::fs::{Dir, Metadata, MetadataExt as _, OpenOptions, OpenOptionsExt as _};
 use nix::fcntl::OFlag;
 use russh_sftp::extensions::{
     FSYNC, FsyncExtension, HARDLINK, HardlinkExtension, STATVFS, Statvfs,
@@ -23,6 +21,7 @@ use russh_sftp::protocol::{
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::attributes::{self, describe};
+use super::listing::Listing;
 use super::open_paths::OpenPaths;
 use crate::api::sftp::{
     HANDLES_MAX, RawPacket, SftpError, encode, exact_text, relative, stays_inside,
@@ -32,18 +31,20 @@ use crate::config::VolumeConfig;
 /// This extension has the arguments of `HARDLINK`.
 pub(super) const RENAME: &str = "posix-rename@openssh.com";
 
-/// The most bytes, and the most entries of a directory, in one response. sshfs accepts packets of 128 KiB.
+/// The most bytes of a file in one response. sshfs accepts packets of 128 KiB.
 const READ_BYTES_MAX: usize = 64 << 10;
-const ENTRIES_MAX: usize = 128;
 
 enum OpenFile {
     Regular(File),
-    Directory(Box<dyn Iterator<Item = Result<Entry, SftpError>> + Send>),
+    /// `None` between two listings.
+    Directory(Option<Listing>),
 }
 
 /// The open files of one mount.
 pub(super) struct VolumeFiles {
     config: VolumeConfig,
+    /// Whether a directory is listed again after its end. SFTP has no request for `rewinddir`.
+    rewinds: bool,
     open: BTreeMap<String, (OpenFile, [OwnedSemaphorePermit; 2])>,
     paths: OpenPaths,
     /// The limits of the agent and of the user.
@@ -55,11 +56,13 @@ impl VolumeFiles {
     /// `first_handle` is random, so that a handle from before a restart names no other file.
     pub(super) fn new(
         config: VolumeConfig,
+        rewinds: bool,
         permits: [Arc<Semaphore>; 2],
         first_handle: u64,
     ) -> Self {
         Self {
             config,
+            rewinds,
             open: BTreeMap::new(),
             paths: OpenPaths::default(),
             permits,
@@ -105,7 +108,9 @@ impl VolumeFiles {
             }
             Packet::OpenDir(open) => {
                 let path = relative(&open.path)?;
-                self.add(id, path, || open_directory(root, path))?
+                self.add(id, path, || {
+                    Ok(OpenFile::Directory(Some(Listing::open(root, path)?)))
+                })?
             }
             Packet::Close(close) => {
                 self.open.remove(&close.handle);
@@ -135,7 +140,7 @@ impl VolumeFiles {
             )),
             Packet::ReadDir(list) => Packet::Name(Name {
                 id,
-                files: self.read_directory(&list.handle)?,
+                files: self.read_directory(root, &list.handle)?,
             }),
             Packet::ReadLink(link) => {
                 let target = self.read_link(root, relative(&link.path)?)?;
@@ -169,14 +174,13 @@ impl VolumeFiles {
             Packet::Write(write) => self
                 .file(&write.handle)?
                 .write_all_at(&write.data, write.offset)?,
-            Packet::SetStat(new) => attributes::set_at(root, relative(&new.path)?, new.attrs)?,
+            Packet::SetStat(new) => attributes::set_at(root, relative(&new.path)?, &new.attrs)?,
             Packet::FSetStat(new) => attributes::set(self.file(&new.handle)?, &new.attrs)?,
             Packet::Remove(old) => root.remove_file(relative(&old.filename)?)?,
             Packet::RmDir(old) => root.remove_dir(relative(&old.path)?)?,
-            Packet::MkDir(new) => root.create_dir_with(
-                relative(&new.path)?,
-                DirBuilder::new().mode(attributes::mode(&new.attrs).unwrap_or(0o777)),
-            )?,
+            Packet::MkDir(new) => {
+                attributes::create_directory(root, relative(&new.path)?, &new.attrs)?;
+            }
             Packet::Symlink(new) => {
                 // sshfs uses the order of OpenSSH, which reverses that of the specification.
                 let (target, link) = (Path::new(&new.linkpath), relative(&new.targetpath)?);
@@ -188,12 +192,16 @@ impl VolumeFiles {
             Packet::Extended(extended) if extended.request == RENAME => {
                 let HardlinkExtension { oldpath, newpath } = arguments(extended)?;
                 let (old, new) = (relative(&oldpath)?, relative(&newpath)?);
-                root.rename(old, root, new)?;
+                root.rename(old, root, new).map_err(SftpError::of_rename)?;
                 self.paths.rename(old, new);
             }
             Packet::Extended(extended) if extended.request == HARDLINK => {
                 let HardlinkExtension { oldpath, newpath } = arguments(extended)?;
-                root.hard_link(relative(&oldpath)?, root, relative(&newpath)?)?;
+                let (old, new) = (relative(&oldpath)?, relative(&newpath)?);
+                if is_link_of_git_clone(root, old, new) {
+                    return Err(SftpError::DENIED);
+                }
+                root.hard_link(old, root, new)?;
             }
             _ => return Err(SftpError::Status(StatusCode::OpUnsupported)),
         }
@@ -234,14 +242,19 @@ impl VolumeFiles {
         }
     }
 
-    fn read_directory(&mut self, handle: &str) -> Result<Vec<Entry>, SftpError> {
-        let Some((OpenFile::Directory(entries), _)) = self.open.get_mut(handle) else {
+    fn read_directory(&mut self, root: &Dir, handle: &str) -> Result<Vec<Entry>, SftpError> {
+        let Some((OpenFile::Directory(current), _)) = self.open.get_mut(handle) else {
             return Err(SftpError::Io);
         };
-        let mut entries = entries.take(ENTRIES_MAX).collect::<Result<Vec<_>, _>>()?;
-        if entries.is_empty() {
-            return Err(SftpError::EOF);
+        let mut listing = match current.take() {
+            Some(listing) => listing,
+            None => Listing::open(root, self.paths.path(handle).ok_or(SftpError::Io)?)?,
+        };
+        let part = listing.next_part();
+        if part.is_ok() || !self.rewinds {
+            *current = Some(listing);
         }
+        let mut entries = part?;
         if let Some(directory) = self.paths.path(handle) {
             for entry in &mut entries {
                 let path = directory.join(&entry.filename);
@@ -305,7 +318,9 @@ pub(super) fn open_file(
         file.is_dir() || (file.is_file() && (!writes || file.mode() & 0o6000 == 0))
     };
     // Checked before too, because opening a pipe or a device has effects.
-    if !root.metadata(path).map_or(true, is_permitted) {
+    let old = root.metadata(path).ok();
+    let is_missing = old.is_none();
+    if !old.is_none_or(is_permitted) {
         return Err(SftpError::DENIED);
     }
     let mut options = OpenOptions::new();
@@ -314,10 +329,22 @@ pub(super) fn open_file(
         .write(writes)
         .append(flags.contains(OpenFlags::APPEND))
         .create(flags.contains(OpenFlags::CREATE))
-        .create_new(flags.contains(OpenFlags::CREATE | OpenFlags::EXCLUDE))
         .mode(mode.unwrap_or(0o666))
         .custom_flags((OFlag::O_NONBLOCK | OFlag::O_NOCTTY).bits());
-    let file = root.open_with(path, &options)?;
+    let is_exclusive = flags.contains(OpenFlags::EXCLUDE);
+    // Only an exclusive creation shows that the file is not one that the workload has just created.
+    let is_new = flags.contains(OpenFlags::CREATE) && (is_missing || is_exclusive);
+    let file = match root.open_with(path, options.clone().create_new(is_new)) {
+        Ok(file) if is_new => {
+            let file = file.into_std();
+            attributes::set_initial_mode(&file, mode);
+            return Ok(file);
+        }
+        Err(error) if error.kind() == ErrorKind::AlreadyExists && !is_exclusive => {
+            root.open_with(path, &options)?
+        }
+        other => other?,
+    };
     if !is_permitted(file.metadata()?) {
         return Err(SftpError::DENIED);
     }
@@ -327,24 +354,17 @@ pub(super) fn open_file(
     Ok(file.into_std())
 }
 
-fn open_directory(root: &Dir, path: &Path) -> Result<OpenFile, SftpError> {
-    let entry = |name: &str, file: &Metadata| Entry {
-        attrs: describe(file, None),
-        ..Entry::dummy(name)
-    };
-    let own = root.metadata(path)?;
-    let dots = [".", ".."].map(|name| Ok(entry(name, &own)));
-    let entries = root.read_dir(path)?.filter_map(move |found| {
-        match found.and_then(|found| Ok((found.file_name(), found.metadata()?))) {
-            Ok((name, file)) => Some(Ok(entry(exact_text(Path::new(&name)).ok()?, &file))),
-            // The entry was removed meanwhile.
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => None,
-            Err(error) => Some(Err(SftpError::from(error))),
-        }
-    });
-    Ok(OpenFile::Directory(Box::new(
-        dots.into_iter().chain(entries.fuse()),
-    )))
+/// Returns whether `git clone` is linking a file of one repository into another. It then compares their inode numbers,
+/// which always differ in sshfs, and fails. If the link is refused, it copies the file.
+fn is_link_of_git_clone(root: &Dir, old: &Path, new: &Path) -> bool {
+    old.ancestors()
+        .filter(|directory| directory.ends_with("objects"))
+        .filter_map(Path::parent)
+        .any(|repository| {
+            old.strip_prefix(repository)
+                .is_ok_and(|object| new.ends_with(object))
+                && root.exists(repository.join("HEAD"))
+        })
 }
 
 /// Reads less than `length` only at the end of the file, as sshfs expects.

@@ -1,7 +1,7 @@
 //! Requests that sshfs never sends, because the developer's kernel rejects them first.
 
 use std::fs;
-use std::os::unix::fs::{PermissionsExt as _, symlink};
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, symlink};
 
 use russh_sftp::extensions::{HARDLINK, HardlinkExtension};
 use russh_sftp::protocol::{self as sftp, FileAttributes, OpenFlags, Packet};
@@ -25,6 +25,10 @@ struct Fixture {
 
 impl Fixture {
     fn new(write: bool, handles: usize) -> Self {
+        Self::with(write, handles, true)
+    }
+
+    fn with(write: bool, handles: usize, rewinds: bool) -> Self {
         let top = tempfile::tempdir().unwrap();
         for directory in ["volume/dir", "outside"] {
             fs::create_dir_all(top.path().join(directory)).unwrap();
@@ -45,6 +49,7 @@ impl Fixture {
             root,
             files: VolumeFiles::new(
                 config,
+                rewinds,
                 [HANDLES_MAX, handles].map(Semaphore::new).map(Arc::new),
                 0,
             ),
@@ -78,6 +83,14 @@ fn mode(mode: u32) -> FileAttributes {
     }
 }
 
+fn times(seconds: u32) -> FileAttributes {
+    FileAttributes {
+        atime: Some(seconds),
+        mtime: Some(seconds),
+        ..FileAttributes::default()
+    }
+}
+
 fn open_request(path: &str, flags: OpenFlags) -> Packet {
     request!(Open, filename: path, pflags: flags, attrs: mode(0o600))
 }
@@ -85,6 +98,7 @@ fn open_request(path: &str, flags: OpenFlags) -> Packet {
 fn changes(path: &str) -> Vec<Packet> {
     let mut all = vec![
         request!(SetStat, path: path, attrs: mode(0o777)),
+        request!(SetStat, path: path, attrs: times(1)),
         request!(Remove, filename: path),
         request!(RmDir, path: path),
         request!(MkDir, path: path, attrs: mode(0o777)),
@@ -191,6 +205,65 @@ fn pipes_and_set_uid_programs_are_protected() {
         open_request("dir/file", OpenFlags::WRITE),
         SftpError::DENIED,
     );
+}
+
+#[test]
+fn new_files_get_the_requested_mode_without_special_bits() {
+    let mut fixture = Fixture::new(true, HANDLES_MAX);
+    let directory = fixture.top.path().join("volume/dir");
+    fs::set_permissions(directory.join("file"), fs::Permissions::from_mode(0o600)).unwrap();
+    fixture.send(request!(SetStat, path: "dir", attrs: mode(0o6770)));
+    fixture.send(request!(MkDir, path: "dir/below", attrs: mode(0o4777)));
+    for path in ["dir/new", "dir/file"] {
+        fixture.send(request!(Open, filename: path, pflags: OpenFlags::WRITE | OpenFlags::CREATE, attrs: mode(0o6777)));
+    }
+    assert_eq!(
+        [".", "below", "new", "file"]
+            .map(|name| directory.join(name).metadata().unwrap().mode() & 0o7777),
+        [0o2770, 0o2777, 0o777, 0o600]
+    );
+}
+
+#[test]
+fn times_of_a_link_do_not_reach_its_target() {
+    let mut fixture = Fixture::new(true, HANDLES_MAX);
+    for path in ["relative", "relative/", "relative/.", "..", "dir/../.."] {
+        fixture.send(request!(SetStat, path: path, attrs: times(7)));
+    }
+    let is_changed = |path| {
+        fixture
+            .top
+            .path()
+            .join(path)
+            .symlink_metadata()
+            .unwrap()
+            .mtime()
+            == 7
+    };
+    assert_eq!(
+        ["volume/relative", "outside", "."].map(is_changed),
+        [true, false, false]
+    );
+}
+
+#[test]
+fn directories_are_rewound_only_for_sessions_that_request_it() {
+    for (rewinds, expected) in [(true, [3, 0, 3, 0]), (false, [3, 0, 0, 0])] {
+        let mut fixture = Fixture::with(false, HANDLES_MAX, rewinds);
+        let Ok(Packet::Handle(opened)) = fixture.send(request!(OpenDir, path: "dir")).decode()
+        else {
+            panic!("the directory has no handle");
+        };
+        let counts = [(); 4].map(|()| {
+            let response = fixture.send(request!(ReadDir, handle: opened.handle));
+            if let Ok(Packet::Name(part)) = response.decode() {
+                return part.files.len();
+            }
+            assert_eq!(response.bytes, SftpError::EOF.response(1));
+            0
+        });
+        assert_eq!(counts, expected);
+    }
 }
 
 #[test]
