@@ -10,3 +10,4 @@ mod sources;
 pub(crate) mod systemd;
 mod tutorial;
 pub(crate) mod upgrade;
+mod volume;
