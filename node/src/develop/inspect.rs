@@ -10,6 +10,7 @@
 //! | `replay.rs` | repeats a request |
 
 mod api;
+mod content;
 mod export;
 mod outgoing;
 mod recorder;

@@ -1,4 +1,4 @@
-// `inspector.js NAME PORT [SOCKET]`: echoes HTTP requests as JSON, and forwards SOCKET to the inspector.
+// `inspector.js NAME PORT [SOCKET]`: echoes HTTP requests as JSON, except at a few paths, and forwards SOCKET to the inspector.
 const net = require("net");
 const [name, port, socket] = process.argv.slice(2);
 
@@ -8,6 +8,12 @@ if (socket) {
 require("http").createServer(async (request, response) => {
   const body = await require("stream/consumers").text(request);
   const { method, url, headers: { baggage, authorization, "x-mesh-replay": replay } } = request;
+  if (url.endsWith("/big")) return response.end("a".repeat(3 << 20));
+  if (url.endsWith("/br")) return response.writeHead(200, { "content-encoding": "br" }).end(require("zlib").brotliCompressSync("a".repeat(99)));
+  if (url.includes("/stream/")) {
+    response.writeHead(200, { "content-type": url.endsWith("/download") ? "text/plain" : "text/event-stream; charset=utf-8" });
+    return response.write("data: 1\n\n", () => url.endsWith("/broken") && response.socket.end());
+  }
   const echo = { name, method, url, baggage, replay, authorized: authorization === "opensesame", bytes: body.length, body: body.slice(0, 99) };
   response.writeHead(200, { "content-type": "application/json", "content-encoding": "gzip", "set-cookie": "id=opensesame" });
   response.end(require("zlib").gzipSync(JSON.stringify(echo)));

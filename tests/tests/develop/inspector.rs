@@ -156,6 +156,62 @@ async fn inspector_shows_replays_and_exports_requests() -> Result {
     Ok(())
 }
 
+#[test]
+fn inspector_reports_sizes_urls_and_ends_of_streams() -> Result {
+    let office = Office::with(AGENT, "")?;
+    let laptop = &office.laptop;
+    fs::write(
+        office.shared.path().join("echo.js"),
+        include_str!("inspector.js"),
+    )?;
+    laptop.sh(ROOT, "chmod a+r /shared/echo.js")?;
+    let _original =
+        office
+            .remote
+            .start(ROOT, "nodejs /shared/echo.js original 9000", "listening")?;
+    let _session = laptop.start(
+        DEV,
+        "mesh session start a1/web",
+        "inspector: http://127.0.0.1:4040",
+    )?;
+    let get = |path: &str| laptop.sh(DEV, &format!("curl -fsS {API}/{path}"));
+    office.exec(r#"{ curl -fsS web/big web/br 'web/?q="a"'; curl -fsS -X OPTIONS --request-target '*' web; } >/dev/null"#)?;
+    let har: Value = serde_json::from_str(&get("har")?)?;
+    let entries = &har["log"]["entries"];
+    assert_eq!(entries[0]["response"]["content"]["size"], 3 << 20);
+    assert_eq!(entries[1]["response"]["content"]["size"], 99);
+    assert_eq!(entries[1]["response"]["content"]["text"], "a".repeat(99));
+    assert_eq!(entries[2]["request"]["url"], "http://web/?q=%22a%22");
+    assert_eq!(entries[3]["request"]["url"], "http://web");
+    let echo = office.exec(&get("http/4/curl")?)?;
+    assert!(echo.contains(r#""url":"*""#), "{echo}");
+
+    for (path, end, is_error) in [
+        ("events", "c.close()", false),
+        ("broken", "r.read()", true),
+        ("download", "c.close()", true),
+    ] {
+        laptop.sh(DEV, &format!("curl -fsS -X DELETE {API}/http"))?;
+        office.exec(&format!(
+            r#"python3 -c "import http.client; c = http.client.HTTPConnection('web')
+c.request('GET', '/stream/{path}'); r = c.getresponse(); r.read(9); {end}" || true"#
+        ))?;
+        laptop.sh(
+            DEV,
+            &format!(
+                r#"ended() {{ curl -fsS {API}/http | grep '"duration":[0-9]'; }}; eventually ended"#
+            ),
+        )?;
+        let list: Value = serde_json::from_str(&get("http")?)?;
+        assert_eq!(
+            list["requests"][0]["error"].is_string(),
+            is_error,
+            "{end}: {list}"
+        );
+    }
+    Ok(())
+}
+
 /// The screenshots in the docs show this session.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn inspector_shows_the_calls_that_intercepted_requests_cause() -> Result {

@@ -9,10 +9,11 @@ use http::{HeaderName, Method, Version};
 use mesh_proto::intercept::FLAG_HEADER;
 use serde_json::{Value, json};
 
+use super::content::Content;
 use super::replay::{request_line, whole_body};
 use super::store::{Entry, Message, RecordedLine};
-use super::view::{Content, MASK, fields};
-use crate::http::request_target::readable;
+use super::view::{MASK, fields};
+use crate::http::request_target::{encoded, readable};
 
 /// The largest body that a command has as an argument, in bytes. Linux limits an argument to 128 KiB.
 const ARGUMENT_BYTES_MAX: usize = 32 << 10;
@@ -32,7 +33,10 @@ pub(super) fn curl(entry: &Entry, mask: bool) -> Result<String> {
     } else if line.method != Method::GET || !body.is_empty() {
         first += &format!(" -X {}", shlex::try_quote(line.method.as_str())?);
     }
-    let url = format!("http://{}{}", line.address, readable(&line.path));
+    if line.is_asterisk() {
+        first += " --request-target '*'";
+    }
+    let url = format!("http://{}{}", line.address, readable(line.url_path()));
     let host = format!("host: {}", line.authority);
     let mut lines = vec![
         format!("{first} {}", quote(&url)?),
@@ -155,7 +159,7 @@ fn har_head(message: &Message) -> Value {
         "headers": headers,
         "cookies": [],
         "headersSize": -1,
-        "bodySize": message.bytes,
+        "bodySize": message.body_bytes(),
     })
 }
 
@@ -166,8 +170,15 @@ fn har_content(message: &Message, size_key: &str, encoding_key: &str) -> Value {
         None => json!({"text": BASE64.encode(&content.bytes), encoding_key: "base64"}),
     };
     view["mimeType"] = json!(header(message, &CONTENT_TYPE));
-    view[size_key] = json!(content.bytes.len());
-    if content.is_cut || !message.is_complete {
+    view[size_key] = json!(
+        content
+            .size
+            .unwrap_or(message.bytes.max(content.bytes.len() as u64))
+    );
+    if content.size.is_none() {
+        view["comment"] =
+            json!("only the start of the body was decompressed, so its size is a lower bound");
+    } else if content.is_cut || !message.is_complete {
         view["comment"] = json!("only the start of the body was recorded");
     }
     view
@@ -182,5 +193,5 @@ fn header<'a>(message: &'a Message, name: &HeaderName) -> &'a str {
 }
 
 fn url(line: &RecordedLine) -> String {
-    format!("http://{}{}", line.authority, readable(&line.path))
+    format!("http://{}{}", line.authority, encoded(line.url_path()))
 }

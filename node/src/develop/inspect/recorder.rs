@@ -144,7 +144,8 @@ pub(super) fn record_request(
     let authority = uri
         .authority()
         .map(Authority::as_str)
-        .or_else(|| headers.get(HOST)?.to_str().ok());
+        .or_else(|| headers.get(HOST)?.to_str().ok())
+        .filter(|authority| !authority.is_empty());
     recording.update(|entry| {
         entry.line = Some(RecordedLine {
             method: request.method().clone(),
@@ -156,6 +157,7 @@ pub(super) fn record_request(
                 .to_owned(),
         });
         entry.request = Message::new(request.version(), headers);
+        entry.client_end = request.extensions().get().cloned();
         // The relay does not read the body of this response.
         entry.response.is_complete = request.method() == Method::HEAD;
     });

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use http::header::{CONTENT_ENCODING, CONTENT_LENGTH, EXPECT, HOST, TRANSFER_ENCODING};
-use http::{HeaderMap, HeaderName, HeaderValue, Request, StatusCode, Version};
+use http::{HeaderMap, HeaderName, HeaderValue, Request, StatusCode, Uri, Version};
 use http_body_util::BodyExt as _;
 use hyper::rt::Executor as _;
 use serde::Deserialize;
@@ -96,13 +96,19 @@ impl Replay {
             headers.insert(CONTENT_LENGTH, body.len().into());
         }
         headers.insert(REPLAY_HEADER, original.id.into());
-        let mut uri = self.uri.unwrap_or_else(|| line.path.clone());
+        let uri = self.uri.unwrap_or_else(|| line.path.clone());
         ensure!(
             uri.starts_with('/') || uri == line.path,
             "uri: expected a path that begins with \"/\""
         );
+        let mut uri: Uri = uri
+            .parse()
+            .context("uri: percent-encode spaces and special characters")?;
         if message.version == Version::HTTP_2 {
-            uri = format!("http://{}{uri}", line.authority);
+            // `*` cannot follow an authority in text.
+            let mut parts = Uri::try_from(format!("http://{}", line.authority))?.into_parts();
+            parts.path_and_query = uri.path_and_query().cloned();
+            uri = Uri::from_parts(parts)?;
         } else {
             headers.entry(HOST).or_insert(line.authority.parse()?);
         }
@@ -111,9 +117,7 @@ impl Replay {
         *request.method_mut() = method
             .parse()
             .context("method: expected one word, such as POST")?;
-        *request.uri_mut() = uri
-            .parse()
-            .context("uri: percent-encode spaces and special characters")?;
+        *request.uri_mut() = uri;
         *request.version_mut() = message.version;
         *request.headers_mut() = headers;
         Ok(request)

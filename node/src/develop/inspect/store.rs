@@ -4,11 +4,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderValue, Method, StatusCode, Version};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use super::Route;
+use crate::http::transparent::ClientEnd;
 
 const ENTRIES_MAX: usize = 500;
 
@@ -35,6 +37,7 @@ pub(super) struct Entry {
     pub(super) response: Message,
     pub(super) error: Option<String>,
     pub(super) replay_of: Option<u64>,
+    pub(super) client_end: Option<ClientEnd>,
 }
 
 /// The method and target of a request.
@@ -61,7 +64,29 @@ pub(super) struct Message {
     pub(super) is_complete: bool,
 }
 
+impl RecordedLine {
+    /// Returns whether the target is the whole server, as in `OPTIONS *`.
+    pub(super) fn is_asterisk(&self) -> bool {
+        self.path == "*"
+    }
+
+    /// Returns the part of the URL after the authority (RFC 9112, section 3.3).
+    pub(super) fn url_path(&self) -> &str {
+        if self.is_asterisk() { "" } else { &self.path }
+    }
+}
+
 impl Entry {
+    /// Such a response has no end of its own: its caller closes it.
+    fn is_event_stream(&self) -> bool {
+        let media_type = self
+            .response
+            .headers
+            .get(CONTENT_TYPE)
+            .and_then(|value| value.to_str().ok()?.split(';').next());
+        media_type.is_some_and(|name| name.trim().eq_ignore_ascii_case("text/event-stream"))
+    }
+
     fn stored_bytes(&self) -> usize {
         let line = self
             .line
@@ -77,6 +102,15 @@ impl Message {
             version,
             headers: detached(headers),
             ..Self::default()
+        }
+    }
+
+    /// Returns the size of the body as it was sent. Unlike `bytes`, it excludes what followed an upgrade.
+    pub(super) fn body_bytes(&self) -> u64 {
+        if self.is_cut {
+            self.bytes
+        } else {
+            self.body.len() as u64
         }
     }
 
@@ -150,6 +184,7 @@ impl EntryStore {
             response: Message::default(),
             error: None,
             replay_of: None,
+            client_end: None,
         };
         entries.by_id.insert(id, Arc::new(entry));
         entries.changed();
@@ -220,7 +255,11 @@ impl Recording {
     pub(super) fn fail(&self, error: &(dyn std::error::Error + 'static)) {
         let causes: Vec<_> = anyhow::Chain::new(error).map(ToString::to_string).collect();
         self.update(|entry| {
-            entry.error.get_or_insert_with(|| causes.join(": "));
+            // Servers cut an event stream when the caller's half-close reaches them.
+            let has_caller_left = entry.client_end.as_ref().is_some_and(ClientEnd::is_reached);
+            if !(has_caller_left && entry.is_event_stream()) {
+                entry.error.get_or_insert_with(|| causes.join(": "));
+            }
         });
     }
 }
@@ -231,7 +270,7 @@ impl Drop for Recording {
             entry.duration = Some(self.began.elapsed());
             entry.request.body.shrink_to_fit();
             entry.response.body.shrink_to_fit();
-            if entry.line.is_some() && !entry.response.is_complete {
+            if entry.line.is_some() && !entry.response.is_complete && !entry.is_event_stream() {
                 entry.error.get_or_insert_with(|| {
                     "the request was cancelled before the response ended".to_owned()
                 });
@@ -245,15 +284,42 @@ mod tests {
     use super::super::Direction;
     use super::*;
 
-    #[test]
-    fn limits_remove_the_oldest_entries() {
-        let route = Route {
+    fn route() -> Route {
+        Route {
             direction: Direction::Outgoing,
             service: "web".to_owned(),
             is_http: true,
             connect: Arc::new(|| Box::pin(std::future::pending())),
-        };
+        }
+    }
+
+    #[test]
+    fn dropped_response_is_an_error_unless_it_is_an_event_stream() {
         let store = Arc::new(EntryStore::default());
+        for (media_type, is_error) in [
+            ("Text/Event-Stream ; charset=utf-8", false),
+            ("text/plain", true),
+        ] {
+            store.clear();
+            store.begin(&route()).update(|entry| {
+                entry.line = Some(RecordedLine {
+                    method: Method::GET,
+                    address: "web:80".to_owned(),
+                    authority: "web".to_owned(),
+                    path: "/".to_owned(),
+                });
+                entry
+                    .response
+                    .headers
+                    .insert(CONTENT_TYPE, HeaderValue::from_static(media_type));
+            });
+            assert_eq!(store.list().entries[0].error.is_some(), is_error);
+        }
+    }
+
+    #[test]
+    fn limits_remove_the_oldest_entries() {
+        let (route, store) = (route(), Arc::new(EntryStore::default()));
         for (count, body_bytes, kept) in [(503, 1, 500), (67, BODY_BYTES_MAX + 1, 64)] {
             let (body, removed) = (vec![0; body_bytes], store.begin(&route));
             store.clear();

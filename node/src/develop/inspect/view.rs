@@ -2,15 +2,13 @@
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
-use std::io::Read;
 
 use data_encoding::BASE64;
-use flate2::read::{MultiGzDecoder, ZlibDecoder};
 use http::HeaderMap;
-use http::header::CONTENT_ENCODING;
 use serde_json::{Value, json};
 
-use super::store::{BODY_BYTES_MAX, Entry, Message};
+use super::content::Content;
+use super::store::{Entry, Message};
 use crate::http::request_target::readable;
 
 /// The replacement of a secret value.
@@ -91,51 +89,6 @@ pub(super) fn fields(
             },
         )
     })
-}
-
-/// A body after decompression; or as it was sent, if its encoding is unknown or invalid.
-pub(super) struct Content<'a> {
-    pub(super) bytes: Cow<'a, [u8]>,
-    pub(super) is_cut: bool,
-}
-
-impl<'a> Content<'a> {
-    pub(super) fn of(message: &'a Message) -> Self {
-        let body = message.body.as_slice();
-        let sent = Self {
-            bytes: body.into(),
-            is_cut: message.is_cut,
-        };
-        let decoder: Box<dyn Read + '_> = match message.headers.get(CONTENT_ENCODING) {
-            Some(encoding) if encoding == "gzip" => Box::new(MultiGzDecoder::new(body)),
-            Some(encoding) if encoding == "deflate" => Box::new(ZlibDecoder::new(body)),
-            _ => return sent,
-        };
-        let mut bytes = Vec::new();
-        let result = decoder
-            .take(BODY_BYTES_MAX as u64 + 1)
-            .read_to_end(&mut bytes);
-        if result.is_err() && bytes.is_empty() {
-            return sent;
-        }
-        let is_cut = message.is_cut || result.is_err() || bytes.len() > BODY_BYTES_MAX;
-        bytes.truncate(BODY_BYTES_MAX);
-        Self {
-            bytes: bytes.into(),
-            is_cut,
-        }
-    }
-
-    /// Returns `None` for binary content.
-    pub(super) fn text(&self) -> Option<&str> {
-        let text = match str::from_utf8(&self.bytes) {
-            Err(error) if self.is_cut && error.error_len().is_none() => {
-                str::from_utf8(&self.bytes[..error.valid_up_to()])
-            }
-            other => other,
-        };
-        text.ok().filter(|text| !text.contains('\0'))
-    }
 }
 
 fn head(message: &Message, mask: bool) -> Value {

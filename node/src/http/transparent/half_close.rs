@@ -32,6 +32,13 @@ const READ_AHEAD_BYTES: usize = 8 << 10;
 #[derive(Debug, Clone, Default)]
 pub(crate) struct ClientEnd(CancellationToken);
 
+impl ClientEnd {
+    #[cfg(target_os = "linux")]
+    pub(crate) fn is_reached(&self) -> bool {
+        self.0.is_cancelled()
+    }
+}
+
 /// Reads ahead during a request, to notice the client's end.
 #[derive(Debug)]
 pub(super) struct ClientSocket {
