@@ -32,6 +32,95 @@ const LOCAL: &[&str] = &[
     "SAVEHIST",
 ];
 
+/// Variables that locate a toolchain or its caches. The workload's values are paths of another host.
+const TOOLCHAIN: &[&str] = &[
+    "JAVA_HOME",
+    "JDK_HOME",
+    "JRE_HOME",
+    "GRAALVM_HOME",
+    "CLASSPATH",
+    "M2_HOME",
+    "MAVEN_HOME",
+    "MAVEN_CONFIG",
+    "MAVEN_USER_HOME",
+    "GRADLE_HOME",
+    "GRADLE_USER_HOME",
+    "ANT_HOME",
+    "SBT_HOME",
+    "SCALA_HOME",
+    "KOTLIN_HOME",
+    "GROOVY_HOME",
+    "CATALINA_HOME",
+    "CATALINA_BASE",
+    "JETTY_HOME",
+    "JETTY_BASE",
+    "ANDROID_HOME",
+    "ANDROID_SDK_ROOT",
+    "GOROOT",
+    "GOPATH",
+    "GOBIN",
+    "GOCACHE",
+    "GOMODCACHE",
+    "GOENV",
+    "GOTMPDIR",
+    "CARGO_HOME",
+    "CARGO_TARGET_DIR",
+    "RUSTUP_HOME",
+    "VIRTUAL_ENV",
+    "PYENV_ROOT",
+    "PYTHONUSERBASE",
+    "PYTHONPYCACHEPREFIX",
+    "CONDA_PREFIX",
+    "CONDA_DIR",
+    "PIP_CACHE_DIR",
+    "PIPX_HOME",
+    "POETRY_HOME",
+    "POETRY_CACHE_DIR",
+    "POETRY_VIRTUALENVS_PATH",
+    "UV_CACHE_DIR",
+    "UV_PROJECT_ENVIRONMENT",
+    "UV_PYTHON_INSTALL_DIR",
+    "GEM_HOME",
+    "GEM_PATH",
+    "BUNDLE_PATH",
+    "BUNDLE_BIN",
+    "BUNDLE_APP_CONFIG",
+    "BUNDLE_GEMFILE",
+    "RBENV_ROOT",
+    "NVM_DIR",
+    "NPM_CONFIG_PREFIX",
+    "NPM_CONFIG_CACHE",
+    "npm_config_prefix",
+    "npm_config_cache",
+    "YARN_CACHE_FOLDER",
+    "PNPM_HOME",
+    "COREPACK_HOME",
+    "VOLTA_HOME",
+    "BUN_INSTALL",
+    "BUN_INSTALL_BIN",
+    "DENO_DIR",
+    "DENO_INSTALL_ROOT",
+    "DOTNET_ROOT*",
+    "DOTNET_CLI_HOME",
+    "NUGET_PACKAGES",
+    "PHP_INI_DIR",
+    "PHP_INI_SCAN_DIR",
+    "PHPRC",
+    "COMPOSER_HOME",
+    "COMPOSER_CACHE_DIR",
+    "MIX_HOME",
+    "HEX_HOME",
+    "ERL_LIBS",
+    "R_HOME",
+    "PUB_CACHE",
+    "FLUTTER_ROOT",
+    "CUDA_HOME",
+    "PKG_CONFIG_PATH",
+    "SDKMAN_DIR",
+    "ASDF_DIR",
+    "ASDF_DATA_DIR",
+];
+
 /// Variables that make programs load or run code.
 const RUN_CODE: &[&str] = &[
     "LD_*",
@@ -148,7 +237,7 @@ const EXPANDED: &[&str] = &[
 pub(crate) struct VariableFilter {
     /// Variables that keep the developer's value.
     pub(crate) keep: Vec<String>,
-    /// Variables that are set although they run code, or spoil a file for some of its readers.
+    /// Variables that are set although they run code, locate a toolchain, or spoil a file for some of its readers.
     pub(crate) accept: Vec<String>,
     /// Whether the variables reach a shell that evaluates its own settings. An export derives it from its format.
     #[serde(skip)]
@@ -181,6 +270,9 @@ impl VariableFilter {
                     .insert(name, "is not a valid variable".into());
             } else if self.runs_code(&name, &value) && !self.accept.contains(&name) {
                 let reason = format!("makes programs run code: --accept {name}");
+                environment.withheld.insert(name, reason);
+            } else if is_listed(TOOLCHAIN, &name) && !self.accept.contains(&name) {
+                let reason = format!("is a path of the workload's host: --accept {name}");
                 environment.withheld.insert(name, reason);
             } else {
                 environment.variables.insert(name, value);
@@ -220,7 +312,7 @@ mod tests {
     fn variables_are_set_kept_or_withheld() {
         let filter = VariableFilter {
             keep: vec!["PORT".into()],
-            accept: vec!["GIT_SHA".into(), "PATH".into()],
+            accept: vec!["GIT_SHA".into(), "GOPATH".into(), "PATH".into()],
             is_for_shell: true,
         };
         let (set, kept, withheld) = ((1, 0), (0, 0), (0, 1));
@@ -241,6 +333,10 @@ mod tests {
             ("PATH", "x", kept),
             ("LC_ALL", "x", kept),
             ("MESH_SESSION", "x", kept),
+            ("GOPATH", "/go", set),
+            ("JAVA_OPTS", "-Xmx1g", set),
+            ("JAVA_HOME", "/opt/java", withheld),
+            ("DOTNET_ROOT_X64", "/opt/dotnet", withheld),
             ("ENV", "/x", withheld),
             ("ENV", "$(id)", withheld),
             ("LD_AUDIT", "x", withheld),

@@ -152,6 +152,25 @@ fn variables_that_run_code_are_withheld() -> Result {
 }
 
 #[test]
+fn toolchains_stay_those_of_the_developer() -> Result {
+    let office = Office::start()?;
+    office
+        .remote
+        .sh(ROOT, "echo JAVA_HOME=/remote >/etc/web/env")?;
+    for (option, expected) in [
+        ("", "/own\n/own"),
+        ("--accept JAVA_HOME", "/remote\n/remote"),
+    ] {
+        let script = format!(
+            r#"export JAVA_HOME=/own; mesh session exec a1/web {option} -- printenv JAVA_HOME
+            eval "$(mesh session env a1/web {option})"; echo $JAVA_HOME"#
+        );
+        assert_eq!(office.laptop.sh(DEV, &script)?, expected);
+    }
+    Ok(())
+}
+
+#[test]
 fn files_appear_at_their_paths() -> Result {
     let office = Office::start()?;
     for user in [DEV, ROOT] {

@@ -25,7 +25,7 @@ pub(super) struct EnvArgs {
     /// The notation; by default sh, and json with --json.
     #[arg(long)]
     format: Option<Format>,
-    /// Accept a variable that makes programs run code, such as NODE_OPTIONS, or that --format env withholds; may be repeated.
+    /// Accept a variable that is withheld for your protection, such as NODE_OPTIONS or JAVA_HOME; may be repeated.
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     accept: Vec<String>,
 }
