@@ -22,6 +22,8 @@
 //! | `processes.rs` | starts and ends the processes of a session |
 //! | `undo_journal.rs` | the session's directory, and its changes outside the namespaces |
 //! | `control.rs` | the socket through which other verbs reach a running session |
+//! | `leases.rs` | the connection of each `exec`, which keeps the session running and carries its messages |
+//! | `prompt.rs` | the prefix of a shell's prompt |
 
 pub(crate) mod agents;
 pub(crate) mod api;
@@ -34,11 +36,13 @@ mod hosts;
 mod inspect;
 pub(crate) mod intercept;
 pub(crate) mod isolation;
+pub(crate) mod leases;
 mod listener;
 mod local_port;
 pub(crate) mod namespace;
 pub(crate) mod network;
 pub(crate) mod processes;
+pub(crate) mod prompt;
 mod redirects;
 mod services;
 pub(crate) mod session;

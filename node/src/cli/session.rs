@@ -1,5 +1,6 @@
 //! `mesh session`: runs programs as though they were beside a remote service.
 
+mod background;
 mod env;
 mod exec;
 mod file;
@@ -9,6 +10,7 @@ mod messages;
 mod mount;
 mod start;
 mod target;
+mod terminal;
 
 use std::path::PathBuf;
 
@@ -61,8 +63,8 @@ struct SessionOptions {
 enum SessionVerb {
     /// Run a command with the names, variables and files of a workload.
     ///
-    /// Uses the running session of the workload, or starts one that ends with the command. Exits with the command's
-    /// code; with 125 if the session failed, and with 126 or 127 if the command could not be started.
+    /// Uses the running session of the workload, or starts one that ends with its last command. Exits with the
+    /// command's code; with 125 if the session failed, and with 126 or 127 if the command could not be started.
     Exec(exec::ExecArgs),
     /// Start a session for commands in other terminals, until Ctrl-C.
     Start(start::StartVerbArgs),
@@ -102,7 +104,7 @@ enum SessionVerb {
 pub(super) fn run(args: &SessionArgs) -> Result<(), CliError> {
     let options = &args.options;
     match &args.verb {
-        SessionVerb::Exec(args) => exec::exit(block_on(exec::run(args, options))),
+        SessionVerb::Exec(args) => exec::main(args, options),
         SessionVerb::Start(args) => block_on(start::run(args.clone(), options.clone())),
         SessionVerb::Env(args) => block_on(env::run(args, options)),
         SessionVerb::Intercept(args) => block_on(intercept::intercept(args, options)),

@@ -121,12 +121,24 @@ pub(crate) async fn request(
         write(&mut stream, request).await?;
         read::<Result<SessionState, String>>(&mut stream).await
     };
+    let response = in_time(directory, exchange).await?;
+    response.ok().transpose().map_err(anyhow::Error::msg)
+}
+
+/// Returns whether the session with this directory has closed its socket.
+pub(crate) async fn is_ending(directory: &Path) -> bool {
+    connect(directory, NAME)
+        .await
+        .is_err_and(|error| error.kind() == io::ErrorKind::ConnectionRefused)
+}
+
+/// Limits the time of an exchange with the session that has this directory.
+pub(super) async fn in_time<T>(directory: &Path, exchange: impl Future<Output = T>) -> Result<T> {
     let id = directory.file_name().unwrap_or_default().display();
     let response = timeout(RESPONSE_TIMEOUT, exchange).await.ok();
-    let response = response.with_context(|| {
+    response.with_context(|| {
         format!("session {id} does not respond: if it was stopped with Ctrl-Z, resume it")
-    })?;
-    response.ok().transpose().map_err(anyhow::Error::msg)
+    })
 }
 
 /// Connects to a socket in a session's directory.

@@ -206,6 +206,10 @@ impl Session {
         })
     }
 
+    pub(crate) fn directory(&self) -> &Path {
+        &self.directory.path
+    }
+
     /// Fetches the workload, makes its files and services available, and starts the intercepts.
     pub(crate) async fn start(&mut self, intercepts: &[InterceptSpec]) -> Result<()> {
         self.state.workload = self

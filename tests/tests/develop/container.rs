@@ -106,7 +106,7 @@ fn hosts_file_keeps_concurrent_edits() -> Result {
             1,
             "leads into a session with another agent or identity",
         )?;
-        session.signal(signal)?;
+        laptop.signal_session(&session, signal)?;
         session.wait()?;
         assert_eq!(
             laptop.sh(

@@ -12,10 +12,16 @@ fn lost_developer_delays_at_most_one_request() -> Result {
     let alice = staging.developer("alice", "a1/web --intercept 3001")?;
     let request = format!("{} {A1}", alice.header()?);
     for signal in ["STOP", "KILL"] {
-        alice.session.signal("CONT")?;
+        staging
+            .office
+            .laptop
+            .signal_session(&alice.session, "CONT")?;
         staging.wait_for_response(&request, "alice")?;
         let before = staging.intercepted("original")?;
-        alice.session.signal(signal)?;
+        staging
+            .office
+            .laptop
+            .signal_session(&alice.session, signal)?;
         // More at once than there are idle reverse connections.
         assert_eq!(
             staging.curl(&format!(

@@ -114,7 +114,10 @@ fn two_developers_share_two_agents_with_every_protocol() -> Result {
     call(format!("alice={} bob={}", alice.flag()?, bob.flag()?))?
         .wait_for_logs("round complete", 3)?;
 
-    alice.session.signal("KILL")?;
+    staging
+        .office
+        .laptop
+        .signal_session(&alice.session, "KILL")?;
     let mut orphaned = call(format!("original={} bob={}", alice.flag()?, bob.flag()?))?;
     staging.sh("touch /shared/stop")?;
     for callers in [&mut orphaned, &mut others] {
@@ -342,7 +345,10 @@ fn copies_never_delay_the_original() -> Result {
         staging.curl(&format!("-T large {A1}/stall/alice"))?,
         format!("original {sum}")
     );
-    alice.session.signal("STOP")?;
+    staging
+        .office
+        .laptop
+        .signal_session(&alice.session, "STOP")?;
     assert_eq!(
         staging.curl(&format!("'{A1}/[1-200]' | grep -c original"))?,
         "200"

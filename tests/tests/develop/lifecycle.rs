@@ -74,6 +74,7 @@ async fn killed_processes_leave_nothing_behind() -> Result {
         in_session("setsid -f env -u MESH_SESSION sleep 1000; echo running; exec sleep 999");
     for (victim, code) in [
         ("", None),
+        ("background", Some(125)),
         ("namespace-init", Some(125)),
         ("config-net", Some(125)),
         ("sleep.999", Some(137)),
@@ -82,7 +83,10 @@ async fn killed_processes_leave_nothing_behind() -> Result {
         laptop.sh(DEV, "mesh session env a1/web web.env")?;
         match victim {
             "" => session.signal("KILL")?,
-            _ => drop(laptop.sh(ROOT, &format!("pkill -9 -P {} -f {victim}", session.id()))?),
+            _ => {
+                let parents = format!("{},{}", session.id(), laptop.session_pid(&session)?);
+                laptop.sh(ROOT, &format!("pkill -9 -P {parents} -f {victim}"))?;
+            }
         }
         assert_eq!(session.wait()?.code(), code, "{victim}: {}", session.log());
         probe::until("all processes have ended", || laptop.processes().is_empty()).await?;
@@ -91,6 +95,105 @@ async fn killed_processes_leave_nothing_behind() -> Result {
             laptop.sh(DEV, "mesh session list; find . ! -type d")?,
             "no session is running"
         );
+    }
+    Ok(())
+}
+
+#[test]
+fn session_lasts_until_its_last_command() -> Result {
+    let office = Office::start()?;
+    let laptop = &office.laptop;
+    let waiting = |file| {
+        in_session(&format!(
+            "trap 'exit 7' TERM; echo running; eventually test -e {file}; curl -sS users; rm {file}; exit 3"
+        ))
+    };
+    for (signal, code) in [("", Some(3)), ("TERM", Some(7)), ("KILL", None)] {
+        let mut first = laptop.start(DEV, &waiting("first"), "running")?;
+        let mut second = laptop.start(DEV, &waiting("second"), "running")?;
+        match signal {
+            "" => drop(laptop.sh(DEV, "touch first")?),
+            _ => first.signal(signal)?,
+        }
+        assert_eq!(first.wait()?.code(), code, "{}", first.log());
+        laptop.sh(DEV, "touch second")?;
+        assert_eq!(second.wait()?.code(), Some(3), "{}", second.log());
+        second.wait_for_log("nothing is left on this host")?;
+        assert!(!first.log().contains("session ended"), "{}", first.log());
+        assert_eq!(laptop.sh(DEV, "find . ! -type d")?, "");
+    }
+    Ok(())
+}
+
+#[test]
+fn session_holds_no_pipe_of_its_first_command() -> Result {
+    let office = Office::start()?;
+    let first = in_session("touch first; eventually test -e second");
+    let second = in_session("touch second; eventually test -e read; curl -sS users");
+    let script = format!(
+        "(eventually test -e first; {second}) & all=$({first} 2>&1 7>&1); touch read; wait $!"
+    );
+    assert_eq!(office.laptop.sh(DEV, &script)?, "users");
+    Ok(())
+}
+
+#[test]
+fn commands_join_while_others_leave() -> Result {
+    let office = Office::start()?;
+    let command = in_session("curl -sS users");
+    let script =
+        format!("for _ in 1 2 3; do for _ in 1 2 3 4; do {command}; done & done | grep -c users");
+    assert_eq!(office.laptop.sh(DEV, &script)?, "12");
+    Ok(())
+}
+
+#[test]
+fn every_terminal_shows_the_messages_of_its_session() -> Result {
+    let office = Office::start()?;
+    let laptop = &office.laptop;
+    let command = in_session("echo running; exec sleep 1000");
+    for (region, opening) in [("south", "mesh session start a1/web"), ("west", &command)] {
+        let mut first = laptop.start(DEV, opening, "inspector: ")?;
+        let stopped = laptop.start(DEV, &command, "running")?;
+        stopped.signal("STOP")?;
+        let mut last = laptop.start(DEV, &command.replacen(" -- ", " --json -- ", 1), "running")?;
+        office
+            .remote
+            .sh(ROOT, &format!("echo REGION={region} >/etc/web/env"))?;
+        // Nothing listens on the port of the database.
+        office.exec("curl -s db:5432 || true")?;
+        for (text, event) in [("updated a1/web", "changed"), ("refused: ", "refused")] {
+            first.wait_for_log(text)?;
+            last.wait_for_log(&format!(r#""event":"{event}""#))?;
+        }
+        stopped.signal("KILL")?;
+        laptop.sh(DEV, "mesh session close")?;
+        last.wait_for_log(r#""event":"ended""#)?;
+        first.wait()?;
+    }
+    Ok(())
+}
+
+#[test]
+fn prompts_name_the_workload() -> Result {
+    let office = Office::start()?;
+    let laptop = &office.laptop;
+    let _session = office.session(DEV)?;
+    laptop.sh(
+        DEV,
+        r#"echo "PROMPT_COMMAND='PS1=theme:'" >.bashrc; echo PS1=login: >.bash_profile; echo PS1=own: >.shrc"#,
+    )?;
+    for (arguments, prompt) in [
+        ("-- bash -i", "(a1/web) theme:"),
+        ("-- bash -l -i", "(a1/web) login:"),
+        ("-- dash -i", "(a1/web) own:"),
+        ("--no-prompt -- bash -i", "theme:"),
+    ] {
+        let script = format!(
+            r#"printf '%s\n' : 'echo "$PS1$ENV"' | ENV=~/.shrc mesh session exec a1/web {arguments}"#
+        );
+        let expected = format!("{prompt}/home/dev/.shrc");
+        assert_eq!(laptop.sh(DEV, &script)?, expected, "{arguments}");
     }
     Ok(())
 }

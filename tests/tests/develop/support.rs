@@ -137,6 +137,17 @@ impl Host {
         Ok(process)
     }
 
+    /// Returns the id of the process of the session that `exec` has started.
+    pub(super) fn session_pid(&self, exec: &Process) -> Result<String> {
+        self.sh(ROOT, &format!("pgrep -P {} -f -- --background", exec.id()))
+    }
+
+    /// Sends a signal to the session that `exec` has started.
+    pub(super) fn signal_session(&self, exec: &Process, signal: &str) -> Result {
+        self.sh(ROOT, &format!("kill -{signal} {}", self.session_pid(exec)?))
+            .map(drop)
+    }
+
     /// The ids of all processes that were started on this host, and of their descendants.
     pub(super) fn processes(&self) -> Vec<String> {
         let marker = format!("TEST_HOST={}\0", self.init.id());

@@ -1,24 +1,28 @@
 //! `mesh session exec`: runs a command in a session.
 
 use std::ffi::OsString;
-use std::io::ErrorKind;
+use std::io::{ErrorKind, IsTerminal as _};
 use std::os::unix::process::ExitStatusExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, bail};
 use clap::Args;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, getpgrp, tcgetpgrp};
 use tokio::process::Child;
 
-use super::SessionOptions;
+use super::background::{self, Background};
 use super::messages::Messages;
-use super::start::{SessionSignals, SessionStart, StartArgs, with_session};
+use super::start::{SessionSignals, StartArgs};
 use super::target::WorkloadRef;
+use super::terminal::Terminal;
+use super::{SessionOptions, block_on, into_cli_error, manage};
 use crate::cli::{CliError, output, print_error};
 use crate::develop::control::{self, ControlRequest, SessionState};
 use crate::develop::environment::VariableFilter;
+use crate::develop::leases::{Lease, LeaseResponse};
 use crate::develop::processes::{self, Launch, SESSION_VARIABLE};
+use crate::develop::prompt::Prompt;
 use crate::develop::undo_journal::lock_starts;
 
 /// Exit codes, as those of `env` and `docker run`.
@@ -26,7 +30,12 @@ const SESSION_FAILED: i32 = 125;
 const CANNOT_EXECUTE: i32 = 126;
 const NOT_FOUND: i32 = 127;
 
-const SHELLS: &[&str] = &["sh", "ash", "bash", "dash", "ksh", "mksh", "zsh"];
+/// The most sessions that `exec` tries to join, each of which may end at that moment.
+const JOINS_MAX: usize = 8;
+
+const JUST_ENDED: &str = "the session has just ended";
+
+const SHELLS: &[&str] = &["sh", "ash", "bash", "dash", "fish", "ksh", "mksh", "zsh"];
 
 #[derive(Debug, Args)]
 pub(super) struct ExecArgs {
@@ -39,79 +48,131 @@ pub(super) struct ExecArgs {
     /// Keep your own value of this variable; may be repeated.
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     keep: Vec<String>,
-    /// Accept a variable that makes programs run code, such as NODE_OPTIONS; may be repeated.
+    /// Accept a variable that is withheld for your protection, such as NODE_OPTIONS or JAVA_HOME; may be repeated.
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     accept: Vec<String>,
+    /// Do not put the workload before the prompt of an interactive shell.
+    #[arg(long)]
+    no_prompt: bool,
+    /// Internal: runs the session for the `exec` with this process id.
+    #[arg(long, hide = true, value_name = "PID")]
+    background: Option<u32>,
     /// The command and its arguments; by default $SHELL.
     #[arg(last = true, value_name = "CMD")]
     command: Vec<OsString>,
 }
 
+pub(super) fn main(args: &ExecArgs, options: &SessionOptions) -> Result<(), CliError> {
+    let Some(exec_pid) = args.background else {
+        return exit(block_on(run(args, options)));
+    };
+    let background = Background::detach(exec_pid).map_err(into_cli_error)?;
+    block_on(background.run(&args.workload, &args.start, options))
+}
+
 /// Returns the exit code of the command.
-pub(super) async fn run(args: &ExecArgs, options: &SessionOptions) -> Result<i32> {
+async fn run(args: &ExecArgs, options: &SessionOptions) -> Result<i32> {
     let _flush = output::start(|_| {})?;
-    let messages = Messages::Stderr { json: options.json };
     let filter = VariableFilter {
         keep: args.keep.clone(),
         accept: args.accept.clone(),
         is_for_shell: is_interactive_shell(&args.command),
     };
-    let spawn = |state: &SessionState| {
-        messages.ready(state, &filter);
-        // The summary precedes the output of the command.
-        drop(output::FlushOnDrop);
-        spawn(&args.command, state, &filter)
+    let mut terminal = Terminal {
+        lease: None,
+        directory: None,
+        process: None,
+        messages: &Messages::Stderr { json: options.json },
+        filter: &filter,
     };
-    let starting = lock_starts()?;
-    let running = args.workload.running(options).await?;
-    let mut signals = SessionSignals::new()?;
-    let mut child = match running {
-        Some((directory, state)) => {
-            drop(starting);
-            if args.start.write {
-                super::mount::ensure_writable(&state)?;
-            }
-            let specs = args.start.intercepts.specs(Some(std::process::id()));
-            if specs.is_empty() {
-                return wait(&mut spawn(&state)?, &mut signals).await;
-            }
-            let state = control::request(&directory, &ControlRequest::Intercept(specs.clone()))
+    let code = async {
+        let (directory, mut signals) = enter(args, options, &mut terminal).await?;
+        run_command(args, &directory, &mut terminal, &mut signals).await
+    }
+    .await;
+    // The session reports why it has ended a command, or has not started one.
+    let left = terminal.leave().await;
+    match code {
+        Err(error) if error.to_string() != JUST_ENDED => Err(error),
+        code => left.and(code),
+    }
+}
+
+/// Joins the running session of the workload, or starts one. Returns its directory.
+async fn enter(
+    args: &ExecArgs,
+    options: &SessionOptions,
+    terminal: &mut Terminal<'_>,
+) -> Result<(PathBuf, SessionSignals)> {
+    for _ in 0..JOINS_MAX {
+        let starting = lock_starts()?;
+        let Some((directory, state)) = args.workload.running(options).await? else {
+            manage::wait_for_ending().await?;
+            let mut signals = SessionSignals::new()?;
+            let (process, lease) = background::spawn(starting)?;
+            (terminal.process, terminal.lease) = (Some(process), Some(lease));
+            match signals
+                .interrupt(async { Ok(terminal.started().await) })
                 .await?
-                .context("the session has just ended")?;
-            let code = wait(&mut spawn(&state)?, &mut signals).await;
-            // Otherwise the session ends them when it notices that this process has exited.
-            let _ = control::request(&directory, &ControlRequest::StopIntercepts(specs)).await;
+            {
+                Ok(directory) => return Ok((directory, signals)),
+                Err(exit) => terminal.finish(exit).await?,
+            }
+            break;
+        };
+        drop(starting);
+        terminal.lease = match Lease::request(&directory).await? {
+            LeaseResponse::Granted(lease) => Some(lease),
+            LeaseResponse::Unsupported if directory.exists() => None,
+            LeaseResponse::Unsupported | LeaseResponse::Ending => {
+                manage::wait_until_ended(&[directory]).await?;
+                continue;
+            }
+        };
+        terminal.directory = Some(directory.clone());
+        if args.start.write {
+            super::mount::ensure_writable(&state)?;
+        }
+        return Ok((directory, SessionSignals::new()?));
+    }
+    bail!(JUST_ENDED)
+}
+
+async fn run_command(
+    args: &ExecArgs,
+    directory: &Path,
+    terminal: &mut Terminal<'_>,
+    signals: &mut SessionSignals,
+) -> Result<i32> {
+    let request = async |request| {
+        control::request(directory, &request)
+            .await?
+            .context(JUST_ENDED)
+    };
+    let specs = args.start.intercepts.specs(Some(std::process::id()));
+    // A new session has started them itself.
+    if !specs.is_empty() && terminal.process.is_none() {
+        request(ControlRequest::Intercept(specs.clone())).await?;
+    }
+    let state = signals.interrupt(request(ControlRequest::Status)).await?;
+    terminal.messages.ready(&state, terminal.filter);
+    // The summary precedes the output of the command.
+    drop(output::FlushOnDrop);
+    let mut child = spawn(args, directory, &state, terminal.filter)?;
+    let exit = tokio::select! {
+        exit = terminal.exited() => exit,
+        code = wait(&mut child, signals) => {
+            if !specs.is_empty() {
+                // Otherwise the session ends them when it notices that this process has exited.
+                let _ = request(ControlRequest::StopIntercepts(specs)).await;
+            }
             return code;
         }
-        None => {
-            with_session(
-                SessionStart {
-                    starting,
-                    workload: &args.workload,
-                    host_names: None,
-                },
-                &args.start,
-                options,
-                &messages,
-                &mut signals,
-                async |own, signals| {
-                    let mut child = spawn(&own.session.state)?;
-                    tokio::select! {
-                        closed = own.run(&filter) => closed?,
-                        _ = wait(&mut child, signals) => {}
-                    }
-                    Ok(child)
-                },
-            )
-            .await
-            // The session has ended its commands, but cannot recognize one that has cleared its environment in a container.
-            .map(|mut child| {
-                let _ = child.start_kill();
-                child
-            })?
-        }
     };
-    wait(&mut child, &mut signals).await
+    let outcome = terminal.finish(exit).await;
+    // The session has ended its commands, but cannot recognize one that has cleared its environment in a container.
+    let _ = child.start_kill();
+    outcome.and(wait(&mut child, signals).await)
 }
 
 /// Runs the hidden verb `launch`. Returns only if the program cannot be started.
@@ -168,25 +229,43 @@ fn is_interactive_shell(command: &[OsString]) -> bool {
     true
 }
 
-fn spawn(command: &[OsString], state: &SessionState, filter: &VariableFilter) -> Result<Child> {
+fn spawn(
+    args: &ExecArgs,
+    directory: &Path,
+    state: &SessionState,
+    filter: &VariableFilter,
+) -> Result<Child> {
     let shell = std::env::var_os("SHELL")
         .filter(|shell| !shell.is_empty())
         .unwrap_or_else(|| "/bin/sh".into());
-    let (program, arguments) = command.split_first().unwrap_or((&shell, &[]));
+    let (program, arguments) = args.command.split_first().unwrap_or((&shell, &[]));
     let info = &state.info;
-    processes::child(
-        program,
-        state.init_pid,
-        &filter.apply(&state.workload).variables,
-    )?
-    .args(arguments)
-    .env(SESSION_VARIABLE, &info.id)
-    .env("MESH_SESSION_FLAG", info.flag.as_str())
-    .env("MESH_WORKLOAD", format!("{}/{}", info.agent, info.workload))
-    // The end of the session gives the command time to exit.
-    .kill_on_drop(false)
-    .spawn()
-    .with_context(|| format!("cannot start {}", program.display()))
+    let workload = format!("{}/{}", info.agent, info.workload);
+    let mut variables = filter.apply(&state.workload).variables;
+    let shows_prompt = std::io::stdin().is_terminal() || arguments.iter().any(|word| word == "-i");
+    let prompt = if shows_prompt && !args.no_prompt {
+        let variable = |name: &str| {
+            variables
+                .get(name)
+                .cloned()
+                .or_else(|| std::env::var(name).ok())
+        };
+        Prompt::prepare(program, arguments, &workload, directory, variable)
+            .context("cannot prepare the prompt (--no-prompt omits it)")?
+    } else {
+        Prompt::default()
+    };
+    variables.extend(prompt.variables);
+    processes::child(program, state.init_pid, &variables)?
+        .args(prompt.arguments)
+        .args(arguments)
+        .env(SESSION_VARIABLE, &info.id)
+        .env("MESH_SESSION_FLAG", info.flag.as_str())
+        .env("MESH_WORKLOAD", workload)
+        // The end of the session gives the command time to exit.
+        .kill_on_drop(false)
+        .spawn()
+        .with_context(|| format!("cannot start {}", program.display()))
 }
 
 /// Forwards signals until the command exits, and returns its exit code.

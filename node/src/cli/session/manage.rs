@@ -1,7 +1,7 @@
 //! `mesh session list`, `close` and `doctor`: the verbs that need no proxy.
 
 use std::collections::BTreeSet;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
@@ -20,7 +20,7 @@ use crate::develop::isolation::{Mode, Support, sudo_user};
 use crate::develop::undo_journal::recover;
 
 /// The longest wait until a closed session has ended, and the interval of the checks.
-const CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
+pub(super) const CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
 const CLOSE_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 #[derive(Debug, Args)]
@@ -116,16 +116,9 @@ fn intercepts_text(sessions: &[SessionInfo]) -> String {
 }
 
 pub(super) async fn close(args: &CloseArgs, json: bool) -> Result<()> {
-    let id_of = |directory: &PathBuf| {
-        directory
-            .file_name()
-            .unwrap_or_default()
-            .to_string_lossy()
-            .into_owned()
-    };
     let mut directories = recover(warn).await?;
     directories.retain(|directory| args.id.as_ref().is_none_or(|id| *id == id_of(directory)));
-    let ids: Vec<_> = directories.iter().map(id_of).collect();
+    let ids: Vec<_> = directories.iter().map(|path| id_of(path)).collect();
     if ids.len() > 1 && !args.all {
         bail!(CliError::Usage(format!(
             "several sessions are running ({}): name one, or add --all; see `mesh session list`",
@@ -139,6 +132,20 @@ pub(super) async fn close(args: &CloseArgs, json: bool) -> Result<()> {
         .await
         .into_iter()
         .collect::<Result<Vec<_>>>()?;
+    wait_until_ended(&directories).await?;
+    let text = |_: &_| {
+        if ids.is_empty() {
+            warn_of_sudo();
+            "no such session is running\n".into()
+        } else {
+            format!("closed {}\n", ids.join(", "))
+        }
+    };
+    Ok(print(&render(&json!({ "closed": ids }), json, text)?)?)
+}
+
+/// Waits until the sessions with these directories have ended, and cleans up after killed ones.
+pub(super) async fn wait_until_ended(directories: &[PathBuf]) -> Result<()> {
     let started = Instant::now();
     while let Some(left) = recover(|_| {})
         .await?
@@ -152,15 +159,21 @@ pub(super) async fn close(args: &CloseArgs, json: bool) -> Result<()> {
         );
         tokio::time::sleep(CLOSE_POLL_INTERVAL).await;
     }
-    let text = |_: &_| {
-        if ids.is_empty() {
-            warn_of_sudo();
-            "no such session is running\n".into()
-        } else {
-            format!("closed {}\n", ids.join(", "))
+    Ok(())
+}
+
+/// Waits for the sessions that are ending, because they still have the ports, names and files that a new one needs.
+pub(super) async fn wait_for_ending() -> Result<()> {
+    let mut ending = Vec::new();
+    for directory in recover(|_| {}).await? {
+        if control::is_ending(&directory).await {
+            ending.push(directory);
         }
-    };
-    Ok(print(&render(&json!({ "closed": ids }), json, text)?)?)
+    }
+    if let Err(error) = wait_until_ended(&ending).await {
+        warn(&error.to_string());
+    }
+    Ok(())
 }
 
 pub(super) async fn doctor(json: bool) -> Result<()> {
@@ -196,6 +209,11 @@ pub(super) async fn doctor(json: bool) -> Result<()> {
     };
     print(&render(&support, json, text)?)?;
     support.mode().map(drop)
+}
+
+fn id_of(directory: &Path) -> String {
+    let name = directory.file_name().unwrap_or_default();
+    name.to_string_lossy().into_owned()
 }
 
 fn warn(text: &str) {

@@ -12,6 +12,7 @@ use crate::cli::output;
 use crate::develop::control::{SessionInfo, SessionState};
 use crate::develop::environment::VariableFilter;
 use crate::develop::intercept::{InterceptInfo, InterceptKind};
+use crate::develop::leases::{LeaseEvent, LeaseSender};
 
 /// The most services that `exec` lists before its command starts.
 const LISTED_MAX: usize = 20;
@@ -19,18 +20,19 @@ const LISTED_MAX: usize = 20;
 /// Prints without blocking, so that a stopped terminal does not stop the traffic.
 #[derive(Clone)]
 pub(super) enum Messages {
-    Stdout(Printer),
+    /// Of `start`, which also sends the messages of its session to each `exec`.
+    Stdout(Printer, LeaseSender),
+    /// Of a session without a terminal.
+    Background(LeaseSender),
     /// Standard output belongs to the command, or to the variables.
-    Stderr {
-        json: bool,
-    },
+    Stderr { json: bool },
 }
 
 impl Messages {
     pub(super) fn ready(&self, state: &SessionState, filter: &VariableFilter) {
         let info = &state.info;
         let (mut text, object) = summary("ready", state, filter);
-        let lists_all = matches!(self, Self::Stdout(_));
+        let lists_all = matches!(self, Self::Stdout(..));
         let width = info
             .services
             .iter()
@@ -75,11 +77,13 @@ impl Messages {
     }
 
     pub(super) fn changed(&self, state: &SessionState, filter: &VariableFilter) {
+        self.share(|| LeaseEvent::Changed(Box::new(state.clone())));
         let (text, object) = summary("changed", state, filter);
         self.print(false, &format!("updated {text}"), &object);
     }
 
     pub(super) fn ended(&self, kept: &[PathBuf]) {
+        self.share(|| LeaseEvent::Ended(kept.into()));
         let text = match kept {
             [] => "session ended; nothing is left on this host".to_owned(),
             _ => format!("session ended; these files stay because they were changed: {kept:?}"),
@@ -88,6 +92,7 @@ impl Messages {
     }
 
     pub(super) fn warning(&self, text: &str) {
+        self.share(|| LeaseEvent::Warning(text.into()));
         self.print(
             true,
             &format!("warning: {text}"),
@@ -120,20 +125,36 @@ impl Messages {
     }
 
     pub(super) fn connection(&self, notice: &Notice<'_>) {
+        if let Self::Stdout(printer, _) = self {
+            printer.notice(notice);
+        }
+        let (text, object) = describe(notice);
+        self.described_connection(text, object, notice.is_success());
+    }
+
+    pub(super) fn described_connection(&self, text: String, object: Value, is_success: bool) {
         match self {
-            Self::Stdout(printer) => printer.notice(notice),
             // Only problems interrupt the output of a command.
-            Self::Stderr { json: false } if notice.is_success() => {}
-            Self::Stderr { .. } => {
-                let (text, object) = describe(notice);
-                self.print(true, &text, &object);
-            }
+            Self::Stderr { json: false } if is_success => {}
+            Self::Stderr { .. } => self.print(true, &text, &object),
+            Self::Stdout(..) | Self::Background(_) => self.share(|| LeaseEvent::Connection {
+                text,
+                object,
+                is_success,
+            }),
+        }
+    }
+
+    fn share(&self, event: impl FnOnce() -> LeaseEvent) {
+        if let Self::Stdout(_, holders) | Self::Background(holders) = self {
+            holders.send(event());
         }
     }
 
     fn print(&self, is_problem: bool, text: &str, object: &Value) {
         match self {
-            Self::Stdout(printer) => printer.line(is_problem, text.to_owned(), object),
+            Self::Stdout(printer, _) => printer.line(is_problem, text.to_owned(), object),
+            Self::Background(_) => {}
             Self::Stderr { json: true } => output::write(&format!("{object}\n")),
             Self::Stderr { json: false } => output::write(&format!("{text}\n")),
         }

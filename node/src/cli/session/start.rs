@@ -1,4 +1,4 @@
-//! `mesh session start`, and the course of a session, which `exec` shares.
+//! `mesh session start`, and the course of a session, which a session of `exec` shares.
 
 use anyhow::{Context as _, Result, anyhow, bail};
 use clap::Args;
@@ -13,11 +13,13 @@ use super::file::SessionFile;
 use super::intercept::InterceptOptions;
 use super::messages::Messages;
 use super::target::{MeshClient, WorkloadRef};
+use crate::cli::CliError;
 use crate::cli::forward::output::Output;
 use crate::develop::environment::VariableFilter;
 use crate::develop::host_names::HostNames;
 use crate::develop::isolation::Isolation;
 use crate::develop::network::RouteOptions;
+use crate::develop::leases::{Leases, SessionFailure};
 use crate::develop::session::{Session, SessionEvent, SessionPlan};
 use crate::develop::undo_journal::lock_starts;
 
@@ -77,6 +79,9 @@ pub(super) struct SessionStart<'a> {
     pub(super) starting: std::fs::File,
     pub(super) workload: &'a WorkloadRef,
     pub(super) host_names: Option<HostNames>,
+    pub(super) leases: Leases,
+    /// The process with which the intercepts of the options end.
+    pub(super) owner_pid: Option<u32>,
 }
 
 pub(super) async fn run(mut args: StartVerbArgs, mut options: SessionOptions) -> Result<()> {
@@ -102,8 +107,10 @@ pub(super) async fn run(mut args: StartVerbArgs, mut options: SessionOptions) ->
             "session {id} already runs this workload: use `mesh session exec`, or `mesh session close {id}`"
         );
     }
+    super::manage::wait_for_ending().await?;
     let output = Output::start(options.json)?;
-    let messages = Messages::Stdout(output.printer());
+    let leases = Leases::new(None);
+    let messages = Messages::Stdout(output.printer(), leases.sender());
     if let Some(file) = &file {
         messages.file(&file.keys);
     }
@@ -113,6 +120,8 @@ pub(super) async fn run(mut args: StartVerbArgs, mut options: SessionOptions) ->
             starting,
             workload,
             host_names,
+            leases,
+            owner_pid: None,
         },
         &args.start,
         options,
@@ -167,6 +176,8 @@ pub(super) async fn with_session<T>(
         starting,
         workload,
         host_names,
+        mut leases,
+        owner_pid,
     } = start;
     let (soft, hard) = getrlimit(Resource::RLIMIT_NOFILE)?;
     setrlimit(
@@ -174,10 +185,13 @@ pub(super) async fn with_session<T>(
         soft.max(OPEN_FILES).min(hard),
         hard,
     )?;
-    let intercepts = args.intercepts.specs(None);
+    let intercepts = args.intercepts.specs(owner_pid);
     let mut reserved_ports = args.reserve_port.clone();
     reserved_ports.extend(intercepts.iter().filter_map(|spec| spec.port));
-    let mesh = MeshClient::start(options, messages)?;
+    let mesh = match MeshClient::start(options, messages) {
+        Ok(mesh) => mesh,
+        Err(error) => return finish(leases, Err(error)).await,
+    };
     let outcome = Box::pin(async {
         let session = Session::new(SessionPlan {
             api: signals.interrupt(mesh.select(workload)).await?,
@@ -189,6 +203,7 @@ pub(super) async fn with_session<T>(
             write: args.write,
             moved: mesh.moved.clone(),
         })?;
+        let listening = leases.listen(session.directory());
         // Other commands can find the session now.
         drop(starting);
         let mut own = OwnSession {
@@ -196,20 +211,36 @@ pub(super) async fn with_session<T>(
             mesh: &mesh,
             messages,
         };
-        if let Err(error) = signals
-            .interrupt(Box::pin(own.session.start(&intercepts)))
-            .await
-        {
+        let start = async {
+            listening?;
+            Box::pin(own.session.start(&intercepts)).await
+        };
+        if let Err(error) = signals.interrupt(start).await {
+            leases.begin_end();
             // The next verb repeats a cleanup that fails.
             let _ = own.session.end().await;
             return Err(error);
         }
         let outcome = work(&mut own, signals).await;
+        leases.begin_end();
         messages.ended(&own.session.end().await?);
         outcome
     })
     .await;
     mesh.close().await;
+    finish(leases, outcome).await
+}
+
+/// Reports the outcome of a session to each `exec`.
+async fn finish<T>(leases: Leases, outcome: Result<T>) -> Result<T> {
+    let failure = outcome.as_ref().err().map(|error| {
+        let known = error.downcast_ref::<CliError>();
+        SessionFailure {
+            message: known.map_or_else(|| format!("{error:#}"), ToString::to_string),
+            is_usage: matches!(known, Some(CliError::Usage(_))),
+        }
+    });
+    leases.finish(failure).await;
     outcome
 }
 
@@ -242,11 +273,20 @@ impl SessionSignals {
         Ok(Self(all))
     }
 
+    /// Treats the completion of `event` as SIGHUP.
+    pub(super) fn hang_up_after(&mut self, event: impl Future<Output = ()> + Send + 'static) {
+        self.0
+            .push(stream::once(event).map(|()| Signal::SIGHUP).boxed());
+    }
+
     pub(super) async fn next(&mut self) -> Signal {
         self.0.select_next_some().await
     }
 
-    async fn interrupt<T>(&mut self, work: impl Future<Output = Result<T>>) -> Result<T> {
+    pub(super) async fn interrupt<T>(
+        &mut self,
+        work: impl Future<Output = Result<T>>,
+    ) -> Result<T> {
         tokio::select! {
             result = work => result,
             signal = self.next() => Err(anyhow!("{signal} interrupted the start of the session")),
