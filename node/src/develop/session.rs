@@ -336,7 +336,7 @@ impl Session {
         match request {
             // A command may start next, and connect to a port that its debugger has just opened.
             ControlRequest::Status => {
-                drop(OptionFuture::from(self.network.as_ref().map(SessionNetwork::refresh)).await)
+                OptionFuture::from(self.network.as_ref().map(SessionNetwork::refresh)).await;
             }
             ControlRequest::Close => *is_closed = true,
             ControlRequest::Intercept(specs) => {
@@ -404,13 +404,9 @@ impl Session {
 
     async fn update_services(&mut self) -> Result<()> {
         self.update_names().await?;
+        let mut expected = self.own_ports();
         let SessionState { info, workload, .. } = &mut self.state;
-        let own = workload
-            .services
-            .iter()
-            .filter(|service| service.name == self.workload);
-        let mut expected: Vec<_> = own.filter_map(|service| service.address_port).collect();
-        expected.extend(self.services.reserved_ports.iter().chain(&self.local_ports));
+        expected.extend(&self.local_ports);
         expected.extend(
             info.routing
                 .iter()
@@ -424,7 +420,17 @@ impl Session {
         Ok(())
     }
 
+    /// Returns the ports on which the developer's program may listen in place of the workload.
+    fn own_ports(&self) -> Vec<u16> {
+        let services = self.state.workload.services.iter();
+        let own = services.filter(|service| service.name == self.workload);
+        own.filter_map(|service| service.address_port)
+            .chain(self.services.reserved_ports.iter().copied())
+            .collect()
+    }
+
     async fn update_names(&mut self) -> Result<()> {
+        let own_ports = self.own_ports();
         let SessionState { info, workload, .. } = &mut self.state;
         let id = &self.directory.id;
         let origin = format!("{} {}", info.agent, info.certificate);
@@ -443,9 +449,8 @@ impl Session {
                     .network
                     .as_ref()
                     .context("the session has not started")?;
-                let (redirects, routing) = network
-                    .update(workload, &info.services, &self.services.reserved_ports)
-                    .await;
+                let (redirects, routing) =
+                    network.update(workload, &info.services, &own_ports).await;
                 namespaces.set_network(redirects, entries).await?;
                 network.applied(info.routing.insert(routing));
                 Ok(())

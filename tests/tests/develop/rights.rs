@@ -113,7 +113,7 @@ fn other_local_users_are_rejected() -> Result {
         assert_eq!(office.laptop.sh(OTHER, &request)?, "rejected");
         assert_eq!(office.laptop.sh(DEV, &request)?, "users");
     }
-    // pasta runs as the developer, and must not publish the listeners of this or another session on a further port.
+    // A session runs as the developer, and must not publish the listeners of this or another session on a further port.
     let _second = office.laptop.start(
         DEV,
         "mesh session start a1/web --identity /shared/bob.pem",

@@ -133,6 +133,18 @@ async fn enter(
         if args.start.write {
             super::mount::ensure_writable(&state)?;
         }
+        let routed = state
+            .info
+            .routing
+            .as_ref()
+            .map_or(&[][..], |routing| &routing.options);
+        let mut options = args.start.routes.words().into_iter();
+        if let Some(missing) = options.find(|option| !routed.contains(option)) {
+            bail!(
+                "session {} runs without {missing}: close it, and start it with that option",
+                state.info.id
+            );
+        }
         return Ok((directory, SessionSignals::new()?));
     }
     bail!(JUST_ENDED)

@@ -18,8 +18,8 @@ use crate::cli::forward::output::Output;
 use crate::develop::environment::VariableFilter;
 use crate::develop::host_names::HostNames;
 use crate::develop::isolation::Isolation;
-use crate::develop::network::RouteOptions;
 use crate::develop::leases::{Leases, SessionFailure};
+use crate::develop::network::RouteOptions;
 use crate::develop::session::{Session, SessionEvent, SessionPlan};
 use crate::develop::undo_journal::lock_starts;
 

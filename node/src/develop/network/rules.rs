@@ -9,6 +9,7 @@ use ipnet::IpNet;
 use mesh_proto::target::HostName;
 use serde::{Deserialize, Serialize};
 
+use super::variables;
 use crate::api::workload::Workload;
 use crate::api::workload::names::{covers, is_localhost};
 
@@ -192,6 +193,17 @@ impl Rules {
         rules
             .sidecar_ports
             .extend(workload.sidecar_ports.iter().take(DECLARED_MAX));
+        // A variable with a service's own address means that service, also on localhost.
+        let named = variables::ports(&workload.variables);
+        let addresses = workload
+            .services
+            .iter()
+            .filter_map(|service| service.address.as_deref());
+        rules.sidecar_ports.extend(
+            addresses
+                .flat_map(variables::ports_in)
+                .filter(|port| named.contains_key(port)),
+        );
         rules
             .sidecar_ports
             .retain(|port| *port > 0 && !local_ports.contains(port));

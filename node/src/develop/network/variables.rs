@@ -9,12 +9,8 @@ const LOCALHOST: [&str; 4] = ["localhost", "127.0.0.1", "[::1]", "::1"];
 /// The most ports that get a warning.
 const WARNINGS_MAX: usize = 8;
 
-/// Returns a warning for each port that a variable names and that is not `expected`. None has a value.
-pub(crate) fn warnings(
-    variables: &BTreeMap<String, String>,
-    expected: &[u16],
-    has_namespace: bool,
-) -> Vec<String> {
+/// Returns the ports that the variables name, each with these variables. `PORT` is that of the program itself.
+pub(super) fn ports(variables: &BTreeMap<String, String>) -> BTreeMap<u16, BTreeSet<&str>> {
     let own: Option<u16> = variables.get("PORT").and_then(|port| port.parse().ok());
     let mut by_port: BTreeMap<u16, BTreeSet<&str>> = BTreeMap::new();
     for (name, value) in variables {
@@ -26,11 +22,20 @@ pub(crate) fn warnings(
             beside.and_then(|prefix| variables.get(&format!("{prefix}PORT"))?.parse().ok());
         for port in ports_in(value)
             .chain(beside)
-            .filter(|port| Some(*port) != own && !expected.contains(port))
+            .filter(|port| Some(*port) != own)
         {
             by_port.entry(port).or_default().insert(name);
         }
     }
+    by_port
+}
+
+/// Returns a warning for each port that a variable names and that is not `expected`. None has a value.
+pub(crate) fn warnings(
+    variables: &BTreeMap<String, String>,
+    expected: &[u16],
+    has_namespace: bool,
+) -> Vec<String> {
     let warning = |(port, names): (u16, BTreeSet<&str>)| {
         let names = clean_message(&Vec::from_iter(names).join(", "));
         let remedy = if has_namespace {
@@ -42,14 +47,15 @@ pub(crate) fn warnings(
             "localhost:{port} in {names} is this host, not the workload's: {remedy}; --local localhost:{port} hides this warning"
         )
     };
-    by_port
+    ports(variables)
         .into_iter()
+        .filter(|(port, _)| !expected.contains(port))
         .take(WARNINGS_MAX)
         .map(warning)
         .collect()
 }
 
-fn ports_in(value: &str) -> impl Iterator<Item = u16> {
+pub(super) fn ports_in(value: &str) -> impl Iterator<Item = u16> {
     let is_of_host = |c: char| c.is_ascii_alphanumeric() || ".-_".contains(c);
     let words = value.split(move |c| !(is_of_host(c) || ":[]".contains(c)));
     words.filter_map(move |word| {
