@@ -195,6 +195,11 @@ fn prompts_name_the_workload() -> Result {
         let expected = format!("{prompt}/home/dev/.shrc");
         assert_eq!(laptop.sh(DEV, &script)?, expected, "{arguments}");
     }
+    let word = r#"echo 'echo "$ENV"' | ENV='x" ]; then :; fi; echo ran; if [ "' mesh session exec a1/web -- dash -i"#;
+    assert_eq!(
+        laptop.sh(DEV, word)?,
+        r#"x" ]; then :; fi; echo ran; if [ ""#
+    );
     Ok(())
 }
 

@@ -98,7 +98,9 @@ impl Terminal<'_> {
             SessionExit::Killed => {
                 // The next verb repeats a cleanup that fails.
                 let _ = manage::wait_until_ended(self.directory.as_slice()).await;
-                Err(anyhow!("the process of the session was killed"))
+                Err(anyhow!(
+                    "the process of the session was killed or has crashed"
+                ))
             }
         }
     }
