@@ -320,6 +320,9 @@ async fn small_uploads_take_room_only_when_the_window_is_full() {
         let uploads = (0..uploads).map(|_| sender.send(post(full(vec![7; 2000]))));
         let mut uploads = std::pin::pin!(futures_util::future::join_all(uploads));
         assert!(timeout(SECOND, &mut uploads).await.is_err());
+        // h2 buffers the uploads that got any room, so only a later one shows that the window is full.
+        let mut later = std::pin::pin!(sender.send(post(full(vec![7; 10]))));
+        assert!(timeout(SECOND, &mut later).await.is_err());
         assert_eq!(sender.has_room(), has_room);
     }
 }
