@@ -117,7 +117,7 @@ enum Verb {
     /// Publish one local port under a host name of the proxies, until Ctrl-C.
     Share(share::ShareArgs),
     /// Run a program as though it were beside a remote service: with its names, variables and files.
-    Session(session::SessionArgs),
+    Session(Box<session::SessionArgs>),
     /// Print a shell script that completes this command line.
     Completions(completions::CompletionsArgs),
     /// Write man pages, one for each command, to a directory.

@@ -408,7 +408,7 @@ impl UserDialer {
         self.0.credentials.now()
     }
 
-    fn report(&self, event: &Event) {
+    pub(crate) fn report(&self, event: &Event) {
         self.0.report(event);
     }
 }

@@ -71,6 +71,9 @@ pub(crate) struct Workload {
     /// The names that the agent resolves, as [`names::covers`] reads them.
     #[serde(default)]
     pub(crate) resolves: Vec<String>,
+    /// The domains that complete short names at the agent.
+    #[serde(default)]
+    pub(crate) search_domains: Vec<String>,
     /// The ports of localhost that lead to the agent's localhost.
     #[serde(default)]
     pub(crate) sidecar_ports: Vec<u16>,

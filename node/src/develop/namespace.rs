@@ -111,9 +111,14 @@ impl Namespaces {
         &mut self,
         redirects: Redirects,
         entries: String,
+        search_domains: Vec<String>,
     ) -> Result<()> {
-        self.request(&InitRequest::Network { redirects, entries })
-            .await
+        self.request(&InitRequest::Network {
+            redirects,
+            entries,
+            search_domains,
+        })
+        .await
     }
 
     /// Completes when one of the processes has exited.

@@ -145,7 +145,12 @@ impl SessionNetwork {
         services: &[LocalService],
         own_ports: &[u16],
     ) -> (Redirects, RoutingInfo) {
-        let rules = Rules::new(&self.options, workload, &host_routes::read(), own_ports);
+        let mut rules = Rules::new(&self.options, workload, &host_routes::read(), own_ports);
+        let outer = self.sides.outer_address(Ipv4Addr::UNSPECIFIED.into()).await;
+        rules.lacks_ipv4 = outer.is_err();
+        let wanted = variables::own_port(&workload.variables);
+        self.sides
+            .keep_free(own_ports.iter().copied().chain(wanted));
         let redirects = Redirects {
             services: services.into(),
             networks: rules
@@ -169,6 +174,7 @@ impl SessionNetwork {
     /// Reports that the redirects of the last update are in effect.
     pub(super) fn applied(&self, info: &RoutingInfo) {
         self.sides.set_sidecars(&info.sidecar_ports);
+        self.names.lock().applied();
     }
 
     /// Completes when all ports that are open now can be reached from the other side.

@@ -451,7 +451,9 @@ impl Session {
                     .context("the session has not started")?;
                 let (redirects, routing) =
                     network.update(workload, &info.services, &own_ports).await;
-                namespaces.set_network(redirects, entries).await?;
+                namespaces
+                    .set_network(redirects, entries, workload.search_domains.clone())
+                    .await?;
                 network.applied(info.routing.insert(routing));
                 Ok(())
             }
@@ -503,10 +505,17 @@ fn differs_only_in_intercepts(new: &Workload, old: &Workload) -> bool {
         volumes,
         intercepts,
         resolves,
+        search_domains,
         sidecar_ports,
     } = new;
     *intercepts != old.intercepts
-        && (volumes, resolves, sidecar_ports) == (&old.volumes, &old.resolves, &old.sidecar_ports)
+        && (volumes, resolves, search_domains, sidecar_ports)
+            == (
+                &old.volumes,
+                &old.resolves,
+                &old.search_domains,
+                &old.sidecar_ports,
+            )
         && (services, variables, withheld, files)
             == (&old.services, &old.variables, &old.withheld, &old.files)
 }

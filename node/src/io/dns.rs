@@ -70,6 +70,15 @@ pub(crate) fn name_server(line: &str) -> Option<&str> {
         .and(words.next())
 }
 
+/// Returns the domains that complete short names, from the content of `resolv.conf`. Its last list applies.
+pub(crate) fn search_domains(config: &str) -> Vec<&str> {
+    let lists = config.lines().rev().filter_map(|line| {
+        let mut words = line.split(['#', ';']).next()?.split_whitespace();
+        matches!(words.next()?, "search" | "domain").then_some(words)
+    });
+    lists.take(1).flatten().collect()
+}
+
 async fn exchange_with(server: &str, query: &[u8], transport: Transport) -> io::Result<Vec<u8>> {
     // The system converts the interface of an address such as `fe80::1%wlan0`.
     let addresses = SystemNetwork.resolve(server, PORT).await?;

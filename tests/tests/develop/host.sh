@@ -9,7 +9,7 @@ mkdir -p shared old dev/net home/dev
 mount --bind "$2" shared
 touch usr/local/bin/mesh
 mount --bind "$3" usr/local/bin/mesh
-[ -z "${MESH_TEST_PASTA-}" ] || { rm usr/bin/pasta; cp "$MESH_TEST_PASTA" usr/bin/pasta; }
+[ -z "${MESH_TEST_PASTA-}" ] || { rm -f usr/bin/pasta usr/bin/pasta.avx2; cp "$MESH_TEST_PASTA" usr/bin/pasta; }
 for dir in proc sys dev; do mount --rbind /$dir $dir; done
 mount -t tmpfs host tmp
 for dir in run dev/net dev/shm; do mount -t tmpfs -o mode=755 host $dir; done

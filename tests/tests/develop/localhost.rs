@@ -33,6 +33,18 @@ fn localhost_works_in_both_directions_and_families() -> Result {
 }
 
 #[test]
+fn port_of_a_command_is_free_when_exec_returns() -> Result {
+    let office = Office::start()?;
+    let _session = office.session(DEV)?;
+    let listen = r#"python3 -c 'import socket, sys; own = socket.create_server(("127.0.0.1", 9001)); sys.stdin.read()'"#;
+    let script = format!(
+        "eventually 'ss -Hltn | grep :9001' | {}; {listen} </dev/null",
+        in_session(listen)
+    );
+    office.laptop.sh(DEV, &script).map(drop)
+}
+
+#[test]
 fn other_hosts_do_not_appear_as_localhost() -> Result {
     let office = Office::start()?;
     let mut server = office.laptop.start(
@@ -75,6 +87,8 @@ fn low_ports_and_the_systems_ssh_config_work() -> Result {
         r"mkdir -p /etc/ssh/ssh_config.d; echo 'Include /etc/ssh/ssh_config.d/*.conf' >/etc/ssh/ssh_config
         printf 'Host git\nPort 2222\n' >/etc/ssh/ssh_config.d/git.conf",
     )?;
+    office.laptop.sh(ROOT, "busybox httpd -p 80")?;
+    office.remote.sh(ROOT, "echo PORT=80 >/etc/web/env")?;
     let script = "ssh -G git | grep '^port '; echo mine >index.html; busybox httpd -p 80; curl -sS localhost";
     assert_eq!(office.exec(script)?, "port 2222\nmine");
     Ok(())

@@ -10,7 +10,7 @@ use super::support::{DEV, Office, ROOT, in_session};
 const AGENT: &str = r#"
 [agent]
 proxies = ["10.99.0.1:7441"]
-allow = ["10.77.0.0/24:7000", "10.77.0.1:7666", "10.99.0.1:7000", "198.51.100.1:7000", "*.corp.test:7000", "127.0.0.1:7001"]
+allow = ["10.77.0.0/24:7000", "[fd77::1]:7000", "10.77.0.1:7666", "10.99.0.1:7000", "198.51.100.1:7000", "*.corp.test:7000", "10.77.1.1:7000", "127.0.0.1:7001-7003"]
 
 [[service]]
 name = "db"
@@ -115,8 +115,7 @@ fn session_shows_its_routes_and_follows_a_vpn() -> Result {
     session.wait_for_log("a connection to 10.77.0.1:7666 was cut")?;
     let log = session.log();
     assert_eq!(
-        log.matches("cannot reach 10.77.1.3:7000 through a1: not_allowed")
-            .count(),
+        log.matches("to a1/10.77.1.3:7000: not_allowed").count(),
         1,
         "{log}"
     );
@@ -141,7 +140,7 @@ fn session_shows_its_routes_and_follows_a_vpn() -> Result {
 
 #[test]
 fn dns_answers_for_services_and_allowed_names_only() -> Result {
-    let (office, _servers) = office()?;
+    let (office, [_peers, mut remote_dns, _dns]) = office()?;
     let queries = r#"const dns = require("dns").promises;
         (async () => { for (const [name, type] of [["db", "A"], ["pg.corp.test.", "A"], ["_pg._tcp.db.corp.test", "SRV"], ["db.corp.test", "TXT"],
             ["none.corp.test", "A"], ["secret.test", "A"], ["www.example.test", "A"]])
@@ -153,6 +152,16 @@ fn dns_answers_for_services_and_allowed_names_only() -> Result {
     let over_tcp =
         "RES_OPTIONS=use-vc getent ahostsv4 pg.corp.test www.example.test | cut -d' ' -f1 | uniq";
     assert_eq!(office.exec(over_tcp)?, "10.77.1.2\n198.51.100.1");
+    office
+        .remote
+        .sh(ROOT, "echo search test other.example >>/etc/resolv.conf")?;
+    let short = format!("grep search /etc/resolv.conf; {GET} pg.corp:7000");
+    assert_eq!(office.exec(&short)?, "search test\n10.77.1.2 from itself");
+    remote_dns.signal("KILL")?;
+    remote_dns.wait()?;
+    let failing =
+        r#"nodejs -e 'require("dns").resolve("pg.corp.test", (error) => console.log(error.code))'"#;
+    assert_eq!(office.exec(failing)?, "ESERVFAIL");
     Ok(())
 }
 
@@ -184,5 +193,29 @@ while True:
     )?;
     let local = format!("mesh session exec a1/web --local localhost:7001 -- {GET} localhost:7001");
     assert_eq!(office.laptop.sh(DEV, &local)?, "laptop");
+    Ok(())
+}
+
+#[test]
+fn names_work_in_any_family_of_the_laptop() -> Result {
+    let (office, _servers) = office()?;
+    let (laptop, by_name) = (
+        &office.laptop,
+        format!("{GET} pg.corp.test:7000 localhost:7001"),
+    );
+    let expected = "10.77.1.2 from itself\n127.0.0.1 from itself";
+    laptop.sh(ROOT, "sysctl -q net.ipv6.conf.all.disable_ipv6=1")?;
+    assert_eq!(office.exec(&by_name)?, expected);
+    office.remote.sh(
+        ROOT,
+        "ip address add fd77::1 dev lo; ip address add fd99::1/64 dev lan nodad",
+    )?;
+    laptop.sh(ROOT, "sysctl -q net.ipv6.conf.all.disable_ipv6=0; ip address add fd99::2/64 dev lan nodad; ip -6 route add default via fd99::1")?;
+    assert_eq!(
+        office.exec(&format!("{GET} [fd77::1]:7000"))?,
+        "fd77::1 from itself"
+    );
+    laptop.sh(ROOT, "ip -4 route delete default")?;
+    assert_eq!(office.exec(&by_name)?, expected);
     Ok(())
 }

@@ -77,6 +77,7 @@ pub(super) fn read(
         sidecar_ports: workload.sidecar_ports.clone(),
         ..Workload::default()
     };
+    document.search_domains = super::resolve::search_domains(&document.resolves);
     for (name, value) in values {
         if secrets.contains_key(&name) && !gets_secrets {
             // The last line of an unquoted base64 text looks like a name without a value.

@@ -42,6 +42,25 @@ pub(super) fn patterns(agent: &AgentConfig) -> impl Iterator<Item = String> {
         .filter(|pattern| !is_localhost(pattern))
 }
 
+/// Returns the search domains of this host that contain names of `patterns`. It blocks.
+pub(super) fn search_domains(patterns: &[String]) -> Vec<String> {
+    let config = std::fs::read(dns::CONFIG_PATH).unwrap_or_default();
+    let config = String::from_utf8_lossy(&config);
+    let domains = dns::search_domains(&config)
+        .into_iter()
+        .filter_map(|domain| domain.parse::<HostName>().ok());
+    let is_used = |domain: &String| {
+        let below = format!(".{domain}");
+        patterns
+            .iter()
+            .any(|pattern| pattern.ends_with(&below) || covers(pattern, &below))
+    };
+    domains
+        .map(|domain| domain.to_string())
+        .filter(is_used)
+        .collect()
+}
+
 /// Returns a DNS message that has only a response code and answers.
 pub(super) async fn answer(
     State(developer): State<Developer>,
@@ -78,10 +97,16 @@ pub(super) async fn answer(
 /// Uses the same resolver as a dial, with its hosts file and search domains.
 async fn addresses(network: &dyn Network, name: &HostName) -> io::Result<Vec<u8>> {
     let mut reply = Packet::new_reply(0);
-    // The system's errors have no kind that distinguishes an unknown name.
     let addresses = network.resolve(name.as_str(), 0).await.unwrap_or_default();
     if addresses.is_empty() {
-        *reply.rcode_mut() = RCODE::NameError;
+        // The system's errors have no kind that distinguishes an unknown name from a failed server.
+        let answer = records(name, TYPE::A).await?;
+        let code = header_buffer::rcode(&answer).map_err(io::Error::other)?;
+        *reply.rcode_mut() = if code == RCODE::NoError {
+            RCODE::NameError
+        } else {
+            code
+        };
     }
     for address in addresses.iter().take(ADDRESSES_MAX) {
         let data = match address.ip() {

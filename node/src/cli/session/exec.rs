@@ -4,6 +4,7 @@ use std::ffi::OsString;
 use std::io::{ErrorKind, IsTerminal as _};
 use std::os::unix::process::ExitStatusExt as _;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
 use clap::Args;
@@ -32,6 +33,9 @@ const NOT_FOUND: i32 = 127;
 
 /// The most sessions that `exec` tries to join, each of which may end at that moment.
 const JOINS_MAX: usize = 8;
+
+/// The longest wait until the ports of an ended command are free: a session of `start` may be stopped.
+const PORTS_TIMEOUT: Duration = Duration::from_secs(1);
 
 const JUST_ENDED: &str = "the session has just ended";
 
@@ -178,6 +182,8 @@ async fn run_command(
                 // Otherwise the session ends them when it notices that this process has exited.
                 let _ = request(ControlRequest::StopIntercepts(specs)).await;
             }
+            // The session then closes the ports that it has opened on the host for the command.
+            let _ = tokio::time::timeout(PORTS_TIMEOUT, request(ControlRequest::Status)).await;
             return code;
         }
     };

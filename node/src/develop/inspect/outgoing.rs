@@ -1,6 +1,7 @@
 //! Connections from the session's commands to services and other targets of the agent.
 
 use std::io;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -20,7 +21,7 @@ use crate::io::forward::{self, ForwardError};
 use crate::io::net::{Socket, pipe};
 use crate::io::throttle::Throttle;
 use crate::link::quic::TunnelStream;
-use crate::user::{DialError, Request, UserDialer};
+use crate::user::{DialError, Event, Request, UserDialer};
 
 const BAGGAGE: &str = "baggage";
 
@@ -38,6 +39,8 @@ pub(crate) struct OutgoingContext {
 pub(crate) struct Destination {
     /// The name of its service, or its address.
     pub(crate) label: String,
+    /// The target in messages.
+    pub(crate) shown: Target,
     /// Its host and port for the commands of the session.
     pub(crate) address: String,
     pub(crate) is_http: bool,
@@ -49,6 +52,7 @@ impl From<&WorkloadService> for Destination {
     fn from(service: &WorkloadService) -> Self {
         Self {
             label: service.name.to_string(),
+            shown: Target::Service(service.name.clone()),
             address: format!("{}:{}", service.name, service.port),
             is_http: service.is_http,
             targets: vec![Target::Service(service.name.clone())],
@@ -106,22 +110,28 @@ impl Outgoing {
         Ok(())
     }
 
-    /// Shows a warning, unless the last one was of the same `kind`.
-    pub(crate) fn warn(&self, kind: &'static str, text: impl FnOnce(&str) -> String) {
-        if self.failures.lock().should_report(kind) {
-            // If the queue is full, the developer has enough warnings.
-            let _ = self
-                .context
-                .warnings
-                .try_send(text(&self.destination.label));
+    /// Reports a failed dial for a connection to `local`, unless the last one had the same reason.
+    pub(crate) fn refused(&self, local: SocketAddr, reason: &'static str, message: String) {
+        if self.failures.lock().should_report(reason) {
+            self.context.dialer.report(&Event::Refused {
+                local: local.to_string(),
+                remote: format!("{}/{}", self.context.agent, self.destination.shown),
+                reason,
+                message,
+                untold: 0,
+            });
         }
     }
 
     fn report_end(&self, ended: &Result<(), ForwardError>) {
-        if let Err(ForwardError::Stream(error)) = ended {
-            self.warn("cut", |label| {
-                format!("a connection to {label} was cut, and your program got a reset: {error}")
-            });
+        if let Err(ForwardError::Stream(error)) = ended
+            && self.failures.lock().should_report("cut")
+        {
+            let label = &self.destination.label;
+            // If the queue is full, the developer has enough warnings.
+            let _ = self.context.warnings.try_send(format!(
+                "a connection to {label} was cut, and your program got a reset: {error}"
+            ));
         }
     }
 

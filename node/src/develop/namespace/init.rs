@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use caps::{CapSet, Capability};
+use mesh_proto::target::HostName;
 use nix::sched::{CloneFlags, unshare};
 use nix::unistd::{Gid, Uid};
 use serde::{Deserialize, Serialize};
@@ -33,6 +34,9 @@ const RESOLVER_SOCKETS: [&str; 2] = [
 /// network managers do.
 const RESTORE_INTERVAL: Duration = Duration::from_secs(1);
 
+/// The most search domains of an agent. Each costs a query for every unknown name.
+const SEARCH_DOMAINS_MAX: usize = 32;
+
 /// The longest wait until pasta has set up the network, and the interval of the checks.
 const PASTA_TIMEOUT: Duration = Duration::from_secs(30);
 const PASTA_POLL_INTERVAL: Duration = Duration::from_millis(5);
@@ -51,6 +55,7 @@ pub(super) enum InitRequest {
     Network {
         redirects: Redirects,
         entries: String,
+        search_domains: Vec<String>,
     },
 }
 
@@ -86,6 +91,7 @@ pub(crate) async fn serve(directory: &Path) -> Result<()> {
         directory: directory.into(),
         sockets: RESOLVER_SOCKETS.map(covered),
         entries: None,
+        search_domains: Vec::new(),
     };
     let listener = control::listen(directory, sockets::NAME)?;
     let result = tokio::select! {
@@ -106,6 +112,7 @@ struct Init {
     directory: PathBuf,
     /// The session's lines of the hosts file, once its services are known.
     entries: Option<String>,
+    search_domains: Vec<String>,
 }
 
 impl Init {
@@ -141,10 +148,15 @@ impl Init {
                     .collect();
                 Ok(())
             }
-            InitRequest::Network { redirects, entries } => {
+            InitRequest::Network {
+                redirects,
+                entries,
+                search_domains,
+            } => {
                 self.files.seal()?;
                 redirects.apply().await?;
                 self.entries = Some(entries);
+                self.search_domains = search_domains;
                 self.cover_files()
             }
         }
@@ -162,19 +174,32 @@ impl Init {
             let file = hosts::without_host_blocks(file.into());
             [&file[..], hosts::block(&file, &self.id, entries).as_bytes()].concat()
         })?;
-        self.resolv_conf
-            .update(|file| resolv_conf(&String::from_utf8_lossy(file)).into())?;
+        self.resolv_conf.update(|file| {
+            resolv_conf(&String::from_utf8_lossy(file), &self.search_domains).into()
+        })?;
         self.sockets
             .iter_mut()
             .try_for_each(|socket| socket.update(|_| Vec::new()))
     }
 }
 
-/// Replaces the name servers by that of the session.
-fn resolv_conf(host: &str) -> String {
+/// Replaces the name servers by that of the session, and puts the agent's search domains before those of the host.
+fn resolv_conf(host: &str, remote: &[String]) -> String {
     let others = host.lines().filter(|line| dns::name_server(line).is_none());
-    others.flat_map(|line| [line, "\n"]).collect::<String>()
-        + &format!("nameserver {NAME_SERVER}\n")
+    let mut config: String = others.flat_map(|line| [line, "\n"]).collect();
+    // The agent's text must not add lines.
+    let remote = remote
+        .iter()
+        .filter(|domain| domain.parse::<HostName>().is_ok());
+    let mut domains: Vec<_> = remote
+        .take(SEARCH_DOMAINS_MAX)
+        .map(String::as_str)
+        .collect();
+    if !domains.is_empty() {
+        domains.extend(dns::search_domains(host));
+        config += &format!("search {}\n", domains.join(" "));
+    }
+    config + &format!("nameserver {NAME_SERVER}\n")
 }
 
 async fn wait_for_pasta() -> Result<()> {

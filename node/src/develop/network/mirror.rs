@@ -102,7 +102,10 @@ impl Mirrors {
 
     /// A connection to the port of a sidecar leads to the agent, with the developer's identity.
     fn is_excluded(&self, (side, port): (Side, Port)) -> bool {
-        let is_own = side == Side::Namespace && self.own_ports.contains(&port.number);
+        let is_own = match side {
+            Side::Namespace => self.own_ports.contains(&port.number),
+            Side::Host => self.sides.is_kept_free(port.number),
+        };
         port.protocol == Protocol::Tcp && (is_own || self.sides.is_sidecar(port.number))
     }
 

@@ -27,11 +27,7 @@ pub(super) enum Way {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Origin {
-    /// `is_only` if the name has no other address.
-    Agent {
-        name: HostName,
-        is_only: bool,
-    },
+    Agent(HostName),
     Local,
 }
 
@@ -40,8 +36,12 @@ pub(super) struct Names {
     rules: Rules,
     /// The addresses of services in the session, by name.
     service_names: HashMap<String, Ipv4Addr>,
+    /// The same after the last update, whose redirects may not be in effect yet.
+    next_service_names: HashMap<String, Ipv4Addr>,
     /// By their address in the session, and by their own.
     services: HashMap<String, Destination>,
+    /// The latest real addresses of remote names.
+    published: HashMap<HostName, Vec<Ipv4Addr>>,
     /// The latest first.
     origins: HashMap<IpAddr, Vec<Origin>>,
     /// A stand-in is never given to another name, because programs cache it.
@@ -61,7 +61,7 @@ impl Names {
             .iter()
             .map(|service| (&service.name, service))
             .collect();
-        (self.service_names, self.services) = Default::default();
+        (self.next_service_names, self.services) = Default::default();
         for LocalService {
             name,
             address,
@@ -72,7 +72,7 @@ impl Names {
             let (IpAddr::V4(ip), Some(service)) = (address.ip(), by_name.get(name)) else {
                 continue;
             };
-            self.service_names
+            self.next_service_names
                 .extend(names.iter().map(|name| (name.clone(), ip)));
             self.services.insert(address.to_string(), (*service).into());
             if let Some(own) = &service.address {
@@ -81,6 +81,13 @@ impl Names {
                     .or_insert_with(|| (*service).into());
             }
         }
+        self.service_names
+            .retain(|name, ip| self.next_service_names.get(name) == Some(ip));
+    }
+
+    /// Lets the new services of the last update resolve.
+    pub(super) fn applied(&mut self) {
+        self.service_names.clone_from(&self.next_service_names);
     }
 
     pub(super) fn service_address(&self, name: &str) -> Option<Ipv4Addr> {
@@ -96,19 +103,23 @@ impl Names {
     pub(super) fn publish(&mut self, name: &HostName, real: &[IpAddr]) -> Option<Vec<Ipv4Addr>> {
         // Without IPv6, which the host may lack.
         let remote = real.iter().filter_map(|address| match address {
-            IpAddr::V4(ip) if self.rules.is_remote(*address) => Some(*ip),
+            IpAddr::V4(ip) if !self.rules.lacks_ipv4 && self.rules.is_remote(*address) => Some(*ip),
             IpAddr::V4(_) | IpAddr::V6(_) => None,
         });
         let remote: Vec<_> = remote.collect();
-        let is_only = real.iter().filter(|address| address.is_ipv4()).count() == 1;
+        // After a failover, the name must not lead from its previous address to the new server.
+        let origin = Origin::Agent(name.clone());
+        if self.published.len() == ADDRESSES_MAX {
+            self.published.clear();
+        }
+        let previous = self.published.insert(name.clone(), remote.clone());
+        for address in previous.into_iter().flatten() {
+            if let Some(origins) = self.origins.get_mut(&address.into()) {
+                origins.retain(|other| *other != origin);
+            }
+        }
         for address in &remote {
-            self.remember(
-                (*address).into(),
-                Origin::Agent {
-                    name: name.clone(),
-                    is_only,
-                },
-            );
+            self.remember((*address).into(), origin.clone());
         }
         if !remote.is_empty() {
             return Some(remote);
@@ -141,9 +152,10 @@ impl Names {
     pub(super) fn way(&self, address: SocketAddr) -> Option<Way> {
         let (ip, port) = (address.ip(), address.port());
         let named = |name: &HostName| Target::host(name.clone(), port).ok();
+        let is_localhost = ip == Ipv4Addr::LOCALHOST || ip == Ipv6Addr::LOCALHOST;
         let targets = if let Some(name) = self.stand_in_names.get(&ip) {
             vec![named(name)?]
-        } else if ip == Ipv4Addr::LOCALHOST || ip == Ipv6Addr::LOCALHOST {
+        } else if is_localhost {
             self.rules
                 .sidecar_ports
                 .contains(&port)
@@ -159,22 +171,19 @@ impl Names {
             if origins.first() == Some(&Origin::Local) {
                 return Some(Way::Host);
             }
-            let names = |wanted: bool| {
-                origins.iter().filter_map(move |origin| match origin {
-                    Origin::Agent { name, is_only } if *is_only == wanted => named(name),
-                    Origin::Agent { .. } | Origin::Local => None,
-                })
-            };
-            // A name with several addresses comes last, because the agent may choose another of them.
-            names(true)
-                .chain(Target::address(address).ok())
-                .chain(names(false))
-                .collect()
+            let names = origins.iter().filter_map(|origin| match origin {
+                Origin::Agent(name) => named(name),
+                Origin::Local => None,
+            });
+            // The address is first, because a name may have others too, or have moved.
+            Target::address(address).into_iter().chain(names).collect()
         };
-        let first = targets.first()?.to_string();
+        let is_name = |target: &&Target| matches!(target, Target::Host { .. }) && !is_localhost;
+        let shown = targets.iter().find(is_name).or(targets.first())?.clone();
         let mut destination = Destination {
-            label: first.clone(),
-            address: first,
+            label: shown.to_string(),
+            address: shown.to_string(),
+            shown,
             is_http: false,
             targets,
         };
@@ -209,7 +218,7 @@ mod tests {
     use crate::develop::network::RouteOptions;
 
     #[test]
-    fn an_address_leads_to_its_service_then_its_names_and_itself() {
+    fn an_address_leads_to_itself_then_to_its_service_and_current_names() {
         let services = [
             ("db", "pg.corp.test:5432"),
             ("cache", "127.0.0.1:6379"),
@@ -241,6 +250,7 @@ mod tests {
             &local.collect::<Vec<_>>(),
         );
         for (name, real, published) in [
+            ("pg.corp.test", "10.0.0.8", "10.0.0.8"),
             ("pg.corp.test", "10.0.0.5 fd00::5", "10.0.0.5"),
             ("pool.corp.test", "10.0.0.6 10.0.0.7", "10.0.0.6 10.0.0.7"),
             ("public.corp.test", "198.51.100.1", "127.2.0.1"),
@@ -266,7 +276,7 @@ mod tests {
             ("127.1.31.1:1", "service:db"),
             (
                 "10.0.0.5:5432",
-                "service:db pg.corp.test:5432 10.0.0.5:5432",
+                "10.0.0.5:5432 service:db pg.corp.test:5432",
             ),
             ("10.0.0.7:80", "10.0.0.7:80 service:pool pool.corp.test:80"),
             ("10.0.0.8:80", "10.0.0.8:80"),

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use hyper::rt::Executor as _;
 use mesh_proto::refusal::Reason;
+use mesh_proto::target::Target;
 use parking_lot::Mutex;
 use socket2::SockRef;
 use tokio::net::{TcpListener, TcpStream};
@@ -80,7 +81,13 @@ impl RemoteConnections {
             Some(Way::Host) | None => return,
         };
         if permit.is_err() {
-            return outgoing.warn("overloaded", |label| format!("cannot reach {label}: {CONNECTIONS_MAX} connections of the session are open, which is the limit"));
+            return outgoing.refused(
+                address,
+                "overloaded",
+                format!(
+                    "{CONNECTIONS_MAX} connections of the session are open, which is the limit"
+                ),
+            );
         }
         let error = match outgoing.clone().relay(client).await {
             Ok(()) | Err(DialError::Local(_)) => return,
@@ -93,21 +100,21 @@ impl RemoteConnections {
                 ..
             }
         );
-        let remedy = if is_forbidden && !address.ip().is_loopback() {
-            format!(
-                "; if it is in this host's own network, start the session with --local {}",
-                address.ip()
-            )
-        } else {
-            String::new()
+        let host = match &outgoing.destination.shown {
+            Target::Host { host, .. } => Some(host.to_string()),
+            Target::Address(_) => Some(address.ip())
+                .filter(|ip| !ip.is_loopback())
+                .map(|ip| ip.to_string()),
+            Target::Unix(_) | Target::Service(_) => None,
         };
-        outgoing.warn(error.reason(), |label| {
-            format!(
-                "cannot reach {label} through {}: {}: {error}{remedy}",
-                self.context.agent,
-                error.reason()
-            )
-        });
+        let remedy = host
+            .filter(|_| is_forbidden)
+            .map_or_else(String::new, |host| {
+                format!(
+                    "; to reach it from this host instead, start the session with --local {host}"
+                )
+            });
+        outgoing.refused(address, error.reason(), format!("{error}{remedy}"));
     }
 
     fn outgoing(&self, address: SocketAddr, destination: Destination) -> Arc<Outgoing> {

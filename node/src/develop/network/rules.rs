@@ -150,6 +150,8 @@ pub(super) struct Rules {
     /// Networks, and whether they are remote. The first one with an address decides.
     pub(super) networks: Vec<(IpNet, bool)>,
     pub(super) sidecar_ports: Vec<u16>,
+    /// Without a default route, the kernel refuses an address before it is redirected.
+    pub(super) lacks_ipv4: bool,
     /// The developer's patterns, in the same form.
     names: Vec<(String, bool)>,
     resolved_by_agent: Vec<String>,
@@ -168,7 +170,7 @@ impl Rules {
             options: options.words(),
             ..Self::default()
         };
-        let mut local_ports = own_ports.to_vec();
+        let mut local_ports = Vec::new();
         for (selector, is_remote) in options.all() {
             match selector {
                 RouteSelector::Network(network) => rules.networks.push((*network, is_remote)),
@@ -202,7 +204,7 @@ impl Rules {
         rules.sidecar_ports.extend(
             addresses
                 .flat_map(variables::ports_in)
-                .filter(|port| named.contains_key(port)),
+                .filter(|port| named.contains_key(port) && !own_ports.contains(port)),
         );
         rules
             .sidecar_ports
@@ -289,14 +291,14 @@ mod tests {
             resolves: ["*.corp.test", "localhost", "\u{1b}[2J"]
                 .map(String::from)
                 .into(),
-            sidecar_ports: vec![6379, 3000, 5432],
+            sidecar_ports: vec![6379, 5432],
             ..Workload::default()
         };
         Rules::new(
             &options,
             &workload,
             &["10.1.0.0/16".parse().unwrap()],
-            &[3000],
+            &[6379],
         )
     }
 

@@ -15,6 +15,9 @@ use crate::io::net::{self, Socket};
 
 const BACKLOG: i32 = 4096;
 
+/// On the host, lower ports belong to programs of root.
+const FIRST_USER_PORT: u16 = 1024;
+
 /// Addresses for documentation, to which only a default route leads. Nothing is sent to them.
 const ELSEWHERE_V4: Ipv4Addr = Ipv4Addr::new(203, 0, 113, 1);
 const ELSEWHERE_V6: Ipv6Addr = Ipv6Addr::new(0x2001, 0xdb8, 0xffff, 0, 0, 0, 0, 1);
@@ -46,6 +49,8 @@ pub(crate) struct Sides {
 struct ForwardedPorts {
     mirrored: HashSet<(Side, u16)>,
     sidecars: HashSet<u16>,
+    /// Those that get no mirror in the namespace.
+    kept_free: HashSet<u16>,
 }
 
 impl Sides {
@@ -64,6 +69,15 @@ impl Sides {
 
     pub(super) fn is_sidecar(&self, port: u16) -> bool {
         self.forwarded.lock().sidecars.contains(&port)
+    }
+
+    /// Leaves ports to the developer's program, where the developer could not stop the host's program that has them.
+    pub(super) fn keep_free(&self, ports: impl Iterator<Item = u16>) {
+        self.forwarded.lock().kept_free = ports.filter(|port| *port < FIRST_USER_PORT).collect();
+    }
+
+    pub(super) fn is_kept_free(&self, port: u16) -> bool {
+        self.forwarded.lock().kept_free.contains(&port)
     }
 
     pub(super) fn set_mirrored(&self, ports: HashSet<(Side, u16)>) {

@@ -9,9 +9,14 @@ const LOCALHOST: [&str; 4] = ["localhost", "127.0.0.1", "[::1]", "::1"];
 /// The most ports that get a warning.
 const WARNINGS_MAX: usize = 8;
 
-/// Returns the ports that the variables name, each with these variables. `PORT` is that of the program itself.
+/// Returns the port on which the program itself will listen.
+pub(super) fn own_port(variables: &BTreeMap<String, String>) -> Option<u16> {
+    variables.get("PORT")?.parse().ok()
+}
+
+/// Returns the other ports that the variables name, each with these variables.
 pub(super) fn ports(variables: &BTreeMap<String, String>) -> BTreeMap<u16, BTreeSet<&str>> {
-    let own: Option<u16> = variables.get("PORT").and_then(|port| port.parse().ok());
+    let own = own_port(variables);
     let mut by_port: BTreeMap<u16, BTreeSet<&str>> = BTreeMap::new();
     for (name, value) in variables {
         // As in `DB_HOST` with `DB_PORT`, and `PGHOST` with `PGPORT`.
