@@ -5,6 +5,7 @@
 //! |---|---|
 //! | `session.rs` | starts a session, applies changes of its workload, and ends it |
 //! | `api.rs` | the client of an agent's workload API |
+//! | `updates.rs` | receives the changes of a workload |
 //! | `services.rs`, `listener.rs` | an address and a local listener for each service |
 //! | `network/` | the network of a namespace: real addresses, DNS, and the ports of localhost |
 //! | `agents.rs` | finds the agents of a pattern |
@@ -47,4 +48,5 @@ mod redirects;
 mod services;
 pub(crate) mod session;
 pub(crate) mod undo_journal;
+mod updates;
 pub(crate) mod volume;

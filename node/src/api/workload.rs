@@ -56,7 +56,7 @@ pub(crate) struct WorkloadList {
 }
 
 /// A workload, as one user may see it. It has no `Debug`, because values may be secrets.
-#[derive(Clone, Default, Serialize, Deserialize)]
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Workload {
     pub(crate) services: Vec<WorkloadService>,
     pub(crate) variables: BTreeMap<String, String>,

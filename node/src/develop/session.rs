@@ -26,14 +26,14 @@ use super::namespace::Namespaces;
 use super::network::{self, NetworkPlan, RouteOptions, RouteSelector, SessionNetwork, Sides};
 use super::services::{LocalServices, hosts_entries};
 use super::undo_journal::{Change, SessionDir, sha256};
+use super::updates::{differs_only_in_intercepts, follow};
 use super::volume::{SessionVolumes, VolumeContext};
 use crate::api::workload::Workload;
 use crate::io::tasks::{Tasks, or_pending, sleep_until};
 use crate::io::throttle::Throttle;
 use crate::random::Random;
 
-/// The pause before a new stream of events, after one that ended in order and after an error.
-const FOLLOW_PAUSE: Duration = Duration::from_millis(200);
+/// The pause after a failed update or accept.
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
 
 /// The time in which the last bytes of a command can reach their services.
@@ -45,7 +45,7 @@ const REJECTED: &str =
 /// The least time between two equal warnings.
 const WARNING_INTERVAL: Duration = Duration::from_secs(30);
 
-/// The most warnings of intercepts that wait to be shown.
+/// The most warnings that wait to be shown.
 const WARNINGS_MAX: usize = 128;
 
 /// The most files of variables of one session.
@@ -492,58 +492,5 @@ impl Session {
         })?;
         files::create(path, content)?;
         Ok(std::os::unix::fs::lchown(path, sudo_user(), None)?)
-    }
-}
-
-/// Such a change must not interrupt the output of a command, because each colleague causes it.
-fn differs_only_in_intercepts(new: &Workload, old: &Workload) -> bool {
-    let Workload {
-        services,
-        variables,
-        withheld,
-        files,
-        volumes,
-        intercepts,
-        resolves,
-        search_domains,
-        sidecar_ports,
-    } = new;
-    *intercepts != old.intercepts
-        && (volumes, resolves, search_domains, sidecar_ports)
-            == (
-                &old.volumes,
-                &old.resolves,
-                &old.search_domains,
-                &old.sidecar_ports,
-            )
-        && (services, variables, withheld, files)
-            == (&old.services, &old.variables, &old.withheld, &old.files)
-}
-
-/// Sends each version of the workload to `updates`, and each new error.
-async fn follow(
-    api: WorkloadApi,
-    workload: ServiceName,
-    moved: Arc<Notify>,
-    updates: mpsc::Sender<Result<Workload>>,
-) {
-    let mut last_id = String::new();
-    // A single failure is usual when a proxy is lost.
-    let mut failures = 0_u64;
-    loop {
-        let result = tokio::select! {
-            result = api.follow(&workload, &mut last_id, &updates) => result,
-            () = moved.notified() => Ok(()),
-        };
-        let Err(error) = result else {
-            failures = 0;
-            tokio::time::sleep(FOLLOW_PAUSE).await;
-            continue;
-        };
-        failures += 1;
-        if last_id.is_empty() || failures == 2 {
-            let _ = updates.send(Err(error)).await;
-        }
-        tokio::time::sleep(RETRY_PAUSE).await;
     }
 }
