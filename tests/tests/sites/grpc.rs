@@ -16,8 +16,8 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use mesh_tests::binary::free_port;
 use mesh_tests::programs::{command, run};
 use mesh_tests::{Result, sim};
-use node::config::{self, Settings, Sources};
-use node::net::Network as _;
+use node::config::{self, Sources};
+use node::net::{Listener, Network as _};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
@@ -75,22 +75,7 @@ fn a_grpc_stream_survives_an_idle_hour() -> Result {
     const MESSAGE: Bytes = Bytes::from_static(b"\0\0\0\0\x02hi");
     const TARGET: &str = "127.0.0.1:50051";
     sim::run("a_grpc_stream_survives_an_idle_hour", 1, async |world| {
-        let proxy = world
-            .start_proxies_with(1, |_, plan| {
-                plan.settings = one_site(TARGET)?;
-                Ok(())
-            })
-            .await?[0];
-        let agents = world
-            .start_agents_with(1, |_, plan| plan.allow(&[TARGET.into()]))
-            .await?;
-        world
-            .until("the agent is connected", |world| world.all_hold(&agents, 1))
-            .await?;
-        let listener = world
-            .net()
-            .network(agents[0].into())
-            .listen(TARGET.parse()?)?;
+        let (proxy, listener) = one_site(world, TARGET).await?;
         let mut tasks = JoinSet::<Result>::new();
         tasks.spawn(async move {
             let echo = service_fn(|request: Request<Incoming>| async {
@@ -133,8 +118,11 @@ fn a_grpc_stream_survives_an_idle_hour() -> Result {
     })
 }
 
-/// Returns the settings for the site `api.test` on port 80 of a simulated proxy.
-pub(super) fn one_site(target: &str) -> Result<Settings> {
+/// Starts a simulated proxy with the site `api.test` on port 80, and its agent. Returns the proxy and the target's listener.
+pub(super) async fn one_site(
+    world: &mut sim::World,
+    target: &str,
+) -> Result<(sim::NodeId, Box<dyn Listener>)> {
     let files = Deployment::new()?;
     files.write("proxy.toml", &format!(
         "role = 'proxy'\nproxy.group = 'sim'\ntls = {{ ca = 'ca.pem', cert = 'proxy-1.pem', key = 'proxy-1.key' }}\n\
@@ -144,5 +132,18 @@ pub(super) fn one_site(target: &str) -> Result<Settings> {
         file: Some(files.dir().join("proxy.toml")),
         ..Sources::default()
     };
-    Ok(config::load(&sources)?.into_settings())
+    let proxy = world
+        .start_proxies_with(1, |_, plan| {
+            plan.settings = config::load(&sources)?.into_settings();
+            Ok(())
+        })
+        .await?[0];
+    let agents = world
+        .start_agents_with(1, |_, plan| plan.allow(&[target.into()]))
+        .await?;
+    world
+        .until("the agent is connected", |world| world.all_hold(&agents, 1))
+        .await?;
+    let network = world.net().network(agents[0].into());
+    Ok((proxy, network.listen(target.parse()?)?))
 }

@@ -9,7 +9,6 @@ use http_body_util::{BodyExt as _, Full};
 use hyper_util::rt::TokioIo;
 use mesh_tests::Result;
 use mesh_tests::sim::{self, Link};
-use node::net::Network as _;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -33,22 +32,7 @@ fn no_post_meets_the_close_of_an_idle_connection() -> Result {
             1,
             async |world| {
                 world.net().set_default_link(Link::latency(round_trip / 2));
-                let proxy = world
-                    .start_proxies_with(1, |_, plan| {
-                        plan.settings = one_site(TARGET)?;
-                        Ok(())
-                    })
-                    .await?[0];
-                let agents = world
-                    .start_agents_with(1, |_, plan| plan.allow(&[TARGET.into()]))
-                    .await?;
-                world
-                    .until("the agent is connected", |world| world.all_hold(&agents, 1))
-                    .await?;
-                let listener = world
-                    .net()
-                    .network(agents[0].into())
-                    .listen(TARGET.parse()?)?;
+                let (proxy, listener) = one_site(world, TARGET).await?;
                 let mut tasks = JoinSet::<Result>::new();
                 tasks.spawn(async move {
                 let mut connections = JoinSet::<Result>::new();
