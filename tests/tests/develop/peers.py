@@ -1,4 +1,4 @@
-"""`serve PORT...` tells each client who has connected where. `get HOST:PORT...` prints these answers."""
+"""`serve PORT...` sends each client the addresses of its connection. `get HOST:PORT...` prints these answers."""
 
 import socket
 import socketserver

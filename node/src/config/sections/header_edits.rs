@@ -17,7 +17,7 @@ const FIELDS_MAX: usize = 64;
 /// The longest value, in bytes.
 const VALUE_BYTES_MAX: usize = 16 << 10;
 
-/// The value that stands for the client's address.
+/// The value that the proxy replaces by the client's address.
 const CLIENT: &str = "{client}";
 
 /// Shown instead of a value that may be a secret.

@@ -1,7 +1,7 @@
 //! The files that ssh reads as its configuration.
 //!
 //! ssh rejects an included file unless root or the user owns it. In a user namespace, the files of root appear to
-//! belong to `nobody`, so the session covers them with copies.
+//! belong to the user `nobody`, so the session mounts copies over them.
 
 use std::collections::BTreeSet;
 use std::fs;

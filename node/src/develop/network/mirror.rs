@@ -2,7 +2,7 @@
 //!
 //! Each port that a program has opened on one side gets a *mirror* on the other: sockets of the session, in both
 //! families, that forward to the program. Closed ports therefore still refuse connections. pasta can do the same, but
-//! its versions differ in the addresses that they reach, and none can be told to look for a new port at once.
+//! its versions differ in the addresses that they reach, and all detect a new port only after a delay.
 
 mod ports;
 mod relay;

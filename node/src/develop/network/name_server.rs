@@ -264,7 +264,7 @@ fn addresses(response: &Packet<'_>) -> impl Iterator<Item = IpAddr> {
     })
 }
 
-/// Builds the response. If it is too large for UDP, it has no records, and tells the client to use TCP.
+/// Builds the response. If it is too large for UDP, it is truncated, so that the client retries over TCP.
 fn reply(
     query: &Packet<'_>,
     question: &Question<'_>,

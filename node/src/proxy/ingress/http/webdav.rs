@@ -42,7 +42,7 @@ pub(super) fn map_urls<B>(
         return Err(ErrorResponse::outside_site());
     }
     replace(headers, IF, |conditions| {
-        // Lock tokens also stand in angle brackets, and stay as they are.
+        // Lock tokens have angle brackets too, and are not changed.
         let parts = conditions.split_inclusive(['<', '>']).map(|part| {
             let url = part
                 .strip_suffix('>')
