@@ -1,23 +1,29 @@
 //! A cluster's certificate authority, which issues leaf certificates and signs requests.
 
+mod error;
+mod issuer;
+
 use std::fmt;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use mesh_proto::name::{Cluster, NodeName};
-use rcgen::{
-    BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair, KeyUsagePurpose, PublicKeyData,
-    SanType,
-};
+use rcgen::{BasicConstraints, IsCa, KeyPair, KeyUsagePurpose, PublicKeyData, SanType};
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 
-use crate::csr::{CsrError, RequestedLeaf};
+pub use self::error::AuthorityError;
+use self::issuer::LeafIssuer;
+use crate::csr::RequestedLeaf;
 use crate::files::{self, Access, FileError, NewFile};
 use crate::identity::{self, Identity, Kind};
 use crate::keys::KeyKind;
-use crate::leaf::{self, AltNameError, LeafError};
+use crate::terms::Terms;
 use crate::validity::{Validity, format_utc};
+use crate::{chain, enrolment, leaf};
+
+/// The common name of the authorities that the mesh creates.
+const NAME: &str = "mesh authority";
 
 /// The file of the authority's certificate. Each node has a copy.
 pub const AUTHORITY_CERT_FILE: &str = "ca.pem";
@@ -31,7 +37,7 @@ pub struct Authority {
     validity: Validity,
     ca_pem: String,
     key_pem: String,
-    issuer: Issuer<'static, KeyPair>,
+    issuer: LeafIssuer,
 }
 
 impl Authority {
@@ -50,6 +56,7 @@ impl Authority {
     ///
     /// # Errors
     /// Returns [`AuthorityError::Generate`] if the cluster's last label is a number, or no key could be generated.
+    #[expect(clippy::needless_pass_by_value, reason = "the signature is released")]
     pub fn create_with(
         cluster: Cluster,
         validity: &Validity,
@@ -58,20 +65,13 @@ impl Authority {
         identity::checked_server_name(&cluster).map_err(|why| AuthorityError::Generate { why })?;
         let key = key.generate()?;
         let mut params = leaf::base_params(validity)?;
-        params.distinguished_name = leaf::common_name("mesh authority");
+        params.distinguished_name = leaf::common_name(NAME);
         params.subject_alt_names =
             vec![SanType::URI(identity::authority_uri(&cluster).try_into()?)];
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
         let ca_pem = params.self_signed(&key)?.pem();
-        let key_pem = key.serialize_pem();
-        Ok(Self {
-            cluster,
-            validity: *validity,
-            ca_pem,
-            key_pem,
-            issuer: Issuer::new(params, key),
-        })
+        Self::from_pem(ca_pem.as_bytes(), key.serialize_pem().as_bytes())
     }
 
     /// Loads `ca.pem` and `ca.key` from a directory.
@@ -85,6 +85,7 @@ impl Authority {
     }
 
     /// Creates an authority from the contents of `ca.pem`, of which the first certificate is used, and `ca.key`.
+    /// If that is an intermediate, each certificate is issued with its chain, as far as `ca.pem` contains it.
     ///
     /// # Errors
     /// Returns an error if one of them is invalid, or if they do not match.
@@ -124,31 +125,53 @@ impl Authority {
             ));
         }
         let cluster = identity::authority_cluster(&parsed).ok_or_else(|| {
-            unusable(cert_path, "its certificate names no cluster (URI SAN spiffe://<cluster>): create an authority with `mesh certs init`".to_owned())
+            unusable(cert_path, "its certificate names no cluster (URI SAN spiffe://<cluster>): create an authority with `mesh certs init`, or request an intermediate with that name".to_owned())
         })?;
+        let mut chain = Vec::new();
+        if !chain::is_root(&parsed) {
+            let known: Vec<_> = CertificateDer::pem_slice_iter(ca_pem)
+                .skip(1)
+                .flatten()
+                .collect();
+            chain = [vec![der.clone()], chain::intermediates(&der, &known)].concat();
+        }
+        // A leaf is valid only while its whole chain is.
+        let periods = || {
+            let above = chain.iter().filter_map(|der| identity::parse(der).ok());
+            above
+                .chain([parsed.clone()])
+                .map(|link| link.validity().clone())
+        };
         let validity = Validity::between(
-            parsed.validity().not_before.timestamp(),
-            parsed.validity().not_after.timestamp(),
+            periods()
+                .map(|period| period.not_before.timestamp())
+                .fold(0, i64::max),
+            periods()
+                .map(|period| period.not_after.timestamp())
+                .fold(i64::MAX, i64::min),
         )
         .map_err(|e| unusable(cert_path, e.to_string()))?;
         let key_text = std::str::from_utf8(key_pem)
             .map_err(|_| unusable(key_path, "it is not PEM".to_owned()))?;
-        let key = KeyPair::from_pem(key_text).map_err(|e| {
-            let e = PrivateKeyDer::from_pem_slice(key_pem)
-                .map_or_else(|e| crate::describe_pem_error(&e), |_| e.to_string());
-            unusable(
-                key_path,
-                format!("it contains no private key in PEM (BEGIN PRIVATE KEY): {e}"),
-            )
-        })?;
+        let key = PrivateKeyDer::from_pem_slice(key_pem)
+            .map_err(|e| crate::describe_pem_error(&e))
+            .and_then(|der| KeyPair::try_from(&der).map_err(|e| e.to_string()))
+            .map_err(|e| {
+                let why = if key_text.contains("ENCRYPTED") {
+                    "it is encrypted: decrypt it with `openssl pkey`".to_owned()
+                } else {
+                    format!("it contains no private key in PEM (BEGIN PRIVATE KEY): {e}")
+                };
+                unusable(key_path, why)
+            })?;
         if key.subject_public_key_info() != parsed.public_key().raw {
             return Err(AuthorityError::KeyMismatch {
                 key: key_path.to_owned(),
                 cert: cert_path.to_owned(),
             });
         }
-        let key_pem = key.serialize_pem();
-        let issuer = Issuer::from_ca_cert_der(&der, key)?;
+        let key_pem = key_text.to_owned();
+        let issuer = LeafIssuer::new(&parsed, &chain, key);
         let ca_pem = String::from_utf8(ca_pem.to_vec())
             .map_err(|_| unusable(cert_path, "it is not PEM".to_owned()))?;
         Ok(Self {
@@ -197,21 +220,39 @@ impl Authority {
     /// Returns an error if a name is invalid, or if the authority is not valid at any time of the requested
     /// validity.
     pub fn issue(&self, request: &Request) -> Result<Issued, AuthorityError> {
-        let identity = Identity {
-            cluster: self.cluster.clone(),
-            kind: request.kind,
-            name: request.name.clone(),
-        };
-        let key = request.key.generate()?;
-        let (params, validity) =
-            self.leaf(&identity, &request.dns, &request.ips, &request.validity)?;
-        let cert_pem = params.signed_by(&key, &self.issuer)?.pem();
-        Ok(Issued {
-            identity,
-            cert_pem,
-            key_pem: key.serialize_pem(),
-            validity,
-        })
+        self.issue_with(request, &Terms::default())
+    }
+
+    /// Like [`Self::issue`], with terms. The certificate expires at their final end at the latest.
+    ///
+    /// # Errors
+    /// Returns the errors of [`Self::issue`].
+    pub fn issue_with(&self, request: &Request, terms: &Terms) -> Result<Issued, AuthorityError> {
+        let identity = self.identity(request.kind, &request.name);
+        let validity = self.limit(&request.validity, terms)?;
+        let names = leaf::alt_names(&identity, &request.dns, &request.ips)?;
+        let params = leaf::params(&identity, names, &validity, terms)?;
+        self.issue_leaf(identity, &params, request.key, validity)
+    }
+
+    /// Issues an [enrolment certificate](crate::Enrolment). The result's identity has the prefix as its name, and the
+    /// agents inherit the final end.
+    ///
+    /// # Errors
+    /// Returns an error if the prefix is longer than [`crate::PREFIX_BYTES_MAX`], or if the authority is not valid at any
+    /// time of the requested validity.
+    pub fn issue_enrolment(
+        &self,
+        prefix: &NodeName,
+        validity: &Validity,
+        key: KeyKind,
+        terms: &Terms,
+    ) -> Result<Issued, AuthorityError> {
+        enrolment::check_prefix(prefix)?;
+        let identity = self.identity(Kind::Agent, prefix);
+        let validity = self.limit(validity, terms)?;
+        let params = leaf::enrolment_params(&identity, &validity, terms)?;
+        self.issue_leaf(identity, &params, key, validity)
     }
 
     /// Signs a request in PEM. It must be signed by its own key, and have exactly one identity, which belongs to
@@ -222,13 +263,27 @@ impl Authority {
     /// Returns an error if the request is invalid or belongs to another cluster, or if the authority is not valid
     /// at any time of the requested validity.
     pub fn sign(&self, csr_pem: &[u8], validity: &Validity) -> Result<Signed, AuthorityError> {
-        self.sign_requested(RequestedLeaf::from_pem(csr_pem)?, validity)
+        self.sign_with(csr_pem, validity, &Terms::default())
+    }
+
+    /// Like [`Self::sign`], with terms. The certificate expires at their final end at the latest.
+    ///
+    /// # Errors
+    /// Returns the errors of [`Self::sign`].
+    pub fn sign_with(
+        &self,
+        csr_pem: &[u8],
+        validity: &Validity,
+        terms: &Terms,
+    ) -> Result<Signed, AuthorityError> {
+        self.sign_requested(RequestedLeaf::from_pem(csr_pem)?, validity, terms)
     }
 
     pub(crate) fn sign_requested(
         &self,
         requested: RequestedLeaf,
         validity: &Validity,
+        terms: &Terms,
     ) -> Result<Signed, AuthorityError> {
         if requested.identity.cluster != self.cluster {
             return Err(AuthorityError::OtherCluster {
@@ -236,13 +291,10 @@ impl Authority {
                 own: self.cluster.clone(),
             });
         }
-        let (params, validity) = self.leaf(
-            &requested.identity,
-            &requested.dns,
-            &requested.ips,
-            validity,
-        )?;
-        let cert_pem = params.signed_by(&requested.public_key, &self.issuer)?.pem();
+        let validity = self.limit(validity, terms)?;
+        let names = leaf::alt_names(&requested.identity, &requested.dns, &requested.ips)?;
+        let params = leaf::params(&requested.identity, names, &validity, terms)?;
+        let cert_pem = self.issuer.sign(&params, &requested.public_key)?;
         Ok(Signed {
             identity: requested.identity,
             cert_pem,
@@ -252,13 +304,32 @@ impl Authority {
         })
     }
 
-    fn leaf(
+    fn identity(&self, kind: Kind, name: &NodeName) -> Identity {
+        Identity {
+            cluster: self.cluster.clone(),
+            kind,
+            name: name.clone(),
+        }
+    }
+
+    fn issue_leaf(
         &self,
-        identity: &Identity,
-        dns: &[String],
-        ips: &[IpAddr],
-        requested: &Validity,
-    ) -> Result<(CertificateParams, Validity), AuthorityError> {
+        identity: Identity,
+        params: &rcgen::CertificateParams,
+        key: KeyKind,
+        validity: Validity,
+    ) -> Result<Issued, AuthorityError> {
+        let key = key.generate()?;
+        Ok(Issued {
+            identity,
+            cert_pem: self.issuer.sign(params, &key)?,
+            key_pem: key.serialize_pem(),
+            validity,
+        })
+    }
+
+    /// Limits a validity to that of the authority, and to the final end.
+    fn limit(&self, requested: &Validity, terms: &Terms) -> Result<Validity, AuthorityError> {
         let validity =
             requested
                 .intersect(&self.validity)
@@ -266,16 +337,16 @@ impl Authority {
                     not_before: format_utc(self.validity.not_before()),
                     not_after: format_utc(self.validity.not_after()),
                 })?;
-        Ok((
-            leaf::params(identity, leaf::alt_names(identity, dns, ips)?, &validity)?,
-            validity,
-        ))
+        let end = terms.until.unwrap_or(i64::MAX).min(validity.not_after());
+        Validity::between(validity.not_before(), end).map_err(|_| AuthorityError::Generate {
+            why: format!("its final end, {}, is before its start", format_utc(end)),
+        })
     }
 
     /// For tests that need certificates which [`Self::issue`] would reject.
     #[cfg(test)]
-    pub(crate) fn issuer(&self) -> &Issuer<'static, KeyPair> {
-        &self.issuer
+    pub(crate) fn issuer(&self) -> &rcgen::Issuer<'static, KeyPair> {
+        &self.issuer.rcgen
     }
 }
 
@@ -325,7 +396,7 @@ impl Request {
 pub struct Issued {
     /// The identity in the certificate.
     pub identity: Identity,
-    /// The certificate in PEM.
+    /// The certificate in PEM, followed by any intermediates.
     pub cert_pem: String,
     /// The private key in PEM (PKCS #8).
     pub key_pem: String,
@@ -363,7 +434,7 @@ impl fmt::Debug for Issued {
 pub struct Signed {
     /// The identity in the certificate.
     pub identity: Identity,
-    /// The certificate in PEM.
+    /// The certificate in PEM, followed by any intermediates.
     pub cert_pem: String,
     /// The actual validity.
     pub validity: Validity,
@@ -382,83 +453,6 @@ impl Signed {
         let cert = dir.join(format!("{}.pem", self.identity.name));
         files::write_new(&[NewFile::new(&cert, &self.cert_pem, Access::Public)])?;
         Ok(cert)
-    }
-}
-
-/// An authority could not be created or loaded, or could not issue a certificate. No file was changed.
-#[derive(Debug, thiserror::Error)]
-pub enum AuthorityError {
-    /// A file could not be read or written.
-    #[error(transparent)]
-    File(#[from] FileError),
-    /// A file does not contain an authority.
-    #[error("{}: cannot be used as an authority: {why}", path.display())]
-    Unusable {
-        /// The file.
-        path: PathBuf,
-        /// The reason.
-        why: String,
-    },
-    /// The key does not belong to the certificate.
-    #[error("{}: this key does not belong to {}: use two files from the same `mesh certs init`", key.display(), cert.display())]
-    KeyMismatch {
-        /// The key's file.
-        key: PathBuf,
-        /// The certificate's file.
-        cert: PathBuf,
-    },
-    /// The authority is not valid at any time of the requested validity.
-    #[error(
-        "the authority is valid only from {not_before} to {not_after}, which is outside the requested validity: create a new authority"
-    )]
-    NotValid {
-        /// UTC.
-        not_before: String,
-        /// UTC.
-        not_after: String,
-    },
-    /// A DNS name or IP address is invalid.
-    #[error(transparent)]
-    AltName(#[from] AltNameError),
-    /// The certificate request cannot be signed.
-    #[error(transparent)]
-    Csr(#[from] CsrError),
-    /// The request is for an identity of another cluster.
-    #[error(
-        "the request is for {asked}, but this is the authority of {own}: sign it with the other cluster's authority, or create the request with --cluster {own}"
-    )]
-    OtherCluster {
-        /// The requested identity.
-        asked: Identity,
-        /// The authority's cluster.
-        own: Cluster,
-    },
-    /// A key or certificate could not be generated.
-    #[error("cannot create the certificate: {why}")]
-    Generate {
-        /// The reason.
-        why: String,
-    },
-}
-
-impl From<rcgen::Error> for AuthorityError {
-    fn from(error: rcgen::Error) -> Self {
-        Self::Generate {
-            why: error.to_string(),
-        }
-    }
-}
-
-impl From<LeafError> for AuthorityError {
-    fn from(error: LeafError) -> Self {
-        match error {
-            LeafError::AltName(error) => Self::AltName(error),
-            other @ (LeafError::Time { .. } | LeafError::NoRandomness | LeafError::Rcgen(_)) => {
-                Self::Generate {
-                    why: other.to_string(),
-                }
-            }
-        }
     }
 }
 

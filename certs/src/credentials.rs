@@ -19,9 +19,11 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 pub(crate) use self::anchors::TrustAnchors;
 pub use self::error::CredentialsError;
 pub(crate) use self::pem::Pem;
+use crate::enrolment::Enrolment;
 use crate::files::read_pem;
 use crate::identity::{self, Identity, Kind};
 use crate::provider::provider;
+use crate::terms::Terms;
 use crate::validity::{format_utc, unix_secs};
 
 /// A node's certificate with its key, and the authority of its cluster. All have been checked to belong together.
@@ -98,6 +100,21 @@ impl Credentials {
         )
     }
 
+    /// Like [`Self::from_embedded_pem`], but also accepts an enrolment certificate: see [`Self::enrolment`].
+    ///
+    /// # Errors
+    /// Returns the errors of [`Self::load`].
+    pub fn from_join_file(
+        file: &Path,
+        ca: &[u8],
+        cert: &[u8],
+        key: &[u8],
+    ) -> Result<Self, CredentialsError> {
+        let [ca, cert, key] = [ca, cert, key].map(|content| Pem::new(file, content));
+        let enrolment = cert.certificates()?.first().and_then(Enrolment::of);
+        Self::check_with(TrustAnchors::read(ca)?, file, cert, key, enrolment)
+    }
+
     /// The former name of [`Self::from_embedded_pem`].
     #[deprecated(note = "use `from_embedded_pem`")]
     pub fn from_pem_of(
@@ -145,6 +162,33 @@ impl Credentials {
         &self.identity
     }
 
+    /// Returns the enrolment certificate, if this is one. It can only request an identity, and [`Self::identity`] has its
+    /// prefix as the name.
+    #[must_use]
+    pub fn enrolment(&self) -> Option<Enrolment> {
+        self.chain().first().and_then(Enrolment::of)
+    }
+
+    /// The terms in the certificate.
+    #[must_use]
+    pub fn terms(&self) -> Terms {
+        self.chain().first().map(Terms::of).unwrap_or_default()
+    }
+
+    /// Whether a renewal can extend the certificate, which it cannot beyond a final end.
+    #[must_use]
+    pub fn is_renewable(&self) -> bool {
+        self.terms()
+            .until
+            .is_none_or(|until| until > self.not_after)
+    }
+
+    /// The last second in which the certificate can be renewed, in Unix seconds: its expiry, or the end of its grace.
+    #[must_use]
+    pub fn renewable_until(&self) -> i64 {
+        self.terms().renewable_until(self.not_after)
+    }
+
     /// When the certificate chain becomes valid, in Unix seconds.
     #[must_use]
     pub fn not_before(&self) -> i64 {
@@ -189,6 +233,12 @@ impl Credentials {
         Ok(credentials)
     }
 
+    /// The certificates of the authorities, in PEM.
+    #[must_use]
+    pub fn authorities_pem(&self) -> String {
+        crate::chain::to_pem(&self.anchors.certificates)
+    }
+
     /// The public keys of the authorities, in DER.
     pub fn authority_keys(&self) -> impl Iterator<Item = &[u8]> {
         let roots = self.anchors.roots.roots.iter();
@@ -214,7 +264,7 @@ impl Credentials {
         cert: Pem<'_>,
         key: Pem<'_>,
     ) -> Result<Self, CredentialsError> {
-        Self::check_with(self.anchors.clone(), &self.ca_path, cert, key)
+        Self::check_with(self.anchors.clone(), &self.ca_path, cert, key, None)
     }
 
     pub(crate) fn certified(&self) -> &Arc<CertifiedKey> {
@@ -226,7 +276,7 @@ impl Credentials {
     }
 
     fn check(ca: Pem<'_>, cert: Pem<'_>, key: Pem<'_>) -> Result<Self, CredentialsError> {
-        Self::check_with(TrustAnchors::read(ca)?, ca.path, cert, key)
+        Self::check_with(TrustAnchors::read(ca)?, ca.path, cert, key, None)
     }
 
     fn check_with(
@@ -234,6 +284,7 @@ impl Credentials {
         ca: &Path,
         cert: Pem<'_>,
         key: Pem<'_>,
+        enrolment: Option<Enrolment>,
     ) -> Result<Self, CredentialsError> {
         let chain = cert.certificates()?;
         let invalid = |why: String| CredentialsError::BadCertificate {
@@ -241,14 +292,15 @@ impl Credentials {
             why,
         };
 
-        let identity = match chain.first() {
-            Some(leaf) => {
+        let identity = match (enrolment, chain.first()) {
+            (Some(enrolment), _) => enrolment.prefix,
+            (None, Some(leaf)) => {
                 Identity::from_certificate(leaf).map_err(|source| CredentialsError::Identity {
                     path: cert.path.to_owned(),
                     source,
                 })?
             }
-            None => return Err(invalid("it is empty".to_owned())),
+            (None, None) => return Err(invalid("it is empty".to_owned())),
         };
         let (mut not_before, mut not_after) = (i64::MIN, i64::MAX);
         for certificate in &chain {
@@ -312,9 +364,15 @@ impl Credentials {
         let [leaf, intermediates @ ..] = self.chain() else {
             return Err(invalid("it is empty".to_owned()));
         };
-        self.anchors
-            .verify_client(leaf, intermediates, at)
-            .map_err(chain_error)?;
+        if self.enrolment().is_some() {
+            self.anchors
+                .verify_path(leaf, intermediates, at)
+                .map_err(chain_error)?;
+        } else {
+            self.anchors
+                .verify_client(leaf, intermediates, at)
+                .map_err(chain_error)?;
+        }
         let name = identity::checked_server_name(&self.identity.cluster).map_err(invalid)?;
         if self.identity.kind == Kind::Proxy {
             self.anchors

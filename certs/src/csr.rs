@@ -123,11 +123,12 @@ impl From<LeafError> for CsrError {
     fn from(error: LeafError) -> Self {
         match error {
             LeafError::AltName(error) => Self::AltName(error),
-            other @ (LeafError::Time { .. } | LeafError::NoRandomness | LeafError::Rcgen(_)) => {
-                Self::Generate {
-                    why: other.to_string(),
-                }
-            }
+            other @ (LeafError::Time { .. }
+            | LeafError::NoRandomness
+            | LeafError::LongPrefix
+            | LeafError::Rcgen(_)) => Self::Generate {
+                why: other.to_string(),
+            },
         }
     }
 }

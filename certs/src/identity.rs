@@ -127,6 +127,12 @@ impl FromStr for Identity {
                 "it is not of the form spiffe://<cluster>/<kind>/<name>".to_owned(),
             ));
         };
+        if kind == crate::enrolment::KIND {
+            return Err(invalid(
+                "it belongs to an enrolment file, which only starts agents (`mesh --join FILE`)"
+                    .to_owned(),
+            ));
+        }
         let identity = Self {
             cluster: Cluster::from_str(cluster).map_err(|e| invalid(e.to_string()))?,
             kind: Kind::from_str(kind).map_err(|e| invalid(e.to_string()))?,

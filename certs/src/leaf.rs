@@ -9,7 +9,9 @@ use rcgen::{
 use rustls_pki_types::DnsName;
 use time::OffsetDateTime;
 
+use crate::enrolment::{self, PREFIX_BYTES_MAX};
 use crate::identity::{Identity, Kind};
+use crate::terms::{Oid, Terms};
 use crate::validity::Validity;
 
 /// The maximum number of DNS names and IP addresses of a leaf, besides its identity.
@@ -93,8 +95,10 @@ pub(crate) fn params(
     identity: &Identity,
     sans: Vec<SanType>,
     validity: &Validity,
+    terms: &Terms,
 ) -> Result<CertificateParams, LeafError> {
     let mut params = base_params(validity)?;
+    params.custom_extensions = terms.extensions();
     params.subject_alt_names = sans;
     params.distinguished_name = common_name(identity.name.as_str());
     params.is_ca = IsCa::ExplicitNoCa;
@@ -108,6 +112,20 @@ pub(crate) fn params(
         Kind::Agent | Kind::User => vec![ExtendedKeyUsagePurpose::ClientAuth],
     };
     params.use_authority_key_identifier_extension = true;
+    Ok(params)
+}
+
+/// The parameters of an enrolment certificate, without its key.
+pub(crate) fn enrolment_params(
+    prefix: &Identity,
+    validity: &Validity,
+    terms: &Terms,
+) -> Result<CertificateParams, LeafError> {
+    let sans = vec![SanType::URI(enrolment::uri(prefix).try_into()?)];
+    let mut params = params(prefix, sans, validity, terms)?;
+    params.extended_key_usages = vec![ExtendedKeyUsagePurpose::Other(
+        Oid::EnrolmentUsage.numbers(),
+    )];
     Ok(params)
 }
 
@@ -148,6 +166,8 @@ pub(crate) enum LeafError {
     Time { unix_secs: i64 },
     #[error("the system's random number generator failed")]
     NoRandomness,
+    #[error("a prefix may have at most {PREFIX_BYTES_MAX} characters")]
+    LongPrefix,
     #[error(transparent)]
     Rcgen(#[from] rcgen::Error),
 }

@@ -2,7 +2,8 @@
 //!
 //! - [`Authority`] is a cluster's certificate authority: it issues certificates and signs requests.
 //! - [`Csr`] requests a certificate without exposing the private key to the authority.
-//! - [`Renewal`] requests a new certificate with the current one.
+//! - [`Renewal`] requests a new certificate with the current one, or with an [`Enrolment`] certificate.
+//! - [`Terms`] are what a certificate records for its renewals, such as a final end.
 //! - [`Identity`] is the identity in a certificate: its only URI SAN, `spiffe://<cluster>/<kind>/<name>`.
 //! - [`Credentials`] are a node's chain and key, and its cluster's authority.
 //! - [`proxy_server_config`] and [`client_config`] are the only TLS configurations between nodes.
@@ -17,8 +18,10 @@
 //! the system's clock.
 
 mod authority;
+mod chain;
 mod credentials;
 mod csr;
+mod enrolment;
 mod files;
 mod foreign;
 mod identity;
@@ -29,6 +32,7 @@ mod provider;
 mod read;
 mod rejection;
 mod renewal;
+mod terms;
 mod text;
 mod tls;
 mod unauthenticated;
@@ -41,6 +45,7 @@ pub use authority::{
 };
 pub use credentials::{Credentials, CredentialsError};
 pub use csr::{Csr, CsrError};
+pub use enrolment::{Enrolment, PREFIX_BYTES_MAX};
 pub use files::{Access, FileError, NewFile, PEM_BYTES_MAX, read_pem, replace_file, write_new};
 pub use foreign::{ForeignAuthority, ForeignAuthorityError, TrustedClusters};
 pub use identity::{Identity, IdentityError, Kind, UnknownKind, proxy_dns_name, proxy_server_name};
@@ -50,16 +55,20 @@ pub use leaf::AltNameError;
 pub use provider::provider;
 #[doc(hidden)]
 pub use read::{FileKinds, ReadError, open_without_waiting, read_file, read_open_file};
-pub use renewal::{Renewal, RenewalError, RenewalRequest, Renewed, select_key};
+pub use renewal::{Applicant, Renewal, RenewalError, RenewalRequest, Renewed, select_key};
+pub use terms::Terms;
 #[doc(hidden)]
 pub use text::describe_pem_error;
 pub use text::{EncodingError, decode_pem, decode_text};
 pub use tls::{
     TlsError, agent_server_config, client_config, client_verifier, foreign_client_config,
-    proxy_server_config, proxy_server_config_trusting, system_time, user_to_agent_config,
+    proxy_server_config, proxy_server_config_admitting, proxy_server_config_trusting, system_time,
+    user_to_agent_config,
 };
 pub use unauthenticated::{unauthenticated_client_config, unauthenticated_server_config};
 pub use validity::{
     AUTHORITY_DAYS, BACKDATED_SECS, DAYS_MAX, InvalidValidity, LEAF_DAYS, Validity, format_utc,
 };
+#[doc(hidden)]
+pub use verifier::ExpiredAgents;
 pub use web::web_server_verifier;

@@ -1,18 +1,18 @@
-//! The renewal of a certificate: a request that the current key and a new one sign, and the checks on both sides.
+//! The renewal of a certificate: a request that the current key and a new one sign, and the checks of the answer.
+//! An enrolment is a renewal of an enrolment certificate.
+
+mod signing;
 
 use std::path::Path;
 use std::{fmt, io};
 
 use rustls::SignatureScheme;
 use rustls_pki_types::pem::PemObject;
-use rustls_pki_types::{CertificateDer, CertificateSigningRequestDer, PrivateKeyDer, UnixTime};
+use rustls_pki_types::{CertificateSigningRequestDer, PrivateKeyDer, UnixTime};
 
-use crate::credentials::{Pem, TrustAnchors, certify};
-use crate::csr::RequestedLeaf;
-use crate::{
-    AUTHORITY_CERT_FILE, Authority, AuthorityError, Credentials, Csr, Identity, Inspection,
-    KeyKind, Signed, Validity, identity, provider, read_pem, replace_file,
-};
+pub use self::signing::Applicant;
+use crate::credentials::{Pem, certify};
+use crate::{AuthorityError, Credentials, Csr, KeyKind, chain, read_pem, replace_file};
 
 /// Precedes the signed bytes, so that the signature has no other use.
 const CONTEXT: &[u8] = b"mesh-renew-1\0";
@@ -49,10 +49,11 @@ impl Renewal {
         let csr = Csr::generate(current.identity().clone(), &[], &[], kind).map_err(bad_request)?;
         let request = RenewalRequest {
             request: csr.csr_pem().to_owned(),
-            certificate: chain_pem(current),
+            certificate: chain::to_pem(current.chain()),
             signature: signer
                 .sign(&signed_bytes(csr.csr_pem())?)
                 .map_err(bad_request)?,
+            is_temporary: false,
         };
         Ok(Self { csr, request })
     }
@@ -63,7 +64,7 @@ impl Renewal {
         &self.request
     }
 
-    /// Checks the signer's answer.
+    /// Checks the signer's answer: a certificate, followed by any intermediates.
     ///
     /// # Errors
     /// Returns [`RenewalError::Answer`] unless the certificate has the requested identity and the new key, is from an
@@ -74,29 +75,41 @@ impl Renewal {
         cert_pem: &str,
         now: UnixTime,
     ) -> Result<Renewed, RenewalError> {
-        let key_pem = self.csr.key_pem();
+        let (path, key_pem) = (Path::new("new certificate"), self.csr.key_pem());
+        let received = Pem::new(path, cert_pem.as_bytes())
+            .certificates()
+            .map_err(bad_answer)?;
+        let (leaf, offered) = received
+            .split_first()
+            .ok_or_else(|| bad_answer("it is empty"))?;
+        // A proxy could append a certificate with other dates, so only verified ones are kept. If the verification
+        // fails, that of the credentials names the reason.
+        let intermediates = current
+            .anchors()
+            .verify_path(leaf, offered, now)
+            .unwrap_or_default();
+        // Encoded again, so that no other text of the answer reaches a file.
+        let cert_pem = chain::to_pem(&[vec![leaf.clone()], intermediates].concat());
         let credentials = current
             .with_certificate(
-                Pem::new(Path::new("new certificate"), cert_pem.as_bytes()),
+                Pem::new(path, cert_pem.as_bytes()),
                 Pem::new(Path::new("new key"), key_pem.as_bytes()),
             )
             .and_then(|new| new.check_time(now).map(|()| new))
-            .map_err(|error| RenewalError::Answer(error.to_string()))?;
-        if credentials.identity() != self.csr.identity() {
-            return Err(RenewalError::Answer(format!(
-                "it is the certificate of {}",
-                credentials.identity()
-            )));
-        }
-        // Verification ignores certificates that it does not need, so a proxy could append one with other dates.
-        if credentials.chain().len() > 1 {
-            return Err(RenewalError::Answer(
-                "it has more than one certificate".into(),
-            ));
+            .map_err(bad_answer)?;
+        let identity = credentials.identity();
+        let is_requested = match current.enrolment() {
+            Some(enrolment) => {
+                enrolment.has_prefix_of(identity)
+                    && credentials.terms().enrolled_by == Some(enrolment.serial)
+            }
+            None => identity == self.csr.identity(),
+        };
+        if !is_requested {
+            return Err(bad_answer(format!("it is the certificate of {identity}")));
         }
         Ok(Renewed {
-            // Encoded again, so that no other text of the answer reaches a file.
-            cert_pem: chain_pem(&credentials),
+            cert_pem,
             key_pem: key_pem.to_owned(),
             credentials,
         })
@@ -113,6 +126,8 @@ pub struct RenewalRequest {
     pub certificate: String,
     /// The current key's signature over `mesh-renew-1`, a zero byte, and the DER of `request`.
     pub signature: Vec<u8>,
+    /// In an enrolment, requests a [temporary](crate::Enrolment::is_temporary) name. The signature does not cover it.
+    pub is_temporary: bool,
 }
 
 impl RenewalRequest {
@@ -123,70 +138,8 @@ impl RenewalRequest {
             request,
             certificate,
             signature,
+            is_temporary: false,
         }
-    }
-}
-
-impl Authority {
-    /// Issues a certificate for the new key of `request`, with the identity, DNS names and addresses of the current
-    /// certificate. That may be from any authority in this one's `ca.pem`. `authorize` receives it after its verification.
-    ///
-    /// # Errors
-    /// Returns an error if the request is malformed or refused, or if the authority cannot issue the certificate.
-    pub fn renew(
-        &self,
-        request: &RenewalRequest,
-        now: UnixTime,
-        validity: &Validity,
-        authorize: impl FnOnce(&Identity, &CertificateDer<'_>) -> Result<(), String>,
-    ) -> Result<Signed, RenewalError> {
-        let chain = Pem::new(Path::new("certificate"), request.certificate.as_bytes());
-        let chain = chain.certificates().map_err(bad_request)?;
-        let (leaf, intermediates) = chain
-            .split_first()
-            .ok_or_else(|| bad_request("it has no certificate"))?;
-        let identity = Identity::from_certificate(leaf).map_err(bad_request)?;
-        let refuse =
-            |why: String| RenewalError::Refused(format!("the certificate of {identity} {why}"));
-        if identity.cluster != *self.cluster() {
-            return Err(refuse(format!(
-                "does not belong to the cluster {}",
-                self.cluster()
-            )));
-        }
-        let ca = Pem::new(Path::new(AUTHORITY_CERT_FILE), self.ca_pem().as_bytes());
-        TrustAnchors::read(ca)
-            .map_err(|error| refuse(format!("cannot be verified: {error}")))?
-            .verify_client(leaf, intermediates, now)
-            .map_err(|error| {
-                refuse(format!(
-                    "is not valid at the signer ({error}): issue a new one with `mesh certs`"
-                ))
-            })?;
-        if !is_signed_by(leaf, request)? {
-            return Err(refuse(
-                "does not have the key that signed the request".into(),
-            ));
-        }
-        let requested = RequestedLeaf::from_pem(request.request.as_bytes()).map_err(bad_request)?;
-        if requested.identity != identity {
-            return Err(refuse(format!(
-                "cannot be renewed as {}",
-                requested.identity
-            )));
-        }
-        authorize(&identity, leaf).map_err(RenewalError::Refused)?;
-        let Inspection { mut dns, ips, .. } = Inspection::from_der(leaf).map_err(bad_request)?;
-        // A proxy gets this name anyway, outside the limit of names.
-        dns.retain(|name| *name != identity.cluster.proxy_dns_name());
-        Ok(self.sign_requested(
-            RequestedLeaf {
-                dns,
-                ips,
-                ..requested
-            },
-            validity,
-        )?)
     }
 }
 
@@ -196,7 +149,7 @@ impl Authority {
 pub struct Renewed {
     /// The new credentials.
     pub credentials: Credentials,
-    /// The certificate in PEM.
+    /// The certificate in PEM, followed by any intermediates.
     pub cert_pem: String,
     /// The private key in PEM (PKCS #8).
     pub key_pem: String,
@@ -266,34 +219,14 @@ fn bad_request(why: impl fmt::Display) -> RenewalError {
     RenewalError::Request(why.to_string())
 }
 
+fn bad_answer(why: impl fmt::Display) -> RenewalError {
+    RenewalError::Answer(why.to_string())
+}
+
 fn signed_bytes(csr_pem: &str) -> Result<Vec<u8>, RenewalError> {
     let der = CertificateSigningRequestDer::from_pem_slice(csr_pem.as_bytes())
         .map_err(|error| bad_request(crate::describe_pem_error(&error)))?;
     Ok([CONTEXT, der.as_ref()].concat())
-}
-
-fn is_signed_by(leaf: &CertificateDer<'_>, request: &RenewalRequest) -> Result<bool, RenewalError> {
-    let message = signed_bytes(&request.request)?;
-    let parsed = identity::parse(leaf).map_err(bad_request)?;
-    let key = &parsed.public_key().subject_public_key.data;
-    let mapping = provider().signature_verification_algorithms.mapping;
-    Ok(mapping
-        .iter()
-        .filter(|(scheme, _)| SCHEMES.contains(scheme))
-        .filter_map(|(_, algorithms)| algorithms.first())
-        .any(|algorithm| {
-            algorithm
-                .verify_signature(key, &message, &request.signature)
-                .is_ok()
-        }))
-}
-
-fn chain_pem(credentials: &Credentials) -> String {
-    credentials
-        .chain()
-        .iter()
-        .map(|der| encode("CERTIFICATE", der))
-        .collect()
 }
 
 fn key_pem(key: &PrivateKeyDer<'_>) -> String {
@@ -302,12 +235,7 @@ fn key_pem(key: &PrivateKeyDer<'_>) -> String {
         PrivateKeyDer::Sec1(_) => "EC PRIVATE KEY",
         PrivateKeyDer::Pkcs8(_) | _ => "PRIVATE KEY",
     };
-    encode(label, key.secret_der())
-}
-
-fn encode(label: &str, der: &[u8]) -> String {
-    let config = pem::EncodeConfig::new().set_line_ending(pem::LineEnding::LF);
-    pem::encode_config(&pem::Pem::new(label, der), config)
+    chain::encode(label, key.secret_der())
 }
 
 #[cfg(test)]

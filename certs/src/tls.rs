@@ -19,7 +19,7 @@ use rustls::{ClientConfig, ServerConfig};
 use crate::credentials::Credentials;
 use crate::foreign::{ForeignAuthority, TrustedClusters};
 use crate::provider::provider;
-use crate::verifier::{AgentVerifier, ClientVerifier, ProxyVerifier};
+use crate::verifier::{AgentVerifier, ClientVerifier, ExpiredAgents, ProxyVerifier};
 
 /// The server configuration of a proxy, for all its ALPN protocols. It accepts all identities of its own cluster. The
 /// caller must check that the kind of identity ([`crate::Identity::from_certificate`] on the peer's leaf) matches the
@@ -46,7 +46,37 @@ pub fn proxy_server_config_trusting(
     alpn: &[&[u8]],
     time: Arc<dyn TimeProvider>,
 ) -> Result<ServerConfig, TlsError> {
-    let verifier = ClientVerifier::new(credentials, trusted);
+    server_config(
+        credentials,
+        ClientVerifier::new(credentials, trusted),
+        alpn,
+        time,
+    )
+}
+
+/// Like [`proxy_server_config_trusting`], but also accepts enrolment certificates, and expired agents within their
+/// grace. The caller must recognize both, and let them reach only the signer.
+///
+/// # Errors
+/// Returns [`TlsError`] if rustls rejects the configuration.
+#[doc(hidden)]
+pub fn proxy_server_config_admitting(
+    credentials: &Credentials,
+    trusted: Arc<dyn TrustedClusters>,
+    expired: Arc<dyn ExpiredAgents>,
+    alpn: &[&[u8]],
+    time: Arc<dyn TimeProvider>,
+) -> Result<ServerConfig, TlsError> {
+    let verifier = ClientVerifier::new(credentials, trusted).admitting(expired);
+    server_config(credentials, verifier, alpn, time)
+}
+
+fn server_config(
+    credentials: &Credentials,
+    verifier: ClientVerifier,
+    alpn: &[&[u8]],
+    time: Arc<dyn TimeProvider>,
+) -> Result<ServerConfig, TlsError> {
     let mut config = ServerConfig::builder_with_details(provider(), time)
         .with_protocol_versions(&[&rustls::version::TLS13])?
         .with_client_cert_verifier(Arc::new(verifier))

@@ -140,6 +140,11 @@ pub(crate) fn unix_secs(time: UnixTime) -> i64 {
     i64::try_from(time.as_secs()).unwrap_or(i64::MAX)
 }
 
+/// The inverse of [`unix_secs`]. A time before 1970 becomes its start.
+pub(crate) fn unix_time(secs: i64) -> UnixTime {
+    UnixTime::since_unix_epoch(std::time::Duration::from_secs(secs.try_into().unwrap_or(0)))
+}
+
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]

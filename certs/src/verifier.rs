@@ -4,6 +4,7 @@
 //! cluster. A common store of all known authorities would allow another cluster's authority to issue certificates for
 //! our names.
 
+use std::fmt;
 use std::sync::Arc;
 
 use mesh_proto::name::{Cluster, NodeName};
@@ -13,9 +14,18 @@ use rustls::{DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 
 use crate::credentials::{Credentials, TrustAnchors};
+use crate::enrolment::Enrolment;
 use crate::foreign::TrustedClusters;
-use crate::identity::{Identity, Kind, proxy_server_name};
+use crate::identity::{self, Identity, Kind, proxy_server_name};
 use crate::rejection::Rejection;
+use crate::terms::Terms;
+use crate::validity::{unix_secs, unix_time};
+
+/// Receives the agents whose certificates are genuine but have expired.
+pub trait ExpiredAgents: fmt::Debug + Send + Sync {
+    /// `not_after` is in Unix seconds. The client has not yet proved that it has the key.
+    fn record(&self, agent: &NodeName, not_after: i64);
+}
 
 /// Verifies the clients of a proxy.
 #[derive(Debug)]
@@ -24,6 +34,8 @@ pub(crate) struct ClientVerifier {
     anchors: TrustAnchors,
     /// The authorities of other clusters, of which only proxies are accepted.
     trusted: Arc<dyn TrustedClusters>,
+    /// If set, enrolment certificates and agents within their grace are accepted, too.
+    applicants: Option<Arc<dyn ExpiredAgents>>,
 }
 
 impl ClientVerifier {
@@ -32,7 +44,68 @@ impl ClientVerifier {
             own: credentials.identity().cluster.clone(),
             anchors: credentials.anchors().clone(),
             trusted,
+            applicants: None,
         }
+    }
+
+    pub(crate) fn admitting(self, expired: Arc<dyn ExpiredAgents>) -> Self {
+        Self {
+            applicants: Some(expired),
+            ..self
+        }
+    }
+
+    /// Verifies a client that [`Self::verify_identity`] has rejected with `error`, and that may request a certificate.
+    fn verify_applicant(
+        &self,
+        leaf: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        now: UnixTime,
+        error: Error,
+    ) -> Result<ClientCertVerified, Error> {
+        let (Some(expired), Ok(parsed)) = (&self.applicants, identity::parse(leaf)) else {
+            return Err(error);
+        };
+        if Enrolment::from_parsed(&parsed)
+            .is_some_and(|enrolment| enrolment.prefix.cluster == self.own)
+        {
+            self.anchors.verify_path(leaf, intermediates, now)?;
+            return Ok(ClientCertVerified::assertion());
+        }
+        let not_after = parsed.validity().not_after.timestamp();
+        if let Ok(agent) = Identity::from_parsed(&parsed)
+            && (agent.kind, &agent.cluster) == (Kind::Agent, &self.own)
+            && unix_secs(now) > not_after
+            && let Ok(verified) =
+                self.anchors
+                    .verify_client(leaf, intermediates, unix_time(not_after))
+        {
+            expired.record(&agent.name, not_after);
+            if unix_secs(now) <= Terms::from_parsed(&parsed).renewable_until(not_after) {
+                return Ok(verified);
+            }
+        }
+        Err(error)
+    }
+
+    fn verify_identity(
+        &self,
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<ClientCertVerified, Error> {
+        let identity = Identity::from_certificate(end_entity).map_err(Rejection::Identity)?;
+        if identity.cluster == self.own {
+            return self.anchors.verify_client(end_entity, intermediates, now);
+        }
+        let authority = self
+            .trusted
+            .authority(&identity.cluster)
+            .ok_or(Rejection::UnknownCluster { identity })?;
+        let mut chain = vec![end_entity.clone()];
+        chain.extend_from_slice(intermediates);
+        authority.verify_client(&chain, now)?;
+        Ok(ClientCertVerified::assertion())
     }
 }
 
@@ -57,18 +130,8 @@ impl ClientCertVerifier for ClientVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        let identity = Identity::from_certificate(end_entity).map_err(Rejection::Identity)?;
-        if identity.cluster == self.own {
-            return self.anchors.verify_client(end_entity, intermediates, now);
-        }
-        let authority = self
-            .trusted
-            .authority(&identity.cluster)
-            .ok_or(Rejection::UnknownCluster { identity })?;
-        let mut chain = vec![end_entity.clone()];
-        chain.extend_from_slice(intermediates);
-        authority.verify_client(&chain, now)?;
-        Ok(ClientCertVerified::assertion())
+        self.verify_identity(end_entity, intermediates, now)
+            .or_else(|error| self.verify_applicant(end_entity, intermediates, now, error))
     }
 
     fn verify_tls12_signature(

@@ -2,8 +2,10 @@
 
 use std::fs;
 
+use rcgen::CertificateParams;
+
 use super::*;
-use crate::{Csr, Inspection, KeyKind, inspect_pem};
+use crate::{AltNameError, Csr, CsrError, Inspection, KeyKind, inspect_pem};
 
 const DAY: i64 = 86_400;
 

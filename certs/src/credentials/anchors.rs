@@ -12,6 +12,7 @@ use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 
 use super::error::CredentialsError;
 use super::pem::Pem;
+use crate::chain;
 use crate::identity::{self, Identity};
 use crate::provider::provider;
 
@@ -25,6 +26,7 @@ pub(crate) struct TrustAnchors {
     pub(crate) not_after: i64,
     /// The clusters that the certificates name. Those made by other tools may name none.
     clusters: Arc<[Cluster]>,
+    pub(super) certificates: Arc<[CertificateDer<'static>]>,
 }
 
 impl TrustAnchors {
@@ -35,8 +37,9 @@ impl TrustAnchors {
         };
         let (mut roots, mut clusters, mut not_after) =
             (RootCertStore::empty(), Vec::new(), i64::MIN);
-        for certificate in ca.certificates()? {
-            let parsed = identity::parse(&certificate).map_err(|e| bad(e.to_string()))?;
+        let certificates = ca.certificates()?;
+        for certificate in &certificates {
+            let parsed = identity::parse(certificate).map_err(|e| bad(e.to_string()))?;
             if !parsed.is_ca() {
                 let owner = Identity::from_parsed(&parsed)
                     .map_or_else(|_| parsed.subject().to_string(), |i| i.to_string());
@@ -57,6 +60,7 @@ impl TrustAnchors {
             servers: servers.build().map_err(|e| bad(e.to_string()))?,
             not_after,
             clusters: clusters.into(),
+            certificates: certificates.into(),
         })
     }
 
@@ -88,6 +92,34 @@ impl TrustAnchors {
             .map_err(unknown_issuer)
     }
 
+    /// Verifies a chain without regard to key usages, which the caller checks. Returns the intermediates that peers may
+    /// need: those that the verification used, and those among the authorities.
+    pub(crate) fn verify_path(
+        &self,
+        leaf: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<Vec<CertificateDer<'static>>, Error> {
+        let algorithms = provider().signature_verification_algorithms.all;
+        let parsed = webpki::EndEntityCert::try_from(leaf).map_err(path_error)?;
+        let path = parsed
+            .verify_for_usage(
+                algorithms,
+                &self.roots.roots,
+                intermediates,
+                now,
+                AnyUsage,
+                None,
+                None,
+            )
+            .map_err(path_error)?;
+        let used = path
+            .intermediate_certificates()
+            .map(|link| link.der().into_owned());
+        let known: Vec<_> = used.chain(self.certificates.iter().cloned()).collect();
+        Ok(chain::intermediates(leaf, &known))
+    }
+
     /// Verifies the chain and the DNS name of a server. The caller checks its identity.
     pub(crate) fn verify_server(
         &self,
@@ -100,6 +132,31 @@ impl TrustAnchors {
             .verify_server_cert(leaf, intermediates, name, &[], now)
             .map_err(unknown_issuer)
     }
+}
+
+/// A company's intermediates often list usages, and never that of enrolment.
+struct AnyUsage;
+
+impl webpki::ExtendedKeyUsageValidator for AnyUsage {
+    fn validate(&self, _usages: webpki::KeyPurposeIdIter<'_, '_>) -> Result<(), webpki::Error> {
+        Ok(())
+    }
+}
+
+fn path_error(error: webpki::Error) -> Error {
+    let error = if let webpki::Error::CertExpired { time, not_after } = error {
+        CertificateError::ExpiredContext { time, not_after }
+    } else if let webpki::Error::CertNotValidYet { time, not_before } = error {
+        CertificateError::NotValidYetContext { time, not_before }
+    } else if matches!(
+        error,
+        webpki::Error::UnknownIssuer | webpki::Error::InvalidSignatureForPublicKey
+    ) {
+        CertificateError::UnknownIssuer
+    } else {
+        CertificateError::Other(rustls::OtherError(Arc::new(error)))
+    };
+    error.into()
 }
 
 /// Reports a wrong signature as an unknown issuer. All authorities of the mesh have the same subject, so a certificate

@@ -5,7 +5,10 @@ use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::time::Duration;
 
 use super::*;
-use crate::{Issued, Kind, Request};
+use crate::csr::RequestedLeaf;
+use crate::{Authority, Identity, Inspection, Issued, Kind, Request, Signed, Terms, Validity};
+
+mod terms;
 
 fn day(number: u64) -> UnixTime {
     UnixTime::since_unix_epoch(Duration::from_secs(1_800_000_000 + number * 86_400))
@@ -51,7 +54,11 @@ fn request_for(current: &Credentials, identity: &Identity) -> RenewalRequest {
     .unwrap();
     let signer = current.certified().key.choose_scheme(&SCHEMES).unwrap();
     let signature = signer.sign(&signed_bytes(csr.csr_pem()).unwrap()).unwrap();
-    RenewalRequest::new(csr.csr_pem().into(), chain_pem(current), signature)
+    RenewalRequest::new(
+        csr.csr_pem().into(),
+        chain::to_pem(current.chain()),
+        signature,
+    )
 }
 
 #[test]
@@ -111,8 +118,15 @@ fn answers_need_the_identity_the_key_and_the_authority() {
     let mut renamed = RequestedLeaf::from_pem(csr).unwrap();
     renamed.identity.name = "p2".parse().unwrap();
     let valid = sign(&own, renewal.request()).unwrap().cert_pem;
+    let appended = format!("{valid}{}{}", own.ca_pem(), issued.cert_pem);
+    assert_eq!(
+        renewal
+            .accept(&current, &appended, day(1))
+            .unwrap()
+            .cert_pem,
+        valid
+    );
     for (answer, expected) in [
-        (format!("{valid}{}", own.ca_pem()), "more than one"),
         (issued.cert_pem, "does not match"),
         (
             authority().sign(csr, &days(30)).unwrap().cert_pem,
@@ -120,7 +134,9 @@ fn answers_need_the_identity_the_key_and_the_authority() {
         ),
         (own.sign(csr, &days(1)).unwrap().cert_pem, "expired"),
         (
-            own.sign_requested(renamed, &days(30)).unwrap().cert_pem,
+            own.sign_requested(renamed, &days(30), &Terms::default())
+                .unwrap()
+                .cert_pem,
             "proxy/p2",
         ),
     ] {
