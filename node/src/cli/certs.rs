@@ -32,7 +32,7 @@ enum Command {
     Init(InitArgs),
     /// Create a key and issue its certificate: writes NAME.pem and NAME.key.
     Issue(IssueArgs),
-    /// Issue an identity as one file with everything that `mesh --join` needs, on standard output.
+    /// Issue an identity as one file with everything that `mesh --join` or `mesh login` needs, on standard output.
     Bundle(bundle::BundleArgs),
     /// Show the identity, the cluster and the expiry of a certificate.
     Show(show::ShowArgs),

@@ -1,4 +1,4 @@
-//! `mesh certs bundle`: everything that a node needs to join, in one file.
+//! `mesh certs bundle`: everything that a node needs to join, or a user to log in, in one file.
 
 use std::fs::{File, Permissions};
 use std::io::{self, IsTerminal as _};
@@ -7,22 +7,21 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use certs::{Access, Issued, Kind, NewFile, format_utc, write_new};
-use clap::Args;
+use clap::{Args, ValueEnum};
 
 use super::{LeafArgs, failed, node_name};
 use crate::cli::print::remark;
 use crate::cli::{CliError, identity, program};
-use crate::config::Role;
 use crate::config::join::JoinFile;
 
 #[derive(Debug, Args)]
 pub(super) struct BundleArgs {
     /// The role of the identity.
-    role: Role,
+    role: BundleKind,
     /// The name: one DNS label.
     name: String,
-    /// HOST[:PORT] or URL of a proxy, or of a load balancer for several: agents dial it, proxies join it. May
-    /// be repeated; the default port is 7443.
+    /// HOST[:PORT] or URL of a proxy, or of a load balancer for several: agents and users dial it, proxies join
+    /// it. May be repeated; the default port is 7443.
     #[arg(long = "proxy", value_name = "HOST[:PORT]", value_delimiter = ',')]
     proxies: Vec<String>,
     /// The directory of ca.pem and ca.key; no file is written there.
@@ -35,27 +34,37 @@ pub(super) struct BundleArgs {
     leaf: LeafArgs,
 }
 
+#[derive(Debug, Clone, Copy, ValueEnum)]
+enum BundleKind {
+    /// Accepts agents and users.
+    Proxy,
+    /// Dials proxies, and connects their streams to targets.
+    Agent,
+    /// A person, who runs `mesh login` with the file.
+    User,
+}
+
 /// Issues the identity and returns the output.
 pub(super) fn run(args: BundleArgs) -> Result<String, CliError> {
     let (role, name) = (args.role, node_name(&args.name)?);
+    let (kind, holder) = match role {
+        BundleKind::Proxy => (Kind::Proxy, "a proxy"),
+        BundleKind::Agent => (Kind::Agent, "an agent"),
+        BundleKind::User => (Kind::User, "a user"),
+    };
     let proxies = match (role, &args.proxies[..]) {
         // The first proxy of a cluster has no peers.
-        (Role::Proxy, []) => Vec::new(),
-        (Role::Agent, []) => {
-            return Err(CliError::Usage(
-                "an agent needs an address to dial: add --proxy HOST[:PORT], a proxy or a load balancer in front of several"
-                    .into(),
-            ));
+        (BundleKind::Proxy, []) => Vec::new(),
+        (_, []) => {
+            return Err(CliError::Usage(format!(
+                "{holder} needs an address to dial: add --proxy HOST[:PORT], a proxy or a load balancer in front of several"
+            )));
         }
         (_, proxies) => identity::proxies(proxies)?,
     };
     if args.output.is_none() {
         keep_private(&args.name)?;
     }
-    let kind = match role {
-        Role::Proxy => Kind::Proxy,
-        Role::Agent => Kind::Agent,
-    };
     let (authority, issued) = args.leaf.issue(kind, name, &args.dir)?;
 
     let file = args.output.as_deref();
@@ -85,21 +94,34 @@ pub(super) fn run(args: BundleArgs) -> Result<String, CliError> {
 }
 
 /// The comment at the top of the file: its identity and its use.
-fn next(issued: &Issued, role: Role, file: Option<&Path>) -> String {
+fn next(issued: &Issued, role: BundleKind, file: Option<&Path>) -> String {
     let name = &issued.identity.name;
     let file = file.and_then(Path::file_name).map_or_else(
         || format!("{name}.join"),
         |file| file.to_string_lossy().into_owned(),
     );
-    let allow = match role {
-        Role::Agent => " --allow 127.0.0.1:22",
-        Role::Proxy => "",
+    let (holder, step, arguments) = match role {
+        BundleKind::Proxy => (
+            "proxy",
+            "host of the proxy, and start it",
+            format!("--role proxy --join {file}"),
+        ),
+        BundleKind::Agent => (
+            "agent",
+            "host of the agent, and start it",
+            format!("--role agent --join {file} --allow 127.0.0.1:22"),
+        ),
+        BundleKind::User => (
+            "user",
+            "machine of the user, and log in",
+            format!("login {file}"),
+        ),
     };
     format!(
         "{} until {}.\n\
-         This file contains a private key: anyone who has it can act as the {role}. Keep it readable only by its owner\n\
-         (chmod 600), move it to the host of the {role}, and start it there:\n\
-         \x20   {program} --role {role} --join {file}{allow}\n",
+         This file contains a private key: anyone who has it can act as the {holder}. Keep it readable only by its owner\n\
+         (chmod 600), move it to the {step} there:\n\
+         \x20   {program} {arguments}\n",
         issued.identity,
         format_utc(issued.validity.not_after()),
         program = program::name(),
