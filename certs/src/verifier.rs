@@ -24,7 +24,7 @@ use crate::validity::{unix_secs, unix_time};
 /// Receives the agents whose certificates are genuine but have expired.
 pub trait ExpiredAgents: fmt::Debug + Send + Sync {
     /// `not_after` is in Unix seconds. The client has not yet proved that it has the key.
-    fn record(&self, agent: &NodeName, not_after: i64);
+    fn record(&self, agent: &NodeName, not_after: i64, certificate: &CertificateDer<'_>);
 }
 
 /// Verifies the clients of a proxy.
@@ -80,7 +80,7 @@ impl ClientVerifier {
                 self.anchors
                     .verify_client(leaf, intermediates, unix_time(not_after))
         {
-            expired.record(&agent.name, not_after);
+            expired.record(&agent.name, not_after, leaf);
             if unix_secs(now) <= Terms::from_parsed(&parsed).renewable_until(not_after) {
                 return Ok(verified);
             }

@@ -7,7 +7,7 @@
 //! | `proxy_connection.rs`, `replacement.rs` | one connection, and its control stream; its replacement, for UDP or a new certificate |
 //! | `serve.rs`, `access.rs` | from a dial to a connected socket; the access log |
 //! | `health.rs` | health checks of services |
-//! | `renewal.rs`, `signer.rs` | renews the agent's certificate; signs those of others |
+//! | `renewal.rs`, `applicant.rs`, `signer.rs` | renews the agent's certificate; reaches the signer without a valid one; signs those of others |
 //! | `kubernetes/` | services and variables from the Kubernetes API |
 //! | `share.rs`, `share/` | the agent of `mesh share`, and the requests that it reports |
 //! | `workload/` | the API for developer sessions, and their intercepts |
@@ -28,6 +28,7 @@
 //!    streams are cut and counted.
 
 mod access;
+pub(crate) mod applicant;
 mod connect;
 mod connections;
 mod context;

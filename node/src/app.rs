@@ -1,6 +1,7 @@
 //! The composition root: starts a node with its settings, reloads it, and shuts it down in order.
 
 mod credentials;
+mod enrol;
 mod reload;
 #[cfg(test)]
 mod tests;
@@ -14,6 +15,8 @@ use prometheus::Registry;
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 
+pub(crate) use self::enrol::report_expiry;
+pub use self::enrol::{EnrolError, enrol};
 pub use self::reload::ReloadError;
 pub(crate) use self::reload::Revoker;
 use crate::admin::{self, AdminError, DrainControl, Readiness};

@@ -82,7 +82,7 @@ pub use filter::{InvalidFilter, log_filter};
 pub use http_proxy::{HttpProxy, InvalidHttpProxy};
 pub(crate) use include::{files as included_files, is_included_name};
 pub use load::Sources;
-pub(crate) use load::{Resolved, load_from, resolve};
+pub(crate) use load::{Resolved, load_expired, load_from, resolve};
 pub use loaded::{Loaded, load};
 pub use model::*;
 pub use origins::Origin;
@@ -92,6 +92,7 @@ pub use schema::schema;
 pub use secret::TokenTable;
 pub(crate) use sections::acme::AcmeSettings;
 pub(crate) use sections::agent::NO_TARGETS_WARNING;
+pub(crate) use sections::agent_state::{RENEWED_FILE_PREFIX, StateFile};
 pub(crate) use sections::auth::AuthSpec;
 pub(crate) use sections::authorities::Authorities;
 pub(crate) use sections::backend::{AgentSelector, Backend, ProxyVersion};
@@ -103,7 +104,9 @@ pub(crate) use sections::ingress_tls::IngressCertificate;
 pub(crate) use sections::login::LoginService;
 pub(crate) use sections::rebalance::RebalanceSettings;
 pub use sections::renewal::RenewalSettings;
-pub(crate) use sections::renewal::{CredentialFiles, DEFAULT_SIGNER, ReplacedCertificates};
+pub(crate) use sections::renewal::{
+    CredentialFiles, DEFAULT_SIGNER, Enrolled, ReplacedCertificates,
+};
 pub(crate) use sections::site::{Site, SiteScheme, TargetTlsName};
 pub(crate) use sections::tls::expired_text;
 pub use sections::transport::{TransportMode, TransportSettings, WebSocketListen};

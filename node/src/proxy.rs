@@ -52,6 +52,7 @@ mod admission;
 mod agent_changes;
 mod agent_connection;
 mod agent_dials;
+mod applicants;
 mod check;
 mod control;
 mod deny;
@@ -125,7 +126,6 @@ use self::websocket::WebSocketServer;
 use crate::config::{ProxySpec, Reloaded, TrustConfig};
 use crate::io::tasks::Tasks;
 use crate::link::connect::CLOSE_GRACE;
-use crate::link::quic::endpoint;
 use crate::link::quic::keys::EndpointKeys;
 use crate::link::trust::TrustChange;
 
@@ -258,10 +258,10 @@ impl Proxy {
         let before = self.settings.config();
         let (config, reloaded) = before.apply_reload(new);
         // Every step that can fail comes first, so that an error changes nothing.
-        let server = endpoint::server_config(
+        let server = listen::server_config(
             &self.env.endpoint_parts(&config.common, &self.keys),
-            &ALPNS,
-            self.settings.trust.clone(),
+            &self.settings,
+            &self.directory,
         )?;
         let ingresses = self.ingresses.prepare(&config)?;
         let quic = &config.common.quic;

@@ -258,6 +258,16 @@ impl UserClient {
         if identity.kind != Kind::User {
             return Err(StartError::NotAUser(identity.clone()));
         }
+        Self::start_as_any_kind(config, transport, parts, on_transport)
+    }
+
+    /// Also for an agent that requests a certificate.
+    pub(crate) fn start_as_any_kind(
+        config: UserConfig,
+        transport: TransportSettings,
+        parts: UserParts,
+        on_transport: OnTransport,
+    ) -> Result<Self, StartError> {
         if config.proxies.is_empty() {
             return Err(StartError::NoProxy);
         }

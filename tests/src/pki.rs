@@ -69,6 +69,28 @@ impl Pki {
         )?))
     }
 
+    /// Issues an enrolment certificate that is valid now.
+    ///
+    /// # Errors
+    /// If the prefix is invalid.
+    pub fn issue_enrolment(&self, prefix: &str) -> Result<Arc<Credentials>> {
+        let (validity, terms) = (Validity::days(DAYS)?, certs::Terms::default());
+        let issued = self.authority.issue_enrolment(
+            &prefix.parse()?,
+            &validity,
+            certs::KeyKind::default(),
+            &terms,
+        )?;
+        let [ca, cert, key] =
+            [self.authority.ca_pem(), &issued.cert_pem, &issued.key_pem].map(str::as_bytes);
+        Ok(Arc::new(Credentials::from_join_file(
+            Path::new("enrol.join"),
+            ca,
+            cert,
+            key,
+        )?))
+    }
+
     /// Issues a certificate with any names, as another tool could do with the authority's key. It is valid now, for
     /// clients and servers.
     ///

@@ -1,6 +1,7 @@
 //! Renewal of certificates: over long times in the simulator, with the real binary, and with invalid requests and answers.
 
 mod checks;
+mod enrolment;
 mod moves;
 mod processes;
 mod spread;

@@ -1,5 +1,10 @@
 //! `mesh certs serve` and `mesh certs renew`, and the files and reloads of real nodes that renew their certificates.
 
+mod company;
+mod enrolment;
+mod lifetimes;
+mod restricted;
+
 use std::fs;
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -29,6 +34,7 @@ struct Cluster {
     authority: Authority,
     quic: SocketAddr,
     metrics: SocketAddr,
+    admin: SocketAddr,
 }
 
 impl Cluster {
@@ -43,6 +49,7 @@ impl Cluster {
             authority,
             quic: free_port()?,
             metrics: free_port()?,
+            admin: free_port()?,
         })
     }
 
@@ -90,10 +97,24 @@ impl Cluster {
     }
 
     fn proxy(&self) -> Result<Process> {
+        self.proxy_with("")
+    }
+
+    /// Starts the proxy with these keys.
+    fn proxy_with(&self, config: &str) -> Result<Process> {
         self.bundle(Kind::Proxy, "p1", 89 * DAY)?;
-        let Self { quic, metrics, .. } = self;
+        let Self {
+            quic,
+            metrics,
+            admin,
+            ..
+        } = self;
+        fs::write(
+            self.path("p1.toml"),
+            format!("admin.listen = '{admin}'\n{config}"),
+        )?;
         self.start(
-            &format!("--join p1.join --set quic.listen={quic} --set metrics.listen={metrics}"),
+            &format!("--join p1.join --config p1.toml --set quic.listen={quic} --set metrics.listen={metrics}"),
             "proxy started",
         )
     }
@@ -105,6 +126,33 @@ impl Cluster {
             "certs serve --dir . --days 40 --join signer.join --deny denied",
             ready,
         )
+    }
+
+    /// Runs a command that must succeed, and returns its standard output.
+    fn must(&self, line: &str) -> Result<String> {
+        binary::must(self.dir.path(), &Vec::from_iter(line.split(' ')))
+    }
+
+    /// Runs a verb at the proxy's admin API.
+    fn report(&self, verb: &str) -> Result<String> {
+        self.must(&format!("{verb} --admin http://{}", self.admin))
+    }
+
+    /// Writes the file of `certs bundle ARGUMENTS`.
+    fn bundle_as(&self, file: &str, arguments: &str) -> Result {
+        let _ = fs::remove_file(self.path(file));
+        let line = format!(
+            "certs bundle {arguments} --dir . --proxy {} --output {file}",
+            self.quic
+        );
+        self.must(&line).map(drop)
+    }
+
+    /// Returns a field of `certs show --json`.
+    fn field(&self, file: &str, name: &str) -> Result<String> {
+        let shown: serde_json::Value =
+            serde_json::from_str(&self.must(&format!("certs show --json {file}"))?)?;
+        Ok(shown[0][name].as_str().unwrap_or_default().to_owned())
     }
 
     fn is_renewed(&self, file: &str) -> Result<bool> {

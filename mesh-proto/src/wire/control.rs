@@ -56,7 +56,30 @@ pub struct AgentHello {
 /// The tag in an [`AgentHello`] of a share. Its value is empty.
 const SHARE: u16 = 1;
 
+/// The tag in an [`AgentHello`] with the name of the agent's host.
+const HOST: u16 = 2;
+
+/// The longest host name, in bytes, as in Linux.
+const HOST_BYTES_MAX: usize = 64;
+
 impl AgentHello {
+    /// Adds the name of the agent's host.
+    #[must_use]
+    pub fn with_host(mut self, host: &str) -> Self {
+        ext::set(
+            &mut self.ext,
+            HOST,
+            printable_host(host.as_bytes()).as_bytes(),
+        );
+        self
+    }
+
+    /// The host name that an enrolled agent claims: at most 64 visible ASCII characters. It is not verified.
+    #[must_use]
+    pub fn host(&self) -> Option<String> {
+        ext::get(&self.ext, HOST).map(printable_host)
+    }
+
     /// Marks the agent as a share. The proxy refuses it if another process of its name is connected, and otherwise
     /// sends it [`Members::share_urls`].
     #[must_use]
@@ -70,6 +93,17 @@ impl AgentHello {
     pub fn is_share(&self) -> bool {
         self.ext.contains(&(SHARE, Vec::new()))
     }
+}
+
+fn printable_host(bytes: &[u8]) -> String {
+    let printable = |byte: &u8| {
+        if byte.is_ascii_graphic() {
+            char::from(*byte)
+        } else {
+            '?'
+        }
+    };
+    bytes.iter().take(HOST_BYTES_MAX).map(printable).collect()
 }
 
 /// One service that an agent offers.

@@ -351,6 +351,18 @@ fn hello_bytes(context: &AgentContext, services: Vec<Service>) -> Result<Vec<u8>
     if context.share.is_enabled() {
         hello = hello.for_share();
     }
+    // Its name does not identify the machine.
+    if context
+        .config()
+        .common
+        .credentials
+        .terms()
+        .enrolled_by
+        .is_some()
+        && let Ok(host) = nix::unistd::gethostname()
+    {
+        hello = hello.with_host(&host.to_string_lossy());
+    }
     bytes.extend(context.hooks.encode(&AgentFrame::Hello(hello))?);
     Ok(bytes)
 }

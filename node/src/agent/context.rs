@@ -126,7 +126,7 @@ impl AgentContext {
                 parts.node_metrics.clone(),
             ),
             signer: Signer::new(&config.renewal),
-            renewals: RenewalHistory::default(),
+            renewals: RenewalHistory::new(&config.renewal),
             outdated_files: Live::new(None),
             config: live,
             failing: Live::new(Vec::new()),

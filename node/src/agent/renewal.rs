@@ -3,15 +3,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use certs::Credentials;
+use certs::{Credentials, Renewed};
 use mesh_proto::name::NodeName;
 
+use super::applicant::SignerClient;
 use super::{AgentContext, Dialer};
 use crate::api::expiry::Lifetime;
 use crate::config::RenewalSettings;
 use crate::io::changes::Watcher;
-use crate::link::quic::TunnelStream;
-use crate::link::renewal::{self, Renewer, RenewingNode};
+use crate::link::renewal::{self, AttemptError, Renewer, RenewingNode};
 
 /// How long an attempt waits for a connection, because a certificate may be due at the start.
 const CONNECTION_WAIT: Duration = Duration::from_secs(30);
@@ -29,8 +29,6 @@ pub(super) async fn run(context: Arc<AgentContext>) {
 struct RenewingAgent(Arc<AgentContext>);
 
 impl RenewingNode for RenewingAgent {
-    type Stream = TunnelStream;
-
     fn credentials(&self) -> Arc<Credentials> {
         self.0.config().common.credentials.clone()
     }
@@ -43,15 +41,31 @@ impl RenewingNode for RenewingAgent {
         self.0.config.changes()
     }
 
-    async fn dial(&self, signer: &NodeName) -> Result<TunnelStream, String> {
+    async fn request(
+        &self,
+        signer: &NodeName,
+        current: &Arc<Credentials>,
+    ) -> Result<Renewed, AttemptError> {
+        let agent = &self.0;
+        // Proxies do not accept an expired agent as such.
+        if agent.clock.unix_time() > current.not_after() {
+            let (network, random, clock) = (
+                agent.network.clone(),
+                agent.random.clone(),
+                agent.clock.clone(),
+            );
+            let client = SignerClient::start(&agent.config(), network, random, clock)?;
+            let result = client.request(signer, false).await;
+            client.shutdown().await;
+            return result;
+        }
         let mut connections = self.0.connections.count();
         let _ =
             tokio::time::timeout(CONNECTION_WAIT, connections.wait_for(|count| *count > 0)).await;
         let dialer = Dialer::new(self.0.clone(), signer.clone().into());
-        dialer
-            .connect(renewal::target())
-            .await
-            .map_err(|error| error.to_string())
+        let stream = dialer.connect(renewal::target()).await;
+        let stream = stream.map_err(|error| AttemptError::Unreachable(error.to_string()))?;
+        renewal::renew(stream, current, &agent.clock).await
     }
 
     fn install(&self, credentials: Arc<Credentials>) -> Result<(), String> {

@@ -1,7 +1,8 @@
 //! The signer: `service:renew` of an agent that has the key of the authority.
 
+mod limits;
+
 use std::sync::Arc;
-use std::time::Duration;
 
 use axum::extract::rejection::BytesRejection;
 use axum::extract::{DefaultBodyLimit, State};
@@ -10,17 +11,16 @@ use axum::routing::post;
 use axum::{Json, Router};
 use bytes::Bytes;
 use certs::{
-    Authority, Identity, Kind, RenewalError, RenewalRequest, Signed, Validity, format_utc,
+    Applicant, Authority, Kind, RenewalError, RenewalRequest, Signed, Terms, Validity, format_utc,
 };
 use data_encoding::BASE64;
 use http::StatusCode;
 use hyper_util::rt::TokioIo;
 use hyper_util::service::TowerToHyperService;
 use mesh_proto::principal::Principal;
-use parking_lot::Mutex;
 use tokio::io::AsyncReadExt as _;
-use tokio::time::Instant;
 
+use self::limits::{Group, RateLimits};
 use super::AgentContext;
 use crate::api::admin_api::{ApiError, DenyRequest};
 use crate::config::RenewalSettings;
@@ -28,14 +28,15 @@ use crate::link::denied;
 use crate::link::quic::TunnelStream;
 use crate::link::renewal::{self, RenewBody, RenewedBody};
 
-const REQUESTS_PER_SECOND_MAX: u32 = 10;
+/// The line that ends a certificate in PEM.
+const PEM_END: &str = "-----END CERTIFICATE-----\n";
 
 #[derive(Debug)]
 pub(super) struct Signer {
     authority: Arc<Authority>,
     days: u32,
-    /// The start of the current second, and the requests in it.
-    window: Mutex<(Instant, u32)>,
+    grace_secs: u32,
+    limits: RateLimits,
 }
 
 impl Signer {
@@ -45,18 +46,9 @@ impl Signer {
         Some(Arc::new(Self {
             authority,
             days,
-            window: Mutex::new((Instant::now(), 0)),
+            grace_secs: settings.grace_secs,
+            limits: RateLimits::new(),
         }))
-    }
-
-    /// Counts a request, and returns whether the rate permits it.
-    fn admit(&self) -> bool {
-        let mut window = self.window.lock();
-        if window.0.elapsed() >= Duration::from_secs(1) {
-            *window = (Instant::now(), 0);
-        }
-        window.1 = window.1.saturating_add(1);
-        window.1 <= REQUESTS_PER_SECOND_MAX
     }
 }
 
@@ -120,22 +112,31 @@ async fn renew(
             format!("{who} has no certificate of this cluster to renew"),
         ));
     }
-    if !caller.signer.admit() {
-        let why = format!("over {REQUESTS_PER_SECOND_MAX} requests a second: try again later");
-        return Err(Refusal(StatusCode::TOO_MANY_REQUESTS, why));
-    }
+    let admitted = caller.signer.limits.admit(Group::Caller(who.clone()));
+    admitted.map_err(|why| Refusal(StatusCode::TOO_MANY_REQUESTS, why))?;
+    let action = if renewal::is_enrolment(who) {
+        "enrol"
+    } else {
+        "renew"
+    };
     let signed = body
         .map_err(|error| Refusal(error.status(), error.body_text()))
         .and_then(|body| sign(&caller, &body))
-        .inspect_err(|Refusal(_, why)| tracing::info!(target: "audit", %who, action = %"renew", why, "refused"))?;
+        .inspect_err(|Refusal(status, why)| {
+            if *status != StatusCode::TOO_MANY_REQUESTS {
+                tracing::info!(target: "audit", %who, %action, why, "refused");
+            }
+        })?;
     let inspected = certs::inspect_pem(signed.cert_pem.as_bytes()).unwrap_or_default();
     tracing::info!(
-        target: "audit", %who, action = %"renew", identity = %signed.identity,
+        target: "audit", %who, %action, identity = %signed.identity,
         serial = inspected.first().map(|leaf| leaf.serial.as_str()),
         until = %format_utc(signed.validity.not_after()), "issued a certificate"
     );
+    let mut blocks = signed.cert_pem.split_inclusive(PEM_END);
     Ok(Json(RenewedBody {
-        certificate: signed.cert_pem,
+        certificate: blocks.next().unwrap_or_default().to_owned(),
+        chain: blocks.collect(),
     }))
 }
 
@@ -152,20 +153,28 @@ fn sign(caller: &Caller, body: &[u8]) -> Result<Signed, Refusal> {
     let now = agent.clock.tls_time();
     let validity = Validity::starting(now, signer.days)
         .map_err(|error| Refusal(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?;
-    let signed = signer
-        .authority
-        .renew(&request, now, &validity, |identity, leaf| {
-            if !dials_as(identity, principal) {
-                return Err(format!(
-                    "{principal} may renew only its own certificate, not that of {identity}"
-                ));
+    let mut refused = StatusCode::FORBIDDEN;
+    let signed = signer.authority.renew_or_enrol(
+        &request,
+        now,
+        &validity,
+        signer.grace_secs,
+        |applicant, leaf| {
+            check_principal(applicant, principal)?;
+            denied::check_certificate(&agent.config(), leaf)?;
+            if let Applicant::Identity(_) = applicant {
+                let admitted = signer
+                    .limits
+                    .admit(Group::Renewals(Terms::of(leaf).enrolled_by));
+                admitted.inspect_err(|_| refused = StatusCode::TOO_MANY_REQUESTS)?;
             }
-            denied::check_certificate(&agent.config(), leaf)
-        });
+            Ok(())
+        },
+    );
     signed.map_err(|error| {
         let status = match error {
             RenewalError::Request(_) => StatusCode::BAD_REQUEST,
-            RenewalError::Refused(_) => StatusCode::FORBIDDEN,
+            RenewalError::Refused(_) => refused,
             RenewalError::Authority(_) | RenewalError::Answer(_) | _ => {
                 StatusCode::INTERNAL_SERVER_ERROR
             }
@@ -177,19 +186,33 @@ fn sign(caller: &Caller, body: &[u8]) -> Result<Signed, Refusal> {
 fn parse(body: &[u8]) -> Option<RenewalRequest> {
     let body: RenewBody = serde_json::from_slice(body).ok()?;
     let signature = BASE64.decode(body.signature.as_bytes()).ok()?;
-    Some(RenewalRequest::new(
-        body.request,
-        body.certificate,
-        signature,
-    ))
+    let mut request = RenewalRequest::new(body.request, body.certificate, signature);
+    request.is_temporary = body.temporary;
+    Some(request)
 }
 
-fn dials_as(identity: &Identity, principal: &Principal) -> bool {
-    match identity.kind {
-        Kind::Proxy => renewal::is_proxy(principal),
-        Kind::Agent => *principal == Principal::Agent(identity.name.clone()),
-        Kind::User => *principal == Principal::User(identity.name.clone()),
+/// Checks that the certificate in a request is the one with which its sender has connected.
+fn check_principal(applicant: &Applicant, principal: &Principal) -> Result<(), String> {
+    let (expected, subject) = match applicant {
+        Applicant::Enrolment(enrolment) => (
+            renewal::enrolment_principal(enrolment),
+            "an enrolment file".into(),
+        ),
+        Applicant::Identity(identity) => {
+            let expected = match identity.kind {
+                Kind::Proxy => renewal::proxy_principal(),
+                Kind::Agent => Principal::Agent(identity.name.clone()),
+                Kind::User => Principal::User(identity.name.clone()),
+            };
+            (expected, identity.to_string())
+        }
+    };
+    if *principal != expected {
+        return Err(format!(
+            "{principal} may renew only its own certificate, not that of {subject}"
+        ));
     }
+    Ok(())
 }
 
 /// Adds an entry to `tls.deny`. The proxy has checked that its user has the right `admin`.
@@ -204,22 +227,4 @@ async fn deny(
     let added = caller.agent.deny(&request.entry, "a proxy").await;
     added.map_err(|error| Refusal(error.status(), error.to_string()))?;
     Ok(StatusCode::NO_CONTENT)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test(start_paused = true)]
-    async fn ten_requests_are_admitted_each_second() {
-        let authority =
-            Authority::create("example.com".parse().unwrap(), &Validity::days(1).unwrap()).unwrap();
-        let mut settings = RenewalSettings::default();
-        settings.serve(Arc::new(authority), 1);
-        let signer = Signer::new(&settings).unwrap();
-        for expected in [10, 0, 10] {
-            assert_eq!((0..20).filter(|_| signer.admit()).count(), expected);
-            tokio::time::advance(Duration::from_millis(500)).await;
-        }
-    }
 }

@@ -37,6 +37,14 @@ impl Bound {
         let loaded = &mut settings.0.base.common_mut().credentials;
         if let Some(kept) = replaced.successor(loaded) {
             *loaded = Arc::new(kept);
+        } else if let Some(enrolment) = loaded.enrolment() {
+            // Only a start enrols, so the file must be one that the running identity could have come from.
+            let kept = running.with_authorities_of(loaded).ok();
+            let kept = kept.filter(|kept| enrolment.has_prefix_of(kept.identity()));
+            *loaded = Arc::new(kept.ok_or_else(|| ReloadError::Identity {
+                was: running.identity().clone(),
+                is: enrolment.prefix,
+            })?);
         }
         let reloaded = self.apply_reload(settings)?;
         if self.credentials().chain() != running.chain() {

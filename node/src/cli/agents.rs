@@ -213,6 +213,7 @@ fn connected_text(agents: &[&Agent]) -> String {
                 }),
             ),
             or_dash(newest.map(|connection| &connection.transport)),
+            agent.host.clone().unwrap_or_default(),
         ];
         (tone, row)
     });
@@ -230,6 +231,12 @@ fn connected_text(agents: &[&Agent]) -> String {
             "SERVICES",
             "EXPIRES",
             "TRANSPORT",
+            // An empty last column is not printed.
+            if agents.iter().any(|agent| agent.host.is_some()) {
+                "HOST (UNVERIFIED)"
+            } else {
+                ""
+            },
         ],
         rows,
     )

@@ -2,6 +2,7 @@
 
 mod bundle;
 mod deny;
+mod lifetime;
 mod renew;
 mod serve;
 mod show;
@@ -11,11 +12,13 @@ use std::path::{Path, PathBuf};
 
 use certs::{
     AUTHORITY_CERT_FILE, AUTHORITY_DAYS, AUTHORITY_KEY_FILE, Authority, AuthorityError, Csr,
-    CsrError, DAYS_MAX, Identity, Issued, KeyKind, Kind, LEAF_DAYS, Request, Validity, format_utc,
+    CsrError, DAYS_MAX, Identity, Issued, KeyKind, Kind, PREFIX_BYTES_MAX, Request, Validity,
+    format_utc,
 };
 use clap::{Args, Subcommand, ValueEnum};
 use mesh_proto::name::{Cluster, NodeName};
 
+use self::lifetime::LifetimeArgs;
 use super::print::print;
 use super::{CliError, program};
 
@@ -42,7 +45,7 @@ enum Command {
     Sign(SignArgs),
     /// Deny an identity or a certificate: adds an entry to tls.deny at every proxy.
     Deny(deny::DenyArgs),
-    /// Run the signer: an agent on the host of ca.key that renews the certificates of the cluster.
+    /// Run the signer: an agent on the host of ca.key that renews the certificates of the cluster, and enrols agents.
     Serve(serve::ServeArgs),
     /// Renew a user's certificate at the signer: replaces NAME.pem and NAME.key.
     Renew(renew::RenewArgs),
@@ -81,9 +84,8 @@ struct IssueArgs {
 struct LeafArgs {
     #[command(flatten)]
     names: AltNameArgs,
-    /// The validity of the certificate, in days; it never exceeds that of the authority.
-    #[arg(long, default_value_t = LEAF_DAYS)]
-    days: u32,
+    #[command(flatten)]
+    lifetime: LifetimeArgs,
     /// The type of the key.
     #[arg(long, value_enum, default_value_t)]
     key: KeyArg,
@@ -97,12 +99,39 @@ impl LeafArgs {
         name: NodeName,
         dir: &Path,
     ) -> Result<(Authority, Issued), CliError> {
-        let mut request = Request::new(kind, name, validity(self.days)?);
+        let (validity, terms) = self.lifetime.read()?;
+        let mut request = Request::new(kind, name, validity);
         request.dns = self.names.dns;
         request.ips = self.names.ips;
         request.key = self.key.into();
         let authority = Authority::load(dir).map_err(authority_error)?;
-        let issued = authority.issue(&request).map_err(authority_error)?;
+        let issued = authority
+            .issue_with(&request, &terms)
+            .map_err(authority_error)?;
+        Ok((authority, issued))
+    }
+
+    /// Issues an enrolment certificate with the authority in `dir`.
+    fn issue_enrolment(
+        self,
+        prefix: &NodeName,
+        dir: &Path,
+    ) -> Result<(Authority, Issued), CliError> {
+        if !self.names.dns.is_empty() || !self.names.ips.is_empty() {
+            return Err(usage(
+                "enrolled agents have no DNS names or addresses: remove --dns and --ip",
+            ));
+        }
+        if prefix.as_str().len() > PREFIX_BYTES_MAX {
+            return Err(usage(format!(
+                "the prefix \"{prefix}\" leaves no room for the random part of the names: use at most {PREFIX_BYTES_MAX} characters"
+            )));
+        }
+        let (validity, terms) = self.lifetime.read()?;
+        let authority = Authority::load(dir).map_err(authority_error)?;
+        let issued = authority
+            .issue_enrolment(prefix, &validity, self.key.into(), &terms)
+            .map_err(authority_error)?;
         Ok((authority, issued))
     }
 }
@@ -133,9 +162,8 @@ struct SignArgs {
     /// The directory of ca.pem and ca.key, and for the new file.
     #[arg(long, default_value = "certs")]
     dir: PathBuf,
-    /// The validity of the certificate, in days; it never exceeds that of the authority.
-    #[arg(long, default_value_t = LEAF_DAYS)]
-    days: u32,
+    #[command(flatten)]
+    lifetime: LifetimeArgs,
 }
 
 #[derive(Debug, Args)]
@@ -277,11 +305,11 @@ fn csr(args: &CsrArgs) -> Result<String, CliError> {
 }
 
 fn sign(args: &SignArgs) -> Result<String, CliError> {
-    let validity = validity(args.days)?;
+    let (validity, terms) = args.lifetime.read()?;
     let authority = Authority::load(&args.dir).map_err(authority_error)?;
     let request = certs::read_pem(&args.file).map_err(failed)?;
     let signed = authority
-        .sign(&request, &validity)
+        .sign_with(&request, &validity, &terms)
         .map_err(|error| CliError::Failed(format!("{}: {error}", args.file.display())))?;
     reject_authority_name(&signed.identity.name)?;
     let cert = signed.save(&args.dir).map_err(failed)?;

@@ -68,6 +68,10 @@ pub struct SourceArgs {
     /// agent.proxies.
     #[arg(long, value_name = "FILE")]
     join: Option<PathBuf>,
+    /// A directory in which an agent saves its identity: after an enrolment, or if its files are read-only. The same
+    /// as the key agent.state_dir.
+    #[arg(long, value_name = "DIR")]
+    state_dir: Option<PathBuf>,
     /// Override a key of the configuration, as in `--set quic.listen=127.0.0.1:7443`.
     #[arg(long, value_name = "KEY=VALUE", value_parser = key_and_value)]
     set: Vec<(String, String)>,
@@ -77,13 +81,17 @@ impl SourceArgs {
     /// The sources from these arguments and the environment of this process.
     #[must_use]
     pub fn sources(&self) -> Sources {
+        let state_dir = self
+            .state_dir
+            .iter()
+            .map(|path| ("agent.state_dir".into(), path.display().to_string()));
         Sources {
             role: self.role,
             file: self.config.clone(),
             join: self.join.clone(),
             allow: self.allow.clone(),
             env: variables(),
-            set: self.set.clone(),
+            set: self.set.iter().cloned().chain(state_dir).collect(),
         }
     }
 }

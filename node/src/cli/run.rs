@@ -25,7 +25,7 @@ use super::output;
 use super::reload::{self, Reloader};
 use super::supervisor::Supervisor;
 use crate::app::{self, Bound, Parts, Runtimes};
-use crate::config::{ConfigFiles, LogConfig, ReplacedCertificates, Resolved, Sources};
+use crate::config::{self, ConfigFiles, LogConfig, ReplacedCertificates, Resolved, Sources};
 use crate::io::escape;
 use crate::observe::log::{Log, LogError};
 
@@ -70,7 +70,15 @@ pub(super) fn run_node(
     );
     let mut loaded = match &read.loaded {
         Ok(loaded) => loaded.clone(),
-        Err(errors) => return Err(CliError::Usage(errors.to_string())),
+        Err(errors) => {
+            if let Some(expired) = config::load_expired(&sources) {
+                let _ = block_on(async {
+                    app::report_expiry(&expired, &Parts::current()).await;
+                    Ok(())
+                });
+            }
+            return Err(CliError::Usage(errors.to_string()));
+        }
     };
     prepare(&mut loaded)?;
     let log = init_log(loaded.settings.log())?;
@@ -90,7 +98,12 @@ pub(super) fn run_node(
             config_text: reload::text(&loaded),
             ..Parts::current()
         };
-        let mut bound = app::start(loaded.settings, parts)
+        let settings = tokio::select! {
+            biased;
+            _ = signals.next() => return Ok(()),
+            enrolled = app::enrol(loaded.settings, &parts) => enrolled.map_err(|error| CliError::Failed(error.to_string()))?,
+        };
+        let mut bound = app::start(settings, parts)
             .await
             .map_err(|error| CliError::Failed(error.to_string()))?;
         reloader.renewals = bound.renewals();

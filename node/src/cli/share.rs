@@ -75,6 +75,11 @@ pub(super) fn run(args: &ShareArgs) -> Result<(), CliError> {
     let RoleSpec::Agent(config) = loaded.settings.0.into_role() else {
         return Err(CliError::Usage("--join: use the file of an agent".into()));
     };
+    if config.common.credentials.enrolment().is_some() {
+        return Err(CliError::Usage(
+            "--join: an enrolment file has no fixed name for the share: use a file of `mesh certs bundle agent NAME`".into(),
+        ));
+    }
     let _flush = super::output::start(report_dropped)?;
     init_log(&config.common.log)?;
     for warning in &loaded.warnings {

@@ -34,6 +34,8 @@ pub(super) struct Checker<'a> {
     pub(super) now: i64,
     /// These may have expired, because the running node no longer uses them.
     pub(super) replaced: ReplacedCertificates,
+    /// Whether the node's own certificate may have expired.
+    pub(super) accepts_expired: bool,
     pub(super) loaded: LoadedFiles,
     /// Returns the default of `quic.shards` for a proxy.
     pub(super) proxy_shards: fn() -> u16,
@@ -53,6 +55,7 @@ impl<'a> Checker<'a> {
             report,
             warnings: Vec::new(),
             replaced: ReplacedCertificates::default(),
+            accepts_expired: false,
             loaded: LoadedFiles::default(),
             proxy_shards: || 1,
             now,
@@ -210,6 +213,11 @@ impl<'a> Checker<'a> {
     /// Resolves a path that was written at `key`.
     pub(super) fn resolve(&self, key: &str, text: &str) -> PathBuf {
         self.origins.resolve(key, text)
+    }
+
+    /// Records an absent file, so that a running node notices its creation.
+    pub(super) fn watch(&mut self, path: &Path) {
+        self.report.files.insert(path.to_owned());
     }
 
     /// Reads the text file that `key` names.

@@ -6,15 +6,18 @@ use std::path::PathBuf;
 use std::time::UNIX_EPOCH;
 
 use certs::{
-    BACKDATED_SECS, Credentials, Identity, IdentityError, Inspection, Kind, Subject, format_utc,
+    BACKDATED_SECS, Credentials, Enrolment, Identity, IdentityError, Inspection, Kind, Subject,
+    Terms, format_utc,
 };
 use data_encoding::HEXLOWER_PERMISSIVE;
 use mesh_proto::name::{Cluster, InvalidName, NodeName};
+use rustls_pki_types::CertificateDer;
 
 const IDENTITY_FORMS: &str = "write agent:NAME, user:NAME or proxy:NAME, or a whole identity as in \"spiffe://example.com/agent/a1\"";
 const TIME_FORM: &str = "write an identity alone, or with a time in UTC as in \"agent:a1 issued-before 2026-12-20T10:00:00Z\"";
 const SERIAL_FORM: &str =
     "write the number that `mesh certs show` prints, as in \"serial 4f:0a:9c\"";
+const ENROLLED_FORM: &str = "write the serial number that `mesh certs show` prints for the enrolment file, as in \"enrolled-by 4f:0a:9c\"";
 
 /// RFC 5280, section 4.1.2.2, permits 20 bytes; DER may add one for the sign.
 const SERIAL_BYTES_MAX: usize = 21;
@@ -34,6 +37,8 @@ pub(crate) enum DenyEntry {
     IssuedBefore(Identity, i64),
     /// One certificate, by its serial number without leading zeros.
     Serial(Vec<u8>),
+    /// An enrolment file, by the same kind of number, and every agent that came from it.
+    EnrolledBy(Vec<u8>),
 }
 
 impl DenyEntry {
@@ -43,6 +48,10 @@ impl DenyEntry {
         let entry = match words[..] {
             ["serial", number] => serial(number).map(Self::Serial).ok_or(SERIAL_FORM.into()),
             ["serial", ..] => Err(SERIAL_FORM.into()),
+            ["enrolled-by", number] => serial(number)
+                .map(Self::EnrolledBy)
+                .ok_or(ENROLLED_FORM.into()),
+            ["enrolled-by", ..] => Err(ENROLLED_FORM.into()),
             [who] => identity(who, own).map(Self::Identity),
             [who, "issued-before", time] => identity(who, own)
                 .and_then(|who| Ok(Self::IssuedBefore(who, unix_time(time).ok_or(TIME_FORM)?))),
@@ -64,7 +73,7 @@ impl DenyList {
     pub(crate) fn identities(&self) -> impl Iterator<Item = &Identity> {
         self.entries.iter().filter_map(|entry| match entry {
             DenyEntry::Identity(who) => Some(who),
-            DenyEntry::IssuedBefore(..) | DenyEntry::Serial(_) => None,
+            DenyEntry::IssuedBefore(..) | DenyEntry::Serial(_) | DenyEntry::EnrolledBy(_) => None,
         })
     }
 
@@ -75,9 +84,23 @@ impl DenyList {
 
     /// Whether any entry covers these credentials.
     pub(crate) fn denies(&self, credentials: &Credentials) -> bool {
-        let leaf = credentials.chain().first().map(Inspection::from_der);
-        self.has_identity(credentials.identity())
-            || matches!(leaf, Some(Ok(leaf)) if self.covers(&leaf))
+        credentials.chain().first().is_some_and(|leaf| {
+            self.covers_enrolment(leaf)
+                || Inspection::from_der(leaf).is_ok_and(|leaf| {
+                    self.covers(&leaf)
+                        || matches!(&leaf.subject, Subject::Identity(who) if self.has_identity(who))
+                })
+        })
+    }
+
+    /// Whether an `enrolled-by` entry covers the certificate.
+    pub(crate) fn covers_enrolment(&self, certificate: &CertificateDer<'_>) -> bool {
+        let own = Enrolment::of(certificate).map(|enrolment| enrolment.serial);
+        own.or_else(|| Terms::of(certificate).enrolled_by)
+            .is_some_and(|serial| {
+                self.entries
+                    .contains(&DenyEntry::EnrolledBy(without_leading_zeros(serial)))
+            })
     }
 
     /// Whether a `serial` or `issued-before` entry covers the certificate.
@@ -124,7 +147,11 @@ fn serial(text: &str) -> Option<Vec<u8>> {
         .ok()?;
     (1..=SERIAL_BYTES_MAX)
         .contains(&bytes.len())
-        .then(|| bytes.into_iter().skip_while(|byte| *byte == 0).collect())
+        .then(|| without_leading_zeros(bytes))
+}
+
+fn without_leading_zeros(number: Vec<u8>) -> Vec<u8> {
+    number.into_iter().skip_while(|byte| *byte == 0).collect()
 }
 
 /// Accepts only the form of [`format_utc`], because certificates have no fractions of a second.
@@ -176,6 +203,8 @@ mod tests {
             "agent:a1 issued-after 2026-12-20T10:00:00Z",
             "serial",
             "serial :",
+            "enrolled-by",
+            "enrolled-by staging-web",
             "serial 4f:0",
             "serial 4f:0a:…",
             "serial 4f 0a",

@@ -105,8 +105,19 @@ pub(crate) fn load_from(
     files: &ConfigFiles,
     replaced: ReplacedCertificates,
 ) -> Result<Resolved, ConfigErrors> {
-    let shards = || DefaultShards::of_host().count;
-    load_layers(sources, files, unix_time(), replaced, shards)
+    load_layers(sources, files, unix_time(), |check| {
+        check.replaced = replaced;
+        check.proxy_shards = || DefaultShards::of_host().count;
+    })
+}
+
+/// Returns the settings of a config whose only error is that the node's certificate has expired.
+pub(crate) fn load_expired(sources: &Sources) -> Option<Settings> {
+    let now = unix_time();
+    let loaded = load_layers(sources, &ConfigFiles::Disk, now, |check| {
+        check.accepts_expired = true;
+    });
+    Some(loaded.ok()?.settings).filter(|settings| now > settings.credentials().not_after())
 }
 
 fn unix_time() -> i64 {
@@ -118,21 +129,14 @@ fn unix_time() -> i64 {
 
 /// As [`resolve`], with the current time in Unix seconds.
 pub(super) fn load_at(sources: &Sources, now: i64) -> Result<Resolved, ConfigErrors> {
-    load_layers(
-        sources,
-        &ConfigFiles::Disk,
-        now,
-        ReplacedCertificates::default(),
-        || 1,
-    )
+    load_layers(sources, &ConfigFiles::Disk, now, |_| {})
 }
 
 fn load_layers(
     sources: &Sources,
     files: &ConfigFiles,
     now: i64,
-    replaced: ReplacedCertificates,
-    proxy_shards: fn() -> u16,
+    prepare: impl FnOnce(&mut Checker<'_>),
 ) -> Result<Resolved, ConfigErrors> {
     let mut layers = Layers::default();
     let main = sources.file.as_deref();
@@ -157,8 +161,7 @@ fn load_layers(
     let (values, origins, mut report) = layers.merge();
 
     let mut check = Checker::new(values, &origins, &mut report, now);
-    check.replaced = replaced;
-    check.proxy_shards = proxy_shards;
+    prepare(&mut check);
     let mut spec = sections::read(&mut check);
     let ignored_variable = spec
         .as_mut()

@@ -4,6 +4,7 @@
 pub(super) mod acme;
 pub(super) mod admin;
 pub(super) mod agent;
+pub(super) mod agent_state;
 pub(super) mod auth;
 pub(super) mod authorities;
 pub(super) mod backend;
@@ -13,6 +14,7 @@ mod denied;
 mod grant;
 pub(super) mod header_edits;
 pub(super) mod health;
+mod identity;
 pub(super) mod ingress;
 pub(super) mod ingress_kind;
 pub(super) mod ingress_spec;
@@ -166,17 +168,14 @@ section! {
 
 /// Reads all sections. The result is valid only if no error was reported.
 pub(super) fn read(check: &mut Checker<'_>) -> Option<NodeSpec<NodeConfig>> {
-    // The join file comes first, because it sets the role and other keys.
-    let join_file = RootSection::join().read(check, "").flatten();
-    let joined = join_file.map(|path| join::load(check, path));
+    // The identity comes first, because a join file sets the role and other keys.
+    let mut spec = NodeSpec::new(());
+    let loaded = identity::load(check, &mut spec.renewal);
     let role = RootSection::role().read(check, "");
-    let loaded = joined.unwrap_or_else(|| tls::load(check));
-    let files = loaded.as_ref().map(|loaded| loaded.files.clone());
     let credentials = loaded.and_then(|loaded| loaded.for_role(check, role));
     let quic = RootSection::quic().read(check, "")?;
     let transport = TransportSettings::from_section(&quic);
     let quic = quic.validate(check, role);
-    let mut spec = NodeSpec::new(());
     let common = read_common(check, credentials.clone(), quic, &mut spec);
 
     let mut config = None;
@@ -210,7 +209,6 @@ pub(super) fn read(check: &mut Checker<'_>) -> Option<NodeSpec<NodeConfig>> {
     spec.transport = transport;
     spec.reload_on = RootSection::reload_on().read(check, "").unwrap_or_default();
     spec.renewal.signer = TlsSection::renew().read(check, "tls")?;
-    spec.renewal.files = files;
     role.and(config).map(|config| spec.with_base(config))
 }
 
@@ -227,11 +225,12 @@ fn should_read(check: &mut Checker<'_>, owner: Role, role: Option<Role>) -> bool
         if role != owner && check.is_set(section.name) {
             let header = section.header();
             let what = format!("{header} is for role {owner}, and this node's role is {role}");
-            check.error(
-                section.name,
-                what,
-                "remove the section, or correct the role",
-            );
+            let remedy = if section.name == "agent" && check.is_set(agent_state::KEY) {
+                "a proxy has the key proxy.state_dir in place of --state-dir; or correct the role"
+            } else {
+                "remove the section, or correct the role"
+            };
+            check.error(section.name, what, remedy);
         }
     }
     role == owner

@@ -113,6 +113,12 @@ impl Settings {
         self
     }
 
+    /// Lets a signer renew agents for this long after their expiry. Reloads do not change this.
+    pub fn set_renewal_grace(&mut self, grace: std::time::Duration) -> &mut Self {
+        self.0.renewal.set_grace(grace);
+        self
+    }
+
     /// Replaces all settings of the renewal. With the default, renewed certificates are not saved to the files of a
     /// loaded config.
     pub fn set_renewal(&mut self, renewal: RenewalSettings) -> &mut Self {

@@ -200,6 +200,20 @@ pub(super) fn path() -> Setting<PathBuf> {
     })
 }
 
+/// The path of a directory.
+pub(super) fn directory() -> Setting<PathBuf> {
+    path().and_then(|check, key, path| {
+        if check.written(key)? == "" {
+            return check.reject(
+                key,
+                "is empty",
+                "write the path of a directory, or remove it",
+            );
+        }
+        Some(path)
+    })
+}
+
 /// An address to listen on.
 pub(super) fn listen_address() -> Setting<SocketAddr> {
     string("listen address", parse_listen_address).shown(SocketAddr::to_string)

@@ -40,6 +40,12 @@ pub(crate) fn check_certificate(
     if spec.deny.entries.is_empty() {
         return Ok(());
     }
+    if spec.deny.covers_enrolment(certificate) {
+        return Err(format!(
+            "this enrolment file and its agents are denied by {} (tls.deny in its config): use a new file of `mesh certs bundle enrol`, and empty the agent's state directory",
+            spec.common().name
+        ));
+    }
     let certificate = Inspection::from_der(certificate).map_err(|error| error.to_string())?;
     let mut owner = String::new();
     if let Subject::Identity(who) = &certificate.subject {

@@ -13,19 +13,22 @@ mod task;
 use std::sync::Arc;
 use std::time::Duration;
 
-use certs::{BACKDATED_SECS, Credentials};
+use certs::{BACKDATED_SECS, Credentials, Enrolment};
 use mesh_proto::principal::Principal;
 use mesh_proto::renewal::Schedule;
 use mesh_proto::target::Target;
 use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::client::{post, renew};
-pub(crate) use self::files::save;
+pub(crate) use self::client::{AttemptError, post, renew, request_certificate};
+pub(crate) use self::files::{prepare_state, save};
 pub(crate) use self::task::{Renewer, RenewingNode};
-use crate::config::ReplacedCertificates;
+use crate::config::{RenewalSettings, ReplacedCertificates};
 
 const SERVICE: &str = "renew";
+
+/// Precedes the serial number. No address of an ingress begins like this.
+const ENROLMENT_PRINCIPAL: &str = "enrol-";
 
 pub(crate) const PATH: &str = "/renew";
 
@@ -41,11 +44,16 @@ pub(crate) struct RenewBody {
     pub(crate) request: String,
     pub(crate) certificate: String,
     pub(crate) signature: String,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) temporary: bool,
 }
 
 #[derive(Serialize, Deserialize)]
 pub(crate) struct RenewedBody {
     pub(crate) certificate: String,
+    /// The intermediates. Earlier versions reject them in `certificate`.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub(crate) chain: String,
 }
 
 /// The past renewals of a node. A renewal or a reload holds the lock while it replaces the credentials.
@@ -53,6 +61,15 @@ pub(crate) struct RenewedBody {
 pub(crate) struct RenewalHistory(Arc<Mutex<ReplacedCertificates>>);
 
 impl RenewalHistory {
+    /// Begins with the enrolment of this start, if there was one.
+    pub(crate) fn new(settings: &RenewalSettings) -> Self {
+        let replaced = settings
+            .enrolled
+            .as_ref()
+            .map(|enrolled| enrolled.replaced.clone());
+        Self(Arc::new(Mutex::new(replaced.unwrap_or_default())))
+    }
+
     pub(crate) fn lock(&self) -> MutexGuard<'_, ReplacedCertificates> {
         self.0.lock()
     }
@@ -77,9 +94,23 @@ pub(crate) fn is_proxy(principal: &Principal) -> bool {
     *principal == proxy_principal()
 }
 
-/// Whether this is an agent, a user or a proxy of this cluster.
+/// The principal with which the holders of an enrolment file dial the signer.
+pub(crate) fn enrolment_principal(enrolment: &Enrolment) -> Principal {
+    Principal::Ingress(format!(
+        "{ENROLMENT_PRINCIPAL}{}",
+        data_encoding::HEXLOWER.encode(&enrolment.serial)
+    ))
+}
+
+pub(crate) fn is_enrolment(principal: &Principal) -> bool {
+    matches!(principal, Principal::Ingress(name) if name.starts_with(ENROLMENT_PRINCIPAL))
+}
+
+/// Whether this is an agent, a user, a proxy or an enrolling machine of this cluster.
 pub(crate) fn has_certificate(principal: &Principal) -> bool {
-    matches!(principal, Principal::Agent(_) | Principal::User(_)) || is_proxy(principal)
+    matches!(principal, Principal::Agent(_) | Principal::User(_))
+        || is_proxy(principal)
+        || is_enrolment(principal)
 }
 
 /// When the renewal of a certificate is due, in Unix seconds.

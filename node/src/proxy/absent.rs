@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use certs::Enrolment;
 use mesh_proto::name::{AgentName, NodeName};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
@@ -28,6 +29,8 @@ pub(super) enum DisconnectCause {
     AtPeer,
     /// The peer that held it has left or is down.
     WithPeer,
+    /// It has tried to connect with a certificate that expired at this time, in Unix seconds.
+    Expired(i64),
 }
 
 impl DisconnectCause {
@@ -37,6 +40,7 @@ impl DisconnectCause {
             Self::Connection(reason) => reason.as_str(),
             Self::AtPeer => "at_peer",
             Self::WithPeer => "with_peer",
+            Self::Expired(_) => "expired",
         }
     }
 }
@@ -77,6 +81,10 @@ struct Disconnects {
 
 impl Disconnects {
     fn insert(&mut self, agent: NodeName, end: Disconnect) {
+        // It never returns, and would displace agents that may.
+        if Enrolment::is_temporary(&agent) {
+            return;
+        }
         self.remove(&agent);
         if self.by_agent.len() >= DISCONNECTS_MAX
             && let Some((_, oldest)) = self.by_number.pop_first()
@@ -170,6 +178,33 @@ impl AbsentAgents {
             };
             disconnects.insert(agent, end);
         }
+    }
+
+    /// Records an attempt to connect with an expired certificate. Returns `true` unless the previous record was one, too.
+    pub(super) fn expired(&self, agent: &NodeName, own: &NodeName, not_after: i64) -> bool {
+        let cause = DisconnectCause::Expired(not_after);
+        let mut disconnects = self.disconnects();
+        let was_known = disconnects
+            .by_agent
+            .get(agent)
+            .is_some_and(|(_, end)| end.cause == cause);
+        let end = Disconnect {
+            at: Instant::now(),
+            cause,
+            proxy: own.clone(),
+            connection: None,
+        };
+        disconnects.insert(agent.clone(), end);
+        !was_known && disconnects.by_agent.contains_key(agent)
+    }
+
+    /// The agents whose last record is an attempt with an expired certificate, at most `age` ago.
+    pub(super) fn recently_expired(&self, age: Duration) -> Vec<NodeName> {
+        let disconnects = self.disconnects();
+        let recent = disconnects.by_agent.iter().filter(|(_, (_, end))| {
+            matches!(end.cause, DisconnectCause::Expired(_)) && end.at.elapsed() <= age
+        });
+        recent.map(|(agent, _)| agent.clone()).collect()
     }
 
     /// Forgets the last disconnect of an agent. Returns `false` if none was remembered.

@@ -13,6 +13,7 @@ use tracing::field::{Empty, display};
 use tracing::{Instrument as _, Span};
 
 use super::admission::Admission;
+use super::applicants::Applicant;
 use super::control::AgentServer;
 use super::lifecycle::Lifecycle;
 use super::metrics::{HandshakeRefusal, ProxyMetrics};
@@ -48,7 +49,13 @@ pub(super) struct QuicAcceptor {
 pub(super) struct AuthenticatedClient {
     pub(super) connection: Connection,
     purpose: Purpose,
-    identity: Identity,
+    holder: CertificateHolder,
+}
+
+enum CertificateHolder {
+    Identity(Identity),
+    /// Boxed, because it is rare.
+    Applicant(Box<Applicant>),
 }
 
 impl QuicAcceptor {
@@ -141,8 +148,12 @@ impl QuicAcceptor {
             }
         };
         let own = &self.settings.cluster;
-        let identity = match identity::client(&connection, purpose, own) {
-            Ok(identity) => identity,
+        let holder = match Applicant::of(&connection, own, self.agents.env.clock.unix_time()) {
+            Some(applicant) => Ok(CertificateHolder::Applicant(Box::new(applicant))),
+            None => identity::client(&connection, purpose, own).map(CertificateHolder::Identity),
+        };
+        let holder = match holder {
+            Ok(holder) => holder,
             Err(error) => {
                 self.metrics.refused(HandshakeRefusal::WrongKind);
                 tracing::warn!(
@@ -160,7 +171,7 @@ impl QuicAcceptor {
             self.metrics.refused(HandshakeRefusal::Denied);
             tracing::warn!(%remote, reason = HandshakeRefusal::Denied.as_str(), why, "refused a connection");
             // Boxed, so that accepted connections do not hold its memory.
-            let ending = Box::pin(self.end_predecessors(&connection, purpose, &identity));
+            let ending = Box::pin(self.end_predecessors(&connection, purpose, &holder));
             // Dropped after the close, so that the client receives the reason before the end of the stream.
             let _control = tokio::time::timeout(timeout, ending).await;
             connection.close(CloseCode::Untrusted.code().into(), why.as_bytes());
@@ -169,7 +180,7 @@ impl QuicAcceptor {
         Some(AuthenticatedClient {
             connection,
             purpose,
-            identity,
+            holder,
         })
     }
 
@@ -179,8 +190,11 @@ impl QuicAcceptor {
         &self,
         denied: &Connection,
         purpose: Purpose,
-        identity: &Identity,
+        holder: &CertificateHolder,
     ) -> Option<(SendStream, RecvStream)> {
+        let CertificateHolder::Identity(identity) = holder else {
+            return None;
+        };
         let (connections, links) = (&self.agents.directory.connections, &self.peers.links);
         let agent = self.agents.name_of(identity);
         let is_connected = match purpose {
@@ -218,10 +232,16 @@ impl QuicAcceptor {
         let AuthenticatedClient {
             connection,
             purpose,
-            identity,
+            holder,
         } = client;
         let (remote, own) = (connection.remote_address(), &self.settings.cluster);
         let _counted = self.node_metrics.count_connection(&connection);
+        let identity = match holder {
+            CertificateHolder::Identity(identity) => identity,
+            CertificateHolder::Applicant(applicant) => {
+                return Box::pin(self.serve_applicant(&connection, purpose, &applicant)).await;
+            }
+        };
         let span = Span::current();
         if identity.cluster != *own {
             span.record("cluster", display(&identity.cluster));

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::num::NonZeroU32;
 use std::sync::Arc;
 
-use certs::Identity;
+use certs::{Enrolment, Identity};
 use governor::{Quota, RateLimiter};
 use mesh_proto::name::Cluster;
 use parking_lot::{Mutex, MutexGuard};
@@ -12,6 +12,9 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
 use crate::config::QuicConfig;
+
+/// The holders of one enrolment file get at most this fraction of `quic.connections_max`: one eighth.
+const ENROLLING_SHARE: usize = 8;
 
 /// The rate limiter uses tokio's clock, so that it also runs in virtual time.
 #[derive(Debug, Clone, Default)]
@@ -103,9 +106,19 @@ impl Admission {
         } else {
             format!("cluster:{}", identity.cluster)
         };
+        self.count(key, self.per_identity_max)
+    }
+
+    /// Like [`Self::enter`], for the machines that share an enrolment file.
+    pub(super) fn enter_enrolling(&self, enrolment: &Enrolment) -> Option<IdentitySlot<'_>> {
+        let key = format!("enrol:{:x?}", enrolment.serial);
+        self.count(key, self.connections_max.div_ceil(ENROLLING_SHARE))
+    }
+
+    fn count(&self, key: String, limit: usize) -> Option<IdentitySlot<'_>> {
         let mut by_identity = self.by_identity();
         let connections = by_identity.entry(key.clone()).or_default();
-        if *connections >= self.per_identity_max {
+        if *connections >= limit {
             return None;
         }
         *connections += 1;

@@ -36,6 +36,8 @@ pub struct AgentConnection {
     pub remote: SocketAddr,
     /// When its hello arrived.
     pub since: Instant,
+    /// The host name that an enrolled agent claims.
+    pub(super) host: Option<Box<str>>,
     pub(super) quic: TrackedConnection,
     services: Mutex<Vec<Service>>,
     /// The services that fail their health checks.
@@ -186,6 +188,7 @@ pub(super) struct NewAgentConnection {
     pub(super) proxy: Option<NodeName>,
     pub(super) instance: [u8; 16],
     pub(super) version: String,
+    pub(super) host: Option<String>,
     pub(super) services: Vec<Service>,
     pub(super) quic: crate::link::quic::Connection,
 }
@@ -222,6 +225,7 @@ impl AgentConnections {
             proxy: new.proxy,
             instance: new.instance,
             version: new.version,
+            host: new.host.map(Into::into),
             remote: new.quic.remote_address(),
             since: Instant::now(),
             certificate_lifetime: Mutex::new(identity::inspect(&new.quic).map(|leaf| Lifetime {

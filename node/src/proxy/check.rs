@@ -4,10 +4,11 @@
 use std::time::Duration;
 
 use mesh_proto::close::CloseCode;
-use mesh_proto::wire::{Answer, Opened, WireError};
+use mesh_proto::wire::{Answer, Open, Opened, WireError};
 
 use super::environment::Environment;
 use crate::link::quic::Connection;
+use crate::link::quic::frames::FrameReader;
 
 /// The longest duration of such a connection: path MTU discovery takes some seconds.
 const DURATION_MAX: Duration = Duration::from_secs(15);
@@ -16,6 +17,26 @@ const DURATION_MAX: Duration = Duration::from_secs(15);
 pub(super) fn answer(env: &Environment) -> Result<Vec<u8>, WireError> {
     let opened = Opened::with_clock(env.clock.unix_millis());
     env.hooks.encode(&Answer::Opened(opened))
+}
+
+/// Serves a client that may do nothing else. Returns `false` if it does not request a check within `timeout`.
+pub(super) async fn serve_if_requested(
+    env: &Environment,
+    connection: &Connection,
+    timeout: Duration,
+) -> bool {
+    let answered = async {
+        let (mut send, mut recv) = connection.accept_bi().await.ok()?;
+        let open = FrameReader::default().next(&mut recv).await;
+        matches!(open, Ok(Open::Control(open)) if open.is_check_only()).then_some(())?;
+        send.write_all(&answer(env).ok()?).await.ok()?;
+        Some((send, recv))
+    };
+    let Ok(Some(_stream)) = tokio::time::timeout(timeout, answered).await else {
+        return false;
+    };
+    keep_open(connection).await;
+    true
 }
 
 /// Keeps the connection open until the other side closes it, but at most [`DURATION_MAX`].

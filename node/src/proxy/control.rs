@@ -175,6 +175,7 @@ impl AgentServer {
             proxy: agent.is_cluster().then(|| identity.name.clone()),
             instance,
             version,
+            host: hello.host(),
             services,
             quic: quic.clone(),
         });

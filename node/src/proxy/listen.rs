@@ -1,15 +1,19 @@
 //! Binds the UDP endpoints of a proxy.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 
 use tokio::runtime::Handle;
 
+use super::applicants::ExpiryRecorder;
+use super::directory::AgentDirectory;
 use super::environment::Environment;
 use super::settings::ProxySettings;
 use super::{ALPNS, StartError};
 use crate::config::WebSocketListen;
 use crate::link::quic::Endpoint;
-use crate::link::quic::endpoint::{self, EndpointError, Shard};
+use crate::link::quic::driver::ServerConfigs;
+use crate::link::quic::endpoint::{self, EndpointError, EndpointParts, Shard};
 use crate::link::quic::keys::EndpointKeys;
 use crate::observe::metrics::gauge_value;
 
@@ -18,6 +22,7 @@ pub(super) fn listen(
     env: &Environment,
     settings: &ProxySettings,
     keys: &EndpointKeys,
+    server: &ServerConfigs,
     shards: &[Handle],
 ) -> Result<(SocketAddr, Vec<Endpoint>), StartError> {
     const ATTEMPTS_MAX: usize = 16;
@@ -28,12 +33,12 @@ pub(super) fn listen(
             .listen(address)
             .is_err_and(|error| error.kind() == std::io::ErrorKind::AddrInUse)
     };
-    let mut bound = bind_shards(env, settings, keys, shards)?;
+    let mut bound = bind_shards(env, settings, keys, server, shards)?;
     for _ in 1..ATTEMPTS_MAX {
         if !needs_both || !is_in_use(bound.0) {
             break;
         }
-        bound = bind_shards(env, settings, keys, shards)?;
+        bound = bind_shards(env, settings, keys, server, shards)?;
     }
     Ok(bound)
 }
@@ -43,6 +48,7 @@ fn bind_shards(
     env: &Environment,
     settings: &ProxySettings,
     keys: &EndpointKeys,
+    server: &ServerConfigs,
     shards: &[Handle],
 ) -> Result<(SocketAddr, Vec<Endpoint>), StartError> {
     let mut endpoints = Vec::new();
@@ -62,11 +68,10 @@ fn bind_shards(
         // The socket and driver of an endpoint stay on the runtime on which they are created.
         let bound = {
             let _entered = shard.enter();
-            endpoint::listen(
+            endpoint::listen_with(
                 &env.endpoint_parts(&config.common, keys),
+                server.clone(),
                 address,
-                &ALPNS,
-                settings.trust.clone(),
                 Shard { number, of },
             )?
         };
@@ -80,4 +85,20 @@ fn bind_shards(
         endpoints.push(bound.endpoint);
     }
     Ok((address, endpoints))
+}
+
+/// Returns the configuration for new connections of nodes and users.
+pub(super) fn server_config(
+    parts: &EndpointParts<'_>,
+    settings: &Arc<ProxySettings>,
+    directory: &Arc<AgentDirectory>,
+) -> Result<ServerConfigs, EndpointError> {
+    let expired = Arc::new(ExpiryRecorder {
+        settings: settings.clone(),
+        directory: directory.clone(),
+    });
+    let (trust, time) = (settings.trust.clone(), parts.clock.provider());
+    let tls =
+        certs::proxy_server_config_admitting(parts.credentials, trust, expired, &ALPNS, time)?;
+    endpoint::server_config_with(parts, tls)
 }

@@ -2,19 +2,20 @@
 
 use std::sync::Arc;
 
-use certs::Credentials;
+use certs::{Credentials, Renewed};
 use mesh_proto::name::NodeName;
 
+use super::directory::AgentDirectory;
 use super::environment::Environment;
 use super::router::Router;
 use super::websocket::WebSocketServer;
-use super::{ALPNS, Proxy, ProxySettings, Stream};
+use super::{Proxy, ProxySettings, listen};
 use crate::config::RenewalSettings;
 use crate::io::changes::Watcher;
 use crate::link::connect::{Fingerprint, fingerprint};
+use crate::link::quic::Endpoint;
 use crate::link::quic::keys::EndpointKeys;
-use crate::link::quic::{Endpoint, endpoint};
-use crate::link::renewal::{Renewer, RenewingNode};
+use crate::link::renewal::{self, AttemptError, Renewer, RenewingNode};
 
 impl Proxy {
     pub(super) fn spawn_renewal(&mut self) {
@@ -25,6 +26,7 @@ impl Proxy {
             node: RenewingProxy {
                 env: self.env.clone(),
                 settings: self.settings.clone(),
+                directory: self.directory.clone(),
                 router: self.router.clone(),
                 keys: self.keys.clone(),
                 endpoints: self.endpoints.clone(),
@@ -46,6 +48,7 @@ impl ProxySettings {
 struct RenewingProxy {
     env: Arc<Environment>,
     settings: Arc<ProxySettings>,
+    directory: Arc<AgentDirectory>,
     router: Arc<Router>,
     keys: EndpointKeys,
     endpoints: Vec<Endpoint>,
@@ -53,8 +56,6 @@ struct RenewingProxy {
 }
 
 impl RenewingNode for RenewingProxy {
-    type Stream = Stream;
-
     fn credentials(&self) -> Arc<Credentials> {
         self.settings.config().common.credentials.clone()
     }
@@ -67,18 +68,21 @@ impl RenewingNode for RenewingProxy {
         self.settings.changes()
     }
 
-    async fn dial(&self, signer: &NodeName) -> Result<Stream, String> {
-        self.router
-            .dial_signer(signer)
-            .await
-            .map_err(|error| error.to_string())
+    async fn request(
+        &self,
+        signer: &NodeName,
+        current: &Arc<Credentials>,
+    ) -> Result<Renewed, AttemptError> {
+        let stream = self.router.dial_signer(signer).await;
+        let stream = stream.map_err(|error| AttemptError::Unreachable(error.to_string()))?;
+        renewal::renew(stream, current, &self.env.clock).await
     }
 
     fn install(&self, credentials: Arc<Credentials>) -> Result<(), String> {
         let mut common = self.settings.config().common.clone();
         common.credentials = credentials;
         let parts = self.env.endpoint_parts(&common, &self.keys);
-        let server = endpoint::server_config(&parts, &ALPNS, self.settings.trust.clone())
+        let server = listen::server_config(&parts, &self.settings, &self.directory)
             .map_err(|error| error.to_string())?;
         for endpoint in &self.endpoints {
             endpoint.set_server_config(Some(server.clone()));

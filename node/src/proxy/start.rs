@@ -21,7 +21,7 @@ use super::isolation::IsolationMonitor;
 use super::join::JoinMonitor;
 use super::lifecycle::Lifecycle;
 use super::links::PeerLinks;
-use super::listen::listen;
+use super::listen::{listen, server_config};
 use super::mesh::{self, GossipDriver, Mesh};
 use super::metrics::ProxyMetrics;
 use super::peers::Peers;
@@ -31,7 +31,7 @@ use super::trusted::{enforce_denials, enforce_trust};
 use super::tunnels::{Resources, TunnelContext, Tunnels};
 use super::users::UserServer;
 use super::websocket::WebSocketServer;
-use super::{ALPNS, Observer, Proxy, epoch};
+use super::{Observer, Proxy, epoch};
 use crate::agent::metrics::AgentMetrics;
 use crate::agent::tunnel::PoolParts;
 use crate::config::{ProxyConfig, ProxySpec, Role, RoleSpec, RoleStartError, Settings};
@@ -41,7 +41,7 @@ use crate::io::net::{Network, SystemNetwork};
 use crate::io::tasks::Tasks;
 use crate::link::connect::Transports;
 use crate::link::hooks::Hooks;
-use crate::link::quic::endpoint::{self, EndpointError};
+use crate::link::quic::endpoint::EndpointError;
 use crate::link::quic::keys::EndpointKeys;
 use crate::link::quic::state_dir::{StateDir, StateError};
 use crate::observe::metrics::{MetricsError, NodeMetrics, shards};
@@ -175,7 +175,12 @@ impl Proxy {
             links.clone(),
         ));
 
-        let (quic_addr, endpoints) = listen(&env, &settings, &keys, &parts.shards)?;
+        let server = server_config(
+            &env.endpoint_parts(&config.common, &keys),
+            &settings,
+            &directory,
+        )?;
+        let (quic_addr, endpoints) = listen(&env, &settings, &keys, &server, &parts.shards)?;
         mesh.update_own(|own| {
             own.addresses = advertised(&config.common.quic.advertise, quic_addr);
         })?;
@@ -185,11 +190,6 @@ impl Proxy {
             .cloned()
             .unwrap_or_else(Handle::current);
         let admission = Arc::new(Admission::new(&config.common.quic));
-        let server = endpoint::server_config(
-            &env.endpoint_parts(&config.common, &keys),
-            &ALPNS,
-            settings.trust.clone(),
-        )?;
         let (websocket, from_ingress) = WebSocketServer::new(
             env.clone(),
             settings.clone(),

@@ -5,6 +5,7 @@ use std::pin::pin;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use certs::Kind;
 use mesh_proto::backoff::Backoff;
 use mesh_proto::close::CloseCode;
 use mesh_proto::transport_selection::PacketTransport;
@@ -266,11 +267,18 @@ impl Reconnector {
 
     /// Checks that the client's certificate is still valid, because no attempt can succeed after it has expired.
     fn check_time(&self) -> Result<(), String> {
-        match self.context.clock.provider().current_time() {
-            Some(now) => self
-                .context
-                .credentials
-                .now()
+        let credentials = self.context.credentials.now();
+        // The proxy decides about an expired agent, and lists it.
+        let is_checked =
+            credentials.identity().kind == Kind::User || credentials.enrolment().is_some();
+        match self
+            .context
+            .clock
+            .provider()
+            .current_time()
+            .filter(|_| is_checked)
+        {
+            Some(now) => credentials
                 .check_time(now)
                 .map_err(|error| error.to_string()),
             None => Ok(()),

@@ -1,5 +1,6 @@
 //! The simulated world of a scenario: a network with its nodes.
 
+mod enrolment;
 mod plans;
 mod time;
 mod traffic;
@@ -277,6 +278,19 @@ impl World {
         settings: Settings,
         hooks: Hooks,
     ) -> Result<NodeId> {
+        let node = self.add(name, host, config, settings, hooks);
+        self.build(node).await?;
+        Ok(node)
+    }
+
+    fn add(
+        &mut self,
+        name: String,
+        host: HostId,
+        config: NodeConfig,
+        settings: Settings,
+        hooks: Hooks,
+    ) -> NodeId {
         let index = self.nodes.len();
         self.nodes.push(Node {
             name,
@@ -287,16 +301,15 @@ impl World {
             starts: 0,
             bound: None,
         });
-        let node = NodeId { index, host };
-        self.build(node).await?;
-        Ok(node)
+        NodeId { index, host }
     }
 
-    async fn build(&mut self, id: NodeId) -> Result {
+    /// Returns the parts for the next start of a node.
+    fn next_parts(&mut self, id: NodeId) -> Parts {
         let network = self.net.network(id.host);
         let node = &mut self.nodes[id.index];
         node.starts += 1;
-        let parts = Parts {
+        Parts {
             runtimes: Runtimes::current(),
             network,
             random: Random::seeded(mix(mix(self.seed ^ id.index as u64) ^ node.starts)),
@@ -304,7 +317,12 @@ impl World {
             hooks: node.hooks.clone(),
             log: None,
             config_text: String::new(),
-        };
+        }
+    }
+
+    async fn build(&mut self, id: NodeId) -> Result {
+        let parts = self.next_parts(id);
+        let node = &mut self.nodes[id.index];
         let bound = Box::pin(app::start(node.all_settings(), parts)).await;
         let bound = bound.with_context(|| format!("cannot start {}", node.name))?;
         // These metrics are those of the test process. Reading /proc for each node would be the slowest part of

@@ -179,7 +179,7 @@ fn the_grace_is_the_shorter_of_the_certificates_and_the_signers() {
 struct Recorded(Mutex<Vec<String>>);
 
 impl ExpiredAgents for Recorded {
-    fn record(&self, agent: &NodeName, _not_after: i64) {
+    fn record(&self, agent: &NodeName, _: i64, _: &rustls_pki_types::CertificateDer<'_>) {
         self.0.lock().unwrap().push(agent.to_string());
     }
 }

@@ -178,3 +178,19 @@ fn leaving_frames_indicate_whether_dials_are_accepted() {
         assert_eq!(leaving.accepts_dials(), accepts, "{leaving:?}");
     }
 }
+
+#[test]
+fn host_names_are_short_and_visible() {
+    let mut hello = AgentHello {
+        instance: [0; 16],
+        version: "1".into(),
+        services: Vec::new(),
+        ext: Vec::new(),
+    };
+    assert_eq!(hello.host(), None);
+    assert_eq!(hello.clone().with_host("vm-1").ext, [(2, b"vm-1".to_vec())]);
+    hello
+        .ext
+        .push((2, [b"a\x1b[0m \n\xff".as_slice(), &[b'x'; 99]].concat()));
+    assert_eq!(hello.host(), Some(format!("a?[0m???{}", "x".repeat(56))));
+}

@@ -80,6 +80,9 @@ pub struct Agent {
     pub connected: Option<u32>,
     /// How the agent's last connection ended, if none is left.
     pub end: Option<AgentEnd>,
+    /// The host name that an enrolled agent reports to the queried proxy. It is not verified.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub host: Option<String>,
 }
 
 /// A service that an agent offers.
@@ -98,8 +101,8 @@ pub struct AgentEnd {
     pub ago_seconds: f64,
     /// The proxy that the agent was connected to.
     pub proxy: String,
-    /// A reason of `mesh_proxy_agent_disconnects_total`; `at_peer` if only the other proxy knows the reason; or
-    /// `with_peer` if that proxy has left or is down.
+    /// A reason of `mesh_proxy_agent_disconnects_total`; `at_peer` if only the other proxy knows the reason;
+    /// `with_peer` if that proxy has left or is down; or `expired` after an attempt with an expired certificate.
     pub reason: String,
     /// The reason as a text.
     pub why: String,

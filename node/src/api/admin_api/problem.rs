@@ -134,7 +134,7 @@ pub enum ProblemKind {
     AgentsMissing,
     /// Several processes have the identity of one agent.
     AgentsCloned,
-    /// Certificates of connected agents have expired or will soon.
+    /// Certificates of agents have expired or will soon.
     AgentCertificates,
     /// The store of tunnels cannot be read.
     Store,

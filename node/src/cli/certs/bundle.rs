@@ -42,15 +42,18 @@ enum BundleKind {
     Agent,
     /// A person, who runs `mesh login` with the file.
     User,
+    /// Any number of machines, each of which obtains an agent's identity from the signer. The name is their prefix.
+    Enrol,
 }
 
 /// Issues the identity and returns the output.
 pub(super) fn run(args: BundleArgs) -> Result<String, CliError> {
     let (role, name) = (args.role, node_name(&args.name)?);
     let (kind, holder) = match role {
-        BundleKind::Proxy => (Kind::Proxy, "a proxy"),
-        BundleKind::Agent => (Kind::Agent, "an agent"),
-        BundleKind::User => (Kind::User, "a user"),
+        BundleKind::Proxy => (Some(Kind::Proxy), "a proxy"),
+        BundleKind::Agent => (Some(Kind::Agent), "an agent"),
+        BundleKind::Enrol => (None, "an agent"),
+        BundleKind::User => (Some(Kind::User), "a user"),
     };
     let proxies = match (role, &args.proxies[..]) {
         // The first proxy of a cluster has no peers.
@@ -65,7 +68,10 @@ pub(super) fn run(args: BundleArgs) -> Result<String, CliError> {
     if args.output.is_none() {
         keep_private(&args.name)?;
     }
-    let (authority, issued) = args.leaf.issue(kind, name, &args.dir)?;
+    let (authority, issued) = match kind {
+        Some(kind) => args.leaf.issue(kind, name, &args.dir),
+        None => args.leaf.issue_enrolment(&name, &args.dir),
+    }?;
 
     let file = args.output.as_deref();
     let next = next(&issued, role, file);
@@ -101,6 +107,7 @@ fn next(issued: &Issued, role: BundleKind, file: Option<&Path>) -> String {
         |file| file.to_string_lossy().into_owned(),
     );
     let (holder, step, arguments) = match role {
+        BundleKind::Enrol => return next_for_enrolment(issued, &file),
         BundleKind::Proxy => (
             "proxy",
             "host of the proxy, and start it",
@@ -124,6 +131,23 @@ fn next(issued: &Issued, role: BundleKind, file: Option<&Path>) -> String {
          \x20   {program} {arguments}\n",
         issued.identity,
         format_utc(issued.validity.not_after()),
+        program = program::name(),
+    )
+}
+
+fn next_for_enrolment(issued: &Issued, file: &str) -> String {
+    let certificates = certs::inspect_pem(issued.cert_pem.as_bytes()).unwrap_or_default();
+    format!(
+        "Enrols agents named {prefix}-* in {cluster} until {until}.\n\
+         This file contains a private key: anyone who has it can add such agents. Keep it readable only by its owner\n\
+         (chmod 600). While the signer runs ({program} certs serve), start each machine with:\n\
+         \x20   {program} --join {file} --state-dir /var/lib/mesh/agent --allow 127.0.0.1:22\n\
+         To deny the file and all its agents:\n\
+         \x20   {program} certs deny \"enrolled-by {serial}\"\n",
+        prefix = issued.identity.name,
+        cluster = issued.identity.cluster,
+        until = format_utc(issued.validity.not_after()),
+        serial = certificates.first().map_or("", |leaf| &leaf.serial),
         program = program::name(),
     )
 }

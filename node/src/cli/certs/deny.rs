@@ -132,7 +132,7 @@ async fn deny_at_signer(client: &AdminClient, text: &str) -> Result<(), CliError
 /// Returns advice if the entry misses a certificate that was just renewed, or covers a replacement that is issued now.
 fn next_step(entry: &DenyEntry, may_renew: bool, now: i64) -> Option<String> {
     let (who, hint) = match entry {
-        DenyEntry::Identity(_) => return None,
+        DenyEntry::Identity(_) | DenyEntry::EnrolledBy(_) => return None,
         DenyEntry::IssuedBefore(_, time) if *time > now => {
             return Some(format!(
                 "issue the replacement after {}, because an earlier one is denied too",

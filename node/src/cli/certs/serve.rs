@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use certs::Authority;
 use clap::Args;
@@ -21,11 +22,23 @@ pub(super) struct ServeArgs {
     /// The validity of renewed certificates, in days; it never exceeds that of the authority.
     #[arg(long, default_value_t = 30)]
     days: u32,
+    /// How long after its expiry an agent can still renew, as in 90d. It applies to the certificates that are issued
+    /// from now on.
+    #[arg(long, value_name = "DURATION", value_parser = grace)]
+    grace: Option<Duration>,
     /// A file of identities and certificates that are not renewed. The same as the key tls.deny.
     #[arg(long, value_name = "FILE")]
     deny: Option<PathBuf>,
     #[command(flatten)]
     source: SourceArgs,
+}
+
+fn grace(text: &str) -> Result<Duration, &'static str> {
+    const GRACE_MAX: Duration = Duration::from_secs(3650 * 86_400);
+    let grace = humantime::parse_duration(text)
+        .ok()
+        .filter(|grace| *grace <= GRACE_MAX);
+    grace.ok_or("write a duration with its unit, as in 90d, and at most 3650d")
 }
 
 /// Runs an agent that signs, until a signal ends it.
@@ -64,6 +77,9 @@ pub(super) fn run(args: &ServeArgs) -> Result<(), CliError> {
             ));
         }
         loaded.settings.serve_renewals(authority.clone(), days);
+        loaded
+            .settings
+            .set_renewal_grace(args.grace.unwrap_or_default());
         Ok(())
     };
     run_node(sources, prepare, || {

@@ -3,9 +3,11 @@
 use std::fmt::Write as _;
 use std::path::PathBuf;
 
-use certs::{Inspection, Subject};
+use certs::{Enrolment, Inspection, Subject, Terms, format_utc};
 use clap::Args;
 use mesh_proto::name::Cluster;
+use rustls_pki_types::CertificateDer;
+use rustls_pki_types::pem::PemObject as _;
 use serde_json::json;
 
 use super::{failed, now_secs};
@@ -22,24 +24,30 @@ pub(super) struct ShowArgs {
 }
 
 pub(super) fn run(args: &ShowArgs) -> Result<String, CliError> {
-    let certificates = certs::inspect_file(&args.file).map_err(failed)?;
+    let pem = certs::read_pem(&args.file).map_err(failed)?;
+    let inspected = certs::inspect_pem(&pem)
+        .map_err(|error| failed(format!("{}: {error}", args.file.display())))?;
+    let certificates: Vec<_> = inspected
+        .iter()
+        .zip(CertificateDer::pem_slice_iter(&pem).flatten())
+        .collect();
     let now = now_secs()?;
     if args.json {
         let list: Vec<_> = certificates
             .iter()
-            .map(|certificate| as_json(certificate, now))
+            .map(|(certificate, der)| as_json(certificate, der, now))
             .collect();
         let text = serde_json::to_string_pretty(&list).map_err(failed)?;
         return Ok(format!("{text}\n"));
     }
     let texts: Vec<String> = certificates
         .iter()
-        .map(|certificate| as_text(certificate, now))
+        .map(|(certificate, der)| as_text(certificate, der, now))
         .collect();
     Ok(texts.join("\n"))
 }
 
-fn as_text(certificate: &Inspection, now: i64) -> String {
+fn as_text(certificate: &Inspection, der: &CertificateDer<'_>, now: i64) -> String {
     let mut text = String::new();
     let mut line = |label: &str, value: &str| {
         if !value.is_empty() {
@@ -60,7 +68,14 @@ fn as_text(certificate: &Inspection, now: i64) -> String {
                 cluster.as_ref().map_or("(none)", Cluster::as_str),
             );
         }
-        Subject::Stranger(why) => line("kind", &format!("not a mesh identity: {why}")),
+        Subject::Stranger(why) => match Enrolment::of(der) {
+            Some(Enrolment { prefix, .. }) => {
+                line("kind", "enrol");
+                line("prefix", prefix.name.as_str());
+                line("cluster", prefix.cluster.as_str());
+            }
+            None => line("kind", &format!("not a mesh identity: {why}")),
+        },
     }
     let (mut from, until) = (certificate.valid_from(), certificate.valid_until());
     if now < certificate.not_before {
@@ -71,6 +86,16 @@ fn as_text(certificate: &Inspection, now: i64) -> String {
         "until",
         &format!("{until} ({})", remaining(certificate, now)),
     );
+    let terms = Terms::of(der);
+    line(
+        "grace until",
+        &grace_end(certificate, &terms).unwrap_or_default(),
+    );
+    line(
+        "final end",
+        &terms.until.map(format_utc).unwrap_or_default(),
+    );
+    line("enrolled by", &enrolled_by(&terms).unwrap_or_default());
     line("uri", &certificate.uris.join(", "));
     line("dns", &certificate.dns.join(", "));
     line("ip", &ip_texts(certificate).join(", "));
@@ -82,7 +107,8 @@ fn as_text(certificate: &Inspection, now: i64) -> String {
     text
 }
 
-fn as_json(certificate: &Inspection, now: i64) -> serde_json::Value {
+fn as_json(certificate: &Inspection, der: &CertificateDer<'_>, now: i64) -> serde_json::Value {
+    let (enrolment, terms) = (Enrolment::of(der), Terms::of(der));
     let (kind, cluster, name, problem) = match &certificate.subject {
         Subject::Identity(identity) => (
             identity.kind.as_str(),
@@ -96,7 +122,15 @@ fn as_json(certificate: &Inspection, now: i64) -> serde_json::Value {
             None,
             None,
         ),
-        Subject::Stranger(why) => ("unknown", None, None, Some(why.as_str())),
+        Subject::Stranger(why) => match &enrolment {
+            Some(Enrolment { prefix, .. }) => (
+                "enrol",
+                Some(prefix.cluster.as_str()),
+                Some(prefix.name.as_str()),
+                None,
+            ),
+            None => ("unknown", None, None, Some(why.as_str())),
+        },
     };
     json!({
         "kind": kind,
@@ -107,6 +141,9 @@ fn as_json(certificate: &Inspection, now: i64) -> serde_json::Value {
         "not_after": certificate.valid_until(),
         "days_left": certificate.days_left(now),
         "valid_now": (certificate.not_before..=certificate.not_after).contains(&now),
+        "grace_until": grace_end(certificate, &terms),
+        "final_end": terms.until.map(format_utc),
+        "enrolled_by": enrolled_by(&terms),
         "uri": certificate.uris,
         "dns": certificate.dns,
         "ip": ip_texts(certificate),
@@ -116,6 +153,21 @@ fn as_json(certificate: &Inspection, now: i64) -> serde_json::Value {
         "serial": certificate.serial,
         "sha256": certificate.sha256,
     })
+}
+
+fn grace_end(certificate: &Inspection, terms: &Terms) -> Option<String> {
+    let end = terms.renewable_until(certificate.not_after);
+    (end > certificate.not_after).then(|| format_utc(end))
+}
+
+/// In the form of [`Inspection::serial`].
+fn enrolled_by(terms: &Terms) -> Option<String> {
+    let bytes = terms
+        .enrolled_by
+        .as_ref()?
+        .iter()
+        .map(|byte| format!("{byte:02x}"));
+    Some(bytes.collect::<Vec<_>>().join(":"))
 }
 
 fn ip_texts(certificate: &Inspection) -> Vec<String> {

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::ops::RangeInclusive;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -23,8 +24,8 @@ use crate::config::role::Role;
 use crate::config::setting::Setting;
 use crate::config::spec::AgentSpec;
 use crate::config::values::{
-    allow_list, boolean, dial_addresses, host_field, integer, listen_address, name, parsed, string,
-    strings, undialable, without_forms, word,
+    allow_list, boolean, dial_addresses, directory, host_field, integer, listen_address, name,
+    parsed, string, strings, undialable, without_forms, word,
 };
 
 /// The text of the warning about an empty `agent.allow`, by which the signer recognizes it.
@@ -59,6 +60,10 @@ settings! {
     other_keys {
         /// The time for which streams continue after a signal; they are then cut.
         drain_deadline: Duration => drain_deadline(),
+        /// A directory in which the agent saves its identity after an [enrolment](FLEETS.md), and renewed certificates if its files are read-only.
+        ///
+        /// The agent creates it. Give each agent its own.
+        state_dir: Option<PathBuf> => directory().optional().example(r#""state""#),
         /// Whether the agent moves connections, so that the proxies hold even shares.
         ///
         /// It matters only with fewer connections than proxies. With `false`, the agent keeps the proxy that it

@@ -41,11 +41,12 @@ pub(super) fn load(check: &mut Checker<'_>, path: PathBuf) -> Option<LoadedCrede
     check.set_if_absent("role", role.as_str());
     // A role that differs from the certificate's is reported by `for_role`.
     if check.written("role")? == role.as_str() {
-        check.set_if_absent(proxies_key, proxies);
+        check.set_if_absent(proxies_key, proxies.clone());
     }
     Some(LoadedCredentials {
         credentials,
         files: CredentialFiles::Join(path),
+        proxies,
         cert_key: KEY,
         ca_key: KEY,
     })
@@ -62,7 +63,7 @@ fn read(check: &mut Checker<'_>, path: &Path) -> Option<(Credentials, Vec<String
         }
     };
     let [ca, cert, key] = [&file.ca, &file.cert, &file.key].map(String::as_bytes);
-    match Credentials::from_embedded_pem(path, ca, cert, key)
+    match Credentials::from_join_file(path, ca, cert, key)
         .and_then(|credentials| check_time(check, credentials))
     {
         Ok(credentials) => {

@@ -24,7 +24,8 @@ use crate::config::setting::Setting;
 use crate::config::spec::ProxySpec;
 use crate::config::units::format_duration;
 use crate::config::values::{
-    allow_list, boolean, dial_addresses, duration, integer, millis, name, path, seconds, word,
+    allow_list, boolean, dial_addresses, directory, duration, integer, millis, name, path, seconds,
+    word,
 };
 use crate::store::StoreUrl;
 
@@ -203,19 +204,6 @@ fn has_dialable_address(check: &Checker<'_>) -> bool {
     listen.is_some_and(|listen| !listen.ip().is_unspecified())
         || check.is_set("quic.advertise")
         || check.is_set("quic.peer_advertise")
-}
-
-fn directory() -> Setting<PathBuf> {
-    path().and_then(|check, key, path| {
-        if check.written(key)? == "" {
-            return check.reject(
-                key,
-                "is empty",
-                "write the path of a directory, or remove it",
-            );
-        }
-        Some(path)
-    })
 }
 
 fn agents_file() -> Setting<BTreeSet<NodeName>> {

@@ -2,11 +2,13 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use aws_lc_rs::digest::{SHA256, digest};
-use certs::{Authority, Credentials};
+use certs::{Authority, Credentials, Renewed};
 use mesh_proto::name::NodeName;
 
+use super::agent_state::StateFile;
 use super::tls::TlsSection;
 use crate::config::reload::Reloaded;
 use crate::config::setting::Setting;
@@ -28,8 +30,25 @@ pub struct RenewalSettings {
     pub signer: Option<NodeName>,
     /// Without files, renewed certificates stay in memory.
     pub(crate) files: Option<CredentialFiles>,
+    /// `agent.state_dir`.
+    pub(crate) state_dir: Option<PathBuf>,
+    /// Receives renewed certificates if `files` cannot be written.
+    pub(crate) fallback: Option<StateFile>,
+    /// Set if the agent has enrolled at this start.
+    pub(crate) enrolled: Option<Arc<Enrolled>>,
     /// The arguments of [`Self::serve`].
     pub(crate) serves: Option<(Arc<Authority>, u32)>,
+    /// How long after their expiry this signer renews agents, in seconds.
+    pub(crate) grace_secs: u32,
+}
+
+/// The result of an enrolment.
+#[derive(Debug)]
+pub(crate) struct Enrolled {
+    /// Contains the enrolment certificate.
+    pub(crate) replaced: ReplacedCertificates,
+    /// The identity, if it could not be saved yet.
+    pub(crate) unsaved: Option<Renewed>,
 }
 
 impl Default for RenewalSettings {
@@ -37,7 +56,11 @@ impl Default for RenewalSettings {
         Self {
             signer: DEFAULT_SIGNER.parse().ok(),
             files: None,
+            state_dir: None,
+            fallback: None,
+            enrolled: None,
             serves: None,
+            grace_secs: 0,
         }
     }
 }
@@ -48,7 +71,18 @@ impl RenewalSettings {
         self.serves = Some((authority, days));
     }
 
+    /// Lets a signer renew agents for this long after their expiry. Reloads do not change this.
+    pub fn set_grace(&mut self, grace: Duration) {
+        self.grace_secs = grace.as_secs().try_into().unwrap_or(u32::MAX);
+    }
+
     pub(in crate::config) fn reload(&self, new: &mut Self, report: &mut Reloaded) {
+        if self.state_dir != new.state_dir {
+            report.needs_restart.push("agent.state_dir".into());
+            new.state_dir.clone_from(&self.state_dir);
+            new.files.clone_from(&self.files);
+            new.fallback.clone_from(&self.fallback);
+        }
         TlsSection::renew().reload(&self.signer, &mut new.signer, "tls", report);
     }
 }
@@ -58,13 +92,16 @@ impl RenewalSettings {
 pub(crate) enum CredentialFiles {
     Join(PathBuf),
     Separate { cert: PathBuf, key: PathBuf },
+    State(StateFile),
 }
 
 impl CredentialFiles {
     /// The file that contains the certificate.
     pub(crate) fn cert(&self) -> &Path {
         match self {
-            Self::Join(cert) | Self::Separate { cert, .. } => cert,
+            Self::Join(cert)
+            | Self::Separate { cert, .. }
+            | Self::State(StateFile { path: cert, .. }) => cert,
         }
     }
 }

@@ -42,6 +42,8 @@ section! {
 pub(super) struct LoadedCredentials {
     pub(super) credentials: Credentials,
     pub(super) files: CredentialFiles,
+    /// The addresses in a join file.
+    pub(super) proxies: Vec<String>,
     pub(super) cert_key: &'static str,
     pub(super) ca_key: &'static str,
 }
@@ -63,6 +65,7 @@ pub(super) fn load(check: &mut Checker<'_>) -> Option<LoadedCredentials> {
         Ok(credentials) => Some(LoadedCredentials {
             credentials,
             files: CredentialFiles::Separate { cert, key },
+            proxies: Vec::new(),
             cert_key: "tls.cert",
             ca_key: "tls.ca",
         }),
@@ -97,34 +100,53 @@ pub(crate) fn expired_text(
     let (kind, name) = (credentials.identity().kind, &credentials.identity().name);
     let time = format_utc(credentials.not_after());
     let date = time.split('T').next().unwrap_or(&time);
-    let verb = match files {
-        Some(CredentialFiles::Separate { .. }) => "issue",
-        Some(CredentialFiles::Join(_)) | None => "bundle",
+    let create = |verb: &str| format!("create a new one with `mesh certs {verb}`");
+    let (subject, remedy) = if credentials.enrolment().is_some() {
+        (
+            format!("the enrolment file of {name}"),
+            create(&format!("bundle enrol {name}")),
+        )
+    } else {
+        let remedy = if credentials.terms().enrolled_by.is_some() {
+            "start the agent with a valid enrolment file, which gives it a new name".into()
+        } else if let Some(CredentialFiles::Separate { .. }) = files {
+            create(&format!("issue {kind} {name}"))
+        } else {
+            create(&format!("bundle {kind} {name}"))
+        };
+        (format!("the certificate of {kind} {name}"), remedy)
     };
     (
-        format!("the certificate of {kind} {name} expired on {date}"),
-        format!(
-            "create a new one with `mesh certs {verb} {kind} {name}`, or check this host's clock"
-        ),
+        format!("{subject} expired on {date}"),
+        format!("{remedy}, or check this host's clock"),
     )
 }
 
 impl LoadedCredentials {
-    /// Returns the credentials if they fit the node's role and have not expired; warns if they expire soon.
+    /// Returns the credentials if they fit the node's role and have not expired, or can still be renewed; warns if
+    /// they expire soon.
     pub(super) fn for_role(
         self,
         check: &mut Checker<'_>,
         role: Option<Role>,
     ) -> Option<Arc<Credentials>> {
-        if check.now > self.credentials.not_after()
+        if check.now > self.credentials.renewable_until()
+            && !check.accepts_expired
             && check.replaced.successor(&self.credentials).is_none()
         {
             let (what, remedy) = expired_text(&self.credentials, Some(&self.files));
-            return check.reject(
-                self.cert_key,
-                format!("{}: {what}", self.files.cert().display()),
-                remedy,
-            );
+            // The file of a pending enrolment is the configured one.
+            let file = match &self.files {
+                CredentialFiles::State(_) if self.credentials.enrolment().is_some() => {
+                    String::new()
+                }
+                CredentialFiles::State(_)
+                | CredentialFiles::Join(_)
+                | CredentialFiles::Separate { .. } => {
+                    format!("{}: ", self.files.cert().display())
+                }
+            };
+            return check.reject(self.cert_key, format!("{file}{what}"), remedy);
         }
         let identity = self.credentials.identity();
         let (kind, name) = (identity.kind, &identity.name);
@@ -143,7 +165,13 @@ impl LoadedCredentials {
                 format!("issue one with `mesh certs issue {role} NAME`, or correct the role"),
             );
         }
-        let remedy = "issue a new one (`mesh certs issue`)";
+        let remedy = if self.credentials.enrolment().is_some() {
+            "new machines then need a new file (`mesh certs bundle enrol`)"
+        } else if check.now > self.credentials.not_after() {
+            "the agent connects when the signer has renewed it; if that fails, issue a new one"
+        } else {
+            "issue a new one (`mesh certs issue`)"
+        };
         check.warn_if_own_expiring(self.cert_key, &self.credentials, remedy);
         let remedy = "create a new authority (`mesh certs init`), and issue all certificates again";
         check.warn_if_expiring(self.ca_key, self.credentials.authority_not_after(), remedy);

@@ -105,7 +105,16 @@ pub fn listen(
     trusted: Arc<dyn TrustedClusters>,
     shard: Shard,
 ) -> Result<BoundEndpoint, EndpointError> {
-    let server = server_config(parts, alpn, trusted)?;
+    listen_with(parts, server_config(parts, alpn, trusted)?, address, shard)
+}
+
+/// Like [`listen`], with this server configuration.
+pub(crate) fn listen_with(
+    parts: &EndpointParts<'_>,
+    server: ServerConfigs,
+    address: SocketAddr,
+    shard: Shard,
+) -> Result<BoundEndpoint, EndpointError> {
     bind(parts, Some(server), address, shard)
 }
 
@@ -119,15 +128,21 @@ pub fn server_config(
     alpn: &[&[u8]],
     trusted: Arc<dyn TrustedClusters>,
 ) -> Result<ServerConfigs, EndpointError> {
-    let EndpointParts {
-        credentials,
-        clock,
-        config,
-        keys,
-        ..
-    } = *parts;
-    let tls = certs::proxy_server_config_trusting(credentials, trusted, alpn, clock.provider())?;
-    endpoint::server_config(tls, &config.into(), keys)
+    let tls = certs::proxy_server_config_trusting(
+        parts.credentials,
+        trusted,
+        alpn,
+        parts.clock.provider(),
+    )?;
+    server_config_with(parts, tls)
+}
+
+/// Like [`server_config`], with this TLS configuration.
+pub(crate) fn server_config_with(
+    parts: &EndpointParts<'_>,
+    tls: rustls::ServerConfig,
+) -> Result<ServerConfigs, EndpointError> {
+    endpoint::server_config(tls, &parts.config.into(), parts.keys)
         .map_err(|_| EndpointError::NoInitialCipherSuite)
 }
 

@@ -23,6 +23,9 @@ const REASON_CHARS_MAX: usize = 500;
 pub(crate) enum AttemptError {
     #[error("{0}")]
     Unreachable(String),
+    /// No proxy accepts the certificate.
+    #[error("{0}")]
+    Rejected(String),
     #[error("the signer answered {0}: {1}")]
     Refused(StatusCode, String),
     #[error("{0}")]
@@ -34,7 +37,7 @@ impl AttemptError {
     pub(super) fn result(&self) -> &'static str {
         match self {
             Self::Unreachable(_) => "unreachable",
-            Self::Refused(..) => "refused",
+            Self::Rejected(_) | Self::Refused(..) => "refused",
             Self::Invalid(_) => "invalid",
         }
     }
@@ -58,12 +61,23 @@ pub(crate) async fn renew(
     current: &Credentials,
     clock: &WallClock,
 ) -> Result<Renewed, AttemptError> {
+    request_certificate(stream, current, clock, false).await
+}
+
+/// Like [`renew`]. With an enrolment certificate, `temporary` requests a temporary name.
+pub(crate) async fn request_certificate(
+    stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
+    current: &Credentials,
+    clock: &WallClock,
+    temporary: bool,
+) -> Result<Renewed, AttemptError> {
     let renewal = Renewal::new(current).map_err(AttemptError::invalid)?;
     let request = renewal.request();
     let body = RenewBody {
         request: request.request.clone(),
         certificate: request.certificate.clone(),
         signature: BASE64.encode(&request.signature),
+        temporary,
     };
     let (status, body) = post(stream, PATH, &body)
         .await
@@ -79,7 +93,11 @@ pub(crate) async fn renew(
         AttemptError::invalid(format!("the signer's answer is not valid: {error}"))
     })?;
     renewal
-        .accept(current, &answer.certificate, clock.tls_time())
+        .accept(
+            current,
+            &(answer.certificate + &answer.chain),
+            clock.tls_time(),
+        )
         .map_err(AttemptError::invalid)
 }
 

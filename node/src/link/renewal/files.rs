@@ -1,7 +1,8 @@
 //! Saves a renewed certificate to the files of the previous one.
 
-use std::fs::{File, TryLockError};
-use std::io;
+use std::fs::{self, DirBuilder, File, TryLockError};
+use std::io::{self, Write as _};
+use std::os::unix::fs::DirBuilderExt as _;
 use std::path::Path;
 use std::time::Duration;
 
@@ -10,7 +11,7 @@ use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject as _;
 
 use crate::config::join::JoinFile;
-use crate::config::{CredentialFiles, ReplacedCertificates};
+use crate::config::{CredentialFiles, RENEWED_FILE_PREFIX, ReplacedCertificates, StateFile};
 use crate::link::quic::state_dir::is_state_dir;
 
 const LOCK_ATTEMPTS_MAX: u32 = 50;
@@ -49,32 +50,24 @@ fn write(
     renewed: &Renewed,
     replaced: &ReplacedCertificates,
 ) -> io::Result<bool> {
-    let _locks = lock_files(files.cert())?;
+    let _locks = match files {
+        CredentialFiles::State(_) => None,
+        CredentialFiles::Join(_) | CredentialFiles::Separate { .. } => {
+            Some(lock_files(files.cert())?)
+        }
+    };
     let is_replaced = |pem: &[u8]| {
         let leaf = CertificateDer::from_pem_slice(pem).map_err(io::Error::other)?;
         io::Result::Ok(replaced.contains_leaf(&leaf))
     };
     match files {
+        CredentialFiles::State(file) => write_state(file, renewed)?,
         CredentialFiles::Join(path) => {
             let old = JoinFile::read(path).map_err(io::Error::other)?;
             if !is_replaced(old.cert.as_bytes())? {
                 return Ok(false);
             }
-            let comment = format!(
-                "{} until {}.\nThis file contains a private key. Keep it readable only by its owner (chmod 600).",
-                renewed.credentials.identity(),
-                format_utc(renewed.credentials.not_after()),
-            );
-            let new = JoinFile::new(
-                old.proxies,
-                old.ca,
-                renewed.cert_pem.clone(),
-                renewed.key_pem.clone(),
-            );
-            certs::replace_file(
-                path,
-                new.to_text(&comment).map_err(io::Error::other)?.as_bytes(),
-            )?;
+            certs::replace_file(path, join_text(old.proxies, old.ca, renewed)?.as_bytes())?;
         }
         CredentialFiles::Separate { cert, key } => {
             if !is_replaced(&certs::read_pem(cert).map_err(io::Error::other)?)? {
@@ -84,6 +77,60 @@ fn write(
         }
     }
     Ok(true)
+}
+
+fn join_text(proxies: Vec<String>, ca: String, renewed: &Renewed) -> io::Result<String> {
+    let comment = format!(
+        "{} until {}.\nThis file contains a private key. Keep it readable only by its owner (chmod 600).",
+        renewed.credentials.identity(),
+        format_utc(renewed.credentials.not_after()),
+    );
+    let file = JoinFile::new(
+        proxies,
+        ca,
+        renewed.cert_pem.clone(),
+        renewed.key_pem.clone(),
+    );
+    file.to_text(&comment).map_err(io::Error::other)
+}
+
+/// Creates the directory of a state file, and a private, temporary file in it.
+pub(crate) fn prepare_state(file: &StateFile) -> io::Result<tempfile::NamedTempFile> {
+    let directory = file.path.with_file_name(".");
+    DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(file.path.parent().unwrap_or(&directory))?;
+    tempfile::NamedTempFile::new_in(directory)
+}
+
+/// Creates or replaces the file atomically. Then removes the renewals of certificates that are no longer configured.
+fn write_state(file: &StateFile, renewed: &Renewed) -> io::Result<()> {
+    let text = join_text(
+        file.proxies.clone(),
+        renewed.credentials.authorities_pem(),
+        renewed,
+    )?;
+    let mut new = prepare_state(file)?;
+    new.write_all(text.as_bytes())?;
+    new.as_file().sync_all()?;
+    new.persist(&file.path)?;
+    let directory = file.path.with_file_name(".");
+    File::open(&directory)?.sync_all()?;
+    for entry in fs::read_dir(&directory)?.flatten() {
+        let name = entry.file_name();
+        let is_renewal = name.to_str().and_then(|name| {
+            name.strip_prefix(RENEWED_FILE_PREFIX)?
+                .strip_suffix(".join")
+        });
+        if is_renewal.is_some_and(|digest| digest.bytes().all(|byte| byte.is_ascii_hexdigit()))
+            && Some(&*name) != file.path.file_name()
+        {
+            // It does no harm if the file stays.
+            let _ = fs::remove_file(entry.path());
+        }
+    }
+    Ok(())
 }
 
 /// Processes that share files renew at the same time. Without a lock, they could leave the key of one beside the

@@ -1,17 +1,17 @@
 //! Renews the certificate of a running node.
 
 use std::io;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use certs::{Credentials, Renewed, format_utc};
 use mesh_proto::name::NodeName;
 use mesh_proto::renewal::Schedule;
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::Instant;
 
 use super::client::AttemptError;
-use super::{RenewalHistory, renew, save, schedule};
+use super::{RenewalHistory, save, schedule};
 use crate::api::expiry::{self, Lifetime};
 use crate::config::{CredentialFiles, RenewalSettings, expired_text};
 use crate::io::changes::Watcher;
@@ -33,8 +33,6 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(6 * 3600);
 
 /// The parts of a renewal that depend on the role.
 pub(crate) trait RenewingNode: Send + Sync {
-    type Stream: AsyncRead + AsyncWrite + Send + Unpin + 'static;
-
     fn credentials(&self) -> Arc<Credentials>;
 
     fn settings(&self) -> RenewalSettings;
@@ -42,7 +40,12 @@ pub(crate) trait RenewingNode: Send + Sync {
     /// Subscribes to changes of the config.
     fn changes(&self) -> Watcher;
 
-    fn dial(&self, signer: &NodeName) -> impl Future<Output = Result<Self::Stream, String>> + Send;
+    /// Reaches the signer, and requests a successor of `current`.
+    fn request(
+        &self,
+        signer: &NodeName,
+        current: &Arc<Credentials>,
+    ) -> impl Future<Output = Result<Renewed, AttemptError>> + Send;
 
     /// Uses these credentials from now on.
     fn install(&self, credentials: Arc<Credentials>) -> Result<(), String>;
@@ -63,6 +66,9 @@ pub(crate) struct Renewer<N> {
 struct CertificateState {
     credentials: Arc<Credentials>,
     schedule: Schedule,
+    is_renewable: bool,
+    /// The end of its validity or of its grace.
+    usable_until: i64,
     warnings: Throttle<&'static str>,
     /// Set while the files lack this certificate, with the time of the last attempt to write them.
     unsaved: Option<(Box<Renewed>, Instant)>,
@@ -72,6 +78,8 @@ impl CertificateState {
     fn new(credentials: Arc<Credentials>) -> Self {
         Self {
             schedule: schedule(&credentials),
+            is_renewable: credentials.is_renewable() && credentials.enrolment().is_none(),
+            usable_until: credentials.renewable_until(),
             credentials,
             warnings: Throttle::every(WARNING_INTERVAL),
             unsaved: None,
@@ -84,6 +92,9 @@ impl<N: RenewingNode> Renewer<N> {
     pub(crate) async fn run(self) {
         let mut changes = self.node.changes();
         let mut state = CertificateState::new(self.node.credentials());
+        let enrolled = self.node.settings().enrolled;
+        let unsaved = enrolled.and_then(|enrolled| enrolled.unsaved.clone());
+        state.unsaved = unsaved.map(|renewed| (Box::new(renewed), Instant::now()));
         let mut saved = Lifetime::of(&state.credentials);
         let mut outdated_files = None;
         loop {
@@ -99,12 +110,14 @@ impl<N: RenewingNode> Renewer<N> {
                 self.report_outdated_files(outdated);
             }
             let now = self.clock.unix_time();
-            let is_expired = now > state.credentials.not_after();
+            let is_expired = now > state.usable_until;
             if is_expired && state.warnings.should_report("expired") {
                 let (what, remedy) = expired_text(&state.credentials, settings.files.as_ref());
                 tracing::warn!(target: LOG_TARGET, "{what}: {remedy}");
             }
-            let signer = settings.signer.filter(|_| !is_expired);
+            let signer = settings
+                .signer
+                .filter(|_| !is_expired && state.is_renewable);
             let next = state.schedule.next_attempt(now);
             self.metrics.set_next_renewal(signer.as_ref().map(|_| next));
             if let Some(signer) = signer.filter(|_| next <= now) {
@@ -121,12 +134,12 @@ impl<N: RenewingNode> Renewer<N> {
                     .take_if(|(_, tried)| tried.elapsed() >= SAVE_RETRY)
             {
                 match Box::pin(self.save(files, &renewed)).await {
-                    Ok(true) => tracing::info!(
+                    Ok(Some(path)) => tracing::info!(
                         target: LOG_TARGET,
                         "saved the renewed certificate to {}",
-                        files.cert().display()
+                        path.display()
                     ),
-                    Ok(false) => {}
+                    Ok(None) => {}
                     Err(_) => state.unsaved = Some((renewed, Instant::now())),
                 }
             }
@@ -151,12 +164,7 @@ impl<N: RenewingNode> Renewer<N> {
     /// Requests a certificate and installs it. Returns `None` if a reload has brought another one meanwhile.
     async fn attempt(&self, signer: &NodeName) -> Result<Option<Box<Renewed>>, AttemptError> {
         let before = self.node.credentials();
-        let stream = self
-            .node
-            .dial(signer)
-            .await
-            .map_err(AttemptError::Unreachable)?;
-        let renewed = renew(stream, &before, &self.clock).await?;
+        let renewed = self.node.request(signer, &before).await?;
         let mut replaced = self.history.lock();
         let current = self.node.credentials();
         if current.chain() != before.chain() {
@@ -181,7 +189,7 @@ impl<N: RenewingNode> Renewer<N> {
         {
             tracing::warn!(
                 target: LOG_TARGET,
-                "cannot save the renewed certificate to {}, it is kept in memory until the next restart: {error}; move the file to a directory that the node may write (with systemd, /var/lib/mesh/NAME)",
+                "cannot save the renewed certificate to {}, it is kept in memory until the next restart: {error}; move the file to a directory that the node may write (with systemd, /var/lib/mesh/NAME), or give an agent a --state-dir",
                 files.cert().display()
             );
             state.unsaved = Some((renewed, Instant::now()));
@@ -197,6 +205,10 @@ impl<N: RenewingNode> Renewer<N> {
 
     fn failed(&self, state: &mut CertificateState, signer: &NodeName, error: &AttemptError) {
         let now = self.clock.unix_time();
+        if now > state.credentials.not_after() {
+            // An expired agent is disconnected, so the wait must not grow.
+            state.schedule = schedule(&state.credentials);
+        }
         state.schedule.handle_failure(now);
         self.count(error.result());
         let (start, end) = (
@@ -215,9 +227,25 @@ impl<N: RenewingNode> Renewer<N> {
         }
     }
 
-    async fn save(&self, files: &CredentialFiles, renewed: &Renewed) -> io::Result<bool> {
-        let replaced = self.history.lock().clone();
-        save(files, renewed, &replaced).await
+    /// Writes `files`, or else the state directory. Returns the written file.
+    async fn save(
+        &self,
+        files: &CredentialFiles,
+        renewed: &Renewed,
+    ) -> io::Result<Option<PathBuf>> {
+        let (replaced, fallback) = (self.history.lock().clone(), self.node.settings().fallback);
+        let write = async |files: &CredentialFiles| {
+            let is_written = save(files, renewed, &replaced).await?;
+            io::Result::Ok(is_written.then(|| files.cert().to_owned()))
+        };
+        match (write(files).await, fallback) {
+            (Err(first), Some(file)) => {
+                write(&CredentialFiles::State(file)).await.map_err(|error| {
+                    io::Error::other(format!("{first}, and in the state directory: {error}"))
+                })
+            }
+            (result, _) => result,
+        }
     }
 
     fn count(&self, result: &str) {

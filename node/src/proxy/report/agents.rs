@@ -182,6 +182,9 @@ impl Observer {
             desired: counts.map(|(desired, _)| desired),
             connected: counts.map(|(_, connected)| connected),
             end: end.as_ref().map(report),
+            host: connections
+                .first()
+                .and_then(|connection| connection.host.as_deref().map(str::to_owned)),
         })
     }
 }
@@ -199,6 +202,8 @@ fn report(end: &Disconnect) -> AgentEnd {
     }
 }
 
+pub(super) const EXPIRED_REMEDY: &str = "within the signer's --grace, check that the signer runs; otherwise give the agent a new file of `mesh certs bundle`";
+
 /// Describes for users why an agent disconnected.
 pub(super) fn why(end: &Disconnect) -> String {
     let proxy = &end.proxy;
@@ -208,6 +213,12 @@ pub(super) fn why(end: &Disconnect) -> String {
         }
         DisconnectCause::WithPeer => {
             format!("it was connected to {proxy} only, which has left or is down")
+        }
+        DisconnectCause::Expired(not_after) => {
+            format!(
+                "its certificate expired at {}: {EXPIRED_REMEDY}",
+                certs::format_utc(not_after)
+            )
         }
         DisconnectCause::Connection(reason) => match reason {
             DisconnectReason::Left => "it was stopped in order".into(),

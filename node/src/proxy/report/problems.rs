@@ -1,6 +1,7 @@
 //! The problems of a proxy, and of its mesh as far as it knows.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use mesh_proto::Generation;
 use mesh_proto::membership::KnownMember;
@@ -8,11 +9,15 @@ use mesh_proto::name::{AgentName, Group, NodeName};
 use mesh_proto::wire::MemberState;
 
 use super::Observer;
+use super::agents::EXPIRED_REMEDY;
 use crate::api::admin_api::{Problem, ProblemKind};
 use crate::api::expiry::Lifetime;
 use crate::observe::problems::{expiring_certificates, listed, slow_readers};
 use crate::proxy::Phase;
 use crate::proxy::mesh::{is_active, state_name};
+
+/// How long the attempt of an expired agent is a problem. An agent that cannot start tries only once.
+const EXPIRED_ATTEMPT_AGE_MAX: Duration = Duration::from_secs(24 * 3600);
 
 /// The part of a proxy's profile that matters for rollouts.
 #[derive(Debug, Clone, Copy)]
@@ -66,6 +71,7 @@ impl Observer {
             &self.certificate_lifetimes(),
             now,
         ));
+        problems.extend(self.expired_agents());
         if !is_superseded {
             let config = self.settings.config();
             let own = Rollout {
@@ -95,6 +101,22 @@ impl Observer {
             "two machines share one identity, or a former process still runs: issue each its own certificate, or stop one".into(),
         )));
         problems
+    }
+
+    fn expired_agents(&self) -> Option<Problem> {
+        let mut agents = self
+            .directory
+            .absent
+            .recently_expired(EXPIRED_ATTEMPT_AGE_MAX);
+        agents.retain(|agent| !self.directory.is_connected(&agent.into()));
+        Some(Problem::new(
+            ProblemKind::AgentCertificates,
+            format!(
+                "agents with an expired certificate have tried to connect: {}",
+                listed(&agents)?
+            ),
+            format!("{EXPIRED_REMEDY}, or remove the entry with `mesh agents forget`"),
+        ))
     }
 
     fn superseded(&self) -> Option<Problem> {

@@ -1,7 +1,8 @@
 //! Dials of the signer, which need no grant.
 
-use mesh_proto::name::NodeName;
+use mesh_proto::name::{AgentRef, NodeName};
 use mesh_proto::refusal::Reason;
+use mesh_proto::target::Target;
 
 use super::{Destination, DialError, DialRequest, DialScope, Router};
 use crate::config::DEFAULT_SIGNER;
@@ -30,8 +31,14 @@ impl Router {
 
     /// Whether an identity of this cluster dials `service:renew` of the agent in `tls.renew`.
     pub(in crate::proxy) fn is_renewal(&self, request: &DialRequest) -> bool {
-        self.requested_signer(request)
-            .is_some_and(|name| self.signer() == Some(name))
+        renewal::has_certificate(&request.principal)
+            && self.is_signer(&request.agent, &request.target)
+    }
+
+    /// Whether this is `service:renew` of the agent in `tls.renew`.
+    pub(in crate::proxy) fn is_signer(&self, agent: &AgentRef, target: &Target) -> bool {
+        renewal::is_target(target)
+            && matches!(self.resolve(agent), Some(Destination::Agent(name)) if self.signer().as_ref() == Some(&name))
     }
 
     /// Whether a refusal means only that the cluster has no signer, which is optional.

@@ -1,0 +1,143 @@
+//! `agent.state_dir`: the identities that an agent has saved. Each is a join file of version 1.
+//!
+//! | file | contents | used |
+//! |---|---|---|
+//! | `enrolled.join` | the identity from an enrolment | with an enrolment file of its prefix and authority, or without any file |
+//! | `renewed-DIGEST.join` | a renewed certificate, if the configured files are read-only | while the configured certificate has this digest |
+
+use std::path::{Path, PathBuf};
+
+use aws_lc_rs::digest::{SHA256, digest};
+use certs::{Credentials, Enrolment};
+use data_encoding::HEXLOWER;
+
+use super::renewal::CredentialFiles;
+use super::tls::{LoadedCredentials, check_time};
+use crate::config::checker::Checker;
+use crate::config::join::JoinFile;
+
+pub(super) const KEY: &str = "agent.state_dir";
+
+const ENROLLED: &str = "enrolled.join";
+
+/// The start of the name of a renewed certificate's file.
+pub(crate) const RENEWED_FILE_PREFIX: &str = "renewed-";
+
+/// The bytes of a SHA-256 digest that a file name has.
+const DIGEST_BYTES: usize = 16;
+
+/// A file of the state directory, which need not exist yet.
+#[derive(Debug, Clone)]
+pub(crate) struct StateFile {
+    pub(crate) path: PathBuf,
+    /// The proxies of the configured join file.
+    pub(crate) proxies: Vec<String>,
+}
+
+/// Returns the file of an enrolled identity, if it exists.
+pub(super) fn enrolled_file(directory: Option<&Path>) -> Option<PathBuf> {
+    Some(directory?.join(ENROLLED)).filter(|path| !is_absent(path))
+}
+
+/// Unlike `!path.exists()`, this is `false` if the directory may not be read.
+pub(super) fn is_absent(path: &Path) -> bool {
+    path.try_exists().is_ok_and(|exists| !exists)
+}
+
+/// Replaces the configured credentials of an agent by those that it has saved for them, if there are any. Also returns
+/// the file for renewals if the configured ones cannot be written.
+pub(super) fn prefer_saved(
+    check: &mut Checker<'_>,
+    configured: LoadedCredentials,
+    directory: &Path,
+) -> Option<(LoadedCredentials, Option<StateFile>)> {
+    let enrolment = configured.credentials.enrolment();
+    let name = if enrolment.is_some() {
+        ENROLLED.to_owned()
+    } else {
+        let digest = digest(&SHA256, configured.credentials.chain().first()?);
+        format!(
+            "{RENEWED_FILE_PREFIX}{}.join",
+            HEXLOWER.encode(&digest.as_ref()[..DIGEST_BYTES])
+        )
+    };
+    let file = StateFile {
+        path: directory.join(name),
+        proxies: configured.proxies.clone(),
+    };
+    let path = file.path.display();
+    let saved = match read(check, &file.path) {
+        Ok(saved) => saved,
+        // An enrolment would overwrite what may be the only copy of the identity.
+        Err(why) if enrolment.is_some() => {
+            let remedy = "repair it, or remove it to enrol under a new name";
+            return check.reject(KEY, format!("{path} cannot be used ({why})"), remedy);
+        }
+        Err(why) => {
+            check.warn(
+                KEY,
+                &format!("{path} cannot be used ({why}): using the configured certificate"),
+            );
+            None
+        }
+    };
+    let saved = saved.and_then(|saved| {
+        let fitting = fit(
+            &saved,
+            &configured.credentials,
+            enrolment.as_ref(),
+            check.now,
+        );
+        if let Err(why) = fitting {
+            let name = &saved.identity().name;
+            check.warn(
+                KEY,
+                &format!("the saved certificate of {name} in {path} is not used, because {why}"),
+            );
+        }
+        fitting.ok()
+    });
+    if saved.is_none() && enrolment.is_none() {
+        return Some((configured, Some(file)));
+    }
+    let loaded = LoadedCredentials {
+        credentials: saved.unwrap_or(configured.credentials),
+        files: CredentialFiles::State(file),
+        ..configured
+    };
+    Some((loaded, None))
+}
+
+fn read(check: &Checker<'_>, path: &Path) -> Result<Option<Credentials>, String> {
+    if is_absent(path) {
+        return Ok(None);
+    }
+    let file = JoinFile::read(path)?;
+    let [ca, cert, key] = [&file.ca, &file.cert, &file.key].map(String::as_bytes);
+    Credentials::from_embedded_pem(path, ca, cert, key)
+        .and_then(|credentials| check_time(check, credentials))
+        .map(Some)
+        .map_err(|error| error.to_string())
+}
+
+/// Returns `saved` with the configured authorities, or the reason why it does not belong to the config.
+fn fit(
+    saved: &Credentials,
+    configured: &Credentials,
+    enrolment: Option<&Enrolment>,
+    now: i64,
+) -> Result<Credentials, &'static str> {
+    let identity = saved.identity();
+    if !enrolment.map_or(identity == configured.identity(), |file| {
+        file.has_prefix_of(identity)
+    }) {
+        return Err("the configured file is for another name or cluster");
+    }
+    // With an expired file, too, the error about the saved certificate is the more useful one.
+    if now > saved.renewable_until() && now <= configured.not_after() {
+        return Err("it has expired");
+    }
+    saved
+        .with_authorities_of(configured)
+        .map_err(|_| "the configured authority has not issued it")
+}

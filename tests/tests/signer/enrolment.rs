@@ -1,0 +1,257 @@
+//! Real agents that enrol, and their state directories.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
+
+use mesh_tests::binary::{self, Process, free_port};
+use mesh_tests::probe::{eventually, until};
+use mesh_tests::{Result, depth, http, programs};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+use super::Cluster;
+
+const CONNECTED: &str = "connected to a proxy";
+
+const AGENT: &str = "--join image.join --state-dir state";
+
+fn start() -> Result<(Cluster, Process, Process)> {
+    let cluster = Cluster::new()?;
+    let (proxy, signer) = (cluster.proxy()?, cluster.signer()?);
+    cluster.bundle_as("image.join", "enrol web --days 30")?;
+    Ok((cluster, proxy, signer))
+}
+
+fn connected(cluster: &Cluster) -> Result<BTreeSet<String>> {
+    let list = cluster.report("agents --state connected --name web-*")?;
+    let names = list.lines().filter_map(|line| line.split(' ').next());
+    Ok(names
+        .filter(|name| name.starts_with("web-"))
+        .map(str::to_owned)
+        .collect())
+}
+
+#[tokio::test]
+async fn machines_of_one_image_serve_a_site_restart_and_are_denied() -> Result {
+    let count = depth(12, 200);
+    let (cluster, ingress) = (Cluster::new()?, free_port()?);
+    let web = mesh_tests::services::Service::start(|mut socket, _| async move {
+        let _ = socket.read(&mut [0; 4096]).await?;
+        socket
+            .write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\nConnection: close\r\n\r\n")
+            .await
+    })
+    .await?;
+    fs::write(cluster.path("proxy-denied"), "")?;
+    let _proxy = cluster.proxy_with(&format!(
+        "tls.deny = 'proxy-denied'\ningress = [{{ kind = 'sites', listen = '{ingress}' }}]\n\
+         site = [{{ name = 'web.localhost', agent = 'web-*', target = '{}' }}]",
+        web.rule()
+    ))?;
+    cluster.bundle_as("image.join", "enrol web")?;
+    let image = fs::read(cluster.path("image.join"))?;
+    let start_all = || -> Result<Vec<Process>> {
+        let line = |number| {
+            format!(
+                "--join image.join --state-dir state/{number} --allow {}",
+                web.rule()
+            )
+        };
+        (0..count)
+            .map(|number| cluster.start(&line(number), ""))
+            .collect()
+    };
+    // They start before the signer.
+    let mut agents = start_all()?;
+    agents[0].wait_for_log("cannot enrol yet")?;
+    let signer = cluster.signer()?;
+    until("all agents", || {
+        connected(&cluster).is_ok_and(|names| names.len() == count)
+    })
+    .await?;
+    let names = connected(&cluster)?;
+    assert_eq!(signer.log().matches("action=enrol").count(), count);
+    assert!(cluster.report("agents")?.contains("HOST (UNVERIFIED)"));
+    assert_eq!(fs::read(cluster.path("image.join"))?, image);
+    assert_eq!(
+        cluster
+            .path("state/0/enrolled.join")
+            .metadata()?
+            .permissions()
+            .mode()
+            & 0o777,
+        0o600
+    );
+    let request = b"GET / HTTP/1.1\r\nHost: web.localhost\r\nConnection: close\r\n\r\n";
+    let mut served = BTreeSet::new();
+    eventually("a request at each agent", || {
+        served.extend(
+            agents
+                .iter()
+                .filter(|agent| agent.log().contains("access: dial"))
+                .map(Process::id),
+        );
+        let is_done = served.len() == count;
+        async move {
+            for _ in 0..count {
+                assert!(
+                    http::raw(ingress, request)
+                        .await?
+                        .starts_with("HTTP/1.1 200")
+                );
+            }
+            anyhow::ensure!(is_done);
+            Ok(())
+        }
+    })
+    .await?;
+
+    let serial = cluster.field("image.join", "serial")?;
+    assert_eq!(
+        cluster.field("state/0/enrolled.join", "enrolled_by")?,
+        serial
+    );
+    drop((signer, agents));
+    fs::remove_file(cluster.path("image.join"))?;
+    let mut agents = start_all()?;
+    for agent in &mut agents {
+        agent.wait_for_log(CONNECTED)?;
+    }
+    assert_eq!(connected(&cluster)?, names);
+
+    let (entry, admin) = (
+        format!("enrolled-by {serial}"),
+        format!("http://{}", cluster.admin),
+    );
+    binary::must(
+        cluster.dir.path(),
+        &["certs", "deny", &entry, "--admin", &admin],
+    )?;
+    until("no agent", || {
+        connected(&cluster).is_ok_and(|names| names.is_empty())
+    })
+    .await?;
+    agents[0].wait_for_log("empty the agent's state directory")?;
+    fs::write(cluster.path("image.join"), image)?;
+    cluster.run(
+        "--join image.join",
+        1,
+        "use a new file of `mesh certs bundle enrol`",
+    )
+}
+
+#[test]
+fn an_identity_survives_a_new_file_of_its_prefix_only() -> Result {
+    let (cluster, _proxy, _signer) = start()?;
+    let name = || cluster.field("state/enrolled.join", "name");
+    let mut agent = cluster.start(AGENT, CONNECTED)?;
+    let first = name()?;
+    cluster.bundle_as("new.join", "enrol web")?;
+    fs::rename(cluster.path("new.join"), cluster.path("image.join"))?;
+    agent.signal("HUP")?;
+    agent.wait_for_log("reloaded the config")?;
+    cluster.start(AGENT, &format!("agent={first}"))?;
+    cluster.start("--state-dir state", CONNECTED)?;
+
+    cluster.bundle_as("image.join", "enrol db")?;
+    agent.wait_for_log("the identity of a running node cannot change")?;
+    let other = cluster.start(AGENT, CONNECTED)?;
+    assert!(
+        other.log().contains("is for another name or cluster"),
+        "{}",
+        other.log()
+    );
+    assert!(name()?.starts_with("db-"));
+    Ok(())
+}
+
+#[tokio::test]
+async fn agents_without_a_state_directory_leave_nothing_behind() -> Result {
+    let (cluster, _proxy, _signer) = start()?;
+    // The agents reach the signer through a peer, and both proxies could remember them.
+    let (quic, admin) = (free_port()?, free_port()?);
+    cluster.bundle_as("p2.join", "proxy p2")?;
+    let _peer = cluster.start(
+        &format!("--join p2.join --set quic.listen={quic} --set admin.listen={admin}"),
+        "proxy started",
+    )?;
+    let lists = || {
+        [
+            cluster.report("agents"),
+            cluster.must(&format!("agents --admin http://{admin}")),
+        ]
+        .map(Result::unwrap)
+    };
+    let line =
+        format!("--join image.join --set agent.proxies={quic} --set agent.connection_count=1");
+    let mut agent = cluster.start(&line, CONNECTED)?;
+    until("the agent", || {
+        lists().iter().all(|list| list.contains("web-tmp"))
+    })
+    .await?;
+    agent.signal("HUP")?;
+    agent.wait_for_log("reloaded the config")?;
+    agent.signal("TERM")?;
+    agent.wait()?;
+    until("no trace", || !lists().concat().contains("web-")).await
+}
+
+#[test]
+fn unusable_state_and_wrong_files_name_the_remedy() -> Result {
+    let (cluster, _proxy, _signer) = start()?;
+    cluster.run("doctor --join image.join", 0, "p1")?;
+    cluster.run(
+        "--join image.join --state-dir /proc/state",
+        1,
+        "name a --state-dir that this user may write",
+    )?;
+    cluster.run(
+        "--join image.join --set name=web",
+        2,
+        "the signer chooses the name",
+    )?;
+    cluster.run("--join p1.join --state-dir state", 2, "proxy.state_dir")?;
+    cluster.run(
+        "share 80 --join image.join",
+        2,
+        "mesh certs bundle agent NAME",
+    )?;
+    cluster.run(
+        &format!(
+            "certs bundle enrol {} --proxy localhost --output x",
+            "a".repeat(48)
+        ),
+        2,
+        "at most 47",
+    )?;
+
+    cluster.start(AGENT, CONNECTED)?;
+    let saved = cluster.path("state/enrolled.join");
+    let cut = fs::read(&saved)?[..900].to_vec();
+    fs::write(&saved, &cut)?;
+    cluster.run(
+        AGENT,
+        2,
+        "repair it, or remove it to enrol under a new name",
+    )?;
+    assert_eq!(fs::read(&saved)?, cut);
+
+    let mut later = programs::command("faketime")?;
+    later
+        .args(["-f", "+31d"])
+        .arg(binary::path()?)
+        .args(["--join", "image.join"]);
+    let mut expired = Process::spawn({
+        later.current_dir(&cluster.dir);
+        later
+    })?;
+    expired.wait_for_log("the enrolment file of web expired on")?;
+    expired.wait_for_log("`mesh certs bundle enrol web`")?;
+
+    let other = Cluster {
+        quic: cluster.quic,
+        ..Cluster::new()?
+    };
+    other.bundle_as("image.join", "enrol web")?;
+    other.run("--join image.join", 1, "the same authority")
+}
