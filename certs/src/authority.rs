@@ -2,15 +2,14 @@
 
 mod error;
 mod issuer;
+mod load;
 
 use std::fmt;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use mesh_proto::name::{Cluster, NodeName};
-use rcgen::{BasicConstraints, IsCa, KeyPair, KeyUsagePurpose, PublicKeyData, SanType};
-use rustls_pki_types::pem::PemObject;
-use rustls_pki_types::{CertificateDer, PrivateKeyDer};
+use rcgen::{BasicConstraints, IsCa, KeyUsagePurpose, SanType};
 
 pub use self::error::AuthorityError;
 use self::issuer::LeafIssuer;
@@ -20,7 +19,7 @@ use crate::identity::{self, Identity, Kind};
 use crate::keys::KeyKind;
 use crate::terms::Terms;
 use crate::validity::{Validity, format_utc};
-use crate::{chain, enrolment, leaf};
+use crate::{enrolment, leaf};
 
 /// The common name of the authorities that the mesh creates.
 const NAME: &str = "mesh authority";
@@ -72,115 +71,6 @@ impl Authority {
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
         let ca_pem = params.self_signed(&key)?.pem();
         Self::from_pem(ca_pem.as_bytes(), key.serialize_pem().as_bytes())
-    }
-
-    /// Loads `ca.pem` and `ca.key` from a directory.
-    ///
-    /// # Errors
-    /// Returns an error if a file is missing, unreadable or invalid, or if certificate and key do not match.
-    pub fn load(dir: &Path) -> Result<Self, AuthorityError> {
-        let (cert, key) = (dir.join(AUTHORITY_CERT_FILE), dir.join(AUTHORITY_KEY_FILE));
-        let (ca_pem, key_pem) = (files::read_pem(&cert)?, files::read_pem(&key)?);
-        Self::from_pem_at(&ca_pem, &key_pem, &cert, &key)
-    }
-
-    /// Creates an authority from the contents of `ca.pem`, of which the first certificate is used, and `ca.key`.
-    /// If that is an intermediate, each certificate is issued with its chain, as far as `ca.pem` contains it.
-    ///
-    /// # Errors
-    /// Returns an error if one of them is invalid, or if they do not match.
-    pub fn from_pem(ca_pem: &[u8], key_pem: &[u8]) -> Result<Self, AuthorityError> {
-        Self::from_pem_at(
-            ca_pem,
-            key_pem,
-            Path::new(AUTHORITY_CERT_FILE),
-            Path::new(AUTHORITY_KEY_FILE),
-        )
-    }
-
-    fn from_pem_at(
-        ca_pem: &[u8],
-        key_pem: &[u8],
-        cert_path: &Path,
-        key_path: &Path,
-    ) -> Result<Self, AuthorityError> {
-        let unusable = |path: &Path, why: String| AuthorityError::Unusable {
-            path: path.to_owned(),
-            why,
-        };
-        let der = CertificateDer::from_pem_slice(ca_pem).map_err(|e| {
-            unusable(
-                cert_path,
-                format!(
-                    "it contains no certificate in PEM (BEGIN CERTIFICATE): {}",
-                    crate::describe_pem_error(&e)
-                ),
-            )
-        })?;
-        let parsed = identity::parse(&der).map_err(|e| unusable(cert_path, e.to_string()))?;
-        if !parsed.is_ca() {
-            return Err(unusable(
-                cert_path,
-                "it has a leaf certificate, not that of an authority".to_owned(),
-            ));
-        }
-        let cluster = identity::authority_cluster(&parsed).ok_or_else(|| {
-            unusable(cert_path, "its certificate names no cluster (URI SAN spiffe://<cluster>): create an authority with `mesh certs init`, or request an intermediate with that name".to_owned())
-        })?;
-        let mut chain = Vec::new();
-        if !chain::is_root(&parsed) {
-            let known: Vec<_> = CertificateDer::pem_slice_iter(ca_pem)
-                .skip(1)
-                .flatten()
-                .collect();
-            chain = [vec![der.clone()], chain::intermediates(&der, &known)].concat();
-        }
-        // A leaf is valid only while its whole chain is.
-        let periods = || {
-            let above = chain.iter().filter_map(|der| identity::parse(der).ok());
-            above
-                .chain([parsed.clone()])
-                .map(|link| link.validity().clone())
-        };
-        let validity = Validity::between(
-            periods()
-                .map(|period| period.not_before.timestamp())
-                .fold(0, i64::max),
-            periods()
-                .map(|period| period.not_after.timestamp())
-                .fold(i64::MAX, i64::min),
-        )
-        .map_err(|e| unusable(cert_path, e.to_string()))?;
-        let key_text = std::str::from_utf8(key_pem)
-            .map_err(|_| unusable(key_path, "it is not PEM".to_owned()))?;
-        let key = PrivateKeyDer::from_pem_slice(key_pem)
-            .map_err(|e| crate::describe_pem_error(&e))
-            .and_then(|der| KeyPair::try_from(&der).map_err(|e| e.to_string()))
-            .map_err(|e| {
-                let why = if key_text.contains("ENCRYPTED") {
-                    "it is encrypted: decrypt it with `openssl pkey`".to_owned()
-                } else {
-                    format!("it contains no private key in PEM (BEGIN PRIVATE KEY): {e}")
-                };
-                unusable(key_path, why)
-            })?;
-        if key.subject_public_key_info() != parsed.public_key().raw {
-            return Err(AuthorityError::KeyMismatch {
-                key: key_path.to_owned(),
-                cert: cert_path.to_owned(),
-            });
-        }
-        let key_pem = key_text.to_owned();
-        let issuer = LeafIssuer::new(&parsed, &chain, key);
-        let ca_pem = String::from_utf8(ca_pem.to_vec())
-            .map_err(|_| unusable(cert_path, "it is not PEM".to_owned()))?;
-        Ok(Self {
-            cluster,
-            validity,
-            ca_pem,
-            key_pem,
-            issuer,
-        })
     }
 
     /// Writes `ca.pem` and `ca.key` (0600) to a directory. Returns both paths in this order.
@@ -345,7 +235,7 @@ impl Authority {
 
     /// For tests that need certificates which [`Self::issue`] would reject.
     #[cfg(test)]
-    pub(crate) fn issuer(&self) -> &rcgen::Issuer<'static, KeyPair> {
+    pub(crate) fn issuer(&self) -> &rcgen::Issuer<'static, rcgen::KeyPair> {
         &self.issuer.rcgen
     }
 }

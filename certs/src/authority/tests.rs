@@ -3,6 +3,8 @@
 use std::fs;
 
 use rcgen::CertificateParams;
+use rustls_pki_types::CertificateDer;
+use rustls_pki_types::pem::PemObject as _;
 
 use super::*;
 use crate::{AltNameError, Csr, CsrError, Inspection, KeyKind, inspect_pem};

@@ -61,6 +61,15 @@ pub async fn enrol(mut settings: Settings, parts: &Parts) -> Result<Settings, En
         )));
     }
     let renewed = Box::pin(request(&spec, parts)).await?;
+    // The clock may have been ahead when the config was loaded.
+    if let Some(CredentialFiles::State(state)) = files
+        && state
+            .expired_at
+            .is_some_and(|end| parts.clock.unix_time() <= end)
+    {
+        let why = "the clock was set back, so the saved identity is valid again: restart the agent";
+        return Err(EnrolError(why.into()));
+    }
     let mut replaced = ReplacedCertificates::default();
     replaced.insert(&file, &renewed.credentials);
     let mut unsaved = None;

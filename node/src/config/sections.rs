@@ -170,8 +170,7 @@ section! {
 pub(super) fn read(check: &mut Checker<'_>) -> Option<NodeSpec<NodeConfig>> {
     // The identity comes first, because a join file sets the role and other keys.
     let mut spec = NodeSpec::new(());
-    let loaded = identity::load(check, &mut spec.renewal);
-    let role = RootSection::role().read(check, "");
+    let (role, loaded) = identity::load(check, &mut spec.renewal);
     let credentials = loaded.and_then(|loaded| loaded.for_role(check, role));
     let quic = RootSection::quic().read(check, "")?;
     let transport = TransportSettings::from_section(&quic);

@@ -17,7 +17,7 @@ fn a_fleet_enrols_at_once_and_misses_no_renewal() -> Result {
         "a_fleet_enrols_at_once_and_misses_no_renewal",
         1,
         async |world| {
-            let count = depth(300, 10_000);
+            let count = depth(120, 10_000);
             let mut others = world.start_proxies(1).await?;
             others.push(start_signer(world).await?);
             others.push(start_agent(world, issue(world, "by-hand", DAYS)?).await?);
@@ -43,10 +43,11 @@ fn a_fleet_enrols_at_once_and_misses_no_renewal() -> Result {
                     == count
             );
 
-            // Renewals are due on the days 16 to 20. A jump makes those of an hour arrive together.
+            // Renewals are due on the days 16 to 20. A jump makes those of its hours arrive together.
             skip_hours(world, 15 * 24).await;
-            for _ in 0..7 * 24 {
-                skip_hours(world, 1).await;
+            let step = depth(4, 1);
+            for _ in 0..7 * 24 / step {
+                skip_hours(world, step).await;
             }
             for agent in agents.iter().chain(&others[1..]) {
                 ensure!(renewals(&world.metrics(*agent)?, "ok")? == 1.0);

@@ -20,8 +20,9 @@ below() {
         openssl x509 -req -CA "$2.pem" -CAkey "$2.key" -days 90 -extfile extensions -out "$1.pem"
 }
 below policy root /CN=Policy
-below ca policy '/DC=com/DC=example/OU=a+OU=b/CN=Mesh' subjectAltName=URI:spiffe://example.com
+below ca policy '/DC=com/DC=example/OU=a+OU=b/CN=Mesh' 'nameConstraints=critical,permitted;DNS:example.com'
 cat root.pem policy.pem >> ca.pem
+below narrow root /CN=Narrow 'nameConstraints=critical,permitted;URI:example.com'
 "#;
 
 #[test]
@@ -35,6 +36,20 @@ fn an_intermediate_issues_enrols_and_renews_for_nodes_that_trust_only_the_root()
         )
     };
     shell(SCRIPT)?;
+    cluster.run(
+        "certs issue user alice --dir .",
+        1,
+        "write the cluster's name into cluster.txt",
+    )?;
+    fs::write(cluster.path("cluster.txt"), "\u{feff}example.com\r\n")?;
+    shell(
+        "mkdir uri && cp cluster.txt uri && cp narrow.pem uri/ca.pem && cp narrow.key uri/ca.key",
+    )?;
+    cluster.run(
+        "certs issue user alice --dir uri",
+        1,
+        "has no constraints on URIs",
+    )?;
     for (file, arguments) in [
         ("p1.join", "proxy p1"),
         ("signer.join", "agent signer"),

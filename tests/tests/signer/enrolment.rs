@@ -4,12 +4,14 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 
+use certs::{KeyKind, Terms, Validity};
 use mesh_tests::binary::{self, Process, free_port};
 use mesh_tests::probe::{eventually, until};
 use mesh_tests::{Result, depth, http, programs};
+use node::config::join::JoinFile;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-use super::Cluster;
+use super::{Cluster, DAY, now};
 
 const CONNECTED: &str = "connected to a proxy";
 
@@ -22,8 +24,19 @@ fn start() -> Result<(Cluster, Process, Process)> {
     Ok((cluster, proxy, signer))
 }
 
+/// Starts a node whose clock is wrong by `offset`.
+fn start_at(cluster: &Cluster, offset: &str, line: &str) -> Result<Process> {
+    let mut command = programs::command("faketime")?;
+    command
+        .args(["-f", offset])
+        .arg(binary::path()?)
+        .args(line.split(' '))
+        .current_dir(&cluster.dir);
+    Process::spawn(command)
+}
+
 fn connected(cluster: &Cluster) -> Result<BTreeSet<String>> {
-    let list = cluster.report("agents --state connected --name web-*")?;
+    let list = cluster.report("agents --state connected")?;
     let names = list.lines().filter_map(|line| line.split(' ').next());
     Ok(names
         .filter(|name| name.starts_with("web-"))
@@ -88,7 +101,7 @@ async fn machines_of_one_image_serve_a_site_restart_and_are_denied() -> Result {
         served.extend(
             agents
                 .iter()
-                .filter(|agent| agent.log().contains("access: dial"))
+                .filter(|agent| agent.log().contains("access: served"))
                 .map(Process::id),
         );
         let is_done = served.len() == count;
@@ -236,15 +249,7 @@ fn unusable_state_and_wrong_files_name_the_remedy() -> Result {
     )?;
     assert_eq!(fs::read(&saved)?, cut);
 
-    let mut later = programs::command("faketime")?;
-    later
-        .args(["-f", "+31d"])
-        .arg(binary::path()?)
-        .args(["--join", "image.join"]);
-    let mut expired = Process::spawn({
-        later.current_dir(&cluster.dir);
-        later
-    })?;
+    let mut expired = start_at(&cluster, "+31d", "--join image.join")?;
     expired.wait_for_log("the enrolment file of web expired on")?;
     expired.wait_for_log("`mesh certs bundle enrol web`")?;
 
@@ -254,4 +259,50 @@ fn unusable_state_and_wrong_files_name_the_remedy() -> Result {
     };
     other.bundle_as("image.join", "enrol web")?;
     other.run("--join image.join", 1, "the same authority")
+}
+
+#[test]
+fn a_clock_in_the_past_is_not_taken_for_a_damaged_identity() -> Result {
+    let (cluster, _proxy, _signer) = start()?;
+    let validity = Validity::between(now() - 20 * DAY, now() + DAY)?;
+    let old = cluster.authority.issue_enrolment(
+        &"web".parse()?,
+        &validity,
+        KeyKind::default(),
+        &Terms::default(),
+    )?;
+    let file = JoinFile::new(
+        vec![cluster.quic.to_string()],
+        cluster.authority.ca_pem().into(),
+        old.cert_pem,
+        old.key_pem,
+    );
+    fs::write(cluster.path("image.join"), file.to_text("")?)?;
+    cluster.start(AGENT, CONNECTED)?;
+    let mut early = start_at(&cluster, "-10d", AGENT)?;
+    early.wait_for_log("check the clock")?;
+    assert!(!early.log().contains("remove"), "{}", early.log());
+    Ok(())
+}
+
+#[test]
+fn a_clock_that_was_ahead_does_not_replace_the_identity() -> Result {
+    let (cluster, _proxy, _signer) = start()?;
+    cluster.bundle_as("image.join", "enrol web --days 80")?;
+    cluster.start(AGENT, CONNECTED)?;
+    let saved = fs::read(cluster.path("state/enrolled.join"))?;
+    fs::write(cluster.path("offset"), "+60d")?;
+    let mut command = binary::command(cluster.dir.path(), &Vec::from_iter(AGENT.split(' ')))?;
+    command.envs([
+        ("LD_PRELOAD", "/usr/$LIB/faketime/libfaketimeMT.so.1"),
+        ("FAKETIME_TIMESTAMP_FILE", "offset"),
+        ("FAKETIME_NO_CACHE", "1"),
+        ("DONT_FAKE_MONOTONIC", "1"),
+    ]);
+    let mut agent = Process::spawn(command)?;
+    agent.wait_for_log("cannot enrol yet")?;
+    fs::write(cluster.path("offset"), "+0")?;
+    agent.wait_for_log("the clock was set back")?;
+    assert_eq!(fs::read(cluster.path("state/enrolled.join"))?, saved);
+    Ok(())
 }

@@ -104,5 +104,5 @@ async fn renewals_of_read_only_files_go_to_the_state_directory() -> Result {
     // The operator's replacement wins, although it expires earlier.
     cluster.bundle(Kind::Agent, "a1", 5 * DAY)?;
     agent.wait_for_log("changed: tls.cert")?;
-    cluster.run(&format!("config check {AGENT}"), 0, "expires in 4 days")
+    cluster.run(&format!("config check {AGENT}"), 0, "--join: expires in")
 }

@@ -12,7 +12,7 @@ use certs::{Credentials, Enrolment};
 use data_encoding::HEXLOWER;
 
 use super::renewal::CredentialFiles;
-use super::tls::{LoadedCredentials, check_time};
+use super::tls::{CredentialsProblem, LoadedCredentials, check_time};
 use crate::config::checker::Checker;
 use crate::config::join::JoinFile;
 
@@ -23,6 +23,8 @@ const ENROLLED: &str = "enrolled.join";
 /// The start of the name of a renewed certificate's file.
 pub(crate) const RENEWED_FILE_PREFIX: &str = "renewed-";
 
+const EXPIRED: &str = "it has expired";
+
 /// The bytes of a SHA-256 digest that a file name has.
 const DIGEST_BYTES: usize = 16;
 
@@ -32,6 +34,8 @@ pub(crate) struct StateFile {
     pub(crate) path: PathBuf,
     /// The proxies of the configured join file.
     pub(crate) proxies: Vec<String>,
+    /// If the file has an identity that has only expired: the end of its validity or grace, in Unix seconds.
+    pub(crate) expired_at: Option<i64>,
 }
 
 /// Returns the file of an enrolled identity, if it exists.
@@ -61,12 +65,13 @@ pub(super) fn prefer_saved(
             HEXLOWER.encode(&digest.as_ref()[..DIGEST_BYTES])
         )
     };
-    let file = StateFile {
+    let mut file = StateFile {
         path: directory.join(name),
         proxies: configured.proxies.clone(),
+        expired_at: None,
     };
     let path = file.path.display();
-    let saved = match read(check, &file.path) {
+    let saved = match read(&file.path) {
         Ok(saved) => saved,
         // An enrolment would overwrite what may be the only copy of the identity.
         Err(why) if enrolment.is_some() => {
@@ -89,6 +94,7 @@ pub(super) fn prefer_saved(
             check.now,
         );
         if let Err(why) = fitting {
+            file.expired_at = (why == EXPIRED).then(|| saved.renewable_until());
             let name = &saved.identity().name;
             check.warn(
                 KEY,
@@ -97,6 +103,14 @@ pub(super) fn prefer_saved(
         }
         fitting.ok()
     });
+    // A device without a battery starts with a clock in the past, which must not cost it its identity.
+    let saved = match saved.map(|saved| check_time(check, saved)).transpose() {
+        Ok(saved) => saved,
+        Err(error) => {
+            let problem = CredentialsProblem::of(&error, &file.path, &file.path);
+            return check.reject(KEY, problem.what, problem.remedy);
+        }
+    };
     if saved.is_none() && enrolment.is_none() {
         return Some((configured, Some(file)));
     }
@@ -108,14 +122,13 @@ pub(super) fn prefer_saved(
     Some((loaded, None))
 }
 
-fn read(check: &Checker<'_>, path: &Path) -> Result<Option<Credentials>, String> {
+fn read(path: &Path) -> Result<Option<Credentials>, String> {
     if is_absent(path) {
         return Ok(None);
     }
     let file = JoinFile::read(path)?;
     let [ca, cert, key] = [&file.ca, &file.cert, &file.key].map(String::as_bytes);
     Credentials::from_embedded_pem(path, ca, cert, key)
-        .and_then(|credentials| check_time(check, credentials))
         .map(Some)
         .map_err(|error| error.to_string())
 }
@@ -135,7 +148,7 @@ fn fit(
     }
     // With an expired file, too, the error about the saved certificate is the more useful one.
     if now > saved.renewable_until() && now <= configured.not_after() {
-        return Err("it has expired");
+        return Err(EXPIRED);
     }
     saved
         .with_authorities_of(configured)
