@@ -302,6 +302,19 @@ tests:
           - labels: 'ALERTS{alertname="MeshProblem", alertstate="firing", instance="bad", kind="agent_certificates", severity="warning"}'
             value: 1
 
+  - name: the deny lists of proxies differ
+    interval: 1m
+    input_series:
+      - { series: 'mesh_problems{instance="bad", kind="deny_lists_differ"}', values: 0 1x40 }
+      - { series: 'mesh_problems{instance="good", kind="deny_lists_differ"}', values: 0 1 1 0x38 }
+    promql_expr_test:
+      - { expr: 'ALERTS{alertstate="firing"}', eval_time: 2m, exp_samples: [] }
+      - expr: ALERTS
+        eval_time: 3m
+        exp_samples:
+          - labels: 'ALERTS{alertname="MeshDenyListsDiffer", alertstate="firing", instance="bad", kind="deny_lists_differ", severity="critical"}'
+            value: 1
+
   # Time begins at 0: certificates that expire after 15 days, after 3 days, and after 90.
   - name: certificates expire
     interval: 1h

@@ -157,6 +157,17 @@ groups:
           description: The previous list stays in force. Identities that were added since are not denied.
           remedy: Find the reason with `mesh status`, and correct the file; docs/ALERTS.md#meshdenylistrejected
 
+      - alert: MeshDenyListsDiffer
+        # The problem itself begins after a minute.
+        expr: mesh_problems{kind="deny_lists_differ"} > 0
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: '{{ $labels.instance }} has another deny list than some of its peers.'
+          description: A proxy that lacks an entry admits that certificate to the whole cluster.
+          remedy: Find the peers with `mesh status`, and give all proxies the same entries; docs/ALERTS.md#meshdenylistsdiffer
+
       - alert: MeshProblem
         # The other kinds have alerts of their own.
         expr: mesh_problems{kind=~"agent_certificates|generation|imbalance|slow_readers|state_dir|superseded|tunnels"} > 0

@@ -26,6 +26,7 @@
 //! | `peers/`, `tunnels/` | other proxies; other clusters |
 //! | `ingress/`, `dialer.rs` | listeners for users; dials of an embedding application |
 //! | `join.rs`, `trusted.rs`, `epoch.rs` | readiness; closes untrusted connections; stores the epoch |
+//! | `deny_comparison.rs` | detects peers with another deny list |
 //! | `isolation.rs`, `imbalance.rs` | detect that no peer and no agent responds; that the shares of the proxies are uneven |
 //! | `renewal.rs`, `deny.rs` | renews the proxy's certificate; adds the entries of `mesh certs deny` |
 //! | `report.rs` | the reports of the admin API |
@@ -56,6 +57,7 @@ mod applicants;
 mod check;
 mod control;
 mod deny;
+mod deny_comparison;
 mod dialer;
 mod directory;
 mod disconnect;

@@ -1,6 +1,7 @@
 //! A mesh of proxies: a user reaches every agent through any of them.
 
 mod addresses;
+mod deny_lists;
 mod drain;
 mod epochs;
 mod joining;

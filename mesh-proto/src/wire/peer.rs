@@ -67,6 +67,9 @@ const RECONFIGURED: u16 = 1;
 /// The tag in a [`PeerHello`] or [`PeerChanged`] of the hash of the sender's current certificate.
 const CERTIFICATE: u16 = 2;
 
+/// The tag in a [`PeerHello`] or [`PeerChanged`] of the digest of the sender's deny list.
+const DENY_LIST: u16 = 3;
+
 impl PeerHello {
     /// Adds the SHA-256 hash of the sender's current certificate, which may be newer than that of the connection.
     #[must_use]
@@ -79,6 +82,19 @@ impl PeerHello {
     #[must_use]
     pub fn certificate(&self) -> Option<[u8; 32]> {
         ext::get_array(&self.ext, CERTIFICATE)
+    }
+
+    /// Adds the digest of the sender's deny list.
+    #[must_use]
+    pub fn with_deny_list(mut self, digest: [u8; 32]) -> Self {
+        ext::set(&mut self.ext, DENY_LIST, &digest);
+        self
+    }
+
+    /// The digest of the sender's deny list, if the frame reports it.
+    #[must_use]
+    pub fn deny_list(&self) -> Option<[u8; 32]> {
+        ext::get_array(&self.ext, DENY_LIST)
     }
 }
 
@@ -94,6 +110,19 @@ impl PeerChanged {
     #[must_use]
     pub fn certificate(&self) -> Option<[u8; 32]> {
         ext::get_array(&self.ext, CERTIFICATE)
+    }
+
+    /// Adds the digest of the sender's deny list.
+    #[must_use]
+    pub fn with_deny_list(mut self, digest: [u8; 32]) -> Self {
+        ext::set(&mut self.ext, DENY_LIST, &digest);
+        self
+    }
+
+    /// The digest of the sender's deny list, if the frame reports it.
+    #[must_use]
+    pub fn deny_list(&self) -> Option<[u8; 32]> {
+        ext::get_array(&self.ext, DENY_LIST)
     }
 
     /// Reports that the config of agents connected to the sender has changed, and thus possibly their answers to

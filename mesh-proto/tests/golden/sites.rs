@@ -1,7 +1,7 @@
 //! The `ext` entries for shares, health checks and certificates.
 
 use mesh_proto::wire::{
-    AgentFrame, AgentHello, Ext, Members, PeerChanged, PeerFrame, ProxyFrame, Services,
+    AgentFrame, AgentHello, Ext, Members, PeerChanged, PeerFrame, PeerHello, ProxyFrame, Services,
 };
 
 use super::{LEAVING_PROFILE, leaving_profile, pinned};
@@ -89,6 +89,37 @@ fn certificate_of_a_peer() {
             LEAVING_PROFILE,
             "01 02 20",
             &"07".repeat(32),
+        ],
+    );
+}
+
+#[test]
+fn deny_list_of_a_peer() {
+    let (profile, ext) = (leaving_profile(), Ext::new());
+    let hello = PeerHello { profile, ext };
+    assert_eq!(hello.deny_list(), None);
+    let hello = hello.with_deny_list([9; 32]);
+    assert_eq!(hello.deny_list(), Some([9; 32]));
+    let digest = "09".repeat(32);
+    pinned(
+        &PeerFrame::Hello(hello),
+        &["00000044 0401", LEAVING_PROFILE, "01 03 20", &digest],
+    );
+
+    let (profile, ext) = (leaving_profile(), Ext::new());
+    let changed = PeerChanged { profile, ext };
+    assert_eq!(changed.deny_list(), None);
+    let changed = changed.with_certificate([7; 32]).with_deny_list([9; 32]);
+    assert_eq!(changed.deny_list(), Some([9; 32]));
+    pinned(
+        &PeerFrame::Changed(changed),
+        &[
+            "00000066 0402",
+            LEAVING_PROFILE,
+            "02 02 20",
+            &"07".repeat(32),
+            "03 20",
+            &digest,
         ],
     );
 }

@@ -1,5 +1,7 @@
 //! The entries of `tls.deny`, and the certificates that they cover.
 
+mod digest;
+
 use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::path::PathBuf;

@@ -12,6 +12,7 @@ use prometheus::IntGauge;
 use tokio::time::Instant;
 
 use crate::api::admin_api::PeerFailure;
+use crate::config::secret::Digest;
 use crate::io::changes::{Changes, Watcher};
 use crate::link::connect::{Fingerprint, HandshakeCertificates};
 use crate::link::connections::{ConnectionMap, TrackedConnection};
@@ -34,6 +35,8 @@ pub(super) struct PeerLink {
     pub(super) since: Instant,
     /// Set if this proxy has dialled it.
     pub(super) dialled: Option<HandshakeCertificates>,
+    /// The digest of the peer's deny list. Earlier versions report none.
+    deny_digest: Mutex<Option<Digest>>,
     /// Whether the proxy with the lower name has dialled it. Of two connections of one transport and the same two starts, both
     /// sides keep that one without further messages.
     by_lower_name: bool,
@@ -49,6 +52,10 @@ impl PeerLink {
         }
     }
 
+    pub(super) fn deny_digest(&self) -> Option<Digest> {
+        *self.deny_digest.lock()
+    }
+
     pub(super) fn is_udp(&self) -> bool {
         self.connection.transport() == PacketTransport::Udp
     }
@@ -62,7 +69,7 @@ pub(super) struct PeerLinks {
     next_number: AtomicU64,
     /// The last failure by peer name or by configured address.
     failures: Mutex<BTreeMap<String, (String, Instant)>>,
-    /// Changes when a connection joins or ends.
+    /// Changes when a connection joins or ends, or its peer reports another deny list.
     version: Changes,
     /// Peers with a connection.
     connected: IntGauge,
@@ -81,7 +88,7 @@ impl PeerLinks {
         }
     }
 
-    /// Notifies of each connection that joins or ends.
+    /// Notifies of each connection that joins or ends, and of changes of the peers' deny lists.
     pub(super) fn changes(&self) -> Watcher {
         self.version.watch()
     }
@@ -97,10 +104,12 @@ impl PeerLinks {
         epoch: u64,
         connection: Connection,
         dialled: Option<HandshakeCertificates>,
+        deny_digest: Option<Digest>,
     ) -> LinkGuard<'a> {
         let link = Arc::new(PeerLink {
             by_lower_name: dialled.is_some() == (self.own < name),
             dialled,
+            deny_digest: Mutex::new(deny_digest),
             name,
             epoch,
             connection: TrackedConnection::new(connection),
@@ -113,6 +122,14 @@ impl PeerLinks {
         drop(by_name);
         self.version.notify();
         LinkGuard { links: self, link }
+    }
+
+    /// Records the digest that a peer has reported of its deny list.
+    pub(super) fn set_deny_digest(&self, link: &PeerLink, digest: Digest) {
+        let before = link.deny_digest.lock().replace(digest);
+        if before != Some(digest) {
+            self.version.notify();
+        }
     }
 
     /// Records that a peer could not be reached, by its name or configured address.

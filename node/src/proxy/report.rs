@@ -23,6 +23,7 @@ pub(crate) use self::explain::ExplainQuery;
 pub use self::handle::Reports;
 use super::Phase;
 use super::agent_connection::AgentConnection;
+use super::deny_comparison::DenyComparison;
 use super::directory::AgentDirectory;
 use super::environment::Environment;
 use super::ingress::Acme;
@@ -70,6 +71,7 @@ pub(crate) struct Observer {
     /// The problem of the state directory, if the last write failed.
     pub(super) state_problem: Arc<Live<Option<Problem>>>,
     /// The problem of uneven shares, while it lasts.
+    pub(super) deny_comparison: Arc<DenyComparison>,
     pub(super) imbalance: Arc<Live<Option<Problem>>>,
 }
 

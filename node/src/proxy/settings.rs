@@ -8,6 +8,7 @@ use mesh_proto::grant::Policy;
 use mesh_proto::name::{Cluster, NodeName};
 use rustls_pki_types::CertificateDer;
 
+use crate::config::secret::Digest;
 use crate::config::{DenyList, ProxyConfig, ProxySpec, TrustConfig};
 use crate::io::changes::{Changes, Watcher};
 use crate::io::clock::WallClock;
@@ -32,6 +33,8 @@ pub(crate) struct ProxySettings {
     pub(super) allow_changes: Changes,
     pub(super) config: Arc<Live<ProxySpec>>,
     policy: Live<Policy>,
+    /// Replaced before `config`, so that the watchers of `config` read the new value.
+    deny_digest: Live<Digest>,
     clock: WallClock,
     node_metrics: NodeMetrics,
 }
@@ -48,6 +51,7 @@ impl ProxySettings {
             renewals: RenewalHistory::default(),
             allow_changes: Changes::default(),
             policy: Live::new(policy(&config)),
+            deny_digest: Live::new(config.deny.digest()),
             config: Arc::new(Live::new(config)),
             clock,
             node_metrics,
@@ -62,6 +66,11 @@ impl ProxySettings {
     /// The current policy.
     pub(super) fn policy(&self) -> Arc<Policy> {
         self.policy.now()
+    }
+
+    /// The digest of the current deny list.
+    pub(super) fn deny_digest(&self) -> Digest {
+        *self.deny_digest.now()
     }
 
     pub(super) fn handshake_timeout(&self) -> Duration {
@@ -85,6 +94,7 @@ impl ProxySettings {
             self.policy.replace(policy(&config));
         }
         self.set_trust(config.trust.clone());
+        self.deny_digest.replace(config.deny.digest());
         let before = self.config.replace(config);
         if before.allow != self.config().allow {
             self.allow_changes.notify();
@@ -118,6 +128,7 @@ impl ProxySettings {
         let mut wanted = ProxySpec::clone(&now);
         revoke(&mut wanted);
         self.set_trust(trust.to_vec());
+        self.deny_digest.replace(deny.digest());
         // A renewal may replace the credentials meanwhile.
         self.config.edit(revoke);
         now.apply_reload(wanted).1.changed

@@ -249,6 +249,7 @@ impl Proxy {
                 links: links.clone(),
                 router: router.clone(),
                 state_problem: state_problem.clone(),
+                deny_comparison: Arc::default(),
                 imbalance: Arc::new(Live::new(None)),
                 tunnels: resources,
                 acme,
@@ -342,7 +343,7 @@ impl Proxy {
         acceptor
     }
 
-    /// Watches for stalled streams, revoked trust, missing agents, isolation and uneven shares.
+    /// Watches for stalled streams, revoked trust, differing deny lists, missing agents, isolation and uneven shares.
     fn spawn_monitors(&mut self, links: Arc<PeerLinks>, isolation: IsolationMonitor) {
         let (tasks, cut) = (&mut self.background, &self.lifecycle.cut);
         let (settings, connections) = (self.settings.clone(), self.directory.connections.clone());
@@ -353,6 +354,8 @@ impl Proxy {
             self.env.metrics.agents_missing.clone(),
         );
         tasks.spawn_until(cut, directory.count_missing(self.lifecycle.clone(), gauge));
+        let comparison = self.observer.deny_comparison.clone();
+        tasks.spawn_until(cut, comparison.run(settings.clone(), links.clone()));
         tasks.spawn_until(cut, enforce_denials(settings, connections, links));
         tasks.spawn_until(cut, isolation.run());
         let imbalance = ImbalanceMonitor {

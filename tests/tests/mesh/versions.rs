@@ -45,11 +45,13 @@ fn with_later_additions(frame: Vec<u8>, sent: &Mutex<BTreeSet<u16>>) -> Vec<u8> 
     let Some((header, body)) = frame.split_first_chunk::<FRAME_HEADER_BYTES>() else {
         return frame;
     };
-    // Every body ends with its `ext`, which is empty or has the hash of a certificate. A frame with another end is sent
-    // unchanged, and the check at the end of the test reports its type as missing.
-    let (rest, count, entries) = match (body.split_last_chunk::<35>(), body.split_last()) {
-        (Some((rest, ext @ [1, 2, 32, ..])), _) => (rest, 1, &ext[1..]),
-        (_, Some((0, rest))) => (rest, 0, &[][..]),
+    // Every body ends with its `ext`, which is empty, or has the hash of a certificate and maybe that of a deny list.
+    // A frame with another end is sent unchanged, and the check at the end of the test reports its type as missing.
+    let (two, one) = (body.split_last_chunk::<69>(), body.split_last_chunk::<35>());
+    let (rest, count, entries) = match (two, one, body.split_last()) {
+        (Some((rest, ext @ [2, 2, 32, ..])), _, _) => (rest, 2, &ext[1..]),
+        (_, Some((rest, ext @ [1, 2, 32, ..])), _) => (rest, 1, &ext[1..]),
+        (_, _, Some((0, rest))) => (rest, 0, &[][..]),
         _ => return frame,
     };
     let Ok(header) = FrameHeader::decode(*header, body.len()) else {

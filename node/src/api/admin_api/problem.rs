@@ -27,6 +27,9 @@ pub(crate) const SLOW_READERS: &str = "slow_readers";
 /// The kind for proxies that hold uneven shares of the agents.
 pub(crate) const IMBALANCE: &str = "imbalance";
 
+/// The kind for proxies whose deny lists have different entries.
+pub(crate) const DENY_LISTS_DIFFER: &str = "deny_lists_differ";
+
 /// The kind for changed keys that take effect at the next start.
 pub(crate) const RESTART_PENDING: &str = "restart_pending";
 
@@ -62,7 +65,13 @@ impl Problem {
         ProblemKind::ALL
             .map(ProblemKind::as_str)
             .into_iter()
-            .chain([SLOW_READERS, IMBALANCE, RESTART_PENDING, RELOAD_DELAYED])
+            .chain([
+                SLOW_READERS,
+                IMBALANCE,
+                RESTART_PENDING,
+                RELOAD_DELAYED,
+                DENY_LISTS_DIFFER,
+            ])
     }
 
     /// Returns the kind as JSON and metrics name it, also for [`ProblemKind::Other`].

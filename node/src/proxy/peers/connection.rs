@@ -11,9 +11,9 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::Peers;
-use super::hello::{PeerError, PeerHandshake};
+use super::hello::{OwnDigests, PeerError, PeerHandshake};
 use crate::io::tasks::Tasks;
-use crate::link::connect::{Fingerprint, FrameStream, HandshakeCertificates};
+use crate::link::connect::{FrameStream, HandshakeCertificates};
 use crate::link::quic::frames::FrameReader;
 use crate::link::quic::{RecvStream, SendStream, WriteError};
 use crate::proxy::links::{LinkGuard, PeerLink};
@@ -48,8 +48,8 @@ impl Peers {
             mut control,
             peer,
             sent_profile,
-            sent_certificate,
-            reported_certificate,
+            sent_digests,
+            reported,
         } = hellos;
         if let Some(later) = self.mesh.start().waits_for() {
             return self.query_later_start(later, control).await;
@@ -65,10 +65,14 @@ impl Peers {
             }
             return error;
         }
-        let guard = self
-            .links
-            .join(name.clone(), epoch, connection.clone(), dialled);
-        guard.link.check_reported(reported_certificate);
+        let guard = self.links.join(
+            name.clone(),
+            epoch,
+            connection.clone(),
+            dialled,
+            reported.deny_list,
+        );
+        guard.link.check_reported(reported.certificate);
         tracing::info!(target: LOG_TARGET, peer = %name, epoch, remote = %connection.remote_address(), "connected to a peer");
         // The list of denied identities may have changed since the hello. Later changes find this connection among the
         // links.
@@ -81,7 +85,7 @@ impl Peers {
             guard.link.clone(),
             send,
             sent_profile,
-            sent_certificate,
+            sent_digests,
             dead_changes,
         ));
         for kind in routing::RouteKind::ALL {
@@ -152,13 +156,13 @@ impl Peers {
         }
     }
 
-    /// Sends the peer the changes of this proxy's profile and certificate. Ends with the connection.
+    /// Sends the peer the changes of this proxy's profile, certificate and deny list. Ends with the connection.
     async fn send_changes(
         self: Arc<Self>,
         link: Arc<PeerLink>,
         mut send: SendStream,
         mut sent_profile: Profile,
-        mut sent_certificate: Fingerprint,
+        mut sent_digests: OwnDigests,
         mut dead: watch::Receiver<DeadReport>,
     ) {
         let mut changes = self.mesh.changes();
@@ -178,17 +182,18 @@ impl Peers {
                 let changed = PeerFrame::Changed(PeerChanged::reconfigured(own.clone(), &agents));
                 bytes.extend(self.env.hooks.encode(&changed).unwrap_or_default());
             }
-            let certificate = self.settings.fingerprint();
+            let digests = self.own_digests();
             if let Some(certificates) = &link.dialled {
-                certificates.check_own(certificate);
+                certificates.check_own(digests.certificate);
             }
-            if own != sent_profile || certificate != sent_certificate {
-                (sent_profile, sent_certificate) = (own.clone(), certificate);
+            if own != sent_profile || digests != sent_digests {
+                (sent_profile, sent_digests) = (own.clone(), digests);
                 let changed = PeerChanged {
                     profile: own,
                     ext: Vec::new(),
                 };
-                let changed = PeerFrame::Changed(changed.with_certificate(certificate));
+                let changed = changed.with_certificate(digests.certificate);
+                let changed = PeerFrame::Changed(changed.with_deny_list(digests.deny_list));
                 bytes.extend(self.env.hooks.encode(&changed).unwrap_or_default());
             }
             if dead.has_changed().unwrap_or(false)
@@ -271,6 +276,9 @@ impl Peers {
                 frame = reader.next::<PeerFrame>(&mut recv) => match frame {
                     Ok(PeerFrame::Changed(changed)) => {
                         link.check_reported(changed.certificate());
+                        if let Some(digest) = changed.deny_list() {
+                            self.links.set_deny_digest(link, digest);
+                        }
                         match changed.reconfigured_agents() {
                             Some(agents) if agents.is_empty() => self.directory.changes.notify_all(),
                             Some(agents) => {

@@ -9,6 +9,7 @@ use mesh_proto::wire::{
 };
 
 use super::Peers;
+use crate::config::secret::Digest;
 use crate::link::connect::{ConnectError, Fingerprint, FrameStream, HandshakeError};
 use crate::link::quic::frames::{FrameError, FrameReader};
 use crate::link::quic::{
@@ -153,16 +154,37 @@ pub(super) struct PeerHandshake {
     pub(super) peer: Profile,
     /// The profile in the hello of this proxy.
     pub(super) sent_profile: Profile,
-    /// The certificate in the hello of this proxy.
-    pub(super) sent_certificate: Fingerprint,
-    /// The certificate in the hello of the peer. It may be newer than that of the handshake.
-    pub(super) reported_certificate: Option<Fingerprint>,
+    /// The digests in the hello of this proxy.
+    pub(super) sent_digests: OwnDigests,
+    /// The digests in the hello of the peer.
+    pub(super) reported: PeerDigests,
+}
+
+/// The digests that this proxy sends with its profile.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct OwnDigests {
+    pub(super) certificate: Fingerprint,
+    pub(super) deny_list: Digest,
+}
+
+/// The digests of a peer. Earlier versions report none.
+pub(super) struct PeerDigests {
+    /// The certificate may be newer than that of the handshake.
+    pub(super) certificate: Option<Fingerprint>,
+    pub(super) deny_list: Option<Digest>,
 }
 
 impl Peers {
+    pub(super) fn own_digests(&self) -> OwnDigests {
+        OwnDigests {
+            certificate: self.settings.fingerprint(),
+            deny_list: self.settings.deny_digest(),
+        }
+    }
+
     /// Sends the first hello on a connection that this proxy has dialled.
     pub(super) async fn greet(&self, connection: &Connection) -> Result<PeerHandshake, PeerError> {
-        let (sent_profile, sent_certificate) = (self.mesh.own(), self.settings.fingerprint());
+        let (sent_profile, sent_digests) = (self.mesh.own(), self.own_digests());
         let mut bytes = self
             .env
             .hooks
@@ -170,21 +192,21 @@ impl Peers {
         bytes.extend(
             self.env
                 .hooks
-                .encode(&hello(sent_profile.clone(), sent_certificate))?,
+                .encode(&hello(sent_profile.clone(), sent_digests))?,
         );
         let (mut control, answer) = FrameStream::request(connection, &bytes).await?;
         if let Answer::Refused(refused) = answer {
             return Err(PeerError::Refused(refused.message));
         }
-        let (peer, reported_certificate) = self.read_hello(connection, &mut control).await?;
+        let (peer, reported) = self.read_hello(connection, &mut control).await?;
         self.admit(connection);
         Ok(PeerHandshake {
             connection: connection.clone(),
             control,
             peer,
             sent_profile,
-            sent_certificate,
-            reported_certificate,
+            sent_digests,
+            reported,
         })
     }
 
@@ -202,13 +224,13 @@ impl Peers {
             control.send.write_all(&check::answer(&self.env)?).await?;
             return Err(PeerError::CheckOnly);
         }
-        let (peer, reported_certificate) = self.read_hello(connection, &mut control).await?;
-        let (sent_profile, sent_certificate) = (self.mesh.own(), self.settings.fingerprint());
+        let (peer, reported) = self.read_hello(connection, &mut control).await?;
+        let (sent_profile, sent_digests) = (self.mesh.own(), self.own_digests());
         let mut bytes = self.env.hooks.encode(&Answer::Opened(Opened::default()))?;
         bytes.extend(
             self.env
                 .hooks
-                .encode(&hello(sent_profile.clone(), sent_certificate))?,
+                .encode(&hello(sent_profile.clone(), sent_digests))?,
         );
         control.send.write_all(&bytes).await?;
         self.admit(connection);
@@ -217,8 +239,8 @@ impl Peers {
             control,
             peer,
             sent_profile,
-            sent_certificate,
-            reported_certificate,
+            sent_digests,
+            reported,
         })
     }
 
@@ -233,11 +255,15 @@ impl Peers {
         &self,
         connection: &Connection,
         control: &mut FrameStream,
-    ) -> Result<(Profile, Option<Fingerprint>), PeerError> {
+    ) -> Result<(Profile, PeerDigests), PeerError> {
         let PeerFrame::Hello(hello) = control.next().await? else {
             return Err(PeerError::Protocol("its first message is not a hello"));
         };
-        let (certificate, profile) = (hello.certificate(), hello.profile);
+        let digests = PeerDigests {
+            certificate: hello.certificate(),
+            deny_list: hello.deny_list(),
+        };
+        let profile = hello.profile;
         control.reader.skip_without_limit();
         trusted::record_peer_successor(&self.settings, &self.links, &profile, connection);
         self.settings
@@ -259,14 +285,15 @@ impl Peers {
                 PeerError::SameName(profile.name)
             });
         }
-        Ok((profile, certificate))
+        Ok((profile, digests))
     }
 }
 
-fn hello(profile: Profile, certificate: Fingerprint) -> PeerFrame {
+fn hello(profile: Profile, digests: OwnDigests) -> PeerFrame {
     let hello = PeerHello {
         profile,
         ext: Vec::new(),
     };
-    PeerFrame::Hello(hello.with_certificate(certificate))
+    let hello = hello.with_certificate(digests.certificate);
+    PeerFrame::Hello(hello.with_deny_list(digests.deny_list))
 }

@@ -55,6 +55,7 @@ impl Observer {
         let is_superseded = self.mesh.start().is_superseded();
         problems.extend(self.superseded());
         problems.extend(self.settings.last_reload.problems());
+        problems.extend(self.deny_comparison.problem());
         problems.extend(Option::clone(&self.state_problem.now()));
         // Peers do not stay connected to a superseded proxy.
         if !is_superseded {
