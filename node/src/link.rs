@@ -7,6 +7,7 @@
 //! | `dial.rs` | requests a dial on one connection |
 //! | `targets.rs` | checks a target against an allow list, and connects to it |
 //! | `trust.rs`, `denied.rs` | trusted clusters, and denied identities and certificates, which can change while connections are open |
+//! | `final_end.rs` | ends connections at the `--until` of a certificate |
 //! | `renewal.rs` | renews the node's certificate |
 //! | `hooks.rs` | callbacks of an embedding application |
 
@@ -14,6 +15,7 @@ pub(crate) mod connect;
 pub(crate) mod connections;
 pub(crate) mod denied;
 pub(crate) mod dial;
+pub(crate) mod final_end;
 pub mod hooks;
 pub mod quic;
 pub(crate) mod renewal;

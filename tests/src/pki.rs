@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use certs::{Authority, Credentials, Issued, Kind, Request, Validity};
+use certs::{Authority, Credentials, Issued, Kind, Request, Terms, Validity};
 use node::config::join::JoinFile;
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
@@ -59,9 +59,26 @@ impl Pki {
         name: &str,
         validity: &Validity,
     ) -> Result<Arc<Credentials>> {
-        let issued = self
-            .authority
-            .issue(&Request::new(kind, name.parse()?, *validity))?;
+        let request = Request::new(kind, name.parse()?, *validity);
+        self.credentials(&self.authority.issue(&request)?)
+    }
+
+    /// Issues a certificate that is valid now, and has its final end at `until`, in Unix seconds.
+    ///
+    /// # Errors
+    /// If the name is invalid.
+    pub fn issue_until(&self, kind: Kind, name: &str, until: i64) -> Result<Issued> {
+        let validity = Validity::between(Validity::days(DAYS)?.not_before(), until)?;
+        let request = Request::new(kind, name.parse()?, validity);
+        let terms = Terms::default().with_until(until);
+        Ok(self.authority.issue_with(&request, &terms)?)
+    }
+
+    /// Returns the credentials of a certificate of this authority.
+    ///
+    /// # Errors
+    /// If it is of another authority.
+    pub fn credentials(&self, issued: &Issued) -> Result<Arc<Credentials>> {
         Ok(Arc::new(Credentials::from_pem(
             self.authority.ca_pem().as_bytes(),
             issued.cert_pem.as_bytes(),

@@ -2,6 +2,8 @@
 
 mod checks;
 mod enrolment;
+mod final_end;
+mod hops;
 mod moves;
 mod processes;
 mod spread;

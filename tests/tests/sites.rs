@@ -9,6 +9,7 @@ mod bandwidth;
 mod browsers;
 mod connections;
 mod edge;
+mod final_end;
 mod forwarded;
 mod grpc;
 mod headers;

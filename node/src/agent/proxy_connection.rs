@@ -24,6 +24,7 @@ use crate::config::AgentConfig;
 use crate::io::changes::Watcher;
 use crate::io::tasks::{Tasks, or_pending, sleep_until};
 use crate::link::connect::{AddressUse, CLOSE_GRACE, FrameStream, fingerprint};
+use crate::link::final_end;
 use crate::link::quic::frames::FrameError;
 use crate::link::quic::transport::StreamLimit;
 
@@ -99,7 +100,11 @@ async fn run_connection(
         disconnect: DisconnectReason::TransportError,
     };
     drop(registering);
-    let result = connection.serve(&mut streams, address).await;
+    let result = tokio::select! {
+        biased;
+        never = final_end::enforce(&connection.handle.quic, &context.clock) => match never {},
+        result = connection.serve(&mut streams, address) => result,
+    };
     connection.close(result).await;
     drop(transport);
     // The streams have failed with the connection, and their tasks reset the sockets.

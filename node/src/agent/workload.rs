@@ -52,8 +52,8 @@ use crate::api::workload::paths::{PathResolver, run_blocking};
 use crate::api::workload::{EVENTS_DURATION, FILE_BYTES_MAX, SERVICE, Workload, WorkloadList};
 use crate::config::{WorkloadConfig, writable_volumes};
 use crate::io::net::{Socket, pipe};
-use crate::link::denied;
 use crate::link::quic::TunnelStream;
+use crate::link::{denied, final_end};
 
 /// The longest time for one request and its response.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(300);
@@ -111,6 +111,7 @@ pub(super) async fn serve(
     tokio::select! {
         biased;
         why = denied_later => tracing::info!(target: "audit", who = %user, action = %"workload-connect", why, "ended"),
+        why = final_end::passed(&certificate, &agent.clock) => tracing::info!(target: "audit", who = %user, action = %"workload-connect", why, "ended"),
         () = served => {}
     }
 }

@@ -12,6 +12,9 @@ use rustls::time_provider::TimeProvider;
 
 use self::millis::Clock;
 
+/// How often a waiting task reads the wall clock. Timers do not notice that it was set, or that the host was suspended.
+pub(crate) const CLOCK_INTERVAL: Duration = Duration::from_secs(10);
+
 /// A node's source of the time of day.
 #[derive(Clone)]
 pub struct WallClock {
@@ -73,6 +76,18 @@ impl WallClock {
             Clock::system().now_ms()
         } else {
             self.unix_seconds().saturating_mul(1000)
+        }
+    }
+
+    /// Completes when the Unix second `last` is over; at most [`CLOCK_INTERVAL`] after a step of the clock beyond it.
+    pub(crate) async fn sleep_past(&self, last: i64) {
+        let end = Duration::from_secs(u64::try_from(last).map_or(0, |last| last + 1));
+        loop {
+            let left = end.saturating_sub(Duration::from_millis(self.unix_millis()));
+            if left.is_zero() {
+                return;
+            }
+            tokio::time::sleep(left.min(CLOCK_INTERVAL)).await;
         }
     }
 

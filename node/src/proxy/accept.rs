@@ -22,6 +22,7 @@ use super::settings::ProxySettings;
 use super::users::UserServer;
 use super::{Phase, trusted};
 use crate::io::tasks::Tasks;
+use crate::link::final_end;
 use crate::link::quic::driver::Connecting;
 use crate::link::quic::frames::FrameReader;
 use crate::link::quic::identity::{self, Purpose};
@@ -260,11 +261,17 @@ impl QuicAcceptor {
             );
             return;
         };
-        match purpose {
-            Purpose::Agent => self.agents.serve(connection, identity).await,
-            Purpose::User => self.users.serve(connection, identity.name).await,
-            // Boxed because this future is larger than those of agents, which are the most connections.
-            Purpose::Peer => Box::pin(self.peers.serve(connection)).await,
+        tokio::select! {
+            biased;
+            never = final_end::enforce(&connection, &self.agents.env.clock) => match never {},
+            () = async {
+                match purpose {
+                    Purpose::Agent => self.agents.serve(connection, identity).await,
+                    Purpose::User => self.users.serve(connection, identity.name).await,
+                    // Boxed because this future is larger than those of agents, which are the most connections.
+                    Purpose::Peer => Box::pin(self.peers.serve(connection)).await,
+                }
+            } => {}
         }
     }
 }

@@ -33,6 +33,7 @@ use super::{Phase, agent_dials, check, trusted};
 use crate::config::DuplicateNames;
 use crate::io::tasks::Tasks;
 use crate::link::connect::Fingerprint;
+use crate::link::final_end;
 use crate::link::hooks::Connected;
 use crate::link::quic::frames::{FrameError, FrameReader};
 use crate::link::quic::{Connection, ReadError, RecvStream, SendStream, transport};
@@ -111,6 +112,9 @@ impl AgentServer {
         registration.reason = self
             .serve_control_stream(&quic, control, &registration, &mut dials)
             .await;
+        if let Some(why) = final_end::close_reason(&quic, &self.env.clock) {
+            connection.distrust(&why);
+        }
         if let Some((reason, _)) = connection.ended() {
             registration.reason = reason;
         }

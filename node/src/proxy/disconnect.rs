@@ -21,7 +21,7 @@ pub enum DisconnectReason {
     ProtocolError,
     /// Another failure of QUIC.
     TransportError,
-    /// The agent is denied, or its cluster is no longer trusted.
+    /// The agent is denied, its certificate has reached its final end, or its cluster is no longer trusted.
     Untrusted,
     /// An operator closed it.
     Kicked,

@@ -1,5 +1,6 @@
 //! The settings of a running proxy, which reloads replace.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,10 +15,10 @@ use crate::io::changes::{Changes, Watcher};
 use crate::io::clock::WallClock;
 use crate::io::live::Live;
 use crate::link::connections::TrackedConnection;
-use crate::link::denied;
 use crate::link::quic::Connection;
 use crate::link::renewal::RenewalHistory;
 use crate::link::trust::{Trust, TrustChange};
+use crate::link::{denied, final_end};
 use crate::observe::metrics::NodeMetrics;
 use crate::observe::problems::{LastReload, Rejection};
 
@@ -154,18 +155,23 @@ impl ProxySettings {
         denied::check_with_successor(&self.config(), connection)
     }
 
-    /// Completes with the reason when `tls.deny` denies the client certificate of an ingress connection. Never
-    /// completes for `None`.
+    /// Completes with the reason when `tls.deny` denies the client certificate of an ingress connection, or its final
+    /// end has passed. Never completes for `None`.
     pub(crate) async fn denied(&self, certificate: Option<&CertificateDer<'_>>) -> String {
         let Some(certificate) = certificate else {
             return std::future::pending().await;
         };
         let mut changes = self.config.changes();
+        let mut ended = pin!(final_end::passed(certificate, &self.clock));
         loop {
             if let Err(why) = denied::check_certificate(&self.config(), certificate) {
                 return why;
             }
-            changes.changed().await;
+            tokio::select! {
+                biased;
+                why = &mut ended => return why,
+                () = changes.changed() => {}
+            }
         }
     }
 }

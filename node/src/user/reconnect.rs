@@ -22,7 +22,8 @@ use super::{ClientContext, ClientState, GaveUp, replace};
 use crate::io::tasks::Tasks;
 use crate::io::throttle::Throttle;
 use crate::link::connect::{AddressUse, CLOSE_GRACE, ConnectErrorKind, FrameStream, Remote};
-use crate::link::quic::ConnectionError;
+use crate::link::final_end;
+use crate::link::quic::{CloseReason, ConnectionError};
 
 /// The upper bound of the wait after the first failure. It doubles with each further failure.
 pub(super) const BACKOFF_FIRST: Duration = Duration::from_millis(250);
@@ -49,7 +50,7 @@ pub(super) async fn run(context: Arc<ClientContext>) {
         unreachable: Throttle::every(REPORT_INTERVAL),
         current: None,
         retiring: VecDeque::new(),
-        tasks: Tasks::new("replaced connection"),
+        tasks: Tasks::new("connection of a user"),
         context,
     };
     let cut = reconnector.context.cut.clone();
@@ -208,6 +209,17 @@ impl Reconnector {
             }),
             None => report(Event::Connected { proxy, remote }),
         }
+        let (ending, quic) = (
+            final_end::enforce(&connection.quic, &self.context.clock),
+            connection.dialled.connection.clone(),
+        );
+        self.tasks.spawn_until(&self.context.cut, async move {
+            tokio::select! {
+                biased;
+                _ = quic.closed() => {}
+                never = ending => match never {},
+            }
+        });
         self.was_connected = true;
         self.unreachable.reset();
         self.context
@@ -235,13 +247,20 @@ impl Reconnector {
         }
         self.retiring.push_back(Arc::downgrade(&connection));
         connection.quic.streams.close();
-        let cut = self.context.cut.clone();
+        let context = self.context.clone();
         self.tasks.spawn(async move {
             tokio::select! {
                 biased;
-                _ = connection.quic.closed() => {}
+                error = connection.quic.closed() => {
+                    // No reconnect would show why the streams of this connection were cut.
+                    if CloseReason::of(&error).is_untrusted()
+                        || final_end::close_reason(&connection.quic, &context.clock).is_some()
+                    {
+                        report_loss(&context, &connection, &error);
+                    }
+                }
                 () = connection.quic.streams.wait() => {}
-                () = cut.cancelled() => {}
+                () = context.cut.cancelled() => {}
             }
             connection.close().await;
         });
@@ -310,9 +329,14 @@ async fn watch_current<T>(
 /// Reports that the connection in use was lost.
 fn lost(context: &ClientContext, connection: &UserConnection, error: &ConnectionError) {
     context.state.send_replace(ClientState::Connecting);
+    report_loss(context, connection, error);
+}
+
+fn report_loss(context: &ClientContext, connection: &UserConnection, error: &ConnectionError) {
+    let why = final_end::close_reason(&connection.quic, &context.clock);
     context.report(&Event::Lost {
         proxy: connection.proxy.clone(),
-        why: error.to_string(),
+        why: why.unwrap_or_else(|| error.to_string()),
     });
 }
 

@@ -8,34 +8,19 @@ use certs::{Credentials, Inspection, Kind, Validity};
 use mesh_proto::refusal::Reason;
 use mesh_tests::Result;
 use mesh_tests::pki::Pki;
-use mesh_tests::sim::{self, Balancing, Link, NodeId, Service, World, echoes};
-use node::proxy::{DialerError, Stream};
+use mesh_tests::sim::{self, Balancing, Link, NodeId, World, echoes};
+use node::proxy::DialerError;
 
+use super::hops::{Hop, agent_hop, load, peer_hop, tunnel_hop};
 use super::support::{common, deny, issue, left, skip_hours, start_signer};
-use crate::clusters::support::{A, trust, tunnel};
 use crate::websocket::simulated::support::{ECHO, EchoStream, start_agent};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// The two ends of a connection, and a way to open streams through it.
-struct Hop {
-    ends: [NodeId; 2],
-    /// The proxy at which streams are opened, and the name that it dials.
-    entry: (NodeId, String),
-    /// The authority of an end in another cluster.
-    foreign: Option<(NodeId, Pki)>,
-}
-
 impl Hop {
-    async fn open(&self, world: &World) -> Result<Stream> {
-        let (proxy, name) = &self.entry;
-        Ok(world.proxy(*proxy)?.dialer(name)?.dial(ECHO).await?)
-    }
-
     /// Issues `node` a certificate that counts as a minute newer than its current one.
     fn next_certificate(&self, world: &World, node: NodeId) -> Result<Arc<Credentials>> {
-        let foreign = self.foreign.as_ref().filter(|(end, _)| *end == node);
-        let pki = foreign.map_or(world.pki(), |(_, pki)| pki);
+        let pki = self.pki(world, node);
         let current = world.bound(node)?.credentials();
         let validity = Validity::between(current.not_before() + 60, current.not_after())?;
         let identity = current.identity();
@@ -117,11 +102,6 @@ impl Hop {
     }
 }
 
-fn load(world: &mut World, node: NodeId, credentials: Arc<Credentials>) -> Result {
-    common(world, node).credentials = credentials;
-    world.reload(node)
-}
-
 fn serial_entry(world: &World, node: NodeId) -> Result<String> {
     entry_of(&world.bound(node)?.credentials())
 }
@@ -156,16 +136,6 @@ fn check_each(name: &str, start: impl AsyncFn(&mut World) -> Result<Hop> + Sync)
     Ok(())
 }
 
-async fn agent_hop(world: &mut World) -> Result<Hop> {
-    let proxy = world.start_proxies(1).await?[0];
-    let agent = start_agent(world, |_| ()).await?;
-    Ok(Hop {
-        ends: [agent, proxy],
-        entry: (proxy, world.name(agent).to_owned()),
-        foreign: None,
-    })
-}
-
 #[test]
 fn agents_move_to_new_certificates() -> Result {
     check_each("agents_move_to_new_certificates", agent_hop)
@@ -176,23 +146,7 @@ fn agents_move_to_new_certificates() -> Result {
 fn peers_move_to_new_certificates() -> Result {
     for name in ["proxy-0", "proxy-2"] {
         check_each("peers_move_to_new_certificates", async |world| {
-            let holder = world.start_proxies(1).await?[0];
-            let agent = start_agent(world, |plan| plan.config.connection_count = Some(1)).await?;
-            let connected = |world: &World| world.agent_connections(holder) == 1;
-            world.until("the agent is connected", connected).await?;
-            let credentials = world.pki().issue(Kind::Proxy, name)?;
-            let proxies = world.start_proxies_with(1, |_, plan| {
-                plan.config.common.name = credentials.identity().name.clone();
-                plan.config.common.credentials = credentials.clone();
-                Ok(())
-            });
-            let entry = proxies.await?[0];
-            world.cut(agent, entry);
-            Ok(Hop {
-                ends: [entry, holder],
-                entry: (entry, world.name(agent).to_owned()),
-                foreign: None,
-            })
+            peer_hop(world, name).await
         })
         .with_context(|| format!("{name} dials proxy-1"))?;
     }
@@ -201,32 +155,7 @@ fn peers_move_to_new_certificates() -> Result {
 
 #[test]
 fn tunnels_move_to_new_certificates() -> Result {
-    check_each("tunnels_move_to_new_certificates", async |world| {
-        let pki = Pki::new(A)?;
-        let own = trust(world.pki(), &[])?;
-        let proxies = world.start_proxies_with(2, |index, plan| {
-            let config = &mut plan.config;
-            config.peers.clear();
-            if index == 0 {
-                config.trust = vec![trust(&pki, &[ECHO.into()])?];
-            } else {
-                config.common.credentials = pki.issue(Kind::Proxy, "proxy-2")?;
-                config.common.cluster = A.parse()?;
-                config.trust = vec![own.clone()];
-            }
-            Ok(())
-        });
-        let proxies = proxies.await?;
-        let (keeper, foreign) = (proxies[0], proxies[1]);
-        world.serve_loopback(keeper, 7, Service::Echo)?;
-        let wanted = tunnel(A, &[world.quic_addr(foreign)], 0)?;
-        world.proxy(keeper)?.tunnels().apply(vec![wanted]);
-        Ok(Hop {
-            ends: [keeper, foreign],
-            entry: (foreign, world.cluster().to_owned()),
-            foreign: Some((foreign, pki)),
-        })
-    })
+    check_each("tunnels_move_to_new_certificates", tunnel_hop)
 }
 
 #[test]

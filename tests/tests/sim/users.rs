@@ -38,6 +38,16 @@ impl User {
         proxies: Vec<String>,
         forward: &str,
     ) -> Result<Self> {
+        Self::start_with_clock(world, host, proxies, forward, WallClock::system())
+    }
+
+    pub(crate) fn start_with_clock(
+        world: &World,
+        host: HostId,
+        proxies: Vec<String>,
+        forward: &str,
+        clock: WallClock,
+    ) -> Result<Self> {
         let network: Arc<dyn Network> = world.net().network(host);
         let events = Arc::new(Mutex::new(Vec::new()));
         let reported = events.clone();
@@ -46,7 +56,7 @@ impl User {
         let parts = UserParts {
             network: network.clone(),
             random: Random::seeded(world.seed()),
-            clock: WallClock::system(),
+            clock,
             on_event: Arc::new(move |event| reported.lock().unwrap().push(event.clone())),
         };
         let client = UserClient::start(config, parts)?;

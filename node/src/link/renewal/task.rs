@@ -15,15 +15,12 @@ use super::{RenewalHistory, save, schedule};
 use crate::api::expiry::{self, Lifetime};
 use crate::config::{CredentialFiles, RenewalSettings, expired_text};
 use crate::io::changes::Watcher;
-use crate::io::clock::WallClock;
+use crate::io::clock::{CLOCK_INTERVAL, WallClock};
 use crate::io::throttle::Throttle;
 use crate::observe::metrics::NodeMetrics;
 
 /// The target that operators name in `log.level`.
 const LOG_TARGET: &str = "node::renewal::task";
-
-/// How often the wall clock is read. Timers do not notice that it was set, or that the host was suspended.
-const CLOCK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The wait before the node tries again to save a certificate.
 const SAVE_RETRY: Duration = Duration::from_secs(60);

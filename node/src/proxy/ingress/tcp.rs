@@ -76,7 +76,8 @@ pub(super) fn admits(
     is_admitted
 }
 
-/// Completes with the reason when the client's certificate is denied or of a former authority, or when it has none and the ingress has `auth`.
+/// Completes with the reason when the client's certificate is denied, past its final end or of a former authority,
+/// or when it has none and the ingress has `auth`.
 async fn rejected(ingress: &Ingress, client: &ClientTls) -> String {
     if client.certificate().is_some() {
         // The handshake may have begun before a reload.

@@ -19,6 +19,7 @@ use crate::link::connect::{
     AddressUse, ClientRole, Connector, Dialled, HandshakeCertificates, Remote, ReplaceReason,
     TransportGuard, check_room, fingerprint, log_replacement, race_then_greet_with_errors,
 };
+use crate::link::final_end;
 use crate::link::quic::keys::EndpointKeys;
 use crate::link::quic::{Connection, Endpoint, identity};
 use crate::proxy::Phase;
@@ -193,10 +194,11 @@ impl Peers {
         } = peer;
         let connection = hellos.connection.clone();
         let span = tracing::info_span!(target: LOG_TARGET, "conn", remote = %connection.remote_address(), transport = connection.transport().as_str(), proxy = %hellos.peer.name);
-        let error = self
-            .serve_link(hellos, Some(certificates))
-            .instrument(span)
-            .await;
+        let error = tokio::select! {
+            biased;
+            never = final_end::enforce(&connection, &self.env.clock) => match never {},
+            error = self.serve_link(hellos, Some(certificates)).instrument(span) => error,
+        };
         self.close(&connection, &error);
         drop(transport);
         error

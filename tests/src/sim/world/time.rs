@@ -69,7 +69,12 @@ impl World {
     /// Returns the time of a correct wall clock, in Unix seconds.
     #[must_use]
     pub fn unix_time(&self) -> i64 {
-        let clock = WallClock::of(Arc::new(self.clock.for_host()));
-        clock.unix_seconds().cast_signed()
+        self.wall_clock().unix_seconds().cast_signed()
+    }
+
+    /// Returns a correct wall clock.
+    #[must_use]
+    pub fn wall_clock(&self) -> WallClock {
+        WallClock::of(Arc::new(self.clock.for_host()))
     }
 }
