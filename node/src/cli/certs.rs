@@ -47,7 +47,7 @@ enum Command {
     Deny(deny::DenyArgs),
     /// Run the signer: an agent on the host of ca.key that renews the certificates of the cluster, and enrols agents.
     Serve(serve::ServeArgs),
-    /// Renew a user's certificate at the signer: replaces NAME.pem and NAME.key.
+    /// Renew a user's certificate at the signer: replaces the login, a join file, or NAME.pem and NAME.key.
     Renew(renew::RenewArgs),
 }
 
@@ -340,7 +340,13 @@ fn host_label(kind: Kind) -> &'static str {
 }
 
 fn node_name(name: &str) -> Result<NodeName, CliError> {
-    let name: NodeName = name.parse().map_err(usage)?;
+    let name: NodeName = name.parse().map_err(|error| {
+        let hyphenated = name.replace(['.', '_', ' '], "-").to_ascii_lowercase();
+        match hyphenated.parse::<NodeName>() {
+            Ok(valid) => usage(format!("{error}; write {valid}")),
+            Err(_) => usage(error),
+        }
+    })?;
     reject_authority_name(&name)?;
     Ok(name)
 }

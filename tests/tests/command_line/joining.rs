@@ -142,10 +142,11 @@ fn a_bundle_is_kept_private() -> Result {
             2,
             "--proxy",
         ),
+        (&["user", "alice", "--dir", "."], 2, "--proxy"),
         (
-            &["user", "alice", "--dir", ".", "--proxy", "a:1"],
+            &["user", "Alice.Smith", "--dir", ".", "--proxy", "a:1"],
             2,
-            "user",
+            "write alice-smith",
         ),
         (&["agent", "far", "--proxy", "a:1"], 1, "certs/ca.pem"),
     ] {
