@@ -74,12 +74,25 @@ fn build() -> Result<PathBuf> {
     Ok(profile.join("mesh"))
 }
 
-/// Returns the command `mesh ARGS` in `dir`, without the log filter and the HTTP proxy of this environment.
+/// The value of `XDG_CONFIG_HOME` that hides the logins of the person who runs the tests. Nothing can be created there.
+pub const NO_CONFIG_HOME: &str = "/dev/null/config";
+
+/// Returns the command `mesh`, without logins.
+///
+/// # Errors
+/// As [`path`].
+pub fn program() -> Result<Command> {
+    let mut command = Command::new(path()?);
+    command.env("XDG_CONFIG_HOME", NO_CONFIG_HOME);
+    Ok(command)
+}
+
+/// Returns the command `mesh ARGS` in `dir`, without the logins, the log filter and the HTTP proxy of this environment.
 ///
 /// # Errors
 /// As [`path`].
 pub fn command(dir: &Path, args: &[&str]) -> Result<Command> {
-    let mut command = Command::new(path()?);
+    let mut command = program()?;
     command.args(args).current_dir(dir).env_remove("RUST_LOG");
     for name in programs::PROXY_VARIABLES {
         command.env_remove(name);

@@ -18,7 +18,7 @@ use anyhow::{Context as _, bail};
 use aws_lc_rs::digest;
 
 use crate::Result;
-use crate::binary::Process;
+use crate::binary::{NO_CONFIG_HOME, Process};
 use crate::probe::PATIENCE;
 
 /// The maximum time for a program to run. It only ends tests that hang, and asserts nothing about speed.
@@ -69,6 +69,10 @@ pub fn find(program: &str) -> Result<PathBuf> {
 pub fn command(program: &str) -> Result<Command> {
     let mut command = Command::new(find(program)?);
     command.env("LC_ALL", "C");
+    // Scripts run `mesh`. Other programs, such as browsers, need a directory that they can write.
+    if matches!(program, "sh" | "bash") {
+        command.env("XDG_CONFIG_HOME", NO_CONFIG_HOME);
+    }
     for name in PROXY_VARIABLES.into_iter().chain(MISLEADING) {
         command.env_remove(name);
     }

@@ -35,6 +35,7 @@ fn every_text_has_the_name_of_the_link() -> Result {
         let output = Command::new(&link)
             .args(args)
             .current_dir(dir.path())
+            .env("XDG_CONFIG_HOME", binary::NO_CONFIG_HOME)
             .env_remove("RUST_LOG")
             .output()?;
         let (stdout, stderr) = checked(&output, code)?;

@@ -1,6 +1,6 @@
 //! The output of commands that other programs read.
 
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
 use anyhow::ensure;
 use mesh_tests::{Result, binary};
@@ -36,7 +36,7 @@ fn a_closed_pipe_ends_every_command_quietly() -> Result {
         // The reader is closed before the command writes anything.
         let (reader, writer) = std::io::pipe()?;
         drop(reader);
-        let output = Command::new(binary::path()?)
+        let output = binary::program()?
             .args(args)
             .current_dir(site.path())
             .env_remove("RUST_LOG")
@@ -49,7 +49,7 @@ fn a_closed_pipe_ends_every_command_quietly() -> Result {
     // The same applies to standard error.
     let (reader, writer) = std::io::pipe()?;
     drop(reader);
-    let status = Command::new(binary::path()?)
+    let status = binary::program()?
         .args(["certs", "show", "nowhere.pem"])
         .stderr(writer)
         .status()?;

@@ -1,7 +1,5 @@
 //! `--token-file` and `MESH_TOKEN_FILE` accept a file with only the token, or the node's tokens file.
 
-use std::process::Command;
-
 use anyhow::ensure;
 use mesh_tests::{Result, binary};
 
@@ -19,7 +17,7 @@ fn clients_accept_the_tokens_file_of_the_node() -> Result {
     let mut proxy = site.start("proxy", &site.proxy_config("0s", "5s", &more))?;
     proxy.wait_for_log("proxy started")?;
     let status = |flag: Option<&str>, variable: Option<&str>, code: i32| {
-        let mut command = Command::new(binary::path()?);
+        let mut command = binary::program()?;
         command
             .args(["status", "--admin", &format!("http://{admin}")])
             .current_dir(site.path());

@@ -1,7 +1,6 @@
 //! What the commands report about UDP and WebSocket.
 
 use std::net::TcpListener;
-use std::process::Command;
 
 use anyhow::ensure;
 use mesh_tests::Result;
@@ -22,9 +21,10 @@ fn start_proxy(site: &Site, quic: &str, more: &str) -> Result<Process> {
 
 /// Starts a command whose only environment variable is `HTTPS_PROXY`.
 fn start(site: &Site, args: &str, https_proxy: &str) -> Result<Process> {
-    let mut command = Command::new(binary::path()?);
+    let mut command = binary::program()?;
     command.args(args.split(' ')).current_dir(site.path());
     command.env_clear().env("HTTPS_PROXY", https_proxy);
+    command.env("XDG_CONFIG_HOME", binary::NO_CONFIG_HOME);
     Process::spawn(command)
 }
 

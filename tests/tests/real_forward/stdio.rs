@@ -20,7 +20,7 @@ use super::support::Mesh;
 
 /// The command that connects to `remote`.
 fn stdio(mesh: &Mesh, remote: &str) -> Result<Command> {
-    let mut command = Command::new(binary::path()?);
+    let mut command = binary::program()?;
     command
         .args(["forward", "--identity", "certs/alice.pem", "--proxy"])
         .arg(mesh.quic(0).to_string())

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::Path;
-use std::process::{Command, Output};
+use std::process::Output;
 use std::sync::Arc;
 
 use anyhow::ensure;
@@ -185,7 +185,7 @@ impl Site {
     }
 
     pub(crate) fn output(&self, env: &[(&str, &str)], args: &[&str]) -> Result<Output> {
-        let mut command = Command::new(binary::path()?);
+        let mut command = binary::program()?;
         command.args(args).current_dir(self.path());
         for unset in ["RUST_LOG", "MESH_ADMIN", "MESH_PROXY", "MESH_IDENTITY"] {
             command.env_remove(unset);
