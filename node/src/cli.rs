@@ -20,6 +20,7 @@ pub mod explain;
 pub mod forward;
 mod identity;
 pub mod log;
+mod login;
 pub mod manual;
 mod output;
 mod print;
@@ -31,6 +32,7 @@ pub mod services;
 #[cfg_attr(not(target_os = "linux"), path = "cli/session/unsupported.rs")]
 mod session;
 mod share;
+mod ssh_config;
 pub mod status;
 pub mod streams;
 mod supervisor;
@@ -112,6 +114,12 @@ enum Verb {
     Debug(debug::DebugArgs),
     /// List, store and remove tunnels to other clusters.
     Tunnel(tunnel::TunnelArgs),
+    /// Store a user's identity for all later commands, or list and select the stored ones.
+    Login(login::LoginArgs),
+    /// Remove a stored identity.
+    Logout(login::LogoutArgs),
+    /// Print lines for ~/.ssh/config, with which ssh reaches the hosts of agents.
+    SshConfig(ssh_config::SshConfigArgs),
     /// Forward local ports to targets of agents, with a user's identity.
     Forward(forward::ForwardArgs),
     /// Publish one local port under a host name of the proxies, until Ctrl-C.
@@ -159,6 +167,9 @@ pub fn run(cli: Cli) -> Result<(), CliError> {
         Some(Verb::LogLevel(args)) => log::run(&args),
         Some(Verb::Debug(args)) => debug::run(&args),
         Some(Verb::Tunnel(args)) => tunnel::run(&args),
+        Some(Verb::Login(args)) => login::login(&args),
+        Some(Verb::Logout(args)) => login::logout(&args),
+        Some(Verb::SshConfig(args)) => ssh_config::run(&args),
         Some(Verb::Forward(args)) => forward::run(&args),
         Some(Verb::Share(args)) => share::run(&args),
         Some(Verb::Session(args)) => session::run(&args),

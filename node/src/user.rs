@@ -28,7 +28,7 @@ mod replace;
 pub mod spec;
 
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use certs::{Credentials, Identity, Kind};
@@ -416,6 +416,11 @@ impl UserDialer {
     #[cfg(target_os = "linux")]
     pub(crate) fn credentials(&self) -> Arc<Credentials> {
         self.0.credentials.now()
+    }
+
+    /// Waits for a connection to a proxy. Returns `false` if the client has given up or ended.
+    pub(crate) async fn wait_until_connected(&self) -> bool {
+        dial::acquire(&self.0, &Weak::new()).await.is_ok()
     }
 
     pub(crate) fn report(&self, event: &Event) {

@@ -16,6 +16,7 @@ mod grants;
 mod hazards;
 mod http_bad_input;
 mod large;
+mod login;
 mod mesh;
 mod packages;
 mod page;

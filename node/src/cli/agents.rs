@@ -104,7 +104,7 @@ fn for_each_agent(
     names: &[NodeName],
     work: impl AsyncFn(&AdminClient, &NodeName) -> Result<String, ClientError>,
 ) -> Result<(), CliError> {
-    client::with_client(admin, async |client| {
+    client::with_node_client(admin, async |client| {
         client.require_single_node()?;
         let request = async move |name: &NodeName| work(client, name).await;
         client::for_each(names, request, |text| print(&text)).await

@@ -16,6 +16,7 @@ use tokio::net::{TcpStream, UnixStream};
 use tokio::sync::OnceCell;
 
 use super::connection::{self, Notice};
+use super::identity::{IdentityFile, LoginRenewal, Logins, UserIdentity};
 use super::print::remark;
 use super::{CliError, identity};
 use crate::api::admin_api::ApiError;
@@ -32,7 +33,7 @@ const RESPONSE_DEADLINE: Duration = Duration::from_secs(30);
 #[derive(Debug, Clone, Args)]
 pub struct AdminArgs {
     /// The admin listener of the node: `http://HOST:PORT`, or `unix:PATH`; by default
-    /// http://127.0.0.1:7480. [env: MESH_ADMIN=]
+    /// http://127.0.0.1:7480, unless `mesh login` has selected a cluster. [env: MESH_ADMIN=]
     #[arg(long, value_name = "URL", conflicts_with_all = ["proxy", "identity"])]
     admin: Option<String>,
     /// A file with the token that the listener requires: the token alone, or the tokens file of the node
@@ -43,7 +44,7 @@ pub struct AdminArgs {
     /// [env: MESH_PROXY=, if --admin and MESH_ADMIN are not set]
     #[arg(long, value_name = "ADDR", value_delimiter = ',')]
     proxy: Vec<String>,
-    /// The user's certificate, as alice.pem, next to alice.key and ca.pem. [env: MESH_IDENTITY=]
+    /// The user's join file, or alice.pem next to alice.key and ca.pem; by default, that of `mesh login`. [env: MESH_IDENTITY=]
     #[arg(long, value_name = "FILE")]
     identity: Option<PathBuf>,
 }
@@ -62,29 +63,49 @@ fn env(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|value| !value.is_empty())
 }
 
+/// The node of a verb whose flags and variables name none.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum DefaultNode {
+    /// A proxy of the login; without a login, the node of this host.
+    Login,
+    /// The node of this host.
+    ThisHost,
+}
+
 impl AdminArgs {
-    /// The configuration for a connection over QUIC; `None` if the arguments name an admin listener.
-    fn user_config(&self) -> Result<Option<UserConfig>, CliError> {
-        let has_listener_flag = self.admin.is_some() || self.token_file.is_some();
-        // Flags take precedence over variables, and MESH_ADMIN over MESH_PROXY.
-        let proxies = match env("MESH_PROXY") {
-            _ if !self.proxy.is_empty() => self.proxy.join(","),
-            _ if has_listener_flag => return Ok(None),
-            proxies if self.identity.is_some() => proxies.unwrap_or_default(),
-            Some(proxies) if env("MESH_ADMIN").is_none() => proxies,
-            _ => return Ok(None),
-        };
-        let texts: Vec<String> = proxies.split(',').map(str::to_owned).collect();
+    /// The identity and the configuration for a connection over QUIC; `None` for an admin listener.
+    fn user(&self, default: DefaultNode) -> Result<Option<(UserIdentity, UserConfig)>, CliError> {
+        let logins = Logins::of_user();
         let path = self
             .identity
             .clone()
             .or_else(|| env("MESH_IDENTITY").map(PathBuf::from));
-        let proxies = identity::proxies(&texts)?;
-        let credentials = identity::identity(path.as_deref(), "--proxy")?;
-        let mut config = UserConfig::new(credentials, proxies);
+        let has_listener_flag = self.admin.is_some() || self.token_file.is_some();
+        let is_join = |path: &Path| IdentityFile::new(path).is_join();
+        // Flags take precedence over variables, MESH_ADMIN over MESH_PROXY, and all over the login.
+        let proxies = match env("MESH_PROXY") {
+            _ if !self.proxy.is_empty() => self.proxy.join(","),
+            _ if has_listener_flag => return Ok(None),
+            proxies if self.identity.is_some() => proxies.unwrap_or_default(),
+            _ if env("MESH_ADMIN").is_some() => return Ok(None),
+            Some(proxies) => proxies,
+            None if default == DefaultNode::ThisHost || env("MESH_TOKEN_FILE").is_some() => {
+                return Ok(None);
+            }
+            None if path.as_deref().is_some_and(is_join) || logins.current()?.is_some() => {
+                String::new()
+            }
+            None => return Ok(None),
+        };
+        let texts: Vec<String> = proxies.split(',').map(str::to_owned).collect();
+        if default == DefaultNode::ThisHost || identity::names_proxies(&texts) {
+            identity::proxies(&texts)?;
+        }
+        let identity = UserIdentity::select(path.as_deref(), &logins, "--proxy")?;
+        let mut config = identity.config(&texts, &logins)?;
         config.wait_max = CONNECT_DEADLINE;
         config.takes_leaving = true;
-        Ok(Some(config))
+        Ok(Some((identity, config)))
     }
 }
 
@@ -108,8 +129,10 @@ enum Endpoint {
 #[derive(Debug)]
 struct RemoteProxy {
     config: UserConfig,
+    /// The identity, if this client is the one that renews it.
+    identity: Option<UserIdentity>,
     /// Connects with the first request.
-    client: OnceCell<UserClient>,
+    client: OnceCell<(UserClient, Option<LoginRenewal>)>,
     /// The reasons of the last failed attempt to connect to a proxy.
     failures: Arc<Live<Vec<String>>>,
     /// The proxy of the last request.
@@ -118,10 +141,15 @@ struct RemoteProxy {
 
 impl RemoteProxy {
     async fn stream(&self) -> anyhow::Result<AdminStream> {
-        let start = async || self.start();
+        let start = async || {
+            let client = self.start()?;
+            let identity = self.identity.as_ref();
+            let renewal = identity.map(|identity| identity.renew(client.dialer()));
+            Ok::<_, StartError>((client, renewal))
+        };
         let client = self.client.get_or_try_init(start).await;
         // The messages of these errors already include their causes.
-        let client = client.map_err(|error| anyhow!("{error}"))?;
+        let (client, _) = client.map_err(|error| anyhow!("{error}"))?;
         let opened = client.dialer().administer().await;
         let failures = self.failures.now();
         match opened {
@@ -154,7 +182,22 @@ pub(super) fn with_client<T>(
     args: &AdminArgs,
     work: impl AsyncFnOnce(&AdminClient) -> Result<T, CliError>,
 ) -> Result<T, CliError> {
-    let client = AdminClient::new(args)?;
+    run(AdminClient::new(args, DefaultNode::Login)?, work)
+}
+
+/// Like [`with_client`], for verbs that affect one node. They never take the proxies of a login or a join file, because
+/// such an address can lead to any proxy.
+pub(super) fn with_node_client<T>(
+    args: &AdminArgs,
+    work: impl AsyncFnOnce(&AdminClient) -> Result<T, CliError>,
+) -> Result<T, CliError> {
+    run(AdminClient::new(args, DefaultNode::ThisHost)?, work)
+}
+
+fn run<T>(
+    client: AdminClient,
+    work: impl AsyncFnOnce(&AdminClient) -> Result<T, CliError>,
+) -> Result<T, CliError> {
     super::run::block_on(async {
         let result = work(&client).await;
         client.close().await;
@@ -235,9 +278,9 @@ impl AdminClient {
     ///
     /// # Errors
     /// If the URL is invalid, or the token cannot be read.
-    fn new(args: &AdminArgs) -> Result<Self, CliError> {
-        if let Some(config) = args.user_config()? {
-            return Ok(Self::over_quic(config));
+    fn new(args: &AdminArgs, default: DefaultNode) -> Result<Self, CliError> {
+        if let Some((identity, config)) = args.user(default)? {
+            return Ok(Self::as_user(config, Some(identity)));
         }
         let admin = args
             .admin
@@ -276,10 +319,15 @@ impl AdminClient {
 
     /// Creates a client that connects to a proxy as a user.
     pub(super) fn over_quic(config: UserConfig) -> Self {
+        Self::as_user(config, None)
+    }
+
+    fn as_user(config: UserConfig, identity: Option<UserIdentity>) -> Self {
         Self {
             url: config.proxies.join(","),
             endpoint: Endpoint::Proxy(Box::new(RemoteProxy {
                 config,
+                identity,
                 client: OnceCell::new(),
                 failures: Arc::new(Live::new(Vec::new())),
                 name: Live::new(None),
@@ -318,8 +366,11 @@ impl AdminClient {
     /// Closes the connection to a proxy.
     pub(super) async fn close(self) {
         if let Endpoint::Proxy(remote) = self.endpoint
-            && let Some(client) = remote.client.into_inner()
+            && let Some((client, renewal)) = remote.client.into_inner()
         {
+            if let Some(renewal) = renewal {
+                renewal.finish().await;
+            }
             // The close frame is sent at once; there is no need to wait until the connection has
             // drained.
             let _ = tokio::time::timeout(CLOSE_TIMEOUT, client.shutdown()).await;
@@ -388,7 +439,7 @@ impl AdminClient {
                     "check that it runs, that UDP or TCP reaches it, and that it accepts this identity"
                 }
                 Endpoint::Tcp(_) | Endpoint::Unix(_) => {
-                    "check that it runs with an [admin] section, and name its listener with --admin or MESH_ADMIN"
+                    "check that it runs with an [admin] section, and name its listener with --admin or MESH_ADMIN; to reach a proxy as a user, see `mesh login --help`"
                 }
             },
         };

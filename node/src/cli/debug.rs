@@ -44,7 +44,7 @@ struct BundleArgs {
 /// If the node does not answer or refuses, or the file cannot be written.
 pub fn run(args: &DebugArgs) -> Result<(), CliError> {
     let DebugVerb::Bundle(args) = &args.verb;
-    client::with_client(&args.admin, async |client| {
+    client::with_node_client(&args.admin, async |client| {
         client.require_single_node()?;
         let path = match &args.output {
             Some(path) => path.clone(),

@@ -37,7 +37,7 @@ pub struct DrainArgs {
 /// # Errors
 /// If the node does not answer, or refuses.
 pub fn run(args: &DrainArgs) -> Result<(), CliError> {
-    client::with_client(&args.admin, async |client| {
+    client::with_node_client(&args.admin, async |client| {
         client.require_single_node()?;
         if args.cancel {
             client.request(Method::DELETE, PATH, None).await?;

@@ -4,7 +4,7 @@ pub(super) mod output;
 mod stdio;
 
 use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
@@ -12,7 +12,7 @@ use clap::Args;
 use self::output::Output;
 use super::CliError;
 use super::connection::{self, Notice};
-use super::identity::{follow, identity, proxies};
+use super::identity::{Logins, UserIdentity};
 use super::run::{Signals, single_threaded};
 use crate::io::net::SystemNetwork;
 use crate::user::forward::Forwarder;
@@ -44,7 +44,7 @@ pub struct ForwardArgs {
     /// candidates: one is used, and another one if it is lost.
     #[arg(long, value_name = "ADDR", env = "MESH_PROXY", value_delimiter = ',')]
     proxy: Vec<String>,
-    /// The user's certificate, as alice.pem, next to alice.key and ca.pem.
+    /// The user's join file, or alice.pem next to alice.key and ca.pem; by default, that of `mesh login`.
     #[arg(long, value_name = "FILE", env = "MESH_IDENTITY")]
     identity: Option<PathBuf>,
     /// The most connections at one time; further ones are refused.
@@ -61,7 +61,7 @@ pub struct ForwardArgs {
 const EXAMPLES: &str = "\
 Examples:
   mesh forward --proxy proxy.example.com --identity alice.pem 5432:db-1/10.0.0.7:5432
-  mesh forward 2222:a1/127.0.0.1:22 0:a1/service:web        (with MESH_PROXY and MESH_IDENTITY)
+  mesh forward 2222:a1/127.0.0.1:22 0:a1/service:web        (after `mesh login`)
   mesh forward unix:/tmp/db.sock:db-1/unix:/run/postgresql/.s.PGSQL.5432
   mesh forward --stdio a1/127.0.0.1:22        (the ProxyCommand of ssh)
 
@@ -81,10 +81,9 @@ pub fn run(args: &ForwardArgs) -> Result<(), CliError> {
     let remote = args.stdio.as_deref().map(spec::remote).transpose();
     let remote = remote.map_err(|error| CliError::Usage(format!("--stdio {error}")))?;
     let forwards = forwards(&args.forwards)?;
-    let config = UserConfig::new(
-        identity(args.identity.as_deref(), "forward")?,
-        proxies(&args.proxy)?,
-    );
+    let logins = Logins::of_user();
+    let identity = UserIdentity::select(args.identity.as_deref(), &logins, "forward")?;
+    let config = identity.config(&args.proxy, &logins)?;
     let runtime = single_threaded()
         .map_err(|error| CliError::Failed(format!("cannot start a thread: {error}")))?;
     // Prints panics and the last error.
@@ -93,17 +92,8 @@ pub fn run(args: &ForwardArgs) -> Result<(), CliError> {
     let connections_max = usize::try_from(args.connections_max).unwrap_or(usize::MAX);
     let outcome = runtime.block_on(async {
         match &remote {
-            Some(request) => stdio::run(config, request, &output).await,
-            None => {
-                serve(
-                    config,
-                    args.identity.as_deref(),
-                    &forwards,
-                    connections_max,
-                    &output,
-                )
-                .await
-            }
+            Some(request) => stdio::run(config, &identity, request, &output).await,
+            None => serve(config, &identity, &forwards, connections_max, &output).await,
         }
     });
     // Dropping the runtime would wait for a resolver that does not answer.
@@ -124,7 +114,7 @@ fn start_client(
 
 async fn serve(
     config: UserConfig,
-    cert: Option<&Path>,
+    identity: &UserIdentity,
     forwards: &[ForwardSpec],
     connections_max: usize,
     output: &Output,
@@ -134,7 +124,8 @@ async fn serve(
     let printer = output.printer();
     let client = start_client(config, move |notice| printer.notice(notice))?;
     let printer = output.printer();
-    let mut following = follow(cert, client.dialer(), move |notice| printer.notice(notice));
+    let mut following = identity.follow(client.dialer(), move |notice| printer.notice(notice));
+    let renewal = identity.renew(client.dialer());
     let forwarder = Forwarder::start(&client, &SystemNetwork, forwards, connections_max)
         .map_err(|error| CliError::Failed(error.to_string()))?;
     let printer = output.printer();
@@ -179,6 +170,7 @@ async fn serve(
     }
     let ended = async {
         let cut = forwarder.shutdown(GRACE).await;
+        renewal.finish().await;
         client.shutdown().await;
         cut
     };

@@ -1,24 +1,122 @@
-//! `--proxy` and `--identity`: the proxies and the credentials of a verb.
+//! The identity and the proxies of a verb: those of `--identity` and `--proxy`, or else those of the login.
+//!
+//! | file | contents |
+//! |---|---|
+//! | `file.rs` | reads a join file, or a certificate with the files beside it |
+//! | `logins.rs` | the directory of `mesh login` |
+//! | `follow.rs` | applies changes of the files to a running command |
+//! | `renewal.rs` | renews a login beside a command |
 
-use std::io::ErrorKind;
-use std::path::{Path, PathBuf};
+mod file;
+mod follow;
+mod logins;
+mod renewal;
+
+use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
 
-use certs::{Credentials, CredentialsError, FileError, Kind};
-use tokio::runtime::Handle;
+use certs::Credentials;
 
+pub(super) use self::file::{IdentityFile, NEW_FILE, check_time, import, is_same_mesh};
+pub(super) use self::logins::{Login, Logins};
+pub(super) use self::renewal::LoginRenewal;
 use super::CliError;
 use super::connection::Notice;
-use super::watch::{FileWatch, Scanner};
 use crate::io::tasks::Tasks;
-use crate::user::{UserDialer, spec};
+use crate::user::{UserConfig, UserDialer, spec};
 
 /// The maximum number of proxies of one command.
 const PROXIES_MAX: usize = 16;
 
-/// The longest time between two reads of an identity's files, because network file systems report no changes.
-const REREAD_INTERVAL: Duration = Duration::from_secs(60);
+/// A user's valid certificate, and its origin.
+#[derive(Debug, Clone)]
+pub(super) struct UserIdentity {
+    pub(super) file: IdentityFile,
+    pub(super) credentials: Arc<Credentials>,
+    /// The proxies of a join file.
+    proxies: Vec<String>,
+}
+
+impl UserIdentity {
+    /// Loads the identity of `--identity`, or else the current login, for `verb`.
+    ///
+    /// # Errors
+    /// If there is neither, or it is not a user's valid certificate.
+    pub(super) fn select(
+        named: Option<&Path>,
+        logins: &Logins,
+        verb: &str,
+    ) -> Result<Self, CliError> {
+        if let Some(path) = named.filter(|path| !path.as_os_str().is_empty()) {
+            return Self::load(path, "--identity", verb);
+        }
+        match logins.current()? {
+            Some(login) => Self::load(login.path(), "the login", verb),
+            None if logins.all().is_ok_and(|all| !all.is_empty()) => Err(CliError::Usage(
+                "no login is selected: run `mesh login --use CLUSTER`, with a cluster of `mesh login --list`".into(),
+            )),
+            None => Err(CliError::Usage(
+                "no identity is named: run `mesh login alice.join`, write --identity alice.pem, or set MESH_IDENTITY; `mesh certs bundle user alice` creates one".into(),
+            )),
+        }
+    }
+
+    /// Loads a file, for `verb`. Errors call it `argument`.
+    ///
+    /// # Errors
+    /// If it is not a user's valid certificate.
+    pub(super) fn load(path: &Path, argument: &str, verb: &str) -> Result<Self, CliError> {
+        let file = IdentityFile::new(path);
+        let (credentials, proxies) = file.load(argument, verb)?;
+        Ok(Self {
+            file,
+            credentials: Arc::new(credentials),
+            proxies,
+        })
+    }
+
+    /// Returns the config with the proxies of `--proxy`, or else of the join file, or else of the login to the mesh
+    /// of this identity.
+    ///
+    /// # Errors
+    /// If there are no proxies, or one is invalid.
+    pub(super) fn config(&self, named: &[String], logins: &Logins) -> Result<UserConfig, CliError> {
+        let proxies = if names_proxies(named) {
+            proxies(named)?
+        } else if self.proxies.is_empty() {
+            let login = logins.of(&self.credentials.identity().cluster);
+            let stored = login.and_then(|login| login.read().ok());
+            let stored = stored.filter(|(_, stored)| is_same_mesh(stored, &self.credentials));
+            proxies(&stored.map(|(file, _)| file.proxies).unwrap_or_default())?
+        } else {
+            self.proxies.clone()
+        };
+        Ok(UserConfig::new(self.credentials.clone(), proxies))
+    }
+
+    /// Gives a client the credentials whenever their files change, until the result is dropped.
+    pub(super) fn follow(
+        &self,
+        client: UserDialer,
+        report: impl Fn(&Notice<'_>) + Send + 'static,
+    ) -> Tasks {
+        follow::start(&self.file, client, report)
+    }
+
+    /// Renews the certificate whenever it is due, if it is that of a login.
+    pub(super) fn renew(&self, client: UserDialer) -> LoginRenewal {
+        LoginRenewal::start(
+            Login::at(self.file.path()),
+            self.credentials.clone(),
+            client,
+        )
+    }
+}
+
+/// Whether `--proxy` has an address. An empty value overrides `MESH_PROXY`, and names none.
+pub(super) fn names_proxies(texts: &[String]) -> bool {
+    texts.iter().any(|text| !text.trim().is_empty())
+}
 
 /// Parses the proxies of `--proxy`.
 ///
@@ -46,103 +144,4 @@ pub(super) fn proxies(texts: &[String]) -> Result<Vec<String>, CliError> {
             spec::proxy_address(text).map_err(|error| CliError::Usage(format!("--proxy {error}")))
         })
         .collect()
-}
-
-/// Loads the credentials of `--identity`, for `verb`.
-///
-/// # Errors
-/// If there are none, or they are not a user's.
-pub(super) fn identity(cert: Option<&Path>, verb: &str) -> Result<Arc<Credentials>, CliError> {
-    let cert = cert.filter(|path| !path.as_os_str().is_empty()).ok_or_else(|| {
-        CliError::Usage(
-            "no identity is named: write --identity alice.pem, or set MESH_IDENTITY; `mesh certs issue user alice` creates one".into(),
-        )
-    })?;
-    load(cert, "--identity", verb)
-}
-
-/// Loads a user's credentials, for `verb`. Errors call the file `argument`.
-pub(super) fn load(cert: &Path, argument: &str, verb: &str) -> Result<Arc<Credentials>, CliError> {
-    if cert.extension().is_some_and(|extension| extension == "key") {
-        return Err(CliError::Usage(format!(
-            "{argument} {}: name the certificate, {}; its key is read from the same directory",
-            cert.display(),
-            cert.with_extension("pem").display()
-        )));
-    }
-    let [ca, _, key] = files(cert);
-    let credentials = Credentials::load(&ca, cert, &key)
-        .map_err(|error| CliError::Usage(format!("{argument}: {error}")))?;
-    let identity = credentials.identity();
-    if identity.kind != Kind::User {
-        return Err(CliError::Usage(format!(
-            "{argument} {}: this certificate is {identity}, and `{verb}` requires a user's: issue one with `mesh certs issue user NAME`",
-            cert.display()
-        )));
-    }
-    Ok(Arc::new(credentials))
-}
-
-/// Gives a client the credentials of `--identity` whenever their files change, until the result is dropped.
-pub(super) fn follow(
-    cert: Option<&Path>,
-    client: UserDialer,
-    report: impl Fn(&Notice<'_>) + Send + 'static,
-) -> Tasks {
-    let mut tasks = Tasks::new("files of an identity");
-    let cert = cert.and_then(|cert| std::path::absolute(cert).ok());
-    let Some(files) = cert.as_deref().map(files) else {
-        return tasks;
-    };
-    tasks.spawn(async move {
-        let mut scanner = Scanner::new(&Handle::current());
-        let mut reported = None;
-        loop {
-            let files = files.clone();
-            #[expect(
-                clippy::disallowed_methods,
-                reason = "files may be on a slow disk, and this thread serves connections"
-            )]
-            let read = tokio::task::spawn_blocking(move || {
-                // Watches first, so that no change is lost.
-                let watch = FileWatch::new(scanner.watch(&files), i128::MAX);
-                let [ca, cert, key] = &files;
-                (watch, Credentials::load(ca, cert, key))
-            });
-            let Ok((mut watch, loaded)) = read.await else {
-                return;
-            };
-            scanner = watch.scanner();
-            let error = match loaded {
-                Ok(new) => client
-                    .set_credentials(&new)
-                    .err()
-                    .map(|error| error.to_string()),
-                // A pipe whose writer has served the start.
-                Err(CredentialsError::File(FileError::Io { source, .. }))
-                    if source.kind() == ErrorKind::BrokenPipe =>
-                {
-                    None
-                }
-                Err(error) => Some(error.to_string()),
-            };
-            if let Some(error) = error.as_ref().filter(|_| error != reported) {
-                report(&Notice::Warning(&format!(
-                    "--identity: {error}; keeping the previous certificate"
-                )));
-            }
-            reported = error;
-            let _ = tokio::time::timeout(REREAD_INTERVAL, watch.changed()).await;
-        }
-    });
-    tasks
-}
-
-/// Returns the files of the authority, the certificate and the key.
-fn files(cert: &Path) -> [PathBuf; 3] {
-    [
-        cert.with_file_name("ca.pem"),
-        cert.to_owned(),
-        cert.with_extension("key"),
-    ]
 }

@@ -42,7 +42,7 @@ pub fn run(args: &LogLevelArgs) -> Result<(), CliError> {
     if let Some(level) = &args.level {
         log_filter(level).map_err(|error| CliError::Usage(error.to_string()))?;
     }
-    client::with_client(&args.admin, async |client| {
+    client::with_node_client(&args.admin, async |client| {
         let level = if let Some(level) = &args.level {
             client.require_single_node()?;
             let request = LogLevelRequest {

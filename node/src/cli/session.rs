@@ -23,7 +23,7 @@ use crate::develop::processes::Launch;
 use crate::develop::volume::LaunchSshfs;
 
 const EXAMPLES: &str = "\
-Examples, with MESH_PROXY and MESH_IDENTITY set:
+Examples, after `mesh login`:
   mesh session exec a1/web -- npm start
   mesh session exec 'web-*/web'        (a shell, with the first agent that matches)
   mesh session exec a1/web --intercept 8080 -- npm start
@@ -51,7 +51,7 @@ struct SessionOptions {
         value_delimiter = ','
     )]
     proxy: Vec<String>,
-    /// The user's certificate, as alice.pem, next to alice.key and ca.pem.
+    /// The user's join file, or alice.pem next to alice.key and ca.pem; by default, that of `mesh login`.
     #[arg(long, global = true, value_name = "FILE", env = "MESH_IDENTITY")]
     identity: Option<PathBuf>,
     /// Write one JSON object per line, for programs.

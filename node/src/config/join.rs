@@ -84,7 +84,12 @@ impl JoinFile {
                     None => what,
                 }
             })?;
-        Self::from_text(&text).map_err(|error| format!("{}: {}", error.what, error.remedy))
+        Self::parse(&text)
+    }
+
+    /// Like [`Self::read`], for the decoded text of a file.
+    pub(crate) fn parse(text: &str) -> Result<Self, String> {
+        Self::from_text(text).map_err(|error| format!("{}: {}", error.what, error.remedy))
     }
 
     /// Parses the output of [`Self::to_text`].

@@ -19,6 +19,17 @@ fn starts(laptop: &Host, command: &str, message: &str) -> Result {
 }
 
 #[test]
+fn sessions_use_the_login() -> Result {
+    let office = Office::start()?;
+    let script = "unset MESH_PROXY MESH_IDENTITY
+        mesh login /shared/alice.pem --proxy 10.99.0.1:7441 >/dev/null
+        mesh session exec a1/web -- sh -c 'echo in $MESH_WORKLOAD'";
+    let output = office.laptop.sh(DEV, script)?;
+    assert!(output.contains("web"), "{output}");
+    Ok(())
+}
+
+#[test]
 fn session_file_supplies_the_options_of_start() -> Result {
     let mut office = Office::start()?;
     office.reconfigure("secrets_for", "intercept = ['web']\nsecrets_for")?;

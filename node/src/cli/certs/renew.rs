@@ -8,10 +8,11 @@ use clap::Args;
 use mesh_proto::name::NodeName;
 
 use crate::cli::connection::{self, Notice};
+use crate::cli::identity::{IdentityFile, Login, Logins, UserIdentity};
 use crate::cli::print::remark;
 use crate::cli::run::block_on;
-use crate::cli::{CliError, identity, program};
-use crate::config::{CredentialFiles, DEFAULT_SIGNER, ReplacedCertificates};
+use crate::cli::{CliError, program};
+use crate::config::{DEFAULT_SIGNER, ReplacedCertificates};
 use crate::io::clock::WallClock;
 use crate::link::renewal;
 use crate::user::{Event, Request, UserConfig};
@@ -21,46 +22,47 @@ const CONNECT_DEADLINE: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Args)]
 pub(super) struct RenewArgs {
-    /// The user's certificate, as alice.pem, next to alice.key and ca.pem.
+    /// The user's join file, or alice.pem next to alice.key and ca.pem; by default, that of `mesh login`.
     #[arg(env = "MESH_IDENTITY")]
-    file: PathBuf,
+    file: Option<PathBuf>,
     /// HOST[:PORT] or URL of a proxy; may be repeated.
     #[arg(long, value_name = "ADDR", value_delimiter = ',', env = "MESH_PROXY")]
     proxy: Vec<String>,
-    /// The agent that signs: tls.renew of the proxies.
-    #[arg(long, value_name = "NAME", default_value = DEFAULT_SIGNER)]
-    signer: NodeName,
+    /// The agent that signs: tls.renew of the proxies. That of a login replaces the default. [default: signer]
+    #[arg(long, value_name = "NAME")]
+    signer: Option<NodeName>,
 }
 
-/// Replaces both files and returns the output.
+/// Replaces the files and returns the output.
 pub(super) fn run(args: &RenewArgs) -> Result<String, CliError> {
-    if args
-        .file
-        .extension()
-        .is_some_and(|extension| extension == "join")
-    {
-        return Err(CliError::Usage(format!(
-            "{}: this command is for users' certificates, and a running node renews its own join file: to replace it now, use `{} certs bundle`",
-            args.file.display(),
-            program::name()
-        )));
-    }
-    let proxies = identity::proxies(&args.proxy)?;
-    let current = identity::load(&args.file, "certificate", "certs renew")?;
-    let mut config = UserConfig::new(current.clone(), proxies);
-    config.wait_max = CONNECT_DEADLINE;
-    let files = CredentialFiles::Separate {
-        cert: args.file.clone(),
-        key: args.file.with_extension("key"),
+    let logins = Logins::of_user();
+    let identity = match &args.file {
+        Some(path) if IdentityFile::new(path).is_of_node() => {
+            return Err(CliError::Usage(format!(
+                "{}: this command is for users' certificates, and a running node renews its own join file: to replace it now, use `{} certs bundle`",
+                path.display(),
+                program::name()
+            )));
+        }
+        Some(path) => UserIdentity::load(path, "certificate", "certs renew")?,
+        None => UserIdentity::select(None, &logins, "certs renew")?,
     };
-    let file = args.file.display();
+    let mut config = identity.config(&args.proxy, &logins)?;
+    config.wait_max = CONNECT_DEADLINE;
+    let (current, files) = (&identity.credentials, identity.file.credential_files());
+    let signer = match (&args.signer, Login::at(identity.file.path())) {
+        (Some(signer), _) => signer.clone(),
+        (None, Some(login)) => login.signer()?,
+        (None, None) => DEFAULT_SIGNER.parse().map_err(super::usage)?,
+    };
+    let file = identity.file.path().display();
     let failed = |why: String| CliError::Failed(format!("cannot renew {file}: {why}"));
     block_on(async {
-        let renewed = Box::pin(request(config, &args.signer))
+        let renewed = Box::pin(request(config, &signer))
             .await
             .map_err(|error| failed(error.to_string()))?;
         let mut replaced = ReplacedCertificates::default();
-        replaced.insert(&current, &renewed.credentials);
+        replaced.insert(current, &renewed.credentials);
         match renewal::save(&files, &renewed, &replaced).await {
             Ok(true) => Ok(format!(
                 "renewed {file} until {}\n",

@@ -15,6 +15,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use super::{Output, start_client};
 use crate::cli::CliError;
 use crate::cli::connection::Notice;
+use crate::cli::identity::UserIdentity;
 use crate::io::forward;
 use crate::user::{Event, Request, UserClient, UserConfig};
 
@@ -29,6 +30,7 @@ const GRACE: Duration = Duration::from_secs(1);
 /// If the target cannot be reached, or the connection fails.
 pub(super) async fn run(
     config: UserConfig,
+    identity: &UserIdentity,
     request: &Request,
     output: &Output,
 ) -> Result<(), CliError> {
@@ -43,6 +45,7 @@ pub(super) async fn run(
             printer.notice(notice);
         }
     })?;
+    let renewal = identity.renew(client.dialer());
     let outcome = {
         let mut work = pin!(connect(&client, request, input));
         tokio::select! {
@@ -54,6 +57,7 @@ pub(super) async fn run(
             }
         }
     };
+    renewal.finish().await;
     client.shutdown().await;
     outcome
 }

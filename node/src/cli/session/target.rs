@@ -14,12 +14,14 @@ use tokio::sync::Notify;
 use super::messages::Messages;
 use super::{SessionOptions, manage};
 use crate::api::admin_api::Services;
-use crate::cli::{CliError, connection, identity};
+use crate::cli::identity::{LoginRenewal, Logins, UserIdentity};
+use crate::cli::{CliError, connection};
 use crate::develop::agents;
 use crate::develop::api::WorkloadApi;
 use crate::develop::control::SessionState;
+use crate::develop::isolation::home;
 use crate::io::tasks::Tasks;
-use crate::user::{UserClient, UserConfig};
+use crate::user::UserClient;
 
 /// The most agents that are suggested for a workload.
 const SUGGESTIONS_MAX: usize = 16;
@@ -52,13 +54,15 @@ impl FromStr for WorkloadRef {
 }
 
 impl WorkloadRef {
-    /// Returns the running session of this workload, and its directory. If the options name an identity, the session
-    /// must have it.
+    /// Returns the running session of this workload, and its directory. If the options or a login select an identity,
+    /// the session must have it.
     pub(super) async fn running(
         &self,
         options: &SessionOptions,
     ) -> Result<Option<(PathBuf, SessionState)>> {
-        let mut sessions = own_sessions(options).await?;
+        // Another cluster can have an agent and a workload of the same names.
+        let has_identity = names_mesh(options) || logins().current()?.is_some();
+        let mut sessions = sessions(has_identity.then_some(options)).await?;
         sessions.retain(|(_, SessionState { info, .. })| {
             let matches = |pattern: &AgentPattern| {
                 info.agent
@@ -84,15 +88,30 @@ impl WorkloadRef {
 
 /// Returns the running sessions; if the options name an identity, only those that have it.
 pub(super) async fn own_sessions(options: &SessionOptions) -> Result<Vec<(PathBuf, SessionState)>> {
-    let names_mesh = options.identity.is_some() || !options.proxy.is_empty();
-    let credentials = names_mesh
-        .then(|| identity::identity(options.identity.as_deref(), "session"))
-        .transpose()?;
+    sessions(names_mesh(options).then_some(options)).await
+}
+
+fn names_mesh(options: &SessionOptions) -> bool {
+    options.identity.is_some() || !options.proxy.is_empty()
+}
+
+/// The logins of the developer, also under `sudo`.
+fn logins() -> Logins {
+    Logins::of_home(home())
+}
+
+fn identity(options: &SessionOptions) -> Result<UserIdentity, CliError> {
+    UserIdentity::select(options.identity.as_deref(), &logins(), "session")
+}
+
+/// Returns the running sessions with the identity of the options, or all.
+async fn sessions(options: Option<&SessionOptions>) -> Result<Vec<(PathBuf, SessionState)>> {
+    let identity = options.map(identity).transpose()?;
     let mut sessions = manage::running().await?;
     sessions.retain(|(_, state)| {
-        credentials
+        identity
             .as_ref()
-            .is_none_or(|credentials| state.info.has_identity(credentials))
+            .is_none_or(|identity| state.info.has_identity(&identity.credentials))
     });
     Ok(sessions)
 }
@@ -104,12 +123,13 @@ pub(super) struct MeshClient {
     credentials: Arc<certs::Credentials>,
     /// Follows the files of the identity.
     following: Tasks,
+    renewal: LoginRenewal,
 }
 
 impl MeshClient {
     pub(super) fn start(options: &SessionOptions, messages: &Messages) -> Result<Self> {
-        let credentials = identity::identity(options.identity.as_deref(), "session")?;
-        let config = UserConfig::new(credentials.clone(), identity::proxies(&options.proxy)?);
+        let identity = identity(options)?;
+        let config = identity.config(&options.proxy, &logins())?;
         let moved = Arc::new(Notify::new());
         let (notify, messages) = (moved.clone(), messages.clone());
         let report = move |notice: &connection::Notice<'_>| {
@@ -120,10 +140,11 @@ impl MeshClient {
         };
         let client = connection::start(config, report.clone())?;
         Ok(Self {
-            following: identity::follow(options.identity.as_deref(), client.dialer(), report),
+            following: identity.follow(client.dialer(), report),
+            renewal: identity.renew(client.dialer()),
             client,
             moved,
-            credentials,
+            credentials: identity.credentials,
         })
     }
 
@@ -158,6 +179,7 @@ impl MeshClient {
 
     pub(super) async fn close(mut self) {
         self.following.shutdown(Duration::ZERO).await;
+        self.renewal.finish().await;
         let _ = tokio::time::timeout(CLOSE_TIMEOUT, self.client.shutdown()).await;
     }
 

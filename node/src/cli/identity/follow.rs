@@ -1,0 +1,74 @@
+//! Applies changes of an identity's files to a running command.
+
+use std::io::ErrorKind;
+use std::time::Duration;
+
+use certs::{CredentialsError, FileError};
+use tokio::runtime::Handle;
+
+use super::file::{IdentityFile, IdentityFileError};
+use super::logins::Login;
+use crate::cli::connection::Notice;
+use crate::cli::watch::{FileWatch, Scanner};
+use crate::io::clock::WallClock;
+use crate::io::tasks::Tasks;
+use crate::user::UserDialer;
+
+/// The longest time between two reads of an identity's files, because network file systems report no changes.
+const REREAD_INTERVAL: Duration = Duration::from_secs(60);
+
+pub(super) fn start(
+    file: &IdentityFile,
+    client: UserDialer,
+    report: impl Fn(&Notice<'_>) + Send + 'static,
+) -> Tasks {
+    let mut tasks = Tasks::new("files of an identity");
+    let Ok(file) = file.absolute() else {
+        return tasks;
+    };
+    let argument = Login::at(file.path()).map_or("--identity", |_| "the login");
+    tasks.spawn(async move {
+        let mut scanner = Scanner::new(&Handle::current());
+        let mut reported = None;
+        loop {
+            let file = file.clone();
+            #[expect(
+                clippy::disallowed_methods,
+                reason = "files may be on a slow disk, and this thread serves connections"
+            )]
+            let read = tokio::task::spawn_blocking(move || {
+                // Watches first, so that no change is lost.
+                let watch = FileWatch::new(scanner.watch(&file.paths()), i128::MAX);
+                let loaded = file.read().and_then(|(credentials, _)| {
+                    credentials.check_time(WallClock::system().tls_time())?;
+                    Ok(credentials)
+                });
+                (watch, loaded)
+            });
+            let Ok((mut watch, loaded)) = read.await else {
+                return;
+            };
+            scanner = watch.scanner();
+            let error = match loaded {
+                Ok(new) => client
+                    .set_credentials(&new)
+                    .err()
+                    .map(|error| error.to_string()),
+                // A pipe whose writer has served the start.
+                Err(IdentityFileError::Credentials(CredentialsError::File(FileError::Io {
+                    source,
+                    ..
+                }))) if source.kind() == ErrorKind::BrokenPipe => None,
+                Err(error) => Some(error.to_string()),
+            };
+            if let Some(error) = error.as_ref().filter(|_| error != reported) {
+                report(&Notice::Warning(&format!(
+                    "{argument}: {error}; keeping the previous certificate"
+                )));
+            }
+            reported = error;
+            let _ = tokio::time::timeout(REREAD_INTERVAL, watch.changed()).await;
+        }
+    });
+    tasks
+}

@@ -1,0 +1,230 @@
+//! Renews a login over the connection of a command, which does not depend on the result.
+//!
+//! Commands share the schedule through a file: one process makes an attempt, and the others skip it.
+
+use std::fs::{File, TryLockError};
+use std::io::{Read as _, Write as _};
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::anyhow;
+use certs::{Credentials, format_utc};
+use mesh_proto::name::NodeName;
+use nix::fcntl::OFlag;
+use nix::unistd::Uid;
+use tokio::sync::watch;
+
+use super::file::{NEW_FILE, is_same_mesh};
+use super::logins::Login;
+use crate::api::expiry;
+use crate::cli::print::remark;
+use crate::config::{CredentialFiles, ReplacedCertificates};
+use crate::io::clock::WallClock;
+use crate::io::tasks::Tasks;
+use crate::link::renewal;
+use crate::user::{Request, UserDialer};
+
+/// The longest time between two looks at the login and the wall clock. Timers do not notice a suspended host.
+const CHECK_INTERVAL_SECS: i64 = 60;
+
+/// The bounds of the time between two attempts.
+const RETRY_SECS_MIN: i64 = 60;
+const RETRY_SECS_MAX: i64 = 3600;
+
+/// How long a finished command waits for the signer to accept the dial.
+const DIAL_WAIT: Duration = Duration::from_millis(500);
+
+/// How long it then waits for the certificate.
+const EXCHANGE_WAIT: Duration = Duration::from_secs(3);
+
+/// The size limit of the file with the time of the last attempt.
+const ATTEMPT_BYTES_MAX: u64 = 32;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum RenewalStep {
+    Idle,
+    Dialling,
+    Exchanging,
+}
+
+/// The task that renews a login. Dropping it cancels an attempt, which leaves a valid login.
+#[derive(Debug)]
+pub(in crate::cli) struct LoginRenewal {
+    step: watch::Receiver<RenewalStep>,
+    tasks: Tasks,
+}
+
+impl LoginRenewal {
+    /// Without a login, this does nothing.
+    pub(super) fn start(
+        login: Option<Login>,
+        credentials: Arc<Credentials>,
+        client: UserDialer,
+    ) -> Self {
+        let (sender, step) = watch::channel(RenewalStep::Idle);
+        let mut tasks = Tasks::new("renewal of a login");
+        if let Some(login) = login {
+            let renewer = LoginRenewer {
+                login,
+                client,
+                clock: WallClock::system(),
+                step: sender,
+            };
+            tasks.spawn(renewer.run(credentials));
+        }
+        Self { step, tasks }
+    }
+
+    /// Gives a running attempt a short time, because most commands end before it does.
+    pub(in crate::cli) async fn finish(mut self) {
+        // The task may not have run yet.
+        tokio::task::yield_now().await;
+        for (step, wait) in [
+            (RenewalStep::Dialling, DIAL_WAIT),
+            (RenewalStep::Exchanging, EXCHANGE_WAIT),
+        ] {
+            let _ = tokio::time::timeout(wait, self.step.wait_for(|now| *now != step)).await;
+        }
+        self.tasks.shutdown(Duration::ZERO).await;
+    }
+}
+
+struct LoginRenewer {
+    login: Login,
+    client: UserDialer,
+    clock: WallClock,
+    step: watch::Sender<RenewalStep>,
+}
+
+impl LoginRenewer {
+    async fn run(self, mut current: Arc<Credentials>) {
+        // A host that is offline must not use up the attempt.
+        while self.client.wait_until_connected().await {
+            let now = self.clock.unix_time();
+            if is_due(&current, now) {
+                self.step.send_replace(RenewalStep::Dialling);
+                Box::pin(self.attempt(&current, now)).await;
+                self.step.send_replace(RenewalStep::Idle);
+            }
+            let until_due = Some(renewal::due(&current) - now).filter(|secs| *secs > 0);
+            let secs = until_due.map_or(CHECK_INTERVAL_SECS, |secs| secs.min(CHECK_INTERVAL_SECS));
+            tokio::time::sleep(Duration::from_secs(secs.unsigned_abs())).await;
+            // Only now, so that a short command does not open a second connection.
+            let login = self.login.clone();
+            if let Some((_, stored)) = on_thread(move || login.read().ok()).await
+                && is_same_mesh(&stored, &current)
+                && self.client.set_credentials(&stored).is_ok()
+            {
+                current = Arc::new(stored);
+            }
+        }
+    }
+
+    async fn attempt(&self, current: &Arc<Credentials>, now: i64) {
+        let (login, claimed) = (self.login.clone(), current.clone());
+        let Some((_lock, signer)) = on_thread(move || claim(&login, &claimed, now)).await else {
+            return;
+        };
+        let Err(error) = self.renew(current, signer).await else {
+            return;
+        };
+        // Many clusters have no signer, so an earlier warning would be noise.
+        if expiry::own_warning(current.not_before(), current.not_after(), now).is_some() {
+            let warning = format!(
+                "warning: the login to {} expires at {}, and was not renewed: {error}; if this continues, {NEW_FILE}\n",
+                self.login.cluster,
+                format_utc(current.not_after()),
+            );
+            on_thread(move || {
+                remark(&warning);
+                Some(())
+            })
+            .await;
+        }
+    }
+
+    async fn renew(&self, current: &Credentials, signer: NodeName) -> anyhow::Result<()> {
+        let request = Request {
+            agent: signer.into(),
+            target: renewal::target(),
+        };
+        let stream = self.client.dial(&request, None).await?;
+        self.step.send_replace(RenewalStep::Exchanging);
+        let renewed = renewal::renew(stream, current, &self.clock).await?;
+        let mut replaced = ReplacedCertificates::default();
+        replaced.insert(current, &renewed.credentials);
+        let path = self.login.path();
+        renewal::save(&CredentialFiles::Join(path.to_owned()), &renewed, &replaced)
+            .await
+            .map_err(|error| anyhow!("cannot write {}: {error}", path.display()))?;
+        Ok(())
+    }
+}
+
+/// Whether a renewal of this certificate should be attempted.
+fn is_due(credentials: &Credentials, now: i64) -> bool {
+    (renewal::due(credentials)..=credentials.not_after()).contains(&now)
+}
+
+/// Whether the wait after an attempt at `last` is over: an eighth of the remaining life, within the bounds. It does not
+/// apply if the clock was set back.
+fn may_retry(last: i64, not_after: i64, now: i64) -> bool {
+    let wait = (not_after.saturating_sub(last) / 8).clamp(RETRY_SECS_MIN, RETRY_SECS_MAX);
+    !(last..last.saturating_add(wait)).contains(&now)
+}
+
+/// Records an attempt, and returns its lock and the signer. Returns `None` if another process makes one or has made one
+/// recently, if the login has another certificate, or if the directory cannot be written.
+fn claim(login: &Login, current: &Credentials, now: i64) -> Option<(File, NodeName)> {
+    // Under sudo, a new file would belong to root.
+    let is_owner = login.path().metadata().ok()?.uid() == Uid::effective().as_raw();
+    let mut file = File::options()
+        .read(true)
+        .append(true)
+        .create(is_owner)
+        .mode(0o600)
+        .custom_flags(OFlag::O_NOFOLLOW.bits())
+        .open(login.attempt_path())
+        .ok()?;
+    if matches!(file.try_lock(), Err(TryLockError::WouldBlock)) {
+        return None;
+    }
+    let mut text = String::new();
+    let _ = (&file).take(ATTEMPT_BYTES_MAX).read_to_string(&mut text);
+    let last = text.trim().parse::<i64>();
+    if last.is_ok_and(|last| !may_retry(last, current.not_after(), now))
+        || login.read().ok()?.1.chain() != current.chain()
+    {
+        return None;
+    }
+    file.set_len(0).ok()?;
+    file.write_all(format!("{now}\n").as_bytes()).ok()?;
+    Some((file, login.signer().ok()?))
+}
+
+#[expect(
+    clippy::disallowed_methods,
+    reason = "a slow disk or terminal must not stop the thread that serves connections"
+)]
+async fn on_thread<T: Send + 'static>(
+    work: impl FnOnce() -> Option<T> + Send + 'static,
+) -> Option<T> {
+    tokio::task::spawn_blocking(work).await.ok()?
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn attempts_become_more_frequent_towards_the_expiry() {
+        const LAST: i64 = 1_000_000;
+        for (left_secs, wait_secs) in [(864_000, 3600), (8000, 1000), (100, 60)] {
+            let may_retry = |now| may_retry(LAST, LAST + left_secs, now);
+            assert!(!may_retry(LAST) && !may_retry(LAST + wait_secs - 1));
+            assert!(may_retry(LAST + wait_secs));
+            assert!(may_retry(LAST - 1), "the clock was set back");
+        }
+    }
+}

@@ -1,0 +1,377 @@
+//! `mesh login` and `mesh logout`: store a user's identity for all later commands.
+
+use std::fmt::Write as _;
+use std::io::{self, Read as _};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use certs::{Credentials, PEM_BYTES_MAX, format_utc};
+use clap::{ArgGroup, Args};
+use mesh_proto::name::{Cluster, NodeName};
+use serde::Serialize;
+use tokio::sync::mpsc;
+
+use super::CliError;
+use super::connection::{self, Notice};
+use super::identity::{self, Login, Logins, NEW_FILE, UserIdentity};
+use super::print::{print, remark, render};
+use super::run::single_threaded;
+use super::table::{Tone, or_dash, toned_table};
+use crate::config::input::{Unreadable, read_text_or_pipe};
+use crate::config::join::JoinFile;
+use crate::io::clock::WallClock;
+use crate::user::{Event, UserClient, UserConfig};
+
+/// How long a proxy may take to accept the identity. After that, it is stored unchecked.
+const CONNECT_DEADLINE: Duration = Duration::from_secs(5);
+
+/// The time limit for closing the connection.
+const CLOSE_TIMEOUT: Duration = Duration::from_millis(200);
+
+const EXAMPLES: &str = "\
+Examples:
+  mesh login alice.join        (from `mesh certs bundle user alice`)
+  mesh login alice.pem --proxy proxy.example.com
+  mesh login --use example.com
+
+Flags and variables take precedence over the login. Commands that affect one node, such as `mesh drain`, use it only
+with --proxy.";
+
+/// Arguments of `mesh login`.
+#[derive(Debug, Args)]
+#[command(after_help = EXAMPLES, group = ArgGroup::new("action").required(true))]
+pub(super) struct LoginArgs {
+    /// The user's join file, - for standard input, or alice.pem next to alice.key and ca.pem.
+    #[arg(group = "action")]
+    file: Option<PathBuf>,
+    /// A proxy, HOST[:PORT] or a URL, in place of those in the file; may be repeated.
+    #[arg(long, value_name = "ADDR", value_delimiter = ',', conflicts_with_all = ["list", "cluster"])]
+    proxy: Vec<String>,
+    /// The agent that renews the certificate, if tls.renew of the proxies is not "signer".
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["list", "cluster"])]
+    signer: Option<NodeName>,
+    /// List the logins; a star marks the one that commands use.
+    #[arg(long, group = "action")]
+    list: bool,
+    /// With --list: print JSON, for programs.
+    #[arg(long, conflicts_with_all = ["file", "cluster"])]
+    json: bool,
+    /// Make commands use the login to this cluster.
+    #[arg(long = "use", value_name = "CLUSTER", group = "action")]
+    cluster: Option<Cluster>,
+}
+
+/// Arguments of `mesh logout`.
+#[derive(Debug, Args)]
+pub(super) struct LogoutArgs {
+    /// The cluster; by default, the one that commands use.
+    cluster: Option<Cluster>,
+}
+
+/// A row of `--list`.
+#[derive(Serialize)]
+struct ListedLogin {
+    cluster: String,
+    current: bool,
+    user: Option<String>,
+    until: Option<String>,
+    expired: bool,
+    proxies: Vec<String>,
+    /// Why the file cannot be used.
+    error: Option<String>,
+}
+
+/// The response of the proxies to an identity.
+enum Admission {
+    Accepted(UserClient),
+    Rejected(String),
+    Unreachable(String),
+}
+
+pub(super) fn login(args: &LoginArgs) -> Result<(), CliError> {
+    let logins = Logins::of_user();
+    match (&args.file, &args.cluster) {
+        (Some(path), _) => block_on(Box::pin(store(path, args, &logins))),
+        (None, Some(cluster)) => block_on(async {
+            let login = existing(&logins, cluster)?;
+            logins.write().await?.select(&login)?;
+            warn_of_variables();
+            print(&format!("commands now use {cluster}\n"))
+        }),
+        (None, None) => print(&render(&list(&logins)?, args.json, |all| list_text(all))?),
+    }
+}
+
+pub(super) fn logout(args: &LogoutArgs) -> Result<(), CliError> {
+    let logins = Logins::of_user();
+    let login = match &args.cluster {
+        Some(cluster) => existing(&logins, cluster)?,
+        None => logins.current()?.ok_or_else(|| {
+            CliError::Usage("no login is selected: name a cluster of `mesh login --list`".into())
+        })?,
+    };
+    block_on(async { logins.write().await?.remove(&login) })?;
+    let mut text = format!("logged out of {}\n", login.cluster);
+    if matches!(logins.current(), Ok(None)) && !logins.all()?.is_empty() {
+        text.push_str("next: select another login with `mesh login --use CLUSTER`\n");
+    }
+    print(&text)
+}
+
+fn block_on(verb: impl Future<Output = Result<(), CliError>>) -> Result<(), CliError> {
+    let runtime =
+        single_threaded().map_err(|error| CliError::Failed(format!("cannot start: {error}")))?;
+    let outcome = runtime.block_on(verb);
+    // Dropping the runtime would wait for a resolver that does not respond.
+    runtime.shutdown_background();
+    outcome
+}
+
+fn existing(logins: &Logins, cluster: &Cluster) -> Result<Login, CliError> {
+    match logins.of(cluster) {
+        Some(login) if login.exists() => Ok(login),
+        Some(login) => Err(login.missing()),
+        None => Err(CliError::Usage(
+            "no directory for logins: set HOME or XDG_CONFIG_HOME".into(),
+        )),
+    }
+}
+
+async fn store(path: &Path, args: &LoginArgs, logins: &Logins) -> Result<(), CliError> {
+    let (name, text) = read(path)?;
+    let (mut file, mut credentials) = identity::import(name, &text).map_err(CliError::Usage)?;
+    let cluster = credentials.identity().cluster.clone();
+    let previous = logins.of(&cluster).as_ref().and_then(read_valid);
+    identity::check_time(name, &credentials).map_err(|error| {
+        let note = previous.as_ref().map(|(_, stored)| {
+            let until = format_utc(stored.not_after());
+            format!("; the login to {cluster} is unchanged, and valid until {until}")
+        });
+        CliError::Usage(error + &note.unwrap_or_default())
+    })?;
+    if let Some((_, stored)) = &previous {
+        check_same_user(stored, &credentials)?;
+    }
+    let named = identity::names_proxies(&args.proxy)
+        .then(|| identity::proxies(&args.proxy))
+        .transpose()?;
+    if let Some(named) = &named {
+        file.proxies.clone_from(named);
+    }
+    if file.proxies.is_empty() {
+        let proxies = previous.as_ref().map(|(stored, _)| stored.proxies.clone());
+        file.proxies = proxies.ok_or_else(|| {
+            CliError::Usage(format!(
+                "{} names no proxy: add --proxy HOST[:PORT]",
+                name.display()
+            ))
+        })?;
+    }
+
+    let known = previous.as_ref().map(|(_, stored)| stored.chain().to_vec());
+    let mut kept = None;
+    if let Some((mut newer, stored)) = previous.filter(|(_, stored)| is_newer(stored, &credentials))
+    {
+        newer.proxies = named.unwrap_or(newer.proxies);
+        let admission = connect(&newer, &stored).await?;
+        if !matches!(admission, Admission::Rejected(_)) {
+            (file, credentials, kept) = (newer, stored, Some(admission));
+        }
+    }
+    let is_kept = kept.is_some();
+    let admission = match kept {
+        Some(admission) => admission,
+        None => connect(&file, &credentials).await?,
+    };
+    if let Admission::Rejected(why) = &admission {
+        return Err(CliError::Failed(format!(
+            "cannot log in with {}: {why}; {NEW_FILE}",
+            name.display()
+        )));
+    }
+
+    let writer = logins.write().await?;
+    let login = writer.login(&cluster);
+    if read_valid(&login).is_some_and(|(_, stored)| Some(stored.chain()) != known.as_deref()) {
+        return Err(CliError::Failed(format!(
+            "another process has changed the login to {cluster} meanwhile: run the command again"
+        )));
+    }
+    writer.store(&file, &credentials, args.signer.as_ref())?;
+    writer.select(&login)?;
+    drop(writer);
+
+    if is_kept {
+        remark(&format!(
+            "note: keeping the stored certificate, which is newer than that of {}\n",
+            name.display()
+        ));
+    }
+    report(&login, admission).await
+}
+
+/// Renews the stored login if it is due, and prints it.
+async fn report(login: &Login, admission: Admission) -> Result<(), CliError> {
+    let load = || UserIdentity::load(login.path(), "the login", "login");
+    match admission {
+        Admission::Accepted(client) => {
+            load()?.renew(client.dialer()).finish().await;
+            let _ = tokio::time::timeout(CLOSE_TIMEOUT, client.shutdown()).await;
+        }
+        Admission::Rejected(why) | Admission::Unreachable(why) => remark(&format!(
+            "warning: no proxy has confirmed the identity: {why}; if the address is wrong, log in again with --proxy\n"
+        )),
+    }
+    warn_of_variables();
+    let credentials = load()?.credentials;
+    let mut text = format!(
+        "logged in to {} as {}, until {}\n",
+        login.cluster,
+        credentials.identity().name,
+        format_utc(credentials.not_after())
+    );
+    let _ = writeln!(text, "stored in {}", login.path().display());
+    text.push_str("next: `mesh agents`, `mesh forward`, or `mesh ssh-config >> ~/.ssh/config`\n");
+    print(&text)
+}
+
+/// Returns the name of the file for messages, and its text.
+fn read(path: &Path) -> Result<(&Path, String), CliError> {
+    let (name, text) = if path == Path::new("-") {
+        (Path::new("standard input"), read_standard_input())
+    } else {
+        (path, read_text_or_pipe(path, PEM_BYTES_MAX))
+    };
+    let text = text.map_err(|Unreadable { what, remedy }| {
+        let remedy = remedy.unwrap_or("check the path and its permissions");
+        CliError::Usage(format!("{} {what}: {remedy}", name.display()))
+    })?;
+    Ok((name, text))
+}
+
+fn read_standard_input() -> Result<String, Unreadable> {
+    let mut bytes = Vec::new();
+    let read = io::stdin().take(PEM_BYTES_MAX + 1).read_to_end(&mut bytes);
+    if read.map_err(certs::ReadError::Io)? as u64 > PEM_BYTES_MAX {
+        return Err(certs::ReadError::TooLarge(PEM_BYTES_MAX).into());
+    }
+    Ok(certs::decode_text(&bytes)?)
+}
+
+/// Returns a login unless it is missing, damaged or expired.
+fn read_valid(login: &Login) -> Option<(JoinFile, Credentials)> {
+    let now = WallClock::system().unix_time();
+    let stored = login.read().ok();
+    stored.filter(|(_, stored)| now <= stored.not_after())
+}
+
+/// The stored key may be the only copy, so a login of another user or authority does not replace it.
+fn check_same_user(stored: &Credentials, new: &Credentials) -> Result<(), CliError> {
+    let identity = stored.identity();
+    let difference = if !identity::is_same_mesh(stored, new) {
+        "with another authority".to_owned()
+    } else if identity == new.identity() {
+        return Ok(());
+    } else {
+        format!("as {}", identity.name)
+    };
+    Err(CliError::Usage(format!(
+        "already logged in to {cluster} {difference}: run `mesh logout {cluster}` first, or use the file with --identity",
+        cluster = identity.cluster
+    )))
+}
+
+/// Compares the starts first, because an operator can replace a certificate with a shorter one.
+fn is_newer(one: &Credentials, other: &Credentials) -> bool {
+    (one.not_before(), one.not_after()) > (other.not_before(), other.not_after())
+}
+
+async fn connect(file: &JoinFile, credentials: &Credentials) -> Result<Admission, CliError> {
+    let config = UserConfig::new(Arc::new(credentials.clone()), file.proxies.clone());
+    let (sender, mut failed) = mpsc::channel(1);
+    let client = connection::start(config, move |notice| match notice {
+        Notice::Event(Event::Unreachable { failures, .. }, _) => {
+            let texts = failures
+                .iter()
+                .map(|failure| format!("{}: {}", failure.at, failure.message));
+            let _ = sender.try_send(texts.collect::<Vec<_>>().join("; "));
+        }
+        Notice::Warning(warning) => remark(&format!("warning: {warning}\n")),
+        Notice::Event(..) | Notice::Replaced { .. } => {}
+    })
+    .map_err(|error| CliError::Failed(error.to_string()))?;
+    let connected = tokio::select! {
+        biased;
+        connected = client.connected() => connected,
+        Some(why) = failed.recv() => return Ok(Admission::Unreachable(why)),
+        () = tokio::time::sleep(CONNECT_DEADLINE) => {
+            let proxies = file.proxies.join(", ");
+            return Ok(Admission::Unreachable(format!(
+                "no response from {proxies} within {CONNECT_DEADLINE:?}"
+            )));
+        }
+    };
+    Ok(match connected {
+        Ok(()) => Admission::Accepted(client),
+        Err(gave_up) => Admission::Rejected(gave_up.to_string()),
+    })
+}
+
+fn warn_of_variables() {
+    for name in [
+        "MESH_IDENTITY",
+        "MESH_PROXY",
+        "MESH_ADMIN",
+        "MESH_TOKEN_FILE",
+    ] {
+        if std::env::var_os(name).is_some_and(|value| !value.is_empty()) {
+            remark(&format!(
+                "warning: {name} is set, and takes precedence over the login: unset it\n"
+            ));
+        }
+    }
+}
+
+fn list(logins: &Logins) -> Result<Vec<ListedLogin>, CliError> {
+    // The list also helps to correct a damaged selection.
+    let current = logins.current().ok().flatten().map(|login| login.cluster);
+    let now = WallClock::system().unix_time();
+    let row = |login: Login| {
+        let stored = login.read();
+        let credentials = stored.as_ref().ok().map(|(_, credentials)| credentials);
+        ListedLogin {
+            cluster: login.cluster.to_string(),
+            current: current.as_ref() == Some(&login.cluster),
+            user: credentials.map(|stored| stored.identity().name.to_string()),
+            until: credentials.map(|stored| format_utc(stored.not_after())),
+            expired: credentials.is_some_and(|stored| stored.not_after() < now),
+            error: stored.as_ref().err().map(ToString::to_string),
+            proxies: stored.map(|(file, _)| file.proxies).unwrap_or_default(),
+        }
+    };
+    Ok(logins.all()?.into_iter().map(row).collect())
+}
+
+fn list_text(logins: &[ListedLogin]) -> String {
+    if logins.is_empty() {
+        return "not logged in: run `mesh login FILE`\n".to_owned();
+    }
+    let rows = logins.iter().map(|login| {
+        let (tone, state) = match (&login.error, login.expired) {
+            (Some(_), _) => (Tone::Bad, "damaged"),
+            (None, true) => (Tone::Bad, "expired"),
+            (None, false) => (Tone::Plain, "valid"),
+        };
+        let row = [
+            if login.current { "*" } else { "" }.to_owned(),
+            login.cluster.clone(),
+            or_dash(login.user.as_ref()),
+            state.to_owned(),
+            or_dash(login.until.as_ref()),
+            login.proxies.join(","),
+        ];
+        (tone, row)
+    });
+    toned_table(["", "CLUSTER", "USER", "STATE", "UNTIL", "PROXIES"], rows)
+}

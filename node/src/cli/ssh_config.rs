@@ -1,0 +1,152 @@
+//! `mesh ssh-config`: lines for `~/.ssh/config`, with which ssh reaches the hosts of agents.
+
+use std::ffi::OsStr;
+use std::path::PathBuf;
+
+use clap::Args;
+use mesh_proto::name::{Cluster, NodeName};
+use mesh_proto::target::Target;
+
+use super::identity::{self, Logins, UserIdentity};
+use super::print::print;
+use super::{CliError, program};
+use crate::io::escape;
+
+const EXAMPLES: &str = "\
+Examples:
+  mesh ssh-config >> ~/.ssh/config        (then: ssh a1.example.com)
+  mesh ssh-config 'db-*' web-1 --target service:ssh";
+
+/// Arguments of `mesh ssh-config`.
+#[derive(Debug, Args)]
+#[command(after_help = EXAMPLES)]
+pub(super) struct SshConfigArgs {
+    /// Only these agents; a star matches any text. Name them if other hosts share the cluster's domain.
+    #[arg(value_name = "AGENT", default_value = "*", value_parser = agent_pattern)]
+    agents: Vec<String>,
+    /// The sshd as the agents reach it: HOST:PORT, unix:PATH or service:NAME. The default is 127.0.0.1, with the port
+    /// that ssh uses.
+    #[arg(long, value_name = "TARGET")]
+    target: Option<Target>,
+    /// A proxy, HOST[:PORT] or a URL; may be repeated, or a list with commas.
+    #[arg(long, value_name = "ADDR", env = "MESH_PROXY", value_delimiter = ',')]
+    proxy: Vec<String>,
+    /// The user's join file, or alice.pem next to alice.key and ca.pem; by default, that of `mesh login`.
+    #[arg(long, value_name = "FILE", env = "MESH_IDENTITY")]
+    identity: Option<PathBuf>,
+}
+
+pub(super) fn run(args: &SshConfigArgs) -> Result<(), CliError> {
+    let logins = Logins::of_user();
+    let identity = UserIdentity::select(args.identity.as_deref(), &logins, "ssh-config")?;
+    let proxies = identity.config(&args.proxy, &logins)?.proxies;
+    let no_path = |error| CliError::Failed(format!("cannot determine an absolute path: {error}"));
+    let file = identity.file.absolute().map_err(no_path)?;
+    // An empty value selects the proxies of the file, whatever MESH_PROXY is when ssh runs.
+    let named = if identity::names_proxies(&args.proxy) {
+        word(proxies.join(","))?
+    } else {
+        String::new()
+    };
+    let target = match &args.target {
+        Some(target) => word(target.to_string())?,
+        None => "127.0.0.1:%p".to_owned(),
+    };
+    let cluster = &identity.credentials.identity().cluster;
+    // The first line end protects a last line that lacks one.
+    print(&format!(
+        "\n# The agents of {cluster}, as AGENT.{cluster}\n\
+         Host {hosts}\n    \
+         ProxyCommand {program} forward --identity {file} --proxy={named} --stdio='%h'/{target}\n",
+        hosts = host_patterns(&args.agents, cluster, &proxies),
+        program = word(program_path().map_err(no_path)?)?,
+        file = word(file.path())?,
+    ))
+}
+
+fn agent_pattern(text: &str) -> Result<String, String> {
+    match text.replace('*', "a").parse::<NodeName>() {
+        Ok(_) => Ok(text.to_owned()),
+        Err(_) => Err("write the name of an agent without its cluster, as db-1 or 'db-*'".into()),
+    }
+}
+
+/// Returns the arguments of `Host`.
+fn host_patterns(agents: &[String], cluster: &Cluster, proxies: &[String]) -> String {
+    let mut patterns: Vec<_> = agents
+        .iter()
+        .map(|agent| format!("{agent}.{cluster}"))
+        .collect();
+    // Names of a cluster below this one belong to its own login.
+    patterns.push(format!("!*.*.{cluster}"));
+    // A proxy's host must stay reachable while the mesh is down.
+    for proxy in proxies {
+        let address = proxy.split_once("://").map_or(&**proxy, |(_, rest)| rest);
+        let host = address.split([':', '/']).next().unwrap_or_default();
+        let label = host.strip_suffix(&format!(".{cluster}"));
+        let pattern = format!("!{host}");
+        if label.is_some_and(|label| label.parse::<NodeName>().is_ok())
+            && !patterns.contains(&pattern)
+        {
+            patterns.push(pattern);
+        }
+    }
+    // ssh puts the name into a shell command, and before version 9.6 accepts any name, such as one from the URL of a
+    // submodule. A quote would end the quoting, and a slash the agent.
+    patterns.push("\"!*'*\" !*/*".into());
+    patterns.join(" ")
+}
+
+/// Quotes a word for the shell, and for the expansion of `%` by ssh.
+fn word(text: impl AsRef<OsStr>) -> Result<String, CliError> {
+    let text = text.as_ref();
+    let printable = text
+        .to_str()
+        .filter(|text| !text.contains(escape::is_unprintable));
+    let quoted = printable.and_then(|text| shlex::try_quote(text).ok());
+    quoted.map(|word| word.replace('%', "%%")).ok_or_else(|| {
+        CliError::Usage(format!(
+            "{} has a character that the config of ssh cannot contain: use another path",
+            escape::line(&text.to_string_lossy())
+        ))
+    })
+}
+
+/// Prefers the entry in `PATH`, which package managers keep while its link changes with each version.
+fn program_path() -> std::io::Result<PathBuf> {
+    let running = std::env::current_exe()?.canonicalize()?;
+    let search_path = std::env::var_os("PATH").unwrap_or_default();
+    let listed = std::env::split_paths(&search_path)
+        .map(|directory| directory.join(program::name()))
+        .find(|path| path.is_absolute() && path.canonicalize().is_ok_and(|path| path == running));
+    Ok(listed.unwrap_or(running))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn hosts_of_proxies_are_excluded() {
+        let proxies = [
+            "proxy.example.com:7443",
+            "proxy.example.com:7444",
+            "https://lb.example.com/mesh",
+            "proxy.example.org:7443",
+            "[::1]:7443",
+        ];
+        let cluster = "example.com".parse().unwrap();
+        assert_eq!(
+            host_patterns(&["*".into()], &cluster, &proxies.map(String::from)),
+            "*.example.com !*.*.example.com !proxy.example.com !lb.example.com \"!*'*\" !*/*"
+        );
+    }
+
+    #[test]
+    fn arguments_cannot_add_lines_or_patterns() {
+        assert!(word("/home/a\nProxyJump b").is_err());
+        for pattern in ["a b", "a\nb", "!a", "a,b", "a.b", ""] {
+            assert!(agent_pattern(pattern).is_err(), "{pattern}");
+        }
+    }
+}
