@@ -70,8 +70,8 @@ pub(crate) struct Observer {
     pub(super) ingress_addrs: Arc<Live<Vec<SocketAddr>>>,
     /// The problem of the state directory, if the last write failed.
     pub(super) state_problem: Arc<Live<Option<Problem>>>,
-    /// The problem of uneven shares, while it lasts.
     pub(super) deny_comparison: Arc<DenyComparison>,
+    /// The problem of uneven shares, while it lasts.
     pub(super) imbalance: Arc<Live<Option<Problem>>>,
 }
 

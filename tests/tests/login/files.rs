@@ -74,6 +74,7 @@ fn a_bad_file_never_replaces_a_login() -> Result {
     for (content, expected) in [
         (bundle(&site, "agent", "a2")?, "mesh certs bundle user NAME"),
         (file[..file.len() - 30].to_owned(), "is cut off: copy it"),
+        (bundle(&site, "enrol", "web")?, "only starts agents"),
         (String::new(), "is empty"),
         (join_file(&site, expired)?, "is unchanged, and valid until"),
         (bundle(&site, "user", "bob")?, "as alice: run `mesh logout"),

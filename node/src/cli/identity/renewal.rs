@@ -165,6 +165,7 @@ impl LoginRenewer {
 /// Whether a renewal of this certificate should be attempted.
 fn is_due(credentials: &Credentials, now: i64) -> bool {
     (renewal::due(credentials)..=credentials.not_after()).contains(&now)
+        && credentials.is_renewable()
 }
 
 /// Whether the wait after an attempt at `last` is over: an eighth of the remaining life, within the bounds. It does not

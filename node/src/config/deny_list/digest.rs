@@ -19,6 +19,7 @@ fn canonical_line(entry: &DenyEntry) -> String {
         DenyEntry::Identity(who) => format!("{who}\n"),
         DenyEntry::IssuedBefore(who, time) => format!("{who} issued-before {time}\n"),
         DenyEntry::Serial(number) => format!("serial {}\n", HEXLOWER.encode(number)),
+        DenyEntry::EnrolledBy(number) => format!("enrolled-by {}\n", HEXLOWER.encode(number)),
     }
 }
 
