@@ -20,6 +20,7 @@
 //! | servers and tasks | contents |
 //! |---|---|
 //! | `listen.rs`, `accept.rs`, `admission.rs` | binds the endpoints; authenticates and limits QUIC connections |
+//! | `applicants.rs` | enrolling machines and expired agents, which may reach only the signer |
 //! | `websocket.rs` | accepts QUIC connections over TCP |
 //! | `control.rs`, `agent_dials.rs`, `check.rs` | agents: the control stream; their own dials; `mesh doctor` |
 //! | `users.rs`, `administer.rs` | users with a certificate; their requests to the admin API |
