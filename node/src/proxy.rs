@@ -81,6 +81,7 @@ mod report;
 pub mod router;
 mod routing;
 mod settings;
+mod site_health;
 mod source;
 mod spread;
 mod start;
@@ -116,7 +117,7 @@ use self::mesh::Mesh;
 pub(crate) use self::mesh::Start;
 #[deprecated(note = "use `InvalidQuery`")]
 pub use self::report::InvalidQuery as BadAsk;
-pub(crate) use self::report::{ExplainQuery, Observer};
+pub(crate) use self::report::{ExplainQuery, Observer, SitesReport};
 pub use self::report::{InvalidQuery, Reports};
 use self::router::Router;
 pub(crate) use self::settings::ProxySettings;

@@ -18,6 +18,7 @@ mod idle;
 mod ingress_reloads;
 mod login;
 mod many_ingresses;
+mod monitoring;
 mod names;
 mod reloads;
 mod shards;

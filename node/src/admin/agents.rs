@@ -10,7 +10,9 @@ use utoipa_axum::routes;
 
 use super::error::{ApiResult, bad_request, not_found};
 use super::state::{Api, Endpoints};
-use crate::api::admin_api::{Agents, AgentsQuery, KickRequest, Kicked, Services, ServicesQuery};
+use crate::api::admin_api::{
+    Agents, AgentsQuery, CheckedServices, KickRequest, Kicked, ServicesQuery,
+};
 use crate::proxy::Caller;
 
 /// The maximum length of the reason for a kick, in bytes. The reason is sent in the packet that closes the connection.
@@ -42,12 +44,12 @@ async fn list(
 #[utoipa::path(
     get, path = "/api/v1/services", tag = "agents", operation_id = "services",
     params(ServicesQuery),
-    responses((status = 200, description = "The services, sorted by name", body = Services))
+    responses((status = 200, description = "The services, sorted by name", body = CheckedServices))
 )]
 async fn services(
     api: Api,
     query: Result<Query<ServicesQuery>, QueryRejection>,
-) -> ApiResult<Json<Services>> {
+) -> ApiResult<Json<CheckedServices>> {
     Ok(Json(api.proxy()?.services(&query?.0).map_err(bad_request)?))
 }
 

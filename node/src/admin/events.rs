@@ -23,6 +23,7 @@ use tokio_util::sync::CancellationToken;
 use super::error::ErrorResponse;
 use super::state::Node;
 use crate::api::admin_api::{FleetAgent, Peer, RefusedDials, Status, Traffic, Tunnels};
+use crate::proxy::SitesReport;
 
 /// The time between two events for a viewer.
 const INTERVAL: Duration = Duration::from_secs(2);
@@ -71,6 +72,7 @@ struct Summary {
     traffic: Traffic,
     /// Only for a proxy, as are the following fields.
     peers: Vec<Peer>,
+    sites: SitesReport,
     tunnels: Option<Tunnels>,
     refusals: Vec<RefusedDials>,
     /// Whether there are more agents than a snapshot can have.
@@ -131,6 +133,7 @@ impl Summary {
                 Node::Agent(agent) => agent.traffic(),
             },
             peers: Vec::new(),
+            sites: SitesReport::default(),
             tunnels: None,
             refusals: Vec::new(),
             agents_cut: false,
@@ -138,6 +141,7 @@ impl Summary {
         let mut agents = BTreeMap::new();
         if let Node::Proxy(proxy) = node {
             summary.peers = proxy.peers();
+            summary.sites = proxy.sites();
             summary.tunnels = proxy.tunnels().map(|tunnels| tunnels.report());
             summary.refusals = proxy.refusals();
             let fleet = proxy.fleet();

@@ -11,7 +11,7 @@ use super::state::Node;
 use crate::http::page::{CSS, HTML, JS, SVG, file_response};
 
 /// The path, content type and content of each file.
-const FILES: [(&str, &str, &str); 11] = [
+const FILES: [(&str, &str, &str); 12] = [
     ("/", HTML, include_str!("page/index.html")),
     (
         "/page/style.css",
@@ -25,6 +25,7 @@ const FILES: [(&str, &str, &str); 11] = [
     ("/page/main.js", JS, include_str!("page/main.js")),
     ("/page/live.js", JS, include_str!("page/live.js")),
     ("/page/summary.js", JS, include_str!("page/summary.js")),
+    ("/page/sites.js", JS, include_str!("page/sites.js")),
     ("/page/agents.js", JS, include_str!("page/agents.js")),
     (
         "/page/proxy-role.js",

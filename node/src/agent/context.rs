@@ -1,9 +1,10 @@
 //! The state that the tasks of an agent, or of a tunnel's pool, share.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use mesh_proto::name::{Cluster, NodeName, ServiceName};
+use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -62,7 +63,9 @@ pub(crate) struct AgentContext {
     /// It can be replaced while the agent runs, so do not keep a copy.
     pub(super) config: Arc<Live<AgentSpec>>,
     pub(super) transports: Arc<Transports>,
-    /// The services that fail their health checks.
+    /// The errors of the services that fail their health checks.
+    pub(super) check_errors: Mutex<BTreeMap<ServiceName, String>>,
+    /// Those services, as they are reported to the proxies.
     pub(super) failing: Live<Vec<ServiceName>>,
     pub(super) kubernetes: KubernetesState,
     pub(super) share: ShareState,
@@ -129,6 +132,7 @@ impl AgentContext {
             renewals: RenewalHistory::new(&config.renewal),
             outdated_files: Live::new(None),
             config: live,
+            check_errors: Mutex::default(),
             failing: Live::new(Vec::new()),
             kubernetes: KubernetesState::new(),
             share: ShareState::default(),

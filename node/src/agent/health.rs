@@ -2,7 +2,7 @@
 
 mod schedule;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,10 +19,12 @@ use tokio_rustls::TlsConnector;
 
 use self::schedule::Schedule;
 use super::AgentContext;
+use crate::api::admin_api::Problem;
 use crate::config::{HealthCheck, ServiceConfig};
 use crate::http::fetch;
 use crate::io::tasks::sleep_until;
 use crate::link::targets::Targets;
+use crate::observe::problems::failing_checks;
 
 /// The least time between two reports of changed results, each of which sends all services to each proxy.
 const REPORT_INTERVAL: Duration = Duration::from_millis(500);
@@ -39,13 +41,14 @@ pub(super) async fn run(context: Arc<AgentContext>) {
     let mut config_changes = context.config.changes();
     let mut schedule = Schedule::new(Instant::now());
     let mut running = FuturesUnordered::new();
-    let mut failing = BTreeSet::new();
+    let errors = &context.check_errors;
     let mut next_report = Instant::now();
     loop {
         config_changes.mark_unchanged();
         let checks = configured_checks(context);
         schedule.set_services(checks.keys(), Instant::now());
-        failing.retain(|name| checks.contains_key(name));
+        errors.lock().retain(|name, _| checks.contains_key(name));
+        context.metrics.set_checks(checks.keys(), &errors.lock());
         loop {
             while let Some(name) = schedule.start_due(Instant::now()) {
                 let Some((service, kind)) = checks.get(&name).cloned() else {
@@ -56,18 +59,20 @@ pub(super) async fn run(context: Arc<AgentContext>) {
                     (name, (service, kind), result)
                 });
             }
-            let has_changed = !context.failing.now().iter().eq(&failing);
+            let has_changed = !context.failing.now().iter().eq(errors.lock().keys());
             tokio::select! {
                 biased;
                 () = config_changes.changed() => break,
                 () = sleep_until(has_changed.then_some(next_report)) => {
-                    context.failing.replace(failing.iter().cloned().collect());
+                    let failing = errors.lock().keys().cloned().collect();
+                    context.failing.replace(failing);
+                    context.metrics.set_checks(checks.keys(), &errors.lock());
                     next_report = Instant::now() + REPORT_INTERVAL;
                 }
                 Some((name, checked, result)) = running.next() => {
                     if checks.get(&name) == Some(&checked) {
                         schedule.finish(&name, Instant::now());
-                        record(&mut failing, &name, result);
+                        record(context, &name, result);
                     } else {
                         schedule.repeat(&name, Instant::now());
                     }
@@ -90,16 +95,33 @@ fn configured_checks(
 }
 
 /// Stores a result, and logs it if it has changed.
-fn record(failing: &mut BTreeSet<ServiceName>, service: &ServiceName, result: anyhow::Result<()>) {
-    match result {
-        Ok(()) if failing.remove(service) => {
+fn record(context: &AgentContext, service: &ServiceName, result: anyhow::Result<()>) {
+    let errors = &context.check_errors;
+    if let Err(error) = result {
+        let error = format!("{error:#}");
+        let previous = errors.lock().insert(service.clone(), error.clone());
+        if previous.is_none() {
+            tracing::warn!(%service, error, "a service fails its health check; proxies prefer other agents");
+        }
+    } else {
+        let previous = errors.lock().remove(service);
+        if previous.is_some() {
             tracing::info!(%service, "a service passes its health check again");
         }
-        Err(error) if failing.insert(service.clone()) => {
-            tracing::warn!(%service, error = format!("{error:#}"), "a service fails its health check; proxies prefer other agents");
-        }
-        Ok(()) | Err(_) => {}
     }
+}
+
+/// Returns the problem if services fail their checks.
+pub(super) fn problem(context: &AgentContext) -> Option<Problem> {
+    let errors = context.check_errors.lock();
+    let failing: Vec<String> = errors
+        .iter()
+        .map(|(service, error)| format!("{service} ({error})"))
+        .collect();
+    failing_checks(
+        &failing,
+        "repair the service, or correct its `check`; until then, proxies prefer other agents",
+    )
 }
 
 async fn check(

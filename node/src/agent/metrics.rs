@@ -1,12 +1,14 @@
 //! The metrics of an agent.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
+use mesh_proto::name::ServiceName;
 use mesh_proto::pool::{Counts, Ignored, IgnoredCounts};
 use mesh_proto::refusal::Reason;
 use mesh_proto::transport_selection::PacketTransport;
 use mesh_proto::wire::Refused;
-use prometheus::{Gauge, Histogram, IntCounterVec, IntGauge, Registry};
+use prometheus::{Gauge, Histogram, IntCounterVec, IntGauge, IntGaugeVec, Registry};
 
 use super::disconnect::DisconnectReason;
 use crate::link::connect::ConnectErrorKind;
@@ -88,6 +90,7 @@ pub struct AgentMetrics {
     transport_changes: IntCounterVec,
     pub(super) intercepts: IntGauge,
     intercepted: IntCounterVec,
+    checks_failing: IntGaugeVec,
 }
 
 /// The result of a dial of this agent while it is connected to no proxy.
@@ -176,6 +179,12 @@ impl AgentMetrics {
                 "to",
                 PacketTransport::ALL.map(PacketTransport::as_str),
             )?,
+            checks_failing: metrics::gauge_vec(
+                registry,
+                "mesh_agent_health_check_failing",
+                "1 while a service fails its health check, else 0; for each service with a check.",
+                &["service"],
+            )?,
             intercepts: metrics::gauge(
                 registry,
                 "mesh_agent_intercepts",
@@ -208,6 +217,16 @@ impl AgentMetrics {
         self.inflight_leases.set(gauge_value(counts.dialling));
         self.cooling_proxies.set(gauge_value(counts.cooling));
         self.backoff_seconds.set(backoff.as_secs_f64());
+    }
+
+    /// Sets the services that have a health check, and the errors of those that fail it.
+    pub(super) fn set_checks<'a>(
+        &self,
+        services: impl Iterator<Item = &'a ServiceName>,
+        errors: &BTreeMap<ServiceName, String>,
+    ) {
+        let series = services.map(|name| (name.as_str(), errors.contains_key(name).into()));
+        metrics::set_series(&self.checks_failing, &series.collect());
     }
 
     pub(super) fn connect(&self, result: ConnectResult) {

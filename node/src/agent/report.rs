@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use mesh_proto::transport_selection::PacketTransport;
 
-use super::AgentContext;
+use super::{AgentContext, health};
 use crate::api::admin_api::{
     AgentStatus, ConfiguredService, Problem, ProblemKind, Status, Traffic,
 };
@@ -81,6 +81,7 @@ impl Observer {
                         name: service.name.to_string(),
                         protocol: service.protocol.to_string(),
                         address: service.address.to_string(),
+                        check_error: context.check_errors.lock().get(&service.name).cloned(),
                     })
                     .collect(),
             }),
@@ -103,6 +104,7 @@ impl Observer {
                 "the agent continues to try; check that the proxies run and that UDP or TCP reaches them, and read the log".into(),
             ));
         }
+        problems.extend(health::problem(context));
         problems.extend(slow_readers(&context.budget));
         let lifetimes = context.node_metrics.certificate_lifetimes();
         problems.extend(expiring_certificates(&lifetimes, context.clock.unix_time()));

@@ -176,6 +176,9 @@ pub struct ConfiguredService {
     pub protocol: String,
     /// The address that the agent dials.
     pub address: String,
+    /// Why the service fails its health check, if it does.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub(crate) check_error: Option<String>,
 }
 
 /// Another proxy of the cluster: an entry of `GET /api/v1/peers`

@@ -5,8 +5,8 @@ use clap::Args;
 use super::CliError;
 use super::client::{AdminArgs, with_query};
 use super::status::{OutputArgs, show};
-use super::table::table;
-use crate::api::admin_api::{Services, ServicesQuery};
+use super::table::{Tone, or_dash, toned_table};
+use crate::api::admin_api::{CheckedServices, ServiceSummary, ServicesQuery};
 
 /// The maximum number of agent names in a row.
 const NAMED_MAX: usize = 8;
@@ -39,22 +39,29 @@ pub fn run(args: &ServicesArgs) -> Result<(), CliError> {
     show(&args.admin, &args.output, &path, text)
 }
 
-fn text(services: &Services) -> String {
+fn text(services: &CheckedServices) -> String {
     if services.services.is_empty() {
         return "no agent at this proxy offers such a service\n".to_owned();
     }
     let rows = services.services.iter().map(|offer| {
-        let named = &offer.agents[..offer.agents.len().min(NAMED_MAX)];
-        let more = match offer.count.saturating_sub(named.len()) {
-            0 => String::new(),
-            more => format!(" and {more} more"),
-        };
-        [
+        let mut failing = services.failing.iter();
+        let failing = failing.find(|it| it.name == offer.name && it.protocol == offer.protocol);
+        let row = [
             offer.name.clone(),
             offer.protocol.clone(),
             offer.count.to_string(),
-            named.join(",") + &more,
-        ]
+            agent_names(offer),
+            or_dash(failing.map(agent_names)),
+        ];
+        (failing.map_or(Tone::Plain, |_| Tone::Bad), row)
     });
-    table(["SERVICE", "PROTOCOL", "COUNT", "AGENTS"], rows)
+    toned_table(["SERVICE", "PROTOCOL", "COUNT", "AGENTS", "FAILING"], rows)
+}
+
+fn agent_names(offer: &ServiceSummary) -> String {
+    let named = &offer.agents[..offer.agents.len().min(NAMED_MAX)];
+    match offer.count.saturating_sub(named.len()) {
+        0 => named.join(","),
+        more => format!("{} and {more} more", named.join(",")),
+    }
 }

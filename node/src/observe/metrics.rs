@@ -1,11 +1,11 @@
 //! Metrics of both roles, and helpers that create series.
 //!
 //! Each role owns its metrics (`proxy::metrics`, `agent::metrics`), and [`crate::app`] registers them. Label values
-//! come from closed sets, and each series exists from the start, so that a rate over it is right from the first
-//! event.
+//! come from closed sets or from the config, and each counter exists from the start, so that a rate over it is right
+//! from the first event. The version of agents is the only label that another node chooses.
 //!
 //! **A scrape does not slow down traffic.** The tasks that carry traffic update the counters; a scrape only reads
-//! these, and visits no agent, connection or stream. No series describes a single agent.
+//! these, and visits no agent, connection or stream. The number of series does not grow with the fleet.
 
 mod packets;
 pub(crate) mod shards;
@@ -80,6 +80,28 @@ pub(crate) fn gauge(registry: &Registry, name: &str, help: &str) -> Result<IntGa
     registered(registry, IntGauge::new(name, help)?)
 }
 
+pub(crate) fn gauge_vec(
+    registry: &Registry,
+    name: &str,
+    help: &str,
+    labels: &[&str],
+) -> Result<IntGaugeVec, MetricsError> {
+    registered(registry, IntGaugeVec::new(Opts::new(name, help), labels)?)
+}
+
+/// Replaces the series of a gauge with one label. A concurrent scrape misses none of those that remain.
+pub(crate) fn set_series(gauge: &IntGaugeVec, values: &BTreeMap<&str, i64>) {
+    for label in values_by_label(gauge).keys() {
+        if !values.contains_key(label.as_str()) {
+            // Fails only if the series does not exist.
+            let _ = gauge.remove_label_values(&[label]);
+        }
+    }
+    for (label, value) in values {
+        gauge.with_label_values(&[label]).set(*value);
+    }
+}
+
 pub(crate) fn histogram(
     registry: &Registry,
     name: &str,
@@ -122,12 +144,11 @@ fn certificate_gauge(
     name: &str,
     help: &str,
 ) -> Result<IntGaugeVec, MetricsError> {
-    let gauge = IntGaugeVec::new(Opts::new(name, help), &["certificate"])?;
-    registered(registry, gauge)
+    gauge_vec(registry, name, help, &["certificate"])
 }
 
 /// Returns the values of a gauge with one label.
-fn values_by_label(gauge: &IntGaugeVec) -> BTreeMap<String, i64> {
+pub(crate) fn values_by_label(gauge: &IntGaugeVec) -> BTreeMap<String, i64> {
     let families = gauge.collect();
     let series = families.iter().flat_map(|family| family.get_metric());
     series

@@ -12,7 +12,9 @@ use mesh_quic::stall::StallBudget;
 use prometheus::{IntGaugeVec, Opts, Registry};
 use tokio::time::Instant;
 
-use crate::api::admin_api::{Problem, ProblemKind, RELOAD_DELAYED, RESTART_PENDING, SLOW_READERS};
+use crate::api::admin_api::{
+    HEALTH_CHECKS, Problem, ProblemKind, RELOAD_DELAYED, RESTART_PENDING, SLOW_READERS,
+};
 use crate::api::expiry::Lifetime;
 use crate::config::ConfigErrors;
 use crate::io::live::Live;
@@ -173,6 +175,16 @@ pub(crate) fn reload_delayed(files: &[String]) -> Option<Problem> {
         ),
         "let the writer finish, or end it (`fuser -v FILE` names it); if there is none, run `touch FILE`".into(),
     ))
+}
+
+/// Returns the problem if there are `services` that fail their health checks.
+pub(crate) fn failing_checks(services: &[String], remedy: &str) -> Option<Problem> {
+    let names = listed(services)?;
+    let what = match services.len() {
+        1 => format!("a service fails its health check: {names}"),
+        count => format!("{count} services fail their health checks: {names}"),
+    };
+    Some(Problem::named(HEALTH_CHECKS, what, remedy.into()))
 }
 
 /// Lists the items that a problem names; `None` if there are none.

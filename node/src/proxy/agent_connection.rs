@@ -9,6 +9,7 @@ use mesh_proto::name::{AgentName, NodeName, ServiceName};
 use mesh_proto::transport_selection::PacketTransport;
 use mesh_proto::wire::Service;
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
+use prometheus::IntGauge;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -17,7 +18,7 @@ use super::metrics::ProxyMetrics;
 use crate::api::expiry::Lifetime;
 use crate::link::connections::{ConnectionMap, TrackedConnection};
 use crate::link::quic::identity;
-use crate::observe::metrics::NodeMetrics;
+use crate::observe::metrics::{GaugeGuard, NodeMetrics};
 
 /// One connection of an agent.
 #[derive(Debug)]
@@ -41,7 +42,7 @@ pub struct AgentConnection {
     pub(super) quic: TrackedConnection,
     services: Mutex<Vec<Service>>,
     /// The services that fail their health checks.
-    failing: Mutex<Vec<ServiceName>>,
+    failing: Mutex<Vec<(ServiceName, GaugeGuard)>>,
     /// The desired and the open connections of the agent, as it reported last.
     connections: Mutex<Option<(u32, u32)>>,
     certificate_lifetime: Mutex<Option<Lifetime>>,
@@ -93,11 +94,19 @@ impl AgentConnection {
 
     pub(super) fn fails_check(&self, name: &ServiceName) -> bool {
         let failing = self.failing.lock();
-        failing.contains(name)
+        failing.iter().any(|(service, _)| service == name)
     }
 
-    pub(super) fn set_failing(&self, failing: Vec<ServiceName>) {
-        *self.failing.lock() = failing;
+    /// The services that fail their health checks.
+    pub(super) fn failing(&self) -> Vec<ServiceName> {
+        let failing = self.failing.lock();
+        failing.iter().map(|(service, _)| service.clone()).collect()
+    }
+
+    /// Replaces these services, and counts them in `gauge` until the registration ends.
+    pub(super) fn set_failing(&self, failing: Vec<ServiceName>, gauge: &IntGauge) {
+        let counted = |service| (service, GaugeGuard::new(gauge));
+        *self.failing.lock() = failing.into_iter().map(counted).collect();
     }
 
     /// The desired and the open connections of the agent, if it has reported them.
@@ -247,7 +256,10 @@ impl AgentConnections {
             .insert(connection.agent.clone(), connection.clone());
         self.metrics.agents.inc();
         self.count.send_modify(|count| *count += 1);
+        let versions = &self.metrics.versions;
         Registration {
+            _version: (!connection.agent.is_cluster())
+                .then(|| versions.count(&connection.version, connection.since)),
             connections: self.clone(),
             connection,
             reason: DisconnectReason::TransportError,
@@ -351,6 +363,7 @@ pub(super) struct Registration {
     pub(super) connection: Arc<AgentConnection>,
     /// The reason that is counted.
     pub(super) reason: DisconnectReason,
+    _version: Option<GaugeGuard>,
 }
 
 impl Drop for Registration {
@@ -362,6 +375,7 @@ impl Drop for Registration {
         self.connection
             .quic
             .count_packets(&self.connections.node_metrics);
+        self.connection.failing.lock().clear();
         self.connections.metrics.agents.dec();
         self.connections.count.send_modify(|count| *count -= 1);
         self.connections.metrics.disconnected(self.reason);

@@ -307,7 +307,7 @@ impl AgentServer {
                         if let Some(end) = services.certificate_end() {
                             connection.set_certificate_lifetime(services.certificate_start(), end);
                         }
-                        connection.set_failing(services.failing());
+                        connection.set_failing(services.failing(), &self.env.metrics.checks_failing);
                         connection.set_services(services.services);
                         // An agent sends its services after each change of its config or of their health.
                         self.directory.changes.notify_reconfigured(&connection.agent);

@@ -5,14 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mesh_proto::name::{AgentName, NodeName};
-use prometheus::IntGauge;
 
 use super::absent::{AbsentAgents, DisconnectCause};
 use super::agent_changes::AgentChanges;
 use super::agent_connection::AgentConnections;
 use super::lifecycle::{Lifecycle, Phase};
+use super::metrics::ProxyMetrics;
 use super::routing::{RouteKind, RouteTable};
-use crate::observe::metrics::gauge_value;
 
 /// The interval between counts of the missing agents.
 const COUNT_INTERVAL: Duration = Duration::from_secs(5);
@@ -103,14 +102,18 @@ impl AgentDirectory {
         }
     }
 
-    /// Updates the gauge of missing agents. Pauses while the proxy joins, because it does not know the agents of
+    /// Updates the metrics of missing agents. Pauses while the proxy joins, because it does not know the agents of
     /// its peers yet. Never completes.
-    pub(super) async fn count_missing(self: Arc<Self>, lifecycle: Arc<Lifecycle>, gauge: IntGauge) {
+    pub(super) async fn count_missing(
+        self: Arc<Self>,
+        lifecycle: Arc<Lifecycle>,
+        metrics: Arc<ProxyMetrics>,
+    ) {
         let mut expected = self.absent.watch_expected();
         loop {
             lifecycle.wait_for(|phase| phase != Phase::Joining).await;
             let expects_any = !expected.borrow_and_update().is_empty();
-            gauge.set(gauge_value(self.missing_agents().len()));
+            metrics.set_missing_agents(&self.missing_agents());
             tokio::select! {
                 biased;
                 _ = expected.changed() => {}

@@ -2,11 +2,13 @@
 
 mod mesh;
 mod sites;
+mod versions;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use mesh_proto::name::NodeName;
 use mesh_proto::refusal::Reason;
 use prometheus::{
     Gauge, Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGauge,
@@ -16,15 +18,19 @@ use prometheus::{
 use self::mesh::MeshMetrics;
 pub(super) use self::sites::ProxyHeaderResult;
 use self::sites::SiteMetrics;
+use self::versions::VersionMetrics;
 use super::disconnect::DisconnectReason;
 use crate::config::QuicConfig;
-use crate::observe::metrics::{self, MetricsError, NETWORK_SECONDS};
+use crate::observe::metrics::{self, MetricsError, NETWORK_SECONDS, gauge_value};
 
 /// The status codes with their own label values. Others are counted by class.
 const CODES: [&str; 21] = [
     "1xx", "200", "201", "204", "206", "2xx", "301", "302", "304", "3xx", "400", "401", "403",
     "404", "4xx", "500", "502", "503", "504", "5xx", "ok",
 ];
+
+/// The maximum number of missing agents with a series.
+const MISSING_NAMED_MAX: usize = 100;
 
 /// The metrics of a proxy.
 #[derive(Debug, Clone)]
@@ -33,6 +39,10 @@ pub struct ProxyMetrics {
     pub agents: IntGauge,
     /// Expected agents that no proxy holds.
     pub agents_missing: IntGauge,
+    missing_by_name: IntGaugeVec,
+    pub(super) versions: VersionMetrics,
+    /// Services that fail their health checks, for each connection of an agent.
+    pub(super) checks_failing: IntGauge,
     /// The agents of this proxy divided by the mean of the proxies.
     pub(super) balance: Gauge,
     disconnects: IntCounterVec,
@@ -289,6 +299,18 @@ impl ProxyMetrics {
                 "mesh_proxy_agents_missing",
                 "Agents of proxy.expected_agents_file that no proxy of the cluster holds.",
             )?,
+            missing_by_name: metrics::gauge_vec(
+                registry,
+                "mesh_proxy_expected_agent_missing",
+                "1 for each agent of proxy.expected_agents_file that no proxy of the cluster holds; for the first 100 by name.",
+                &["agent"],
+            )?,
+            versions: VersionMetrics::new(registry)?,
+            checks_failing: metrics::gauge(
+                registry,
+                "mesh_proxy_health_checks_failing",
+                "Services that fail their health checks, as the agents at this proxy report them.",
+            )?,
             balance: metrics::registered(
                 registry,
                 Gauge::new(
@@ -340,6 +362,14 @@ impl ProxyMetrics {
                 "QUIC handshakes answered with Retry because their rate exceeded quic.handshakes_per_second.",
             )?,
         })
+    }
+
+    /// Sets the expected agents that no proxy holds.
+    pub(super) fn set_missing_agents(&self, missing: &[NodeName]) {
+        let named = missing.iter().take(MISSING_NAMED_MAX);
+        let series = named.map(|name| (name.as_str(), 1)).collect();
+        metrics::set_series(&self.missing_by_name, &series);
+        self.agents_missing.set(gauge_value(missing.len()));
     }
 
     /// Registers an ingress. Returns the gauge of its connections.

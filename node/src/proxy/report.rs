@@ -7,6 +7,7 @@ mod fleet;
 mod handle;
 mod problems;
 mod services;
+mod sites;
 mod steps;
 mod streams;
 
@@ -21,6 +22,7 @@ use mesh_proto::principal::Principal;
 
 pub(crate) use self::explain::ExplainQuery;
 pub use self::handle::Reports;
+pub(crate) use self::sites::SitesReport;
 use super::Phase;
 use super::agent_connection::AgentConnection;
 use super::deny_comparison::DenyComparison;
@@ -33,6 +35,7 @@ use super::mesh::{Mesh, is_active, state_name};
 use super::peers::peer_addresses;
 use super::router::Router;
 use super::settings::ProxySettings;
+use super::site_health::SiteHealth;
 use super::tunnels::Resources;
 use crate::api::admin_api::{
     Expiry, Peer, PeerConnection, Problem, ProxyStatus, RefusedDials, Route, RouteEntry,
@@ -73,6 +76,8 @@ pub(crate) struct Observer {
     pub(super) deny_comparison: Arc<DenyComparison>,
     /// The problem of uneven shares, while it lasts.
     pub(super) imbalance: Arc<Live<Option<Problem>>>,
+    /// The latest sample of the sites.
+    pub(super) sites: Arc<Live<Vec<SiteHealth>>>,
 }
 
 impl Observer {

@@ -27,6 +27,7 @@ use super::metrics::ProxyMetrics;
 use super::peers::Peers;
 use super::router::Router;
 use super::settings::ProxySettings;
+use super::site_health::SiteMonitor;
 use super::trusted::{enforce_denials, enforce_trust};
 use super::tunnels::{Resources, TunnelContext, Tunnels};
 use super::users::UserServer;
@@ -251,6 +252,7 @@ impl Proxy {
                 state_problem: state_problem.clone(),
                 deny_comparison: Arc::default(),
                 imbalance: Arc::new(Live::new(None)),
+                sites: Arc::new(Live::new(Vec::new())),
                 tunnels: resources,
                 acme,
                 ingress_addrs: ingresses.addresses.clone(),
@@ -343,19 +345,28 @@ impl Proxy {
         acceptor
     }
 
-    /// Watches for stalled streams, revoked trust, differing deny lists, missing agents, isolation and uneven shares.
+    /// Watches for stalled streams, revoked trust, differing deny lists, missing agents, broken sites, isolation and uneven shares.
     fn spawn_monitors(&mut self, links: Arc<PeerLinks>, isolation: IsolationMonitor) {
         let (tasks, cut) = (&mut self.background, &self.lifecycle.cut);
         let (settings, connections) = (self.settings.clone(), self.directory.connections.clone());
         tasks.spawn(self.router.budget.clone().enforce());
         tasks.spawn_until(cut, enforce_trust(settings.clone(), connections.clone()));
-        let (directory, gauge) = (
-            self.directory.clone(),
-            self.env.metrics.agents_missing.clone(),
+        let (directory, metrics) = (self.directory.clone(), self.env.metrics.clone());
+        tasks.spawn_until(
+            cut,
+            directory.count_missing(self.lifecycle.clone(), metrics),
         );
-        tasks.spawn_until(cut, directory.count_missing(self.lifecycle.clone(), gauge));
         let comparison = self.observer.deny_comparison.clone();
         tasks.spawn_until(cut, comparison.run(settings.clone(), links.clone()));
+        let sites = SiteMonitor {
+            settings: self.settings.clone(),
+            lifecycle: self.lifecycle.clone(),
+            directory: self.directory.clone(),
+            router: self.router.clone(),
+            metrics: self.env.metrics.clone(),
+            sites: self.observer.sites.clone(),
+        };
+        tasks.spawn_until(cut, sites.run());
         tasks.spawn_until(cut, enforce_denials(settings, connections, links));
         tasks.spawn_until(cut, isolation.run());
         let imbalance = ImbalanceMonitor {

@@ -198,7 +198,9 @@ async fn wait_for_problems(mesh: &Deployment, expected: &[&str]) -> Result {
         let reply = mesh.curl(&format!("http://{}/api/v1/status", mesh.plain), &[])?;
         let status: Value = serde_json::from_str(&reply.body)?;
         let problems = status["problems"].as_array().unwrap().iter();
-        let kinds: Vec<_> = problems.filter_map(|it| it["kind"].as_str()).collect();
+        let mut kinds: Vec<_> = problems.filter_map(|it| it["kind"].as_str()).collect();
+        // Most of these tests start no agent.
+        kinds.retain(|kind| *kind != "sites_unavailable");
         anyhow::ensure!(kinds == expected, "{status}");
         Ok(())
     })

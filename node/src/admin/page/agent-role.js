@@ -42,6 +42,7 @@ function showServices({ services }) {
       setText(cells[0], service.name);
       setText(cells[1], service.protocol);
       setText(cells[2], service.address);
+      setText(cells[3], service.check_error ?? "");
     },
   );
 }

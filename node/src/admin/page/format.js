@@ -40,3 +40,6 @@ export function time(seconds) {
 
 /** Formats a round-trip time in milliseconds. */
 export const rtt = (seconds) => `${(seconds * 1000).toFixed(seconds < 0.01 ? 1 : 0)} ms`;
+
+/** Formats the time to a response. */
+export const latency = (seconds) => (seconds < 1 ? rtt(seconds) : `${seconds.toFixed(1)} s`);

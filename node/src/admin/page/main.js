@@ -5,6 +5,7 @@ import { byId, setState, setText } from "./dom.js";
 import { time } from "./format.js";
 import { watch } from "./live.js";
 import { listenForMore, showProxyRole } from "./proxy-role.js";
+import { listenForAllSites, showSites } from "./sites.js";
 import { showSummary } from "./summary.js";
 import { showAgentRole } from "./agent-role.js";
 
@@ -23,6 +24,7 @@ function show(fleet) {
   showSummary(fleet, countAgents(fleet));
   if (isProxy) {
     showAgents(fleet);
+    showSites(fleet);
     showProxyRole(fleet);
   } else {
     showAgentRole(fleet);
@@ -43,4 +45,5 @@ function showLost(reason, receivedMs) {
 
 listenForSearch();
 listenForMore(() => showProxyRole(latest));
+listenForAllSites(() => showSites(latest));
 watch(show, showLost);

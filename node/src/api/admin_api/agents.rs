@@ -153,6 +153,17 @@ pub struct Services {
     pub services: Vec<ServiceSummary>,
 }
 
+/// The services of the agents that are connected to the queried proxy, and their health: `GET /api/v1/services`
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[schema(as = Services)]
+pub(crate) struct CheckedServices {
+    /// Sorted by name.
+    pub(crate) services: Vec<ServiceSummary>,
+    /// The services that fail their health check, each with only the agents at which it does.
+    #[serde(default)]
+    pub(crate) failing: Vec<ServiceSummary>,
+}
+
 /// A service, and the agents that offer it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[schema(as = Offer)]

@@ -36,6 +36,15 @@ pub(crate) const RESTART_PENDING: &str = "restart_pending";
 /// The kind for files of the config whose writer has not finished.
 pub(crate) const RELOAD_DELAYED: &str = "reload_delayed";
 
+/// The kind for sites without a healthy agent.
+pub(crate) const SITES_UNAVAILABLE: &str = "sites_unavailable";
+
+/// The kind for sites most of whose requests fail.
+pub(crate) const SITES_FAILING: &str = "sites_failing";
+
+/// The kind for services that fail their health checks.
+pub(crate) const HEALTH_CHECKS: &str = "health_checks";
+
 impl Problem {
     pub(crate) fn new(kind: ProblemKind, what: String, remedy: String) -> Self {
         Self {
@@ -72,6 +81,7 @@ impl Problem {
                 RELOAD_DELAYED,
                 DENY_LISTS_DIFFER,
             ])
+            .chain([SITES_UNAVAILABLE, SITES_FAILING, HEALTH_CHECKS])
     }
 
     /// Returns the kind as JSON and metrics name it, also for [`ProblemKind::Other`].

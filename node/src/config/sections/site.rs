@@ -181,6 +181,18 @@ impl Site {
         })
     }
 
+    /// Whether the host name of a request selects the agent or the target.
+    pub(crate) fn is_templated(&self) -> bool {
+        matches!(self.agents, Templated::Template(_))
+            || matches!(self.target, Templated::Template(_))
+    }
+
+    /// Returns the destination, if it is the same for all hosts.
+    pub(crate) fn fixed_backend(&self) -> Option<Backend> {
+        // A template accepts no empty label.
+        self.backend("")
+    }
+
     /// Whether the site publishes the port of each `mesh share` under the name of its agent.
     pub(crate) fn is_for_shares(&self) -> bool {
         !self.awaits_restart
@@ -189,7 +201,7 @@ impl Site {
     }
 
     /// Describes the destination, as in `service:web of a1`.
-    pub(super) fn destination(&self) -> String {
+    pub(crate) fn destination(&self) -> String {
         format!("{} of {}", self.target.text(), self.agents.text())
     }
 }

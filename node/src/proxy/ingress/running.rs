@@ -18,7 +18,7 @@ use super::{
     Ingress, IngressContext, IngressError, IngressSettings, ServeConnection, open_files,
     proxy_protocol, serve, tls,
 };
-use crate::config::{IngressProtocol, IngressSpec, ProxySpec, Site, SiteScheme};
+use crate::config::{IngressProtocol, IngressSpec, ProxySpec, Site};
 use crate::io::live::Live;
 use crate::io::net::BoxFuture;
 use crate::io::tasks::Tasks;
@@ -131,11 +131,7 @@ impl Ingresses {
             env.node_metrics
                 .forget_certificate(&certificate(ingress.address));
         }
-        let sites = config
-            .sites
-            .iter()
-            .filter(|site| !matches!(site.scheme, SiteScheme::Passthrough));
-        env.metrics.set_sites(sites.map(|site| site.label.as_str()));
+        env.metrics.set_sites(config.sites.iter());
         self.running.clear();
         let mut reported = BTreeSet::new();
         for PreparedIngress { ingress, action } in prepared {

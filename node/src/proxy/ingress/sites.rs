@@ -26,7 +26,8 @@ pub(super) struct Server {
 
 enum SiteConnection {
     Http(Box<dyn Socket>, ClientTls),
-    Passthrough(Box<dyn Socket>, Backend),
+    /// Has the label of the site.
+    Passthrough(Box<dyn Socket>, String, Backend),
 }
 
 impl Server {
@@ -104,7 +105,9 @@ impl Server {
                     let is_admitted = [&settings.config.allow_from, &site.allow_from]
                         .into_iter()
                         .all(|networks| tcp::admits(&self.ingress, "sites", networks, &*socket));
-                    return Ok(is_admitted.then(|| SiteConnection::Passthrough(socket, backend)));
+                    return Ok(is_admitted.then(|| {
+                        SiteConnection::Passthrough(socket, site.label.clone(), backend)
+                    }));
                 }
                 (_, None) => format!("no site for {name}"),
                 (_, Some(_)) => {
@@ -141,11 +144,11 @@ impl ServeConnection for Server {
             Ok(Some(SiteConnection::Http(socket, client))) => {
                 self.http.clone().serve_accepted(socket, client).await;
             }
-            Ok(Some(SiteConnection::Passthrough(socket, backend))) => {
+            Ok(Some(SiteConnection::Passthrough(socket, label, backend))) => {
                 shards::pin_to_home();
                 Box::pin(tcp::forward_to(
                     &self.ingress,
-                    "sites",
+                    Some(&label),
                     &backend,
                     socket,
                     None,

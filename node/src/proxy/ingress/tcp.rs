@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use mesh_proto::principal::Principal;
 use mesh_proto::refusal::Reason;
+use tokio::time::Instant;
 
 use super::tls::ClientTls;
 use super::{Ingress, IngressError, ServeConnection, proxy_protocol};
@@ -11,6 +12,7 @@ use crate::config::{AuthSpec, Backend, ClientNetworks, IngressProtocol};
 use crate::io::net::Socket;
 use crate::io::tasks::when_woken;
 use crate::link::dial::EarlyBytes;
+use crate::proxy::site_health::Outcome;
 
 pub(super) struct Server {
     ingress: Arc<Ingress>,
@@ -45,7 +47,7 @@ impl ServeConnection for Server {
                     why = when_woken(rejected(&self.ingress, &client)) => {
                         tracing::warn!(listen = %self.ingress.address, ?peer, why, "ended a connection of a user");
                     }
-                    () = forward_to(&self.ingress, "tcp", &backend, socket, identity) => {}
+                    () = forward_to(&self.ingress, None, &backend, socket, identity) => {}
                 }
             }
             Err(error) => {
@@ -101,10 +103,10 @@ async fn rejected(ingress: &Ingress, client: &ClientTls) -> String {
     "the ingress has auth, and the client has presented no certificate".to_owned()
 }
 
-/// Dials the backend, and forwards the connection to its end. `kind` is the ingress's label in the metrics.
+/// Dials the backend, and forwards the connection to its end. `site` is the label of a passthrough site.
 pub(super) async fn forward_to(
     ingress: &Ingress,
-    kind: &str,
+    site: Option<&str>,
     backend: &Backend,
     mut socket: Box<dyn Socket>,
     identity: Option<&Principal>,
@@ -129,12 +131,19 @@ pub(super) async fn forward_to(
         ingress.principal(identity),
         peer.map(|peer| peer.ip().to_canonical()),
     );
+    let started = Instant::now();
     let dialled = context
         .router
         .dial_backend(backend, principal, client, early)
         .await;
     let refused = dialled.as_ref().err().map(|error| error.reason);
-    context.env.metrics.ingress_dial(kind, refused);
+    let metrics = &context.env.metrics;
+    metrics.ingress_dial(site.map_or("tcp", |_| "sites"), refused);
+    if let Some(site) = site {
+        let status = refused.map_or(200, Reason::http_status);
+        let outcome = Outcome::of(status, refused, true, identity.is_none());
+        metrics.site_request(site, status, outcome, started.elapsed());
+    }
     match dialled {
         Ok((tunnel, trace)) => {
             if let Err(error) = ingress.forward(socket, tunnel).await {

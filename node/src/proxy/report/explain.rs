@@ -321,6 +321,7 @@ impl Observer {
         if let Some(name) = &name {
             self.explain_peers(steps);
             self.explain_route(steps, name);
+            self.explain_check(steps, agent, &request.target);
         }
 
         let started = Instant::now();

@@ -10,6 +10,7 @@ use mesh_proto::wire::MemberState;
 
 use super::Observer;
 use super::agents::EXPIRED_REMEDY;
+use super::sites::site_problems;
 use crate::api::admin_api::{Problem, ProblemKind};
 use crate::api::expiry::Lifetime;
 use crate::observe::problems::{expiring_certificates, listed, slow_readers};
@@ -62,6 +63,8 @@ impl Observer {
             problems.extend(self.peer_problems(members));
         }
         problems.extend(missing_agents_problem(missing));
+        problems.extend(site_problems(&self.sites.now()));
+        problems.extend(self.health_checks_problem());
         problems.extend(slow_readers(&self.router.budget));
         problems.extend(self.acme.problems());
         problems.extend(expiring_certificates(

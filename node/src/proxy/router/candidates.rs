@@ -81,24 +81,27 @@ impl Router {
             .clone()
     }
 
+    /// Returns the agents at any proxy that match `pattern`, whatever the grants allow.
+    pub(in crate::proxy) fn connected_agents(&self, pattern: &AgentPattern) -> BTreeSet<NodeName> {
+        let text = pattern.to_string();
+        let prefix = text.split(['*', '.']).next().unwrap_or_default();
+        let here = self.directory.connections.names_with_prefix(prefix);
+        let at_peers = self.directory.agent_routes.agents_with_prefix(prefix);
+        here.into_iter()
+            .chain(at_peers)
+            .filter(|name| pattern.covers(DialScope::Agent(name), self.cluster()))
+            .collect()
+    }
+
     fn find_candidates(
         &self,
         pattern: &AgentPattern,
         target: &Target,
         principal: &Principal,
     ) -> Candidates {
-        let text = pattern.to_string();
-        let prefix = text.split(['*', '.']).next().unwrap_or_default();
-        let here = self.directory.connections.names_with_prefix(prefix);
-        let at_peers = self.directory.agent_routes.agents_with_prefix(prefix);
-        let names: BTreeSet<NodeName> = here
-            .into_iter()
-            .chain(at_peers)
-            .filter(|name| pattern.covers(DialScope::Agent(name), self.cluster()))
-            .collect();
         let policy = self.settings.policy();
         let mut candidates = Candidates::default();
-        for name in names {
+        for name in self.connected_agents(pattern) {
             let (scope, agent) = (DialScope::Agent(&name), name.clone().into());
             match policy.may_dial_in_scope(principal, scope, &agent, target) {
                 Ok(()) => candidates.allowed.push(name),
@@ -146,8 +149,20 @@ impl Router {
         drawn.into_iter().min_by_key(|agent| self.usage.load(agent))
     }
 
-    /// Services and their checks are known only for agents that have a connection here.
     pub(in crate::proxy) fn condition(&self, agent: &NodeName, target: &Target) -> Condition {
+        let condition = self.reported_condition(agent, target);
+        if self.usage.is_paused(agent, target) {
+            return condition.max(Condition::Paused);
+        }
+        condition
+    }
+
+    /// The condition without pauses. Services and their checks are known only for agents that have a connection here.
+    pub(in crate::proxy) fn reported_condition(
+        &self,
+        agent: &NodeName,
+        target: &Target,
+    ) -> Condition {
         let name = AgentName::from(agent);
         let is_at_peer = || {
             let holders = self.directory.agent_routes.holders(&name);
@@ -155,7 +170,7 @@ impl Router {
             links.any(|link| !link.connection.is_silent())
         };
         let connections = self.directory.connections.reachable(&name);
-        let condition = match (connections.first(), target) {
+        match (connections.first(), target) {
             (Some(connection), Target::Service(service)) if !connection.offers(service) => {
                 Condition::LacksService
             }
@@ -167,10 +182,6 @@ impl Router {
             _ if is_at_peer() => Condition::Ready,
             (Some(_), _) => Condition::Leaving,
             (None, _) => Condition::Unreachable,
-        };
-        if self.usage.is_paused(agent, target) {
-            return condition.max(Condition::Paused);
         }
-        condition
     }
 }

@@ -21,6 +21,7 @@ use crate::link::quic::StreamError;
 use crate::link::quic::stall::StreamClient;
 use crate::proxy::metrics::ProxyMetrics;
 use crate::proxy::router::LoadGuard;
+use crate::proxy::site_health::Outcome;
 use crate::proxy::streams::client_name;
 
 /// The log entry of a request. It is written when the last reference is dropped, and therefore
@@ -134,12 +135,16 @@ impl AccessLogEntry {
             let _ = self.reason.set(reason);
         }
         self.metrics.http_request(kind, status);
+        let duration = self.started.elapsed();
         if let Some(site) = self.site.get() {
-            self.metrics.site_request(site, status);
+            let is_dialled = self.destination.lock().is_some();
+            let is_anonymous = matches!(self.principal.get(), Some(Principal::Ingress(_)));
+            let outcome = Outcome::of(status, reason, is_dialled, is_anonymous);
+            self.metrics.site_request(site, status, outcome, duration);
         }
         self.metrics
             .request_duration
-            .observe(self.started.elapsed().as_secs_f64());
+            .observe(duration.as_secs_f64());
     }
 
     /// Adds bytes that were sent to the user.
