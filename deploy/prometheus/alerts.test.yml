@@ -60,6 +60,91 @@ tests:
           - labels: 'ALERTS{alertname="MeshAgentsMissing", alertstate="firing", job="mesh-proxy", severity="critical"}'
             value: 1
 
+  - name: an expected agent is missing, and another one returns
+    interval: 1m
+    input_series:
+      - { series: 'mesh_proxy_expected_agent_missing{job="mesh-proxy", instance="p1", agent="bad"}', values: 1x20 }
+      - { series: 'mesh_proxy_expected_agent_missing{job="mesh-proxy", instance="p2", agent="bad"}', values: 1x20 }
+      - { series: 'mesh_proxy_expected_agent_missing{job="mesh-proxy", instance="p1", agent="good"}', values: 1x7 stale }
+    promql_expr_test:
+      - { expr: 'ALERTS{alertstate="firing"}', eval_time: 9m, exp_samples: [] }
+      - expr: ALERTS
+        eval_time: 10m
+        exp_samples:
+          - labels: 'ALERTS{alertname="MeshExpectedAgentMissing", alertstate="firing", job="mesh-proxy", agent="bad", severity="warning"}'
+            value: 1
+
+  - name: a service fails its health check, and another one only for a moment
+    interval: 1m
+    input_series:
+      - { series: 'mesh_agent_health_check_failing{instance="bad", service="web"}', values: 1x20 }
+      - { series: 'mesh_agent_health_check_failing{instance="good", service="web"}', values: 1x3 0x17 }
+      - { series: 'mesh_proxy_health_checks_failing{job="mesh-proxy", instance="p1"}', values: 2x3 1x17 }
+      - { series: 'mesh_proxy_health_checks_failing{job="mesh-proxy", instance="p2"}', values: 0x20 }
+    promql_expr_test:
+      - { expr: 'ALERTS{alertstate="firing"}', eval_time: 9m, exp_samples: [] }
+      - expr: ALERTS
+        eval_time: 10m
+        exp_samples:
+          - labels: 'ALERTS{alertname="MeshHealthCheckFailing", alertstate="firing", instance="bad", service="web", severity="warning"}'
+            value: 1
+          - labels: 'ALERTS{alertname="MeshHealthCheckFailing", alertstate="firing", job="mesh-proxy", severity="warning"}'
+            value: 1
+
+  - name: sites have no healthy agent
+    interval: 1m
+    input_series:
+      # No agent is connected.
+      - { series: 'mesh_site_agents{job="mesh-proxy", instance="p1", site="absent/", state="healthy"}', values: 0x10 }
+      - { series: 'mesh_site_agents{job="mesh-proxy", instance="p1", site="absent/", state="unhealthy"}', values: 0x10 }
+      - { series: 'mesh_site_agents{job="mesh-proxy", instance="p1", site="absent/", state="remote"}', values: 0x10 }
+      - { series: 'mesh_site_agents{job="mesh-proxy", instance="p2", site="absent/", state="healthy"}', values: 0x10 }
+      - { series: 'mesh_site_agents{job="mesh-proxy", instance="p2", site="absent/", state="unhealthy"}', values: 0x10 }
+      - { series: 'mesh_site_agents{job="mesh-proxy", instance="p2", site="absent/", state="remote"}', values: 0x10 }
+      # Each proxy holds one unhealthy agent, and does not know the health of the other.
+      - { series: 'mesh_site_agents{job="mesh-proxy", instance="p1", site="sick/", state="healthy"}', values: 0x10 }
+      - { series: 'mesh_site_agents{job="mesh-proxy", instance="p1", site="sick/", state="unhealthy"}', values: 1x10 }
+      - { series: 'mesh_site_agents{job="mesh-proxy", instance="p1", site="sick/", state="remote"}', values: 1x10 }
+      - { series: 'mesh_site_agents{job="mesh-proxy", instance="p2", site="sick/", state="healthy"}', values: 0x10 }
+      - { series: 'mesh_site_agents{job="mesh-proxy", instance="p2", site="sick/", state="unhealthy"}', values: 1x10 }
+      - { series: 'mesh_site_agents{job="mesh-proxy", instance="p2", site="sick/", state="remote"}', values: 1x10 }
+      # The other sites work.
+      - { series: 'mesh_site_agents{job="mesh-proxy", instance="p1", site="one-healthy/", state="healthy"}', values: 0x10 }
+      - { series: 'mesh_site_agents{job="mesh-proxy", instance="p1", site="one-healthy/", state="unhealthy"}', values: 1x10 }
+      - { series: 'mesh_site_agents{job="mesh-proxy", instance="p1", site="one-healthy/", state="remote"}', values: 1x10 }
+      - { series: 'mesh_site_agents{job="mesh-proxy", instance="p2", site="one-healthy/", state="healthy"}', values: 1x10 }
+      - { series: 'mesh_site_agents{job="mesh-proxy", instance="p2", site="one-healthy/", state="unhealthy"}', values: 0x10 }
+      - { series: 'mesh_site_agents{job="mesh-proxy", instance="p2", site="one-healthy/", state="remote"}', values: 1x10 }
+      - { series: 'mesh_site_agents{job="mesh-proxy", instance="p1", site="other-cluster/", state="healthy"}', values: 0x10 }
+      - { series: 'mesh_site_agents{job="mesh-proxy", instance="p1", site="other-cluster/", state="unhealthy"}', values: 0x10 }
+      - { series: 'mesh_site_agents{job="mesh-proxy", instance="p1", site="other-cluster/", state="remote"}', values: 1x10 }
+      - { series: 'mesh_site_agents{job="mesh-proxy", instance="p1", site="restarted/", state="healthy"}', values: 0x1 1x9 }
+      - { series: 'mesh_site_agents{job="mesh-proxy", instance="p1", site="restarted/", state="unhealthy"}', values: 0x10 }
+      - { series: 'mesh_site_agents{job="mesh-proxy", instance="p1", site="restarted/", state="remote"}', values: 0x10 }
+    promql_expr_test:
+      - { expr: 'ALERTS{alertstate="firing"}', eval_time: 1m, exp_samples: [] }
+      - expr: ALERTS
+        eval_time: 2m
+        exp_samples:
+          - labels: 'ALERTS{alertname="MeshSiteUnavailable", alertstate="firing", job="mesh-proxy", site="absent/", severity="critical"}'
+            value: 1
+          - labels: 'ALERTS{alertname="MeshSiteUnavailable", alertstate="firing", job="mesh-proxy", site="sick/", severity="critical"}'
+            value: 1
+
+  - name: a site keeps failing, and another one is quiet after a short outage
+    interval: 1m
+    input_series:
+      - { series: 'mesh_site_failing_seconds{job="mesh-proxy", instance="p1", site="bad/"}', values: 0+60x30 }
+      - { series: 'mesh_site_failing_seconds{job="mesh-proxy", instance="p2", site="bad/"}', values: 0+30x30 }
+      - { series: 'mesh_site_failing_seconds{job="mesh-proxy", instance="p1", site="good/"}', values: 20x30 }
+    promql_expr_test:
+      - { expr: 'ALERTS{alertstate="firing"}', eval_time: 4m, exp_samples: [] }
+      - expr: ALERTS
+        eval_time: 5m
+        exp_samples:
+          - labels: 'ALERTS{alertname="MeshSiteFailing", alertstate="firing", job="mesh-proxy", site="bad/", severity="critical"}'
+            value: 1
+
   - name: an agent has a clone
     interval: 1m
     input_series:

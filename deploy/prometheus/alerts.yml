@@ -39,6 +39,32 @@ groups:
           description: They are in proxy.expected_agents_file, and their services are unreachable.
           remedy: List them with `mesh status` at a proxy; docs/ALERTS.md#meshagentsmissing
 
+      - alert: MeshExpectedAgentMissing
+        # A warning, because MeshAgentsMissing is the one critical alert for all of them.
+        expr: max by (job, namespace, agent) (mesh_proxy_expected_agent_missing) > 0
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: The expected agent {{ $labels.agent }} is connected to no proxy.
+          description: It is in proxy.expected_agents_file, and its services are unreachable.
+          remedy: Find when and why it was lost with `mesh agents {{ $labels.agent }}`; docs/ALERTS.md#meshexpectedagentmissing
+
+      - alert: MeshHealthCheckFailing
+        # The proxies report the agents that Prometheus does not scrape.
+        expr: >-
+          mesh_agent_health_check_failing > 0
+          or max by (job, namespace) (mesh_proxy_health_checks_failing) > 0
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: >-
+            {{ if $labels.service }}The service {{ $labels.service }} of {{ $labels.instance }} fails its health
+            check.{{ else }}Services of agents fail their health checks.{{ end }}
+          description: Proxies prefer other agents, if there are any.
+          remedy: List them with `mesh status` at a proxy or the agent; docs/ALERTS.md#meshhealthcheckfailing
+
       - alert: MeshAgentsCloned
         expr: mesh_proxy_agents_cloned > 0
         for: 5m
@@ -178,6 +204,35 @@ groups:
           summary: '{{ $labels.instance }} reports a problem: {{ $labels.kind }}.'
           description: It has lasted for half an hour.
           remedy: Show the problem and its remedy with `mesh status`; docs/ALERTS.md#meshproblem
+
+  - name: mesh-sites
+    rules:
+      - alert: MeshSiteUnavailable
+        # Only the proxies that an agent is connected to know its health. Remote agents count as healthy if no proxy
+        # knows better, because they may be in another cluster, or at proxies without the site.
+        expr: >-
+          sum by (job, namespace, site) (mesh_site_agents{state="healthy"}) == 0
+          unless (
+          sum by (job, namespace, site) (mesh_site_agents{state="remote"}) > 0
+          and sum by (job, namespace, site) (mesh_site_agents{state="unhealthy"}) == 0
+          )
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: The site {{ $labels.site }} has no healthy agent.
+          description: Its agents are not connected, lack the service, or fail its health check.
+          remedy: Run `mesh explain` with a URL of the site; docs/ALERTS.md#meshsiteunavailable
+
+      - alert: MeshSiteFailing
+        # The value grows only with further failures, so that a short outage of a quiet site does not fire.
+        expr: max by (job, namespace, site) (mesh_site_failing_seconds) >= 300
+        labels:
+          severity: critical
+        annotations:
+          summary: Most requests of the site {{ $labels.site }} fail.
+          description: They have failed for {{ $value | humanizeDuration }} at one proxy or more.
+          remedy: Run `mesh explain` with a URL of the site, and read the access log; docs/ALERTS.md#meshsitefailing
 
   - name: mesh-traffic
     rules:

@@ -4,4 +4,5 @@ mod alerts;
 mod dashboard;
 mod metrics;
 mod scrapes;
+mod sites;
 mod support;

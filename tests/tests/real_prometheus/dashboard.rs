@@ -38,8 +38,8 @@ fn panel_queries(dashboard: &Value) -> Result<Vec<(String, String)>> {
 }
 
 /// Sends requests continuously: to an agent of this proxy, to one of its peer, and to an unknown agent. Each connection
-/// to the port `tcp` is a dial of its own, while HTTP requests share dials.
-async fn traffic(ingress: SocketAddr, tcp: SocketAddr, target: SocketAddr) {
+/// to the port `tcp` is a dial of its own, while HTTP requests share dials. The requests to `sites` fail.
+async fn traffic(ingress: SocketAddr, [tcp, sites]: [SocketAddr; 2], target: SocketAddr) {
     loop {
         for agent in ["a1", "a2", "nobody"] {
             let path = format!("/client/{agent}/http/{target}/source/1000");
@@ -47,6 +47,7 @@ async fn traffic(ingress: SocketAddr, tcp: SocketAddr, target: SocketAddr) {
             let _ = http::get(ingress, &path).await;
         }
         let _ = http::get(tcp, "/source/1000").await;
+        let _ = http::get(sites, "/").await;
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
 }
@@ -56,26 +57,28 @@ async fn traffic(ingress: SocketAddr, tcp: SocketAddr, target: SocketAddr) {
 async fn every_query_of_the_dashboard_returns_data() -> Result {
     let mut site = Site::new(2, 2)?;
     let target = web::start().await?;
-    let ports = [free_port()?, free_port()?];
-    for (index, port) in ports.iter().enumerate() {
+    let ports = [[free_port()?, free_port()?], [free_port()?, free_port()?]];
+    std::fs::write(site.path().join("expected"), "a1\n")?;
+    for (index, [port, sites]) in ports.iter().enumerate() {
         let more = format!(
-            "[store]\nurl = \"redb:store.redb\"\n\
+            "expected_agents_file = \"expected\"\n[store]\nurl = \"redb:store.redb\"\n\
              [[ingress]]\nkind = \"tcp\"\nlisten = \"{port}\"\nagent = \"a1\"\ntarget = \"{}\"\n",
             target.addr
         );
-        site.start_proxy(index, 1, &(more + &site_config()?))?;
+        site.start_proxy(index, 1, &(more + &site_config(*sites)?))?;
     }
     site.start_agent(1, &[0, 1], 0)?;
     site.start_agent(2, &[0], 1)?;
     site.until_ok(0)?;
     site.until_ok(1)?;
+    std::fs::write(site.path().join("expected"), "a1\naway\n")?;
     // The certificate of this agent expires soon.
     let authority = Authority::load(site.path())?;
     pki::issue_aged(&authority, Kind::Agent, "a3", 10)?.save(site.path())?;
     site.start_agent(3, &[0, 1], 0)?;
     let mut users = JoinSet::new();
-    for (proxy, port) in site.proxies.iter().zip(ports) {
-        users.spawn(traffic(proxy.http, port, target.addr));
+    for (proxy, ports) in site.proxies.iter().zip(ports) {
+        users.spawn(traffic(proxy.http, ports, target.addr));
     }
 
     let proxies: Vec<_> = site.proxies.iter().map(|proxy| proxy.admin).collect();

@@ -3,8 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context as _, ensure};
+use mesh_tests::binary::free_port;
 use mesh_tests::mesh::Site;
-use mesh_tests::{Result, http, programs};
+use mesh_tests::{Result, http, probe, programs};
 
 use crate::real_prometheus::support::{site_config, text};
 
@@ -73,9 +74,15 @@ async fn metrics_are_valid_and_documented() -> Result {
     site.start_proxy(
         0,
         1,
-        &(site_config()? + "[store]\nurl = \"redb:store.redb\"\n"),
+        &(site_config(free_port()?)? + "[store]\nurl = \"redb:store.redb\"\n"),
     )?;
     site.start_agent(1, &[0], 0)?;
+    probe::eventually("the sites are sampled", || async {
+        let metrics = http::get(site.proxies[0].admin, "/metrics").await?;
+        ensure!(metrics.text().contains("mesh_site_agents"));
+        Ok(())
+    })
+    .await?;
     let page = text("docs/MONITORING.md")?;
     let rows = rows(&page);
     for (role, listener) in [
@@ -99,6 +106,10 @@ async fn metrics_are_valid_and_documented() -> Result {
             .filter(|row| row.role == "both" || row.role.starts_with(role))
         {
             let name = row.name;
+            // The tests of these conditions check their series.
+            if row.role.ends_with(", if any") && !found.contains_key(name) {
+                continue;
+            }
             let family = found
                 .remove(name)
                 .with_context(|| format!("the {role} has no {name}"))?;

@@ -12,10 +12,10 @@ use mesh_tests::{Result, http};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 
-/// Returns the config of a site for all names, without which a proxy has no metrics of sites.
-pub(crate) fn site_config() -> Result<String> {
+/// Returns the config of a site for all names, without which a proxy has no metrics of sites. Its target is a closed port.
+pub(crate) fn site_config(listen: SocketAddr) -> Result<String> {
     Ok(format!(
-        "[[ingress]]\nkind = 'sites'\nlisten = '{}'\n[[site]]\nname = '*'\nagent = 'a1'\ntarget = 'service:web'\n",
+        "[[ingress]]\nkind = 'sites'\nlisten = '{listen}'\n[[site]]\nname = '*'\nagent = 'a1'\ntarget = '{}'\n",
         free_port()?
     ))
 }
@@ -46,6 +46,16 @@ pub(crate) struct Prometheus {
 impl Prometheus {
     /// Starts Prometheus in `dir`. It scrapes these nodes every second.
     pub(crate) fn start(dir: &Path, proxies: &[SocketAddr], agents: &[SocketAddr]) -> Result<Self> {
+        Self::start_with(dir, proxies, agents, &text("deploy/prometheus/alerts.yml")?)
+    }
+
+    /// Like [`Self::start`], with these rules.
+    pub(crate) fn start_with(
+        dir: &Path,
+        proxies: &[SocketAddr],
+        agents: &[SocketAddr],
+        alerts: &str,
+    ) -> Result<Self> {
         let mut config = text("deploy/prometheus/prometheus.yml")?.replace(": 15s", ": 1s");
         for (example, nodes) in [
             ("          - proxy-1.example.com:7481\n", proxies),
@@ -60,7 +70,7 @@ impl Prometheus {
             config = config.replace(example, &nodes);
         }
         fs::write(dir.join("prometheus.yml"), config)?;
-        fs::copy(file("deploy/prometheus/alerts.yml"), dir.join("alerts.yml"))?;
+        fs::write(dir.join("alerts.yml"), alerts)?;
         let listen = free_port()?;
         let mut command = programs::command("prometheus")?;
         command
