@@ -132,12 +132,13 @@ async fn check(
     let until = Instant::now() + TIMEOUT;
     let late = || format!("{} did not answer within {TIMEOUT:?}", service.address);
     let config = context.config();
+    let node = format!("the agent {}", context.name);
     let targets = Targets {
         network: &*context.network,
         allow: &config.allow,
         services: &[],
         workloads: &config.sessions.workloads,
-        node: "the agent",
+        node: &node,
         list: "agent.allow in its config",
         reveals_dns: true,
     };

@@ -55,7 +55,8 @@ async fn a_failing_check_shows_at_the_agent_and_the_proxy() -> Result {
     )?;
     let at_agent = r#"mesh_agent_health_check_failing{service="web"} "#;
     let at_proxy = "mesh_proxy_health_checks_failing ";
-    wait_for_status(agent, 1, &["health check: web (", &service.to_string()]).await?;
+    let error = format!("health check: web ({service} refused the agent's connection");
+    wait_for_status(agent, 1, &[&error]).await?;
     let unavailable = "no healthy agent: shop.example.localhost/ (service:web of a1)";
     wait_for_status(proxy, 1, &["health check: web of a1", unavailable]).await?;
     wait_for_series(agent, at_agent, &["1"]).await?;
