@@ -9,18 +9,22 @@
 //! | `agent`, `cluster` | nothing |
 //!
 //! If a grant with [`Permission::Dial`] names a kind of principal, principals of that kind lose their default
-//! permission to dial: they may dial only what grants allow. Grants only ever add the other permissions.
+//! permission to dial: they may dial only what grants allow. A set names its kind even if it is empty.
+//! Grants only ever add the other permissions.
 //! An agent refuses whatever its own allow list does not permit, in any case.
 
 mod index;
 mod pattern;
+mod review;
+mod set;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::str::FromStr;
 
-use self::index::GlobIndex;
+use self::index::GrantIndex;
 pub use self::pattern::{AgentPattern, DialScope, InvalidPattern, PrincipalPattern, TargetPattern};
+pub use self::review::GrantReview;
 use crate::name::{AgentRef, Cluster};
 use crate::principal::Principal;
 use crate::target::Target;
@@ -175,30 +179,30 @@ pub struct Policy {
     own: Cluster,
     grants: Vec<Grant>,
     /// The grants with each permission, by the kind and the name of their principals.
-    by_principal: BTreeMap<(Permission, &'static str), GlobIndex>,
+    by_principal: BTreeMap<(Permission, &'static str), GrantIndex>,
     /// The grants with [`Permission::Dial`], by their agents.
-    by_agent: GlobIndex,
+    by_agent: GrantIndex,
 }
 
 impl Policy {
     /// Creates the policy of a proxy in the cluster `own`. Without grants, the defaults apply.
     #[must_use]
     pub fn new(own: Cluster, grants: Vec<Grant>) -> Self {
-        let mut by_principal: BTreeMap<_, GlobIndex> = BTreeMap::new();
-        let mut by_agent = GlobIndex::default();
+        let mut by_principal: BTreeMap<_, GrantIndex> = BTreeMap::new();
+        let mut by_agent = GrantIndex::default();
         for (position, grant) in grants.iter().enumerate() {
             for may in &grant.may {
                 for who in &grant.who {
                     let index = by_principal.entry((*may, who.kind())).or_default();
-                    index.insert(who.name(), position);
+                    index.insert(who.names(), position);
                 }
             }
             if grant.may.contains(&Permission::Dial) {
                 if grant.agents.is_none() {
-                    by_agent.insert("*", position);
+                    by_agent.insert_for_all(position);
                 }
                 for agent in grant.agents.iter().flatten() {
-                    by_agent.insert(agent.as_str(), position);
+                    by_agent.insert(agent.names(), position);
                 }
             }
         }
@@ -241,8 +245,23 @@ impl Policy {
         agent: &AgentRef,
         target: &Target,
     ) -> Result<(), Denied> {
+        self.decide_dial(principal, scope, agent, target).map(drop)
+    }
+
+    /// Like [`may_dial_in_scope`](Self::may_dial_in_scope), and returns the position of a grant that allows the
+    /// dial, or `None` if the default does.
+    ///
+    /// # Errors
+    /// Returns [`Denied`] if the policy does not allow the dial.
+    pub fn decide_dial(
+        &self,
+        principal: &Principal,
+        scope: DialScope<'_>,
+        agent: &AgentRef,
+        target: &Target,
+    ) -> Result<Option<usize>, Denied> {
         if self.is_default(principal, Permission::Dial) {
-            return Ok(());
+            return Ok(None);
         }
         let allows = |grant: &Grant| {
             grant.may.contains(&Permission::Dial)
@@ -250,8 +269,8 @@ impl Policy {
                 && grant.covers_agent(scope, &self.own)
                 && grant.covers_target(target)
         };
-        if self.any_candidate(principal, scope, allows) {
-            return Ok(());
+        if let Some(position) = self.find_candidate(principal, scope, allows) {
+            return Ok(Some(position));
         }
         let kind = principal.kind();
         let because = if self.may(principal, Permission::Dial) {
@@ -314,27 +333,24 @@ impl Policy {
             .flat_map(|index| index.matching(principal.name()))
     }
 
-    /// Whether `allows` accepts one of the principal's grants or, if those are fewer, of the agent's grants.
-    fn any_candidate(
+    /// Finds a grant that `allows` accepts among the principal's grants or, if those are fewer, the agent's grants.
+    fn find_candidate(
         &self,
         principal: &Principal,
         scope: DialScope<'_>,
         mut allows: impl FnMut(&Grant) -> bool,
-    ) -> bool {
+    ) -> Option<usize> {
         let allows = |position: &usize| self.grants.get(*position).is_some_and(&mut allows);
         let of_principal = || self.grants_with(Permission::Dial, principal);
         let count: usize = of_principal().map(<[_]>::len).sum();
         if count > SCANNED_GRANTS_MAX {
-            let names = match scope {
-                DialScope::Agent(name) => vec![name.to_string(), format!("{name}.{}", self.own)],
-                DialScope::Cluster(name) => vec![name.to_string()],
-            };
+            let names = scope.spellings(&self.own);
             let of_agent = || names.iter().flat_map(|name| self.by_agent.matching(name));
             if of_agent().map(<[_]>::len).sum::<usize>() < count {
-                return of_agent().flatten().any(allows);
+                return of_agent().flatten().copied().find(allows);
             }
         }
-        of_principal().flatten().any(allows)
+        of_principal().flatten().copied().find(allows)
     }
 
     /// Whether principals of this kind have lost their default permission to dial.
@@ -356,5 +372,7 @@ impl Policy {
     }
 }
 
+#[cfg(test)]
+mod set_tests;
 #[cfg(test)]
 mod tests;

@@ -2,7 +2,9 @@
 
 use std::fmt;
 use std::str::FromStr;
+use std::sync::Arc;
 
+use super::set::NameSet;
 use crate::allow::{AllowRule, InvalidAllowRule};
 use crate::name::{AgentRef, Cluster, NodeName, ServiceName};
 use crate::principal::Principal;
@@ -11,17 +13,43 @@ use crate::text::quote;
 
 /// Matches principals: `user:alice`, `user:*`, `agent:db-*`, `token:ci`, `ingress:127.0.0.1:8123`,
 /// `cluster:b.example.com`. The name may contain one star, which matches any text, also an empty one.
+/// [`PrincipalPattern::set`] combines several patterns into one.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PrincipalPattern {
     kind: &'static str,
-    name: Glob,
+    name: Names,
 }
 
 /// Matches agents: `db-1`, `db-*`, `*`. It may contain one star, which matches any text without a dot,
 /// also an empty one. A pattern without a dot covers agents of the proxy's own cluster, as it does with
 /// that cluster's name appended; `*.b.example.com` covers agents of another cluster.
+/// [`AgentPattern::set`] combines several patterns into one.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct AgentPattern(Glob);
+pub struct AgentPattern(Names);
+
+/// The names that a pattern matches.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Names {
+    Glob(Glob),
+    Set(Arc<NameSet>),
+}
+
+impl Names {
+    fn set<'a>(name: &str, members: impl Iterator<Item = &'a Self>) -> Self {
+        let globs = members.flat_map(|member| match member {
+            Self::Glob(glob) => std::slice::from_ref(&glob.0),
+            Self::Set(set) => set.members(),
+        });
+        Self::Set(Arc::new(NameSet::new(name, globs.map(String::as_str))))
+    }
+
+    pub(super) fn as_str(&self) -> &str {
+        match self {
+            Self::Glob(glob) => &glob.0,
+            Self::Set(set) => set.reference(),
+        }
+    }
+}
 
 /// The agent or cluster to which the name in a dial refers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -59,8 +87,17 @@ impl PrincipalPattern {
     pub fn exactly(principal: &Principal) -> Self {
         Self {
             kind: principal.kind(),
-            name: Glob(principal.name().to_owned()),
+            name: Names::Glob(Glob(principal.name().to_owned())),
         }
+    }
+
+    /// The pattern that matches the principals of `kind` that one of `members` matches. Without members it matches
+    /// nothing, and still has its kind. Clones share the members. `Display` writes `@name`, which `FromStr` rejects.
+    #[must_use]
+    pub fn set(kind: &'static str, name: &str, members: &[Self]) -> Self {
+        let members = members.iter().filter(|member| member.kind == kind);
+        let name = Names::set(name, members.map(|member| &member.name));
+        Self { kind, name }
     }
 
     /// The kind of principals that it matches: the word before the colon.
@@ -72,18 +109,52 @@ impl PrincipalPattern {
     /// Whether the pattern matches the principal.
     #[must_use]
     pub fn matches(&self, principal: &Principal) -> bool {
-        self.kind == principal.kind() && self.name.matches(principal.name())
+        self.matching_glob(principal).is_some()
     }
 
-    /// The text after the kind.
-    pub(super) fn name(&self) -> &str {
-        &self.name.0
+    /// Names this pattern if it matches, and for a set also the member.
+    pub(super) fn describe_match(&self, principal: &Principal) -> Option<String> {
+        let glob = self.matching_glob(principal)?;
+        Some(match self.name {
+            Names::Glob(_) => self.to_string(),
+            Names::Set(_) => format!("{glob} in {self}"),
+        })
+    }
+
+    fn matching_glob(&self, principal: &Principal) -> Option<&str> {
+        match &self.name {
+            _ if self.kind != principal.kind() => None,
+            Names::Glob(glob) => glob.matches(principal.name()).then_some(glob.0.as_str()),
+            Names::Set(set) => set.matching(principal.name()).next(),
+        }
+    }
+
+    /// The part after the kind.
+    pub(super) fn names(&self) -> &Names {
+        &self.name
+    }
+}
+
+impl DialScope<'_> {
+    /// Returns each spelling that a pattern may match, at a proxy of the cluster `own`.
+    pub(super) fn spellings(self, own: &Cluster) -> Vec<String> {
+        match self {
+            Self::Agent(name) => vec![name.to_string(), format!("{name}.{own}")],
+            Self::Cluster(name) => vec![name.to_string()],
+        }
     }
 }
 
 impl AgentPattern {
-    pub(super) fn as_str(&self) -> &str {
-        &self.0.0
+    pub(super) fn names(&self) -> &Names {
+        &self.0
+    }
+
+    /// The pattern that matches the agents that one of `members` matches. Clones share the members. `Display`
+    /// writes `@name`, which `FromStr` rejects.
+    #[must_use]
+    pub fn set(name: &str, members: &[Self]) -> Self {
+        Self(Names::set(name, members.iter().map(Self::names)))
     }
 
     /// The pattern that matches only this agent, at a proxy of the cluster `own`.
@@ -98,10 +169,10 @@ impl AgentPattern {
     /// The pattern that matches only this agent or cluster.
     #[must_use]
     pub fn from_scope(scope: DialScope<'_>) -> Self {
-        Self(Glob(match scope {
+        Self(Names::Glob(Glob(match scope {
             DialScope::Agent(name) => name.to_string(),
             DialScope::Cluster(name) => name.to_string(),
-        }))
+        })))
     }
 
     /// The former name of [`Self::from_scope`].
@@ -126,19 +197,44 @@ impl AgentPattern {
     /// the name of another cluster looks like one of them.
     #[must_use]
     pub fn covers(&self, scope: DialScope<'_>, own: &Cluster) -> bool {
-        let text = self.0.0.as_str();
-        let without_cluster = text
-            .strip_suffix(own.as_str())
-            .and_then(|start| start.strip_suffix('.'))
-            .unwrap_or(text);
-        let only_own = !without_cluster.contains('.');
-        match scope {
-            DialScope::Agent(name) if text.contains('.') => {
-                self.0.matches_in_label(&format!("{name}.{own}"))
+        self.covering_glob(scope, own).is_some()
+    }
+
+    /// Names this pattern if it covers `scope`, and for a set also the member.
+    pub(super) fn describe_match(&self, scope: DialScope<'_>, own: &Cluster) -> Option<String> {
+        let glob = self.covering_glob(scope, own)?;
+        Some(match self.0 {
+            Names::Glob(_) => self.to_string(),
+            Names::Set(_) => format!("{glob} in {self}"),
+        })
+    }
+
+    fn covering_glob(&self, scope: DialScope<'_>, own: &Cluster) -> Option<&str> {
+        let covers = |glob: &&str| glob_covers(glob, scope, own);
+        match &self.0 {
+            Names::Glob(glob) => Some(glob.0.as_str()).filter(covers),
+            Names::Set(set) => {
+                let spellings = scope.spellings(own);
+                spellings
+                    .iter()
+                    .find_map(|name| set.matching(name).find(covers))
             }
-            DialScope::Agent(name) => self.0.matches(name.as_str()),
-            DialScope::Cluster(name) => !only_own && self.0.matches_in_label(name.as_str()),
         }
+    }
+}
+
+fn glob_covers(glob: &str, scope: DialScope<'_>, own: &Cluster) -> bool {
+    let without_cluster = glob
+        .strip_suffix(own.as_str())
+        .and_then(|start| start.strip_suffix('.'))
+        .unwrap_or(glob);
+    let only_own = !without_cluster.contains('.');
+    match scope {
+        DialScope::Agent(name) if glob.contains('.') => {
+            glob_matches_in_label(glob, &format!("{name}.{own}"))
+        }
+        DialScope::Agent(name) => glob_matches(glob, name.as_str()),
+        DialScope::Cluster(name) => !only_own && glob_matches_in_label(glob, name.as_str()),
     }
 }
 
@@ -184,7 +280,7 @@ impl FromStr for PrincipalPattern {
         let principal = principal.map_err(|error| invalid(text, error.rule))?;
         Ok(Self {
             kind: principal.kind(),
-            name: Glob::parse(text, name)?,
+            name: Names::Glob(Glob::parse(text, name)?),
         })
     }
 }
@@ -195,7 +291,7 @@ impl FromStr for AgentPattern {
     fn from_str(text: &str) -> Result<Self, InvalidPattern> {
         check_filled(text, |filled| filled.parse::<AgentRef>())
             .map_err(|error| invalid(text, error.rule))?;
-        Glob::parse(text, text).map(Self)
+        Glob::parse(text, text).map(|glob| Self(Names::Glob(glob)))
     }
 }
 
@@ -219,13 +315,16 @@ impl FromStr for TargetPattern {
 
 impl fmt::Display for PrincipalPattern {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(formatter, "{}:{}", self.kind, self.name.0)
+        match &self.name {
+            Names::Glob(glob) => write!(formatter, "{}:{}", self.kind, glob.0),
+            Names::Set(set) => formatter.write_str(set.reference()),
+        }
     }
 }
 
 impl fmt::Display for AgentPattern {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str(&self.0.0)
+        formatter.write_str(self.0.as_str())
     }
 }
 
@@ -240,7 +339,7 @@ impl fmt::Display for TargetPattern {
 
 /// A text that may contain one star, which matches any text, also an empty one.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Glob(String);
+pub(super) struct Glob(String);
 
 impl Glob {
     /// Parses `part` of the pattern `whole`. The caller has checked its characters.
@@ -253,20 +352,24 @@ impl Glob {
     }
 
     fn matches(&self, text: &str) -> bool {
-        match self.0.split_once('*') {
-            None => self.0 == text,
-            // The two ends must not share characters: `ab*ba` does not match `aba`.
-            Some((start, end)) => text
-                .strip_prefix(start)
-                .is_some_and(|rest| rest.ends_with(end)),
-        }
+        glob_matches(&self.0, text)
     }
+}
 
-    /// Like [`matches`](Self::matches), but the star matches no dot.
-    fn matches_in_label(&self, text: &str) -> bool {
-        // Only the star can match additional dots.
-        self.matches(text) && self.0.matches('.').count() == text.matches('.').count()
+fn glob_matches(glob: &str, text: &str) -> bool {
+    match glob.split_once('*') {
+        None => glob == text,
+        // The two ends must not share characters: `ab*ba` does not match `aba`.
+        Some((start, end)) => text
+            .strip_prefix(start)
+            .is_some_and(|rest| rest.ends_with(end)),
     }
+}
+
+/// Like [`glob_matches`], but the star matches no dot.
+fn glob_matches_in_label(glob: &str, text: &str) -> bool {
+    // Only the star can match additional dots.
+    glob_matches(glob, text) && glob.matches('.').count() == text.matches('.').count()
 }
 
 /// Checks that a pattern can match a valid name, by parsing it with some text in place of the star.

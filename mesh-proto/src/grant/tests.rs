@@ -483,7 +483,7 @@ fn a_dial_is_not_compared_with_the_grants_of_others() {
         assert!(dials(&policy, principal, agent, "service:web"), "{who}");
         let mut compared = 0;
         let name = agent.parse().unwrap();
-        policy.any_candidate(&principal.parse().unwrap(), DialScope::Agent(&name), |_| {
+        policy.find_candidate(&principal.parse().unwrap(), DialScope::Agent(&name), |_| {
             compared += 1;
             false
         });

@@ -1,0 +1,58 @@
+//! Compares a dial with each grant of its principal, for explanations.
+
+use std::collections::BTreeSet;
+
+use super::{DialScope, Grant, Permission, Policy};
+use crate::principal::Principal;
+use crate::target::Target;
+
+/// How a grant of [`Permission::Dial`] that applies to a principal relates to one dial.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct GrantReview<'a> {
+    /// The position among the grants of the policy.
+    pub position: usize,
+    /// The grant.
+    pub grant: &'a Grant,
+    /// The entry of `who` that matches: `user:alice`, or `dev-* in @developers`.
+    pub who: String,
+    /// The entry of `agents` that matches, in the same form.
+    pub agent: Option<String>,
+    /// Whether `agents` is absent or covers the agent.
+    pub covers_agent: bool,
+    /// Whether `targets` is absent or covers the target.
+    pub covers_target: bool,
+}
+
+impl Policy {
+    /// Returns the positions of the principal's grants of [`Permission::Dial`].
+    #[must_use]
+    pub fn dial_grants(&self, principal: &Principal) -> BTreeSet<usize> {
+        let lists = self.grants_with(Permission::Dial, principal);
+        lists.flatten().copied().collect()
+    }
+
+    /// Compares a dial with the grant at `position`. Returns `None` if that does not apply to the principal.
+    #[must_use]
+    pub fn review(
+        &self,
+        position: usize,
+        principal: &Principal,
+        scope: DialScope<'_>,
+        target: &Target,
+    ) -> Option<GrantReview<'_>> {
+        let grant = self.grants.get(position)?;
+        let mut agents = grant.agents.iter().flatten();
+        Some(GrantReview {
+            position,
+            grant,
+            who: grant
+                .who
+                .iter()
+                .find_map(|who| who.describe_match(principal))?,
+            agent: agents.find_map(|agent| agent.describe_match(scope, &self.own)),
+            covers_agent: grant.covers_agent(scope, &self.own),
+            covers_target: grant.covers_target(target),
+        })
+    }
+}
