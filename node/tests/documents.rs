@@ -115,10 +115,11 @@ fn keys(schema: &Value, prefix: &str, found: &mut BTreeSet<String>) {
 
 /// Collects the keys of a config file in the same form.
 fn written(value: &toml::Value, prefix: &str, found: &mut BTreeSet<String>) {
-    // The names of variables and of header fields are not keys.
+    // The names of variables, header fields and sets are not keys.
     if let Some(table) = value
         .as_table()
         .filter(|_| prefix != ".workload.env" && !prefix.ends_with("_headers"))
+        .filter(|_| !prefix.starts_with(".sets."))
     {
         for (name, inner) in table {
             written(inner, &format!("{prefix}.{name}"), found);

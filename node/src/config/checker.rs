@@ -3,15 +3,17 @@
 use std::collections::BTreeSet;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use certs::PEM_BYTES_MAX;
 use serde_json::{Map, Value};
 
-use super::errors::{Place, Report, located, quoted, shortened};
+use super::errors::{ERRORS_MAX, Place, Report, located, quoted, shortened};
 use super::input::{self, Unreadable};
 use super::origins::{Origin, Origins};
 use super::sections::loaded_files::LoadedFiles;
 use super::sections::renewal::ReplacedCertificates;
+use super::sections::sets::Sets;
 use crate::api::expiry;
 
 /// The largest file with one entry per line, in bytes: some 30,000 identities.
@@ -37,6 +39,8 @@ pub(super) struct Checker<'a> {
     /// Whether the node's own certificate may have expired.
     pub(super) accepts_expired: bool,
     pub(super) loaded: LoadedFiles,
+    /// The sets that other keys can name.
+    pub(super) sets: Arc<Sets>,
     /// Returns the default of `quic.shards` for a proxy.
     pub(super) proxy_shards: fn() -> u16,
 }
@@ -57,6 +61,7 @@ impl<'a> Checker<'a> {
             replaced: ReplacedCertificates::default(),
             accepts_expired: false,
             loaded: LoadedFiles::default(),
+            sets: Arc::default(),
             proxy_shards: || 1,
             now,
         }
@@ -122,6 +127,11 @@ impl<'a> Checker<'a> {
     /// Stops reports of missing keys, because it is unknown which keys are required.
     pub(super) fn ignore_missing_keys(&mut self) {
         self.report.incomplete = true;
+    }
+
+    /// Whether there are more errors than are listed.
+    pub(super) fn has_many_errors(&self) -> bool {
+        self.report.errors.len() > ERRORS_MAX
     }
 
     /// Reports an error at `key`.

@@ -40,8 +40,8 @@ pub(super) enum Shape {
     /// A table, or a list of such tables.
     OneOrMore(Box<Shape>),
     Table(Vec<Key>),
-    /// A table of strings whose keys the user chooses.
-    StringMap,
+    /// A table whose keys the user chooses.
+    Map(Box<Shape>),
 }
 
 /// The meaning of an absent key.
@@ -105,7 +105,7 @@ impl Shape {
             | Self::Size
             | Self::Integer
             | Self::Boolean
-            | Self::StringMap => &[],
+            | Self::Map(_) => &[],
         }
     }
 

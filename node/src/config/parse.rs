@@ -94,6 +94,10 @@ impl Converter<'_> {
                     full_key(&key, name),
                     self.find(shape.keys(), &key, name, 0)?,
                 ),
+                // The names in other maps are case-sensitive, which a variable cannot express.
+                (Step::Key(name), Shape::Map(entry)) if entry.element().is_some() => {
+                    (full_key(&key, name), &**entry)
+                }
                 (Step::Index(index), Shape::List(element) | Shape::OneOrMore(element)) => {
                     (format!("{key}[{index}]"), &**element)
                 }
@@ -136,12 +140,12 @@ impl Converter<'_> {
             (Shape::Table(_) | Shape::OneOrMore(_), DeValue::Table(table)) => {
                 ValueKind::Table(self.table(table, shape.keys(), key))
             }
-            (Shape::StringMap, DeValue::Table(table)) => {
+            (Shape::Map(element), DeValue::Table(table)) => {
                 let entries = table.iter().filter_map(|(name, entry)| {
                     let name = name.get_ref();
                     Some((
                         name.to_string(),
-                        self.value(entry, &Shape::String, &full_key(key, name))?,
+                        self.value(entry, element, &full_key(key, name))?,
                     ))
                 });
                 ValueKind::Table(entries.collect())
@@ -210,7 +214,10 @@ impl Converter<'_> {
             }
             Shape::List(_) => ("a list", "write it as in [\"a\", \"b\"]"),
             Shape::OneOrMore(table) => return self.wrong_type(found, table, key, offset),
-            Shape::StringMap => ("a whole table", "write { NAME = \"value\" }"),
+            Shape::Map(entry) if entry.element().is_some() => {
+                ("a table of lists", "write { name = [\"a\", \"b\"] }")
+            }
+            Shape::Map(_) => ("a whole table", "write { NAME = \"value\" }"),
             Shape::Table(_) if key.contains(['.', '[']) => ("a table", "write { key = value }"),
             Shape::Table(_) => ("a table", &format!("write [{key}]")),
         };

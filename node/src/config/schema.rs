@@ -19,8 +19,8 @@ fn schema_of(shape: &Shape, description: &str) -> Value {
     let mut schema = match shape {
         Shape::String | Shape::Duration | Shape::Size => json!({ "type": "string" }),
         Shape::Integer => json!({ "type": "integer" }),
-        Shape::StringMap => {
-            json!({ "type": "object", "additionalProperties": { "type": "string" } })
+        Shape::Map(entry) => {
+            json!({ "type": "object", "additionalProperties": schema_of(entry, description) })
         }
         Shape::Boolean => json!({ "type": "boolean" }),
         Shape::List(element) if matches!(**element, Shape::String) => {

@@ -11,7 +11,7 @@ pub(super) mod backend;
 pub(super) mod clients;
 pub(super) mod common;
 mod denied;
-mod grant;
+pub(super) mod grant;
 pub(super) mod header_edits;
 pub(super) mod health;
 mod identity;
@@ -28,6 +28,7 @@ pub(super) mod proxy;
 pub(super) mod quic;
 pub(super) mod rebalance;
 pub(super) mod renewal;
+pub(super) mod sets;
 pub(super) mod site;
 mod site_table;
 mod store;
@@ -51,13 +52,14 @@ use self::admin::{AdminConfig, MetricsConfig, MetricsSection};
 use self::agent::{AgentConfig, AgentSection, ServiceSection};
 use self::backend::KnownClusters;
 use self::common::CommonConfig;
-use self::grant::GrantSection;
+use self::grant::{GrantOrigins, GrantSection};
 use self::ingress::IngressSection;
 use self::ingress_spec::IngressProtocol;
 use self::kubernetes::KubernetesSection;
 use self::log::{LogConfig, LogSection};
 use self::proxy::{ProxyConfig, ProxySection};
 use self::quic::{QuicConfig, QuicSection};
+use self::sets::SetsSection;
 use self::site::{SITES_MAX, SiteSection};
 use self::store::StoreSection;
 use self::tls::TlsSection;
@@ -148,6 +150,8 @@ section! {
             .list()
             .at_most(SITES_MAX, "cover several with one name that begins with \"*.\"")
             .only(Role::Proxy),
+        /// Named sets of principals or agents, which lists include as `@name`.
+        sets: SetsSection => table(),
         /// Rights at a proxy, in addition to the defaults.
         grant: Vec<GrantSection> =>
             tables(32_768, "put principals with the same rights into one, and use patterns")
@@ -176,6 +180,9 @@ pub(super) fn read(check: &mut Checker<'_>) -> Option<NodeSpec<NodeConfig>> {
     let transport = TransportSettings::from_section(&quic);
     let quic = quic.validate(check, role);
     let common = read_common(check, credentials.clone(), quic, &mut spec);
+
+    check.sets = Arc::new(RootSection::sets().read(check, "")?.validate(check));
+    spec.sets = check.sets.clone();
 
     let mut config = None;
     let mut listeners = Vec::new();
@@ -277,6 +284,7 @@ fn read_proxy(
     };
     let grants = RootSection::grant().read(check, "");
     let grants = validate_each("grant", grants, |table, grant| grant.validate(check, table));
+    spec.grant_origins = GrantOrigins::new(check, grants.as_deref().unwrap_or_default());
     let trust = RootSection::trust().read(check, "");
     let trust = trust.and_then(|entries| trust::validate(check, entries, own));
     let clusters = own.zip(trust.as_deref()).map(|(own, trust)| KnownClusters {

@@ -1,5 +1,6 @@
 //! A key with its Rust type: how its value is parsed, shown and reloaded.
 
+use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use serde_json::Value;
@@ -200,6 +201,30 @@ impl<T: 'static> Setting<T> {
         })
     }
 
+    /// A table of at most `max` such values, under names that the user chooses. An entry is `None` after an error.
+    pub(super) fn by_name(self, max: usize) -> Setting<BTreeMap<String, Option<T>>> {
+        let shape = Shape::Map(Box::new(self.key.shape));
+        let accepts = format!("table of at most {max} names, each a {}", self.key.accepts);
+        Setting::new(shape, accepts, move |check, key, declared| {
+            let names: Vec<String> = check.written(key)?.as_object()?.keys().cloned().collect();
+            if names.len() > max {
+                let what = format!("has {} entries, over the limit of {max}", names.len());
+                return check.reject(key, what, "remove those that are not needed");
+            }
+            let entries = names.into_iter().map(|name| {
+                let key = full_key(key, &name);
+                let value = if is_entry_name(&name) {
+                    (self.parse)(check, &key, declared)
+                } else {
+                    let remedy = "use at most 63 lower-case letters, digits, hyphens and underscores, and a letter first";
+                    check.reject(&key, "is not a valid name", remedy)
+                };
+                (name, value)
+            });
+            Some(entries.collect())
+        })
+    }
+
     /// A list of such values. `config show` omits an empty one.
     pub(super) fn list(self) -> Setting<Vec<T>> {
         let shape = Shape::List(Box::new(self.key.shape));
@@ -255,4 +280,11 @@ impl<T: 'static> Setting<Vec<T>> {
         });
         self
     }
+}
+
+fn is_entry_name(name: &str) -> bool {
+    let is_valid = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-' || c == '_';
+    name.starts_with(|c: char| c.is_ascii_lowercase())
+        && name.len() <= 63
+        && name.chars().all(is_valid)
 }

@@ -7,7 +7,9 @@ use std::sync::Arc;
 use mesh_proto::ServiceName;
 use mesh_proto::site::SiteTable;
 
+use super::sections::grant::GrantOrigins;
 use super::sections::rebalance::RebalanceSettings;
+use super::sections::sets::Sets;
 use super::{
     AgentConfig, CommonConfig, DenyList, HealthCheck, IngressSpec, NodeConfig, ProxyConfig,
     ReloadTrigger, Reloaded, RenewalSettings, Role, SessionsConfig, Site, TransportSettings,
@@ -36,6 +38,10 @@ pub(crate) struct NodeSpec<C> {
     pub(crate) ingresses: Vec<IngressSpec>,
     /// The sites of a proxy.
     pub(crate) sites: Arc<SiteTable<Site>>,
+    /// `[sets]`, for the report of a reload. The patterns that name a set contain its members.
+    pub(crate) sets: Arc<Sets>,
+    /// The places of a proxy's grants in its config.
+    pub(crate) grant_origins: GrantOrigins,
     /// What an agent offers to developer sessions.
     pub(crate) sessions: SessionsConfig,
     /// The health checks of an agent's services.
@@ -95,6 +101,8 @@ impl<C> NodeSpec<C> {
             reload_on: self.reload_on,
             ingresses: self.ingresses,
             sites: self.sites,
+            sets: self.sets,
+            grant_origins: self.grant_origins,
             sessions: self.sessions,
             checks: self.checks,
         };
@@ -111,6 +119,7 @@ impl<C> NodeSpec<C> {
         changed.extend((self.reload_on != new.reload_on).then(|| "reload_on".to_owned()));
         changed.extend((self.checks != new.checks).then(|| "service".to_owned()));
         changed.extend((self.sites != new.sites).then(|| "site".to_owned()));
+        changed.extend((self.sets != new.sets).then(|| "sets".to_owned()));
         for key in changed {
             if !report.changed.contains(&key) {
                 report.changed.push(key);

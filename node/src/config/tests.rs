@@ -6,6 +6,7 @@
 mod documents;
 mod health;
 mod ingresses;
+mod sets;
 mod settings;
 pub(crate) mod sites;
 mod warnings;
@@ -115,6 +116,9 @@ fn mangled() -> impl Strategy<Value = String> {
             "[ingress.tls]",
             "[[ingress.tls]]",
             "[[site]]",
+            "[sets.user]",
+            "[sets]",
+            "agent = { a = [\"@a\"], \"b.c\" = [] }",
             "kind = \"sites\"",
             "agent = \"{}\"",
             "a.b.c = { d = [1, { e = 2 }] }",

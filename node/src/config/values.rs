@@ -131,6 +131,11 @@ pub(super) fn parsed<T: FromStr + Display + 'static>(
     let accepts = noun.split_once(' ').map_or(noun, |(_, rest)| rest);
     string(accepts, move |check, key, text| match text.parse() {
         Ok(value) => Some(value),
+        Err(_) if text.starts_with('@') => check.reject(
+            key,
+            format!("{} is not {noun}", quoted(text)),
+            "this key accepts no set: write the value itself",
+        ),
         Err(error) => check.reject(
             key,
             format!("{} is not {noun}", quoted(text)),

@@ -112,6 +112,11 @@ pub(super) fn parse_agents(
 ) -> Option<AgentSelector> {
     match text.parse::<AgentSelector>() {
         Ok(agents) => Some(agents),
+        Err(_) if text.starts_with('@') => check.reject(
+            key,
+            format!("{} is a set, and this key accepts none", quoted(text)),
+            "write one agent, or a pattern such as \"web-*\", which a [[grant]] can restrict to the set",
+        ),
         Err(error) => check.reject(key, format!("{} is not an agent", quoted(text)), error.rule),
     }
 }

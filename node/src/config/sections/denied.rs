@@ -11,6 +11,10 @@ use crate::config::{DenyEntry, DenyList};
 pub(super) fn load(check: &mut Checker<'_>, path: PathBuf, own: &Credentials) -> Option<DenyList> {
     const KEY: &str = "tls.deny";
     let entries = check.read_lines(KEY, &path, "an identity", |line| {
+        // Nodes and the signer share this file, but not their sets.
+        if line.starts_with('@') {
+            return Err("a deny list accepts no set: write each identity on its own line".into());
+        }
         DenyEntry::parse(line, &own.identity().cluster).map_err(|error| error.to_string())
     })?;
     let list = DenyList {

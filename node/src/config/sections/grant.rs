@@ -2,12 +2,13 @@
 
 use std::collections::BTreeSet;
 use std::fmt::Display;
-use std::str::FromStr;
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::sync::Arc;
 
-use mesh_proto::grant::{
-    AgentPattern, Grant, InvalidPattern, Permission, PrincipalPattern, TargetPattern,
-};
+use mesh_proto::grant::{AgentPattern, Grant, Permission, PrincipalPattern, TargetPattern};
 
+use super::sets;
+use crate::config::Origin;
 use crate::config::checker::Checker;
 use crate::config::declare::section;
 use crate::config::key::full_key;
@@ -17,7 +18,7 @@ use crate::config::values::{parsed, strings, word};
 section! {
     GrantSection {
         /// The principals that get the rights.
-        who: Vec<PrincipalPattern> => patterns("a principal pattern").example(r#"["user:alice"]"#).live(),
+        who: Vec<PrincipalPattern> => patterns(sets::principal("a principal pattern")).example(r#"["user:alice"]"#).live(),
         /// The rights: any of `read`, `dial`, `tunnel` and `admin`.
         ///
         /// `dial` permits dials. The others apply to the admin API, so only users can use them: `read`
@@ -30,14 +31,14 @@ section! {
             .example(r#"["dial"]"#)
             .live(),
         /// The agents whose targets the principals may dial.
-        agents: Option<Vec<AgentPattern>> => patterns("an agent pattern")
+        agents: Option<Vec<AgentPattern>> => patterns(sets::agent())
             .optional()
             .if_absent("every agent")
             .example(r#"["db-*"]"#)
             .hint("or leave it out for every agent")
             .live(),
         /// The targets that the principals may dial.
-        targets: Option<Vec<TargetPattern>> => patterns("a target pattern")
+        targets: Option<Vec<TargetPattern>> => patterns(parsed::<TargetPattern>("a target pattern", |error| error.rule))
             .optional()
             .if_absent("every target")
             .example(r#"["service:web"]"#)
@@ -87,11 +88,40 @@ impl GrantSection {
     }
 }
 
+/// The places of the grants of a loaded config.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct GrantOrigins(Arc<[(u64, Origin)]>);
+
+impl GrantOrigins {
+    pub(super) fn new(check: &Checker<'_>, grants: &[Grant]) -> Self {
+        let origins = grants.iter().enumerate().map(|(index, grant)| {
+            let table = format!("grant[{index}]");
+            let mut origin = check.origin(&table);
+            // Variables and flags that set single keys write no table.
+            if origin == Origin::Default {
+                origin = check.origin(&full_key(&table, "who"));
+            }
+            (fingerprint(grant), origin)
+        });
+        Self(origins.collect())
+    }
+
+    /// Returns the place of the grant at `position`, unless a program has put another grant there.
+    pub(crate) fn of(&self, position: usize, grant: &Grant) -> Option<&Origin> {
+        let (loaded, origin) = self.0.get(position)?;
+        (*loaded == fingerprint(grant)).then_some(origin)
+    }
+}
+
+fn fingerprint(grant: &Grant) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    grant.to_string().hash(&mut hasher);
+    hasher.finish()
+}
+
 /// An empty list is valid, because an error would keep the last removed entry in force.
-pub(super) fn patterns<T: FromStr<Err = InvalidPattern> + Display + 'static>(
-    noun: &'static str,
-) -> Setting<Vec<T>> {
-    pattern_list(noun)
+pub(super) fn patterns<T: Display + 'static>(entry: Setting<T>) -> Setting<Vec<T>> {
+    pattern_list(entry)
         .and_then(|check, key, patterns| {
             if patterns.is_empty() {
                 check.warn(key, "is empty, so it matches nothing");
@@ -101,11 +131,7 @@ pub(super) fn patterns<T: FromStr<Err = InvalidPattern> + Display + 'static>(
         .shown(|patterns| strings(patterns))
 }
 
-pub(super) fn pattern_list<T: FromStr<Err = InvalidPattern> + Display + 'static>(
-    noun: &'static str,
-) -> Setting<Vec<T>> {
-    let remedy = "use patterns with a star, networks and port ranges, or several grants";
-    parsed::<T>(noun, |error| error.rule)
-        .list()
-        .at_most(256, remedy)
+pub(super) fn pattern_list<T: 'static>(entry: Setting<T>) -> Setting<Vec<T>> {
+    let remedy = "use sets, patterns with a star, networks and port ranges, or several grants";
+    entry.list().at_most(256, remedy)
 }

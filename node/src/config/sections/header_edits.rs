@@ -59,32 +59,36 @@ impl HeaderEdits {
 
 pub(super) fn header_edits() -> Setting<HeaderEdits> {
     let accepts = format!("table of strings, at most {FIELDS_MAX}");
-    let edits = Setting::new(Shape::StringMap, accepts, |check, key, _| {
-        let fields: BTreeMap<String, String> =
-            serde_json::from_value(check.written(key)?.clone()).ok()?;
-        if fields.len() > FIELDS_MAX {
-            let what = format!(
-                "has {} entries, over the limit of {FIELDS_MAX}",
-                fields.len()
-            );
-            return check.reject(key, what, "set the others in the application");
-        }
-        let mut edits = Vec::new();
-        for (name, value) in &fields {
-            let key = full_key(key, name);
-            match parse_edit(check, &key, name, value) {
-                Some((name, _)) if edits.iter().any(|(other, _)| *other == name) => {
-                    check.error(
-                        &key,
-                        "is also written in another case",
-                        "remove one of the two",
-                    );
-                }
-                edit => edits.extend(edit),
+    let edits = Setting::new(
+        Shape::Map(Box::new(Shape::String)),
+        accepts,
+        |check, key, _| {
+            let fields: BTreeMap<String, String> =
+                serde_json::from_value(check.written(key)?.clone()).ok()?;
+            if fields.len() > FIELDS_MAX {
+                let what = format!(
+                    "has {} entries, over the limit of {FIELDS_MAX}",
+                    fields.len()
+                );
+                return check.reject(key, what, "set the others in the application");
             }
-        }
-        Some(HeaderEdits(edits))
-    });
+            let mut edits = Vec::new();
+            for (name, value) in &fields {
+                let key = full_key(key, name);
+                match parse_edit(check, &key, name, value) {
+                    Some((name, _)) if edits.iter().any(|(other, _)| *other == name) => {
+                        check.error(
+                            &key,
+                            "is also written in another case",
+                            "remove one of the two",
+                        );
+                    }
+                    edit => edits.extend(edit),
+                }
+            }
+            Some(HeaderEdits(edits))
+        },
+    );
     edits.or(HeaderEdits::default())
 }
 

@@ -80,8 +80,8 @@ settings! {
             word([("newest", DuplicateNames::Newest), ("refuse", DuplicateNames::Refuse)]).live(),
         /// The agents that should be connected, from a file with one name per line.
         ///
-        /// The file may have `#` comments, and at most 1 MiB. `mesh status` lists the agents that are
-        /// connected to no proxy, and `mesh_proxy_agents_missing` counts them.
+        /// The file may have `#` comments, lines `@name` for sets without patterns, and at most 1 MiB.
+        /// `mesh status` lists the agents that are connected to no proxy, and `mesh_proxy_agents_missing` counts them.
         expected_agents: BTreeSet<NodeName> = BTreeSet::new() =>
             agents_file().named("expected_agents_file").live(),
         /// The directory that keeps the epoch and the QUIC keys across restarts.
@@ -206,10 +206,33 @@ fn has_dialable_address(check: &Checker<'_>) -> bool {
         || check.is_set("quic.peer_advertise")
 }
 
+
+/// A line of `proxy.expected_agents_file`.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum ExpectedLine {
+    Agent(NodeName),
+    Set(String),
+}
+
 fn agents_file() -> Setting<BTreeSet<NodeName>> {
     path().and_then(|check, key, path| {
-        let parse = |line: &str| line.parse::<NodeName>().map_err(|error| error.rule);
-        let names = check.read_lines(key, &path, "the name of an agent of this cluster", parse)?;
+        let sets = check.sets.clone();
+        let parse = |line: &str| match line.strip_prefix('@') {
+            Some(set) => sets
+                .exact_agents(set)
+                .map(|_| ExpectedLine::Set(set.to_owned())),
+            None => line
+                .parse::<NodeName>()
+                .map(ExpectedLine::Agent)
+                .map_err(|error| error.rule),
+        };
+        let mut names = BTreeSet::new();
+        for line in check.read_lines(key, &path, "the name of an agent of this cluster", parse)? {
+            match line {
+                ExpectedLine::Agent(name) => names.extend([name]),
+                ExpectedLine::Set(set) => names.extend(sets.exact_agents(&set).ok()?.to_vec()),
+            }
+        }
         if names.is_empty() {
             check.warn(key, "the file names no agent, so none is ever missing");
         }

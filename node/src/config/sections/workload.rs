@@ -11,6 +11,7 @@ use mesh_proto::wire::SERVICES_MAX;
 
 use super::agent::{AgentSection, ServiceSection, check_unique_names};
 use super::grant::{pattern_list, patterns};
+use super::sets;
 use super::volume::{VolumeConfig, volumes};
 use crate::api::workload::{FILES_MAX, SERVICE, is_file_path, is_variable_name, is_variable_value};
 use crate::config::checker::Checker;
@@ -30,7 +31,7 @@ settings! {
         /// The name in `AGENT/WORKLOAD`, usually that of its service.
         name: ServiceName => name("a workload name").example(r#""web""#).live(),
         /// The users who may use the workload.
-        who: Vec<PrincipalPattern> => users(patterns("a user pattern")).example(r#"["user:dev-*"]"#),
+        who: Vec<PrincipalPattern> => users(patterns(user())).example(r#"["user:dev-*"]"#),
     }
     optional {
         /// Variables, which override those of all other sources.
@@ -46,7 +47,7 @@ settings! {
         /// Like `env_dirs`, for secrets.
         secret_dirs: Vec<PathBuf> = Vec::new() => sources(path()).example(r#"["/secrets/web"]"#),
         /// The users in `who` who also get the values of secrets.
-        secrets_for: Vec<PrincipalPattern> = Vec::new() => users(pattern_list("a user pattern")).example(r#"["user:alice"]"#),
+        secrets_for: Vec<PrincipalPattern> = Vec::new() => users(pattern_list(user())).example(r#"["user:alice"]"#),
         /// Files of at most 16 MiB that commands see at the same path.
         ///
         /// All users in `who` can read them.
@@ -237,6 +238,10 @@ fn reaches(target: &Target, listen: SocketAddr) -> bool {
     port == listen.port() && (ip == listen.ip() || is_covered)
 }
 
+fn user() -> Setting<PrincipalPattern> {
+    sets::principal("a user pattern")
+}
+
 fn users(patterns: Setting<Vec<PrincipalPattern>>) -> Setting<Vec<PrincipalPattern>> {
     patterns.live().and_then(|check, key, patterns| {
         match patterns.iter().find(|pattern| pattern.kind() != "user") {
@@ -281,26 +286,30 @@ pub(super) fn absolute_path(of: &'static str) -> Setting<PathBuf> {
 }
 
 fn variables() -> Setting<BTreeMap<String, String>> {
-    Setting::new(Shape::StringMap, "table of strings", |check, key, _| {
-        let variables: BTreeMap<String, String> =
-            serde_json::from_value(check.written(key)?.clone()).ok()?;
-        for (name, value) in &variables {
-            if !is_variable_name(name) {
-                check.error(
-                    &full_key(key, name),
-                    "is not the name of a variable",
-                    "use letters, digits and underscores, and no digit first",
-                );
-            } else if !is_variable_value(value) {
-                check.error(
-                    &full_key(key, name),
-                    "has a NUL character or more than 127 KiB",
-                    "put the value into one of workload.files",
-                );
+    Setting::new(
+        Shape::Map(Box::new(Shape::String)),
+        "table of strings",
+        |check, key, _| {
+            let variables: BTreeMap<String, String> =
+                serde_json::from_value(check.written(key)?.clone()).ok()?;
+            for (name, value) in &variables {
+                if !is_variable_name(name) {
+                    check.error(
+                        &full_key(key, name),
+                        "is not the name of a variable",
+                        "use letters, digits and underscores, and no digit first",
+                    );
+                } else if !is_variable_value(value) {
+                    check.error(
+                        &full_key(key, name),
+                        "has a NUL character or more than 127 KiB",
+                        "put the value into one of workload.files",
+                    );
+                }
             }
-        }
-        Some(variables)
-    })
+            Some(variables)
+        },
+    )
 }
 
 /// Returns the directories to which developer sessions can write.
