@@ -117,7 +117,7 @@ use self::mesh::Mesh;
 pub(crate) use self::mesh::Start;
 #[deprecated(note = "use `InvalidQuery`")]
 pub use self::report::InvalidQuery as BadAsk;
-pub(crate) use self::report::{ExplainQuery, Observer, SitesReport};
+pub(crate) use self::report::{AccessQuery, ExplainQuery, Observer, SitesReport};
 pub use self::report::{InvalidQuery, Reports};
 use self::router::Router;
 pub(crate) use self::settings::ProxySettings;

@@ -1,16 +1,19 @@
-//! The handlers for the path of dials: `/api/v1/peers`, `routes`, `streams` and `explain`.
+//! The handlers for the path of dials: `/api/v1/peers`, `routes`, `streams`, `explain` and `access`.
 
 use axum::extract::rejection::{JsonRejection, QueryRejection};
 use axum::extract::{Path, Query};
 use axum::http::StatusCode;
 use axum::{Extension, Json};
 use mesh_proto::grant::Permission;
+use mesh_proto::principal::Principal;
 use utoipa_axum::routes;
 
 use super::error::{ApiResult, ErrorResponse, bad_request};
 use super::state::{Api, Endpoints};
-use crate::api::admin_api::{ExplainRequest, Explanation, Peer, Route, Streams, StreamsQuery};
-use crate::proxy::{Caller, ExplainQuery};
+use crate::api::admin_api::{
+    AccessDecision, AccessRequest, ExplainRequest, Explanation, Peer, Route, Streams, StreamsQuery,
+};
+use crate::proxy::{AccessQuery, Caller, ExplainQuery, Observer};
 
 pub(super) fn endpoints() -> Endpoints {
     vec![
@@ -18,6 +21,7 @@ pub(super) fn endpoints() -> Endpoints {
         (Permission::Read, routes!(route)),
         (Permission::Read, routes!(streams)),
         (Permission::Read, routes!(explain)),
+        (Permission::Read, routes!(access)),
     ]
 }
 
@@ -68,17 +72,49 @@ async fn explain(
     let proxy = api.proxy()?;
     let Json(request) = request?;
     let mut dial = ExplainQuery::try_from(&request).map_err(bad_request)?;
-    // The target is really dialled, so only callers with the right `admin` may choose another principal.
-    if let Caller::Remote(user) = &caller {
-        let principal = dial.principal.get_or_insert_with(|| user.clone());
-        if principal != user && !proxy.may(user, Permission::Admin) {
-            let message =
-                format!("{user} may not dial as {principal}: that requires the right `admin`");
-            return Err(ErrorResponse(StatusCode::FORBIDDEN, message));
-        }
-    }
+    authorize_principal(proxy, &caller, &mut dial.principal)?;
     if let Some(principal) = &request.principal {
         tracing::info!(target: "audit", who = %caller, principal, agent = dial.subject(), dialled = request.target, "a dial was checked on behalf of a principal");
     }
     Ok(Json(proxy.explain(dial).await))
+}
+
+/// Reports whether the config allows a dial, and by which grant. Dials nothing.
+#[utoipa::path(
+    post, path = "/api/v1/access", tag = "mesh", operation_id = "access",
+    request_body = AccessRequest,
+    responses((status = 200, description = "The decision and its reasons", body = AccessDecision))
+)]
+async fn access(
+    api: Api,
+    Extension(caller): Extension<Caller>,
+    request: Result<Json<AccessRequest>, JsonRejection>,
+) -> ApiResult<Json<AccessDecision>> {
+    let proxy = api.proxy()?;
+    let Json(request) = request?;
+    let mut query = AccessQuery::try_from(&request).map_err(bad_request)?;
+    authorize_principal(proxy, &caller, &mut query.principal)?;
+    if let Some(principal) = &request.principal {
+        tracing::info!(target: "audit", who = %caller, principal, agent = request.agent, dialled = request.target, "the grants of a principal were checked");
+    }
+    Ok(Json(proxy.explain_access(query)))
+}
+
+/// Makes a remote caller the default principal. Another one needs the right `admin`, because the answer reveals its
+/// grants, and a test dial uses them.
+fn authorize_principal(
+    proxy: &Observer,
+    caller: &Caller,
+    principal: &mut Option<Principal>,
+) -> ApiResult<()> {
+    if let Caller::Remote(user) = caller {
+        let principal = principal.get_or_insert_with(|| user.clone());
+        if principal != user && !proxy.may(user, Permission::Admin) {
+            let message = format!(
+                "{user} may not check a dial as {principal}: that requires the right `admin`"
+            );
+            return Err(ErrorResponse(StatusCode::FORBIDDEN, message));
+        }
+    }
+    Ok(())
 }

@@ -6,16 +6,19 @@ use clap::Args;
 use http::Method;
 
 use super::CliError;
-use super::client::{self, AdminArgs};
+use super::client::{self, AdminArgs, ClientError};
 use super::print::{print, render};
 use super::table::millis;
-use crate::api::admin_api::{ExplainRequest, Explanation, StepState};
+use crate::api::admin_api::{
+    AccessDecision, AccessRequest, ExplainRequest, Explanation, Step, StepState,
+};
 
 /// Arguments of `mesh explain`.
 #[derive(Debug, Args)]
 pub struct ExplainArgs {
     /// The agent as users write it: AGENT, AGENT.CLUSTER or CLUSTER; or service:NAME, for an agent that
-    /// offers the service; or a pattern, as in 'web-*'; or the URL of a site.
+    /// offers the service; or a pattern, as in 'web-*'; or the URL of a site. AGENT/TARGET checks only
+    /// the grants, and dials nothing.
     #[arg(value_name = "AGENT")]
     agent: String,
     /// The target at the agent: HOST:PORT, unix:PATH or service:NAME. Without it, only the path to the
@@ -38,6 +41,47 @@ pub struct ExplainArgs {
 /// # Errors
 /// If the target cannot be reached, or the proxy does not answer.
 pub fn run(args: &ExplainArgs) -> Result<(), CliError> {
+    match args.agent.split_once('/') {
+        Some((agent, target)) if !agent.ends_with(':') => check_access(args, agent, target),
+        Some(_) | None => dial(args),
+    }
+}
+
+fn check_access(args: &ExplainArgs, agent: &str, target: &str) -> Result<(), CliError> {
+    if args.target.is_some() {
+        return Err(CliError::Usage(
+            "two targets: write AGENT/TARGET to check the grants, or AGENT TARGET to dial".into(),
+        ));
+    }
+    let request = AccessRequest {
+        agent: agent.to_owned(),
+        target: target.to_owned(),
+        principal: args.principal.clone(),
+    };
+    let decision: AccessDecision = client::with_client(&args.admin, async |client| {
+        let body = client::json(&request);
+        let response = client.call(Method::POST, "/api/v1/access", body).await;
+        // The reason is the status only if the route is unknown.
+        if let Err(ClientError::Refused { url, reason }) = &response
+            && reason.starts_with("404 ")
+        {
+            return Err(CliError::Failed(format!(
+                "the node at {url} cannot check grants without a dial: upgrade it, or write a space instead of the slash to dial"
+            )));
+        }
+        Ok(response?)
+    })?;
+    print(&render(&decision, args.json, decision_text)?)?;
+    if decision.allowed {
+        return Ok(());
+    }
+    Err(CliError::Failed(format!(
+        "{} may not dial {target} of {agent}",
+        decision.principal
+    )))
+}
+
+fn dial(args: &ExplainArgs) -> Result<(), CliError> {
     let request = ExplainRequest {
         agent: args.agent.clone(),
         target: args.target.clone(),
@@ -89,6 +133,32 @@ fn text(explanation: &Explanation) -> String {
         "{verdict}: {}, from {proxy}, as {principal}\n",
         destination(explanation)
     );
+    write_steps(&mut text, steps);
+    if !trace.is_empty() {
+        let _ = writeln!(text, "trace {trace}, in the logs of the nodes on the path");
+    }
+    text
+}
+
+fn decision_text(decision: &AccessDecision) -> String {
+    let AccessDecision {
+        agent,
+        target,
+        principal,
+        proxy,
+        allowed,
+        steps,
+    } = decision;
+    let verdict = if *allowed { "allowed" } else { "not allowed" };
+    let mut text = format!("{verdict}: {target} of {agent}, at {proxy}, as {principal}\n");
+    write_steps(&mut text, steps);
+    if *allowed {
+        text += "nothing was dialled; to test the agent and the target too, write a space instead of the slash\n";
+    }
+    text
+}
+
+fn write_steps(text: &mut String, steps: &[Step]) {
     for step in steps {
         let duration = step.seconds.map_or_else(String::new, millis);
         let _ = writeln!(
@@ -102,8 +172,4 @@ fn text(explanation: &Explanation) -> String {
             let _ = writeln!(text, "{:>27}  -> {remedy}", "");
         }
     }
-    if !trace.is_empty() {
-        let _ = writeln!(text, "trace {trace}, in the logs of the nodes on the path");
-    }
-    text
 }

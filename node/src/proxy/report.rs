@@ -2,6 +2,7 @@
 
 mod agents;
 mod explain;
+mod explain_access;
 mod explain_backend;
 mod fleet;
 mod handle;
@@ -21,6 +22,7 @@ use mesh_proto::name::{AgentName, InvalidName, NodeName};
 use mesh_proto::principal::Principal;
 
 pub(crate) use self::explain::ExplainQuery;
+pub(crate) use self::explain_access::AccessQuery;
 pub use self::handle::Reports;
 pub(crate) use self::sites::SitesReport;
 use super::Phase;

@@ -50,7 +50,7 @@ use tokio::time::Instant;
 
 use self::candidates::Chooser;
 pub(super) use self::candidates::Condition;
-pub(super) use self::destination::Destination;
+pub(super) use self::destination::{AllowedBy, Destination};
 use self::find::PeerLookups;
 pub(super) use self::hop::NextHop;
 pub(super) use self::inbound::InboundStream;
@@ -361,7 +361,7 @@ impl Router {
             return (Path::None, Err(Refusal::new(Reason::Draining, message)));
         }
         let destination = match self.check_access(request) {
-            Ok(destination) => destination,
+            Ok((destination, _)) => destination,
             Err(refusal) => return (Path::None, Err(refusal)),
         };
         if let Err(refusal) = self.authorize(request).await {

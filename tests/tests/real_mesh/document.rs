@@ -31,6 +31,13 @@ const REQUESTS: &[(&str, &str, &str, Option<&str>, u16)] = &[
         Some(r#"{"agent":"a1"}"#),
         200,
     ),
+    (
+        "post",
+        "/api/v1/access",
+        "",
+        Some(r#"{"agent":"a1","target":"service:web"}"#),
+        200,
+    ),
     ("get", "/api/v1/openapi.json", "", None, 200),
     ("get", "/api/v1/debug/bundle", "", None, 200),
     ("get", "/api/v1/log-level", "", None, 200),

@@ -1,4 +1,4 @@
-//! The types of `POST /api/v1/explain`, which checks each step of a dial.
+//! The types of `POST /api/v1/explain`, which checks each step of a dial, and of `POST /api/v1/access`.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -36,6 +36,37 @@ pub struct Explanation {
     pub trace: String,
     /// The steps, in the order of the dial.
     pub steps: Vec<Step>,
+}
+
+/// The body of `POST /api/v1/access`
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct AccessRequest {
+    /// The agent as users write it: `<agent>`, `<agent>.<cluster>` or `<cluster>`.
+    pub(crate) agent: String,
+    /// The target.
+    pub(crate) target: String,
+    /// The principal, as in grants: `user:alice`. The default is the caller; for the admin listener, the first
+    /// ingress. Another principal than the caller needs the right `admin`.
+    #[serde(default)]
+    pub(crate) principal: Option<String>,
+}
+
+/// The decision of a proxy about a dial, and its reasons.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+pub(crate) struct AccessDecision {
+    /// The agent.
+    pub(crate) agent: String,
+    /// The target.
+    pub(crate) target: String,
+    /// The principal.
+    pub(crate) principal: String,
+    /// The queried proxy.
+    pub(crate) proxy: String,
+    /// Whether the config of the proxy allows the dial.
+    pub(crate) allowed: bool,
+    /// The steps `name` and `grant`, and a step `also` for each further grant of the principal that matters.
+    pub(crate) steps: Vec<Step>,
 }
 
 /// A step of a dial.

@@ -53,6 +53,10 @@ pub(crate) enum BadRequest {
     Url,
     #[error("target: the site of a URL determines the target: remove it")]
     TargetOfUrl,
+    #[error(
+        "agent: grants are checked for one agent: write its name instead of a pattern or a set"
+    )]
+    SeveralAgents,
     #[error("target: {0}")]
     Target(#[from] InvalidTarget),
     #[error("principal: {0}")]
@@ -198,7 +202,7 @@ impl Observer {
     }
 
     /// The default principal: that of the first ingress.
-    fn default_principal(&self) -> Principal {
+    pub(super) fn default_principal(&self) -> Principal {
         let ingresses = self.ingress_addrs.now();
         let ingress = ingresses.first();
         Principal::Ingress(ingress.map_or_else(|| "admin".to_owned(), ToString::to_string))
@@ -260,7 +264,7 @@ impl Observer {
     }
 
     /// Resolves the agent name and checks the permission. Returns `None` if one of them fails.
-    fn explain_name(
+    pub(super) fn explain_name(
         &self,
         steps: &mut Steps,
         request: &DialRequest,
@@ -293,17 +297,7 @@ impl Observer {
             }
         };
         steps.ok("name", description);
-        if let Err(refusal) = self.router.check_access(request) {
-            steps.add_message("grant", StepState::Blocked, &refusal.message);
-            return None;
-        }
-        let what = if names_target {
-            format!("{} of {agent}", request.target)
-        } else {
-            agent.to_string()
-        };
-        steps.ok("grant", format!("{} may dial {what}", request.principal));
-        destination
+        destination.filter(|_| self.explain_grant(steps, request, names_target))
     }
 
     /// Dials the target and reports the path. Succeeds if the target, or the agent if no target was named, was

@@ -1,6 +1,8 @@
 //! Resolves the agent name of a dial, and authorizes the dial.
 
-use mesh_proto::grant::DialScope;
+use std::sync::Arc;
+
+use mesh_proto::grant::{DialScope, Policy};
 use mesh_proto::name::{AgentName, AgentRef, Cluster, NodeName};
 use mesh_proto::principal::Principal;
 use mesh_proto::refusal::Reason;
@@ -19,7 +21,28 @@ pub(in crate::proxy) enum Destination {
     Here,
 }
 
+/// The rule that allows a dial.
+#[derive(Debug)]
+pub(in crate::proxy) enum AllowedBy {
+    /// The default of the principal's kind.
+    Default,
+    /// The grant at this position.
+    Grant(Arc<Policy>, usize),
+    /// The `[[trust]]` of the cluster that dials.
+    Trust,
+    /// Renewals need no grant.
+    Renewal,
+}
+
 impl Destination {
+    /// The subject of the grants, for a dial of the name `written`.
+    pub(in crate::proxy) fn scope<'a>(&'a self, written: &'a AgentRef) -> DialScope<'a> {
+        match self {
+            Self::Agent(name) => DialScope::Agent(name),
+            Self::Cluster(_) | Self::Here => DialScope::Cluster(written),
+        }
+    }
+
     /// The name under which the connections for this destination are registered.
     pub(in crate::proxy) fn name(&self) -> Option<AgentName> {
         match self {
@@ -57,11 +80,12 @@ impl Router {
         }
     }
 
-    /// Resolves the destination of a dial, and checks that its principal may dial it.
+    /// Resolves the destination of a dial, and checks that its principal may dial it. Also returns the rule that
+    /// allows the dial.
     pub(in crate::proxy) fn check_access(
         &self,
         request: &DialRequest,
-    ) -> Result<Destination, Refusal> {
+    ) -> Result<(Destination, AllowedBy), Refusal> {
         let own = &self.settings.cluster;
         let not_allowed = |why: String| Refusal::new(Reason::NotAllowed, why);
         // A principal that is denied here may have connected to another proxy.
@@ -90,21 +114,22 @@ impl Router {
             );
             return Err(Refusal::new(Reason::NoAgent, message));
         };
-        let owner = match &destination {
-            Destination::Agent(name) => DialScope::Agent(name),
-            Destination::Cluster(_) | Destination::Here => DialScope::Cluster(&request.agent),
-        };
         // For targets of this proxy itself, only `[[trust]]` decides what another cluster may reach.
         let by_trust = matches!(
             (&destination, &request.principal),
             (Destination::Here, Principal::Cluster(_))
         );
-        if !by_trust && !self.is_renewal(request) {
-            self.settings
-                .policy()
-                .may_dial_in_scope(&request.principal, owner, &request.agent, &request.target)
-                .map_err(|denied| not_allowed(denied.why))?;
+        if by_trust {
+            return Ok((destination, AllowedBy::Trust));
         }
-        Ok(destination)
+        if self.is_renewal(request) {
+            return Ok((destination, AllowedBy::Renewal));
+        }
+        let (policy, scope) = (self.settings.policy(), destination.scope(&request.agent));
+        let grant = policy
+            .decide_dial(&request.principal, scope, &request.agent, &request.target)
+            .map_err(|denied| not_allowed(denied.why))?;
+        let rule = grant.map_or(AllowedBy::Default, |grant| AllowedBy::Grant(policy, grant));
+        Ok((destination, rule))
     }
 }
