@@ -206,7 +206,6 @@ fn has_dialable_address(check: &Checker<'_>) -> bool {
         || check.is_set("quic.peer_advertise")
 }
 
-
 /// A line of `proxy.expected_agents_file`.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum ExpectedLine {
