@@ -16,6 +16,7 @@ pub mod debug;
 pub mod demo;
 pub mod doctor;
 pub mod drain;
+mod enrol;
 pub mod explain;
 pub mod forward;
 mod identity;

@@ -153,24 +153,24 @@ fn sign(caller: &Caller, body: &[u8]) -> Result<Signed, Refusal> {
     let now = agent.clock.tls_time();
     let validity = Validity::starting(now, signer.days)
         .map_err(|error| Refusal(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?;
+    // No signer could renew this one after its expiry.
+    let is_own = *principal == Principal::Agent(agent.name.clone());
+    let grace_secs = if is_own { 0 } else { signer.grace_secs };
     let mut refused = StatusCode::FORBIDDEN;
-    let signed = signer.authority.renew_or_enrol(
-        &request,
-        now,
-        &validity,
-        signer.grace_secs,
-        |applicant, leaf| {
-            check_principal(applicant, principal)?;
-            denied::check_certificate(&agent.config(), leaf)?;
-            if let Applicant::Identity(_) = applicant {
-                let admitted = signer
-                    .limits
-                    .admit(Group::Renewals(Terms::of(leaf).enrolled_by));
-                admitted.inspect_err(|_| refused = StatusCode::TOO_MANY_REQUESTS)?;
-            }
-            Ok(())
-        },
-    );
+    let signed =
+        signer
+            .authority
+            .renew_or_enrol(&request, now, &validity, grace_secs, |applicant, leaf| {
+                check_principal(applicant, principal)?;
+                denied::check_certificate(&agent.config(), leaf)?;
+                if let Applicant::Identity(_) = applicant {
+                    let admitted = signer
+                        .limits
+                        .admit(Group::Renewals(Terms::of(leaf).enrolled_by));
+                    admitted.inspect_err(|_| refused = StatusCode::TOO_MANY_REQUESTS)?;
+                }
+                Ok(())
+            });
     signed.map_err(|error| {
         let status = match error {
             RenewalError::Request(_) => StatusCode::BAD_REQUEST,

@@ -153,11 +153,8 @@ async fn store(path: &Path, args: &LoginArgs, logins: &Logins) -> Result<(), Cli
     if let Some((_, stored)) = &previous {
         check_same_user(stored, &credentials)?;
     }
-    let named = identity::names_proxies(&args.proxy)
-        .then(|| identity::proxies(&args.proxy))
-        .transpose()?;
-    if let Some(named) = &named {
-        file.proxies.clone_from(named);
+    if identity::names_proxies(&args.proxy) {
+        file.proxies = identity::proxies(&args.proxy)?;
     }
     if file.proxies.is_empty() {
         let proxies = previous.as_ref().map(|(stored, _)| stored.proxies.clone());
@@ -171,9 +168,10 @@ async fn store(path: &Path, args: &LoginArgs, logins: &Logins) -> Result<(), Cli
 
     let known = previous.as_ref().map(|(_, stored)| stored.chain().to_vec());
     let mut kept = None;
-    if let Some((mut newer, stored)) = previous.filter(|(_, stored)| is_newer(stored, &credentials))
+    if let Some((mut newer, stored)) =
+        previous.filter(|(_, stored)| supersedes(stored, &credentials))
     {
-        newer.proxies = named.unwrap_or(newer.proxies);
+        newer.proxies.clone_from(&file.proxies);
         let admission = connect(&newer, &stored).await?;
         if !matches!(admission, Admission::Rejected(_)) {
             (file, credentials, kept) = (newer, stored, Some(admission));
@@ -187,6 +185,17 @@ async fn store(path: &Path, args: &LoginArgs, logins: &Logins) -> Result<(), Cli
     if let Admission::Rejected(why) = &admission {
         return Err(CliError::Failed(format!(
             "cannot log in with {}: {why}; {NEW_FILE}",
+            name.display()
+        )));
+    }
+    // The file may be denied, and the stored key may be the only copy.
+    if let Admission::Unreachable(why) = &admission
+        && known
+            .as_deref()
+            .is_some_and(|known| known != credentials.chain())
+    {
+        return Err(CliError::Failed(format!(
+            "keeping the login to {cluster}, because no proxy has accepted {}: {why}; try again, or run `mesh logout {cluster}` first",
             name.display()
         )));
     }
@@ -232,7 +241,7 @@ async fn report(login: &Login, admission: Admission) -> Result<(), CliError> {
         format_utc(credentials.not_after())
     );
     let _ = writeln!(text, "stored in {}", login.path().display());
-    text.push_str("next: `mesh agents`, `mesh forward`, or `mesh ssh-config >> ~/.ssh/config`\n");
+    text.push_str("next: `mesh agents`, `mesh forward`, or `mkdir -p ~/.ssh && mesh ssh-config >> ~/.ssh/config`\n");
     print(&text)
 }
 
@@ -282,9 +291,13 @@ fn check_same_user(stored: &Credentials, new: &Credentials) -> Result<(), CliErr
     )))
 }
 
-/// Compares the starts first, because an operator can replace a certificate with a shorter one.
-fn is_newer(one: &Credentials, other: &Credentials) -> bool {
-    (one.not_before(), one.not_after()) > (other.not_before(), other.not_after())
+/// Whether the stored credentials are newer than those of a file, and trust all its authorities.
+fn supersedes(stored: &Credentials, file: &Credentials) -> bool {
+    // The starts come first, because an operator can replace a certificate with a shorter one.
+    (stored.not_before(), stored.not_after()) > (file.not_before(), file.not_after())
+        && file
+            .authority_keys()
+            .all(|key| stored.authority_keys().any(|own| own == key))
 }
 
 async fn connect(file: &JoinFile, credentials: &Credentials) -> Result<Admission, CliError> {
@@ -308,7 +321,7 @@ async fn connect(file: &JoinFile, credentials: &Credentials) -> Result<Admission
         () = tokio::time::sleep(CONNECT_DEADLINE) => {
             let proxies = file.proxies.join(", ");
             return Ok(Admission::Unreachable(format!(
-                "no response from {proxies} within {CONNECT_DEADLINE:?}"
+                "no connection to {proxies} within {CONNECT_DEADLINE:?}"
             )));
         }
     };

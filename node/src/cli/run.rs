@@ -21,9 +21,9 @@ use tokio_util::sync::CancellationToken;
 
 use super::CliError;
 use super::config::SourceArgs;
-use super::output;
 use super::reload::{self, Reloader};
 use super::supervisor::Supervisor;
+use super::{enrol, output};
 use crate::app::{self, Bound, Parts, Runtimes};
 use crate::config::{self, ConfigFiles, LogConfig, ReplacedCertificates, Resolved, Sources};
 use crate::io::escape;
@@ -91,7 +91,7 @@ pub(super) fn run_node(
     let outcome = threads.main.block_on(async {
         let mut signals = Signals::new()?;
         let runtimes = threads.runtimes.clone();
-        let mut reloader = Reloader::new(sources, read, &runtimes.admin)?;
+        let mut reloader = Reloader::new(sources.clone(), read, &runtimes.admin)?;
         let parts = Parts {
             runtimes: runtimes.clone(),
             log: Some(log),
@@ -101,20 +101,23 @@ pub(super) fn run_node(
         let settings = tokio::select! {
             biased;
             _ = signals.next() => return Ok(()),
-            enrolled = app::enrol(loaded.settings, &parts) => enrolled.map_err(|error| CliError::Failed(error.to_string()))?,
+            enrolled = enrol::obtain_identity(loaded.settings, &parts) => enrolled?,
         };
         let mut bound = app::start(settings, parts)
             .await
             .map_err(|error| CliError::Failed(error.to_string()))?;
         reloader.renewals = bound.renewals();
         let connected = bound.agent().map(crate::agent::Agent::connected);
+        let agent = bound.agent().map(|agent| (agent.shared(), agent.connected()));
         let supervisor = Supervisor::start(bound.readiness(), &runtimes);
+        let mut outcome = Ok(());
         tokio::select! {
             biased;
             name = signals.next() => {
                 tracing::info!(signal = name, "shutting down; a second signal exits immediately");
             }
             never = report_connection(connected, on_connected) => match never {},
+            error = enrol::needs_restart(agent, sources) => outcome = Err(error),
             () = reload_until_drain(&mut bound, &mut reloader, &supervisor) => {
                 tracing::info!("shutting down on a request over the admin API; a signal exits immediately");
             }
@@ -123,7 +126,7 @@ pub(super) fn run_node(
         let revoker = bound.revoker();
         let ended = tokio::select! {
             biased;
-            _ = bound.shutdown() => Ok(()),
+            _ = bound.shutdown() => outcome,
             never = reloader.revoke(&revoker) => match never {},
             name = signals.next() => Err(CliError::Failed(format!(
                 "ended at once by a second signal ({name}), without waiting for streams"

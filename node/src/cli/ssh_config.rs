@@ -14,7 +14,7 @@ use crate::io::escape;
 
 const EXAMPLES: &str = "\
 Examples:
-  mesh ssh-config >> ~/.ssh/config        (then: ssh a1.example.com)
+  mkdir -p ~/.ssh && mesh ssh-config >> ~/.ssh/config    (then: ssh a1.example.com)
   mesh ssh-config 'db-*' web-1 --target service:ssh";
 
 /// Arguments of `mesh ssh-config`.
@@ -55,7 +55,7 @@ pub(super) fn run(args: &SshConfigArgs) -> Result<(), CliError> {
     let cluster = &identity.credentials.identity().cluster;
     // The first line end protects a last line that lacks one.
     print(&format!(
-        "\n# The agents of {cluster}, as AGENT.{cluster}\n\
+        "\n# The agents of {cluster}, as AGENT.{cluster}. ssh uses the first match: remove earlier lines for them.\n\
          Host {hosts}\n    \
          ProxyCommand {program} forward --identity {file} --proxy={named} --stdio='%h'/{target}\n",
         hosts = host_patterns(&args.agents, cluster, &proxies),

@@ -42,7 +42,7 @@ pub(crate) fn check_certificate(
     }
     if spec.deny.covers_enrolment(certificate) {
         return Err(format!(
-            "this enrolment file and its agents are denied by {} (tls.deny in its config): use a new file of `mesh certs bundle enrol`, and empty the agent's state directory",
+            "this enrolment file and its agents are denied by {} (tls.deny in its config): give the agent a new file of `mesh certs bundle enrol`, empty its state directory, and restart it",
             spec.common().name
         ));
     }

@@ -132,3 +132,28 @@ fn a_denied_file_is_not_stored() -> Result {
     assert!(error.contains("request a new file"), "{error}");
     account.mesh("login --list", 0, "not logged in").map(drop)
 }
+
+#[test]
+fn an_older_file_brings_authorities_but_only_an_accepted_one_replaces_a_key() -> Result {
+    let (site, account) = (cluster("")?, Account::new()?);
+    account.login(&bundle(&site, "user", "alice")?)?;
+    let stored = account.login_text()?;
+    account.write("new.join", bundle(&site, "user", "alice")?)?;
+    let dead = binary::free_port()?;
+    account.mesh(
+        &format!("login new.join --proxy {dead}"),
+        1,
+        "keeping the login",
+    )?;
+    assert_eq!(account.login_text()?, stored);
+
+    let next = mesh_tests::pki::Pki::new("test.example.com")?;
+    let next = next.authority().ca_pem();
+    account.write(
+        "both.join",
+        overdue(&site)?.replace("ca = \"\"\"\n", &format!("ca = \"\"\"\n{next}")),
+    )?;
+    account.mesh("login both.join", 0, "logged in")?;
+    assert!(account.login_text()?.contains(next));
+    Ok(())
+}

@@ -66,15 +66,19 @@ fn a_silent_signer_fails_no_command_and_is_not_dialled_by_each() -> Result {
     let signer = start_signer(&site, "signer")?;
     signer.signal("STOP")?;
     fs::remove_file(account.stored(ATTEMPT))?;
-    let agents = || -> Result {
+    let agents = || -> Result<String> {
         let finished = programs::run(&mut account.command("agents --json")?)?.must()?;
         serde_json::from_str::<serde_json::Value>(&finished.text())?;
-        Ok(())
+        Ok(finished.stderr)
     };
     let attempted = || account.stored(ATTEMPT).metadata()?.modified();
-    agents()?;
+    assert!(agents()?.contains("the signer did not answer in time"));
     let first = attempted()?;
-    agents()?;
+    assert_eq!(agents()?, "");
     assert_eq!(attempted()?, first);
+
+    fs::remove_file(account.stored(ATTEMPT))?;
+    fs::create_dir(account.stored(ATTEMPT))?;
+    assert!(agents()?.contains("was not renewed: cannot write"));
     Ok(())
 }

@@ -131,3 +131,20 @@ fn agent_without_a_proxy_is_ready() -> Result {
     ensure!(agent.wait()?.success(), "{}", agent.log());
     Ok(())
 }
+
+#[test]
+fn an_agent_that_waits_to_enrol_counts_as_started() -> Result {
+    let supervisor = Supervisor::new()?;
+    let bundle = format!(
+        "certs bundle enrol web --dir . --proxy {} --output web.join",
+        free_port()?
+    );
+    binary::must(supervisor.path(), &Vec::from_iter(bundle.split(' ')))?;
+    let mut command = binary::command(supervisor.path(), &["--join", "web.join"])?;
+    command
+        .env("NOTIFY_SOCKET", supervisor.path().join("notify"))
+        .env("WATCHDOG_USEC", "900000");
+    let _agent = Process::spawn(command)?;
+    supervisor.receive_until("READY=1")?;
+    supervisor.receive_until("WATCHDOG=1").map(drop)
+}

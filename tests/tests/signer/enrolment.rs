@@ -7,7 +7,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use certs::{KeyKind, Terms, Validity};
 use mesh_tests::binary::{self, Process, free_port};
 use mesh_tests::probe::{eventually, until};
-use mesh_tests::{Result, depth, http, programs};
+use mesh_tests::{Result, depth, http};
 use node::config::join::JoinFile;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
@@ -24,14 +24,16 @@ fn start() -> Result<(Cluster, Process, Process)> {
     Ok((cluster, proxy, signer))
 }
 
-/// Starts a node whose clock is wrong by `offset`.
+/// Starts a node whose clock is wrong by `offset`. The file of that name changes it.
 fn start_at(cluster: &Cluster, offset: &str, line: &str) -> Result<Process> {
-    let mut command = programs::command("faketime")?;
-    command
-        .args(["-f", offset])
-        .arg(binary::path()?)
-        .args(line.split(' '))
-        .current_dir(&cluster.dir);
+    fs::write(cluster.path("offset"), offset)?;
+    let mut command = binary::command(cluster.dir.path(), &Vec::from_iter(line.split(' ')))?;
+    command.envs([
+        ("LD_PRELOAD", "/usr/$LIB/faketime/libfaketimeMT.so.1"),
+        ("FAKETIME_TIMESTAMP_FILE", "offset"),
+        ("FAKETIME_NO_CACHE", "1"),
+        ("DONT_FAKE_MONOTONIC", "1"),
+    ]);
     Process::spawn(command)
 }
 
@@ -88,7 +90,7 @@ async fn machines_of_one_image_serve_a_site_restart_and_are_denied() -> Result {
     assert_eq!(fs::read(cluster.path("image.join"))?, image);
     assert_eq!(
         cluster
-            .path("state/0/enrolled.join")
+            .path("state/0/enrolled-web.join")
             .metadata()?
             .permissions()
             .mode()
@@ -121,7 +123,7 @@ async fn machines_of_one_image_serve_a_site_restart_and_are_denied() -> Result {
 
     let serial = cluster.field("image.join", "serial")?;
     assert_eq!(
-        cluster.field("state/0/enrolled.join", "enrolled_by")?,
+        cluster.field("state/0/enrolled-web.join", "enrolled_by")?,
         serial
     );
     drop((signer, agents));
@@ -144,7 +146,7 @@ async fn machines_of_one_image_serve_a_site_restart_and_are_denied() -> Result {
         connected(&cluster).is_ok_and(|names| names.is_empty())
     })
     .await?;
-    agents[0].wait_for_log("empty the agent's state directory")?;
+    agents[0].wait_for_log("empty its state directory, and restart it")?;
     fs::write(cluster.path("image.join"), image)?;
     cluster.run(
         "--join image.join",
@@ -156,7 +158,7 @@ async fn machines_of_one_image_serve_a_site_restart_and_are_denied() -> Result {
 #[test]
 fn an_identity_survives_a_new_file_of_its_prefix_only() -> Result {
     let (cluster, _proxy, _signer) = start()?;
-    let name = || cluster.field("state/enrolled.join", "name");
+    let name = || cluster.field("state/enrolled-web.join", "name");
     let mut agent = cluster.start(AGENT, CONNECTED)?;
     let first = name()?;
     cluster.bundle_as("new.join", "enrol web")?;
@@ -168,14 +170,9 @@ fn an_identity_survives_a_new_file_of_its_prefix_only() -> Result {
 
     cluster.bundle_as("image.join", "enrol db")?;
     agent.wait_for_log("the identity of a running node cannot change")?;
-    let other = cluster.start(AGENT, CONNECTED)?;
-    assert!(
-        other.log().contains("is for another name or cluster"),
-        "{}",
-        other.log()
-    );
-    assert!(name()?.starts_with("db-"));
-    Ok(())
+    cluster.start(AGENT, "agent=db-")?;
+    assert_eq!(name()?, first);
+    cluster.run("--state-dir state", 2, "name one with --join")
 }
 
 #[tokio::test]
@@ -239,7 +236,7 @@ fn unusable_state_and_wrong_files_name_the_remedy() -> Result {
     )?;
 
     cluster.start(AGENT, CONNECTED)?;
-    let saved = cluster.path("state/enrolled.join");
+    let saved = cluster.path("state/enrolled-web.join");
     let cut = fs::read(&saved)?[..900].to_vec();
     fs::write(&saved, &cut)?;
     cluster.run(
@@ -290,19 +287,24 @@ fn a_clock_that_was_ahead_does_not_replace_the_identity() -> Result {
     let (cluster, _proxy, _signer) = start()?;
     cluster.bundle_as("image.join", "enrol web --days 80")?;
     cluster.start(AGENT, CONNECTED)?;
-    let saved = fs::read(cluster.path("state/enrolled.join"))?;
-    fs::write(cluster.path("offset"), "+60d")?;
-    let mut command = binary::command(cluster.dir.path(), &Vec::from_iter(AGENT.split(' ')))?;
-    command.envs([
-        ("LD_PRELOAD", "/usr/$LIB/faketime/libfaketimeMT.so.1"),
-        ("FAKETIME_TIMESTAMP_FILE", "offset"),
-        ("FAKETIME_NO_CACHE", "1"),
-        ("DONT_FAKE_MONOTONIC", "1"),
-    ]);
-    let mut agent = Process::spawn(command)?;
+    let saved = fs::read(cluster.path("state/enrolled-web.join"))?;
+    let mut agent = start_at(&cluster, "+60d", AGENT)?;
     agent.wait_for_log("cannot enrol yet")?;
     fs::write(cluster.path("offset"), "+0")?;
     agent.wait_for_log("the clock was set back")?;
-    assert_eq!(fs::read(cluster.path("state/enrolled.join"))?, saved);
+    assert_eq!(fs::read(cluster.path("state/enrolled-web.join"))?, saved);
+    Ok(())
+}
+
+#[test]
+fn an_agent_that_expires_while_it_runs_exits_to_enrol_again() -> Result {
+    let (cluster, proxy, _signer) = start()?;
+    cluster.bundle_as("image.join", "enrol web --days 80")?;
+    let mut agent = start_at(&cluster, "+0", AGENT)?;
+    agent.wait_for_log(CONNECTED)?;
+    proxy.signal("TERM")?;
+    fs::write(cluster.path("offset"), "+60d")?;
+    agent.wait_for_log("start the agent again, and it enrols under a new name")?;
+    assert_eq!(agent.wait()?.code(), Some(1));
     Ok(())
 }

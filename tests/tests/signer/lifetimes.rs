@@ -7,7 +7,7 @@ use mesh_tests::Result;
 use mesh_tests::probe::until;
 use node::config::join::JoinFile;
 
-use super::{Cluster, DAY, RENEWED, now};
+use super::{Cluster, DAY, DUE, RENEWED, now};
 
 #[test]
 fn a_guest_cannot_renew_beyond_the_final_end() -> Result {
@@ -69,11 +69,13 @@ async fn expired_agents_appear_by_name_and_return_within_their_grace() -> Result
         issued.key_pem,
     );
     fs::write(cluster.path("a1.join"), file.to_text("")?)?;
-    cluster.bundle(Kind::Agent, "signer", 89 * DAY)?;
-    let _signer = cluster.start(
+    cluster.bundle(Kind::Agent, "signer", DUE)?;
+    let mut signer = cluster.start(
         "certs serve --dir . --days 40 --grace 90d --join signer.join",
         "ready",
     )?;
+    signer.wait_for_log(RENEWED)?;
+    assert_eq!(cluster.field("signer.join", "grace_until")?, "");
     let _agent = cluster.start("--join a1.join", "connected to a proxy")?;
     until("the saved certificate", || {
         cluster.is_renewed("a1.join").unwrap()
@@ -94,7 +96,13 @@ async fn renewals_of_read_only_files_go_to_the_state_directory() -> Result {
     // Unlike permissions, the lock also stops root.
     let configured = fs::File::open(cluster.path("a1.join"))?;
     configured.lock()?;
+    fs::create_dir(cluster.path("state"))?;
+    let [earlier, foreign] =
+        ["state/renewed-00.join", "state/renewed-01.join"].map(|file| cluster.path(file));
+    fs::copy(cluster.path("a1.join"), &earlier)?;
+    fs::copy(cluster.path("signer.join"), &foreign)?;
     let agent = cluster.start(AGENT, RENEWED)?;
+    assert!(!earlier.exists() && foreign.exists());
     assert!(!agent.log().contains("cannot save"), "{}", agent.log());
     drop((agent, signer));
     until("the file has expired", || now() > end).await?;

@@ -12,9 +12,6 @@ use crate::link::renewal;
 const RENEWALS_PER_SECOND_MAX: u32 = 10;
 const ENROLMENTS_PER_SECOND_MAX: u32 = 50;
 
-/// The most groups that are counted in one second. It also bounds the verifications in that time.
-const GROUPS_MAX: usize = 4096;
-
 /// Requests that share a limit.
 #[derive(Debug, PartialEq, Eq, Hash)]
 pub(super) enum Group {
@@ -24,7 +21,7 @@ pub(super) enum Group {
     Renewals(Option<Vec<u8>>),
 }
 
-/// The start of the current second, and the requests in it.
+/// The start of the current second, and the requests in it. So the map holds at most one second of requests.
 #[derive(Debug)]
 pub(super) struct RateLimits(Mutex<(Instant, HashMap<Group, u32>)>);
 
@@ -48,12 +45,10 @@ impl RateLimits {
         if start.elapsed() >= Duration::from_secs(1) {
             (*start, *counts) = (Instant::now(), HashMap::new());
         }
-        if counts.len() < GROUPS_MAX {
-            let count = counts.entry(group).or_default();
-            *count = count.saturating_add(1);
-            if *count <= limit {
-                return Ok(());
-            }
+        let count = counts.entry(group).or_default();
+        *count = count.saturating_add(1);
+        if *count <= limit {
+            return Ok(());
         }
         Err(format!("over {limit} requests a second: try again later"))
     }

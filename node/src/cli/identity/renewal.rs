@@ -8,12 +8,13 @@ use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::anyhow;
+use anyhow::{Context as _, anyhow, ensure};
 use certs::{Credentials, format_utc};
 use mesh_proto::name::NodeName;
 use nix::fcntl::OFlag;
 use nix::unistd::Uid;
 use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
 
 use super::file::{NEW_FILE, is_same_mesh};
 use super::logins::Login;
@@ -22,6 +23,7 @@ use crate::cli::print::remark;
 use crate::config::{CredentialFiles, ReplacedCertificates};
 use crate::io::clock::WallClock;
 use crate::io::tasks::Tasks;
+use crate::io::throttle::Throttle;
 use crate::link::renewal;
 use crate::user::{Request, UserDialer};
 
@@ -38,6 +40,9 @@ const DIAL_WAIT: Duration = Duration::from_millis(500);
 /// How long it then waits for the certificate.
 const EXCHANGE_WAIT: Duration = Duration::from_secs(3);
 
+/// How often one command repeats its warning.
+const WARNING_INTERVAL: Duration = Duration::from_secs(3600);
+
 /// The size limit of the file with the time of the last attempt.
 const ATTEMPT_BYTES_MAX: u64 = 32;
 
@@ -52,6 +57,7 @@ enum RenewalStep {
 #[derive(Debug)]
 pub(in crate::cli) struct LoginRenewal {
     step: watch::Receiver<RenewalStep>,
+    abandon: CancellationToken,
     tasks: Tasks,
 }
 
@@ -64,16 +70,23 @@ impl LoginRenewal {
     ) -> Self {
         let (sender, step) = watch::channel(RenewalStep::Idle);
         let mut tasks = Tasks::new("renewal of a login");
+        let abandon = CancellationToken::new();
         if let Some(login) = login {
             let renewer = LoginRenewer {
                 login,
                 client,
                 clock: WallClock::system(),
                 step: sender,
+                abandon: abandon.clone(),
+                warnings: Throttle::every(WARNING_INTERVAL),
             };
             tasks.spawn(renewer.run(credentials));
         }
-        Self { step, tasks }
+        Self {
+            step,
+            abandon,
+            tasks,
+        }
     }
 
     /// Gives a running attempt a short time, because most commands end before it does.
@@ -86,6 +99,13 @@ impl LoginRenewal {
         ] {
             let _ = tokio::time::timeout(wait, self.step.wait_for(|now| *now != step)).await;
         }
+        // The attempt may still have to warn.
+        self.abandon.cancel();
+        let _ = tokio::time::timeout(
+            DIAL_WAIT,
+            self.step.wait_for(|now| *now == RenewalStep::Idle),
+        )
+        .await;
         self.tasks.shutdown(Duration::ZERO).await;
     }
 }
@@ -95,10 +115,13 @@ struct LoginRenewer {
     client: UserDialer,
     clock: WallClock,
     step: watch::Sender<RenewalStep>,
+    /// Cancelled when the command waits no longer.
+    abandon: CancellationToken,
+    warnings: Throttle<()>,
 }
 
 impl LoginRenewer {
-    async fn run(self, mut current: Arc<Credentials>) {
+    async fn run(mut self, mut current: Arc<Credentials>) {
         // A host that is offline must not use up the attempt.
         while self.client.wait_until_connected().await {
             let now = self.clock.unix_time();
@@ -121,18 +144,22 @@ impl LoginRenewer {
         }
     }
 
-    async fn attempt(&self, current: &Arc<Credentials>, now: i64) {
-        let (login, claimed) = (self.login.clone(), current.clone());
-        let Some((_lock, signer)) = on_thread(move || claim(&login, &claimed, now)).await else {
-            return;
-        };
-        let Err(error) = self.renew(current, signer).await else {
+    async fn attempt(&mut self, current: &Arc<Credentials>, now: i64) {
+        let result = self
+            .abandon
+            .run_until_cancelled(self.renew(current, now))
+            .await;
+        let Err(error) =
+            result.unwrap_or_else(|| Err(anyhow!("the signer did not answer in time")))
+        else {
             return;
         };
         // Many clusters have no signer, so an earlier warning would be noise.
-        if expiry::own_warning(current.not_before(), current.not_after(), now).is_some() {
+        if expiry::own_warning(current.not_before(), current.not_after(), now).is_some()
+            && self.warnings.should_report(())
+        {
             let warning = format!(
-                "warning: the login to {} expires at {}, and was not renewed: {error}; if this continues, {NEW_FILE}\n",
+                "warning: the login to {} expires at {}, and was not renewed: {error:#}; if this continues, {NEW_FILE}\n",
                 self.login.cluster,
                 format_utc(current.not_after()),
             );
@@ -144,7 +171,14 @@ impl LoginRenewer {
         }
     }
 
-    async fn renew(&self, current: &Credentials, signer: NodeName) -> anyhow::Result<()> {
+    /// Also succeeds if it is the turn of another process.
+    async fn renew(&self, current: &Arc<Credentials>, now: i64) -> anyhow::Result<()> {
+        let (login, claimed) = (self.login.clone(), current.clone());
+        let claimed = on_thread(move || claim(&login, &claimed, now).transpose()).await;
+        let Some((_lock, signer)) = claimed.transpose()? else {
+            return Ok(());
+        };
+        ensure!(current.is_renewable(), "that is its final end");
         let request = Request {
             agent: signer.into(),
             target: renewal::target(),
@@ -165,7 +199,6 @@ impl LoginRenewer {
 /// Whether a renewal of this certificate should be attempted.
 fn is_due(credentials: &Credentials, now: i64) -> bool {
     (renewal::due(credentials)..=credentials.not_after()).contains(&now)
-        && credentials.is_renewable()
 }
 
 /// Whether the wait after an attempt at `last` is over: an eighth of the remaining life, within the bounds. It does not
@@ -176,10 +209,15 @@ fn may_retry(last: i64, not_after: i64, now: i64) -> bool {
 }
 
 /// Records an attempt, and returns its lock and the signer. Returns `None` if another process makes one or has made one
-/// recently, if the login has another certificate, or if the directory cannot be written.
-fn claim(login: &Login, current: &Credentials, now: i64) -> Option<(File, NodeName)> {
+/// recently, or if the login has another certificate.
+fn claim(
+    login: &Login,
+    current: &Credentials,
+    now: i64,
+) -> anyhow::Result<Option<(File, NodeName)>> {
     // Under sudo, a new file would belong to root.
-    let is_owner = login.path().metadata().ok()?.uid() == Uid::effective().as_raw();
+    let is_owner = login.path().metadata()?.uid() == Uid::effective().as_raw();
+    let unwritable = || format!("cannot write {}", login.attempt_path().display());
     let mut file = File::options()
         .read(true)
         .append(true)
@@ -187,21 +225,28 @@ fn claim(login: &Login, current: &Credentials, now: i64) -> Option<(File, NodeNa
         .mode(0o600)
         .custom_flags(OFlag::O_NOFOLLOW.bits())
         .open(login.attempt_path())
-        .ok()?;
+        .with_context(unwritable)?;
     if matches!(file.try_lock(), Err(TryLockError::WouldBlock)) {
-        return None;
+        return Ok(None);
     }
     let mut text = String::new();
     let _ = (&file).take(ATTEMPT_BYTES_MAX).read_to_string(&mut text);
     let last = text.trim().parse::<i64>();
     if last.is_ok_and(|last| !may_retry(last, current.not_after(), now))
-        || login.read().ok()?.1.chain() != current.chain()
+        || !login
+            .read()
+            .is_ok_and(|(_, stored)| stored.chain() == current.chain())
     {
-        return None;
+        return Ok(None);
     }
-    file.set_len(0).ok()?;
-    file.write_all(format!("{now}\n").as_bytes()).ok()?;
-    Some((file, login.signer().ok()?))
+    let recorded = file
+        .set_len(0)
+        .and_then(|()| file.write_all(format!("{now}\n").as_bytes()));
+    recorded.with_context(unwritable)?;
+    Ok(Some((
+        file,
+        login.signer().map_err(|error| anyhow!("{error}"))?,
+    )))
 }
 
 #[expect(

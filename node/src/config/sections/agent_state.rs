@@ -2,7 +2,7 @@
 //!
 //! | file | contents | used |
 //! |---|---|---|
-//! | `enrolled.join` | the identity from an enrolment | with an enrolment file of its prefix and authority, or without any file |
+//! | `enrolled-PREFIX.join` | the identity from an enrolment | with an enrolment file of its prefix and authority, or without any file |
 //! | `renewed-DIGEST.join` | a renewed certificate, if the configured files are read-only | while the configured certificate has this digest |
 
 use std::path::{Path, PathBuf};
@@ -18,7 +18,7 @@ use crate::config::join::JoinFile;
 
 pub(super) const KEY: &str = "agent.state_dir";
 
-const ENROLLED: &str = "enrolled.join";
+const ENROLLED_FILE_PREFIX: &str = "enrolled-";
 
 /// The start of the name of a renewed certificate's file.
 pub(crate) const RENEWED_FILE_PREFIX: &str = "renewed-";
@@ -38,9 +38,24 @@ pub(crate) struct StateFile {
     pub(crate) expired_at: Option<i64>,
 }
 
-/// Returns the file of an enrolled identity, if it exists.
-pub(super) fn enrolled_file(directory: Option<&Path>) -> Option<PathBuf> {
-    Some(directory?.join(ENROLLED)).filter(|path| !is_absent(path))
+/// Returns the file of an enrolled identity, if there is one. Reports an error if there are several.
+pub(super) fn enrolled_file(check: &mut Checker<'_>, directory: &Path) -> Option<PathBuf> {
+    let is_enrolled = |name: &str| {
+        name.strip_prefix(ENROLLED_FILE_PREFIX)
+            .is_some_and(|rest| rest.strip_suffix(".join").is_some())
+    };
+    let entries = std::fs::read_dir(directory).ok()?.flatten();
+    let mut files = entries.filter(|entry| entry.file_name().to_str().is_some_and(is_enrolled));
+    let first = files.next()?.path();
+    if let Some(second) = files.next() {
+        let what = format!(
+            "has several identities, such as {} and {}",
+            first.display(),
+            second.path().display()
+        );
+        check.error(KEY, what, "name one with --join, or remove the others");
+    }
+    Some(first)
 }
 
 /// Unlike `!path.exists()`, this is `false` if the directory may not be read.
@@ -56,8 +71,8 @@ pub(super) fn prefer_saved(
     directory: &Path,
 ) -> Option<(LoadedCredentials, Option<StateFile>)> {
     let enrolment = configured.credentials.enrolment();
-    let name = if enrolment.is_some() {
-        ENROLLED.to_owned()
+    let name = if let Some(Enrolment { prefix, .. }) = &enrolment {
+        format!("{ENROLLED_FILE_PREFIX}{}.join", prefix.name)
     } else {
         let digest = digest(&SHA256, configured.credentials.chain().first()?);
         format!(
@@ -144,7 +159,7 @@ fn fit(
     if !enrolment.map_or(identity == configured.identity(), |file| {
         file.has_prefix_of(identity)
     }) {
-        return Err("the configured file is for another name or cluster");
+        return Err("the configured file is for another cluster");
     }
     // With an expired file, too, the error about the saved certificate is the more useful one.
     if now > saved.renewable_until() && now <= configured.not_after() {

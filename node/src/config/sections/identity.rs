@@ -22,7 +22,8 @@ pub(super) fn load(
         || check.is_set("tls.cert"),
         |path| !agent_state::is_absent(path),
     );
-    let enrolled = agent_state::enrolled_file(renewal.state_dir.as_deref()).filter(|_| !has_file);
+    let state_dir = renewal.state_dir.as_deref().filter(|_| !has_file);
+    let enrolled = state_dir.and_then(|directory| agent_state::enrolled_file(check, directory));
     let is_saved = enrolled.is_some();
     if let Some(absent) = configured.as_ref().filter(|_| is_saved) {
         check.watch(absent);

@@ -6,7 +6,7 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::Path;
 use std::time::Duration;
 
-use certs::{Renewed, format_utc};
+use certs::{Renewed, Subject, format_utc};
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject as _;
 
@@ -117,14 +117,19 @@ fn write_state(file: &StateFile, renewed: &Renewed) -> io::Result<()> {
     new.persist(&file.path)?;
     let directory = file.path.with_file_name(".");
     File::open(&directory)?.sync_all()?;
+    // Another agent may use the directory, too.
+    let own = Subject::Identity(renewed.credentials.identity().clone());
+    let is_own = |path: &Path| {
+        certs::inspect_file(path)
+            .is_ok_and(|all| all.first().is_some_and(|leaf| leaf.subject == own))
+    };
     for entry in fs::read_dir(&directory)?.flatten() {
         let name = entry.file_name();
-        let is_renewal = name.to_str().and_then(|name| {
-            name.strip_prefix(RENEWED_FILE_PREFIX)?
-                .strip_suffix(".join")
-        });
-        if is_renewal.is_some_and(|digest| digest.bytes().all(|byte| byte.is_ascii_hexdigit()))
+        if name
+            .to_str()
+            .is_some_and(|name| name.starts_with(RENEWED_FILE_PREFIX))
             && Some(&*name) != file.path.file_name()
+            && is_own(&entry.path())
         {
             // It does no harm if the file stays.
             let _ = fs::remove_file(entry.path());

@@ -31,8 +31,8 @@ impl Router {
 
     /// Whether an identity of this cluster dials `service:renew` of the agent in `tls.renew`.
     pub(in crate::proxy) fn is_renewal(&self, request: &DialRequest) -> bool {
-        renewal::has_certificate(&request.principal)
-            && self.is_signer(&request.agent, &request.target)
+        self.is_signer(&request.agent, &request.target)
+            && renewal::has_certificate(&request.principal)
     }
 
     /// Whether this is `service:renew` of the agent in `tls.renew`.

@@ -1,0 +1,66 @@
+//! The parts of a running process that concern enrolment: the wait for an identity, and the end of that identity.
+
+use std::sync::Arc;
+
+use tokio::sync::watch;
+
+use super::supervisor::Supervisor;
+use super::{CliError, reload};
+use crate::admin::Readiness;
+use crate::agent::AgentContext;
+use crate::app::{self, Parts};
+use crate::config::{ConfigFiles, ReplacedCertificates, Settings, Sources};
+use crate::io::clock::{CLOCK_INTERVAL, WallClock};
+
+/// Enrols if the settings require it. Meanwhile, the supervisor sees an agent without a proxy, and so does not restart it.
+pub(super) async fn obtain_identity(
+    settings: Settings,
+    parts: &Parts,
+) -> Result<Settings, CliError> {
+    if settings.credentials().enrolment().is_none() {
+        return Ok(settings);
+    }
+    let (_connections, none) = watch::channel(0);
+    let supervisor = Supervisor::start(Readiness::Agent(none), &parts.runtimes);
+    let enrolled = app::enrol(settings, parts).await;
+    supervisor.finish().await;
+    enrolled.map_err(|error| CliError::Failed(error.to_string()))
+}
+
+/// Completes when an enrolled agent is disconnected and cannot renew its certificate, while a new start could enrol.
+pub(super) async fn needs_restart(
+    agent: Option<(Arc<AgentContext>, watch::Receiver<usize>)>,
+    sources: Sources,
+) -> CliError {
+    let credentials = |agent: &AgentContext| agent.config().common.credentials.clone();
+    let Some((agent, connections)) =
+        agent.filter(|(agent, _)| credentials(agent).terms().enrolled_by.is_some())
+    else {
+        return std::future::pending().await;
+    };
+    loop {
+        tokio::time::sleep(CLOCK_INTERVAL).await;
+        let current = credentials(&agent);
+        if *connections.borrow() > 0 || WallClock::system().unix_time() <= current.renewable_until()
+        {
+            continue;
+        }
+        let sources = sources.clone();
+        #[expect(clippy::disallowed_methods, reason = "the files may be on a slow disk")]
+        let read = tokio::task::spawn_blocking(move || {
+            reload::read(
+                &sources,
+                &ConfigFiles::Disk,
+                ReplacedCertificates::default(),
+            )
+        });
+        if let Ok(Ok(loaded)) = read.await.map(|read| read.loaded)
+            && loaded.settings.credentials().enrolment().is_some()
+        {
+            return CliError::Failed(format!(
+                "the certificate of {} has expired: start the agent again, and it enrols under a new name",
+                current.identity().name
+            ));
+        }
+    }
+}
