@@ -289,7 +289,7 @@ fn invalid_arguments_are_reported_before_connecting() -> Result {
             "--proxy",
         ),
         (&["ls", "--proxy", "127.0.0.1"], "no identity"),
-        (&["ls", "--identity", "alice.pem"], "no proxy"),
+        (&["ls", "--identity", "alice.pem"], "no such file"),
     ] {
         let args = [&["tunnel"], args].concat();
         let (_, error) = site.node_with(&[], &args, 2)?;

@@ -40,7 +40,7 @@ enum BundleKind {
     Proxy,
     /// Dials proxies, and connects their streams to targets.
     Agent,
-    /// A person, who runs `mesh login` with the file.
+    /// A person, who logs in with the file.
     User,
     /// Any number of machines, each of which obtains an agent's identity from the signer. The name is their prefix.
     Enrol,
