@@ -17,7 +17,7 @@ use super::lifecycle::{Lifecycle, Phase};
 use super::metrics::ProxyMetrics;
 use super::router::{Condition, Destination, Router};
 use super::settings::ProxySettings;
-use crate::config::{AgentSelector, Backend, Site};
+use crate::config::{AgentSelector, Site};
 use crate::io::live::Live;
 
 /// The time between samples. A site must also lack agents for this long, so that a restart is not a problem.
@@ -43,7 +43,7 @@ pub(super) struct SiteHealth {
     pub(super) label: String,
     /// As in `service:web of a1`.
     pub(super) destination: String,
-    /// `None` if clients choose the destination, or if the proxy dials the target itself.
+    /// `None` if the site is not monitored, clients choose the agent, or the proxy dials the target itself.
     pub(super) agents: Option<SiteAgents>,
     /// It has had neither a healthy nor a remote agent for [`INTERVAL`].
     pub(super) is_unavailable: bool,
@@ -104,16 +104,21 @@ impl SiteMonitor {
         let mut sites = Vec::with_capacity(configured.len());
         for site in configured {
             let (label, destination) = (site.label.clone(), site.destination());
-            let agents = *by_destination
+            let agents = by_destination
                 .entry(destination.clone())
-                .or_insert_with(|| self.count_agents(&site.fixed_backend()?));
+                .or_insert_with(|| self.count_agents(site));
+            let agents = agents.filter(|_| site.is_monitored);
             let key = (label.clone(), destination.clone());
             let mut record = earlier.remove(&key).unwrap_or_default();
             let tally = self
                 .metrics
                 .site_outcomes(&label)
-                .map(|outcomes| outcomes.take(site.is_templated()));
+                .map(|outcomes| outcomes.take(site.is_templated(), site.target_http2));
             record.history.add(tally.unwrap_or_default(), now);
+            // The site is reported as unavailable, and these failures must not outlast that.
+            if agents == Some(SiteAgents::default()) {
+                record.history = History::default();
+            }
             record.unavailable_since = agents
                 .filter(|agents| agents.healthy + agents.remote == 0)
                 .map(|_| record.unavailable_since.unwrap_or(now));
@@ -125,11 +130,7 @@ impl SiteMonitor {
                     .unavailable_since
                     .is_some_and(|since| now - since >= INTERVAL),
                 recent: record.history.recent(),
-                // The programs behind shares belong to their users, who stop them at any time.
-                failing_for: record
-                    .history
-                    .failing_for()
-                    .filter(|_| !site.is_for_shares()),
+                failing_for: record.history.failing_for().filter(|_| site.is_monitored),
             });
             records.insert(key, record);
             tokio::task::yield_now().await;
@@ -137,19 +138,20 @@ impl SiteMonitor {
         sites
     }
 
-    /// Returns `None` if the backend needs no agent.
-    fn count_agents(&self, backend: &Backend) -> Option<SiteAgents> {
+    /// Returns `None` if the site needs no agent, or clients choose it.
+    fn count_agents(&self, site: &Site) -> Option<SiteAgents> {
+        let (selector, target) = site.fixed_parts();
         let mut agents = SiteAgents::default();
-        match &backend.agents {
+        match selector? {
             AgentSelector::Pattern(pattern) => {
                 for name in self.router.connected_agents(pattern) {
-                    self.count_agent(&mut agents, &name, &backend.target);
+                    self.count_agent(&mut agents, &name, target);
                 }
             }
             AgentSelector::One(agent) => match self.router.resolve(agent) {
                 Some(Destination::Here) => return None,
                 Some(Destination::Agent(name)) => {
-                    self.count_agent(&mut agents, &name, &backend.target);
+                    self.count_agent(&mut agents, &name, target);
                 }
                 Some(Destination::Cluster(cluster)) => {
                     agents.remote = self.directory.is_connected(&(&cluster).into()).into();
@@ -160,9 +162,12 @@ impl SiteMonitor {
         Some(agents)
     }
 
-    fn count_agent(&self, agents: &mut SiteAgents, name: &NodeName, target: &Target) {
+    fn count_agent(&self, agents: &mut SiteAgents, name: &NodeName, target: Option<&Target>) {
         let is_here = self.directory.connections.has(&AgentName::from(name));
-        let is_usable = self.router.reported_condition(name, target) <= Condition::Leaving;
+        let is_usable = match target {
+            Some(target) => self.router.reported_condition(name, target) <= Condition::Leaving,
+            None => self.directory.is_connected(&name.into()),
+        };
         match (is_here, is_usable) {
             (true, true) => agents.healthy += 1,
             (true, false) => agents.unhealthy += 1,

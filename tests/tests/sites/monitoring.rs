@@ -1,6 +1,7 @@
 //! How verbs, metrics and the page name a broken site, a failing health check and a missing agent.
 
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use anyhow::ensure;
 use mesh_tests::binary::{self, free_port};
@@ -130,4 +131,38 @@ async fn series_follow_the_sites_and_the_expected_agents() -> Result {
     let metrics = http::get(listener, "/metrics").await?.text();
     assert!(!metrics.contains("shop.") && !metrics.contains("invented"));
     Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn hanging_and_absent_applications_are_problems_unless_they_are_personal() -> Result {
+    let (mut mesh, admin) = (Deployment::new()?, free_port()?);
+    let hanging = mesh_tests::services::Service::silent().await?;
+    let absent = |name: &str, target: &str, more: &str| {
+        format!(
+            "[[site]]\nname = '{name}.localhost'\nagent = 'gone-*'\ntarget = 'service:{target}'\n{more}\n"
+        )
+    };
+    mesh.start(&[
+        format!("[admin]\nlisten = '{admin}'\n"),
+        ingress(mesh.plain, ""),
+        site("hangs", hanging.addr, ""),
+        absent("*.apps", "app-{}", ""),
+        absent("laptop", "web", "monitor = false"),
+        absent("shared", "share", ""),
+    ])?;
+    let request = async |wait: u64| {
+        let request = b"GET / HTTP/1.1\r\nHost: hangs.example.localhost\r\n\r\n";
+        tokio::time::timeout(Duration::from_secs(wait), http::raw(mesh.plain, request))
+            .await
+            .is_err()
+    };
+    assert_eq!(
+        tokio::join!(request(11), request(11), request(17)),
+        (true, true, true)
+    );
+    let problems = [
+        "a site has no healthy agent: *.apps.localhost/",
+        "hangs.example.localhost/ (3 of 3)",
+    ];
+    wait_for_status(admin, 1, &problems).await
 }

@@ -19,7 +19,7 @@ use crate::config::checker::Checker;
 use crate::config::declare::section;
 use crate::config::errors::quoted;
 use crate::config::key::full_key;
-use crate::config::values::{flag, host_field, string, table, word};
+use crate::config::values::{boolean, flag, host_field, string, table, word};
 
 /// The most sites of a proxy, and so the most certificates of an ingress.
 pub(super) const SITES_MAX: usize = 4096;
@@ -55,6 +55,7 @@ pub(crate) struct Site {
     pub(crate) auth: Option<AuthSpec>,
     pub(crate) open_preflight: bool,
     pub(crate) allow_from: ClientNetworks,
+    pub(crate) is_monitored: bool,
     /// The site is not served, because it relies on settings of an ingress that need a restart.
     pub(super) awaits_restart: bool,
     agents: Templated<AgentSelector>,
@@ -154,6 +155,9 @@ section! {
         allow_from: ClientNetworks => allow_from().live(),
         /// Lead one client address always to the same agent of a pattern.
         sticky: bool => flag().live(),
+        /// Whether an outage of the site is a [problem](MONITORING.md#sites), and causes alerts.
+        monitor: Option<bool> =>
+            boolean().optional().if_absent("`true`, except for `agent = \"{}\"` and `service:share`").example("false").live(),
         /// The PROXY header that the target receives first.
         ///
         /// Only for `passthrough`.
@@ -187,17 +191,16 @@ impl Site {
             || matches!(self.target, Templated::Template(_))
     }
 
-    /// Returns the destination, if it is the same for all hosts.
-    pub(crate) fn fixed_backend(&self) -> Option<Backend> {
-        // A template accepts no empty label.
-        self.backend("")
+    /// Returns the agents and the target, each unless the host name selects it.
+    pub(crate) fn fixed_parts(&self) -> (Option<&AgentSelector>, Option<&Target>) {
+        (self.agents.fixed(), self.target.fixed())
     }
 
     /// Whether the site publishes the port of each `mesh share` under the name of its agent.
     pub(crate) fn is_for_shares(&self) -> bool {
         !self.awaits_restart
             && matches!(self.agents, Templated::Template(_))
-            && matches!(&self.target, Templated::Fixed(Target::Service(name)) if name.as_str() == "share")
+            && is_share(&self.target)
     }
 
     /// Describes the destination, as in `service:web of a1`.
@@ -206,7 +209,18 @@ impl Site {
     }
 }
 
+fn is_share(target: &Templated<Target>) -> bool {
+    matches!(target.fixed(), Some(Target::Service(name)) if name.as_str() == "share")
+}
+
 impl<T: Clone + std::str::FromStr + ToString> Templated<T> {
+    fn fixed(&self) -> Option<&T> {
+        match self {
+            Self::Fixed(value) => Some(value),
+            Self::Template(_) => None,
+        }
+    }
+
     fn fill(&self, covered: &str) -> Option<T> {
         match self {
             Self::Fixed(value) => Some(value.clone()),
@@ -262,7 +276,11 @@ impl SiteSection {
         };
         let shared =
             |edits: HeaderEdits| (edits != HeaderEdits::default()).then(|| Arc::new(edits));
+        let (agents, target) = (self.agent?, self.target?);
+        // Such sites lead to developers, who stop their programs at any time.
+        let is_personal = agents.fixed().is_none() || is_share(&target);
         Some(Site {
+            is_monitored: self.monitor?.unwrap_or(!is_personal),
             label: format!("{name}{path}"),
             name,
             path,
@@ -277,8 +295,8 @@ impl SiteSection {
             open_preflight: self.open_preflight?,
             allow_from: self.allow_from?,
             awaits_restart: false,
-            agents: self.agent?,
-            target: self.target?,
+            agents,
+            target,
             sticky: self.sticky?,
             send_proxy: self.send_proxy?,
         })

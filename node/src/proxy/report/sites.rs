@@ -37,7 +37,7 @@ struct SiteReport {
 enum SiteState {
     Unavailable,
     Failing,
-    /// Some of its agents are unhealthy.
+    /// Some of its agents are unhealthy, or most requests fail without a problem being reported.
     Degraded,
     Ok,
 }
@@ -48,7 +48,9 @@ impl SiteState {
             Self::Unavailable
         } else if site.failing_for.is_some() {
             Self::Failing
-        } else if site.agents.is_some_and(|agents| agents.unhealthy > 0) {
+        } else if site.agents.is_some_and(|agents| agents.unhealthy > 0)
+            || site.recent.mostly_fails()
+        {
             Self::Degraded
         } else {
             Self::Ok

@@ -29,6 +29,8 @@ pub(in crate::proxy) enum Outcome {
     Failed,
     /// The agent or the target does not exist or is not allowed. This is the client's error if it chose them.
     NoDestination,
+    /// The target lacks HTTP/2. This is the client's error if its request chose that.
+    Unsupported,
 }
 
 impl Outcome {
@@ -46,6 +48,7 @@ impl Outcome {
             (Some(Reason::NotAllowed), _) => {
                 (is_dialled && is_anonymous).then_some(Self::NoDestination)
             }
+            (Some(Reason::Unsupported), _) => Some(Self::Unsupported),
             // The answer to an unknown method or transfer coding.
             (_, 501) => None,
             (_, 500..) => Some(Self::Failed),
@@ -58,7 +61,7 @@ impl Outcome {
 #[derive(Debug, Default)]
 pub(in crate::proxy) struct OutcomeCounters {
     /// Indexed by [`Outcome`].
-    counts: [AtomicU64; 3],
+    counts: [AtomicU64; 4],
     served_micros: AtomicU64,
 }
 
@@ -72,12 +75,15 @@ impl OutcomeCounters {
     }
 
     /// Returns the requests since the last call. `is_templated`: clients choose the agent or the target.
-    pub(super) fn take(&self, is_templated: bool) -> Tally {
+    /// `needs_http2`: the site always uses it.
+    pub(super) fn take(&self, is_templated: bool, needs_http2: bool) -> Tally {
         let take = |counter: &AtomicU64| counter.swap(0, Ordering::Relaxed);
-        let [served, failed, no_destination] = self.counts.each_ref().map(take);
+        let [served, failed, no_destination, unsupported] = self.counts.each_ref().map(take);
         Tally {
             served,
-            failed: failed + if is_templated { 0 } else { no_destination },
+            failed: failed
+                + if is_templated { 0 } else { no_destination }
+                + if needs_http2 { unsupported } else { 0 },
             served_time: Duration::from_micros(take(&self.served_micros)),
         }
     }
@@ -95,6 +101,10 @@ pub(in crate::proxy) struct Tally {
 impl Tally {
     pub(in crate::proxy) fn requests(self) -> u64 {
         self.served + self.failed
+    }
+
+    pub(in crate::proxy) fn mostly_fails(self) -> bool {
+        self.failed >= EVIDENCE_MIN && self.failed > self.served
     }
 }
 
@@ -132,12 +142,26 @@ impl History {
             }
             self.samples.pop_front();
         }
+        // After a recovery, one further failure must not continue the earlier ones.
+        if let Some(last) = self.samples.iter().rposition(|(_, tally)| tally.failed > 0)
+            && self
+                .samples
+                .range(last + 1..)
+                .map(|(_, tally)| tally.served)
+                .sum::<u64>()
+                >= EVIDENCE_MIN
+        {
+            self.samples.drain(..=last);
+        }
         let failed = self.samples.iter().filter(|(_, tally)| tally.failed > 0);
         let mut times = failed.map(|(at, _)| *at);
-        self.failures = times.next().filter(|_| self.mostly_fails()).map(|oldest| {
-            let first = self.failures.map_or(oldest, |(first, _)| first);
-            (first, times.next_back().unwrap_or(oldest))
-        });
+        self.failures = times
+            .next()
+            .filter(|_| self.recent().mostly_fails())
+            .map(|oldest| {
+                let first = self.failures.map_or(oldest, |(first, _)| first);
+                (first, times.next_back().unwrap_or(oldest))
+            });
     }
 
     pub(super) fn recent(&self) -> Tally {
@@ -149,15 +173,6 @@ impl History {
     pub(super) fn failing_for(&self) -> Option<Duration> {
         let (first, latest) = self.failures?;
         (first < latest).then(|| latest - first)
-    }
-
-    fn mostly_fails(&self) -> bool {
-        let recent = self.recent();
-        let latest = self.samples.iter().rev().map(|(_, tally)| *tally);
-        let since_failure: Tally = latest.take_while(|tally| tally.failed == 0).sum();
-        recent.failed >= EVIDENCE_MIN
-            && recent.failed > recent.served
-            && since_failure.served < EVIDENCE_MIN
     }
 }
 
@@ -189,6 +204,13 @@ mod tests {
             (403, not_allowed, false, true, None),
             (401, None, false, false, None),
             (501, None, true, true, None),
+            (
+                502,
+                Some(Reason::Unsupported),
+                true,
+                true,
+                Some(Outcome::Unsupported),
+            ),
         ] {
             let found = Outcome::of(status, reason, is_dialled, is_anonymous);
             assert_eq!(found, outcome, "{status} {reason:?}");
@@ -198,8 +220,13 @@ mod tests {
     #[test]
     fn names_that_clients_invent_are_not_failures() {
         let counters = OutcomeCounters::default();
-        for (is_templated, failed) in [(false, 2), (true, 1)] {
-            for outcome in [Outcome::Served, Outcome::Failed, Outcome::NoDestination] {
+        for (is_templated, failed) in [(false, 3), (true, 1)] {
+            for outcome in [
+                Outcome::Served,
+                Outcome::Failed,
+                Outcome::NoDestination,
+                Outcome::Unsupported,
+            ] {
                 counters.record(outcome, Duration::from_millis(7));
             }
             let expected = Tally {
@@ -207,7 +234,7 @@ mod tests {
                 failed,
                 served_time: Duration::from_millis(7),
             };
-            assert_eq!(counters.take(is_templated), expected);
+            assert_eq!(counters.take(is_templated, !is_templated), expected);
         }
     }
 
@@ -215,7 +242,7 @@ mod tests {
     async fn a_site_fails_while_most_recent_requests_fail() {
         // Each phase has a number of samples, the seconds before each, and its served and failed requests.
         type Phase = (u32, u64, u64, u64);
-        let cases: [(&str, &[Phase], Option<u64>); 12] = [
+        let cases: [(&str, &[Phase], Option<u64>); 13] = [
             ("no traffic", &[(100, 5, 0, 0)], None),
             ("only errors", &[(61, 5, 0, 100)], Some(300)),
             ("most fail", &[(61, 5, 40, 60)], Some(300)),
@@ -235,6 +262,11 @@ mod tests {
                 Some(540),
             ),
             ("one success", &[(61, 5, 0, 100), (1, 5, 1, 0)], Some(300)),
+            (
+                "one error after a recovery",
+                &[(2, 5, 0, 6), (1, 5, 6, 0), (1, 300, 0, 1)],
+                None,
+            ),
             ("recovered", &[(61, 5, 0, 100), (3, 5, 1, 0)], None),
         ];
         for (name, phases, seconds) in cases {

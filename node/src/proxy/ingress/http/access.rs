@@ -4,6 +4,7 @@ use std::fmt::{Display, Write as _};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use futures_util::future::AbortHandle;
 use http::Method;
@@ -205,6 +206,9 @@ impl StreamClient for AccessLogEntry {
     }
 }
 
+/// A request whose client has waited this long for a response in vain is a failure of its site.
+const ABANDONED_AFTER: Duration = Duration::from_secs(10);
+
 /// Like `to_string`, which would grow its buffer several times for an address.
 fn text(value: &impl Display) -> String {
     let mut text = String::with_capacity(64);
@@ -218,6 +222,18 @@ impl Drop for AccessLogEntry {
         self.connection.request_over();
         let status = self.status.load(Ordering::Relaxed);
         let destination = self.destination.get_mut().as_ref();
+        // No response ever arrives from an application that hangs. A request with a body may itself have been slow.
+        if status == 0
+            && destination.is_some()
+            && *self.received_bytes.get_mut() == 0
+            && self.started.elapsed() >= ABANDONED_AFTER
+            && let Some(outcomes) = self
+                .site
+                .get()
+                .and_then(|site| self.metrics.site_outcomes(site))
+        {
+            outcomes.record(Outcome::Failed, Duration::ZERO);
+        }
         let client = || self.client.get().map(text);
         tracing::info!(
             target: "access",
