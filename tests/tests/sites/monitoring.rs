@@ -4,11 +4,15 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::ensure;
-use mesh_tests::binary::{self, free_port};
+use mesh_tests::binary::{self, Process, free_port};
 use mesh_tests::browser::Browser;
+use mesh_tests::curl::curl;
+use mesh_tests::sim::{self, Service};
 use mesh_tests::{Result, http, probe, web};
+use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpListener;
 
+use super::balance::simulated::settings;
 use super::support::{Deployment, ingress, site};
 
 /// Returns the exit code and the output of a verb.
@@ -150,19 +154,62 @@ async fn hanging_and_absent_applications_are_problems_unless_they_are_personal()
         absent("laptop", "web", "monitor = false"),
         absent("shared", "share", ""),
     ])?;
-    let request = async |wait: u64| {
-        let request = b"GET / HTTP/1.1\r\nHost: hangs.example.localhost\r\n\r\n";
-        tokio::time::timeout(Duration::from_secs(wait), http::raw(mesh.plain, request))
-            .await
-            .is_err()
+    let url = mesh.http("hangs", "/");
+    let start = |seconds| {
+        Process::spawn(curl([
+            "--http2-prior-knowledge",
+            "--max-time",
+            seconds,
+            &url,
+        ])?)
     };
-    assert_eq!(
-        tokio::join!(request(11), request(11), request(17)),
-        (true, true, true)
-    );
+    let _clients = [start("11")?, start("11")?, start("17")?];
     let problems = [
         "a site has no healthy agent: *.apps.localhost/",
         "hangs.example.localhost/ (3 of 3)",
     ];
     wait_for_status(admin, 1, &problems).await
+}
+
+#[test]
+fn requests_that_wait_for_a_minute_are_failures() -> Result {
+    sim::run(
+        "requests_that_wait_for_a_minute_are_failures",
+        1,
+        async |world| {
+            let config = "role = 'proxy'\n[[ingress]]\nkind = 'sites'\nlisten = '0.0.0.0:80'\nopen = true\n\
+                      [[site]]\nname = 'hangs'\nagent = 'a-1'\ntarget = '127.0.0.1:7'";
+            let config = settings(world, certs::Kind::Proxy, config)?;
+            let proxies = world.start_proxies_with(1, |_, plan| {
+                plan.settings = config.clone();
+                Ok(())
+            });
+            let proxy = proxies.await?[0];
+            let agent = world
+                .start_agents_with(1, |_, plan| plan.allow(&["127.0.0.1:7".into()]))
+                .await?[0];
+            let _target = world.serve_loopback(agent, 7, Service::Sink)?;
+            world
+                .until("the agent", |world| world.connections(agent) == 1)
+                .await?;
+            let (client, mut waiting) = (world.net().add_host("client"), Vec::new());
+            let failing_seconds = |world: &sim::World| {
+                anyhow::Ok(world.metrics(proxy)?.sum("mesh_site_failing_seconds"))
+            };
+            for _ in 0..3 {
+                let mut stream = world
+                    .connect(client, SocketAddr::new(world.net().ip(proxy), 80))
+                    .await?;
+                stream
+                    .write_all(b"GET / HTTP/1.1\r\nHost: hangs\r\n\r\n")
+                    .await?;
+                waiting.push(stream);
+                world.run_for(Duration::from_secs(15)).await;
+            }
+            ensure!(failing_seconds(world)? == 0.0);
+            world.run_for(Duration::from_secs(60)).await;
+            ensure!(failing_seconds(world)? == 30.0);
+            Ok(())
+        },
+    )
 }

@@ -1,5 +1,6 @@
 //! The access log: one line for each request, after its end.
 
+use std::convert::Infallible;
 use std::fmt::{Display, Write as _};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering};
@@ -24,6 +25,12 @@ use crate::proxy::metrics::ProxyMetrics;
 use crate::proxy::router::LoadGuard;
 use crate::proxy::site_health::Outcome;
 use crate::proxy::streams::client_name;
+
+/// A request without a response is a failure of its site if its client gives up after this time.
+const ABANDONED_AFTER: Duration = Duration::from_secs(10);
+
+/// It is one in any case after this time, because the end of an HTTP/1 client looks like a half-close.
+const UNANSWERED_AFTER: Duration = Duration::from_secs(60);
 
 /// The log entry of a request. It is written when the last reference is dropped, and therefore
 /// exactly once. The bodies of request and response hold a reference, and so does an upgraded connection.
@@ -53,6 +60,8 @@ pub(super) struct AccessLogEntry {
     sent_bytes: AtomicU64,
     received_bytes: AtomicU64,
     complete: AtomicBool,
+    /// Whether a missing response would still be a failure of the site. A request with a body may itself be slow.
+    may_hang: AtomicBool,
     cut: OnceLock<&'static str>,
     abort: Option<AbortHandle>,
 }
@@ -88,6 +97,7 @@ impl AccessLogEntry {
             sent_bytes: AtomicU64::new(0),
             received_bytes: AtomicU64::new(0),
             complete: AtomicBool::new(false),
+            may_hang: AtomicBool::new(bodyless),
             cut: OnceLock::new(),
             abort: executor::abort_handle(),
         }
@@ -148,6 +158,27 @@ impl AccessLogEntry {
             .observe(duration.as_secs_f64());
     }
 
+    /// Runs beside the wait for the target's response, because an application that hangs returns no error. Never completes.
+    pub(super) async fn watch_for_hang(&self) -> Infallible {
+        if self.site.get().is_some() {
+            tokio::time::sleep(UNANSWERED_AFTER).await;
+            self.count_as_unanswered();
+        }
+        std::future::pending().await
+    }
+
+    fn count_as_unanswered(&self) {
+        if self.may_hang.swap(false, Ordering::Relaxed)
+            && self.destination.lock().is_some()
+            && let Some(outcomes) = self
+                .site
+                .get()
+                .and_then(|site| self.metrics.site_outcomes(site))
+        {
+            outcomes.record(Outcome::Failed, Duration::ZERO);
+        }
+    }
+
     /// Adds bytes that were sent to the user.
     pub(super) fn add_sent(&self, bytes: u64) {
         self.sent_bytes.fetch_add(bytes, Ordering::Relaxed);
@@ -206,9 +237,6 @@ impl StreamClient for AccessLogEntry {
     }
 }
 
-/// A request whose client has waited this long for a response in vain is a failure of its site.
-const ABANDONED_AFTER: Duration = Duration::from_secs(10);
-
 /// Like `to_string`, which would grow its buffer several times for an address.
 fn text(value: &impl Display) -> String {
     let mut text = String::with_capacity(64);
@@ -221,19 +249,10 @@ impl Drop for AccessLogEntry {
     fn drop(&mut self) {
         self.connection.request_over();
         let status = self.status.load(Ordering::Relaxed);
-        let destination = self.destination.get_mut().as_ref();
-        // No response ever arrives from an application that hangs. A request with a body may itself have been slow.
-        if status == 0
-            && destination.is_some()
-            && *self.received_bytes.get_mut() == 0
-            && self.started.elapsed() >= ABANDONED_AFTER
-            && let Some(outcomes) = self
-                .site
-                .get()
-                .and_then(|site| self.metrics.site_outcomes(site))
-        {
-            outcomes.record(Outcome::Failed, Duration::ZERO);
+        if status == 0 && self.started.elapsed() >= ABANDONED_AFTER {
+            self.count_as_unanswered();
         }
+        let destination = self.destination.get_mut().as_ref();
         let client = || self.client.get().map(text);
         tracing::info!(
             target: "access",

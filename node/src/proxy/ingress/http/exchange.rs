@@ -153,10 +153,12 @@ impl Server {
             Ok(route) => match self.check_login(&route).await {
                 Ok(LoginResult::Accepted(identity, renewed)) => {
                     cookies.extend(renewed.into_iter().chain(route.cookie.clone()));
-                    match self
-                        .exchange(connection, request, &route, identity, is_grpc, &access)
-                        .await
-                    {
+                    let exchanged = tokio::select! {
+                        biased;
+                        result = self.exchange(connection, request, &route, identity, is_grpc, &access) => result,
+                        never = access.watch_for_hang() => match never {},
+                    };
+                    match exchanged {
                         Ok(response) => Ok(response),
                         Err(ExchangeError::Unprocessed(error)) if is_http2 => {
                             access.answered(self.kind, error.status.as_u16(), error.reason);
