@@ -3,6 +3,7 @@
 
 mod client;
 mod objects;
+mod server;
 mod services;
 mod variables;
 mod watch;
@@ -74,12 +75,17 @@ pub(super) async fn workload(
     })
 }
 
-/// The constant condition lets the compiler leave the client out of a build without the feature.
+/// The first of [`namespaces`], which is the default.
 fn namespace(agent: &AgentContext) -> Option<NodeName> {
+    namespaces(agent).into_iter().next()
+}
+
+/// The constant condition lets the compiler leave the client out of a build without the feature.
+fn namespaces(agent: &AgentContext) -> Vec<NodeName> {
     if !cfg!(feature = "kubernetes") {
-        return None;
+        return Vec::new();
     }
-    agent.config().sessions.kubernetes.clone()
+    agent.config().sessions.kubernetes.namespaces.clone()
 }
 
 impl KubernetesState {

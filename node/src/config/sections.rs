@@ -202,7 +202,9 @@ pub(super) fn read(check: &mut Checker<'_>) -> Option<NodeSpec<NodeConfig>> {
         listeners.extend((0..services.len()).map(|index| format!("service[{index}].listen")));
         spec.checks = health::validate(check, &services);
         let kubernetes = RootSection::kubernetes().read(check, "").flatten();
-        let kubernetes = kubernetes.and_then(|section| section.validate(check));
+        let kubernetes = kubernetes
+            .and_then(|section| section.validate(check))
+            .unwrap_or_default();
         spec.sessions = SessionsConfig::validate(check, &agent, &services, workloads, kubernetes);
         let agent = agent.validate(check, common, services);
         config = agent.map(|agent| NodeConfig::Agent(Box::new(agent)));

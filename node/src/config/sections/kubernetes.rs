@@ -6,30 +6,58 @@ use crate::config::checker::Checker;
 use crate::config::declare::section;
 use crate::config::values::name;
 
+/// The most namespaces of an agent. Each has watches of its own.
+const NAMESPACES_MAX: usize = 64;
+
 section! {
     KubernetesSection {
-        /// The namespace whose Services and Deployments the agent reads.
+        /// The namespace whose Services and workloads the agent reads.
         ///
         /// Without `agent.namespace`, it also gives each `[[service]]` its longer names.
-        namespace: NodeName => name("a namespace").example(r#""shop""#).live(),
+        namespace: Option<NodeName> => name("a namespace").optional().example(r#""shop""#).live(),
+        /// Several namespaces in place of `namespace`; the first is the default.
+        namespaces: Vec<NodeName> => name("a namespace")
+            .list()
+            .at_most(NAMESPACES_MAX, "split them over several agents")
+            .or(Vec::new())
+            .example(r#"["shop", "data"]"#)
+            .live(),
     }
 }
 
+/// What an agent does with the Kubernetes API; by default nothing.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct KubernetesSettings {
+    /// The namespaces that it reads, without duplicates. The first is the default.
+    pub(crate) namespaces: Vec<NodeName>,
+}
+
 impl KubernetesSection {
-    /// Returns the namespace.
-    pub(super) fn validate(self, check: &mut Checker<'_>) -> Option<NodeName> {
-        const KEY: &str = "kubernetes.namespace";
-        let namespace = self.namespace?;
+    pub(super) fn validate(self, check: &mut Checker<'_>) -> Option<KubernetesSettings> {
+        let key = check.first_set("kubernetes.namespace", "kubernetes");
         if !cfg!(feature = "kubernetes") {
             return check.reject(
-                KEY,
+                key,
                 "this build of node does not support Kubernetes",
                 "use a build with `--features kubernetes`, or remove [kubernetes]",
             );
         }
-        if !check.is_set("agent.allow") {
-            check.warn(KEY, &format!("the agent offers only Services that agent.allow covers; list them, as in allow = [\"*.{namespace}.svc.cluster.local:*\"]"));
+        let mut namespaces = Vec::new();
+        for namespace in self.namespace?.into_iter().chain(self.namespaces?) {
+            if !namespaces.contains(&namespace) {
+                namespaces.push(namespace);
+            }
         }
-        Some(namespace)
+        if let Some(namespace) = namespaces.first().filter(|_| !check.is_set("agent.allow")) {
+            check.warn(key, &format!("the agent offers only Services that agent.allow covers; list them, as in allow = [\"*.{namespace}.svc.cluster.local:*\"]"));
+        }
+        let settings = KubernetesSettings { namespaces };
+        if settings == KubernetesSettings::default() {
+            return check.missing(
+                "kubernetes.namespace",
+                "write namespace = \"shop\", or remove [kubernetes]",
+            );
+        }
+        Some(settings)
     }
 }

@@ -11,6 +11,7 @@ use mesh_proto::wire::SERVICES_MAX;
 
 use super::agent::{AgentSection, ServiceSection, check_unique_names};
 use super::grant::{pattern_list, patterns};
+use super::kubernetes::KubernetesSettings;
 use super::sets;
 use super::volume::{VolumeConfig, volumes};
 use crate::api::workload::{FILES_MAX, SERVICE, is_file_path, is_variable_name, is_variable_value};
@@ -76,8 +77,7 @@ settings! {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct SessionsConfig {
     pub(crate) namespace: Option<NodeName>,
-    /// The value of `kubernetes.namespace`.
-    pub(crate) kubernetes: Option<NodeName>,
+    pub(crate) kubernetes: KubernetesSettings,
     /// Only services with a port or an alias.
     pub(crate) services: BTreeMap<ServiceName, ServiceNaming>,
     /// The values of `service.listen`.
@@ -99,7 +99,7 @@ impl SessionsConfig {
         agent: &AgentSection,
         services: &[ServiceSection],
         workloads: Vec<WorkloadSection>,
-        kubernetes: Option<NodeName>,
+        kubernetes: KubernetesSettings,
     ) -> Self {
         check_unique_names(
             check,
@@ -167,7 +167,10 @@ impl SessionsConfig {
 
     /// Returns all host names of a service.
     pub(crate) fn host_names(&self, service: &ServiceName) -> Vec<String> {
-        let namespace = self.namespace.as_ref().or(self.kubernetes.as_ref());
+        let namespace = self
+            .namespace
+            .as_ref()
+            .or(self.kubernetes.namespaces.first());
         let mut names = crate::api::workload::host_names(service, namespace);
         for alias in self
             .services
@@ -186,7 +189,10 @@ impl SessionsConfig {
     pub(crate) fn changed_keys(&self, new: &Self) -> Vec<String> {
         let keys = [
             ("agent.namespace", self.namespace != new.namespace),
-            ("kubernetes.namespace", self.kubernetes != new.kubernetes),
+            (
+                "kubernetes.namespace",
+                self.kubernetes.namespaces != new.kubernetes.namespaces,
+            ),
             (
                 "service",
                 self.services != new.services || self.listeners != new.listeners,
