@@ -20,6 +20,10 @@ data:
     proxies = ["proxies:7443"]
     allow = ["*.svc.cluster.local:80"]
 
+    # Receives renewed certificates, so that a new pod starts after the first one has expired.
+    [kubernetes]
+    secret = "agent-certs"
+
     [quic]
     buffer_bytes_max = "256MiB"         # below the pod's memory limit
 
@@ -31,6 +35,26 @@ data:
 
     [log]
     format = "json"
+---
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: agent
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: agent
+rules:
+  - { apiGroups: [""], resources: [secrets], resourceNames: [agent-certs], verbs: [get, patch] }
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  name: agent
+roleRef: { apiGroup: rbac.authorization.k8s.io, kind: Role, name: agent }
+subjects:
+  - { kind: ServiceAccount, name: agent }
 ---
 apiVersion: apps/v1
 kind: Deployment
@@ -48,7 +72,7 @@ spec:
     metadata:
       labels: { app.kubernetes.io/name: mesh, app.kubernetes.io/component: agent }
     spec:
-      automountServiceAccountToken: false
+      serviceAccountName: agent
       enableServiceLinks: false
       # Above agent.drain_deadline (30s).
       terminationGracePeriodSeconds: 45

@@ -20,11 +20,13 @@ mod enrol;
 pub mod explain;
 pub mod forward;
 mod identity;
+mod kube;
 pub mod log;
 mod login;
 pub mod manual;
 mod output;
 mod print;
+mod private_output;
 mod program;
 mod progress;
 mod reload;
@@ -121,6 +123,8 @@ enum Verb {
     Logout(login::LogoutArgs),
     /// Print lines for ~/.ssh/config, with which ssh reaches the hosts of agents.
     SshConfig(ssh_config::SshConfigArgs),
+    /// Kubernetes.
+    Kube(kube::KubeArgs),
     /// Forward local ports to targets of agents, with a user's identity.
     Forward(forward::ForwardArgs),
     /// Publish one local port under a host name of the proxies, until Ctrl-C.
@@ -171,6 +175,7 @@ pub fn run(cli: Cli) -> Result<(), CliError> {
         Some(Verb::Login(args)) => login::login(&args),
         Some(Verb::Logout(args)) => login::logout(&args),
         Some(Verb::SshConfig(args)) => ssh_config::run(&args),
+        Some(Verb::Kube(args)) => kube::run(&args),
         Some(Verb::Forward(args)) => forward::run(&args),
         Some(Verb::Share(args)) => share::run(&args),
         Some(Verb::Session(args)) => session::run(&args),

@@ -92,7 +92,6 @@ pub use schema::schema;
 pub use secret::TokenTable;
 pub(crate) use sections::acme::AcmeSettings;
 pub(crate) use sections::agent::NO_TARGETS_WARNING;
-pub(crate) use sections::agent_state::{RENEWED_FILE_PREFIX, StateFile};
 pub(crate) use sections::auth::AuthSpec;
 pub(crate) use sections::authorities::Authorities;
 pub(crate) use sections::backend::{AgentSelector, Backend, ProxyVersion};
@@ -106,6 +105,9 @@ pub(crate) use sections::rebalance::RebalanceSettings;
 pub use sections::renewal::RenewalSettings;
 pub(crate) use sections::renewal::{
     CredentialFiles, DEFAULT_SIGNER, Enrolled, ReplacedCertificates,
+};
+pub(crate) use sections::saved::{
+    MountedSecret, RENEWED_FILE_PREFIX, StateFile, renewed_file_name,
 };
 pub(crate) use sections::site::{Site, SiteScheme, TargetTlsName};
 pub(crate) use sections::tls::expired_text;

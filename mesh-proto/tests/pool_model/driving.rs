@@ -50,15 +50,13 @@ impl World {
         };
         let epoch = target.epoch;
         let mut rng = self.rng.clone();
-        let agent_state = &mut self.agents[agent];
-        assert!(agent_state.dialling.remove(&lease).is_some());
-        let verdict = agent_state
-            .pool
-            .connected(self.now, lease, reached, &mut rng);
+        let saved = &mut self.agents[agent];
+        assert!(saved.dialling.remove(&lease).is_some());
+        let verdict = saved.pool.connected(self.now, lease, reached, &mut rng);
         self.rng = rng;
         match verdict {
             Verdict::Keep => {
-                agent_state.connections.insert(
+                saved.connections.insert(
                     lease,
                     Connection {
                         proxy,
@@ -68,7 +66,7 @@ impl World {
                 );
                 self.after(self.setup.hello, Event::Hello { agent, lease });
             }
-            Verdict::Duplicate => agent_state.duplicates += 1,
+            Verdict::Duplicate => saved.duplicates += 1,
         }
         self.drive(agent);
     }

@@ -3,6 +3,7 @@
 
 mod client;
 mod objects;
+mod secret;
 mod server;
 mod services;
 mod variables;
@@ -18,6 +19,7 @@ use tokio::sync::OnceCell;
 use tokio::time::{Instant, timeout};
 
 use self::client::{Client, KubernetesError, TIMEOUT};
+pub(super) use self::secret::save as save_in_secret;
 pub(super) use self::services::DiscoveredService;
 pub(super) use self::variables::{Variable, Variables};
 pub(super) use self::watch::run;

@@ -1,5 +1,6 @@
 //! The renewal of an agent's own certificate.
 
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -7,9 +8,9 @@ use certs::{Credentials, Renewed};
 use mesh_proto::name::NodeName;
 
 use super::applicant::SignerClient;
-use super::{AgentContext, Dialer};
+use super::{AgentContext, Dialer, kubernetes};
 use crate::api::expiry::Lifetime;
-use crate::config::RenewalSettings;
+use crate::config::{CredentialFiles, RenewalSettings, ReplacedCertificates};
 use crate::io::changes::Watcher;
 use crate::link::renewal::{self, AttemptError, Renewer, RenewingNode};
 
@@ -74,6 +75,20 @@ impl RenewingNode for RenewingAgent {
             .config
             .edit(|config| config.base.common.credentials = credentials.clone());
         Ok(())
+    }
+
+    async fn save(
+        &self,
+        files: &CredentialFiles,
+        renewed: &Renewed,
+        replaced: &ReplacedCertificates,
+    ) -> io::Result<bool> {
+        if let CredentialFiles::State(file) = files
+            && let Some(secret) = &file.secret
+        {
+            return Box::pin(kubernetes::save_in_secret(&self.0, secret, file, renewed)).await;
+        }
+        renewal::save(files, renewed, replaced).await
     }
 
     fn set_outdated_files(&self, lifetime: Option<Lifetime>) {

@@ -4,7 +4,6 @@
 pub(super) mod acme;
 pub(super) mod admin;
 pub(super) mod agent;
-pub(super) mod agent_state;
 pub(super) mod auth;
 pub(super) mod authorities;
 pub(super) mod backend;
@@ -28,6 +27,7 @@ pub(super) mod proxy;
 pub(super) mod quic;
 pub(super) mod rebalance;
 pub(super) mod renewal;
+pub(super) mod saved;
 pub(super) mod sets;
 pub(super) mod site;
 mod site_table;
@@ -233,7 +233,7 @@ fn should_read(check: &mut Checker<'_>, owner: Role, role: Option<Role>) -> bool
         if role != owner && check.is_set(section.name) {
             let header = section.header();
             let what = format!("{header} is for role {owner}, and this node's role is {role}");
-            let remedy = if section.name == "agent" && check.is_set(agent_state::KEY) {
+            let remedy = if section.name == "agent" && check.is_set(saved::AGENT_KEY) {
                 "a proxy has the key proxy.state_dir in place of --state-dir; or correct the role"
             } else {
                 "remove the section, or correct the role"

@@ -21,7 +21,7 @@ use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::client::{AttemptError, post, renew, request_certificate};
-pub(crate) use self::files::{prepare_state, save};
+pub(crate) use self::files::{prepare_state, save, state_text};
 pub(crate) use self::task::{Renewer, RenewingNode};
 use crate::config::{RenewalSettings, ReplacedCertificates};
 

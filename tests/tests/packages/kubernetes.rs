@@ -1,14 +1,16 @@
 //! `deploy/kubernetes`: validates each object against the schema of its kind. `release::pods` runs the pods.
 
+mod install;
+
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail, ensure};
 use k8s_openapi::api::apps::v1::{Deployment, StatefulSet};
-use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Service, ServiceAccount};
+use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Secret, Service, ServiceAccount};
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
-use k8s_openapi::api::rbac::v1::{Role, RoleBinding};
+use k8s_openapi::api::rbac::v1::{ClusterRole, ClusterRoleBinding, Role, RoleBinding};
 use mesh_tests::pki::Pki;
 use mesh_tests::{Result, binary};
 use serde::Serialize;
@@ -104,25 +106,33 @@ fn example_for_developers_is_valid() -> Result {
     binary::must(dir.path(), &["config", "check", "--config", "agent.toml"]).map(drop)
 }
 
+fn check_schema(object: &Value) -> Result {
+    match object["kind"].as_str().context("no kind")? {
+        "Namespace" => has_only_known_keys::<Namespace>(object)?,
+        "ConfigMap" => has_only_known_keys::<ConfigMap>(object)?,
+        "StatefulSet" => has_only_known_keys::<StatefulSet>(object)?,
+        "Deployment" => has_only_known_keys::<Deployment>(object)?,
+        "Service" => has_only_known_keys::<Service>(object)?,
+        "NetworkPolicy" => has_only_known_keys::<NetworkPolicy>(object)?,
+        "PodDisruptionBudget" => has_only_known_keys::<PodDisruptionBudget>(object)?,
+        "ServiceAccount" => has_only_known_keys::<ServiceAccount>(object)?,
+        "Role" => has_only_known_keys::<Role>(object)?,
+        "RoleBinding" => has_only_known_keys::<RoleBinding>(object)?,
+        "Secret" => has_only_known_keys::<Secret>(object)?,
+        "ClusterRole" => has_only_known_keys::<ClusterRole>(object)?,
+        "ClusterRoleBinding" => has_only_known_keys::<ClusterRoleBinding>(object)?,
+        // These kinds belong to other projects.
+        "Kustomization" | "ServiceMonitor" => {}
+        other => bail!("unsupported kind {other}"),
+    }
+    Ok(())
+}
+
 /// Checks that all objects are valid, and that their selectors and references match other objects.
 fn check_manifests(dir: &Path) -> Result {
     let manifests = Manifests::read_in(dir)?;
     for object in &manifests.0 {
-        match object["kind"].as_str().context("no kind")? {
-            "Namespace" => has_only_known_keys::<Namespace>(object)?,
-            "ConfigMap" => has_only_known_keys::<ConfigMap>(object)?,
-            "StatefulSet" => has_only_known_keys::<StatefulSet>(object)?,
-            "Deployment" => has_only_known_keys::<Deployment>(object)?,
-            "Service" => has_only_known_keys::<Service>(object)?,
-            "NetworkPolicy" => has_only_known_keys::<NetworkPolicy>(object)?,
-            "PodDisruptionBudget" => has_only_known_keys::<PodDisruptionBudget>(object)?,
-            "ServiceAccount" => has_only_known_keys::<ServiceAccount>(object)?,
-            "Role" => has_only_known_keys::<Role>(object)?,
-            "RoleBinding" => has_only_known_keys::<RoleBinding>(object)?,
-            // These kinds belong to other projects.
-            "Kustomization" | "ServiceMonitor" => {}
-            other => bail!("unsupported kind {other}"),
-        }
+        check_schema(object)?;
     }
     // kustomization.yaml lists every file, the optional ones in comments.
     let kustomization = fs::read_to_string(dir.join("kustomization.yaml"))?;

@@ -114,3 +114,38 @@ async fn renewals_of_read_only_files_go_to_the_state_directory() -> Result {
     agent.wait_for_log("changed: tls.cert")?;
     cluster.run(&format!("config check {AGENT}"), 0, "--join: expires in")
 }
+
+#[tokio::test]
+async fn a_proxy_saves_in_its_state_directory_and_a_pod_finds_the_renewal_in_its_secret() -> Result
+{
+    let cluster = Cluster::new()?;
+    let (mut proxy, _signer) = (
+        cluster.proxy_with("proxy.state_dir = 'state'")?,
+        cluster.signer()?,
+    );
+    let directory = fs::File::open(&cluster.dir)?;
+    directory.lock()?;
+    cluster.bundle(Kind::Proxy, "p1", 12)?;
+    cluster.bundle(Kind::Agent, "a1", 12)?;
+    let end = now() + 12;
+    let _agent = cluster.start("--join a1.join --state-dir secret", RENEWED)?;
+    proxy.wait_for_log(RENEWED)?;
+    until("the files have expired", || now() > end).await?;
+    cluster.run("config check --join p1.join", 2, "expired")?;
+    cluster.run("config check --join p1.join --config p1.toml", 0, "p1")?;
+
+    // The kubelet mounts all keys of a Secret in one directory.
+    fs::copy(cluster.path("a1.join"), cluster.path("secret/a1.join"))?;
+    cluster.run("config check --join secret/a1.join", 2, "expired")?;
+    cluster.run(
+        "config check --join secret/a1.join --set kubernetes.secret=a1",
+        0,
+        "a1",
+    )?;
+    cluster.bundle_as("image.join", "enrol web")?;
+    cluster.run(
+        "config check --join image.join --set kubernetes.secret=a1",
+        2,
+        "share one enrolled identity",
+    )
+}

@@ -1,9 +1,5 @@
 //! `mesh certs bundle`: everything that a node needs to join, or a user to log in, in one file.
 
-use std::fs::{File, Permissions};
-use std::io::{self, IsTerminal as _};
-use std::os::fd::AsFd as _;
-use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use certs::{Access, Issued, Kind, NewFile, format_utc, write_new};
@@ -11,6 +7,7 @@ use clap::{Args, ValueEnum};
 
 use super::{LeafArgs, failed, node_name};
 use crate::cli::print::remark;
+use crate::cli::private_output::keep_private;
 use crate::cli::{CliError, identity, program};
 use crate::config::join::JoinFile;
 
@@ -66,7 +63,10 @@ pub(super) fn run(args: BundleArgs) -> Result<String, CliError> {
         (_, proxies) => identity::proxies(proxies)?,
     };
     if args.output.is_none() {
-        keep_private(&args.name)?;
+        keep_private(
+            &format!("add > {name}.join, or --output {name}.join"),
+            &format!("choose a file that you own, or --output {name}.join"),
+        )?;
     }
     let (authority, issued) = match kind {
         Some(kind) => args.leaf.issue(kind, name, &args.dir),
@@ -150,28 +150,4 @@ fn next_for_enrolment(issued: &Issued, file: &str) -> String {
         serial = certificates.first().map_or("", |leaf| &leaf.serial),
         program = program::name(),
     )
-}
-
-/// Refuses to write a private key to a terminal. If standard output is a file, restricts it to its
-/// owner before the first write.
-fn keep_private(name: &str) -> Result<(), CliError> {
-    let stdout = io::stdout();
-    if stdout.is_terminal() {
-        return Err(CliError::Usage(format!(
-            "the output contains a private key, which would be shown on this terminal: add > {name}.join, or \
-             --output {name}.join"
-        )));
-    }
-    let file = File::from(stdout.as_fd().try_clone_to_owned().map_err(failed)?);
-    let metadata = file.metadata().map_err(failed)?;
-    if metadata.is_file() && metadata.permissions().mode() & 0o077 != 0 {
-        file.set_permissions(Permissions::from_mode(0o600))
-            .map_err(|error| {
-                CliError::Failed(format!(
-                    "other users can read the output file, which would contain a private key, and this cannot be changed \
-                     ({error}): choose a file that you own, or --output {name}.join"
-                ))
-            })?;
-    }
-    Ok(())
 }

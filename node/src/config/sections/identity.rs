@@ -1,11 +1,16 @@
-//! Chooses the node's credentials: those of `join` or `[tls]`, or the ones that an agent has saved.
+//! Chooses the node's credentials: those of `join` or `[tls]`, or the ones that it has saved.
+
+use std::path::Path;
 
 use certs::Kind;
 
 use super::agent::AgentSection;
+use super::kubernetes::KubernetesSection;
+use super::proxy::ProxySection;
 use super::renewal::{CredentialFiles, RenewalSettings};
+use super::saved::{MountedSecret, SavePlace};
 use super::tls::{self, LoadedCredentials};
-use super::{RootSection, agent_state, join};
+use super::{RootSection, join, saved};
 use crate::config::checker::Checker;
 use crate::config::role::Role;
 
@@ -14,16 +19,15 @@ pub(super) fn load(
     check: &mut Checker<'_>,
     renewal: &mut RenewalSettings,
 ) -> (Option<Role>, Option<LoadedCredentials>) {
-    if check.is_set(agent_state::KEY) {
+    if check.is_set(saved::AGENT_KEY) {
         renewal.state_dir = AgentSection::state_dir().read(check, "agent").flatten();
     }
     let configured = RootSection::join().read(check, "").flatten();
-    let has_file = configured.as_ref().map_or_else(
-        || check.is_set("tls.cert"),
-        |path| !agent_state::is_absent(path),
-    );
+    let has_file = configured
+        .as_ref()
+        .map_or_else(|| check.is_set("tls.cert"), |path| !saved::is_absent(path));
     let state_dir = renewal.state_dir.as_deref().filter(|_| !has_file);
-    let enrolled = state_dir.and_then(|directory| agent_state::enrolled_file(check, directory));
+    let enrolled = state_dir.and_then(|directory| saved::enrolled_file(check, directory));
     let is_saved = enrolled.is_some();
     if let Some(absent) = configured.as_ref().filter(|_| is_saved) {
         check.watch(absent);
@@ -47,7 +51,6 @@ fn apply_state(
     mut loaded: LoadedCredentials,
     renewal: &mut RenewalSettings,
 ) -> Option<LoadedCredentials> {
-    let state_dir = renewal.state_dir.as_deref();
     let is_enrolment = loaded.credentials.enrolment().is_some();
     if is_enrolment && check.is_set("name") {
         return check.reject(
@@ -56,12 +59,48 @@ fn apply_state(
             "remove the key",
         );
     }
-    if let Some(directory) = state_dir.filter(|_| loaded.credentials.identity().kind == Kind::Agent)
-    {
-        (loaded, renewal.fallback) = agent_state::prefer_saved(check, loaded, directory)?;
+    if let Some(place) = save_place(check, &loaded, renewal.state_dir.as_deref()) {
+        (loaded, renewal.fallback) = saved::prefer_saved(check, loaded, place)?;
     }
     // An identity must never replace the enrolment file, which other machines may share.
     let is_writable = !is_enrolment || matches!(loaded.files, CredentialFiles::State(_));
     renewal.files = Some(loaded.files.clone()).filter(|_| is_writable);
     Some(loaded)
+}
+
+fn save_place(
+    check: &mut Checker<'_>,
+    loaded: &LoadedCredentials,
+    agent_state: Option<&Path>,
+) -> Option<SavePlace> {
+    const PROXY_KEY: &str = "proxy.state_dir";
+    const SECRET_KEY: &str = "kubernetes.secret";
+    let (key, directory, secret) = if loaded.credentials.identity().kind == Kind::Proxy {
+        let directory = check
+            .is_set(PROXY_KEY)
+            .then(|| ProxySection::state_dir().read(check, "proxy"));
+        (PROXY_KEY, directory.flatten().flatten()?, None)
+    } else if check.is_set(SECRET_KEY) {
+        let credentials = &loaded.credentials;
+        if credentials.enrolment().is_some() || credentials.terms().enrolled_by.is_some() {
+            let what =
+                "is set, but all pods with this Secret would then share one enrolled identity";
+            return check.reject(SECRET_KEY, what, "remove the key");
+        }
+        let cert = loaded.files.cert();
+        let secret = MountedSecret {
+            name: KubernetesSection::secret()
+                .read(check, "kubernetes")
+                .flatten()?,
+            configured: cert.file_name()?.to_string_lossy().into_owned(),
+        };
+        (SECRET_KEY, cert.with_file_name(""), Some(secret))
+    } else {
+        (saved::AGENT_KEY, agent_state?.to_owned(), None)
+    };
+    Some(SavePlace {
+        key,
+        directory,
+        secret,
+    })
 }

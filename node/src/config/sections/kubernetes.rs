@@ -4,7 +4,9 @@ use mesh_proto::name::NodeName;
 
 use crate::config::checker::Checker;
 use crate::config::declare::section;
-use crate::config::values::name;
+use crate::config::errors::quoted;
+use crate::config::setting::Setting;
+use crate::config::values::{name, string};
 
 /// The most namespaces of an agent. Each has watches of its own.
 const NAMESPACES_MAX: usize = 64;
@@ -22,6 +24,10 @@ section! {
             .or(Vec::new())
             .example(r#"["shop", "data"]"#)
             .live(),
+        /// The Secret of the agent's namespace that has its certificate; the agent saves renewed ones there.
+        ///
+        /// The pod must mount all its keys in one directory. The agent needs the rights `get` and `patch` for it.
+        secret: Option<String> => secret_name().optional().example(r#""agent-certs""#).live(),
     }
 }
 
@@ -30,6 +36,8 @@ section! {
 pub(crate) struct KubernetesSettings {
     /// The namespaces that it reads, without duplicates. The first is the default.
     pub(crate) namespaces: Vec<NodeName>,
+    /// The Secret with the agent's identity.
+    pub(crate) secret: Option<String>,
 }
 
 impl KubernetesSection {
@@ -51,7 +59,10 @@ impl KubernetesSection {
         if let Some(namespace) = namespaces.first().filter(|_| !check.is_set("agent.allow")) {
             check.warn(key, &format!("the agent offers only Services that agent.allow covers; list them, as in allow = [\"*.{namespace}.svc.cluster.local:*\"]"));
         }
-        let settings = KubernetesSettings { namespaces };
+        let settings = KubernetesSettings {
+            namespaces,
+            secret: self.secret?,
+        };
         if settings == KubernetesSettings::default() {
             return check.missing(
                 "kubernetes.namespace",
@@ -60,4 +71,21 @@ impl KubernetesSection {
         }
         Some(settings)
     }
+}
+
+fn secret_name() -> Setting<String> {
+    string("name of a Secret", |check, key, text| {
+        if text
+            .split('.')
+            .all(|label| label.parse::<NodeName>().is_ok())
+        {
+            return Some(text.to_owned());
+        }
+        let what = format!("{} is not the name of a Secret", quoted(text));
+        check.reject(
+            key,
+            what,
+            "write it without a namespace, as in \"agent-certs\"",
+        )
+    })
 }

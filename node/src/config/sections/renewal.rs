@@ -8,7 +8,7 @@ use aws_lc_rs::digest::{SHA256, digest};
 use certs::{Authority, Credentials, Renewed};
 use mesh_proto::name::NodeName;
 
-use super::agent_state::StateFile;
+use super::saved::StateFile;
 use super::tls::TlsSection;
 use crate::config::reload::Reloaded;
 use crate::config::setting::Setting;

@@ -197,6 +197,10 @@ impl SessionsConfig {
                 "service",
                 self.services != new.services || self.listeners != new.listeners,
             ),
+            (
+                "kubernetes.secret",
+                self.kubernetes.secret != new.kubernetes.secret,
+            ),
             ("workload", self.workloads != new.workloads),
         ];
         keys.into_iter()

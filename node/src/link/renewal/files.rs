@@ -94,6 +94,15 @@ fn join_text(proxies: Vec<String>, ca: String, renewed: &Renewed) -> io::Result<
     file.to_text(&comment).map_err(io::Error::other)
 }
 
+/// Returns the content of a state file.
+pub(crate) fn state_text(file: &StateFile, renewed: &Renewed) -> io::Result<String> {
+    join_text(
+        file.proxies.clone(),
+        renewed.credentials.authorities_pem(),
+        renewed,
+    )
+}
+
 /// Creates the directory of a state file, and a private, temporary file in it.
 pub(crate) fn prepare_state(file: &StateFile) -> io::Result<tempfile::NamedTempFile> {
     let directory = file.path.with_file_name(".");
@@ -106,11 +115,7 @@ pub(crate) fn prepare_state(file: &StateFile) -> io::Result<tempfile::NamedTempF
 
 /// Creates or replaces the file atomically. Then removes the renewals of certificates that are no longer configured.
 fn write_state(file: &StateFile, renewed: &Renewed) -> io::Result<()> {
-    let text = join_text(
-        file.proxies.clone(),
-        renewed.credentials.authorities_pem(),
-        renewed,
-    )?;
+    let text = state_text(file, renewed)?;
     let mut new = prepare_state(file)?;
     new.write_all(text.as_bytes())?;
     new.as_file().sync_all()?;

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use super::client::AttemptError;
 use super::{RenewalHistory, save, schedule};
 use crate::api::expiry::{self, Lifetime};
-use crate::config::{CredentialFiles, RenewalSettings, expired_text};
+use crate::config::{CredentialFiles, RenewalSettings, ReplacedCertificates, expired_text};
 use crate::io::changes::Watcher;
 use crate::io::clock::{CLOCK_INTERVAL, WallClock};
 use crate::io::throttle::Throttle;
@@ -46,6 +46,16 @@ pub(crate) trait RenewingNode: Send + Sync {
 
     /// Uses these credentials from now on.
     fn install(&self, credentials: Arc<Credentials>) -> Result<(), String>;
+
+    /// Stores a renewed certificate, as [`save`] does.
+    fn save(
+        &self,
+        files: &CredentialFiles,
+        renewed: &Renewed,
+        replaced: &ReplacedCertificates,
+    ) -> impl Future<Output = io::Result<bool>> + Send {
+        save(files, renewed, replaced)
+    }
 
     /// Receives the validity of the certificate in the files when they lack the renewed one, and `None` when that ends.
     fn set_outdated_files(&self, _lifetime: Option<Lifetime>) {}
@@ -186,7 +196,7 @@ impl<N: RenewingNode> Renewer<N> {
         {
             tracing::warn!(
                 target: LOG_TARGET,
-                "cannot save the renewed certificate to {}, it is kept in memory until the next restart: {error}; move the file to a directory that the node may write (with systemd, /var/lib/mesh/NAME), or give an agent a --state-dir",
+                "cannot save the renewed certificate to {}, it is kept in memory until the next restart: {error}; move the file to a directory that the node may write (with systemd, /var/lib/mesh/NAME), or set a state directory, or kubernetes.secret",
                 files.cert().display()
             );
             state.unsaved = Some((renewed, Instant::now()));
@@ -224,7 +234,7 @@ impl<N: RenewingNode> Renewer<N> {
         }
     }
 
-    /// Writes `files`, or else the state directory. Returns the written file.
+    /// Writes `files`, or else the file for saved identities. Returns the written file.
     async fn save(
         &self,
         files: &CredentialFiles,
@@ -232,15 +242,13 @@ impl<N: RenewingNode> Renewer<N> {
     ) -> io::Result<Option<PathBuf>> {
         let (replaced, fallback) = (self.history.lock().clone(), self.node.settings().fallback);
         let write = async |files: &CredentialFiles| {
-            let is_written = save(files, renewed, &replaced).await?;
+            let is_written = self.node.save(files, renewed, &replaced).await?;
             io::Result::Ok(is_written.then(|| files.cert().to_owned()))
         };
         match (write(files).await, fallback) {
-            (Err(first), Some(file)) => {
-                write(&CredentialFiles::State(file)).await.map_err(|error| {
-                    io::Error::other(format!("{first}, and in the state directory: {error}"))
-                })
-            }
+            (Err(first), Some(file)) => write(&CredentialFiles::State(file))
+                .await
+                .map_err(|error| io::Error::other(format!("{first}, and then {error}"))),
             (result, _) => result,
         }
     }

@@ -1,4 +1,5 @@
-//! `agent.state_dir`: the identities that an agent has saved. Each is a join file of version 1.
+//! The identities that a node has saved: in its state directory, or in the Kubernetes Secret that has its configured
+//! files. Each is a join file of version 1.
 //!
 //! | file | contents | used |
 //! |---|---|---|
@@ -16,7 +17,7 @@ use super::tls::{CredentialsProblem, LoadedCredentials, check_time};
 use crate::config::checker::Checker;
 use crate::config::join::JoinFile;
 
-pub(super) const KEY: &str = "agent.state_dir";
+pub(super) const AGENT_KEY: &str = "agent.state_dir";
 
 const ENROLLED_FILE_PREFIX: &str = "enrolled-";
 
@@ -28,7 +29,7 @@ const EXPIRED: &str = "it has expired";
 /// The bytes of a SHA-256 digest that a file name has.
 const DIGEST_BYTES: usize = 16;
 
-/// A file of the state directory, which need not exist yet.
+/// A file for a saved identity, which need not exist yet.
 #[derive(Debug, Clone)]
 pub(crate) struct StateFile {
     pub(crate) path: PathBuf,
@@ -36,6 +37,33 @@ pub(crate) struct StateFile {
     pub(crate) proxies: Vec<String>,
     /// If the file has an identity that has only expired: the end of its validity or grace, in Unix seconds.
     pub(crate) expired_at: Option<i64>,
+    /// Set if the directory is a mounted Secret, which only the API can write.
+    pub(crate) secret: Option<MountedSecret>,
+}
+
+/// The Kubernetes Secret with an agent's configured certificate.
+#[derive(Debug, Clone)]
+pub(crate) struct MountedSecret {
+    pub(crate) name: String,
+    /// The key of that certificate.
+    pub(crate) configured: String,
+}
+
+/// Where a node saves identities.
+pub(super) struct SavePlace {
+    /// The key of the config that names it.
+    pub(super) key: &'static str,
+    pub(super) directory: PathBuf,
+    pub(super) secret: Option<MountedSecret>,
+}
+
+/// Returns the name of the file for the renewals of this configured certificate, in DER.
+pub(crate) fn renewed_file_name(configured: &[u8]) -> String {
+    let digest = digest(&SHA256, configured);
+    format!(
+        "{RENEWED_FILE_PREFIX}{}.join",
+        HEXLOWER.encode(&digest.as_ref()[..DIGEST_BYTES])
+    )
 }
 
 /// Returns the file of an enrolled identity, if there is one. Reports an error if there are several.
@@ -53,7 +81,11 @@ pub(super) fn enrolled_file(check: &mut Checker<'_>, directory: &Path) -> Option
             first.display(),
             second.path().display()
         );
-        check.error(KEY, what, "name one with --join, or remove the others");
+        check.error(
+            AGENT_KEY,
+            what,
+            "name one with --join, or remove the others",
+        );
     }
     Some(first)
 }
@@ -63,27 +95,29 @@ pub(super) fn is_absent(path: &Path) -> bool {
     path.try_exists().is_ok_and(|exists| !exists)
 }
 
-/// Replaces the configured credentials of an agent by those that it has saved for them, if there are any. Also returns
+/// Replaces the configured credentials of a node by those that it has saved for them, if there are any. Also returns
 /// the file for renewals if the configured ones cannot be written.
 pub(super) fn prefer_saved(
     check: &mut Checker<'_>,
     configured: LoadedCredentials,
-    directory: &Path,
+    place: SavePlace,
 ) -> Option<(LoadedCredentials, Option<StateFile>)> {
+    let SavePlace {
+        key,
+        directory,
+        secret,
+    } = place;
     let enrolment = configured.credentials.enrolment();
     let name = if let Some(Enrolment { prefix, .. }) = &enrolment {
         format!("{ENROLLED_FILE_PREFIX}{}.join", prefix.name)
     } else {
-        let digest = digest(&SHA256, configured.credentials.chain().first()?);
-        format!(
-            "{RENEWED_FILE_PREFIX}{}.join",
-            HEXLOWER.encode(&digest.as_ref()[..DIGEST_BYTES])
-        )
+        renewed_file_name(configured.credentials.chain().first()?)
     };
     let mut file = StateFile {
         path: directory.join(name),
         proxies: configured.proxies.clone(),
         expired_at: None,
+        secret,
     };
     let path = file.path.display();
     let saved = match read(&file.path) {
@@ -91,11 +125,11 @@ pub(super) fn prefer_saved(
         // An enrolment would overwrite what may be the only copy of the identity.
         Err(why) if enrolment.is_some() => {
             let remedy = "repair it, or remove it to enrol under a new name";
-            return check.reject(KEY, format!("{path} cannot be used ({why})"), remedy);
+            return check.reject(key, format!("{path} cannot be used ({why})"), remedy);
         }
         Err(why) => {
             check.warn(
-                KEY,
+                key,
                 &format!("{path} cannot be used ({why}): using the configured certificate"),
             );
             None
@@ -112,7 +146,7 @@ pub(super) fn prefer_saved(
             file.expired_at = (why == EXPIRED).then(|| saved.renewable_until());
             let name = &saved.identity().name;
             check.warn(
-                KEY,
+                key,
                 &format!("the saved certificate of {name} in {path} is not used, because {why}"),
             );
         }
@@ -123,7 +157,7 @@ pub(super) fn prefer_saved(
         Ok(saved) => saved,
         Err(error) => {
             let problem = CredentialsProblem::of(&error, &file.path, &file.path);
-            return check.reject(KEY, problem.what, problem.remedy);
+            return check.reject(key, problem.what, problem.remedy);
         }
     };
     if saved.is_none() && enrolment.is_none() {

@@ -1,0 +1,148 @@
+//! The output of `mesh kube install`.
+
+use std::fs;
+
+use anyhow::Context as _;
+use mesh_tests::{Result, binary};
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+use super::{Manifests, check_schema};
+
+fn files() -> Result<TempDir> {
+    let dir = tempfile::tempdir()?;
+    for line in [
+        "certs init --cluster example.com",
+        "certs bundle agent prod --proxy proxies.mesh --output agent.join",
+        "certs bundle enrol web --proxy proxies.mesh --output enrol.join",
+        "certs bundle user alice --proxy proxies.mesh --output user.join",
+    ] {
+        binary::must(dir.path(), &Vec::from_iter(line.split(' ')))?;
+    }
+    Ok(dir)
+}
+
+fn run(dir: &TempDir, options: &str) -> Result<(Option<i32>, String, String)> {
+    let line = format!("kube install --image mesh:1#\" --join {options}");
+    let output = binary::run(dir.path(), &Vec::from_iter(line.split(' ')))?;
+    Ok((
+        output.status.code(),
+        String::from_utf8(output.stdout)?,
+        String::from_utf8(output.stderr)?,
+    ))
+}
+
+/// Checks the objects and the config. Returns the objects and the notes.
+fn install(dir: &TempDir, options: &str) -> Result<(Manifests, String)> {
+    let (code, text, notes) = run(dir, options)?;
+    assert_eq!(code, Some(0), "{notes}");
+    let manifests = Manifests(serde_saphyr::from_multiple(&text)?);
+    manifests.0.iter().try_for_each(check_schema)?;
+    let secret: k8s_openapi::api::core::v1::Secret = manifests.get("Secret", "mesh-agent")?;
+    fs::write(
+        dir.path().join("mounted-agent.join"),
+        &secret.data.context("no data")?["agent.join"].0,
+    )?;
+    let map: Value = manifests.get("ConfigMap", "mesh-agent")?;
+    let config = map["data"]["agent.toml"].as_str().context("no config")?;
+    fs::write(
+        dir.path().join("agent.toml"),
+        config.replace("/etc/mesh/certs/", "mounted-"),
+    )?;
+    binary::must(dir.path(), &["config", "check", "--config", "agent.toml"])?;
+    Ok((manifests, notes))
+}
+
+fn rules(manifests: &Manifests) -> Vec<&Value> {
+    manifests
+        .0
+        .iter()
+        .filter_map(|object| object["rules"].as_array())
+        .flatten()
+        .collect()
+}
+
+#[test]
+fn each_option_adds_only_its_rights() -> Result {
+    let dir = files()?;
+    let own = json!({ "apiGroups": [""], "resources": ["secrets"], "resourceNames": ["mesh-agent"], "verbs": ["get", "patch"] });
+    let (plain, _) = install(&dir, "agent.join --namespace 123")?;
+    assert_eq!(rules(&plain), [&own]);
+    let deployment: Value = plain.get("Deployment", "mesh-agent")?;
+    assert_eq!(
+        deployment["spec"]["template"]["spec"]["containers"][0]["image"],
+        "mesh:1#\""
+    );
+
+    let (access, notes) = install(&dir, "agent.join --access")?;
+    let names = |manifests| {
+        Value::from_iter(
+            rules(manifests)[1..]
+                .iter()
+                .map(|rule| rule["resourceNames"].clone()),
+        )
+    };
+    assert_eq!(names(&access), json!([null, ["mesh:devs"]]));
+    assert!(notes.contains("ANY user"), "{notes}");
+    let (listed, notes) = install(
+        &dir,
+        "agent.join --access ops --who user:alice --who user:bob",
+    )?;
+    assert_eq!(
+        names(&listed),
+        json!([["mesh:alice", "mesh:bob"], ["mesh:ops"]])
+    );
+    assert!(!notes.contains("ANY user"), "{notes}");
+
+    for (options, secrets) in [("", 0), (" --secrets-for user:alice", 2)] {
+        let (develop, _) = install(
+            &dir,
+            &format!("agent.join --develop shop --develop data{options}"),
+        )?;
+        let rules = &rules(&develop)[1..];
+        let mut verbs = rules
+            .iter()
+            .filter_map(|rule| rule["verbs"].as_array())
+            .flatten();
+        assert!(verbs.all(|verb| ["get", "list", "watch"].iter().any(|read| verb == read)));
+        let of_secrets = rules
+            .iter()
+            .filter(|rule| rule["resources"] == json!(["secrets"]));
+        assert_eq!(
+            Vec::from_iter(of_secrets.map(|rule| &rule["verbs"])),
+            vec![&json!(["get"]); secrets]
+        );
+        assert_eq!(develop.of("ClusterRole").count(), 0);
+    }
+
+    let (enrolling, _) = install(
+        &dir,
+        "enrol.join --replicas 3 --allow *.svc.cluster.local:80",
+    )?;
+    assert_eq!(rules(&enrolling).len(), 0);
+    Ok(())
+}
+
+#[test]
+fn unsafe_combinations_print_nothing() -> Result {
+    let dir = files()?;
+    for (options, remedy) in [
+        (
+            "agent.join --develop mesh-agent",
+            "choose another --namespace",
+        ),
+        ("agent.join --namespace default", "for the agent alone"),
+        ("agent.join --replicas 2", "mesh certs bundle enrol"),
+        ("enrol.join --access", "mesh certs bundle agent"),
+        ("user.join", "mesh certs bundle agent"),
+        ("agent.join --access system:masters", "--access"),
+        ("agent.join --who agent:*", "write user:NAME"),
+    ] {
+        let (code, text, error) = run(&dir, options)?;
+        assert!(
+            code == Some(2) && text.is_empty() && error.contains(remedy),
+            "{options}: {error}"
+        );
+    }
+    Ok(())
+}
