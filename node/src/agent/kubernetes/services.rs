@@ -1,7 +1,7 @@
 //! Turns the Services of a namespace into services of the agent.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use mesh_proto::allow::AllowList;
 use mesh_proto::name::{NodeName, ServiceName};
@@ -17,6 +17,13 @@ use crate::config::{AgentConfig, ServiceConfig, SessionsConfig};
 pub(in crate::agent) struct DiscoveredService {
     pub(in crate::agent) config: ServiceConfig,
     pub(super) in_sessions: WorkloadService,
+    pub(super) namespace: NodeName,
+    /// The name of the Service.
+    pub(super) service: String,
+    /// Empty if the port has no name.
+    pub(super) port_name: String,
+    /// `None` for a headless Service and an external name.
+    pub(super) cluster_ip: Option<IpAddr>,
 }
 
 /// Returns the services to offer, and the reason for each port that is left out. Names of the config take precedence.
@@ -97,6 +104,10 @@ pub(super) fn select(
                     services.push(DiscoveredService {
                         config,
                         in_sessions,
+                        namespace: namespace.clone(),
+                        service: host.clone(),
+                        port_name: port.name.clone(),
+                        cluster_ip: spec.cluster_ip.parse().ok(),
                     });
                 }
                 Err(why) => drop(skipped.insert(format!("{host}:{number}"), why)),
