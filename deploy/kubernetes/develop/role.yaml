@@ -10,6 +10,8 @@ metadata:
   name: web-agent
 rules:
   - { apiGroups: [""], resources: [services], verbs: [list, watch] }
+  # For the pods and the named ports of headless Services.
+  - { apiGroups: [discovery.k8s.io], resources: [endpointslices], verbs: [list, watch] }
   - { apiGroups: [apps], resources: [deployments], verbs: [get] }
   # Name those that the Deployment's variables refer to. An empty list of names would permit all.
   - { apiGroups: [""], resources: [configmaps], resourceNames: [web], verbs: [get] }

@@ -2,9 +2,13 @@
 //! the config that enables this.
 
 mod client;
+mod container_ports;
+mod discovery;
+mod hosts;
 mod objects;
 mod secret;
 mod server;
+mod service_objects;
 mod services;
 mod variables;
 mod watch;
@@ -19,10 +23,10 @@ use tokio::sync::OnceCell;
 use tokio::time::{Instant, timeout};
 
 use self::client::{Client, KubernetesError, TIMEOUT};
+pub(super) use self::discovery::run;
 pub(super) use self::secret::save as save_in_secret;
 pub(super) use self::services::DiscoveredService;
 pub(super) use self::variables::{Variable, Variables};
-pub(super) use self::watch::run;
 use super::AgentContext;
 use crate::api::workload::WorkloadService;
 use crate::io::live::Live;
@@ -33,8 +37,10 @@ const VARIABLES_AGE_MAX: Duration = Duration::from_secs(5);
 /// What an agent has read from the API.
 pub(super) struct KubernetesState {
     pub(super) services: Live<Vec<DiscoveredService>>,
-    /// `None` during the first attempt to list the Services. It stays `Ok` after the first success.
-    listed: Live<Option<Result<(), String>>>,
+    /// The namespaces whose first attempt to list the Services has ended. An entry stays `Ok` after the first success.
+    listed: Live<BTreeMap<NodeName, Result<(), String>>>,
+    /// The time before which the API server wants no request.
+    paused_until: Mutex<Option<Instant>>,
     variables: Mutex<VariableCache>,
 }
 
@@ -52,6 +58,8 @@ struct SharedRead {
 /// The part of a workload that comes from the API.
 #[derive(Default)]
 pub(super) struct DiscoveredWorkload {
+    /// The namespace of the workload's short names.
+    pub(super) namespace: Option<NodeName>,
     pub(super) services: Vec<WorkloadService>,
     pub(super) variables: Variables,
 }
@@ -65,14 +73,11 @@ pub(super) async fn workload(
         return Ok(DiscoveredWorkload::default());
     };
     let (state, client) = (&agent.kubernetes, Client { agent, namespace });
-    state.wait_until_listed().await?;
+    let services = state.session_services(namespace).await?;
     let variables = Box::pin(state.variables(client, name)).await?;
-    let services = state.services.now();
     Ok(DiscoveredWorkload {
-        services: services
-            .iter()
-            .map(|service| service.in_sessions.clone())
-            .collect(),
+        namespace: Some(namespace.clone()),
+        services,
         variables,
     })
 }
@@ -94,19 +99,25 @@ impl KubernetesState {
     pub(super) fn new() -> Self {
         Self {
             services: Live::new(Vec::new()),
-            listed: Live::new(None),
+            listed: Live::new(BTreeMap::new()),
+            paused_until: Mutex::default(),
             variables: Mutex::default(),
         }
     }
 
-    async fn wait_until_listed(&self) -> Result<(), String> {
+    /// Returns the services of all namespaces for a workload in `namespace`, once that one has been listed.
+    async fn session_services(&self, namespace: &NodeName) -> Result<Vec<WorkloadService>, String> {
         let mut changes = self.listed.changes();
+        let deadline = Instant::now() + TIMEOUT * 2;
         loop {
-            if let Some(result) = &*self.listed.now() {
-                return result.clone();
+            if let Some(result) = self.listed.now().get(namespace) {
+                result.clone()?;
+                return Ok(services::seen_from(&self.services.now(), namespace));
             }
-            let changed = timeout(TIMEOUT * 2, changes.changed()).await;
-            changed.map_err(|_| "a reload has changed [kubernetes]: try again")?;
+            let changed = tokio::time::timeout_at(deadline, changes.changed()).await;
+            changed.map_err(|_| {
+                format!("the Services of {namespace} are not listed yet: try again")
+            })?;
         }
     }
 

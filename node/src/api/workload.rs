@@ -106,6 +106,10 @@ pub(crate) struct WorkloadService {
     /// Set for a host with several ports: services with the same value share an address.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) same_host_as: Option<ServiceName>,
+    /// Whether the host may have other ports too. A session with a name server then resolves `names` as the host of
+    /// `address`, and gives the service no address of its own.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) prefers_dns: bool,
 }
 
 /// The query of a reverse connection, with the fields of an [`InterceptRule`](mesh_proto::intercept::InterceptRule).
@@ -149,8 +153,8 @@ pub(crate) async fn read_head(stream: &mut (impl AsyncRead + Unpin)) -> io::Resu
 }
 
 /// Returns the name of a service, and the longer names that Kubernetes gives it in `namespace`.
-pub(crate) fn host_names(service: &ServiceName, namespace: Option<&NodeName>) -> Vec<String> {
-    let mut names = vec![service.to_string()];
+pub(crate) fn host_names(service: &str, namespace: Option<&NodeName>) -> Vec<String> {
+    let mut names = vec![service.to_owned()];
     if let Some(namespace) = namespace {
         let suffixes = ["", ".svc", ".svc.cluster.local"];
         names.extend(suffixes.map(|suffix| format!("{service}.{namespace}{suffix}")));

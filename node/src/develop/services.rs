@@ -70,6 +70,9 @@ impl LocalServices {
             mut in_use,
             of_other_origins,
         } = hosts;
+        let is_listed =
+            |service: &&WorkloadService| !(service.prefers_dns && self.mode == Mode::Namespace);
+        let wanted: Vec<_> = wanted.iter().filter(is_listed).collect();
         let mut names = wanted.iter().flat_map(|service| &service.names);
         if let Some(name) = names.find(|name| of_other_origins.contains(*name)) {
             bail!(
@@ -194,12 +197,12 @@ pub(super) fn hosts_entries(services: &[LocalService], origin: &str) -> String {
     let mut entries = String::new();
     for service in services {
         let ip = service.address.ip();
-        entries.extend(
-            service
-                .names
-                .iter()
-                .map(|name| format!("{ip} {name}{ORIGIN_COMMENT}{origin}\n")),
-        );
+        for name in &service.names {
+            // The C library does not ignore a final dot, with which pods avoid their search domains.
+            let absolute = name.ends_with(".svc.cluster.local").then_some(".");
+            let ends = [""].into_iter().chain(absolute);
+            entries.extend(ends.map(|end| format!("{ip} {name}{end}{ORIGIN_COMMENT}{origin}\n")));
+        }
         if service.names.is_empty() {
             // Keeps other sessions from using the address.
             entries += &format!("{ip} {}.invalid\n", service.name);

@@ -6,24 +6,34 @@ use std::io;
 use std::time::Duration;
 
 use anyhow::anyhow;
-use http::{Request, Response, StatusCode};
+use http::{Request, Response, StatusCode, header};
 use http_body_util::Full;
 use hyper::body::Incoming;
 use mesh_proto::name::NodeName;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, PercentEncode, utf8_percent_encode};
 use serde::de::DeserializeOwned;
 use tokio::time::error::Elapsed;
+use tokio::time::{Instant, sleep_until};
 
 use super::server;
 use crate::agent::AgentContext;
 use crate::http::fetch;
 use crate::io::tasks::Tasks;
 
-/// The time limit to list the Services, and to read the variables of a Deployment.
+/// The time limit for one page of a list, and to read the variables of a Deployment.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The largest response, and the largest event of a watch, in bytes.
 pub(super) const RESPONSE_BYTES_MAX: usize = 32 << 20;
+
+/// The longest `Retry-After` that is obeyed.
+const PAUSE_MAX: Duration = Duration::from_secs(60);
+
+/// The longest rest of a pause for which a request waits. During a longer one it fails without being sent.
+const WAIT_MAX: Duration = Duration::from_secs(2);
+
+/// The most attempts of a request that the server postpones.
+const ATTEMPTS_MAX: usize = 3;
 
 /// A failed request. It contains nothing of a response's body.
 #[derive(Debug, thiserror::Error)]
@@ -82,10 +92,7 @@ impl Client<'_> {
     ) -> Result<(Response<Incoming>, Tasks), KubernetesError> {
         let namespace = self.namespace;
         let uri = format!("/{group}/namespaces/{namespace}/{resource}{query}");
-        let request = Request::get(uri)
-            .body(Full::default())
-            .map_err(io::Error::other)?;
-        let (response, connection) = Box::pin(server::send(self.agent, request))
+        let (response, connection) = Box::pin(self.send(&uri))
             .await
             .map_err(KubernetesError::Unavailable)?;
         let object = format!("{resource} in the namespace {namespace}");
@@ -99,6 +106,54 @@ impl Client<'_> {
             )),
         })
     }
+
+    /// Holds back the requests of all clients of the agent, as the server has demanded.
+    pub(super) fn pause(self, seconds: u64) {
+        let end = Instant::now() + Duration::from_secs(seconds.max(1)).min(PAUSE_MAX);
+        let mut until = self.agent.kubernetes.paused_until.lock();
+        *until = (*until).max(Some(end));
+    }
+
+    /// Returns the first response that does not postpone the request.
+    async fn send(self, uri: &str) -> anyhow::Result<(Response<Incoming>, Tasks)> {
+        for _ in 0..ATTEMPTS_MAX {
+            if !self.wait_for_pause().await {
+                break;
+            }
+            let request = Request::get(uri).body(Full::default())?;
+            let (response, connection) = server::send(self.agent, request).await?;
+            match retry_after(&response) {
+                Some(seconds) => self.pause(seconds),
+                None => return Ok((response, connection)),
+            }
+        }
+        Err(anyhow!(
+            "the API server is overloaded, or limits the agent's requests: try again later"
+        ))
+    }
+
+    /// Returns whether the pause has ended within [`WAIT_MAX`]. Other requests may extend it meanwhile.
+    async fn wait_for_pause(self) -> bool {
+        let deadline = Instant::now() + WAIT_MAX;
+        loop {
+            let until = *self.agent.kubernetes.paused_until.lock();
+            match until.filter(|until| *until > Instant::now()) {
+                None => return true,
+                Some(until) if until > deadline => return false,
+                Some(until) => sleep_until(until).await,
+            }
+        }
+    }
+}
+
+/// Returns the seconds for which a response postpones its request. The API server never sends a date.
+fn retry_after<B>(response: &Response<B>) -> Option<u64> {
+    let value = response.headers().get(header::RETRY_AFTER);
+    let seconds = value.and_then(|value| value.to_str().ok()?.parse().ok());
+    if response.status() == StatusCode::TOO_MANY_REQUESTS {
+        return seconds.or(Some(1));
+    }
+    seconds.filter(|_| response.status().is_server_error())
 }
 
 /// The error has only the position, because serde's message may quote a secret.
@@ -116,4 +171,29 @@ pub(super) fn parse<T: DeserializeOwned>(json: &[u8]) -> Result<T, KubernetesErr
 pub(super) fn encode(text: &str) -> PercentEncode<'_> {
     const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.');
     utf8_percent_encode(text, RESERVED)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_429_and_server_errors_postpone_a_request() {
+        for (status, value, expected) in [
+            (429, Some("7"), Some(7)),
+            (429, Some("-1"), Some(1)),
+            (429, None, Some(1)),
+            (503, Some("7"), Some(7)),
+            (503, None, None),
+            (403, Some("7"), None),
+            (200, Some("7"), None),
+        ] {
+            let mut response = Response::builder().status(status);
+            if let Some(value) = value {
+                response = response.header(header::RETRY_AFTER, value);
+            }
+            let response = response.body(()).unwrap();
+            assert_eq!(retry_after(&response), expected, "{status} {value:?}");
+        }
+    }
 }

@@ -15,47 +15,6 @@ pub(super) struct Metadata {
 
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-pub(super) struct ServiceList {
-    pub(super) metadata: Metadata,
-    pub(super) items: Vec<Service>,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
-pub(super) struct WatchEvent {
-    pub(super) r#type: String,
-    pub(super) object: Service,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
-pub(super) struct Service {
-    pub(super) metadata: Metadata,
-    pub(super) spec: ServiceSpec,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
-pub(super) struct ServiceSpec {
-    /// `None` for a headless Service, and empty for an external name.
-    #[serde(rename = "clusterIP")]
-    pub(super) cluster_ip: String,
-    pub(super) ports: Vec<ServicePort>,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
-pub(super) struct ServicePort {
-    pub(super) name: String,
-    pub(super) protocol: String,
-    pub(super) app_protocol: Option<String>,
-    pub(super) port: u16,
-    /// A number or a name.
-    pub(super) target_port: serde_json::Value,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
 pub(super) struct Deployment {
     pub(super) spec: DeploymentSpec,
 }

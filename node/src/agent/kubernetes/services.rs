@@ -1,21 +1,33 @@
-//! Turns the Services of a namespace into services of the agent.
+//! Turns the hosts of the agent's namespaces into its services.
+
+#[cfg(test)]
+mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
+use aws_lc_rs::digest;
 use mesh_proto::allow::AllowList;
 use mesh_proto::name::{NodeName, ServiceName};
 use mesh_proto::target::Target;
 use mesh_proto::wire::{Protocol, SERVICES_MAX};
 
-use super::objects::{ServicePort, ServiceSpec};
+use super::hosts::{Host, HostPort, hosts};
+use super::service_objects::Namespaces;
 use crate::api::workload::{SERVICE, WorkloadService, host_names};
-use crate::config::{AgentConfig, ServiceConfig, SessionsConfig};
+use crate::config::ServiceConfig;
 
-/// One TCP port of a Service.
+/// The places among [`SERVICES_MAX`] that derived hosts leave to the exposed ports of sessions.
+const SERVICES_RESERVED: usize = 64;
+
+/// The longest name of a service, in bytes.
+const NAME_BYTES_MAX: usize = 63;
+
+/// One TCP port of a Service, or of a pod of a headless one.
 #[derive(Debug, PartialEq, Eq)]
 pub(in crate::agent) struct DiscoveredService {
     pub(in crate::agent) config: ServiceConfig,
+    /// With the names that it has in its own namespace.
     pub(super) in_sessions: WorkloadService,
     pub(super) namespace: NodeName,
     /// The name of the Service.
@@ -24,129 +36,199 @@ pub(in crate::agent) struct DiscoveredService {
     pub(super) port_name: String,
     /// `None` for a headless Service and an external name.
     pub(super) cluster_ip: Option<IpAddr>,
+    /// The name that works only in its own namespace.
+    short_name: String,
 }
 
-/// Returns the services to offer, and the reason for each port that is left out. Names of the config take precedence.
+/// Returns the services to offer, and the reason for each port that is left out. The first of `namespaces` is the
+/// default. `configured` has the host names of each `[[service]]`, which take precedence.
 pub(super) fn select(
-    specs: &BTreeMap<String, ServiceSpec>,
-    namespace: &NodeName,
-    agent: &AgentConfig,
-    sessions: &SessionsConfig,
+    all: &Namespaces,
+    namespaces: &[NodeName],
+    allow: &AllowList,
+    configured: Vec<Vec<String>>,
 ) -> (Vec<DiscoveredService>, BTreeMap<String, String>) {
-    let configured: BTreeSet<_> = agent
-        .services
-        .iter()
-        .flat_map(|service| sessions.host_names(&service.name))
-        .collect();
-    let (mut services, mut skipped) = (Vec::new(), BTreeMap::new());
-    for (host, spec) in specs.iter().filter(|(host, _)| !configured.contains(*host)) {
-        let Ok(host_name) = host.parse::<ServiceName>() else {
-            continue;
+    let mut selection = Selection {
+        all,
+        namespaces,
+        allow,
+        room: SERVICES_MAX.saturating_sub(configured.len()),
+        configured: configured.into_iter().flatten().collect(),
+        names: BTreeSet::new(),
+        services: Vec::new(),
+        skipped: BTreeMap::new(),
+    };
+    for host in hosts(all, namespaces) {
+        selection.add(&host);
+    }
+    (selection.services, selection.skipped)
+}
+
+/// Returns the services as a workload in `namespace` addresses them: only those of its namespace have short names.
+pub(super) fn seen_from(all: &[DiscoveredService], namespace: &NodeName) -> Vec<WorkloadService> {
+    let own = all.iter().filter(|found| found.namespace == *namespace);
+    let own: BTreeSet<_> = own.flat_map(|found| &found.in_sessions.names).collect();
+    let seen = |found: &DiscoveredService| {
+        let mut service = found.in_sessions.clone();
+        if found.namespace != *namespace {
+            let names = &mut service.names;
+            names.retain(|name| *name != found.short_name && !own.contains(name));
+        }
+        service
+    };
+    all.iter().map(seen).collect()
+}
+
+struct Selection<'a> {
+    all: &'a Namespaces,
+    namespaces: &'a [NodeName],
+    allow: &'a AllowList,
+    /// The most services that can be added to those of the config.
+    room: usize,
+    /// The host names of the config's services.
+    configured: BTreeSet<String>,
+    /// Those of `services`.
+    names: BTreeSet<ServiceName>,
+    services: Vec<DiscoveredService>,
+    skipped: BTreeMap<String, String>,
+}
+
+impl Selection<'_> {
+    fn add(&mut self, host: &Host<'_>) {
+        let is_default = self.namespaces.first() == Some(host.namespace);
+        let mut names = host_names(&host.short_name(), Some(host.namespace));
+        // The short name of a `[[service]]` belongs to the default namespace.
+        let mut own = names.iter().skip(usize::from(!is_default));
+        if own.any(|name| self.configured.contains(name)) {
+            return;
+        }
+        // All pods of a Service share an entry of the log.
+        let mut subject = format!("{}{}", host.pod.map_or("", |_| "*."), host.service);
+        if !is_default {
+            subject = format!("{subject}.{}", host.namespace);
+        }
+        let Some(ports) = &host.ports else {
+            let why = "it has no ports, and none are known of its pods or target: add ports to the Service";
+            self.skipped.insert(subject, why.to_owned());
+            return;
         };
-        let mut names = host_names(&host_name, Some(namespace));
-        let ports = spec.ports.iter().filter(|port| port.protocol == "TCP");
-        // A grant for a name must not move to another port when one is added.
-        let has_several = ports.clone().count() > 1;
-        let mut numbers = BTreeSet::new();
         for port in ports {
-            // The name of a headless Service resolves to its pods, so clients use their port.
-            let pod_port = port
-                .target_port
-                .as_u64()
-                .and_then(|number| u16::try_from(number).ok());
-            let number = pod_port
-                .filter(|_| spec.cluster_ip == "None")
-                .unwrap_or(port.port);
-            if !numbers.insert(number) {
-                continue;
-            }
-            let offer = || -> Result<_, String> {
-                let address = address(host, namespace, spec, number, &agent.allow)?;
-                let name = if has_several {
-                    format!("{host}-{number}")
-                } else {
-                    host.clone()
-                };
-                if name == SERVICE
-                    || configured.contains(&name)
-                    || (has_several && specs.contains_key(&name))
-                {
-                    return Err(format!(
-                        "the name {name} is in use: add a [[service]] with another name"
-                    ));
+            match self.offer(host, port) {
+                Ok(mut found) => {
+                    names.extend(port.label.map(|_| found.config.name.to_string()));
+                    found.in_sessions.names = std::mem::take(&mut names);
+                    self.names.insert(found.config.name.clone());
+                    self.services.push(found);
                 }
-                if agent.services.len() + services.len() >= SERVICES_MAX {
-                    return Err(format!(
-                        "the agent already has {SERVICES_MAX} services: narrow agent.allow"
-                    ));
-                }
-                let name = name
-                    .parse::<ServiceName>()
-                    .map_err(|error| error.to_string())?;
-                Ok(ServiceConfig {
-                    name,
-                    address,
-                    protocol: protocol(port),
-                })
-            };
-            match offer() {
-                Ok(config) => {
-                    names.extend(has_several.then(|| config.name.to_string()));
-                    let in_sessions = WorkloadService {
-                        name: config.name.clone(),
-                        port: number,
-                        names: std::mem::take(&mut names),
-                        is_http: config.protocol == Protocol::Http,
-                        address_port: Some(number),
-                        address: Some(config.address.to_string()),
-                        same_host_as: has_several.then(|| host_name.clone()),
-                    };
-                    services.push(DiscoveredService {
-                        config,
-                        in_sessions,
-                        namespace: namespace.clone(),
-                        service: host.clone(),
-                        port_name: port.name.clone(),
-                        cluster_ip: spec.cluster_ip.parse().ok(),
-                    });
-                }
-                Err(why) => drop(skipped.insert(format!("{host}:{number}"), why)),
+                Err(why) => drop(
+                    self.skipped
+                        .insert(format!("{subject}:{}", port.number), why),
+                ),
             }
         }
     }
-    (services, skipped)
+
+    fn offer(&self, host: &Host<'_>, port: &HostPort<'_>) -> Result<DiscoveredService, String> {
+        let address = address(host, port.number, self.allow)?;
+        let name = self.name(host, port.label)?;
+        if name.as_str() == SERVICE
+            || self.configured.contains(name.as_str())
+            || self.names.contains(&name)
+        {
+            return Err(in_use(name.as_str()));
+        }
+        let reserved = usize::from(host.is_derived) * SERVICES_RESERVED;
+        if self.services.len() + reserved >= self.room {
+            return Err(format!(
+                "the agent already has {} services: narrow agent.allow",
+                SERVICES_MAX - reserved
+            ));
+        }
+        Ok(DiscoveredService {
+            in_sessions: WorkloadService {
+                name: name.clone(),
+                port: port.number,
+                names: Vec::new(),
+                is_http: port.protocol == Protocol::Http,
+                address_port: Some(port.number),
+                address: Some(address.to_string()),
+                same_host_as: port.label.map(|_| self.name(host, None)).transpose()?,
+                prefers_dns: host.is_derived,
+            },
+            config: ServiceConfig {
+                name,
+                address,
+                protocol: port.protocol,
+            },
+            namespace: host.namespace.clone(),
+            service: host.service.to_owned(),
+            port_name: port.name.to_owned(),
+            cluster_ip: host.cluster_ip,
+            short_name: host.short_name(),
+        })
+    }
+
+    /// Returns `SERVICE[-POD][-PORT][--NAMESPACE]`.
+    fn name(&self, host: &Host<'_>, port: Option<u16>) -> Result<ServiceName, String> {
+        let mut stem = host.service.to_owned();
+        stem.extend(host.pod.map(|pod| format!("-{pod}")));
+        stem.extend(port.map(|port| format!("-{port}")));
+        let others = self.namespaces.get(1..).unwrap_or_default();
+        let own = others.iter().find(|other| *other == host.namespace);
+        let suffix = own.map_or_else(String::new, |own| format!("--{own}"));
+        let name = shortened(&stem, &suffix);
+        // The author of a Service must not receive the grants for a name of another namespace.
+        let owner = others
+            .iter()
+            .filter(|other| {
+                let rest = name.strip_suffix(other.as_str());
+                rest.is_some_and(|rest| rest.ends_with("--"))
+            })
+            .max_by_key(|other| other.as_str().len());
+        let objects = self.all.get(host.namespace);
+        let is_service = objects.is_some_and(|found| found.services.by_name.contains_key(&stem));
+        if owner != own || (is_service && stem != host.service) {
+            return Err(in_use(&name));
+        }
+        name.parse::<ServiceName>()
+            .map_err(|error| format!("{error}: add a [[service]] with another name"))
+    }
 }
 
-/// Returns the cluster IP or the DNS name of a Service, whichever `allow` covers.
-fn address(
-    host: &str,
-    namespace: &NodeName,
-    spec: &ServiceSpec,
-    port: u16,
-    allow: &AllowList,
-) -> Result<Target, String> {
-    let ip = spec
+fn in_use(name: &str) -> String {
+    format!("the name {name} is in use: add a [[service]] with another name")
+}
+
+/// Joins the parts of a name. If they are too long, a hash replaces the end of `stem`.
+fn shortened(stem: &str, suffix: &str) -> String {
+    if stem.len() + suffix.len() <= NAME_BYTES_MAX {
+        return format!("{stem}{suffix}");
+    }
+    let hash = digest::digest(&digest::SHA256, stem.as_bytes());
+    let end = format!(
+        "-{:.8}{suffix}",
+        data_encoding::HEXLOWER.encode(hash.as_ref())
+    );
+    let kept = NAME_BYTES_MAX.saturating_sub(end.len());
+    format!("{stem:.kept$}{end}")
+}
+
+/// Returns the cluster IP or the DNS name of a host, whichever `allow` covers.
+fn address(host: &Host<'_>, port: u16, allow: &AllowList) -> Result<Target, String> {
+    let (name, namespace) = (host.short_name(), host.namespace);
+    let ip = host
         .cluster_ip
-        .parse()
         .map(|ip| Target::Address(SocketAddr::new(ip, port)));
     // The short form also resolves in a cluster with another domain.
     let [long, short] =
-        [".cluster.local", ""].map(|domain| format!("{host}.{namespace}.svc{domain}:{port}"));
-    [ip.ok(), long.parse().ok(), short.parse().ok()]
+        [".cluster.local", ""].map(|domain| format!("{name}.{namespace}.svc{domain}:{port}"));
+    [ip, long.parse().ok(), short.parse().ok()]
         .into_iter()
         .flatten()
         .find(|target| allow.0.iter().any(|rule| rule.covers(target)))
-        .ok_or_else(|| format!("agent.allow does not cover it: add \"{long}\""))
-}
-
-fn protocol(port: &ServicePort) -> Protocol {
-    let declared = port
-        .app_protocol
-        .as_deref()
-        .or_else(|| port.name.split('-').next());
-    match declared {
-        Some("http" | "kubernetes.io/h2c" | "kubernetes.io/ws") => Protocol::Http,
-        Some("https" | "kubernetes.io/wss") => Protocol::Https,
-        _ => Protocol::Tcp,
-    }
+        .ok_or_else(|| {
+            let rule = host.pod.map(|pod| long.replacen(pod, "*", 1));
+            let rule = rule.unwrap_or(long);
+            format!("agent.allow does not cover it: add \"{rule}\"")
+        })
 }

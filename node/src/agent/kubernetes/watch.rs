@@ -1,111 +1,158 @@
-//! Keeps the agent's services equal to the Services of the namespace.
+//! Keeps a copy of the Services and EndpointSlices of one namespace.
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::anyhow;
 use futures_util::TryStreamExt as _;
+use http::StatusCode;
 use http_body_util::BodyExt as _;
+use hyper::body::Incoming;
 use mesh_proto::backoff::Backoff;
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _};
 use tokio::sync::watch;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::io::StreamReader;
 
 use super::client::{Client, KubernetesError, RESPONSE_BYTES_MAX, TIMEOUT, encode, parse};
-use super::objects::{ServiceList, ServiceSpec, WatchEvent};
-use super::{namespace, services};
-use crate::agent::AgentContext;
+use super::service_objects::{Collection, EndpointSlice, NamespaceObjects, Namespaces, Service};
+use crate::http::fetch;
 
 /// The time after which the server ends a watch. It limits how long a silently lost connection goes unnoticed.
 const WATCH_DURATION: Duration = Duration::from_secs(120);
 
-/// The pause before the Services are listed again.
-const RETRY: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(10));
+/// A watch that ends earlier, as after an `ERROR` event, lengthens the pause before the next one.
+const STABLE_AFTER: Duration = Duration::from_secs(10);
 
-/// The Services by name; `None` until they have been listed.
-type Specs = Option<BTreeMap<String, ServiceSpec>>;
+/// The number of objects in one response to a list.
+const PAGE_OBJECTS: usize = 500;
 
-/// Follows the namespace of the current config. Never completes.
-pub(in crate::agent) async fn run(agent: Arc<AgentContext>) {
-    let (agent, mut reloads) = (&*agent, agent.config.changes());
-    loop {
-        let Some(namespace) = &namespace(agent) else {
-            reloads.changed().await;
-            continue;
-        };
-        let (client, (sender, receiver)) = (Client { agent, namespace }, watch::channel(None));
-        tokio::select! {
-            biased;
-            () = Box::pin(publish(client, receiver)) => {}
-            () = Box::pin(follow(client, &sender)) => {}
-        }
-        agent.kubernetes.listed.replace(None);
-        agent.kubernetes.services.replace(Vec::new());
-        agent.kubernetes.cache().clear();
+/// The most objects of one kind in one namespace.
+const OBJECTS_MAX: usize = 50_000;
+
+/// A kind of object that the agent watches.
+pub(super) trait Watched: DeserializeOwned + Default + PartialEq {
+    const GROUP: &str;
+    const RESOURCE: &str;
+    /// The start of each query.
+    const QUERY: &str;
+    /// The pause before the objects are listed again.
+    const RETRY: Backoff;
+    /// The kind in the log.
+    const PLURAL: &str;
+    /// What the log adds to a missing right.
+    const WITHOUT_RIGHT: &str;
+
+    fn name(&self) -> &str;
+
+    fn collection(objects: &mut NamespaceObjects) -> &mut Collection<Self>;
+}
+
+impl Watched for Service {
+    const GROUP: &str = "api/v1";
+    const RESOURCE: &str = "services";
+    const QUERY: &str = "?";
+    const RETRY: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(10));
+    const PLURAL: &str = "Services";
+    const WITHOUT_RIGHT: &str = "with the verbs list and watch";
+
+    fn name(&self) -> &str {
+        &self.metadata.name
+    }
+
+    fn collection(objects: &mut NamespaceObjects) -> &mut Collection<Self> {
+        &mut objects.services
     }
 }
 
-/// Selects the services after each change of the Services or the config. Returns when the namespace has changed.
-async fn publish(client: Client<'_>, mut specs: watch::Receiver<Specs>) {
-    let (agent, state) = (client.agent, &client.agent.kubernetes);
-    let mut configs = agent.config.changes();
-    let mut logged = BTreeMap::new();
-    while namespace(agent).as_ref() == Some(client.namespace) {
-        if let Some(specs) = &*specs.borrow_and_update() {
-            let config = agent.config();
-            let (services, skipped) =
-                services::select(specs, client.namespace, &config, &config.sessions);
-            for (service, why) in &skipped {
-                if logged.get(service) != Some(why) {
-                    tracing::info!(service, why, "skipped a Kubernetes Service");
-                }
-            }
-            logged = skipped;
-            if services != *state.services.now() {
-                tracing::info!(count = services.len(), "found services in Kubernetes");
-                state.services.replace(services);
-            }
-            state.listed.replace(Some(Ok(())));
-        }
-        tokio::select! {
-            biased;
-            () = configs.changed() => {}
-            _ = specs.changed() => {}
-        }
+impl Watched for EndpointSlice {
+    const GROUP: &str = "apis/discovery.k8s.io/v1";
+    const RESOURCE: &str = "endpointslices";
+    const QUERY: &str = "?labelSelector=service.kubernetes.io%2Fheadless&";
+    // A Role may lack this right for good.
+    const RETRY: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(60));
+    const PLURAL: &str = "EndpointSlices";
+    const WITHOUT_RIGHT: &str = "with the API group discovery.k8s.io and the verbs list and watch, \
+        for the pods and named ports of headless Services";
+
+    fn name(&self) -> &str {
+        &self.metadata.name
     }
+
+    fn collection(objects: &mut NamespaceObjects) -> &mut Collection<Self> {
+        &mut objects.slices
+    }
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Page<T> {
+    metadata: PageMetadata,
+    items: Option<Vec<T>>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct PageMetadata {
+    resource_version: String,
+    r#continue: String,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Event<T> {
+    r#type: String,
+    object: T,
+}
+
+/// The object of an `ERROR` event.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Status {
+    code: u16,
+    details: StatusDetails,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct StatusDetails {
+    retry_after_seconds: Option<u64>,
 }
 
 /// Lists and watches in turn. Never completes.
-async fn follow(client: Client<'_>, specs: &watch::Sender<Specs>) {
-    let (mut backoff, mut last_error) = (RETRY, None);
+pub(super) async fn follow<T: Watched>(client: Client<'_>, all: &watch::Sender<Namespaces>) {
+    let (namespace, kind) = (client.namespace, T::PLURAL);
+    let (mut backoff, mut last_error) = (T::RETRY, None);
     loop {
+        let mut started = None;
         let on_watching = || {
-            backoff.reset();
+            started = Some(Instant::now());
             if last_error.take().is_some() {
-                tracing::info!("watching Kubernetes Services again");
+                tracing::info!(%namespace, "watching Kubernetes {kind} again");
             }
         };
-        let result = timeout(
-            WATCH_DURATION + TIMEOUT * 3,
-            list_and_watch(client, specs, on_watching),
-        )
-        .await;
-        if let Err(error) = result.unwrap_or_else(|elapsed| Err(elapsed.into())) {
-            let error = error.to_string();
-            if specs.borrow().is_none() {
-                client
-                    .agent
-                    .kubernetes
-                    .listed
-                    .replace(Some(Err(error.clone())));
-            }
+        let result = list_and_watch::<T>(client, all, on_watching).await;
+        if started.is_some_and(|started| started.elapsed() >= STABLE_AFTER) {
+            backoff.reset();
+        }
+        if let Err(error) = result {
+            let error = if matches!(error, KubernetesError::Forbidden(_)) {
+                format!("{error}, {}", T::WITHOUT_RIGHT)
+            } else {
+                error.to_string()
+            };
+            edit::<T>(client, all, |known| {
+                let is_first = known.listed != Some(Ok(()));
+                if is_first {
+                    known.listed = Some(Err(error.clone()));
+                }
+                is_first
+            });
             if last_error.as_ref() != Some(&error) {
-                tracing::warn!(
-                    error,
-                    "cannot watch Kubernetes Services; keeping the known ones, and retrying"
-                );
+                tracing::warn!(%namespace, error, "cannot watch Kubernetes {kind}; keeping the known ones, and retrying");
             }
             last_error = Some(error);
         }
@@ -114,49 +161,112 @@ async fn follow(client: Client<'_>, specs: &watch::Sender<Specs>) {
 }
 
 /// Returns when the server ends the watch.
-async fn list_and_watch(
+async fn list_and_watch<T: Watched>(
     client: Client<'_>,
-    specs: &watch::Sender<Specs>,
+    all: &watch::Sender<Namespaces>,
     on_watching: impl FnOnce(),
 ) -> Result<(), KubernetesError> {
-    let list: ServiceList = timeout(TIMEOUT, client.get("api/v1", "services")).await??;
-    specs.send_replace(Some(
-        list.items
-            .into_iter()
-            .map(|service| (service.metadata.name, service.spec))
-            .collect(),
-    ));
+    let (by_name, version) = list::<T>(client).await?;
+    edit(client, all, |known| {
+        let listed = Some(Ok(()));
+        *known = Collection { by_name, listed };
+        true
+    });
     let query = format!(
-        "?watch=true&resourceVersion={}&timeoutSeconds={}",
-        encode(&list.metadata.resource_version),
+        "{}watch=true&resourceVersion={}&timeoutSeconds={}",
+        T::QUERY,
+        encode(&version),
         WATCH_DURATION.as_secs()
     );
     let (response, _connection) =
-        timeout(TIMEOUT, client.open("api/v1", "services", &query)).await??;
+        timeout(TIMEOUT, client.open(T::GROUP, T::RESOURCE, &query)).await??;
     on_watching();
-    let mut events = StreamReader::new(
-        response
-            .into_body()
-            .into_data_stream()
-            .map_err(io::Error::other),
-    );
-    loop {
+    let applying = apply_events::<T>(client, all, response.into_body());
+    timeout(WATCH_DURATION + TIMEOUT, applying).await?
+}
+
+/// Returns the objects by name, and their resource version.
+async fn list<T: Watched>(
+    client: Client<'_>,
+) -> Result<(BTreeMap<String, T>, String), KubernetesError> {
+    let (mut by_name, mut next) = (BTreeMap::new(), String::new());
+    for _ in 0..OBJECTS_MAX / PAGE_OBJECTS {
+        let query = format!("{}limit={PAGE_OBJECTS}{next}", T::QUERY);
+        let reading = async {
+            let (response, _connection) = client.open(T::GROUP, T::RESOURCE, &query).await?;
+            parse::<Page<T>>(&fetch::read_body(response, RESPONSE_BYTES_MAX).await?)
+        };
+        let Page { metadata, items } = timeout(TIMEOUT, reading).await??;
+        let items = items.into_iter().flatten();
+        by_name.extend(items.map(|object| (object.name().to_owned(), object)));
+        if metadata.r#continue.is_empty() {
+            return Ok((by_name, metadata.resource_version));
+        }
+        next = format!("&continue={}", encode(&metadata.r#continue));
+    }
+    Err(too_many::<T>(client))
+}
+
+async fn apply_events<T: Watched>(
+    client: Client<'_>,
+    all: &watch::Sender<Namespaces>,
+    body: Incoming,
+) -> Result<(), KubernetesError> {
+    let mut events = StreamReader::new(body.into_data_stream().map_err(io::Error::other));
+    let mut count = 0;
+    while count <= OBJECTS_MAX {
         let (mut line, mut limited) = (Vec::new(), (&mut events).take(RESPONSE_BYTES_MAX as u64));
         if limited.read_until(b'\n', &mut line).await? == 0 {
             return Ok(());
         }
-        let event: WatchEvent = parse(&line)?;
-        let (name, spec) = (event.object.metadata.name, event.object.spec);
-        match event.r#type.as_str() {
-            "ADDED" | "MODIFIED" => {
-                specs.send_modify(|specs| drop(specs.get_or_insert_default().insert(name, spec)));
-            }
-            "DELETED" => {
-                specs.send_modify(|specs| drop(specs.get_or_insert_default().remove(&name)));
-            }
-            // Usually "410 Gone": the server no longer has all events since the list.
-            "ERROR" => return Ok(()),
+        let Event::<T> { r#type, object } = parse(&line)?;
+        match r#type.as_str() {
+            "ADDED" | "MODIFIED" => edit(client, all, |known| {
+                let has_changed = known.by_name.get(object.name()) != Some(&object);
+                known.by_name.insert(object.name().to_owned(), object);
+                count = known.by_name.len();
+                has_changed
+            }),
+            "DELETED" => edit::<T>(client, all, |known| {
+                known.by_name.remove(object.name()).is_some()
+            }),
+            "ERROR" => return end_of_watch(client, &parse::<Event<Status>>(&line)?.object),
             _ => {}
         }
     }
+    Err(too_many::<T>(client))
+}
+
+fn end_of_watch(client: Client<'_>, status: &Status) -> Result<(), KubernetesError> {
+    if let Some(seconds) = status.details.retry_after_seconds {
+        client.pause(seconds);
+    }
+    // The server no longer has all events since the list.
+    if status.code == StatusCode::GONE.as_u16() {
+        return Ok(());
+    }
+    Err(KubernetesError::Unavailable(anyhow!(
+        "the API server ended the watch with the status {}",
+        status.code
+    )))
+}
+
+/// `change` returns whether it has changed anything. It does not run after a reload has removed the namespace.
+fn edit<T: Watched>(
+    client: Client<'_>,
+    all: &watch::Sender<Namespaces>,
+    change: impl FnOnce(&mut Collection<T>) -> bool,
+) {
+    all.send_if_modified(|all| {
+        let objects = all.get_mut(client.namespace);
+        objects.map(T::collection).is_some_and(change)
+    });
+}
+
+fn too_many<T: Watched>(client: Client<'_>) -> KubernetesError {
+    KubernetesError::Unavailable(anyhow!(
+        "the namespace {} has more than {OBJECTS_MAX} {}: remove it from [kubernetes]",
+        client.namespace,
+        T::PLURAL
+    ))
 }

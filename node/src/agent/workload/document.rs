@@ -77,7 +77,8 @@ pub(super) fn read(
         sidecar_ports: workload.sidecar_ports.clone(),
         ..Workload::default()
     };
-    document.search_domains = super::resolve::search_domains(&document.resolves);
+    document.search_domains =
+        super::resolve::search_domains(&document.resolves, discovered.namespace.as_ref());
     for (name, value) in values {
         if secrets.contains_key(&name) && !gets_secrets {
             // The last line of an unquoted base64 text looks like a name without a value.
@@ -207,19 +208,24 @@ fn services(
     sessions: &SessionsConfig,
     discovered: Vec<WorkloadService>,
 ) -> Vec<WorkloadService> {
+    // A Service in the workload's namespace keeps its short name.
+    let taken: BTreeSet<_> = discovered.iter().flat_map(|found| &found.names).collect();
     let mut services = Vec::new();
     for service in &agent.services {
         let Some(port) = port(sessions, service) else {
             continue;
         };
+        let mut names = sessions.host_names(&service.name);
+        names.retain(|name| !taken.contains(name));
         services.push(WorkloadService {
             name: service.name.clone(),
             port,
-            names: sessions.host_names(&service.name),
+            names,
             is_http: service.protocol == Protocol::Http,
             address_port: address_port(service),
             address: address_port(service).map(|_| service.address.to_string()),
             same_host_as: None,
+            prefers_dns: false,
         });
     }
     services.extend(discovered);

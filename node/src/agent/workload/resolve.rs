@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use axum::extract::{Path, Query, State};
 use http::StatusCode;
+use mesh_proto::name::NodeName;
 use mesh_proto::target::{HostName, Target};
 use rand::Rng as _;
 use simple_dns::rdata::RData;
@@ -42,11 +43,11 @@ pub(super) fn patterns(agent: &AgentConfig) -> impl Iterator<Item = String> {
         .filter(|pattern| !is_localhost(pattern))
 }
 
-/// Returns the search domains of this host that contain names of `patterns`. It blocks.
-pub(super) fn search_domains(patterns: &[String]) -> Vec<String> {
+/// Returns the search domains of this host that contain names of `patterns`, for a workload in `namespace`. It blocks.
+pub(super) fn search_domains(patterns: &[String], namespace: Option<&NodeName>) -> Vec<String> {
     let config = std::fs::read(dns::CONFIG_PATH).unwrap_or_default();
     let config = String::from_utf8_lossy(&config);
-    let domains = dns::search_domains(&config)
+    let domains = in_namespace(&dns::search_domains(&config), namespace)
         .into_iter()
         .filter_map(|domain| domain.parse::<HostName>().ok());
     let is_used = |domain: &String| {
@@ -59,6 +60,19 @@ pub(super) fn search_domains(patterns: &[String]) -> Vec<String> {
         .map(|domain| domain.to_string())
         .filter(is_used)
         .collect()
+}
+
+/// Replaces the namespace of the agent's pod, whose domain precedes `svc.CLUSTER`.
+fn in_namespace(domains: &[&str], namespace: Option<&NodeName>) -> Vec<String> {
+    let replace = |domain: &&str| match (domain.split_once('.'), namespace) {
+        (Some((_, parent)), Some(namespace))
+            if parent.starts_with("svc.") && domains.contains(&parent) =>
+        {
+            format!("{namespace}.{parent}")
+        }
+        _ => (*domain).to_owned(),
+    };
+    domains.iter().map(replace).collect()
 }
 
 /// Returns a DNS message that has only a response code and answers.
@@ -151,4 +165,33 @@ async fn records(name: &HostName, kind: TYPE) -> io::Result<Vec<u8>> {
         record.name = Name::new_unchecked(name.as_str());
     }
     reply.build_bytes_vec_compressed().map_err(io::Error::other)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_namespace_of_the_workload_replaces_that_of_the_agent() {
+        for (domains, namespace, expected) in [
+            (
+                "mesh.svc.k8s svc.k8s k8s corp.test",
+                Some("shop"),
+                "shop.svc.k8s svc.k8s k8s corp.test",
+            ),
+            ("mesh.svc.k8s svc.k8s", None, "mesh.svc.k8s svc.k8s"),
+            (
+                "eu.svc.corp.test corp.test",
+                Some("shop"),
+                "eu.svc.corp.test corp.test",
+            ),
+        ] {
+            let domains: Vec<_> = domains.split(' ').collect();
+            let namespace: Option<NodeName> = namespace.map(|name| name.parse().unwrap());
+            assert_eq!(
+                in_namespace(&domains, namespace.as_ref()).join(" "),
+                expected
+            );
+        }
+    }
 }

@@ -171,7 +171,7 @@ impl SessionsConfig {
             .namespace
             .as_ref()
             .or(self.kubernetes.namespaces.first());
-        let mut names = crate::api::workload::host_names(service, namespace);
+        let mut names = crate::api::workload::host_names(service.as_str(), namespace);
         for alias in self
             .services
             .get(service)

@@ -41,6 +41,9 @@ const ANSWERS_MAX: usize = 1024;
 /// The longest wait for the agent, and for a TCP client.
 const PATIENCE: Duration = Duration::from_secs(15);
 
+/// The longest wait for the agent after the host's name servers have failed. Clients usually wait 5 s in all.
+const SEARCH_TIMEOUT: Duration = Duration::from_millis(1500);
+
 /// The size of a response that every client accepts over UDP, in bytes.
 const UDP_BYTES_MIN: u16 = 512;
 
@@ -146,9 +149,10 @@ impl NameServer {
             return dns::exchange(message, transport).await.ok();
         };
         let name = question.qname.to_string().to_ascii_lowercase();
-        let (service, source) = {
+        let (service, source, name) = {
             let names = self.names.lock();
-            (names.service_address(&name), names.source_of(&name))
+            let (service, name) = (names.service_address(&name), names.long_name(name));
+            (service, names.source_of(&name), name)
         };
         let kind = match question.qtype {
             QTYPE::TYPE(TYPE::A) | QTYPE::ANY => Some(RecordKind::Address),
@@ -168,6 +172,10 @@ impl NameServer {
                             self.names.lock().keep_local(address);
                         }
                         return Some(response);
+                    }
+                    // After a failure, the client would repeat its query before it tries the search domains.
+                    Err(_) if !is_local && self.is_short_name(&name).await => {
+                        Ok((RCODE::NameError, Vec::new()))
                     }
                     Err(_) => Ok((RCODE::ServerFailure, Vec::new())),
                 }
@@ -191,6 +199,21 @@ impl NameServer {
             (RCODE::ServerFailure, Vec::new())
         });
         reply(query, question, records, transport)
+    }
+
+    /// Returns whether a search domain of the agent completes `name` to one that exists.
+    async fn is_short_name(&self, name: &str) -> bool {
+        let completions = self.names.lock().completions(name);
+        let searching = async {
+            for name in completions {
+                let kind = RecordKind::Address;
+                if let Ok((RCODE::NoError, _)) = self.query_agent(NameQuery { name, kind }).await {
+                    return true;
+                }
+            }
+            false
+        };
+        timeout(SEARCH_TIMEOUT, searching).await.unwrap_or(false)
     }
 
     async fn query_agent(&self, query: NameQuery) -> Result<Records> {

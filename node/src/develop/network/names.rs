@@ -40,6 +40,8 @@ pub(super) struct Names {
     next_service_names: HashMap<String, Ipv4Addr>,
     /// By their address in the session, and by their own.
     services: HashMap<String, Destination>,
+    /// The names of services that prefer DNS, each with the name that the agent resolves.
+    long_names: HashMap<String, HostName>,
     /// The latest real addresses of remote names.
     published: HashMap<HostName, Vec<Ipv4Addr>>,
     /// The latest first.
@@ -62,6 +64,17 @@ impl Names {
             .map(|service| (&service.name, service))
             .collect();
         (self.next_service_names, self.services) = Default::default();
+        self.long_names.clear();
+        for service in services.iter().filter(|service| service.prefers_dns) {
+            if let Some(own) = &service.address
+                && let Ok(Target::Host { host, .. }) = own.parse::<Target>()
+            {
+                let names = service.names.iter();
+                self.long_names
+                    .extend(names.map(|name| (name.to_lowercase(), host.clone())));
+                self.services.insert(own.clone(), service.into());
+            }
+        }
         for LocalService {
             name,
             address,
@@ -92,6 +105,22 @@ impl Names {
 
     pub(super) fn service_address(&self, name: &str) -> Option<Ipv4Addr> {
         self.service_names.get(name).copied()
+    }
+
+    /// Returns the name to resolve in place of `name`.
+    pub(super) fn long_name(&self, name: String) -> String {
+        let is_local = self.source_of(&name) == NameSource::Host { is_local: true };
+        let long = self.long_names.get(&name).filter(|_| !is_local);
+        long.map_or(name, HostName::to_string)
+    }
+
+    /// Returns the remote names that the agent's search domains make of `name`.
+    pub(super) fn completions(&self, name: &str) -> Vec<String> {
+        let domains = self.rules.search_domains.iter();
+        domains
+            .map(|domain| format!("{name}.{domain}"))
+            .filter(|long| self.source_of(long) == NameSource::Agent)
+            .collect()
     }
 
     pub(super) fn source_of(&self, name: &str) -> NameSource {
@@ -232,6 +261,7 @@ mod tests {
             address_port: None,
             address: Some(address.into()),
             same_host_as: None,
+            prefers_dns: false,
         });
         let local = (1..).zip(&services).map(|(number, service)| LocalService {
             name: service.name.clone(),

@@ -152,6 +152,7 @@ pub(super) struct Rules {
     pub(super) sidecar_ports: Vec<u16>,
     /// Without a default route, the kernel refuses an address before it is redirected.
     pub(super) lacks_ipv4: bool,
+    pub(super) search_domains: Vec<String>,
     /// The developer's patterns, in the same form.
     names: Vec<(String, bool)>,
     resolved_by_agent: Vec<String>,
@@ -168,6 +169,7 @@ impl Rules {
     ) -> Self {
         let mut rules = Self {
             options: options.words(),
+            search_domains: workload.search_domains.clone(),
             ..Self::default()
         };
         let mut local_ports = Vec::new();

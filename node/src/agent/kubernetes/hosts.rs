@@ -1,0 +1,161 @@
+//! The host names that the Services of a namespace define, and the TCP ports that clients use with them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use mesh_proto::name::NodeName;
+use mesh_proto::wire::Protocol;
+
+use super::service_objects::{EndpointSlice, NamespaceObjects, Namespaces, Port, ServiceSpec};
+
+/// A Service, or a pod of a headless one.
+pub(super) struct Host<'a> {
+    pub(super) namespace: &'a NodeName,
+    pub(super) service: &'a str,
+    /// The pod's hostname.
+    pub(super) pod: Option<&'a str>,
+    pub(super) cluster_ip: Option<IpAddr>,
+    /// `None` if the Service has no ports, and none were found for it.
+    pub(super) ports: Option<Vec<HostPort<'a>>>,
+    /// Whether this is a pod, or a Service without ports of its own.
+    pub(super) is_derived: bool,
+}
+
+impl Host<'_> {
+    /// Returns the name within the namespace, such as `db` or `db-0.db`.
+    pub(super) fn short_name(&self) -> String {
+        let service = self.service;
+        self.pod
+            .map_or_else(|| service.to_owned(), |pod| format!("{pod}.{service}"))
+    }
+}
+
+pub(super) struct HostPort<'a> {
+    pub(super) name: &'a str,
+    pub(super) number: u16,
+    /// The number in the name of the agent's service, if the host has several ports. Pods do not change it, because a
+    /// grant for a name must not move to another port.
+    pub(super) label: Option<u16>,
+    pub(super) protocol: Protocol,
+}
+
+/// Returns the hosts of the namespaces that have been listed, in the order of `namespaces`, the derived ones last.
+pub(super) fn hosts<'a>(all: &'a Namespaces, namespaces: &'a [NodeName]) -> Vec<Host<'a>> {
+    let listed: BTreeMap<_, _> = all
+        .iter()
+        .filter(|(_, objects)| objects.listed().is_some())
+        .map(|(name, objects)| (name.as_str(), Index::new(objects)))
+        .collect();
+    let mut hosts = Vec::new();
+    for namespace in namespaces {
+        let Some(index) = listed.get(namespace.as_str()) else {
+            continue;
+        };
+        for (service, object) in &index.objects.services.by_name {
+            let (spec, slices) = (&object.spec, index.slices(service));
+            let of_target = || {
+                let (service, namespace) = target(&spec.external_name)?;
+                let index = listed.get(namespace)?;
+                index.ports(service, index.slices(service))
+            };
+            let host = |pod: Option<&'a str>, ports| Host {
+                namespace,
+                service,
+                pod,
+                cluster_ip: spec.cluster_ip.parse().ok(),
+                ports,
+                is_derived: pod.is_some() || spec.ports.is_empty(),
+            };
+            hosts.push(host(None, index.ports(service, slices).or_else(of_target)));
+            // With two address families, a pod is in two slices.
+            let pods: BTreeMap<_, _> = slices
+                .iter()
+                .filter(|_| spec.is_headless())
+                .flat_map(|&slice| slice.hostnames().map(move |pod| (pod, slice)))
+                .collect();
+            for (pod, slice) in pods {
+                hosts.push(host(Some(pod), index.ports(service, &[slice])));
+            }
+        }
+    }
+    hosts.sort_by_key(|host| (host.is_derived, host.pod.is_some()));
+    hosts
+}
+
+/// The objects of a namespace, with its EndpointSlices by Service.
+struct Index<'a> {
+    objects: &'a NamespaceObjects,
+    slices: BTreeMap<&'a str, Vec<&'a EndpointSlice>>,
+}
+
+impl<'a> Index<'a> {
+    fn new(objects: &'a NamespaceObjects) -> Self {
+        let slices = objects.slices_by_service();
+        Self { objects, slices }
+    }
+
+    fn slices(&self, service: &str) -> &[&'a EndpointSlice] {
+        self.slices.get(service).map_or(&[], Vec::as_slice)
+    }
+
+    /// Returns the ports of a Service, or else those of its containers.
+    fn ports(&self, service: &str, slices: &[&EndpointSlice]) -> Option<Vec<HostPort<'a>>> {
+        let spec = &self.objects.services.by_name.get(service)?.spec;
+        let ports = if spec.ports.is_empty() && spec.is_headless() {
+            &self.objects.container_ports.get(service)?.ports
+        } else {
+            &spec.ports
+        };
+        let tcp = ports.iter().filter(|port| port.protocol == "TCP");
+        let (has_several, mut seen) = (tcp.clone().count() > 1, BTreeSet::new());
+        let found = tcp.filter_map(|port| {
+            let (declared, number) = numbers(spec, port, slices);
+            seen.insert(number).then(|| HostPort {
+                name: &port.name,
+                number,
+                label: has_several.then_some(declared),
+                protocol: protocol(port),
+            })
+        });
+        (!ports.is_empty()).then(|| found.collect())
+    }
+}
+
+/// Returns the number that the Service alone gives a port, and the one that clients use.
+fn numbers(spec: &ServiceSpec, port: &Port, slices: &[&EndpointSlice]) -> (u16, u16) {
+    if !spec.is_headless() {
+        return (port.port, port.port);
+    }
+    // The name of a headless Service resolves to its pods, so clients use their port.
+    let target = port.target_port.as_u64();
+    if let Some(number) = target.and_then(|number| u16::try_from(number).ok()) {
+        return (number, number);
+    }
+    let of_pods = slices
+        .iter()
+        .flat_map(|slice| slice.ports())
+        .filter(|found| port.target_port.is_string() && found.name == port.name && found.port > 0)
+        .map(|found| found.port);
+    (port.port, of_pods.min().unwrap_or(port.port))
+}
+
+/// Returns the Service and the namespace in a name such as `db-0.db.data.svc.cluster.local`.
+fn target(external_name: &str) -> Option<(&str, &str)> {
+    let labels: Vec<_> = external_name.split('.').collect();
+    labels.windows(3).find_map(|labels| match *labels {
+        [service, namespace, "svc"] => Some((service, namespace)),
+        _ => None,
+    })
+}
+
+fn protocol(port: &Port) -> Protocol {
+    let declared = port
+        .app_protocol
+        .as_deref()
+        .or_else(|| port.name.split('-').next());
+    match declared {
+        Some("http" | "kubernetes.io/h2c" | "kubernetes.io/ws") => Protocol::Http,
+        Some("https" | "kubernetes.io/wss") => Protocol::Https,
+        _ => Protocol::Tcp,
+    }
+}

@@ -1,0 +1,169 @@
+//! The fields of Services, EndpointSlices and pods that decide names and ports.
+//!
+//! The addresses and the readiness of pods are left out, so that their frequent changes have no effect.
+
+use std::collections::BTreeMap;
+
+use mesh_proto::name::NodeName;
+use serde::Deserialize;
+
+/// What the agent has read from each of its namespaces.
+pub(super) type Namespaces = BTreeMap<NodeName, NamespaceObjects>;
+
+#[derive(Default)]
+pub(super) struct NamespaceObjects {
+    pub(super) services: Collection<Service>,
+    /// Only those of headless Services.
+    pub(super) slices: Collection<EndpointSlice>,
+    /// By the name of a headless Service without ports.
+    pub(super) container_ports: BTreeMap<String, ContainerPorts>,
+}
+
+impl NamespaceObjects {
+    /// Returns `None` during the first attempt to list the objects. The Services suffice for a success.
+    pub(super) fn listed(&self) -> Option<Result<(), String>> {
+        self.slices.listed.as_ref()?;
+        self.services.listed.clone()
+    }
+
+    /// Returns the EndpointSlices by the name of their Service.
+    pub(super) fn slices_by_service(&self) -> BTreeMap<&str, Vec<&EndpointSlice>> {
+        let mut all = BTreeMap::<_, Vec<_>>::new();
+        for slice in self.slices.by_name.values() {
+            let service = slice.metadata.labels.service.as_str();
+            all.entry(service).or_default().push(slice);
+        }
+        all
+    }
+}
+
+/// The objects of one kind in one namespace.
+#[derive(Default)]
+pub(super) struct Collection<T> {
+    pub(super) by_name: BTreeMap<String, T>,
+    /// `None` during the first attempt to list them. It stays `Ok` after the first success.
+    pub(super) listed: Option<Result<(), String>>,
+}
+
+/// The ports that the containers of one pod declare.
+pub(super) struct ContainerPorts {
+    pub(super) pod: String,
+    pub(super) ports: Vec<Port>,
+}
+
+#[derive(Default, PartialEq, Deserialize)]
+#[serde(default)]
+pub(super) struct ObjectName {
+    pub(super) name: String,
+    pub(super) labels: Labels,
+}
+
+#[derive(Default, PartialEq, Deserialize)]
+#[serde(default)]
+pub(super) struct Labels {
+    #[serde(rename = "kubernetes.io/service-name")]
+    pub(super) service: String,
+}
+
+#[derive(Default, PartialEq, Deserialize)]
+#[serde(default)]
+pub(super) struct Service {
+    pub(super) metadata: ObjectName,
+    pub(super) spec: ServiceSpec,
+}
+
+#[derive(Default, PartialEq, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(super) struct ServiceSpec {
+    /// `None` for a headless Service, and empty for an external name.
+    #[serde(rename = "clusterIP")]
+    pub(super) cluster_ip: String,
+    pub(super) external_name: String,
+    pub(super) ports: Vec<Port>,
+}
+
+impl ServiceSpec {
+    pub(super) fn is_headless(&self) -> bool {
+        self.cluster_ip == "None"
+    }
+}
+
+/// A port of a Service, an EndpointSlice or a container.
+#[derive(Default, PartialEq, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(super) struct Port {
+    pub(super) name: String,
+    pub(super) protocol: String,
+    pub(super) app_protocol: Option<String>,
+    #[serde(alias = "containerPort")]
+    pub(super) port: u16,
+    /// A number or a name.
+    pub(super) target_port: serde_json::Value,
+}
+
+/// The server sends `null` for its empty lists.
+#[derive(Default, PartialEq, Deserialize)]
+#[serde(default)]
+pub(super) struct EndpointSlice {
+    pub(super) metadata: ObjectName,
+    ports: Option<Vec<Port>>,
+    endpoints: Option<Vec<Endpoint>>,
+}
+
+impl EndpointSlice {
+    pub(super) fn ports(&self) -> impl Iterator<Item = &Port> {
+        self.ports.iter().flatten()
+    }
+
+    /// Returns the labels that precede the Service's name in the names of its pods.
+    pub(super) fn hostnames(&self) -> impl Iterator<Item = &str> {
+        let endpoints = self.endpoints.iter().flatten();
+        endpoints.filter_map(|endpoint| endpoint.hostname.as_deref())
+    }
+
+    pub(super) fn pods(&self) -> impl Iterator<Item = &str> {
+        let endpoints = self.endpoints.iter().flatten();
+        endpoints
+            .filter(|endpoint| endpoint.target_ref.kind == "Pod")
+            .map(|endpoint| endpoint.target_ref.name.as_str())
+    }
+}
+
+#[derive(Default, PartialEq, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct Endpoint {
+    hostname: Option<String>,
+    target_ref: ObjectReference,
+}
+
+#[derive(Default, PartialEq, Deserialize)]
+#[serde(default)]
+struct ObjectReference {
+    kind: String,
+    name: String,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(super) struct PodPorts {
+    spec: PodPortsSpec,
+}
+
+impl PodPorts {
+    pub(super) fn into_ports(self) -> Vec<Port> {
+        let containers = self.spec.containers.into_iter();
+        containers.flat_map(|container| container.ports).collect()
+    }
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct PodPortsSpec {
+    containers: Vec<PortList>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct PortList {
+    ports: Vec<Port>,
+}
