@@ -5,7 +5,7 @@ use mesh_tests::Result;
 use super::support::{DEV, OTHER, Office, ROOT, in_session};
 
 /// Root with Docker's default capabilities.
-const DOCKER: &str = "setpriv --bounding-set=-all,+chown,+dac_override,+fowner,+fsetid,+kill,+setgid,+setuid,+setpcap,+net_bind_service,+net_raw,+sys_chroot,+mknod,+audit_write,+setfcap env HOME=/root";
+pub(super) const DOCKER: &str = "setpriv --bounding-set=-all,+chown,+dac_override,+fowner,+fsetid,+kill,+setgid,+setuid,+setpcap,+net_bind_service,+net_raw,+sys_chroot,+mknod,+audit_write,+setfcap env HOME=/root";
 
 fn container() -> Result<Office> {
     let office = Office::start()?;

@@ -1,5 +1,7 @@
 //! An agent with `[kubernetes]`, and a fake API server that enforces the Role of the example.
 
+mod names;
+
 use std::fs;
 
 use anyhow::Context as _;
@@ -64,7 +66,7 @@ fn kubernetes_access_is_read_only() -> Result {
     assert_eq!(env("alice")?, expected);
     assert_eq!(
         office.remote.sh(ROOT, "sort -u /shared/requests")?,
-        "get configmaps/web\nget deployments/web\nget secrets/other\nget secrets/web\nlist services\nwatch services"
+        "get configmaps/web\nget deployments/web\nget secrets/other\nget secrets/web\nlist endpointslices\nlist services\nwatch services"
     );
     for (workload, code, message) in [
         (

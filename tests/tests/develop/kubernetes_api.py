@@ -1,6 +1,8 @@
-"""A fake Kubernetes API server for the namespace `shop`, which serves the files of the working directory.
+"""A fake Kubernetes API server which serves the files of the working directory.
 
 It enforces role.json, and appends each request to `requests`. A watch sends the lines that are appended to `events`.
+Objects of other namespaces than `shop` have the prefix `NAMESPACE/`, and the Role does not apply in `closed`.
+The file `postponed`, with a path and a number of seconds, causes one response with 429.
 """
 
 import json
@@ -18,9 +20,12 @@ class Handler(BaseHTTPRequestHandler):
 
     def serve(self):
         path, _, query = self.path.partition("?")
-        prefix, _, path = path.partition("/namespaces/shop/")
-        group = {"/api/v1": "", "/apis/apps/v1": "apps"}.get(prefix)
+        prefix, _, path = path.partition("/namespaces/")
+        namespace, _, path = path.partition("/")
+        group = {"/api/v1": "", "/apis/apps/v1": "apps", "/apis/discovery.k8s.io/v1": "discovery.k8s.io"}.get(prefix)
         resource, _, name = path.partition("/")
+        if namespace != "shop":
+            path = f"{namespace}/{path}"
         query = dict(pair.split("=") for pair in query.split("&") if pair)
         verb = self.command
         if verb == "GET":
@@ -29,7 +34,14 @@ class Handler(BaseHTTPRequestHandler):
             print(verb, path, file=requests)
         if self.headers["Authorization"] != "Bearer " + Path("token").read_text().strip():
             return self.send_error(401)
-        if not any(
+        postponed = Path("postponed").read_text().split() if Path("postponed").exists() else []
+        if path in postponed:
+            Path("postponed").unlink()
+            self.send_response(429)
+            self.send_header("Retry-After", postponed[1])
+            self.send_header("Content-Length", 0)
+            return self.end_headers()
+        if namespace == "closed" or not any(
             group in rule["apiGroups"] and resource in rule["resources"] and verb in rule["verbs"]
             and name in rule.get("resourceNames", [name])
             for rule in json.loads(Path("role.json").read_text())["rules"]
@@ -43,6 +55,12 @@ class Handler(BaseHTTPRequestHandler):
             return self.watch(int(query["resourceVersion"]))
         if verb == "list":
             found["metadata"] = {"resourceVersion": str(Path("events").stat().st_size)}
+        if verb == "list" and "limit" in query:
+            # A server may return fewer objects than the limit.
+            start = int(query.get("continue", 0))
+            if found["items"][start + 4:]:
+                found["metadata"]["continue"] = str(start + 4)
+            found["items"] = found["items"][start:start + 4]
         body = json.dumps(found).encode()
         self.send_header("Content-Length", len(body))
         self.end_headers()
