@@ -114,7 +114,7 @@ pub(crate) use sections::tls::expired_text;
 pub use sections::transport::{TransportMode, TransportSettings, WebSocketListen};
 pub(crate) use sections::volume::VolumeConfig;
 pub use sections::workload::SessionsConfig;
-pub(crate) use sections::workload::{WorkloadConfig, writable_volumes};
+pub(crate) use sections::workload::{NameOrAny, WorkloadConfig, WorkloadKind, writable_volumes};
 pub use settings::{RoleStartError, Settings};
 pub(crate) use spec::{AgentSpec, NodeSpec, ProxySpec, RoleConfig, RoleSpec};
 

@@ -14,7 +14,8 @@
 //! | `inspect/` | the inspector |
 //! | `hosts.rs` | the session's block in a hosts file |
 //! | `environment.rs`, `export.rs` | which variables a command gets; variables as text and in files |
-//! | `files.rs` | where files of a workload may appear |
+//! | `files.rs`, `session_files.rs` | where files of a workload may appear; creates and updates them |
+//! | `service_links.rs` | names in place of the cluster addresses that do not lead to the agent |
 //! | `volume/` | mounts volumes with sshfs, and relays its requests |
 //! | `isolation.rs` | selects the mode, owns its processes, and names missing requirements |
 //! | `namespace/` | the mode "network namespace" |
@@ -45,8 +46,10 @@ pub(crate) mod network;
 pub(crate) mod processes;
 pub(crate) mod prompt;
 mod redirects;
+mod service_links;
 mod services;
 pub(crate) mod session;
+mod session_files;
 pub(crate) mod undo_journal;
 mod updates;
 pub(crate) mod volume;

@@ -1,38 +1,42 @@
-//! Reads services and variables from the Kubernetes API. Only a build with the cargo feature `kubernetes` accepts
+//! Reads services and workloads from the Kubernetes API. Only a build with the cargo feature `kubernetes` accepts
 //! the config that enables this.
 
 mod client;
 mod container_ports;
 mod discovery;
 mod hosts;
-mod objects;
+mod pod;
 mod secret;
 mod server;
 mod service_objects;
 mod services;
-mod variables;
 mod watch;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use mesh_proto::name::{NodeName, ServiceName};
+use mesh_proto::name::NodeName;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::OnceCell;
 use tokio::time::{Instant, timeout};
 
 use self::client::{Client, KubernetesError, TIMEOUT};
 pub(super) use self::discovery::run;
+use self::pod::Selection;
+pub(super) use self::pod::{PodContents, PodFile, Variable};
 pub(super) use self::secret::save as save_in_secret;
 pub(super) use self::services::DiscoveredService;
-pub(super) use self::variables::{Variable, Variables};
 use super::AgentContext;
-use crate::api::workload::WorkloadService;
+use crate::api::workload::{WorkloadName, WorkloadService};
+use crate::config::{NameOrAny, WorkloadConfig};
 use crate::io::live::Live;
 
-/// How long all sessions of a workload share the variables that were read for one of them.
-const VARIABLES_AGE_MAX: Duration = Duration::from_secs(5);
+/// How long all sessions of a workload share what was read for one of them.
+const CACHE_AGE_MAX: Duration = Duration::from_secs(5);
+
+/// The most workloads in the cache. With `*`, users choose their names.
+const CACHED_WORKLOADS_MAX: usize = 128;
 
 /// What an agent has read from the API.
 pub(super) struct KubernetesState {
@@ -41,18 +45,18 @@ pub(super) struct KubernetesState {
     listed: Live<BTreeMap<NodeName, Result<(), String>>>,
     /// The time before which the API server wants no request.
     paused_until: Mutex<Option<Instant>>,
-    variables: Mutex<VariableCache>,
+    workloads: Mutex<WorkloadCache>,
 }
 
 /// By namespace and workload.
-type VariableCache = BTreeMap<(NodeName, ServiceName), Arc<SharedRead>>;
+type WorkloadCache = BTreeMap<(NodeName, Selection), Arc<SharedRead>>;
 
-/// One attempt to read variables, which concurrent requests share.
+/// One attempt to read a workload, which concurrent requests share.
 #[derive(Default)]
 struct SharedRead {
-    previous: Option<Variables>,
+    previous: Option<Arc<PodContents>>,
     /// With the time at which the attempt ended.
-    result: OnceCell<(Instant, Result<Variables, String>)>,
+    result: OnceCell<(Instant, Result<Arc<PodContents>, String>)>,
 }
 
 /// The part of a workload that comes from the API.
@@ -61,25 +65,53 @@ pub(super) struct DiscoveredWorkload {
     /// The namespace of the workload's short names.
     pub(super) namespace: Option<NodeName>,
     pub(super) services: Vec<WorkloadService>,
-    pub(super) variables: Variables,
+    pub(super) pod: Arc<PodContents>,
 }
 
-/// Returns the services, and the variables of the Deployment `name`. Both are empty without `[kubernetes]`.
+/// Returns the services, and the variables and files of the workload `name`, whose table is `table`. All are empty
+/// without `[kubernetes]`.
 pub(super) async fn workload(
     agent: &AgentContext,
-    name: &ServiceName,
+    name: &WorkloadName,
+    table: &WorkloadConfig,
 ) -> Result<DiscoveredWorkload, String> {
-    let Some(namespace) = &namespace(agent) else {
+    let Some(default) = namespace(agent) else {
         return Ok(DiscoveredWorkload::default());
     };
+    let namespace = name.namespace.as_ref().unwrap_or(&default);
+    let selection = Selection {
+        name: name.name.clone(),
+        kind: table.kind,
+        is_by_pattern: table.name == NameOrAny::Any,
+    };
+    if selection.is_by_pattern
+        && server::own_namespace().map_err(|error| error.to_string())? == namespace.as_str()
+    {
+        return Err(format!(
+            "\"*\" does not cover {namespace}, the agent's own namespace: give the workload a [[workload]] with its name, or move the agent"
+        ));
+    }
     let (state, client) = (&agent.kubernetes, Client { agent, namespace });
-    let services = state.session_services(namespace).await?;
-    let variables = Box::pin(state.variables(client, name)).await?;
+    let mut services = state.session_services(namespace).await?;
+    pod::use_cluster_ips(&mut services, &state.services.now());
+    let pod = Box::pin(state.pod(client, &selection)).await?;
+    if let Some(why) = &pod.nothing_readable
+        && !table.has_sources()
+    {
+        return Err(format!(
+            "no variable or file of {name} remains, because {why}"
+        ));
+    }
     Ok(DiscoveredWorkload {
         namespace: Some(namespace.clone()),
         services,
-        variables,
+        pod,
     })
+}
+
+/// The name of the Secret with the agent's identity, in the agent's own namespace. No workload offers it.
+fn own_secret(agent: &AgentContext) -> Option<String> {
+    agent.config().sessions.kubernetes.secret.clone()
 }
 
 /// The first of [`namespaces`], which is the default.
@@ -101,7 +133,7 @@ impl KubernetesState {
             services: Live::new(Vec::new()),
             listed: Live::new(BTreeMap::new()),
             paused_until: Mutex::default(),
-            variables: Mutex::default(),
+            workloads: Mutex::default(),
         }
     }
 
@@ -121,16 +153,20 @@ impl KubernetesState {
         }
     }
 
-    /// Returns the previous variables while the API is unavailable, but not after it has denied access.
-    async fn variables(&self, client: Client<'_>, name: &ServiceName) -> Result<Variables, String> {
-        let shared = self.current_read(client.namespace, name);
+    /// Returns the previous contents while the API is unavailable, but not after it has denied access.
+    async fn pod(
+        &self,
+        client: Client<'_>,
+        selection: &Selection,
+    ) -> Result<Arc<PodContents>, String> {
+        let shared = self.current_read((client.namespace.clone(), selection.clone()));
         let read = || async {
-            let read = timeout(TIMEOUT, Box::pin(variables::read(client, name.as_str()))).await;
+            let read = timeout(TIMEOUT, Box::pin(pod::read(client, selection))).await;
             let result = match read.unwrap_or_else(|elapsed| Err(elapsed.into())) {
                 Err(error @ KubernetesError::Unavailable(_)) => {
                     shared.previous.clone().ok_or(error)
                 }
-                other => other,
+                other => other.map(Arc::new),
             };
             (Instant::now(), result.map_err(|error| error.to_string()))
         };
@@ -139,11 +175,24 @@ impl KubernetesState {
     }
 
     /// Returns the attempt that is in progress or has recently succeeded, or else a new one.
-    fn current_read(&self, namespace: &NodeName, name: &ServiceName) -> Arc<SharedRead> {
+    fn current_read(&self, key: (NodeName, Selection)) -> Arc<SharedRead> {
         let mut cache = self.cache();
-        let shared = cache.entry((namespace.clone(), name.clone())).or_default();
+        if cache.len() >= CACHED_WORKLOADS_MAX && !cache.contains_key(&key) {
+            // Failures go first, then the oldest.
+            let least_useful = cache.iter().min_by_key(|(_, shared)| {
+                let result = shared.result.get();
+                (
+                    result.is_none(),
+                    result.map(|(ended, result)| (result.is_ok(), *ended)),
+                )
+            });
+            if let Some(key) = least_useful.map(|(key, _)| key.clone()) {
+                cache.remove(&key);
+            }
+        }
+        let shared = cache.entry(key).or_default();
         if let Some((ended, result)) = shared.result.get()
-            && (result.is_err() || ended.elapsed() >= VARIABLES_AGE_MAX)
+            && (result.is_err() || ended.elapsed() >= CACHE_AGE_MAX)
         {
             *shared = Arc::new(SharedRead {
                 previous: result.clone().ok(),
@@ -153,12 +202,12 @@ impl KubernetesState {
         shared.clone()
     }
 
-    fn cache(&self) -> MutexGuard<'_, VariableCache> {
-        self.variables.lock()
+    fn cache(&self) -> MutexGuard<'_, WorkloadCache> {
+        self.workloads.lock()
     }
 }
 
-/// Leaves out the variables, which may be secrets.
+/// Leaves out the workloads, which may contain secrets.
 impl std::fmt::Debug for KubernetesState {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         formatter

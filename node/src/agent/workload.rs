@@ -20,12 +20,12 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use aws_lc_rs::digest;
 use axum::extract::{Path, Query, Request, State};
 use axum::response::sse::{Event, Sse};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Extension, Json, Router, middleware};
+use bytes::Bytes;
 use futures_util::future::{Either, maybe_done, select};
 use futures_util::{StreamExt as _, stream};
 use http::{HeaderMap, HeaderValue, StatusCode, header};
@@ -40,16 +40,20 @@ use tokio::time::timeout;
 
 use self::authenticate::authenticate;
 use self::document::Document;
+pub(super) use self::document::port as service_port;
 pub(super) use self::intercept_api::supervise_intercepts;
 pub(super) use self::intercepts::Intercepts;
 use self::reverse_connection::ReverseConnection;
 use self::volume::VolumeStream;
 pub(super) use self::volume::{VolumeMounts, supervise_volumes};
+use super::AgentContext;
 use super::connections::ProxyConnectionHandle;
-use super::{AgentContext, kubernetes};
+use super::kubernetes::{self, DiscoveredWorkload};
 use crate::api::admin_api::ApiError;
 use crate::api::workload::paths::{PathResolver, run_blocking};
-use crate::api::workload::{EVENTS_DURATION, FILE_BYTES_MAX, SERVICE, Workload, WorkloadList};
+use crate::api::workload::{
+    EVENTS_DURATION, FILE_BYTES_MAX, SERVICE, Workload, WorkloadList, WorkloadName, sha256,
+};
 use crate::config::{WorkloadConfig, writable_volumes};
 use crate::io::net::{Socket, pipe};
 use crate::link::quic::TunnelStream;
@@ -256,11 +260,19 @@ impl Developer {
             .collect())
     }
 
-    fn workload(&self, name: &str) -> Result<WorkloadConfig, RequestError> {
-        let found = self
-            .workloads()?
-            .into_iter()
-            .find(|workload| workload.name.as_str() == name);
+    /// Returns the table of a workload, if the current config permits it.
+    fn table(&self, name: &WorkloadName) -> Result<Option<WorkloadConfig>, RequestError> {
+        let permitted = self.workloads()?;
+        let config = self.agent.config();
+        let table = config.sessions.workload(name);
+        Ok(table.filter(|table| permitted.contains(table)).cloned())
+    }
+
+    fn workload(&self, name: &str) -> Result<(WorkloadName, WorkloadConfig), RequestError> {
+        let found = match name.parse() {
+            Ok(name) => self.table(&name)?.map(|table| (name, table)),
+            Err(_) => None,
+        };
         found.ok_or_else(|| {
             let (agent, user) = (&self.agent.name, &self.user);
             tracing::info!(target: "audit", who = %user, action = %"workload-env", workload = name, "refused");
@@ -269,16 +281,24 @@ impl Developer {
         })
     }
 
-    async fn document(&self, name: &str) -> Result<Document, RequestError> {
-        let deployment = self.workload(name)?.name;
-        let discovered = kubernetes::workload(&self.agent, &deployment).await;
+    /// Returns the table of a workload, and its part in Kubernetes.
+    async fn discover(
+        &self,
+        name: &str,
+    ) -> Result<(WorkloadConfig, DiscoveredWorkload), RequestError> {
+        let (parsed, table) = self.workload(name)?;
+        let discovered = kubernetes::workload(&self.agent, &parsed, &table).await;
         let discovered = discovered.map_err(|why| {
             let message = format!("{} cannot read from Kubernetes: {why}", self.agent.name);
             RequestError(StatusCode::INTERNAL_SERVER_ERROR, message)
         })?;
         // A reload may have changed the rights meanwhile.
-        let (workload, config, user) =
-            (self.workload(name)?, self.agent.config(), self.user.clone());
+        Ok((self.workload(name)?.1, discovered))
+    }
+
+    async fn document(&self, name: &str) -> Result<Document, RequestError> {
+        let (workload, discovered) = self.discover(name).await?;
+        let (config, user) = (self.agent.config(), self.user.clone());
         let read = move || document::read(&config, &config.sessions, &workload, &user, discovered);
         let mut document = self.read_files(name, read).await?;
         let intercepts = self.agent.intercepts.all();
@@ -328,8 +348,7 @@ impl Developer {
         loop {
             let document = self.document(&name).await.ok()?;
             let json = serde_json::to_string(&document.workload).ok()?;
-            let id = data_encoding::HEXLOWER
-                .encode(digest::digest(&digest::SHA256, json.as_bytes()).as_ref());
+            let id = sha256(json.as_bytes());
             if id != last_id {
                 self.audit(&name, &document);
                 return Some((Ok(Event::default().id(&id).data(json)), id));
@@ -349,6 +368,8 @@ async fn list(State(developer): State<Developer>) -> Result<Json<WorkloadList>, 
     let workloads = developer
         .workloads()?
         .into_iter()
+        .filter_map(|table| table.name.name().cloned())
+        .filter(|workload| workload.namespace.is_none())
         .map(|workload| workload.name)
         .collect();
     Ok(Json(WorkloadList { workloads }))
@@ -390,24 +411,25 @@ async fn file(
     State(developer): State<Developer>,
     Path(name): Path<String>,
     Query(query): Query<FileQuery>,
-) -> Result<Vec<u8>, RequestError> {
-    let listed = developer
-        .workload(&name)?
-        .files
-        .into_iter()
-        .find(|path| *path == query.path);
-    let path = listed.ok_or_else(|| {
-        RequestError(
-            StatusCode::NOT_FOUND,
-            "the path is not in workload.files".into(),
-        )
-    })?;
-    let mut paths = developer.paths();
-    let read = move || {
-        document::read_bytes(&mut paths, &path, FILE_BYTES_MAX)
-            .map_err(|why| format!("{}: {why}", path.display()))
+) -> Result<Bytes, RequestError> {
+    let (_, table) = developer.workload(&name)?;
+    let content = if let Some(path) = table.files.into_iter().find(|path| *path == query.path) {
+        let mut paths = developer.paths();
+        let read = move || {
+            document::read_bytes(&mut paths, &path, FILE_BYTES_MAX)
+                .map_err(|why| format!("{}: {why}", path.display()))
+        };
+        developer.read_files(&query.path, read).await?.into()
+    } else {
+        let (table, discovered) = developer.discover(&name).await?;
+        let file = discovered.pod.files.get(&query.path);
+        let file = file.filter(|file| document::may_read(&table, &developer.user, file));
+        file.map(|file| file.content.clone()).ok_or_else(|| {
+            let message =
+                "the path is not in workload.files, nor a file of the pod that this user may read";
+            RequestError(StatusCode::NOT_FOUND, message.into())
+        })?
     };
-    let content = developer.read_files(&query.path, read).await?;
     tracing::info!(target: "audit", who = %developer.user, action = %"workload-file", workload = %name, path = ?query.path, "sent a file of a workload");
     Ok(content)
 }

@@ -1,5 +1,6 @@
 //! The workload API, between a developer session and an agent: its documents and limits. See docs/WIRE.md.
 
+mod name;
 pub(crate) mod names;
 pub(crate) mod paths;
 
@@ -8,11 +9,13 @@ use std::io;
 use std::path::{Component, Path, PathBuf};
 use std::time::Duration;
 
+use aws_lc_rs::digest;
 use mesh_proto::intercept::{Flag, HeaderMatch, PathPrefix};
 use mesh_proto::name::{NodeName, ServiceName};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 
+pub(crate) use self::name::WorkloadName;
 use crate::api::admin_api::InterceptReport;
 
 /// The built-in service of an agent that serves the API.
@@ -35,6 +38,9 @@ pub(crate) const FILE_BYTES_MAX: usize = 16 << 20;
 
 /// The most files of a workload.
 pub(crate) const FILES_MAX: usize = 64;
+
+/// The most files of a pod.
+pub(crate) const POD_FILES_MAX: usize = 256;
 
 /// The most bytes of one source of variables, and of all variables together. Linux usually allows a process 2 MiB.
 pub(crate) const VARIABLES_BYTES_MAX: usize = 1 << 20;
@@ -60,9 +66,12 @@ pub(crate) struct WorkloadList {
 pub(crate) struct Workload {
     pub(crate) services: Vec<WorkloadService>,
     pub(crate) variables: BTreeMap<String, String>,
-    /// The variables that the user does not get, each with the reason.
+    /// The variables, objects and paths that the user does not get, each with the reason.
     pub(crate) withheld: BTreeMap<String, String>,
     pub(crate) files: Vec<PathBuf>,
+    /// The files of a pod. `files` has those of them that fit into it, for sessions that lack this field.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) file_versions: BTreeMap<PathBuf, FileVersion>,
     #[serde(default)]
     pub(crate) volumes: Vec<WorkloadVolume>,
     /// Those of all users, without their activity.
@@ -77,6 +86,24 @@ pub(crate) struct Workload {
     /// The ports of localhost that lead to the agent's localhost.
     #[serde(default)]
     pub(crate) sidecar_ports: Vec<u16>,
+}
+
+/// Describes a file that sessions keep up to date.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct FileVersion {
+    pub(crate) sha256: String,
+    pub(crate) mode: u32,
+    pub(crate) is_secret: bool,
+}
+
+impl FileVersion {
+    pub(crate) fn new(content: &[u8], mode: u32, is_secret: bool) -> Self {
+        Self {
+            sha256: sha256(content),
+            mode,
+            is_secret,
+        }
+    }
 }
 
 /// A directory that sessions can mount.
@@ -150,6 +177,11 @@ pub(crate) async fn read_head(stream: &mut (impl AsyncRead + Unpin)) -> io::Resu
         head.push(stream.read_u8().await?);
     }
     String::from_utf8(head).map_err(io::Error::other)
+}
+
+/// Returns the hash in hexadecimal digits.
+pub(crate) fn sha256(content: &[u8]) -> String {
+    data_encoding::HEXLOWER.encode(digest::digest(&digest::SHA256, content).as_ref())
 }
 
 /// Returns the name of a service, and the longer names that Kubernetes gives it in `namespace`.

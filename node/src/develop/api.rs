@@ -24,7 +24,8 @@ use tokio_util::io::StreamReader;
 use crate::api::admin_api::ApiError;
 use crate::api::workload::names::NameQuery;
 use crate::api::workload::{
-    ALPN, EVENTS_DURATION, FILE_BYTES_MAX, FILES_MAX, SERVICE, Workload, WorkloadList,
+    ALPN, EVENTS_DURATION, FILE_BYTES_MAX, FILES_MAX, POD_FILES_MAX, SERVICE, Workload,
+    WorkloadList, WorkloadName,
 };
 use crate::http::fetch;
 use crate::io::tasks::Tasks;
@@ -69,17 +70,17 @@ impl WorkloadApi {
         Ok(list.workloads)
     }
 
-    pub(crate) async fn workload(&self, name: &ServiceName) -> Result<Workload> {
+    pub(crate) async fn workload(&self, name: &WorkloadName) -> Result<Workload> {
         self.parse(&self.get(&format!("/{name}")).await?)
     }
 
-    pub(super) async fn file(&self, name: &ServiceName, path: &Path) -> Result<Bytes> {
+    pub(super) async fn file(&self, name: &WorkloadName, path: &Path) -> Result<Bytes> {
         let query = serde_urlencoded::to_string([("path", path)])?;
         self.get(&format!("/{name}/file?{query}")).await
     }
 
     /// Returns the agent's answer as a DNS message.
-    pub(super) async fn resolve(&self, name: &ServiceName, query: &NameQuery) -> Result<Bytes> {
+    pub(super) async fn resolve(&self, name: &WorkloadName, query: &NameQuery) -> Result<Bytes> {
         let query = serde_urlencoded::to_string(query)?;
         self.get(&format!("/{name}/resolve?{query}")).await
     }
@@ -87,7 +88,7 @@ impl WorkloadApi {
     /// Sends each version of the workload after `last_id` to `updates`, until the agent ends the stream.
     pub(super) async fn follow(
         &self,
-        name: &ServiceName,
+        name: &WorkloadName,
         last_id: &mut String,
         updates: &mpsc::Sender<Result<Workload>>,
     ) -> Result<()> {
@@ -160,6 +161,10 @@ impl WorkloadApi {
         ensure!(
             workload.services.len() <= SERVICES_MAX && workload.files.len() <= FILES_MAX,
             "{agent} sent more than {SERVICES_MAX} services or {FILES_MAX} files"
+        );
+        ensure!(
+            workload.file_versions.len() <= POD_FILES_MAX,
+            "{agent} sent more than {POD_FILES_MAX} files of a pod"
         );
         Ok(workload)
     }

@@ -1,7 +1,8 @@
 //! Decides where the files of a workload may appear. They never cover a path of the developer's machine.
 
+use std::fs::Permissions;
 use std::io::{self, ErrorKind, Write as _};
-use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
 use nix::unistd::{AccessFlags, Uid, access};
@@ -69,15 +70,22 @@ pub(super) fn existing_ancestor(path: &Path) -> &Path {
         .unwrap_or(Path::new("/"))
 }
 
-/// Creates a file with mode 0600, and its directories. Fails if the file exists.
-pub(super) fn create(path: &Path, content: &[u8]) -> io::Result<()> {
+/// Creates a file and its directories. Fails if the file exists, unless it `replaces` one, which is atomic.
+pub(super) fn write(path: &Path, content: &[u8], mode: u32, replaces: bool) -> io::Result<()> {
+    if replaces {
+        let temporary = path.with_file_name(format!(".mesh-{}", std::process::id()));
+        return write(&temporary, content, mode, false)
+            .and_then(|()| std::fs::rename(&temporary, path))
+            .inspect_err(|_| drop(std::fs::remove_file(&temporary)));
+    }
     std::fs::create_dir_all(path.parent().unwrap_or(path))?;
-    std::fs::File::options()
+    let mut file = std::fs::File::options()
         .write(true)
         .create_new(true)
         .mode(0o600)
-        .open(path)?
-        .write_all(content)
+        .open(path)?;
+    file.write_all(content)?;
+    file.set_permissions(Permissions::from_mode(mode))
 }
 
 fn is_for_writing(directory: &Path) -> bool {

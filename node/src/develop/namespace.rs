@@ -92,13 +92,26 @@ impl Namespaces {
         self.init.id()
     }
 
-    /// Adds a file. All files must be added before the first services.
-    pub(super) async fn add_file(&mut self, path: &Path, content: &[u8]) -> Result<()> {
+    /// Adds or replaces a file. After the first services, only a directory that already has added entries accepts one.
+    pub(super) async fn write_file(
+        &mut self,
+        path: &Path,
+        content: &[u8],
+        mode: u32,
+        replaces: bool,
+    ) -> Result<()> {
         self.request(&InitRequest::File {
             path: path.into(),
             base64: data_encoding::BASE64.encode(content),
+            mode,
+            replaces,
         })
         .await
+    }
+
+    /// Removes a file of [`Self::write_file`].
+    pub(super) async fn remove_file(&mut self, path: &Path) -> Result<()> {
+        self.request(&InitRequest::RemoveFile(path.into())).await
     }
 
     /// Adds a directory unless it exists, also before the first services.

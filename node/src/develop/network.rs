@@ -27,7 +27,6 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use ipnet::{IpNet, Ipv4Net};
-use mesh_proto::name::ServiceName;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -43,7 +42,7 @@ use super::api::WorkloadApi;
 use super::inspect::OutgoingContext;
 use super::redirects::Redirects;
 use super::services::LocalService;
-use crate::api::workload::Workload;
+use crate::api::workload::{Workload, WorkloadName};
 use crate::http::executor::TrackedExecutor;
 use crate::io::tasks::Tasks;
 
@@ -61,7 +60,7 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(200);
 
 pub(super) struct NetworkPlan {
     pub(super) api: WorkloadApi,
-    pub(super) workload: ServiceName,
+    pub(super) workload: WorkloadName,
     pub(super) outgoing: OutgoingContext,
     pub(super) options: RouteOptions,
     pub(super) sides: Sides,
@@ -169,6 +168,17 @@ impl SessionNetwork {
             .update(rules, &workload.services, services);
         self.refresh().await;
         (redirects, info)
+    }
+
+    /// Returns a test of whether an address leads to the agent.
+    pub(super) fn remote_addresses(&self) -> impl Fn(std::net::IpAddr) -> bool + use<> {
+        let rules = Rules::new(
+            &self.options,
+            &Workload::default(),
+            &host_routes::read(),
+            &[],
+        );
+        move |address| rules.is_remote(address)
     }
 
     /// Reports that the redirects of the last update are in effect.

@@ -8,7 +8,6 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail, ensure};
 use futures_util::future::OptionFuture;
 use mesh_proto::intercept::Flag;
-use mesh_proto::name::ServiceName;
 use rand::Rng as _;
 use tokio::net::UnixListener;
 use tokio::sync::{Notify, mpsc};
@@ -17,18 +16,19 @@ use tokio::time::Instant;
 use super::api::WorkloadApi;
 use super::control::{self, ControlRequest, SessionInfo, SessionState};
 use super::export::ExportFile;
-use super::files;
 use super::hosts::{HostsFile, OtherEntries};
 use super::inspect::{Inspector, OutgoingContext};
 use super::intercept::{InterceptContext, InterceptSpec, SessionIntercepts};
-use super::isolation::{Isolation, Mode, sudo_user};
+use super::isolation::{Isolation, Mode};
 use super::namespace::Namespaces;
 use super::network::{self, NetworkPlan, RouteOptions, RouteSelector, SessionNetwork, Sides};
+use super::service_links;
 use super::services::{LocalServices, hosts_entries};
-use super::undo_journal::{Change, SessionDir, sha256};
+use super::session_files::SessionFiles;
+use super::undo_journal::{Change, SessionDir};
 use super::updates::{differs_only_in_intercepts, follow};
 use super::volume::{SessionVolumes, VolumeContext};
-use crate::api::workload::Workload;
+use crate::api::workload::{Workload, WorkloadName};
 use crate::io::tasks::{Tasks, or_pending, sleep_until};
 use crate::io::throttle::Throttle;
 use crate::random::Random;
@@ -53,7 +53,7 @@ const EXPORTS_MAX: usize = 64;
 
 pub(crate) struct SessionPlan {
     pub(crate) api: WorkloadApi,
-    pub(crate) workload: ServiceName,
+    pub(crate) workload: WorkloadName,
     /// The pattern that selected the agent, if it has a star.
     pub(crate) pattern: Option<String>,
     pub(crate) isolation: Isolation,
@@ -76,7 +76,8 @@ pub(crate) enum SessionEvent<'a> {
 pub(crate) struct Session {
     pub(crate) state: SessionState,
     api: WorkloadApi,
-    workload: ServiceName,
+    workload: WorkloadName,
+    files: SessionFiles,
     directory: SessionDir,
     control: UnixListener,
     services: LocalServices,
@@ -147,7 +148,7 @@ impl Session {
         });
         let intercepts = SessionIntercepts::new(InterceptContext {
             api: api.clone(),
-            workload: workload.clone(),
+            workload: workload.name.clone(),
             pattern,
             flag: flag.clone(),
             namespace: network_plan.as_ref().map(|plan| plan.sides.clone()),
@@ -198,6 +199,7 @@ impl Session {
             volumes,
             isolation,
             exports: BTreeMap::new(),
+            files: SessionFiles::new(api.clone(), workload.clone()),
             api,
             workload,
             directory,
@@ -212,11 +214,8 @@ impl Session {
 
     /// Fetches the workload, makes its files and services available, and starts the intercepts.
     pub(crate) async fn start(&mut self, intercepts: &[InterceptSpec]) -> Result<()> {
-        self.state.workload = self
-            .updates
-            .recv()
-            .await
-            .context("cannot fetch the workload")??;
+        let first = self.updates.recv().await;
+        let first = first.context("cannot fetch the workload")??;
         match self.isolation.mode() {
             Mode::Namespace => {
                 let namespaces = Namespaces::create(&self.directory).await?;
@@ -232,22 +231,11 @@ impl Session {
             Mode::Host => self.directory.record(&Change::HostNames)?,
             Mode::Container => self.directory.record(&Change::HostsBlock)?,
         }
+        self.state.workload = self.adapted(first);
         let volumes = self
             .volumes
             .plan(&self.state.workload.volumes, self.state.info.isolation);
-        for path in self.state.workload.files.clone() {
-            let name = path.display().to_string();
-            match files::place(&path, self.state.info.isolation) {
-                Ok(place) => {
-                    let content = self.api.file(&self.workload, &path).await?;
-                    self.add_file(&place, &content)
-                        .await
-                        .with_context(|| format!("cannot create {path:?}"))?;
-                    self.state.info.files.push(name);
-                }
-                Err(reason) => drop(self.state.info.withheld_files.insert(name, reason)),
-            }
-        }
+        self.update_files().await?;
         self.volumes
             .start(volumes, &self.directory, self.isolation.namespaces())
             .await;
@@ -277,7 +265,7 @@ impl Session {
         while !is_closed {
             tokio::select! {
                 error = self.isolation.failure() => return Err(error),
-                Some(update) = self.updates.recv() => match update {
+                Some(update) = self.updates.recv() => match update.map(|workload| self.adapted(workload)) {
                     Ok(workload) if differs_only_in_intercepts(&workload, &self.state.workload) => self.state.workload = workload,
                     Ok(workload) => {
                         for file in self.exports.values() {
@@ -398,6 +386,7 @@ impl Session {
         for file in self.exports.values() {
             outcome = outcome.and(file.write(&self.state.workload));
         }
+        outcome = outcome.and(self.update_files().await);
         *retry_at = outcome.is_err().then(|| Instant::now() + RETRY_PAUSE);
         outcome.map(|()| report(SessionEvent::Changed(&self.state)))
     }
@@ -423,7 +412,7 @@ impl Session {
     /// Returns the ports on which the developer's program may listen in place of the workload.
     fn own_ports(&self) -> Vec<u16> {
         let services = self.state.workload.services.iter();
-        let own = services.filter(|service| service.name == self.workload);
+        let own = services.filter(|service| service.name == self.workload.name);
         own.filter_map(|service| service.address_port)
             .chain(self.services.reserved_ports.iter().copied())
             .collect()
@@ -473,24 +462,23 @@ impl Session {
         }
     }
 
-    async fn add_file(&mut self, path: &Path, content: &[u8]) -> Result<()> {
-        if let Some(namespaces) = self.isolation.namespaces() {
-            return namespaces.add_file(path, content).await;
-        }
-        let missing: Vec<_> = path
-            .ancestors()
-            .skip(1)
-            .take_while(|directory| !directory.exists())
-            .collect();
-        for directory in missing.into_iter().rev() {
-            self.directory
-                .record(&Change::Directory(directory.into()))?;
-        }
-        self.directory.record(&Change::File {
-            path: path.into(),
-            sha256: sha256(content),
-        })?;
-        files::create(path, content)?;
-        Ok(std::os::unix::fs::lchown(path, sudo_user(), None)?)
+    async fn update_files(&mut self) -> Result<()> {
+        let SessionState { info, workload, .. } = &mut self.state;
+        let outcome = Box::pin(
+            self.files
+                .update(workload, &mut self.isolation, &self.directory),
+        )
+        .await;
+        self.files.describe(info);
+        outcome
+    }
+
+    /// Adapts the variables to the network of the session.
+    fn adapted(&self, mut workload: Workload) -> Workload {
+        let is_remote = self.network.as_ref().map(SessionNetwork::remote_addresses);
+        service_links::use_names(&mut workload, |ip| {
+            is_remote.as_ref().is_some_and(|is_remote| is_remote(ip))
+        });
+        workload
     }
 }

@@ -9,7 +9,6 @@ use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
-use aws_lc_rs::digest;
 use nix::unistd::{Uid, User};
 use serde::{Deserialize, Serialize};
 
@@ -18,6 +17,7 @@ use super::hosts::{self, HostsFile};
 use super::isolation::{Mode, home, sudo_user};
 use super::{export, processes, volume};
 use crate::api::workload::FILE_BYTES_MAX;
+pub(crate) use crate::api::workload::sha256;
 use crate::config::input::read_bounded;
 use crate::random::Random;
 
@@ -119,7 +119,10 @@ impl SessionDir {
                 Change::Mount { path, source } => (volume::unmount(&path, &source).await, path),
                 Change::Directory(path) => (fs::remove_dir(&path), path),
                 Change::File { path, sha256 } if is_changed(&path, &sha256) => {
-                    kept.push(path);
+                    // A file has one entry for each of its versions.
+                    if !kept.contains(&path) {
+                        kept.push(path);
+                    }
                     continue;
                 }
                 Change::File { path, .. } => (fs::remove_file(&path), path),
@@ -190,11 +193,7 @@ pub(crate) fn lock_starts() -> Result<File> {
         })
 }
 
-pub(crate) fn sha256(content: &[u8]) -> String {
-    data_encoding::HEXLOWER.encode(digest::digest(&digest::SHA256, content).as_ref())
-}
-
-fn is_changed(path: &Path, original: &str) -> bool {
+pub(super) fn is_changed(path: &Path, original: &str) -> bool {
     let content = read_bounded(path, FILE_BYTES_MAX as u64);
     path.exists()
         && !content.is_ok_and(|content| content.is_empty() || sha256(&content) == original)

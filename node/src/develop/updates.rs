@@ -4,11 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
-use mesh_proto::name::ServiceName;
 use tokio::sync::{Notify, mpsc};
 
 use super::api::WorkloadApi;
-use crate::api::workload::Workload;
+use crate::api::workload::{Workload, WorkloadName};
 
 /// The pause before a new stream of events, after one that ended in order and after an error.
 const FOLLOW_PAUSE: Duration = Duration::from_millis(200);
@@ -17,7 +16,7 @@ const RETRY_PAUSE: Duration = Duration::from_secs(2);
 /// Sends each version of the workload to `updates`, and each new error.
 pub(super) async fn follow(
     api: WorkloadApi,
-    workload: ServiceName,
+    workload: WorkloadName,
     moved: Arc<Notify>,
     updates: mpsc::Sender<Result<Workload>>,
 ) {

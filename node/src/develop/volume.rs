@@ -28,7 +28,7 @@ use super::files;
 use super::isolation::Mode;
 use super::namespace::Namespaces;
 use super::undo_journal::{Change, SessionDir};
-use crate::api::workload::{VOLUMES_MAX, WorkloadVolume};
+use crate::api::workload::{VOLUMES_MAX, WorkloadName, WorkloadVolume};
 use crate::io::tasks::Tasks;
 use crate::random::Random;
 
@@ -55,7 +55,7 @@ pub(crate) struct VolumeInfo {
 /// The parts of a session that its volumes use.
 pub(super) struct VolumeContext {
     pub(super) api: WorkloadApi,
-    pub(super) workload: ServiceName,
+    pub(super) workload: WorkloadName,
     /// Whether the session was started with `--write`.
     pub(super) write: bool,
     pub(super) moved: Arc<Notify>,

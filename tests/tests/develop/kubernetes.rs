@@ -1,6 +1,7 @@
 //! An agent with `[kubernetes]`, and a fake API server that enforces the Role of the example.
 
 mod names;
+mod pods;
 
 use std::fs;
 
@@ -66,7 +67,7 @@ fn kubernetes_access_is_read_only() -> Result {
     assert_eq!(env("alice")?, expected);
     assert_eq!(
         office.remote.sh(ROOT, "sort -u /shared/requests")?,
-        "get configmaps/web\nget deployments/web\nget secrets/other\nget secrets/web\nlist endpointslices\nlist services\nwatch services"
+        "get configmaps/web\nget deployments/web\nget secrets/other\nget secrets/web\nlist endpointslices\nlist pods\nlist services\nwatch services"
     );
     for (workload, code, message) in [
         (
@@ -75,6 +76,7 @@ fn kubernetes_access_is_read_only() -> Result {
             "deployments/absent in the namespace shop does not exist",
         ),
         ("partial", 0, "URL (depends on KEY), secrets/other (access"),
+        ("unreadable", 1, "no variable or file of unreadable remains"),
         ("malformed", 1, "unexpected JSON at line 1"),
     ] {
         office.laptop.exits(
@@ -179,7 +181,7 @@ const IN_POD: &str = "cd /shared; account=/var/run/secrets/kubernetes.io/service
 
 /// Starts the API server, and replaces the agent with one that has the environment of a pod.
 fn start() -> Result<(Office, Process)> {
-    let others = ["absent", "partial", "malformed"]
+    let others = ["absent", "partial", "unreadable", "malformed"]
         .map(|name| format!("[[workload]]\nname = '{name}'\nwho = ['user:*']\n"));
     let mut office = Office::with(&(AGENT.to_owned() + &others.concat()), "")?;
     office

@@ -22,7 +22,7 @@ class Handler(BaseHTTPRequestHandler):
         path, _, query = self.path.partition("?")
         prefix, _, path = path.partition("/namespaces/")
         namespace, _, path = path.partition("/")
-        group = {"/api/v1": "", "/apis/apps/v1": "apps", "/apis/discovery.k8s.io/v1": "discovery.k8s.io"}.get(prefix)
+        group = {"/api/v1": "", "/apis/apps/v1": "apps", "/apis/batch/v1": "batch", "/apis/discovery.k8s.io/v1": "discovery.k8s.io"}.get(prefix)
         resource, _, name = path.partition("/")
         if namespace != "shop":
             path = f"{namespace}/{path}"

@@ -27,6 +27,7 @@ deployments/web:
     template:
       metadata: { labels: { app: store } }
       spec:
+        enableServiceLinks: false
         containers:
           - { name: sidecar, envFrom: [{ secretRef: { name: sidecar } }] }
           - name: web
@@ -52,6 +53,8 @@ deployments/partial:
     template:
       spec:
         containers:
-          - { name: app, envFrom: [{ secretRef: { name: other } }], env: [{ name: URL, value: "db://$(KEY)@db" }] }
+          - { name: app, envFrom: [{ secretRef: { name: other } }], env: [{ name: URL, value: "db://$(KEY)@db" }, { name: MODE, value: test }] }
+deployments/unreadable:
+  spec: { template: { spec: { containers: [{ name: app, envFrom: [{ secretRef: { name: other } }] }] } } }
 deployments/malformed:
   spec: opensesame

@@ -20,7 +20,7 @@ use crate::agent::AgentContext;
 use crate::http::fetch;
 use crate::io::tasks::Tasks;
 
-/// The time limit for one page of a list, and to read the variables of a Deployment.
+/// The time limit for one page of a list, and to read a workload.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The largest response, and the largest event of a watch, in bytes.
@@ -46,6 +46,9 @@ pub(super) enum KubernetesError {
     Unauthorized,
     #[error("the variables exceed 1 MiB: move large ones to workload.files")]
     TooLarge,
+    /// The object is not offered, for this reason.
+    #[error("{0}")]
+    Refused(String),
     /// Another attempt may succeed.
     #[error("{0:#}")]
     Unavailable(anyhow::Error),
@@ -79,7 +82,17 @@ impl Client<'_> {
         group: &str,
         resource: &str,
     ) -> Result<T, KubernetesError> {
-        let (response, _connection) = self.open(group, resource, "").await?;
+        self.query(group, resource, "").await
+    }
+
+    /// Like [`Self::get`], with a query that starts with `?`.
+    pub(super) async fn query<T: DeserializeOwned>(
+        self,
+        group: &str,
+        resource: &str,
+        query: &str,
+    ) -> Result<T, KubernetesError> {
+        let (response, _connection) = self.open(group, resource, query).await?;
         parse(&fetch::read_body(response, RESPONSE_BYTES_MAX).await?)
     }
 

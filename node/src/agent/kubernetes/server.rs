@@ -21,7 +21,7 @@ use crate::io::net::{Socket, connector};
 use crate::io::tasks::Tasks;
 
 /// Where Kubernetes mounts the credentials of a pod. It replaces them regularly, so each request reads them.
-const SERVICE_ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
+pub(super) const SERVICE_ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 
 /// The largest file of the service account, in bytes.
 const CREDENTIAL_BYTES_MAX: u64 = 1 << 20;

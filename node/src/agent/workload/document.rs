@@ -10,10 +10,10 @@ use mesh_proto::target::Target;
 use mesh_proto::wire::Protocol;
 
 use super::env_file;
-use crate::agent::kubernetes::{DiscoveredWorkload, Variable};
+use crate::agent::kubernetes::{DiscoveredWorkload, PodContents, PodFile, Variable};
 use crate::api::workload::paths::PathResolver;
 use crate::api::workload::{
-    VALUE_BYTES_MAX, VARIABLES_BYTES_MAX, Workload, WorkloadService, WorkloadVolume,
+    FILES_MAX, VALUE_BYTES_MAX, VARIABLES_BYTES_MAX, Workload, WorkloadService, WorkloadVolume,
     is_variable_name, is_variable_value,
 };
 use crate::config::input::{describe, read_open};
@@ -47,8 +47,8 @@ pub(super) fn read(
         secrets.remove(name);
         values.insert(name.clone(), Some(value.clone()));
     }
-    let mut withheld = BTreeMap::new();
-    for (name, variable) in discovered.variables {
+    let mut withheld = discovered.pod.withheld_objects.clone();
+    for (name, variable) in discovered.pod.variables.clone() {
         match variable {
             _ if values.contains_key(&name) => {}
             Variable::Plain(value) => drop(values.insert(name, Some(value))),
@@ -59,7 +59,8 @@ pub(super) fn read(
             Variable::Unknown(why) => drop(withheld.insert(name, why)),
         }
     }
-    let gets_secrets = workload.secrets_for.iter().any(|who| who.matches(user));
+    let gets_secrets = gets_secrets(workload, user);
+    let needs_right = format!("needs workload.secrets_for at {}", agent.common.name);
     let volumes = workload.volumes.iter().map(|volume| WorkloadVolume {
         name: volume.name.clone(),
         mount: volume.mount.clone(),
@@ -79,14 +80,14 @@ pub(super) fn read(
     };
     document.search_domains =
         super::resolve::search_domains(&document.resolves, discovered.namespace.as_ref());
+    add_pod_files(&mut document, &discovered.pod, workload, user, &needs_right);
     for (name, value) in values {
         if secrets.contains_key(&name) && !gets_secrets {
             // The last line of an unquoted base64 text looks like a name without a value.
             if value.is_some_and(|value| value.trim_matches('=').is_empty()) {
                 continue;
             }
-            let reason = format!("needs workload.secrets_for at {}", agent.common.name);
-            document.withheld.insert(name, reason);
+            document.withheld.insert(name, needs_right.clone());
         } else if let Some(value) = value.filter(|value| is_variable_value(value)) {
             document.variables.insert(name, value);
         } else {
@@ -109,6 +110,53 @@ pub(super) fn read(
         workload: document,
         secrets: secrets.len(),
     })
+}
+
+/// Returns whether `user` gets the content of a pod's file.
+pub(super) fn may_read(workload: &WorkloadConfig, user: &Principal, file: &PodFile) -> bool {
+    !file.version.is_secret || gets_secrets(workload, user)
+}
+
+fn gets_secrets(workload: &WorkloadConfig, user: &Principal) -> bool {
+    workload.secrets_for.iter().any(|who| who.matches(user))
+}
+
+/// The files and volumes of the config replace those of the pod.
+fn add_pod_files(
+    document: &mut Workload,
+    pod: &PodContents,
+    workload: &WorkloadConfig,
+    user: &Principal,
+    needs_right: &str,
+) {
+    let is_replaced = |path: &PathBuf| {
+        let mut mounts = workload.volumes.iter().map(|volume| &volume.mount);
+        workload.files.contains(path) || mounts.any(|mount| path.starts_with(mount))
+    };
+    let mut withhold = |path: &Path, why: &str| {
+        document
+            .withheld
+            .insert(path.display().to_string(), why.into());
+    };
+    for (path, why) in pod
+        .withheld_paths
+        .iter()
+        .filter(|(path, _)| !is_replaced(path))
+    {
+        withhold(path, why);
+    }
+    for (path, file) in pod.files.iter().filter(|(path, _)| !is_replaced(path)) {
+        if !may_read(workload, user, file) {
+            withhold(path, needs_right);
+            continue;
+        }
+        document
+            .file_versions
+            .insert(path.clone(), file.version.clone());
+        if document.files.len() < FILES_MAX {
+            document.files.push(path.clone());
+        }
+    }
 }
 
 fn check_size(bytes: usize) -> Result<(), String> {
@@ -235,7 +283,7 @@ fn services(
 }
 
 /// Returns the port of a service in sessions.
-pub(super) fn port(sessions: &SessionsConfig, service: &ServiceConfig) -> Option<u16> {
+pub(in crate::agent) fn port(sessions: &SessionsConfig, service: &ServiceConfig) -> Option<u16> {
     let naming = sessions.services.get(&service.name);
     naming
         .and_then(|naming| naming.port)

@@ -178,7 +178,7 @@ impl Developer {
             };
             return Err(RequestError(StatusCode::NOT_FOUND, message));
         }
-        workloads.retain(|workload| workload.intercept.contains(name));
+        workloads.retain(|workload| config.sessions.permits_intercept(workload, name));
         let Some(service) = service.filter(|_| !workloads.is_empty()) else {
             return Err(forbidden(format!(
                 "{agent} does not permit {user} to intercept {name}: add it to workload.intercept at {agent}"
@@ -200,9 +200,23 @@ impl Developer {
 
     fn authorize_expose(&self, rule: &InterceptRule) -> Result<(), RequestError> {
         let (agent, user, name) = (&self.agent.name, &self.user, &rule.service);
-        let is_permitted = self.workloads()?.iter().any(|workload| {
-            workload.expose && exposed_name(&workload.name, rule.flag.user()).as_ref() == Ok(name)
+        let is_of_rule =
+            |workload: &ServiceName| exposed_name(workload, rule.flag.user()).as_ref() == Ok(name);
+        let mut tables = self.workloads()?;
+        tables.retain(|table| {
+            table
+                .name
+                .name()
+                .is_some_and(|workload| is_of_rule(&workload.name))
         });
+        // This also finds `*`.
+        let workload = name
+            .as_str()
+            .strip_suffix(&format!("-{}", rule.flag.user()));
+        if let Some(Ok(workload)) = workload.map(str::parse) {
+            tables.extend(self.table(&workload)?);
+        }
+        let is_permitted = tables.iter().any(|table| table.expose);
         if !is_permitted {
             return Err(forbidden(format!(
                 "{agent} does not permit {user} to expose a port: that needs workload.expose at {agent}"

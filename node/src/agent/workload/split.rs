@@ -146,7 +146,7 @@ impl SplitService {
             .filter(|service| {
                 workloads
                     .iter()
-                    .any(|workload| workload.intercept.contains(&service.name))
+                    .any(|workload| config.sessions.permits_intercept(workload, &service.name))
             })
             .min_by_key(|service| !agent.intercepts.is_intercepted(&service.name))?;
         Some(Self {

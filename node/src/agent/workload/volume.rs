@@ -33,6 +33,7 @@ use self::files::VolumeFiles;
 use super::{AgentContext, Developer, REQUEST_TIMEOUT, RequestError, beside, close};
 use crate::api::sftp::{HEARTBEAT, RawPacket, UPGRADE};
 use crate::api::workload::EVENTS_DURATION;
+use crate::api::workload::WorkloadName;
 use crate::config::VolumeConfig;
 use crate::io::net::Socket;
 
@@ -99,7 +100,7 @@ pub(super) struct MountQuery {
 #[derive(PartialEq, Eq)]
 struct MountKey {
     user: Principal,
-    workload: ServiceName,
+    workload: WorkloadName,
     volume: ServiceName,
     query: MountQuery,
 }
@@ -123,9 +124,8 @@ impl MountKey {
         };
         let agent = &agent.name;
         let found = developer
-            .workloads()?
+            .table(&self.workload)?
             .into_iter()
-            .filter(|workload| workload.name == self.workload)
             .flat_map(|workload| workload.volumes)
             .find(|volume| volume.name == *name);
         match found {
@@ -198,7 +198,7 @@ pub(crate) async fn supervise_volumes(agent: Arc<AgentContext>) {
 pub(super) async fn open(
     State(developer): State<Developer>,
     Extension(upgraded): Extension<mpsc::Sender<VolumeStream>>,
-    Path((workload, volume)): Path<(ServiceName, ServiceName)>,
+    Path((workload, volume)): Path<(WorkloadName, ServiceName)>,
     headers: HeaderMap,
     query: Result<Query<MountQuery>, QueryRejection>,
 ) -> Result<Response, RequestError> {

@@ -8,12 +8,13 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail};
 use futures_util::future::join_all;
 use mesh_proto::grant::AgentPattern;
-use mesh_proto::name::{NodeName, ServiceName};
+use mesh_proto::name::NodeName;
 use tokio::sync::Notify;
 
 use super::messages::Messages;
 use super::{SessionOptions, manage};
 use crate::api::admin_api::Services;
+use crate::api::workload::WorkloadName;
 use crate::cli::identity::{LoginRenewal, Logins, UserIdentity};
 use crate::cli::{CliError, connection};
 use crate::develop::agents;
@@ -33,7 +34,7 @@ const CLOSE_TIMEOUT: Duration = Duration::from_millis(200);
 #[derive(Debug, Clone)]
 pub(super) struct WorkloadRef {
     agent: Option<AgentPattern>,
-    pub(super) name: ServiceName,
+    pub(super) name: WorkloadName,
 }
 
 impl FromStr for WorkloadRef {
@@ -69,7 +70,7 @@ impl WorkloadRef {
                     .parse()
                     .is_ok_and(|agent| pattern.matches(&agent, &info.cluster))
             };
-            info.workload == self.name.as_str() && self.agent.as_ref().is_some_and(matches)
+            info.workload == self.name.to_string() && self.agent.as_ref().is_some_and(matches)
         });
         if sessions
             .windows(2)
@@ -199,11 +200,11 @@ impl MeshClient {
     }
 
     /// An agent is never chosen for the user, because any agent may announce any service.
-    async fn suggest_agents(&self, name: &ServiceName) -> String {
+    async fn suggest_agents(&self, name: &WorkloadName) -> String {
         let found: Services = agents::query(
             &self.client.dialer(),
             "/api/v1/services",
-            &[("name", name.as_str())],
+            &[("name", name.name.as_str())],
         )
         .await
         .unwrap_or_default();
@@ -214,7 +215,8 @@ impl MeshClient {
             .take(SUGGESTIONS_MAX);
         let offers = agents.map(async |agent| {
             let workloads = self.api(agent.parse().ok()?).list().await.ok()?;
-            workloads.contains(name).then(|| format!("{agent}/{name}"))
+            (name.namespace.is_none() && workloads.contains(&name.name))
+                .then(|| format!("{agent}/{name}"))
         });
         let mut choices: Vec<_> = join_all(offers).await.into_iter().flatten().collect();
         if choices.is_empty() {

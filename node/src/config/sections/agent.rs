@@ -195,10 +195,10 @@ impl AgentSection {
     }
 }
 
-pub(super) fn check_unique_names<'a>(
+pub(super) fn check_unique_names<'a, T: Ord + std::fmt::Display + 'a>(
     check: &mut Checker<'_>,
     list: &str,
-    names: impl Iterator<Item = &'a Option<ServiceName>>,
+    names: impl Iterator<Item = &'a Option<T>>,
 ) {
     let mut indexes = BTreeMap::new();
     for (index, name) in names.enumerate() {

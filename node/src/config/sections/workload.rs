@@ -1,5 +1,7 @@
 //! `[[workload]]`, and the names of services in developer sessions.
 
+mod selection;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
@@ -9,12 +11,15 @@ use mesh_proto::name::{NodeName, ServiceName};
 use mesh_proto::target::Target;
 use mesh_proto::wire::SERVICES_MAX;
 
-use super::agent::{AgentSection, ServiceSection, check_unique_names};
+pub(crate) use self::selection::{NameOrAny, WorkloadKind};
+use super::agent::{AgentSection, ServiceSection};
 use super::grant::{pattern_list, patterns};
 use super::kubernetes::KubernetesSettings;
 use super::sets;
 use super::volume::{VolumeConfig, volumes};
-use crate::api::workload::{FILES_MAX, SERVICE, is_file_path, is_variable_name, is_variable_value};
+use crate::api::workload::{
+    FILES_MAX, SERVICE, WorkloadName, is_file_path, is_variable_name, is_variable_value,
+};
 use crate::config::checker::Checker;
 use crate::config::declare::settings;
 use crate::config::errors::quoted;
@@ -30,11 +35,15 @@ settings! {
 
     required {
         /// The name in `AGENT/WORKLOAD`, usually that of its service.
-        name: ServiceName => name("a workload name").example(r#""web""#).live(),
+        ///
+        /// With `[kubernetes]`, it names an object: `NAME` in the default namespace, or `NAME.NAMESPACE`. `*` offers all that have no table of their own.
+        name: NameOrAny<WorkloadName> => name("a workload name").example(r#""web""#).live(),
         /// The users who may use the workload.
         who: Vec<PrincipalPattern> => users(patterns(user())).example(r#"["user:dev-*"]"#),
     }
     optional {
+        /// The kind of the Kubernetes object, if several have the name.
+        kind: Option<WorkloadKind> = None => WorkloadKind::setting().optional().example(r#""StatefulSet""#).live(),
         /// Variables, which override those of all other sources.
         ///
         /// `config show` prints them, so they are not for secrets.
@@ -64,7 +73,9 @@ settings! {
         sidecar_ports: Vec<u16> = Vec::new() =>
             integer(1..=65535).list().at_most(256, "declare the others as services").example("[6379]").live(),
         /// The services whose flagged requests may go to a developer.
-        intercept: Vec<ServiceName> = Vec::new() =>
+        ///
+        /// `*` is each `[[service]]`.
+        intercept: Vec<NameOrAny<ServiceName>> = Vec::new() =>
             name("a service name").list().at_most(SERVICES_MAX, "name each service once").example(r#"["web"]"#).live(),
         /// Whether developers may also intercept requests without their flag, and services that are not `http`.
         intercept_all: bool = false => boolean().live(),
@@ -98,14 +109,10 @@ impl SessionsConfig {
         check: &mut Checker<'_>,
         agent: &AgentSection,
         services: &[ServiceSection],
-        workloads: Vec<WorkloadSection>,
+        mut workloads: Vec<WorkloadSection>,
         kubernetes: KubernetesSettings,
     ) -> Self {
-        check_unique_names(
-            check,
-            "workload",
-            workloads.iter().map(|workload| &workload.name),
-        );
+        selection::check_names(check, &mut workloads, &kubernetes.namespaces);
         let mut config = Self {
             namespace: agent.namespace.clone().flatten(),
             kubernetes,
@@ -210,6 +217,22 @@ impl SessionsConfig {
     }
 }
 
+impl WorkloadConfig {
+    /// Returns whether the table itself offers variables, files or volumes.
+    pub(crate) fn has_sources(&self) -> bool {
+        let paths = [
+            &self.env_files,
+            &self.env_dirs,
+            &self.secret_files,
+            &self.secret_dirs,
+            &self.files,
+        ];
+        !(self.env.is_empty()
+            && self.volumes.is_empty()
+            && paths.iter().all(|paths| paths.is_empty()))
+    }
+}
+
 impl WorkloadSection {
     fn check_intercepts(&self, check: &mut Checker<'_>, table: &str, services: &[ServiceSection]) {
         let Some(names) = &self.intercept else { return };
@@ -220,9 +243,10 @@ impl WorkloadSection {
             );
         }
         for (index, name) in names.iter().enumerate() {
-            if !services
-                .iter()
-                .any(|service| service.name.as_ref() == Some(name))
+            if let Some(name) = name.name()
+                && !services
+                    .iter()
+                    .any(|service| service.name.as_ref() == Some(name))
             {
                 check.error(
                     &format!("{table}.intercept[{index}]"),

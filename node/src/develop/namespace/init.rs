@@ -21,7 +21,7 @@ use super::mounts::{self, CoveredFile, FileMounts};
 use super::{has_default_route, sockets};
 use crate::develop::network::NAME_SERVER;
 use crate::develop::redirects::Redirects;
-use crate::develop::{control, hosts, processes};
+use crate::develop::{control, files, hosts, processes};
 use crate::io::dns;
 
 /// Sockets of daemons that would resolve names without the session's hosts file.
@@ -48,7 +48,10 @@ pub(super) enum InitRequest {
     File {
         path: PathBuf,
         base64: String,
+        mode: u32,
+        replaces: bool,
     },
+    RemoveFile(PathBuf),
     AwaitNetwork,
     /// Covers these files with copies that the user owns.
     Copies(Vec<PathBuf>),
@@ -137,9 +140,17 @@ impl Init {
         match request {
             InitRequest::Ping => Ok(()),
             InitRequest::Directory(path) => self.files.add_directory(&path),
-            InitRequest::File { path, base64 } => self
-                .files
-                .add(&path, &data_encoding::BASE64.decode(base64.as_bytes())?),
+            InitRequest::File {
+                path,
+                base64,
+                mode,
+                replaces,
+            } => {
+                let content = data_encoding::BASE64.decode(base64.as_bytes())?;
+                self.files
+                    .change(&path, || files::write(&path, &content, mode, replaces))
+            }
+            InitRequest::RemoveFile(path) => self.files.change(&path, || fs::remove_file(&path)),
             InitRequest::AwaitNetwork => wait_for_pasta().await,
             InitRequest::Copies(paths) => {
                 self.copies = paths

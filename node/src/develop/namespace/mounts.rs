@@ -15,6 +15,9 @@ use crate::develop::undo_journal::sha256;
 use crate::develop::{files, hosts};
 use crate::io::dns;
 
+/// Changes the flags of one mount.
+const REMOUNT: MsFlags = MsFlags::MS_REMOUNT.union(MsFlags::MS_BIND);
+
 /// Keeps the session's mounts from the host. The host's later mounts still appear.
 pub(super) fn stop_propagation() -> io::Result<()> {
     set_flags(Path::new("/"), MsFlags::MS_SLAVE | MsFlags::MS_REC)
@@ -103,6 +106,7 @@ pub(super) struct FileMounts {
     staging: PathBuf,
     /// The replaced directories, by their new device.
     replaced: BTreeMap<u64, PathBuf>,
+    is_sealed: bool,
 }
 
 impl FileMounts {
@@ -110,12 +114,31 @@ impl FileMounts {
         Self {
             staging: directory.join("staging"),
             replaced: BTreeMap::new(),
+            is_sealed: false,
         }
     }
 
-    pub(super) fn add(&mut self, path: &Path, content: &[u8]) -> Result<()> {
-        self.replace_ancestor(path)?;
-        Ok(files::create(path, content)?)
+    /// Runs `change` while the directory of the file `path` is a writable replacement.
+    pub(super) fn change(
+        &mut self,
+        path: &Path,
+        change: impl FnOnce() -> io::Result<()>,
+    ) -> Result<()> {
+        let parent = path.parent().unwrap_or(path);
+        if !self.is_sealed {
+            self.replace_ancestor(parent)?;
+            return Ok(change()?);
+        }
+        // Running commands would not see a new replacement if their working directory is in it.
+        let device = files::existing_ancestor(parent).metadata()?.dev();
+        let directory = self
+            .replaced
+            .get(&device)
+            .context("is new: restart the session")?;
+        set_flags(directory, REMOUNT)?;
+        let changed = change();
+        set_flags(directory, REMOUNT | MsFlags::MS_RDONLY)?;
+        Ok(changed?)
     }
 
     pub(super) fn add_directory(&mut self, path: &Path) -> Result<()> {
@@ -138,10 +161,12 @@ impl FileMounts {
 
     /// Makes the replacements read-only, because new entries would be lost with the session.
     pub(super) fn seal(&mut self) -> io::Result<()> {
-        let flags = MsFlags::MS_REMOUNT | MsFlags::MS_BIND | MsFlags::MS_RDONLY;
-        std::mem::take(&mut self.replaced)
+        if std::mem::replace(&mut self.is_sealed, true) {
+            return Ok(());
+        }
+        self.replaced
             .values()
-            .try_for_each(|directory| set_flags(directory, flags))
+            .try_for_each(|directory| set_flags(directory, REMOUNT | MsFlags::MS_RDONLY))
     }
 
     fn replace(&self, directory: &Path) -> io::Result<()> {

@@ -10,7 +10,6 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
-use mesh_proto::name::ServiceName;
 use mesh_proto::target::HostName;
 use parking_lot::Mutex;
 use simple_dns::rdata::RData;
@@ -22,6 +21,7 @@ use tokio::time::{Instant, timeout};
 use super::names::Names;
 use super::rules::NameSource;
 use super::{ACCEPT_PAUSE, NAME_SERVER, Side, Sides};
+use crate::api::workload::WorkloadName;
 use crate::api::workload::names::{NameQuery, RecordKind};
 use crate::develop::api::WorkloadApi;
 use crate::io::dns::{self, Transport};
@@ -54,7 +54,7 @@ type Records = (RCODE, Vec<RData<'static>>);
 
 pub(super) struct NameServer {
     api: WorkloadApi,
-    workload: ServiceName,
+    workload: WorkloadName,
     names: Arc<Mutex<Names>>,
     answers: Mutex<HashMap<NameQuery, CachedAnswer>>,
     agent_queries: Semaphore,
@@ -64,7 +64,7 @@ pub(super) struct NameServer {
 impl NameServer {
     pub(super) fn new(
         api: WorkloadApi,
-        workload: ServiceName,
+        workload: WorkloadName,
         names: Arc<Mutex<Names>>,
         warnings: mpsc::Sender<String>,
     ) -> Self {

@@ -1,0 +1,247 @@
+//! Finds the object that a workload names, and one of its ready pods.
+
+use std::collections::BTreeMap;
+
+use futures_util::future::join_all;
+use mesh_proto::name::ServiceName;
+
+use super::objects::{Controller, Metadata, Owner, Pod, PodList};
+use crate::agent::kubernetes::client::{Client, KubernetesError, encode};
+use crate::config::WorkloadKind;
+
+pub(super) const NO_READY_POD: &str = "no pod is ready";
+
+/// The label of the mesh's own pods, and its value.
+const MESH_LABEL: (&str, &str) = ("app.kubernetes.io/name", "mesh");
+
+/// The most pods among which the agent looks for a ready one.
+const PODS_MAX: usize = 64;
+
+/// A workload in one namespace.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(in crate::agent::kubernetes) struct Selection {
+    pub(in crate::agent::kubernetes) name: ServiceName,
+    pub(in crate::agent::kubernetes) kind: Option<WorkloadKind>,
+    /// Whether its table is `*`.
+    pub(in crate::agent::kubernetes) is_by_pattern: bool,
+}
+
+pub(super) struct Found {
+    pub(super) template: Pod,
+    /// A pod, or the reason why the agent has none.
+    pub(super) pod: Result<Pod, String>,
+}
+
+/// An object of any of the kinds.
+struct Object {
+    kind: WorkloadKind,
+    metadata: Metadata,
+    template: Pod,
+}
+
+/// Returns the workload if it exists, and the reason for each object that is withheld.
+pub(super) async fn workload(
+    client: Client<'_>,
+    selection: &Selection,
+) -> Result<(Option<Found>, BTreeMap<String, String>), KubernetesError> {
+    let name = selection.name.as_str();
+    let first_kind = selection.kind.unwrap_or(WorkloadKind::Deployment);
+    let first_error = match get(client, first_kind, name).await {
+        Ok(object) => return Ok((Some(open(client, selection, object).await?), [].into())),
+        Err(error @ (KubernetesError::NotFound(_) | KubernetesError::Forbidden(_))) => error,
+        Err(error) => return Err(error),
+    };
+    let (object, forbidden) = match selection.kind {
+        Some(_) => (None, Vec::new()),
+        None => other_kinds(client, name).await?,
+    };
+    let is_forbidden = matches!(first_error, KubernetesError::Forbidden(_));
+    let withheld = |why| BTreeMap::from([(resource(first_kind, name), why)]);
+    let mut why = first_error.to_string();
+    if let Some(object) = object {
+        let found = open(client, selection, object).await?;
+        let withheld = is_forbidden.then(|| withheld(why));
+        return Ok((Some(found), withheld.unwrap_or_default()));
+    }
+    if is_forbidden {
+        return Err(first_error);
+    }
+    if !forbidden.is_empty() {
+        let objects = forbidden.join(", ");
+        why += &format!("; if the workload is one of {objects}, add that to the agent's Role");
+    } else if selection.kind.is_none() {
+        why += ", and no other kind of workload has that name";
+    }
+    if selection.is_by_pattern {
+        return Err(KubernetesError::Refused(why));
+    }
+    // A workload with its own table may have only the sources of its config.
+    Ok((None, withheld(why)))
+}
+
+/// Returns the only object of a kind other than Deployment, and those that the agent may not read.
+async fn other_kinds(
+    client: Client<'_>,
+    name: &str,
+) -> Result<(Option<Object>, Vec<String>), KubernetesError> {
+    let kinds = WorkloadKind::ALL
+        .into_iter()
+        .filter(|kind| *kind != WorkloadKind::Deployment);
+    let results = join_all(kinds.clone().map(|kind| get(client, kind, name))).await;
+    let (mut objects, mut forbidden) = (Vec::new(), Vec::new());
+    for (kind, result) in kinds.zip(results) {
+        match result {
+            Ok(object) => objects.push(object),
+            Err(KubernetesError::NotFound(_)) => {}
+            Err(KubernetesError::Forbidden(_)) => forbidden.push(resource(kind, name)),
+            Err(error) => return Err(error),
+        }
+    }
+    if objects.len() > 1 {
+        let kinds: Vec<_> = objects.iter().map(|object| object.kind.as_str()).collect();
+        return Err(KubernetesError::Refused(format!(
+            "{name} in the namespace {} is the name of a {}: set workload.kind in a [[workload]] with that name",
+            client.namespace,
+            kinds.join(" and of a ")
+        )));
+    }
+    Ok((objects.pop(), forbidden))
+}
+
+fn resource(kind: WorkloadKind, name: &str) -> String {
+    format!("{}s/{name}", kind.as_str().to_lowercase())
+}
+
+async fn get(
+    client: Client<'_>,
+    kind: WorkloadKind,
+    name: &str,
+) -> Result<Object, KubernetesError> {
+    let resource = resource(kind, name);
+    let group = match kind {
+        WorkloadKind::Deployment | WorkloadKind::StatefulSet | WorkloadKind::DaemonSet => {
+            "apis/apps/v1"
+        }
+        WorkloadKind::Job | WorkloadKind::CronJob => "apis/batch/v1",
+        WorkloadKind::Pod => {
+            let pod: Pod = client.get("api/v1", &resource).await?;
+            return Ok(Object {
+                kind,
+                metadata: pod.metadata.clone(),
+                template: pod,
+            });
+        }
+    };
+    let Controller { metadata, spec } = client.get(group, &resource).await?;
+    let job = spec.job_template;
+    Ok(Object {
+        kind,
+        metadata,
+        template: job.map_or(spec.template, |job| job.spec.template),
+    })
+}
+
+/// Checks that the object may be offered, and adds its pod.
+async fn open(
+    client: Client<'_>,
+    selection: &Selection,
+    object: Object,
+) -> Result<Found, KubernetesError> {
+    let name = selection.name.as_str();
+    let resource = resource(object.kind, name);
+    let (label, value) = MESH_LABEL;
+    let labels = &object.template.metadata.labels;
+    if labels.get(label).is_some_and(|found| found == value) {
+        return Err(KubernetesError::Refused(format!(
+            "{resource} is a part of the mesh, by its label {label}: name a workload of an application"
+        )));
+    }
+    // Otherwise the name of a pod would bypass the table of its owner.
+    let is_workload = |owner: &&Owner| {
+        let mut kinds = WorkloadKind::ALL.iter();
+        owner.kind == "ReplicaSet" || kinds.any(|kind| kind.as_str() == owner.kind)
+    };
+    if selection.is_by_pattern
+        && matches!(object.kind, WorkloadKind::Pod | WorkloadKind::Job)
+        && let Some(owner) = controller(&object.metadata).filter(is_workload)
+    {
+        return Err(KubernetesError::Refused(format!(
+            "{resource} belongs to the {} {}: name the workload that created it",
+            owner.kind, owner.name
+        )));
+    }
+    let pod = match object.kind {
+        WorkloadKind::Pod => Ok(object.template.clone()),
+        WorkloadKind::Deployment
+        | WorkloadKind::StatefulSet
+        | WorkloadKind::DaemonSet
+        | WorkloadKind::Job
+        | WorkloadKind::CronJob => ready_pod(client, &object, name).await?,
+    };
+    Ok(Found {
+        template: object.template,
+        pod,
+    })
+}
+
+/// Returns the oldest ready pod, which stays the same while the workload scales.
+async fn ready_pod(
+    client: Client<'_>,
+    object: &Object,
+    name: &str,
+) -> Result<Result<Pod, String>, KubernetesError> {
+    let labels = object.template.metadata.labels.iter();
+    let mut selector: Vec<_> = labels
+        .map(|(label, value)| format!("{label}={value}"))
+        .collect();
+    // Its template may have no labels.
+    selector.extend((object.kind == WorkloadKind::CronJob).then(|| "job-name".to_owned()));
+    let query = format!(
+        "?labelSelector={}&fieldSelector=status.phase%3DRunning&limit={PODS_MAX}",
+        encode(&selector.join(","))
+    );
+    let list: PodList = match client.query("api/v1", "pods", &query).await {
+        Err(error @ (KubernetesError::Forbidden(_) | KubernetesError::NotFound(_))) => {
+            return Ok(Err(error.to_string()));
+        }
+        other => other?,
+    };
+    Ok(list
+        .items
+        .into_iter()
+        .filter(|pod| is_ready(pod) && belongs_to(pod, object.kind, name))
+        .min_by(|a, b| (a.metadata.creation_timestamp).cmp(&b.metadata.creation_timestamp))
+        .ok_or_else(|| NO_READY_POD.into()))
+}
+
+fn is_ready(pod: &Pod) -> bool {
+    let mut conditions = pod.status.conditions.iter();
+    pod.metadata.deletion_timestamp.is_none()
+        && conditions.any(|condition| condition.r#type == "Ready" && condition.status == "True")
+}
+
+/// Labels do not decide this, because the pods of other workloads may have the same.
+fn belongs_to(pod: &Pod, kind: WorkloadKind, name: &str) -> bool {
+    let Some(owner) = controller(&pod.metadata) else {
+        return false;
+    };
+    let is_generated = || owner.name.rsplit_once('-').map(|(start, _)| start) == Some(name);
+    match kind {
+        WorkloadKind::Deployment => owner.kind == "ReplicaSet" && is_generated(),
+        WorkloadKind::CronJob => {
+            let is_scheduled = |(_, time): (_, &str)| time.parse::<u64>().is_ok();
+            owner.kind == "Job"
+                && is_generated()
+                && owner.name.rsplit_once('-').is_some_and(is_scheduled)
+        }
+        WorkloadKind::StatefulSet
+        | WorkloadKind::DaemonSet
+        | WorkloadKind::Job
+        | WorkloadKind::Pod => owner.kind == kind.as_str() && owner.name == name,
+    }
+}
+
+fn controller(metadata: &Metadata) -> Option<&Owner> {
+    let mut owners = metadata.owner_references.iter();
+    owners.find(|owner| owner.controller)
+}

@@ -1,0 +1,177 @@
+//! Reads the ConfigMaps and Secrets of a container. Each is read once, so that its keys are of the same version.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use certs::{Identity, Kind};
+use futures_util::future::join_all;
+use rustls_pki_types::CertificateDer;
+use rustls_pki_types::pem::PemObject as _;
+
+use super::objects::{DataObject, DataReference};
+use super::{PodView, files};
+use crate::agent::kubernetes::client::{Client, KubernetesError, encode};
+use crate::agent::kubernetes::{own_secret, server};
+
+/// The most ConfigMaps and Secrets of a container. Each has at most 1 MiB.
+const SOURCES_MAX: usize = 128;
+
+/// The most that are read at one time.
+const CONCURRENT_READS_MAX: usize = 8;
+
+pub(super) const TOKEN_WITHHELD: &str = "a service account's token is never delivered";
+
+/// A reference to a ConfigMap or a Secret.
+pub(super) struct Source<'a> {
+    /// Such as `secrets/web`.
+    pub(super) resource: String,
+    pub(super) is_secret: bool,
+    pub(super) reference: &'a DataReference,
+}
+
+/// The keys of a ConfigMap or a Secret.
+#[derive(Default)]
+pub(super) struct Data {
+    pub(super) values: BTreeMap<String, Bytes>,
+    /// `binaryData`, which only volumes have.
+    pub(super) binary: BTreeMap<String, Bytes>,
+}
+
+/// By resource.
+pub(super) struct Sources(pub(super) BTreeMap<String, Result<Data, KubernetesError>>);
+
+impl<'a> Source<'a> {
+    pub(super) fn new(
+        config_map: Option<&'a DataReference>,
+        secret: Option<&'a DataReference>,
+    ) -> Option<Self> {
+        // A request without a name would be a `list`.
+        let reference = secret
+            .or(config_map)
+            .filter(|reference| !reference.name.is_empty())?;
+        let is_secret = secret.is_some();
+        let kind = if is_secret { "secrets" } else { "configmaps" };
+        Some(Self {
+            resource: format!("{kind}/{}", encode(&reference.name)),
+            is_secret,
+            reference,
+        })
+    }
+}
+
+impl Sources {
+    /// Fails only for a problem that is not that of one source.
+    pub(super) async fn read(
+        client: Client<'_>,
+        view: PodView<'_>,
+    ) -> Result<Self, KubernetesError> {
+        let mut sources = BTreeMap::new();
+        for chunk in referenced(view).chunks(CONCURRENT_READS_MAX) {
+            let results = join_all(chunk.iter().map(|source| read_one(client, source))).await;
+            for (source, result) in chunk.iter().zip(results) {
+                if let Err(
+                    error @ (KubernetesError::Unavailable(_) | KubernetesError::Unauthorized),
+                ) = result
+                {
+                    return Err(error);
+                }
+                sources.insert(source.resource.clone(), result);
+            }
+        }
+        Ok(Self(sources))
+    }
+
+    /// Returns the keys of a source, or the reason why they are withheld.
+    pub(super) fn data(&self, source: &Source<'_>) -> Result<&Data, String> {
+        static EMPTY: Data = Data {
+            values: BTreeMap::new(),
+            binary: BTreeMap::new(),
+        };
+        match self.0.get(&source.resource) {
+            Some(Ok(data)) => Ok(data),
+            Some(Err(KubernetesError::NotFound(_))) if source.reference.optional => Ok(&EMPTY),
+            Some(Err(error)) => Err(error.to_string()),
+            None => Err(format!(
+                "the container has more than {SOURCES_MAX} ConfigMaps and Secrets: merge {} with another",
+                source.resource
+            )),
+        }
+    }
+
+    pub(super) fn first_forbidden(&self) -> Option<String> {
+        let mut errors = self.0.values().filter_map(|data| data.as_ref().err());
+        errors
+            .find(|error| matches!(error, KubernetesError::Forbidden(_)))
+            .map(ToString::to_string)
+    }
+}
+
+impl Data {
+    pub(super) fn decode(object: DataObject, is_secret: bool) -> Self {
+        let convert = |values: BTreeMap<String, Option<String>>, is_base64: bool| {
+            let entries = values.into_iter().filter_map(|(key, text)| {
+                let mut bytes = text.unwrap_or_default().into_bytes();
+                if is_base64 {
+                    bytes = data_encoding::BASE64.decode(&bytes).ok()?;
+                }
+                Some((key, Bytes::from(bytes)))
+            });
+            entries.collect()
+        };
+        Self {
+            values: convert(object.data, is_secret),
+            binary: convert(object.binary_data, true),
+        }
+    }
+}
+
+/// Returns each source once, those of variables first.
+fn referenced(view: PodView<'_>) -> Vec<Source<'_>> {
+    let container = view.container;
+    let whole = container.env_from.iter();
+    let keys = container.env.iter().flat_map(|entry| &entry.value_from);
+    let mut seen = BTreeSet::new();
+    whole
+        .map(|from| (&from.config_map_ref, &from.secret_ref))
+        .chain(keys.map(|from| (&from.config_map_key_ref, &from.secret_key_ref)))
+        .chain(files::mounted_parts(view).map(|part| (&part.config_map, &part.secret)))
+        .filter_map(|(config_map, secret)| Source::new(config_map.as_ref(), secret.as_ref()))
+        .filter(|source| seen.insert(source.resource.clone()))
+        .take(SOURCES_MAX)
+        .collect()
+}
+
+async fn read_one(client: Client<'_>, source: &Source<'_>) -> Result<Data, KubernetesError> {
+    let resource = &source.resource;
+    let of_mesh = || {
+        KubernetesError::Refused(format!(
+            "{resource} has an identity of the mesh, which is never delivered"
+        ))
+    };
+    if source.is_secret
+        && own_secret(client.agent).is_some_and(|name| name == source.reference.name)
+        && server::own_namespace()
+            .ok()
+            .is_none_or(|own| own == client.namespace.as_str())
+    {
+        return Err(of_mesh());
+    }
+    let object: DataObject = client.get("api/v1", resource).await?;
+    if object.r#type == "kubernetes.io/service-account-token" {
+        return Err(KubernetesError::Refused(format!(
+            "{resource}: {TOKEN_WITHHELD}"
+        )));
+    }
+    let data = Data::decode(object, source.is_secret);
+    // This also finds the Secrets that the config does not name, such as those of other agents.
+    let has_node_certificate = |pem: &Bytes| {
+        CertificateDer::pem_slice_iter(pem)
+            .map_while(Result::ok)
+            .filter_map(|certificate| Identity::from_certificate(&certificate).ok())
+            .any(|identity| identity.kind != Kind::User && identity.cluster == client.agent.cluster)
+    };
+    if source.is_secret && data.values.values().any(has_node_certificate) {
+        return Err(of_mesh());
+    }
+    Ok(data)
+}

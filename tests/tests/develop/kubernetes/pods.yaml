@@ -1,0 +1,78 @@
+# Workloads of each kind for the fake API server, by path, in the form in which the real one returns them.
+configmaps/app:
+  data: { LEVEL: info, OLD: old }
+  binaryData: { BIN: /wA= }
+secrets/app:
+  type: Opaque
+  data: { KEY: b3BlbnNlc2FtZQ== }
+secrets/token:
+  type: kubernetes.io/service-account-token
+  data: { token: dG9rZW4= }
+# The test adds the agent's certificate.
+secrets/identity:
+  type: Opaque
+  data: { a1.key: a2V5 }
+statefulsets/db: &db
+  metadata: { name: db }
+  spec:
+    template: &template
+      metadata: { creationTimestamp: null, labels: { app: db } }
+      spec: &spec
+        enableServiceLinks: true
+        volumes:
+          - { name: config, configMap: { name: app, defaultMode: 420 } }
+          - { name: keys, secret: { secretName: app, defaultMode: 288 } }
+          - { name: token, secret: { secretName: token, defaultMode: 420 } }
+          - { name: identity, secret: { secretName: identity, defaultMode: 420 } }
+        containers:
+          - name: main
+            envFrom: [{ configMapRef: { name: app } }]
+            env:
+              - { name: POD, valueFrom: { fieldRef: { apiVersion: v1, fieldPath: metadata.name } } }
+              - { name: TOKEN, valueFrom: { secretKeyRef: { name: token, key: token } } }
+              - { name: IDENTITY, valueFrom: { secretKeyRef: { name: identity, key: a1.key } } }
+            volumeMounts:
+              - { name: config, mountPath: /etc/app }
+              - { name: keys, mountPath: /keys/app }
+              - { name: token, mountPath: /etc/token }
+              - { name: identity, mountPath: /etc/identity }
+              - { name: data, mountPath: /srv/data }
+daemonsets/logs: *db
+jobs/migrate: *db
+cronjobs/nightly:
+  spec: { jobTemplate: *db }
+pods/lone:
+  metadata: { name: lone }
+  spec: *spec
+jobs/twice: *db
+pods/twice: { metadata: { name: twice }, spec: *spec }
+deployments/first:
+  spec: { template: { spec: { containers: [{ name: main, env: [{ name: LEVEL, value: deployment }] }] } } }
+jobs/first: *db
+deployments/agent:
+  spec:
+    template:
+      metadata: { labels: { app.kubernetes.io/name: mesh } }
+      spec: *spec
+pods/db-1: &ready
+  metadata:
+    name: db-1
+    creationTimestamp: "2026-01-03T00:00:00Z"
+    ownerReferences: [{ kind: StatefulSet, name: db, controller: true }]
+  spec: *spec
+  status: { conditions: [{ type: Ready, status: "True" }] }
+pods:
+  items:
+    - metadata:
+        name: of-another-workload
+        creationTimestamp: "2026-01-01T00:00:00Z"
+        ownerReferences: [{ kind: StatefulSet, name: other, controller: true }]
+      spec: *spec
+      status: { conditions: [{ type: Ready, status: "True" }] }
+    - metadata:
+        name: db-0
+        creationTimestamp: "2026-01-02T00:00:00Z"
+        ownerReferences: [{ kind: StatefulSet, name: db, controller: true }]
+      spec: *spec
+      status: { conditions: [{ type: Ready, status: "False" }] }
+    - *ready
