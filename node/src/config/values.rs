@@ -179,7 +179,7 @@ pub(super) fn find_word(
         return Some(position);
     }
     let remedy = match nearest(text, known.iter().copied()) {
-        Some(meant) if meant.eq_ignore_ascii_case(text) => {
+        Some(meant) if meant == text.to_ascii_lowercase() => {
             format!("write it in lower case, {meant:?}")
         }
         Some(meant) => format!("did you mean {meant:?}?"),
