@@ -123,7 +123,7 @@ enum Verb {
     Logout(login::LogoutArgs),
     /// Print lines for ~/.ssh/config, with which ssh reaches the hosts of agents.
     SshConfig(ssh_config::SshConfigArgs),
-    /// Kubernetes.
+    /// Use Kubernetes through the mesh.
     Kube(kube::KubeArgs),
     /// Forward local ports to targets of agents, with a user's identity.
     Forward(forward::ForwardArgs),

@@ -100,6 +100,7 @@ pub(crate) use sections::header_edits::HeaderEdits;
 pub(crate) use sections::health::HealthCheck;
 pub(crate) use sections::ingress_spec::{IngressProtocol, IngressSpec};
 pub(crate) use sections::ingress_tls::IngressCertificate;
+pub(crate) use sections::kubernetes_access::AccessRule;
 pub(crate) use sections::login::LoginService;
 pub(crate) use sections::rebalance::RebalanceSettings;
 pub use sections::renewal::RenewalSettings;

@@ -1,6 +1,7 @@
 //! `mesh login` and the commands that use it, with the real binary.
 
 mod files;
+mod kube;
 mod renewal;
 mod selection;
 mod ssh;

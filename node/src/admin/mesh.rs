@@ -1,4 +1,4 @@
-//! The handlers for the path of dials: `/api/v1/peers`, `routes`, `streams`, `explain` and `access`.
+//! The handlers for the path of dials: `/api/v1/peers`, `routes`, `streams`, `explain`, `access` and `user-ingresses`.
 
 use axum::extract::rejection::{JsonRejection, QueryRejection};
 use axum::extract::{Path, Query};
@@ -12,6 +12,7 @@ use super::error::{ApiResult, ErrorResponse, bad_request};
 use super::state::{Api, Endpoints};
 use crate::api::admin_api::{
     AccessDecision, AccessRequest, ExplainRequest, Explanation, Peer, Route, Streams, StreamsQuery,
+    UserIngress,
 };
 use crate::proxy::{AccessQuery, Caller, ExplainQuery, Observer};
 
@@ -22,6 +23,7 @@ pub(super) fn endpoints() -> Endpoints {
         (Permission::Read, routes!(streams)),
         (Permission::Read, routes!(explain)),
         (Permission::Read, routes!(access)),
+        (Permission::Read, routes!(user_ingresses)),
     ]
 }
 
@@ -43,6 +45,15 @@ async fn peers(api: Api) -> ApiResult<Json<Vec<Peer>>> {
 async fn route(api: Api, Path(agent): Path<String>) -> ApiResult<Json<Route>> {
     let proxy = api.proxy()?;
     Ok(Json(proxy.route(&agent.parse().map_err(bad_request)?)))
+}
+
+/// Lists the ingresses that admit only users, which kubectl can use.
+#[utoipa::path(
+    get, path = "/api/v1/user-ingresses", tag = "mesh", operation_id = "user_ingresses",
+    responses((status = 200, description = "The ingresses, in the order of the config", body = Vec<UserIngress>))
+)]
+async fn user_ingresses(api: Api) -> ApiResult<Json<Vec<UserIngress>>> {
+    Ok(Json(api.proxy()?.user_ingresses()))
 }
 
 /// Lists the open streams of this proxy, with their traffic.

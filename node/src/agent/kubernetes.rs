@@ -1,6 +1,7 @@
 //! Reads services and workloads from the Kubernetes API. Only a build with the cargo feature `kubernetes` accepts
 //! the config that enables this.
 
+pub(super) mod access;
 mod client;
 mod container_ports;
 mod discovery;

@@ -14,6 +14,7 @@ use tokio::time::Instant;
 use super::AgentContext;
 use super::access::AccessEntry;
 use super::connections::ProxyConnectionHandle;
+use super::kubernetes;
 use super::signer::{self, Signer};
 use super::workload;
 use super::workload::split::{self, TargetConnection};
@@ -97,6 +98,17 @@ pub(super) async fn stream(
             let (principal, stream) = (dial.principal.clone(), TunnelStream::of(send, recv));
             Box::pin(signer::serve(context.clone(), signer, principal, stream)).await;
         }
+        Destination::Kubernetes => {
+            let (user, stream) = (dial.principal.clone(), TunnelStream::of(send, recv));
+            let leaving = connection.leaving.cancelled();
+            Box::pin(kubernetes::access::serve(
+                context.clone(),
+                user,
+                stream,
+                leaving,
+            ))
+            .await;
+        }
         Destination::Workloads(permit) => {
             Box::pin(workload::serve(
                 context.clone(),
@@ -134,6 +146,7 @@ enum Destination<'a> {
     /// A target that developer sessions may intercept.
     Split(TargetConnection),
     Signer(Arc<Signer>),
+    Kubernetes,
     Workloads(SemaphorePermit<'a>),
 }
 
@@ -227,14 +240,19 @@ async fn connect<'a>(
     {
         return Ok(Destination::Signer(signer.clone()));
     }
-    if workload::is_target(context, &dial.target) {
-        // A leaving agent no longer reloads who may use its workloads.
-        if leave.is_some() {
-            return Err(Refused::new(
-                Reason::Draining,
-                "the agent is about to leave",
-            ));
-        }
+    let is_kubernetes = kubernetes::access::is_target(context, &dial.target);
+    let is_workloads = workload::is_target(context, &dial.target);
+    // A leaving agent no longer reloads who may use them.
+    if (is_kubernetes || is_workloads) && leave.is_some() {
+        return Err(Refused::new(
+            Reason::Draining,
+            "the agent is about to leave",
+        ));
+    }
+    if is_kubernetes {
+        return Ok(Destination::Kubernetes);
+    }
+    if is_workloads {
         let permit = context.workload_streams.try_acquire();
         return permit.map(Destination::Workloads).map_err(|_| {
             Refused::new(

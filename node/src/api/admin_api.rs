@@ -12,6 +12,7 @@ mod fleet;
 mod intercepts;
 mod problem;
 mod streams;
+mod user_ingresses;
 
 use std::collections::BTreeMap;
 
@@ -26,6 +27,7 @@ pub use self::fleet::*;
 pub use self::intercepts::*;
 pub use self::problem::*;
 pub use self::streams::*;
+pub(crate) use self::user_ingresses::*;
 
 /// `GET /api/v1/status`
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]

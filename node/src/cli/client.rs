@@ -56,7 +56,7 @@ const DEFAULT_ADMIN_URL: &str = "http://127.0.0.1:7480";
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// The time limit for connecting to a proxy.
-const CONNECT_DEADLINE: Duration = Duration::from_secs(10);
+pub(super) const CONNECT_DEADLINE: Duration = Duration::from_secs(10);
 
 /// The value of an environment variable, unless it is unset or empty.
 fn env(name: &str) -> Option<String> {
@@ -322,7 +322,8 @@ impl AdminClient {
         Self::as_user(config, None)
     }
 
-    fn as_user(config: UserConfig, identity: Option<UserIdentity>) -> Self {
+    /// Like [`Self::over_quic`], and renews the login of `identity`.
+    pub(super) fn as_user(config: UserConfig, identity: Option<UserIdentity>) -> Self {
         Self {
             url: config.proxies.join(","),
             endpoint: Endpoint::Proxy(Box::new(RemoteProxy {
@@ -340,6 +341,14 @@ impl AdminClient {
     pub(super) fn user_config(&self) -> Option<&UserConfig> {
         match &self.endpoint {
             Endpoint::Proxy(remote) => Some(&remote.config),
+            Endpoint::Tcp(_) | Endpoint::Unix(_) => None,
+        }
+    }
+
+    /// The connection to a proxy, after the first request over QUIC.
+    pub(super) fn user_client(&self) -> Option<&UserClient> {
+        match &self.endpoint {
+            Endpoint::Proxy(remote) => remote.client.get().map(|(client, _)| client),
             Endpoint::Tcp(_) | Endpoint::Unix(_) => None,
         }
     }

@@ -103,6 +103,13 @@ impl UserIdentity {
         follow::start(&self.file, client, report)
     }
 
+    /// Connects and renews, if this is a login whose renewal is due. Otherwise it does not use the network.
+    pub(super) async fn renew_if_due(&self, config: UserConfig) {
+        if let Some(login) = Login::at(self.file.path()) {
+            renewal::attempt_once(login, config).await;
+        }
+    }
+
     /// Renews the certificate whenever it is due, if it is that of a login.
     pub(super) fn renew(&self, client: UserDialer) -> LoginRenewal {
         LoginRenewal::start(

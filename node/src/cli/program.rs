@@ -77,6 +77,16 @@ pub(super) fn named_as(command: Command, name: &str) -> Command {
         .after_help(examples)
 }
 
+/// The absolute path of this program. Prefers the entry in `PATH`, which package managers keep while its link changes with each version.
+pub(super) fn path() -> std::io::Result<std::path::PathBuf> {
+    let running = std::env::current_exe()?.canonicalize()?;
+    let search_path = std::env::var_os("PATH").unwrap_or_default();
+    let listed = std::env::split_paths(&search_path)
+        .map(|directory| directory.join(name()))
+        .find(|path| path.is_absolute() && path.canonicalize().is_ok_and(|path| path == running));
+    Ok(listed.unwrap_or(running))
+}
+
 #[cfg(test)]
 mod tests {
     use clap::CommandFactory as _;

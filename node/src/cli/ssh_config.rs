@@ -59,7 +59,7 @@ pub(super) fn run(args: &SshConfigArgs) -> Result<(), CliError> {
          Host {hosts}\n    \
          ProxyCommand {program} forward --identity {file} --proxy={named} --stdio='%h'/{target}\n",
         hosts = host_patterns(&args.agents, cluster, &proxies),
-        program = word(program_path().map_err(no_path)?)?,
+        program = word(program::path().map_err(no_path)?)?,
         file = word(file.path())?,
     ))
 }
@@ -110,16 +110,6 @@ fn word(text: impl AsRef<OsStr>) -> Result<String, CliError> {
             escape::line(&text.to_string_lossy())
         ))
     })
-}
-
-/// Prefers the entry in `PATH`, which package managers keep while its link changes with each version.
-fn program_path() -> std::io::Result<PathBuf> {
-    let running = std::env::current_exe()?.canonicalize()?;
-    let search_path = std::env::var_os("PATH").unwrap_or_default();
-    let listed = std::env::split_paths(&search_path)
-        .map(|directory| directory.join(program::name()))
-        .find(|path| path.is_absolute() && path.canonicalize().is_ok_and(|path| path == running));
-    Ok(listed.unwrap_or(running))
 }
 
 #[cfg(test)]

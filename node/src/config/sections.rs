@@ -20,6 +20,7 @@ pub(super) mod ingress_spec;
 pub(super) mod ingress_tls;
 mod join;
 mod kubernetes;
+pub(super) mod kubernetes_access;
 pub(super) mod loaded_files;
 pub(super) mod log;
 pub(super) mod login;
@@ -205,6 +206,7 @@ pub(super) fn read(check: &mut Checker<'_>) -> Option<NodeSpec<NodeConfig>> {
         let kubernetes = kubernetes
             .and_then(|section| section.validate(check))
             .unwrap_or_default();
+        kubernetes_access::check_reserved_name(check, &kubernetes.access, &services);
         spec.sessions = SessionsConfig::validate(check, &agent, &services, workloads, kubernetes);
         let agent = agent.validate(check, common, services);
         config = agent.map(|agent| NodeConfig::Agent(Box::new(agent)));
@@ -296,6 +298,9 @@ fn read_proxy(
     let ingresses = RootSection::ingress().read(check, "");
     let ingresses = validate_each("ingress", ingresses, |table, ingress| {
         let ingress = ingress.validate(check, table)?;
+        if let Some((own, grants)) = own.zip(grants.as_deref()) {
+            ingress::warn_of_node_certificates(check, table, &ingress, own, grants);
+        }
         if let IngressProtocol::Tcp(backend) = &ingress.protocol {
             clusters?.check_agents(check, table, &backend.agents);
         }

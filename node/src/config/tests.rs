@@ -6,6 +6,7 @@
 mod documents;
 mod health;
 mod ingresses;
+mod kube_access;
 mod sets;
 mod settings;
 pub(crate) mod sites;

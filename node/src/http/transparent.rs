@@ -40,6 +40,9 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The decisions of a relay.
 pub(crate) trait Handler: Send + Sync + 'static {
+    /// Whether clients of other protocols are reset, so that no byte reaches the target before a request.
+    const IS_HTTP1_ONLY: bool = false;
+
     /// Connects to the default target, if there is no open connection to it.
     fn connect(&self) -> impl Future<Output = io::Result<Box<dyn Socket>>> + Send;
 
@@ -74,15 +77,18 @@ pub(crate) async fn serve(
     let _ = tokio::time::timeout(CLOSE_TIMEOUT, executor.join()).await;
 }
 
-async fn run(
+async fn run<H: Handler>(
     mut client: Box<dyn Socket>,
     mut target: Option<Box<dyn Socket>>,
-    handler: impl Handler,
+    handler: H,
     leaving: impl Future<Output = ()> + Send,
     executor: &TrackedExecutor,
 ) -> io::Result<()> {
     client.set_reset_on_close(true);
     let (protocol, read) = detect(&mut client, &mut target, &handler).await;
+    if H::IS_HTTP1_ONLY && protocol != ClientProtocol::Http1 {
+        return Err(io::Error::other("the client sent no HTTP/1 request"));
+    }
     if protocol == ClientProtocol::Other {
         let client = handler.raw(Box::new(Rewound::new(read, client)), false);
         let target = match target {

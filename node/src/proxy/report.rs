@@ -11,6 +11,7 @@ mod services;
 mod sites;
 mod steps;
 mod streams;
+mod user_ingresses;
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;

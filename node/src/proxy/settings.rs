@@ -155,6 +155,17 @@ impl ProxySettings {
         denied::check_with_successor(&self.config(), connection)
     }
 
+    /// Completes with the reason when a client's certificate has expired, which ends its streams to `service:kube`.
+    /// Other streams outlast the expiry, but the API server would never check these again.
+    pub(crate) async fn kube_access_expired(&self, not_after: Option<i64>) -> String {
+        let Some(not_after) = not_after else {
+            return std::future::pending().await;
+        };
+        Box::pin(self.clock.sleep_past(not_after)).await;
+        let expired = certs::format_utc(not_after);
+        format!("the certificate with which the client uses service:kube expired at {expired}")
+    }
+
     /// Completes with the reason when `tls.deny` denies the client certificate of an ingress connection, or its final
     /// end has passed. Never completes for `None`.
     pub(crate) async fn denied(&self, certificate: Option<&CertificateDer<'_>>) -> String {

@@ -14,6 +14,7 @@ use super::lifecycle::Lifecycle;
 use super::router::{DialScope, InboundStream, Router};
 use super::settings::ProxySettings;
 use super::{Phase, administer, trusted};
+use crate::api::kube;
 use crate::io::clock::WallClock;
 use crate::io::tasks::Tasks;
 use crate::link::quic::transport::StreamLimit;
@@ -101,7 +102,14 @@ impl UserServer {
             // The certificate decides the principal; the one in the frame is ignored.
             Open::Dial(dial) => {
                 let principal = Principal::User(user.name.clone());
-                inbound.dial(dial, principal, DialScope::Mesh).await;
+                let end = user.not_after.filter(|_| kube::is_target(&dial.target));
+                tokio::select! {
+                    biased;
+                    () = inbound.dial(dial, principal, DialScope::Mesh) => {}
+                    why = self.settings.kube_access_expired(end) => {
+                        tracing::warn!(user = %user.name, why, "ended a stream of a user");
+                    }
+                }
             }
             Open::Admin(_) => {
                 administer::serve(&self.admin_api, &user.name, &user.admin_requests, inbound).await;

@@ -95,6 +95,13 @@ impl IdentityFile {
         Ok((Credentials::read(&ca, &cert, &key)?, Vec::new()))
     }
 
+    /// Returns the texts of a user's identity. An error begins with the file.
+    pub(in crate::cli) fn read_pem(&self) -> Result<(JoinFile, Credentials), String> {
+        let text = read_text(&self.path, PEM_BYTES_MAX)
+            .map_err(|error| format!("{} {}", self.path.display(), error.what))?;
+        import(&self.path, &text)
+    }
+
     /// Like [`Self::read`], for a user's valid certificate only. Errors call the file `argument`.
     pub(super) fn load(
         &self,

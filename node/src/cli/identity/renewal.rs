@@ -19,13 +19,15 @@ use tokio_util::sync::CancellationToken;
 use super::file::{NEW_FILE, is_same_mesh};
 use super::logins::Login;
 use crate::api::expiry;
+use crate::cli::connection;
 use crate::cli::print::remark;
+use crate::config::input::read_text;
 use crate::config::{CredentialFiles, ReplacedCertificates};
 use crate::io::clock::WallClock;
 use crate::io::tasks::Tasks;
 use crate::io::throttle::Throttle;
 use crate::link::renewal;
-use crate::user::{Request, UserDialer};
+use crate::user::{Request, UserConfig, UserDialer};
 
 /// The longest time between two looks at the login and the wall clock. Timers do not notice a suspended host.
 const CHECK_INTERVAL_SECS: i64 = 60;
@@ -33,6 +35,9 @@ const CHECK_INTERVAL_SECS: i64 = 60;
 /// The bounds of the time between two attempts.
 const RETRY_SECS_MIN: i64 = 60;
 const RETRY_SECS_MAX: i64 = 3600;
+
+/// How long a command that needs no connection of its own waits for one.
+const CONNECT_WAIT: Duration = Duration::from_secs(3);
 
 /// How long a finished command waits for the signer to accept the dial.
 const DIAL_WAIT: Duration = Duration::from_millis(500);
@@ -108,6 +113,29 @@ impl LoginRenewal {
         .await;
         self.tasks.shutdown(Duration::ZERO).await;
     }
+}
+
+/// Makes one attempt over a connection of its own, unless none is due.
+pub(super) async fn attempt_once(login: Login, config: UserConfig) {
+    let (current, now) = (config.credentials.clone(), WallClock::system().unix_time());
+    let last = read_text(&login.attempt_path(), ATTEMPT_BYTES_MAX).ok();
+    let last = last.and_then(|text| text.trim().parse().ok());
+    if !is_due(&current, now) || last.is_some_and(|last| !may_retry(last, current.not_after(), now))
+    {
+        return;
+    }
+    let Ok(client) = connection::start(config, |_| {}) else {
+        return;
+    };
+    if let Ok(Ok(())) = tokio::time::timeout(CONNECT_WAIT, client.connected()).await {
+        LoginRenewal::start(Some(login), current, client.dialer())
+            .finish()
+            .await;
+    } else {
+        // This uses up the attempt, because each further command would wait too.
+        drop(claim(&login, &current, now));
+    }
+    let _ = tokio::time::timeout(DIAL_WAIT, client.shutdown()).await;
 }
 
 struct LoginRenewer {

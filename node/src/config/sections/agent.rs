@@ -184,7 +184,7 @@ impl AgentSection {
             }
         }
         check.show("agent.allow", strings(&allow.0));
-        if allow.0.is_empty() {
+        if allow.0.is_empty() && !check.is_set("kubernetes.access") {
             check.warn("agent.allow", NO_TARGETS_WARNING);
         }
         let common = CommonConfig {

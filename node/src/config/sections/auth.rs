@@ -13,7 +13,7 @@ use crate::config::declare::section;
 use crate::config::key::{Effect, full_key};
 use crate::config::reload::Reloaded;
 use crate::config::secret::{TOKENS_FILE_BYTES_MAX, TokenTable, quoted_lines};
-use crate::config::values::{path, string};
+use crate::config::values::{flag, path, string};
 
 pub(super) const AUTH_FORMS: &str =
     "auth = { tokens_file = \"…\" } or auth = { client_ca = \"…\" }";
@@ -47,6 +47,8 @@ pub(crate) enum AuthSpec {
     Open,
     Tokens(Arc<TokenTable>),
     ClientCa(Authorities),
+    /// Only certificates of this cluster's users. A listener that is not of the kind `http` must accept no client.
+    Users,
     /// A login service decides about each request. A listener that cannot query it must accept no client.
     Login(Arc<LoginService>),
 }
@@ -55,11 +57,11 @@ impl AuthSpec {
     pub(crate) fn login(&self) -> Option<&Arc<LoginService>> {
         match self {
             Self::Login(service) => Some(service),
-            Self::Open | Self::Tokens(_) | Self::ClientCa(_) => None,
+            Self::Open | Self::Tokens(_) | Self::ClientCa(_) | Self::Users => None,
         }
     }
 
-    /// Returns the public form, which cannot express a login service.
+    /// Returns the public form, which cannot express a login service or `users`.
     pub(crate) fn to_public(&self) -> Option<IngressAuth> {
         match self {
             Self::Open => Some(IngressAuth::Open),
@@ -67,7 +69,7 @@ impl AuthSpec {
             Self::ClientCa(authorities) => {
                 Some(IngressAuth::ClientCa(authorities.certificates().to_vec()))
             }
-            Self::Login(_) => None,
+            Self::Login(_) | Self::Users => None,
         }
     }
 }
@@ -88,6 +90,10 @@ section! {
         tokens_file: Option<PathBuf> => path().optional().live(),
         /// The authorities of client certificates; needs `tls`.
         client_ca: Option<PathBuf> => path().optional().live(),
+        /// Admit only users of this cluster, by their certificates; only for an `http` ingress.
+        ///
+        /// `tls.ca` verifies them. Without `tls`, the ingress presents the proxy's own certificate.
+        users: bool => flag().live(),
         /// The login service that decides about each request; not for `tcp`.
         forward_auth: Option<Uri> => string("URL", parse_url).shown(Uri::to_string).optional().live(),
         /// The fields of the login service's answer that the target receives instead of the client's.
@@ -104,6 +110,7 @@ section! {
 pub(super) enum AuthMethod {
     File(AuthFile),
     Login(Arc<LoginService>),
+    Users,
 }
 
 /// The file that an `auth` table names.
@@ -125,6 +132,14 @@ impl IngressAuthSection {
             return check.reject(&key("open"), "contradicts auth", "remove one of the two");
         }
         let copy_headers = self.copy_headers?;
+        if self.users? {
+            let has_file = self.tokens_file?.or(self.client_ca?).is_some();
+            if has_file || self.forward_auth?.is_some() || !copy_headers.is_empty() {
+                let what = "names both users and another method";
+                return check.reject(&key("auth"), what, "keep only one");
+            }
+            return Some(AuthMethod::Users);
+        }
         if let Some(url) = self.forward_auth? {
             if self.tokens_file?.or(self.client_ca?).is_some() {
                 let what = "names both forward_auth and another method";
@@ -167,6 +182,15 @@ impl AuthFile {
             }
         }
     }
+}
+
+/// Reports `auth.users` in a table that is not an `http` ingress.
+pub(super) fn reject_users<T>(check: &mut Checker<'_>, table: &str) -> Option<T> {
+    check.reject(
+        &format!("{table}.auth.users"),
+        "is only for an ingress of kind \"http\"",
+        "use client_ca with tls, and a [[grant]] that restricts ingresses",
+    )
 }
 
 /// A file without content is valid, because an error would keep the last removed authority in force.

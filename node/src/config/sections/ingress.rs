@@ -2,9 +2,15 @@
 
 use std::net::{IpAddr, SocketAddr};
 
+use certs::Credentials;
+use mesh_proto::grant::{Grant, Permission};
 use mesh_proto::target::HostName;
+use rustls_pki_types::CertificateDer;
+use rustls_pki_types::pem::PemObject as _;
 
-use super::auth::{AUTH_FORMS, AuthFile, AuthMethod, AuthSpec, IngressAuth, IngressAuthSection};
+use super::auth::{
+    AUTH_FORMS, AuthFile, AuthMethod, AuthSpec, IngressAuth, IngressAuthSection, reject_users,
+};
 use super::clients::{ClientNetworks, allow_from};
 use super::ingress_kind::{IngressKind, KindSection, KindSpec};
 use super::ingress_spec::{IngressProtocol, IngressSpec};
@@ -51,7 +57,7 @@ settings! {
             .and_then(ingress_tls::load)
             .one_or_more(SITES_MAX, "use certificates with several names")
             .or(Vec::new()),
-        /// The authentication of users: `tokens_file`, `client_ca` or `forward_auth`.
+        /// The authentication of users: `tokens_file`, `client_ca`, `users` or `forward_auth`.
         auth: Option<IngressAuthSection> => table().optional().live(),
         /// The networks whose clients are admitted.
         ///
@@ -130,13 +136,23 @@ impl IngressSection {
         let trusted_proxies = kind.read_or_default(KindSection::trusted_proxies(), check, table);
         let accept_proxy = kind.read_or_default(KindSection::accept_proxy(), check, table);
         let (certificates, acme) = ingress_tls::split(check, &tls_key, self.listener.tls?)?;
+        let public_url = kind.read_or_default(KindSection::public_url(), check, table)?;
+        let auth = auth?;
+        if public_url.is_some() && auth != AuthSpec::Users {
+            check.warn(
+                &full_key(table, "public_url"),
+                "has no effect without auth = { users = true }",
+            );
+        }
         Some(IngressSpec {
+            has_proxy_certificate: auth == AuthSpec::Users && certificates.is_empty(),
+            public_url,
             listen: self.listener.listen?,
             connections_max: self.listener.connections_max?,
             hosts: self.listener.hosts?,
             certificates,
             acme,
-            auth: auth?,
+            auth,
             allow_from: self.listener.allow_from?,
             bytes_per_second: self.listener.bytes_per_second?,
             upstream_ca: upstream_ca?,
@@ -180,6 +196,8 @@ impl IngressSection {
     ) -> Option<AuthSpec> {
         let key = |name: &str| format!("{table}.{name}");
         match auth.into_method(check, table, self.listener.open?)? {
+            AuthMethod::Users if self.kind?.name == "http" => Some(AuthSpec::Users),
+            AuthMethod::Users => reject_users(check, table),
             AuthMethod::Login(login) => {
                 let key = key("auth.forward_auth");
                 if let Some(KindSpec { name, .. }) = self.kind.filter(|kind| !kind.carries_tokens) {
@@ -234,6 +252,33 @@ impl IngressSection {
 
     fn is_plain(&self) -> bool {
         self.listener.tls.as_ref().is_some_and(Vec::is_empty)
+    }
+}
+
+/// Warns if the certificates of agents open an `http` ingress, whose principal may dial everything by default.
+pub(super) fn warn_of_node_certificates(
+    check: &mut Checker<'_>,
+    table: &str,
+    ingress: &IngressSpec,
+    own: &Credentials,
+    grants: &[Grant],
+) {
+    let (IngressProtocol::Http, AuthSpec::ClientCa(accepted)) = (&ingress.protocol, &ingress.auth)
+    else {
+        return;
+    };
+    let restricts_ingresses = |grant: &Grant| {
+        grant.may.contains(&Permission::Dial) && grant.who.iter().any(|who| who.kind() == "ingress")
+    };
+    let pem = own.authorities_pem();
+    let mut own = CertificateDer::pem_slice_iter(pem.as_bytes()).flatten();
+    if own.any(|own| accepted.certificates().contains(&own))
+        && !grants.iter().any(restricts_ingresses)
+    {
+        check.warn(
+            &format!("{table}.auth.client_ca"),
+            "also admits the certificates of agents and proxies, as the principal of the ingress, which may dial everything: write auth = { users = true }, or add a [[grant]] for \"ingress:*\"",
+        );
     }
 }
 

@@ -13,6 +13,7 @@ use super::backend::{
     AgentSelector, Backend, ProxyVersion, SEND_PROXY_REMEDY, parse_agents, proxy_version,
 };
 use super::ingress_spec::IngressProtocol;
+use crate::api::kube::{INGRESS_URL_FORM, ingress_url};
 use crate::config::checker::Checker;
 use crate::config::declare::section;
 use crate::config::key::full_key;
@@ -56,7 +57,7 @@ const KINDS: &[KindSpec] = &[
         name: "http",
         carries_tokens: true,
         has_sites: false,
-        keys: &["hosts", "upstream_ca", "trusted_proxies"],
+        keys: &["hosts", "upstream_ca", "trusted_proxies", "public_url"],
         other_key_remedy: "remove it: a user's request names agent and target",
         read: |_, _| Some(IngressProtocol::Http),
     },
@@ -142,6 +143,15 @@ section! {
         ///
         /// Only for `sites` without `tls`. It needs neither `auth` nor `open`.
         redirect: bool => flag().live(),
+        /// The URL that `mesh kube login` writes into kubeconfigs.
+        ///
+        /// Only for `http` with `auth.users`.
+        public_url: Option<String> => string("https URL", parse_public_url)
+            .shown(String::clone)
+            .optional()
+            .if_absent("the host of the user's proxy, with the port of `listen`")
+            .example(r#""https://mesh.example.com:8443""#)
+            .live(),
     }
 }
 
@@ -181,7 +191,7 @@ impl KindSpec {
         let own = self.name;
         let remedy = match name {
             "send_proxy" => return (format!("is not for kind {own:?}"), SEND_PROXY_REMEDY),
-            "accept_proxy" | "redirect" => "remove it, or change the kind",
+            "accept_proxy" | "redirect" | "public_url" => "remove it, or change the kind",
             _ => self.other_key_remedy,
         };
         let owners = KINDS.iter().filter(|kind| kind.keys.contains(&name));
@@ -191,6 +201,11 @@ impl KindSpec {
             remedy,
         )
     }
+}
+
+fn parse_public_url(check: &mut Checker<'_>, key: &str, text: &str) -> Option<String> {
+    ingress_url(text)
+        .or_else(|| check.reject(key, "is not the URL of an ingress", INGRESS_URL_FORM))
 }
 
 fn kind() -> Setting<&'static KindSpec> {

@@ -28,6 +28,10 @@ pub(crate) struct IngressSpec {
     pub(crate) certificates: Vec<Arc<IngressCertificate>>,
     /// The source of the certificates for all other sites.
     pub(crate) acme: Option<AcmeSettings>,
+    /// Whether it presents the proxy's current certificate, in place of `certificates`.
+    pub(crate) has_proxy_certificate: bool,
+    /// Without a final slash.
+    pub(crate) public_url: Option<String>,
     /// A reload can change the method, even to one that the kind or the lack of TLS makes impossible. Such an
     /// ingress must accept no client.
     pub(crate) auth: AuthSpec,
@@ -73,6 +77,8 @@ impl From<IngressConfig> for IngressSpec {
             hosts: config.hosts,
             certificates: Vec::from_iter(config.tls.map(IngressCertificate::new)),
             acme: None,
+            has_proxy_certificate: false,
+            public_url: None,
             auth: config.auth.into(),
             allow_from: ClientNetworks::default(),
             bytes_per_second: None,
@@ -87,13 +93,13 @@ impl From<IngressConfig> for IngressSpec {
 impl IngressSpec {
     /// Whether clients connect with TLS.
     pub(crate) fn has_tls(&self) -> bool {
-        !self.certificates.is_empty() || self.acme.is_some()
+        !self.certificates.is_empty() || self.acme.is_some() || self.has_proxy_certificate
     }
 
     /// Whether nodes can open their WebSockets on this port.
     pub(crate) fn can_accept_nodes(&self) -> bool {
         !matches!(self.protocol, IngressProtocol::Tcp(_))
-            && !matches!(self.auth, AuthSpec::ClientCa(_))
+            && !matches!(self.auth, AuthSpec::ClientCa(_) | AuthSpec::Users)
     }
 
     /// Whether clients reach the targets of sites through this ingress.
@@ -141,10 +147,16 @@ impl IngressSpec {
         } else {
             Effect::Restart
         };
-        let tls = |spec: &Self| (spec.certificates.clone(), spec.acme.clone());
+        let tls = |spec: &Self| {
+            (
+                spec.certificates.clone(),
+                spec.acme.clone(),
+                spec.has_proxy_certificate,
+            )
+        };
         let mut new_tls = tls(new);
         report.compare(full_key(table, "tls"), effect, &tls(self), &mut new_tls);
-        (new.certificates, new.acme) = new_tls;
+        (new.certificates, new.acme, new.has_proxy_certificate) = new_tls;
         let same_listener = same_kind && self.listen == new.listen;
         if self.auth != new.auth {
             let written = new.auth.clone();
@@ -184,6 +196,7 @@ impl IngressSpec {
                 connections_max: new.connections_max,
                 certificates: new.certificates.clone(),
                 acme: new.acme.clone(),
+                has_proxy_certificate: new.has_proxy_certificate,
                 auth: new.auth.clone(),
                 allow_from: new.allow_from.clone(),
                 ..self.clone()
@@ -203,6 +216,7 @@ impl IngressSpec {
             report,
         );
         KindSection::upstream_ca().reload(&self.upstream_ca, &mut new.upstream_ca, table, report);
+        KindSection::public_url().reload(&self.public_url, &mut new.public_url, table, report);
         KindSection::trusted_proxies().reload(
             &self.trusted_proxies,
             &mut new.trusted_proxies,

@@ -2,6 +2,7 @@
 
 use mesh_proto::name::NodeName;
 
+use super::kubernetes_access::{self, AccessRule};
 use crate::config::checker::Checker;
 use crate::config::declare::section;
 use crate::config::errors::quoted;
@@ -28,6 +29,8 @@ section! {
         ///
         /// The pod must mount all its keys in one directory. The agent needs the rights `get` and `patch` for it.
         secret: Option<String> => secret_name().optional().example(r#""agent-certs""#).live(),
+        /// The users who may use the Kubernetes API through the agent, as `service:kube`.
+        access: Vec<AccessRule> => kubernetes_access::rules(),
     }
 }
 
@@ -38,6 +41,8 @@ pub(crate) struct KubernetesSettings {
     pub(crate) namespaces: Vec<NodeName>,
     /// The Secret with the agent's identity.
     pub(crate) secret: Option<String>,
+    /// Without a rule, the agent does not offer `service:kube`.
+    pub(crate) access: Vec<AccessRule>,
 }
 
 impl KubernetesSection {
@@ -62,12 +67,11 @@ impl KubernetesSection {
         let settings = KubernetesSettings {
             namespaces,
             secret: self.secret?,
+            access: self.access?,
         };
         if settings == KubernetesSettings::default() {
-            return check.missing(
-                "kubernetes.namespace",
-                "write namespace = \"shop\", or remove [kubernetes]",
-            );
+            // An error would keep the last removed rule in force.
+            check.warn("kubernetes", "has no effect: write namespace = \"shop\", add [[kubernetes.access]], or remove [kubernetes]");
         }
         Some(settings)
     }

@@ -257,6 +257,7 @@ impl SiteSection {
             Some(auth) => match auth.into_method(check, table, self.open?)? {
                 AuthMethod::File(file) => Some(file.load(check, table)?),
                 AuthMethod::Login(login) => Some(AuthSpec::Login(login)),
+                AuthMethod::Users => return super::auth::reject_users(check, table),
             },
             None => self.open?.then_some(AuthSpec::Open),
         };

@@ -142,7 +142,7 @@ fn check_access(check: &mut Checker<'_>, table: &str, site: &Site, ingresses: &[
                 );
             }
         }
-        Some(AuthSpec::Open) => {}
+        Some(AuthSpec::Open | AuthSpec::Users) => {}
     }
 }
 
@@ -278,7 +278,7 @@ fn handshake_difference(
     let differs = ingresses.iter().any(|ingress| {
         let [one, other] = [one, other].map(|site| match site.auth_at(ingress.spec) {
             AuthSpec::ClientCa(authorities) => Some(authorities),
-            AuthSpec::Open | AuthSpec::Tokens(_) | AuthSpec::Login(_) => None,
+            AuthSpec::Open | AuthSpec::Tokens(_) | AuthSpec::Login(_) | AuthSpec::Users => None,
         });
         one != other
     });

@@ -142,7 +142,11 @@ impl TransportSettings {
             let taken = format!("{address} is taken by {key} ({other})");
             let (what, remedy) = if kind.is_none_or(|kind| kind != "http" && kind != "sites") {
                 (taken, ANOTHER)
-            } else if check.is_set(&format!("{table}.auth.client_ca")) {
+            } else if check.is_set(&format!("{table}.auth.client_ca"))
+                || check
+                    .written(&format!("{table}.auth.users"))
+                    .is_some_and(|users| users == true)
+            {
                 (
                     format!("{address} is an ingress that requires client certificates"),
                     ANOTHER,

@@ -201,6 +201,10 @@ impl SessionsConfig {
                 self.kubernetes.namespaces != new.kubernetes.namespaces,
             ),
             (
+                "kubernetes.access",
+                self.kubernetes.access != new.kubernetes.access,
+            ),
+            (
                 "service",
                 self.services != new.services || self.listeners != new.listeners,
             ),

@@ -55,8 +55,8 @@ pub(super) async fn detect(
 }
 
 /// Completes if the target closes, or sends first as no HTTP server does. Consumes no bytes, even if it is cancelled.
-async fn greeting(target: &mut Option<Box<dyn Socket>>, handler: &impl Handler) {
-    if target.is_none() {
+async fn greeting<H: Handler>(target: &mut Option<Box<dyn Socket>>, handler: &H) {
+    if target.is_none() && !H::IS_HTTP1_ONLY {
         sleep(LINE_TIMEOUT).await;
         *target = handler.connect().await.ok();
     }

@@ -157,7 +157,7 @@ pub(super) fn remove_tokens<'a>(
         .into_iter()
         .filter_map(|auth| match auth {
             AuthSpec::Tokens(tokens) => Some(&**tokens),
-            AuthSpec::Open | AuthSpec::ClientCa(_) | AuthSpec::Login(_) => None,
+            AuthSpec::Open | AuthSpec::ClientCa(_) | AuthSpec::Login(_) | AuthSpec::Users => None,
         })
         .collect();
     tables.dedup_by(|one, other| std::ptr::eq(*one, *other));

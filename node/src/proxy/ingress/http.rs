@@ -91,16 +91,15 @@ impl Server {
         };
         match preface {
             Ok(Ok(Some((first, is_http2)))) => {
-                let certificate = tls.certificate().cloned();
                 let state = ConnectionState::new(!is_http2);
                 let user = Arc::new(UserConnection::new(state.clone(), peer, tls));
                 let served = Box::pin(abortable(
-                    self.serve_requests(UserIo::new(socket, first, state), user),
+                    self.serve_requests(UserIo::new(socket, first, state), user.clone()),
                 ));
                 tokio::select! {
                     // A denied certificate must not get its first request through.
                     biased;
-                    why = when_woken(self.ingress.context.settings.denied(certificate.as_ref())) => {
+                    why = when_woken(self.revoked(&user)) => {
                         tracing::warn!(listen = %self.ingress.address, ?peer, why, "ended a connection of a user");
                     }
                     () = served => {}
@@ -114,6 +113,20 @@ impl Server {
             Err(_) => {
                 tracing::debug!(listen = %self.ingress.address, ?peer, "a user connected and sent no request");
             }
+        }
+    }
+
+    /// Completes with the reason when the user's certificate no longer permits the open requests.
+    async fn revoked(&self, user: &UserConnection) -> String {
+        let settings = &self.ingress.context.settings;
+        let expired = async {
+            user.uses_kube.cancelled().await;
+            settings.kube_access_expired(user.tls.not_after).await
+        };
+        tokio::select! {
+            biased;
+            why = settings.denied(user.tls.certificate()) => why,
+            why = expired, if user.tls.not_after.is_some() => why,
         }
     }
 

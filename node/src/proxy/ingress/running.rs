@@ -215,7 +215,7 @@ impl ConfigEntry<'_> {
         let tls = self
             .server_tls
             .filter(|_| self.config.has_tls())
-            .map(|shared| tls::Acceptor::new(self.config, S::ALPN, shared, &self.context.acme))
+            .map(|shared| tls::Acceptor::new(self.config, S::ALPN, shared, self.context))
             .transpose();
         let settings = IngressSettings {
             config: self.config.clone(),

@@ -8,6 +8,7 @@ use tokio::time::Instant;
 
 use super::tls::ClientTls;
 use super::{Ingress, IngressError, ServeConnection, proxy_protocol};
+use crate::api::kube;
 use crate::config::{AuthSpec, Backend, ClientNetworks, IngressProtocol};
 use crate::io::net::Socket;
 use crate::io::tasks::when_woken;
@@ -44,7 +45,7 @@ impl ServeConnection for Server {
                 tokio::select! {
                     // A rejected client must not cause a dial.
                     biased;
-                    why = when_woken(rejected(&self.ingress, &client)) => {
+                    why = when_woken(rejected(&self.ingress, &client, &backend)) => {
                         tracing::warn!(listen = %self.ingress.address, ?peer, why, "ended a connection of a user");
                     }
                     () = forward_to(&self.ingress, None, &backend, socket, identity) => {}
@@ -80,7 +81,7 @@ pub(super) fn admits(
 
 /// Completes with the reason when the client's certificate is denied, past its final end or of a former authority,
 /// or when it has none and the ingress has `auth`.
-async fn rejected(ingress: &Ingress, client: &ClientTls) -> String {
+async fn rejected(ingress: &Ingress, client: &ClientTls, backend: &Backend) -> String {
     if client.certificate().is_some() {
         // The handshake may have begun before a reload.
         let settings = ingress.settings();
@@ -93,8 +94,19 @@ async fn rejected(ingress: &Ingress, client: &ClientTls) -> String {
         {
             return "the client's certificate is not from the current auth.client_ca".to_owned();
         }
+        if settings.config.auth == AuthSpec::Users {
+            return "auth.users needs an ingress of kind \"http\": restart the proxy".to_owned();
+        }
         drop(settings);
-        return ingress.context.settings.denied(client.certificate()).await;
+        let proxy = &ingress.context.settings;
+        let end = client
+            .not_after
+            .filter(|_| kube::is_target(&backend.target));
+        return tokio::select! {
+            biased;
+            why = proxy.denied(client.certificate()) => why,
+            why = proxy.kube_access_expired(end) => why,
+        };
     }
     let mut changes = ingress.settings.changes();
     while ingress.settings().config.auth == AuthSpec::Open {

@@ -1,20 +1,21 @@
 //! TLS between users and an ingress.
 
 use std::io;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use mesh_proto::principal::Principal;
 use rustls::ServerConfig;
 use rustls::pki_types::CertificateDer;
 use rustls::server::danger::ClientCertVerifier;
-use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
+use rustls::server::{NoServerSessionStorage, ResolvesServerCert, WebPkiClientVerifier};
 use tokio_rustls::{TlsAcceptor, TlsStream};
 
-use super::acme::Acme;
+use super::IngressContext;
 use super::certificates::CertificateResolver;
 use super::tls_context::ServerContext;
-use crate::config::{AuthSpec, Authorities, IngressSpec};
+use crate::config::{AuthSpec, Authorities, IngressSpec, ProxySpec};
+use crate::io::live::Live;
 use crate::io::net::Socket;
 
 /// The time from the accepted connection to the end of the handshake.
@@ -31,6 +32,8 @@ pub(super) struct ClientTls {
     pub(super) not_after: Option<i64>,
     /// The authorities against which the client was verified.
     pub(super) client_ca: Option<Authorities>,
+    /// The context that has determined `identity`.
+    verified_by: Weak<ServerContext>,
 }
 
 impl ClientTls {
@@ -44,10 +47,17 @@ impl ClientTls {
 #[derive(Debug)]
 pub(super) struct Acceptor {
     context: Arc<ServerContext>,
-    resolver: Arc<CertificateResolver>,
+    certificates: ServerCertificates,
     alpn: &'static [&'static [u8]],
     /// Requests no client certificate. Created on first use, because it reserves memory for sessions.
     anonymous: OnceLock<Arc<ServerConfig>>,
+}
+
+#[derive(Debug)]
+enum ServerCertificates {
+    Configured(Arc<CertificateResolver>),
+    /// That of the proxy, which a renewal replaces without a reload.
+    Own(Arc<Live<ProxySpec>>),
 }
 
 impl Acceptor {
@@ -57,14 +67,19 @@ impl Acceptor {
         config: &IngressSpec,
         alpn: &'static [&'static [u8]],
         context: &Arc<ServerContext>,
-        acme: &Arc<Acme>,
+        proxy: &IngressContext,
     ) -> Result<Self, String> {
-        let acme = config.acme.as_ref().map(|_| acme.clone());
-        let resolver = CertificateResolver::new(&config.certificates, acme)
-            .map_err(|error| format!("the certificate and the key cannot be used: {error}"))?;
+        let certificates = if config.has_proxy_certificate {
+            ServerCertificates::Own(proxy.settings.config.clone())
+        } else {
+            let acme = config.acme.as_ref().map(|_| proxy.acme.clone());
+            let resolver = CertificateResolver::new(&config.certificates, acme)
+                .map_err(|error| format!("the certificate and the key cannot be used: {error}"))?;
+            ServerCertificates::Configured(Arc::new(resolver))
+        };
         Ok(Self {
             context: context.clone(),
-            resolver: Arc::new(resolver),
+            certificates,
             alpn,
             anonymous: OnceLock::new(),
         })
@@ -79,18 +94,32 @@ impl Acceptor {
         socket: Box<dyn Socket>,
         auth: &AuthSpec,
     ) -> io::Result<(Box<dyn Socket>, ClientTls)> {
+        let resolver = self.resolver()?;
         let (client_ca, config) = match auth {
+            // Other identities of the cluster complete the handshake, so that they receive the reason for their refusal.
+            AuthSpec::Users => (
+                None,
+                self.config(self.context.user_verifier.clone(), resolver),
+            ),
             AuthSpec::ClientCa(authorities) => {
                 let verifier = self
                     .context
                     .verifier(authorities)
                     .ok_or_else(|| io::Error::other("auth.client_ca has no authority"))?;
                 // Not stored, because that would take one for each pair of an ingress and a `client_ca`.
-                (Some(authorities.clone()), self.config(verifier.clone()))
+                (
+                    Some(authorities.clone()),
+                    self.config(verifier.clone(), resolver),
+                )
             }
             AuthSpec::Open | AuthSpec::Tokens(_) | AuthSpec::Login(_) => {
-                let create = || self.config(WebPkiClientVerifier::no_client_auth());
-                (None, self.anonymous.get_or_init(create).clone())
+                let create = || self.config(WebPkiClientVerifier::no_client_auth(), resolver);
+                match self.certificates {
+                    ServerCertificates::Configured(_) => {
+                        (None, self.anonymous.get_or_init(create).clone())
+                    }
+                    ServerCertificates::Own(_) => (None, create()),
+                }
             }
         };
         // A reset could discard the alert that reports the cause.
@@ -110,6 +139,7 @@ impl Acceptor {
             chain: chain.into(),
             not_after: leaf.map(|leaf| leaf.not_after),
             client_ca,
+            verified_by: Arc::downgrade(&self.context),
         };
         Ok((Box::new(TlsStream::from(stream)), client))
     }
@@ -119,14 +149,38 @@ impl Acceptor {
         self.context.verifies(authorities, &client.chain)
     }
 
-    fn config(&self, verifier: Arc<dyn ClientCertVerifier>) -> Arc<ServerConfig> {
+    /// Returns the client's principal, if the current authorities confirm it as a user of this cluster.
+    pub(super) fn user(&self, client: &ClientTls) -> Option<Principal> {
+        if client.verified_by.as_ptr() == Arc::as_ptr(&self.context) {
+            client.identity.clone()
+        } else {
+            self.context.user(&client.chain)
+        }
+    }
+
+    fn resolver(&self) -> io::Result<Arc<dyn ResolvesServerCert>> {
+        match &self.certificates {
+            ServerCertificates::Configured(resolver) => Ok(resolver.clone()),
+            ServerCertificates::Own(config) => {
+                let (config, time) = (config.now(), self.context.time.clone());
+                let own = certs::proxy_server_config(&config.common.credentials, &[], time);
+                Ok(own.map_err(io::Error::other)?.cert_resolver)
+            }
+        }
+    }
+
+    fn config(
+        &self,
+        verifier: Arc<dyn ClientCertVerifier>,
+        resolver: Arc<dyn ResolvesServerCert>,
+    ) -> Arc<ServerConfig> {
         let verifies_clients = verifier.offer_client_auth();
         let mut server = self
             .context
             .builder
             .clone()
             .with_client_cert_verifier(verifier)
-            .with_cert_resolver(self.resolver.clone());
+            .with_cert_resolver(resolver);
         server.alpn_protocols = self.alpn.iter().map(|protocol| protocol.to_vec()).collect();
         // Early data can be replayed.
         server.max_early_data_size = 0;

@@ -29,8 +29,8 @@ pub(super) struct ServerContext {
     cluster: Cluster,
     /// Verifies against the cluster's own authority, because another one can issue certificates
     /// with any name.
-    user_verifier: Arc<dyn ClientCertVerifier>,
-    time: Arc<dyn TimeProvider>,
+    pub(super) user_verifier: Arc<dyn ClientCertVerifier>,
+    pub(super) time: Arc<dyn TimeProvider>,
 }
 
 impl ServerContext {

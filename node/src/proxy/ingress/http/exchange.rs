@@ -22,7 +22,8 @@ use super::respond::ErrorResponse;
 use super::route::Route;
 use super::upgrade::{AfterHttp, Upgrade};
 use super::upstream::{ReservedConnections, SendError};
-use super::{Server, preflight};
+use super::{Server, path, preflight};
+use crate::api::kube;
 use crate::http::body::ReceivedBody;
 use crate::http::connection::ConnectionState;
 use crate::http::error::HttpError;
@@ -42,6 +43,8 @@ pub(super) struct UserConnection {
     pub(super) tls: ClientTls,
     /// Cancelled to close the connection after its current requests.
     pub(super) closing: CancellationToken,
+    /// Cancelled by the first request for `service:kube`.
+    pub(super) uses_kube: CancellationToken,
     /// Connections to targets that the user has authenticated (NTLM, Negotiate).
     reserved: ReservedConnections,
     /// An accepted upgrade, which begins when hyper has finished with the connection.
@@ -59,6 +62,7 @@ impl UserConnection {
             peer,
             tls,
             closing: CancellationToken::new(),
+            uses_kube: CancellationToken::new(),
             reserved: ReservedConnections::default(),
             upgrade: Mutex::default(),
         }
@@ -141,7 +145,17 @@ impl Server {
         let is_grpc = hop_by_hop::is_grpc(request.headers(), request.version());
         let is_http2 = request.version() == Version::HTTP_2;
         let mut cookies = Vec::new();
-        let result = match self.route(connection, &mut request, &access) {
+        let route = self.route(connection, &mut request, &access);
+        let is_kube = match &route {
+            Ok(route) => kube::is_target(&route.backend.target),
+            Err(_) => {
+                path::parse(request.uri().path()).is_ok_and(|path| kube::is_target(&path.target))
+            }
+        };
+        if is_kube {
+            connection.uses_kube.cancel();
+        }
+        let result = match route {
             Ok(route)
                 if route.site.is_some()
                     && !is_grpc
@@ -192,6 +206,11 @@ impl Server {
                 access.answered(self.kind, refusal.status.as_u16(), refusal.reason);
                 if is_grpc {
                     refusal.grpc_response(ResponseBody::text(None, access), trace.id())
+                } else if is_kube {
+                    let body = |status: String| {
+                        ResponseBody::text((method != Method::HEAD).then(|| status.into()), access)
+                    };
+                    refusal.kube_response(body, trace.id())
                 } else {
                     let text = (method != Method::HEAD).then(|| refusal.body().into());
                     refusal.response(ResponseBody::text(text, access), trace.id())

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use http::header::{
     ALLOW, CACHE_CONTROL, CONNECTION, CONTENT_TYPE, HeaderName, HeaderValue, LOCATION, RETRY_AFTER,
-    WWW_AUTHENTICATE,
+    WARNING, WWW_AUTHENTICATE,
 };
 use http::{Response, StatusCode};
 use mesh_proto::refusal::Reason;
@@ -13,6 +13,7 @@ use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 
 use super::headers::{X_MESH_ERROR, X_MESH_TRACE};
 use super::path::FORM;
+use crate::api::kube;
 use crate::http::web;
 use crate::io::escape;
 use crate::proxy::ingress::auth::AuthError;
@@ -205,6 +206,23 @@ impl ErrorResponse {
         if let Ok(message) = HeaderValue::try_from(message) {
             headers.insert("grpc-message", message);
         }
+        response
+    }
+
+    /// Returns the response for a client of Kubernetes. `body` receives the JSON of a `Status`.
+    pub(super) fn kube_response<B>(
+        &self,
+        body: impl FnOnce(String) -> B,
+        trace: TraceId,
+    ) -> Response<B> {
+        let text = self.body();
+        let message = text.trim_end();
+        let mut response = self.response(body(kube::status(self.status, message)), trace);
+        let headers = response.headers_mut();
+        headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+        headers.extend(kube::warning(message).map(|warning| (WARNING, warning)));
+        // kubectl would repeat each request ten times before it prints anything.
+        headers.remove(RETRY_AFTER);
         response
     }
 

@@ -166,6 +166,7 @@ impl Lookup<'_> {
             AuthSpec::Tokens(tokens) => auth::by_token(tokens, request.headers_mut())
                 .map_err(ErrorResponse::unauthorized)?,
             AuthSpec::Open | AuthSpec::Login(_) => server.ingress.principal(None),
+            AuthSpec::Users => self.by_user()?,
             AuthSpec::ClientCa(required) => {
                 self.by_certificate(required, "a client certificate")?
             }
@@ -421,11 +422,26 @@ impl Lookup<'_> {
                 .map_err(|error| ErrorResponse::unauthorized_at_site(error, request.uri().path()))
             }
             (AuthSpec::ClientCa(required), _) => Ok((self.by_certificate(required, name)?, None)),
-            (AuthSpec::Open | AuthSpec::Tokens(_) | AuthSpec::Login(_), Some(_)) => {
+            (AuthSpec::Open | AuthSpec::Tokens(_) | AuthSpec::Login(_), Some(_))
+            | (AuthSpec::Users, _) => {
                 self.connection.closing.cancel();
                 Err(ErrorResponse::misdirected(name))
             }
         }
+    }
+
+    /// Returns the principal of a client with the certificate of a user of this cluster.
+    fn by_user(&self) -> Result<Principal, ErrorResponse> {
+        let tls = self.settings.tls.as_ref();
+        let user = tls.and_then(|tls| tls.user(&self.connection.tls));
+        user.ok_or_else(|| {
+            // The handshake may have preceded a reload.
+            self.connection.closing.cancel();
+            ErrorResponse::new(
+                Reason::NotAllowed,
+                "this ingress admits only users of its cluster: present a certificate of `mesh certs bundle user NAME`",
+            )
+        })
     }
 
     /// Returns the principal of a client whose certificate is from one of the `required` authorities. `subject` names

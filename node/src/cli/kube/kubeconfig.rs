@@ -1,0 +1,273 @@
+//! Merges a context into a kubeconfig. Like `kubectl config`, it keeps all other values, but not comments.
+
+use std::fs::{self, DirBuilder, File};
+use std::io::{self, Write as _};
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context as _, anyhow, bail, ensure};
+use serde_json::{Map, Value, json};
+use tempfile::{NamedTempFile, TempPath};
+
+use crate::cli::CliError;
+use crate::config::input::read_text;
+
+/// The size limit of a kubeconfig, in bytes.
+const FILE_BYTES_MAX: u64 = 16 << 20;
+
+const LINKS_MAX: usize = 40;
+const LOCK_ATTEMPTS_MAX: u32 = 30;
+const LOCK_RETRY: Duration = Duration::from_millis(100);
+
+/// A context, with its cluster and its user.
+#[derive(Debug)]
+pub(super) struct Context {
+    pub(super) name: String,
+    pub(super) server: String,
+    /// `None` if the ingress has a certificate of another authority.
+    pub(super) trust: Option<ProxyTrust>,
+    /// `None` keeps that of an earlier login.
+    pub(super) namespace: Option<String>,
+    pub(super) exec: Value,
+}
+
+/// How kubectl verifies the certificate of a proxy.
+#[derive(Debug)]
+pub(super) struct ProxyTrust {
+    /// PEM in Base64.
+    pub(super) authorities: String,
+    pub(super) server_name: String,
+}
+
+/// Returns the files that kubectl reads, in the order of their precedence. There is at least one.
+pub(super) fn files(named: Option<&Path>) -> Result<Vec<PathBuf>, CliError> {
+    if let Some(path) = named {
+        return Ok(vec![path.to_owned()]);
+    }
+    let listed = std::env::var_os("KUBECONFIG").unwrap_or_default();
+    let listed = std::env::split_paths(&listed).filter(|path| !path.as_os_str().is_empty());
+    let mut files: Vec<_> = listed.collect();
+    if files.is_empty() {
+        let home = std::env::home_dir().ok_or_else(|| {
+            CliError::Usage("no kubeconfig is named: write --kubeconfig FILE, or set HOME".into())
+        })?;
+        files.push(home.join(".kube/config"));
+    }
+    Ok(files)
+}
+
+/// Stores and selects `context` in the first of `files` that exists, whose entries override those of the others.
+/// Returns that file.
+pub(super) async fn store<'a>(
+    files: &'a [PathBuf],
+    context: &Context,
+) -> Result<&'a Path, CliError> {
+    let failed = |path: &Path, error: anyhow::Error| {
+        CliError::Failed(format!("{}: {error:#}", path.display()))
+    };
+    let existing = files.iter().find(|path| path.exists());
+    let path = existing.or(files.first());
+    let path = path.ok_or_else(|| CliError::Usage("no kubeconfig is named".into()))?;
+    for other in files.iter().filter(|other| *other != path) {
+        if let Ok(config) = read(other).and_then(|text| parse(&text)) {
+            context
+                .check_name(&config)
+                .map_err(|error| failed(other, error))?;
+        }
+    }
+    let updated = update(path, context).await;
+    updated.map_err(|error| failed(path, error))?;
+    Ok(path)
+}
+
+impl Context {
+    /// The name of its cluster and of its user.
+    fn entry_name(&self) -> String {
+        format!("mesh:{}", self.name)
+    }
+
+    /// Rejects a context of the same name that no login has written.
+    fn check_name(&self, config: &Map<String, Value>) -> anyhow::Result<()> {
+        let contexts = config.get("contexts").and_then(Value::as_array);
+        let is_foreign = |entry: &Value| {
+            entry["name"] == self.name && entry["context"]["cluster"] != self.entry_name()
+        };
+        ensure!(
+            !contexts.is_some_and(|contexts| contexts.iter().any(is_foreign)),
+            "the context {} exists, and belongs to another cluster: choose a name with --context",
+            self.name
+        );
+        Ok(())
+    }
+
+    fn merge_into(&self, config: &mut Map<String, Value>) -> anyhow::Result<()> {
+        self.check_name(config)?;
+        let name = self.entry_name();
+        config.entry("apiVersion").or_insert("v1".into());
+        config.entry("kind").or_insert("Config".into());
+        config.insert("current-context".into(), self.name.as_str().into());
+
+        let cluster = entry(config, "cluster", &name)?;
+        cluster.insert("server".into(), self.server.as_str().into());
+        if let Some(trust) = &self.trust {
+            // kubectl rejects both beside the data.
+            cluster.remove("certificate-authority");
+            cluster.remove("insecure-skip-tls-verify");
+            cluster.insert(
+                "certificate-authority-data".into(),
+                json!(trust.authorities),
+            );
+            cluster.insert("tls-server-name".into(), json!(trust.server_name));
+        } else if cluster.remove("tls-server-name").is_some() {
+            cluster.remove("certificate-authority-data");
+        }
+
+        entry(config, "user", &name)?.insert("exec".into(), self.exec.clone());
+
+        let context = entry(config, "context", &self.name)?;
+        context.insert("cluster".into(), json!(name));
+        context.insert("user".into(), json!(name));
+        if let Some(namespace) = &self.namespace {
+            context.insert("namespace".into(), json!(namespace));
+        }
+        Ok(())
+    }
+}
+
+/// Returns the settings of the cluster, user or context `name`, which it adds if necessary.
+fn entry<'a>(
+    config: &'a mut Map<String, Value>,
+    kind: &str,
+    name: &str,
+) -> anyhow::Result<&'a mut Map<String, Value>> {
+    let invalid = || anyhow!("`{kind}s` is not a list of {kind}s: correct the file");
+    let list = config.entry(format!("{kind}s")).or_insert(Value::Null);
+    if list.is_null() {
+        *list = json!([]);
+    }
+    let list = list.as_array_mut().ok_or_else(invalid)?;
+    let index = list.iter().position(|entry| entry["name"] == name);
+    let entry = match index {
+        Some(index) => &mut list[index],
+        None => list.push_mut(json!({ "name": name })),
+    };
+    let settings = &mut entry[kind];
+    if settings.is_null() {
+        *settings = json!({});
+    }
+    settings.as_object_mut().ok_or_else(invalid)
+}
+
+async fn update(path: &Path, context: &Context) -> anyhow::Result<()> {
+    let file = follow_links(path)?;
+    let directory = file.parent().context("is not a file")?;
+    DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(directory)
+        .context("cannot create its directory")?;
+    let _lock = lock(path).await?;
+    let text = merged(&read(&file)?, context)?;
+    let write = || {
+        // The new file has the mode 0600.
+        let mut new = NamedTempFile::new_in(directory)?;
+        if let Ok(old) = file.metadata() {
+            // Only root can and must do this, under sudo.
+            let _ = std::os::unix::fs::fchown(new.as_file(), Some(old.uid()), Some(old.gid()));
+        }
+        new.write_all(text.as_bytes())?;
+        new.as_file().sync_all()?;
+        new.persist(&file)?;
+        io::Result::Ok(())
+    };
+    write().context("cannot write it; name another file with --kubeconfig")
+}
+
+/// Returns `text` with the context, in the same format and with the same line ends.
+fn merged(text: &str, context: &Context) -> anyhow::Result<String> {
+    let mut config = parse(text)?;
+    context.merge_into(&mut config)?;
+    let new = if text.trim_start().starts_with('{') {
+        serde_json::to_string_pretty(&config)? + "\n"
+    } else {
+        serde_saphyr::to_string(&config)?
+    };
+    let has_crlf = text.contains("\r\n");
+    let new = if has_crlf {
+        new.replace('\n', "\r\n")
+    } else {
+        new
+    };
+    ensure!(
+        parse(&new).is_ok_and(|written| written == config),
+        "it has a value that cannot be written unchanged: name another file with --kubeconfig"
+    );
+    Ok(new)
+}
+
+/// Errors quote nothing, because the file has credentials.
+fn parse(text: &str) -> anyhow::Result<Map<String, Value>> {
+    const REMEDY: &str = "correct it, or name another file with --kubeconfig";
+    let text = text.trim_start_matches('\u{feff}');
+    let parsed = serde_json::from_str(text).or_else(|_| serde_saphyr::from_str::<Value>(text));
+    match parsed {
+        Ok(Value::Null) => Ok(Map::new()),
+        Ok(Value::Object(config)) if config.get("kind").is_none_or(|kind| kind == "Config") => {
+            Ok(config)
+        }
+        Ok(_) => bail!("is not a kubeconfig: {REMEDY}"),
+        Err(error) => {
+            let line = error.location().map(|at| format!(" at line {}", at.line()));
+            bail!("is not valid YAML{}: {REMEDY}", line.unwrap_or_default())
+        }
+    }
+}
+
+/// A missing file is empty.
+fn read(path: &Path) -> anyhow::Result<String> {
+    if matches!(path.try_exists(), Ok(false)) {
+        return Ok(String::new());
+    }
+    ensure!(
+        path.is_file(),
+        "is not a regular file: name one with --kubeconfig"
+    );
+    read_text(path, FILE_BYTES_MAX).map_err(|error| anyhow!(error.what))
+}
+
+/// Returns the absolute path of the file behind `path`, which need not exist.
+fn follow_links(path: &Path) -> anyhow::Result<PathBuf> {
+    let mut path = std::path::absolute(path)?;
+    for _ in 0..LINKS_MAX {
+        match fs::read_link(&path) {
+            Ok(target) => path = path.with_file_name("").join(target),
+            Err(_) => return Ok(path),
+        }
+    }
+    bail!("has too many symbolic links")
+}
+
+/// Creates the lock file that kubectl uses. Dropping the result removes it.
+async fn lock(path: &Path) -> anyhow::Result<TempPath> {
+    let lock = std::path::absolute(path)?.with_added_extension("lock");
+    for _ in 0..LOCK_ATTEMPTS_MAX {
+        match File::create_new(&lock) {
+            Ok(_) => return Ok(TempPath::try_from_path(lock)?),
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
+                tokio::time::sleep(LOCK_RETRY).await;
+            }
+            Err(error) => bail!(
+                "cannot create {}: {error}; name another file with --kubeconfig",
+                lock.display()
+            ),
+        }
+    }
+    bail!(
+        "another program has locked it: try again, or remove {} if none is running",
+        lock.display()
+    )
+}
+
+#[cfg(test)]
+mod tests;
