@@ -191,7 +191,9 @@ fn merged(text: &str, context: &Context) -> anyhow::Result<String> {
     let new = if text.trim_start().starts_with('{') {
         serde_json::to_string_pretty(&config)? + "\n"
     } else {
-        serde_saphyr::to_string(&config)?
+        // Scripts expect each value on the line of its key, where kubectl writes it.
+        let options = serde_saphyr::ser_options! { prefer_block_scalars: false };
+        serde_saphyr::to_string_with_options(&config, options)?
     };
     let has_crlf = text.contains("\r\n");
     let new = if has_crlf {
