@@ -11,7 +11,7 @@ use serde_json::{Map, Value, json};
 use tempfile::{NamedTempFile, TempPath};
 
 use crate::cli::CliError;
-use crate::config::input::read_text;
+use crate::config::input::read_bounded;
 
 /// The size limit of a kubeconfig, in bytes.
 const FILE_BYTES_MAX: u64 = 16 << 20;
@@ -235,7 +235,8 @@ fn read(path: &Path) -> anyhow::Result<String> {
         path.is_file(),
         "is not a regular file: name one with --kubeconfig"
     );
-    read_text(path, FILE_BYTES_MAX).map_err(|error| anyhow!(error.what))
+    let bytes = read_bounded(path, FILE_BYTES_MAX).map_err(|error| anyhow!(error.what))?;
+    String::from_utf8(bytes).map_err(|_| anyhow!("is not UTF-8: convert it"))
 }
 
 /// Returns the absolute path of the file behind `path`, which need not exist.

@@ -89,7 +89,7 @@ async fn the_first_existing_file_is_replaced_behind_its_link() {
     let dir = tempfile::tempdir().unwrap();
     let [missing, link, real, last] =
         ["missing", "link", "real", "last"].map(|it| dir.path().join(it));
-    fs::write(&real, "").unwrap();
+    fs::write(&real, "\r\n").unwrap();
     fs::write(&last, OTHER).unwrap();
     std::os::unix::fs::symlink("real", &link).unwrap();
     let files = [missing.clone(), link.clone(), last.clone()];
@@ -100,11 +100,11 @@ async fn the_first_existing_file_is_replaced_behind_its_link() {
     assert!(error.to_string().contains("link.lock"), "{error}");
     fs::remove_file(&lock).unwrap();
     assert!(store(&files, &context("work")).await.is_err());
-    assert_eq!(fs::read_to_string(&real).unwrap(), "");
+    assert_eq!(fs::read_to_string(&real).unwrap(), "\r\n");
 
     assert_eq!(store(&files, &context("prod")).await.unwrap(), link);
     assert!(link.is_symlink() && !missing.exists() && !lock.exists());
-    assert!(fs::read_to_string(&real).unwrap().contains("mesh:prod"));
+    assert!(fs::read_to_string(&real).unwrap().contains("mesh:prod\r\n"));
     assert_eq!(real.metadata().unwrap().mode() & 0o777, 0o600);
     assert_eq!(fs::read_to_string(&last).unwrap(), OTHER);
 }
