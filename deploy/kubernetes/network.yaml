@@ -14,7 +14,7 @@ spec:
     - { name: websocket, port: 7443, targetPort: websocket }
     - { name: metrics, port: 7481, targetPort: metrics }
 ---
-# For agents outside this cluster. UDP and TCP in one LoadBalancer need Kubernetes 1.26 and a provider that
+# For agents and users outside this cluster. UDP and TCP in one LoadBalancer need a provider that
 # supports it; otherwise use two Services that share one address.
 apiVersion: v1
 kind: Service
@@ -22,12 +22,14 @@ metadata:
   name: agents
 spec:
   type: LoadBalancer
-  # Proxies see the agents' own addresses, and packets take no second hop. docs/INSTALL.md compares `Cluster`.
+  # Proxies see the agents' own addresses, and packets take no second hop. docs/KUBERNETES.md compares `Cluster`.
   externalTrafficPolicy: Local
   selector: { app.kubernetes.io/name: mesh, app.kubernetes.io/component: proxy }
   ports:
     - { name: quic, port: 7443, targetPort: quic, protocol: UDP }
     - { name: websocket, port: 7443, targetPort: websocket }
+    # `mesh kube login` expects the port of the ingress at the same address.
+    - { name: https, port: 8443, targetPort: https }
 ---
 # Users in this cluster: http://users.mesh:8123/client/…
 apiVersion: v1
@@ -48,10 +50,11 @@ spec:
     matchLabels: { app.kubernetes.io/name: mesh, app.kubernetes.io/component: proxy }
   policyTypes: [Ingress]
   ingress:
-    # Agents and other proxies, which authenticate with certificates.
+    # Agents, other proxies and users that authenticate with certificates.
     - ports:
         - { port: quic, protocol: UDP }
         - { port: websocket }
+        - { port: https }
     # Users: pods of this cluster, which authenticate with a token.
     - from:
         - namespaceSelector: {}

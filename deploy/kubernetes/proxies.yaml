@@ -11,18 +11,24 @@ data:
 
     [tls]
     ca = "/etc/mesh/certs/ca.pem"       # cert and key: MESH__TLS__… of the pod
+    deny = "denied.txt"
 
     [quic]
     buffer_bytes_max = "512MiB"         # below the pod's memory limit
 
     [proxy]
     peers = ["proxies:7443"]            # the headless Service: every proxy
-    state_dir = "/var/lib/mesh"
+    state_dir = "/var/lib/mesh"         # tunnels and renewed certificates
 
     [[ingress]]
     kind = "http"
     listen = "0.0.0.0:8123"
     auth = { tokens_file = "/etc/mesh/tokens/tokens" }
+
+    [[ingress]]                         # kubectl, with the certificates of users
+    kind = "http"
+    listen = "0.0.0.0:8443"
+    auth = { users = true }
 
     [metrics]
     listen = "0.0.0.0:7481"
@@ -32,6 +38,8 @@ data:
 
     [log]
     format = "json"
+  denied.txt: |
+    # Identities and certificates that the proxies reject, one per line, as in: user:alice
 ---
 apiVersion: apps/v1
 kind: StatefulSet
@@ -85,6 +93,7 @@ spec:
             - { name: quic, containerPort: 7443, protocol: UDP }
             - { name: websocket, containerPort: 7443 }
             - { name: http, containerPort: 8123 }
+            - { name: https, containerPort: 8443 }
             - { name: metrics, containerPort: 7481 }
           readinessProbe:
             httpGet: { path: /readyz, port: metrics }
@@ -113,6 +122,7 @@ spec:
       volumes:
         - name: config
           configMap: { name: proxy }
+        # The whole Secret: a `subPath` could select the pod's own files, but would never be updated.
         - name: certs
           secret: { secretName: proxy-certs, defaultMode: 288 }   # 0440
         - name: tokens
