@@ -38,10 +38,8 @@ fn secrets() -> Result<TempDir> {
     let deploy = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy");
     std::os::unix::fs::symlink(&deploy, dir.path().join("deploy"))?;
     let path = std::env::var("PATH").unwrap_or_default();
-    for commands in manual::commands("docs/INSTALL.md", "## Kubernetes")? {
-        // This test has no engine to build and push the image.
-        let lines = commands.lines().filter(|line| !line.starts_with("docker "));
-        let script = lines.collect::<Vec<_>>().join("\n");
+    for heading in ["## Proxies", "## Monitoring"] {
+        let script = manual::commands("docs/KUBERNETES.md", heading)?.join("\n");
         let mut shell = programs::command("sh")?;
         shell
             .args(["-e", "-c", &script])
