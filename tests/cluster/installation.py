@@ -1,0 +1,160 @@
+"""The mesh as docs/KUBERNETES.md installs it. Each part is installed when a test first needs it, and all tests share it."""
+
+import atexit
+import functools
+import json
+import os
+import re
+import shlex
+import shutil
+from pathlib import Path
+
+from programs import WORK, Person, eventually
+
+HERE = Path(__file__).resolve().parent
+REPOSITORY = HERE.parent.parent
+IMAGE = os.environ["MESH_TEST_IMAGE"]
+NAMESPACES = "mesh mesh-agent mesh-fleet shop"
+
+operator = Person("operator", KUBECONFIG=os.environ["KUBECONFIG"])
+
+
+def once(step):
+    """Runs a step at most once for its arguments. Later calls repeat its result or its failure."""
+
+    @functools.cache
+    def outcome(*arguments):
+        try:
+            return step(*arguments), None
+        except AssertionError as error:
+            return None, error
+
+    @functools.wraps(step)
+    def repeat(*arguments):
+        result, error = outcome(*arguments)
+        if error:
+            raise error
+        return result
+
+    return repeat
+
+
+def manual(heading):
+    """The commands of a section, with the image and the proxies' address of this run."""
+    text = (REPOSITORY / "docs/KUBERNETES.md").read_text()
+    section = text.split(f"\n## {heading}\n")[1].split("\n## ")[0]
+    script = "".join(re.findall(r"```sh\n(.*?)```", section, re.DOTALL))
+    assert script, f"no commands under {heading}"
+    script = re.sub(r"registry\.example\.com/mesh:\S+", IMAGE, script)
+    return re.sub(r"proxy\.example\.com", lambda _: address(), script)
+
+
+def remove_at_exit(arguments):
+    if not os.environ.get("MESH_TEST_DISPOSABLE"):
+        atexit.register(operator.run, f"kubectl delete --ignore-not-found {arguments}")
+
+
+def patch(namespace, name, change):
+    operator.run(f"kubectl -n {namespace} patch {name} --type merge --patch-file /dev/stdin", json.dumps(change))
+
+
+def refresh_files(namespace):
+    """A change of a pod makes the kubelet update its mounted files, which it otherwise does once a minute."""
+    operator.run(f"kubectl -n {namespace} annotate pods --all --overwrite refreshed=$RANDOM$RANDOM")
+
+
+def append_to_proxies_file(name, text):
+    """Edits a file of the proxies' ConfigMap."""
+    proxies()
+    before = operator.json("kubectl -n mesh get configmap proxy -o json")["data"][name]
+    patch("mesh", "configmap/proxy", {"data": {name: before + text}})
+    refresh_files("mesh")
+
+
+@once
+def claim_namespaces():
+    existing = operator.run(f"kubectl get namespace {NAMESPACES} --ignore-not-found -o name")
+    assert not existing, f"the tests would overwrite and delete these; use a cluster without them:\n{existing}"
+    remove_at_exit(f"namespace {NAMESPACES}")
+
+
+@once
+def shop():
+    """Applies shop.yaml."""
+    claim_namespaces()
+    operator.run("kubectl create namespace shop")
+    eventually(lambda: operator.run("kubectl -n shop get serviceaccount default"))
+    operator.run(f"""
+        kubectl -n shop apply -f {shlex.quote(str(HERE / "shop.yaml"))}
+        for name in deployment/web statefulset/db daemonset/logs; do kubectl -n shop rollout status $name; done
+        kubectl -n shop wait pod/box --for condition=Ready --timeout 2m
+    """)
+
+
+@once
+def proxies():
+    claim_namespaces()
+    manifests = WORK / "deploy/kubernetes"
+    shutil.copytree(REPOSITORY / "deploy/kubernetes", manifests)
+    name, _, tag = IMAGE.rpartition(":")
+    kustomization = manifests / "kustomization.yaml"
+    text = re.sub("newName: .*", f"newName: {name}", kustomization.read_text())
+    kustomization.write_text(re.sub("newTag: .*", f'newTag: "{tag}"', text))
+    operator.run(manual("Proxies"))
+
+
+@once
+def address():
+    """Publishes the Service `agents` at the address of a node, in place of a load balancer."""
+    proxies()
+    node = operator.run("kubectl -n mesh get pod proxy-0 -o jsonpath={.status.hostIP}")
+    patch("mesh", "service/agents", {"spec": {"externalIPs": [node]}})
+    return node
+
+
+@once
+def agent():
+    """Installs the agent `prod`."""
+    shop()
+    script = manual("The agent")
+    # The manifests also contain objects outside of the namespaces.
+    (WORK / "prod.yaml").touch()
+    remove_at_exit("--wait=false -f prod.yaml")
+    operator.run(script.replace("| kubectl apply", "| tee prod.yaml | kubectl apply"))
+    wait_for_agents("prod", 1)
+
+
+def wait_for_agents(pattern, count):
+    """Waits until every proxy has a route to so many agents whose names match."""
+
+    def check():
+        for pod in "proxy-0", "proxy-1", "proxy-2":
+            table = operator.run(f"kubectl -n mesh exec {pod} -- mesh agents")
+            rows = re.findall(rf"^{pattern}\s.*\bconnected\b", table, re.MULTILINE)
+            assert len(rows) == count, f"{pod}:\n{table}"
+
+    eventually(check)
+
+
+def bundle(role, name):
+    """Issues NAME.join."""
+    operator.run(f"mesh certs bundle {role} {name} --proxy {address()} --output {name}.join")
+
+
+@once
+def user(name):
+    """A user who has logged in to the mesh."""
+    agent()
+    if not (WORK / f"{name}.join").exists():
+        bundle("user", name)
+    person = Person(name)
+    person.run(f"mesh login {name}.join")
+    return person
+
+
+@once
+def signer():
+    bundle("agent", "signer")
+    process = operator.start("exec mesh certs serve --join signer.join")
+    atexit.register(process.kill)
+    wait_for_agents("signer", 1)
