@@ -19,6 +19,18 @@ NAMESPACES = "mesh mesh-agent mesh-fleet shop"
 operator = Person("operator", KUBECONFIG=os.environ["KUBECONFIG"])
 
 
+def pod_logs():
+    """The state of the mesh's pods, which is lost with the cluster."""
+    return operator.attempt("""
+        for namespace in mesh mesh-agent; do
+            kubectl -n $namespace get pods
+            for pod in $(kubectl -n $namespace get pods -o name); do
+                kubectl -n $namespace logs $pod --prefix --tail 5 || true
+            done
+        done
+    """).stdout
+
+
 def once(step):
     """Runs a step at most once for its arguments. Later calls repeat its result or its failure."""
 
@@ -27,13 +39,12 @@ def once(step):
         try:
             return step(*arguments), None
         except AssertionError as error:
-            return None, error
+            return None, f"{error}\n{pod_logs()}"
 
     @functools.wraps(step)
     def repeat(*arguments):
         result, error = outcome(*arguments)
-        if error:
-            raise error
+        assert not error, error
         return result
 
     return repeat
