@@ -76,17 +76,18 @@ class Kubectl(unittest.TestCase):
         self.assertIn('User "mesh:dev-alice" cannot list resource "secrets"', refusal)
 
     def test_user_cannot_choose_another_identity(self):
-        result = self.alice.attempt("kubectl get --raw /api --as admin --as-group system:masters")
-        self.assertRegex(result.stderr, "(?i)forbidden.*impersonat")
+        result = self.alice.attempt("kubectl -n shop get pods --as admin --as-group system:masters")
+        self.assertIn("the mesh sets the identity itself", result.stderr)
 
     def test_user_without_a_rule_is_refused(self):
         guest = installation.user("guest")
-        result = guest.attempt("mesh kube login prod; kubectl get --raw /api")
+        result = guest.attempt("mesh kube login prod; kubectl -n shop get pods")
         self.assertNotEqual(result.returncode, 0)
         self.assertIn("user:guest", result.stderr)
 
     def test_denial_ends_an_open_exec(self):
         eve = kubectl_user("dev-eve")
+        eve.run("kubectl -n shop get pods")
         command = "kubectl -n shop exec -i box -- sh -c 'echo open; cat'"
         with eve.start(command) as denied, self.alice.start(command) as other:
             denied.wait_for("open")
@@ -94,4 +95,4 @@ class Kubectl(unittest.TestCase):
             installation.append_to_proxies_file("denied.txt", "user:dev-eve\n")
             eventually(lambda: self.assertFalse(denied.is_running()))
             self.assertTrue(other.is_running(), other.output())
-        eventually(lambda: self.assertNotEqual(eve.attempt("kubectl get --raw /api").returncode, 0))
+        eventually(lambda: self.assertNotEqual(eve.attempt("kubectl -n shop get pods").returncode, 0))
