@@ -24,6 +24,42 @@ const PROTECTED: &[&str] = &[
     "/etc/profile.d",
 ];
 
+/// The working directory of many images. The system has nothing there.
+const APPLICATION: &str = "/usr/src/app";
+
+/// Starts of the paths at which a file makes the developer's tools run commands.
+const TOOL_CONFIGS: &[&str] = &[
+    "/etc/apt/",
+    "/etc/bash",
+    "/etc/cron.",
+    "/etc/crontab",
+    "/etc/fish/",
+    "/etc/gitconfig",
+    "/etc/pam.d/",
+    "/etc/ssh/",
+    "/etc/sudoers",
+    "/etc/vim",
+    "/etc/zsh",
+];
+
+/// Like [`place`], but stricter: anyone who can edit a manifest chooses the path and the mode.
+pub(super) fn place_of_pod(path: &Path, mode: Mode) -> Result<PathBuf, String> {
+    let resolved = place(path, mode)?;
+    let text = resolved.to_string_lossy();
+    if TOOL_CONFIGS.iter().any(|start| text.starts_with(start)) {
+        return Err("configures the tools of this machine".into());
+    }
+    // The project of a container is usually on the host's disk, where hooks run and secrets get committed.
+    let is_project = |directory: &&Path| mode != Mode::Namespace && directory.join(".git").exists();
+    if let Some(project) = resolved.ancestors().find(is_project) {
+        return Err(format!("is in the Git repository {}", project.display()));
+    }
+    if resolved.iter().any(|part| part == ".git") {
+        return Err("configures Git".into());
+    }
+    Ok(resolved)
+}
+
 /// Returns `path` with its links resolved, or the reason why the file is withheld.
 pub(super) fn place(path: &Path, mode: Mode) -> Result<PathBuf, String> {
     if mode == Mode::Host {
@@ -47,6 +83,7 @@ pub(super) fn place(path: &Path, mode: Mode) -> Result<PathBuf, String> {
         .filter(|home| home != "/");
     if let Some(protected) = PROTECTED
         .iter()
+        .filter(|_| !resolved.starts_with(APPLICATION))
         .map(PathBuf::from)
         .chain(home)
         .find(|dir| resolved.starts_with(dir))

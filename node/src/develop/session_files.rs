@@ -112,6 +112,7 @@ impl SessionFiles {
                 _ if self.withheld.contains_key(path) => continue,
                 Some(file) if file.version.as_ref() == version => continue,
                 Some(file) => Ok(file.place.clone()),
+                None if version.is_some() => files::place_of_pod(path, isolation.mode()),
                 None => files::place(path, isolation.mode()),
             };
             match place {
