@@ -142,6 +142,8 @@ async fn a_proxy_saves_in_its_state_directory_and_a_pod_finds_the_renewal_in_its
         0,
         "a1",
     )?;
+    let both = "config check --join secret/a1.join --set kubernetes.secret=a1 --set agent.state_dir=secret";
+    cluster.run(both, 2, "remove one of the keys")?;
     cluster.bundle_as("image.join", "enrol web")?;
     cluster.run(
         "config check --join image.join --set kubernetes.secret=a1",

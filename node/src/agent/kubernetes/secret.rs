@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::io;
 
-use anyhow::{Context as _, bail};
+use anyhow::{Context as _, bail, ensure};
 use certs::Renewed;
 use data_encoding::BASE64;
 use http::{Method, Request, StatusCode, header};
@@ -19,6 +19,7 @@ use serde_json::{Map, Value, json};
 use super::client::{RESPONSE_BYTES_MAX, TIMEOUT, encode, parse};
 use super::server;
 use crate::agent::AgentContext;
+use crate::config::join::JoinFile;
 use crate::config::{MountedSecret, RENEWED_FILE_PREFIX, StateFile, renewed_file_name};
 use crate::http::fetch;
 use crate::link::renewal;
@@ -37,13 +38,13 @@ struct SecretMetadata {
     resource_version: String,
 }
 
-/// Returns `false`, and changes nothing, if the Secret has another configured certificate by now.
+/// Fails, and changes nothing, if the Secret has another configured certificate.
 pub(in crate::agent) async fn save(
     agent: &AgentContext,
     secret: &MountedSecret,
     file: &StateFile,
     renewed: &Renewed,
-) -> io::Result<bool> {
+) -> io::Result<()> {
     let saved = async {
         let key = file
             .path
@@ -53,17 +54,10 @@ pub(in crate::agent) async fn save(
         let (namespace, name) = (server::own_namespace()?, encode(&secret.name));
         let uri = format!("/api/v1/namespaces/{}/secrets/{name}", encode(&namespace));
         let current = parse(&request(agent, Method::GET, &uri, Vec::new()).await?)?;
-        let Some(patch) = patch(
-            &current,
-            &secret.configured,
-            &key,
-            &renewal::state_text(file, renewed)?,
-        )?
-        else {
-            return Ok(false);
-        };
+        let content = renewal::state_text(file, renewed)?;
+        let patch = patch(&current, &secret.configured, &key, &content)?;
         request(agent, Method::PATCH, &uri, serde_json::to_vec(&patch)?).await?;
-        anyhow::Ok(true)
+        anyhow::Ok(())
     };
     let result = tokio::time::timeout(TIMEOUT * 2, saved)
         .await
@@ -74,31 +68,33 @@ pub(in crate::agent) async fn save(
 }
 
 /// Returns a merge patch that sets `key`, removes earlier renewals, and applies only to this version of the Secret.
-fn patch(
-    secret: &Secret,
-    configured: &str,
-    key: &str,
-    content: &str,
-) -> anyhow::Result<Option<Value>> {
+fn patch(secret: &Secret, configured: &str, key: &str, content: &str) -> anyhow::Result<Value> {
     let text = secret
         .data
         .get(configured)
         .and_then(|text| BASE64.decode(text.as_bytes()).ok());
-    let leaf =
-        text.and_then(|text| CertificateDer::from_pem_slice(&certs::decode_pem(&text).ok()?).ok());
+    let leaf = text.as_deref().and_then(leaf_of);
     let leaf = leaf.with_context(|| format!("its key {configured} has no certificate: name the Secret that the pod mounts in kubernetes.secret"))?;
-    if renewed_file_name(&leaf) != key {
-        return Ok(None);
-    }
+    ensure!(
+        renewed_file_name(&leaf) == key,
+        "its key {configured} has another certificate than the pod's file: unless you have just replaced it, correct kubernetes.secret"
+    );
     let earlier = secret
         .data
         .keys()
         .filter(|name| name.starts_with(RENEWED_FILE_PREFIX));
     let mut data: Map<_, _> = earlier.map(|name| (name.clone(), Value::Null)).collect();
     data.insert(key.to_owned(), BASE64.encode(content.as_bytes()).into());
-    Ok(Some(
-        json!({ "metadata": { "resourceVersion": secret.metadata.resource_version }, "data": data }),
-    ))
+    Ok(json!({ "metadata": { "resourceVersion": secret.metadata.resource_version }, "data": data }))
+}
+
+/// In a join file, the authority may precede the certificate.
+fn leaf_of(file: &[u8]) -> Option<CertificateDer<'static>> {
+    let join = certs::decode_text(file).ok();
+    match join.and_then(|text| JoinFile::parse(&text).ok()) {
+        Some(join) => CertificateDer::from_pem_slice(join.cert.as_bytes()).ok(),
+        None => CertificateDer::from_pem_slice(&certs::decode_pem(file).ok()?).ok(),
+    }
 }
 
 /// Errors contain nothing of the response, which may quote the Secret.
@@ -159,13 +155,15 @@ mod tests {
             )
         };
         let expected = json!({ "metadata": { "resourceVersion": "812" }, "data": { "renewed-00.join": null, &key: "bmV3" } });
-        assert_eq!(patched("a1.pem", &configured).unwrap(), Some(expected));
-        assert_eq!(patched("a1.pem", &replacement).unwrap(), None);
-        assert!(
-            patched("other.pem", &configured)
-                .unwrap_err()
-                .to_string()
-                .contains("kubernetes.secret")
+        let sorted_join = format!(
+            "ca = '''\n{replacement}'''\ncert = '''\n{configured}'''\nkey = 'k'\nproxies = ['p:1']\nversion = 1\n"
         );
+        for text in [&configured, &sorted_join] {
+            assert_eq!(patched("a1.pem", text).unwrap(), expected);
+        }
+        for (file, text) in [("a1.pem", &replacement), ("other.pem", &configured)] {
+            let error = patched(file, text).unwrap_err().to_string();
+            assert!(error.contains("kubernetes.secret"), "{error}");
+        }
     }
 }

@@ -87,6 +87,10 @@ fn save_place(
                 "is set, but all pods with this Secret would then share one enrolled identity";
             return check.reject(SECRET_KEY, what, "remove the key");
         }
+        if agent_state.is_some() {
+            let what = "is set together with agent.state_dir, but renewals have only one place";
+            return check.reject(SECRET_KEY, what, "remove one of the keys");
+        }
         let cert = loaded.files.cert();
         let secret = MountedSecret {
             name: KubernetesSection::secret()

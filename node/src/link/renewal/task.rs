@@ -13,7 +13,9 @@ use tokio::time::Instant;
 use super::client::AttemptError;
 use super::{RenewalHistory, save, schedule};
 use crate::api::expiry::{self, Lifetime};
-use crate::config::{CredentialFiles, RenewalSettings, ReplacedCertificates, expired_text};
+use crate::config::{
+    CredentialFiles, RenewalSettings, ReplacedCertificates, StateFile, expired_text,
+};
 use crate::io::changes::Watcher;
 use crate::io::clock::{CLOCK_INTERVAL, WallClock};
 use crate::io::throttle::Throttle;
@@ -194,9 +196,27 @@ impl<N: RenewingNode> Renewer<N> {
         if let Some(files) = self.node.settings().files
             && let Err(error) = self.save(&files, &renewed).await
         {
+            // The errors of a Secret have their own remedies.
+            let remedy = match (&files, self.node.settings().fallback) {
+                (
+                    CredentialFiles::State(StateFile {
+                        secret: Some(_), ..
+                    }),
+                    _,
+                )
+                | (
+                    _,
+                    Some(StateFile {
+                        secret: Some(_), ..
+                    }),
+                ) => "",
+                _ => {
+                    "; move the file to a directory that the node may write (with systemd, /var/lib/mesh/NAME), or set a state directory, or kubernetes.secret"
+                }
+            };
             tracing::warn!(
                 target: LOG_TARGET,
-                "cannot save the renewed certificate to {}, it is kept in memory until the next restart: {error}; move the file to a directory that the node may write (with systemd, /var/lib/mesh/NAME), or set a state directory, or kubernetes.secret",
+                "cannot save the renewed certificate to {}, it is kept in memory until the next restart: {error}{remedy}",
                 files.cert().display()
             );
             state.unsaved = Some((renewed, Instant::now()));
