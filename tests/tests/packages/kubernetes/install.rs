@@ -38,6 +38,11 @@ fn install(dir: &TempDir, options: &str) -> Result<(Manifests, String)> {
     assert_eq!(code, Some(0), "{notes}");
     let manifests = Manifests(serde_saphyr::from_multiple(&text)?);
     manifests.0.iter().try_for_each(check_schema)?;
+    for object in &manifests.0 {
+        let is_right = object["kind"].to_string().contains("Role");
+        let instance = &object["metadata"]["labels"]["app.kubernetes.io/instance"];
+        assert_eq!(instance.is_string(), is_right, "{object}");
+    }
     let secret: k8s_openapi::api::core::v1::Secret = manifests.get("Secret", "mesh-agent")?;
     fs::write(
         dir.path().join("mounted-agent.join"),

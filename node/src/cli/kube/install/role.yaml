@@ -4,6 +4,9 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: {kind}
 metadata:
   name: {name}{scope}
+  labels:
+    app.kubernetes.io/name: mesh
+    app.kubernetes.io/instance: {namespace}
 rules:
 {rules}
 ---
@@ -11,6 +14,9 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: {kind}Binding
 metadata:
   name: {name}{scope}
+  labels:
+    app.kubernetes.io/name: mesh
+    app.kubernetes.io/instance: {namespace}
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: {kind}
