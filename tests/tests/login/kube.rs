@@ -211,6 +211,18 @@ fn kube_login_writes_a_context_whose_plugin_renews() -> Result {
 }
 
 #[test]
+fn kube_login_warns_of_a_host_that_the_ingress_refuses() -> Result {
+    let (kube, account) = (Kube::start()?, Account::new()?);
+    account.login(&bundle(&kube.site, "user", "alice")?)?;
+    // This address leads to the loopback ingress, which does not serve it as a name.
+    let line = format!(
+        "kube login prod --server https://0.0.0.0:{}",
+        kube.ingress.port()
+    );
+    account.mesh(&line, 0, "does not serve the Host").map(drop)
+}
+
+#[test]
 fn kube_login_names_the_missing_config() -> Result {
     let (mut kube, account) = (Kube::start()?, Account::new()?);
     kube.site.start_agent(1, &[0], 0)?;

@@ -2,8 +2,10 @@
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::ensure;
 use bytes::Bytes;
 use certs::Credentials;
 use clap::Args;
@@ -17,6 +19,7 @@ use mesh_proto::target::Target;
 use serde_json::Value;
 use tokio::net::{TcpStream, lookup_host};
 use tokio::time::timeout;
+use tokio_rustls::TlsConnector;
 
 use super::kubeconfig::{self, Context, ProxyTrust};
 use super::{UserArgs, credential};
@@ -38,7 +41,7 @@ Examples:
 /// The time limit for the answer of the API server.
 const API_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The time limit for a lookup, and for the test of the ingress's port.
+/// The time limit for a lookup, and for the test of the ingress.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Arguments of `mesh kube login`.
@@ -88,9 +91,10 @@ pub(super) fn run(args: &LoginArgs) -> Result<(), CliError> {
             exec,
         };
         let path = kubeconfig::store(&files, &context).await?;
-        if let Err(why) = probe(&server).await {
+        let tested = timeout(PROBE_TIMEOUT, probe(&context, &identity.credentials)).await;
+        if let Err(why) = tested.unwrap_or_else(|elapsed| Err(elapsed.into())) {
             remark(&format!(
-                "warning: cannot connect to {server}: {why}; if the ingress has another address, write --server URL, or set its public_url\n"
+                "warning: cannot use {server}: {why:#}; if the ingress has another address, write --server URL, or set its public_url\n"
             ));
         }
         print(&format!(
@@ -198,14 +202,31 @@ async fn host_of(proxies: &[String], reached: SocketAddr) -> String {
     first.unwrap_or_else(|| reached.to_string())
 }
 
-/// A failure is only a warning, because kubectl may use an HTTP proxy.
-async fn probe(server: &str) -> anyhow::Result<()> {
-    let url: Uri = server.parse()?;
-    let (host, port) = (
-        url.host().unwrap_or_default(),
-        url.port_u16().unwrap_or(443),
+/// Makes a request as kubectl will. For an ingress with its own certificate it only connects, because the kubeconfig
+/// may name its authority. A failure is only a warning, because kubectl may use an HTTP proxy.
+async fn probe(context: &Context, credentials: &Credentials) -> anyhow::Result<()> {
+    let url: Uri = format!("{}/version", context.server).parse()?;
+    let host = url.host().unwrap_or_default();
+    let address = format!("{host}:{}", url.port_u16().unwrap_or(443));
+    let stream = TcpStream::connect(&address).await?;
+    if context.trust.is_none() {
+        return Ok(());
+    }
+    let tls = certs::client_config(credentials, b"http/1.1", None, certs::system_time())?;
+    let name = certs::proxy_server_name(&credentials.identity().cluster);
+    let stream = TlsConnector::from(Arc::new(tls))
+        .connect(name, stream)
+        .await?;
+    let request = http::Request::get(url.path()).header(HOST, address);
+    let (status, body) = fetch::exchange(stream, request.body(Full::new(Bytes::new()))?).await?;
+    ensure!(
+        status.is_success(),
+        "{status}: {:.300}",
+        String::from_utf8_lossy(&body)
+            .trim()
+            .escape_debug()
+            .to_string()
     );
-    timeout(PROBE_TIMEOUT, TcpStream::connect(format!("{host}:{port}"))).await??;
     Ok(())
 }
 
