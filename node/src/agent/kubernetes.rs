@@ -83,6 +83,7 @@ pub(super) async fn workload(
     let selection = Selection {
         name: name.name.clone(),
         kind: table.kind,
+        container: table.container.clone(),
         is_by_pattern: table.name == NameOrAny::Any,
     };
     if selection.is_by_pattern

@@ -69,7 +69,7 @@ pub(crate) struct Workload {
     /// The variables, objects and paths that the user does not get, each with the reason.
     pub(crate) withheld: BTreeMap<String, String>,
     pub(crate) files: Vec<PathBuf>,
-    /// The files of a pod. `files` has those of them that fit into it, for sessions that lack this field.
+    /// The files of a pod. They are not in `files`, because a session fails if it cannot create one of those.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) file_versions: BTreeMap<PathBuf, FileVersion>,
     #[serde(default)]

@@ -196,6 +196,8 @@ impl Office {
             pki.write(dir, Kind::User, user)?;
         }
         fs::create_dir(dir.join("renewed"))?;
+        fs::create_dir(dir.join("authority"))?;
+        pki.authority().save(&dir.join("authority"))?;
         pki.write(&dir.join("renewed"), Kind::User, "alice")?;
         for number in [1, 2] {
             let config = format!(

@@ -13,6 +13,8 @@ mod variables;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+use mesh_proto::name::NodeName;
+
 pub(in crate::agent) use self::files::PodFile;
 use self::find::Found;
 pub(super) use self::find::Selection;
@@ -25,6 +27,9 @@ use super::client::{Client, KubernetesError};
 
 /// The annotation by which kubectl chooses among the containers of a pod.
 const DEFAULT_CONTAINER: &str = "kubectl.kubernetes.io/default-container";
+
+/// The reason for what admission has added to a pod, or a rollout has removed from its template.
+const ONLY_IN_POD: &str = "is in the running pod, but not in its template";
 
 /// What a container has. It has no `Debug`, because it may contain secrets.
 #[derive(Default)]
@@ -39,13 +44,17 @@ pub(in crate::agent) struct PodContents {
     pub(in crate::agent) nothing_readable: Option<String>,
 }
 
-/// A container, in a pod or in the template of one.
+/// A container of a workload's template. A pod may be older, so it gives only the values of the downward API.
 #[derive(Clone, Copy)]
 struct PodView<'a> {
     namespace: &'a str,
-    pod: &'a Pod,
+    template: &'a Pod,
     container: &'a Container,
-    /// For a template: the reason why the agent has no pod.
+    /// A ready pod, or else the template.
+    pod: &'a Pod,
+    /// The container as `pod` has it.
+    in_pod: &'a Container,
+    /// The reason why `pod` is the template.
     no_pod: Option<&'a str>,
 }
 
@@ -55,7 +64,7 @@ pub(super) async fn read(
 ) -> Result<PodContents, KubernetesError> {
     let (found, withheld_objects) = find::workload(client, selection).await?;
     let mut contents = match found {
-        Some(found) => read_container(client, &found, selection.name.as_str()).await?,
+        Some(found) => read_container(client, &found, selection).await?,
         None => PodContents::default(),
     };
     contents.withheld_objects.extend(withheld_objects);
@@ -65,13 +74,45 @@ pub(super) async fn read(
 async fn read_container(
     client: Client<'_>,
     found: &Found,
-    workload: &str,
+    selection: &Selection,
 ) -> Result<PodContents, KubernetesError> {
-    let Some(view) = PodView::new(found, client.namespace.as_str(), workload) else {
+    let containers = &found.template.spec.containers;
+    let names = || Vec::from_iter(containers.iter().map(|it| it.name.as_str())).join(", ");
+    let configured = selection.container.as_ref().map(NodeName::as_str);
+    let annotated = found.template.metadata.annotations.get(DEFAULT_CONTAINER);
+    let preferred = configured.or(annotated.map(String::as_str));
+    let named = container_named(
+        &found.template,
+        preferred.unwrap_or(selection.name.as_str()),
+    );
+    if let (None, Some(name)) = (named, configured) {
+        return Err(KubernetesError::Refused(format!(
+            "{} has no container {name}: set workload.container to one of {}",
+            selection.name,
+            names()
+        )));
+    }
+    let Some(container) = named.or(containers.first()) else {
         return Ok(PodContents::default());
     };
+    let view = PodView::new(found, client.namespace.as_str(), container);
     let sources = Sources::read(client, view).await?;
-    build(view, &sources, links::variables(client))
+    let mut contents = build(view, &sources, links::variables(client))?;
+    if named.is_none() && containers.len() > 1 {
+        let why = format!(
+            "the session has the first of {}; workload.container selects another",
+            names()
+        );
+        contents
+            .withheld_objects
+            .insert("other containers".into(), why);
+    }
+    Ok(contents)
+}
+
+fn container_named<'a>(pod: &'a Pod, name: &str) -> Option<&'a Container> {
+    let mut all = pod.spec.containers.iter();
+    all.find(|container| container.name == name)
 }
 
 fn build(
@@ -79,7 +120,7 @@ fn build(
     sources: &Sources,
     mut links: Variables,
 ) -> Result<PodContents, KubernetesError> {
-    if view.pod.spec.enable_service_links == Some(false) {
+    if view.template.spec.enable_service_links == Some(false) {
         links.clear();
     }
     let mut contents = PodContents::default();
@@ -90,39 +131,26 @@ fn build(
     contents.variables = links;
     files::add(&mut contents, view, sources);
     if has_no_value && contents.files.is_empty() {
-        contents.nothing_readable = sources.first_forbidden();
+        contents.nothing_readable = sources.first_forbidden(view);
     }
     Ok(contents)
 }
 
 impl<'a> PodView<'a> {
-    /// The template selects the container, because admission may add others to a pod.
-    fn new(found: &'a Found, namespace: &'a str, workload: &str) -> Option<Self> {
+    fn new(found: &'a Found, namespace: &'a str, container: &'a Container) -> Self {
         let template = &found.template;
-        let named = |pod: &'a Pod, name: &str| {
-            let mut all = pod.spec.containers.iter();
-            all.find(|container| container.name == name)
-        };
-        let preferred = template.metadata.annotations.get(DEFAULT_CONTAINER);
-        let container = named(template, preferred.map_or(workload, String::as_str))
-            .or(template.spec.containers.first())?;
-        let in_template = |why| Self {
+        let running = found.pod.as_ref().map_err(String::as_str).and_then(|pod| {
+            let in_pod = container_named(pod, &container.name).ok_or(find::NO_READY_POD)?;
+            Ok((pod, in_pod))
+        });
+        let (pod, in_pod) = running.unwrap_or((template, container));
+        Self {
             namespace,
-            pod: template,
+            template,
             container,
-            no_pod: Some(why),
-        };
-        Some(match &found.pod {
-            Ok(pod) => match named(pod, &container.name) {
-                Some(container) => Self {
-                    namespace,
-                    pod,
-                    container,
-                    no_pod: None,
-                },
-                None => in_template(find::NO_READY_POD),
-            },
-            Err(why) => in_template(why),
-        })
+            pod,
+            in_pod,
+            no_pod: running.err(),
+        }
     }
 }

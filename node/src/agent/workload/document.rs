@@ -13,7 +13,7 @@ use super::env_file;
 use crate::agent::kubernetes::{DiscoveredWorkload, PodContents, PodFile, Variable};
 use crate::api::workload::paths::PathResolver;
 use crate::api::workload::{
-    FILES_MAX, VALUE_BYTES_MAX, VARIABLES_BYTES_MAX, Workload, WorkloadService, WorkloadVolume,
+    VALUE_BYTES_MAX, VARIABLES_BYTES_MAX, Workload, WorkloadService, WorkloadVolume,
     is_variable_name, is_variable_value,
 };
 use crate::config::input::{describe, read_open};
@@ -153,9 +153,6 @@ fn add_pod_files(
         document
             .file_versions
             .insert(path.clone(), file.version.clone());
-        if document.files.len() < FILES_MAX {
-            document.files.push(path.clone());
-        }
     }
 }
 

@@ -45,6 +45,8 @@ pub(super) fn rules() -> Setting<Vec<AccessRule>> {
     table::<AccessSection>()
         .list()
         .at_most(256, "use sets, or patterns with a star")
+        .if_absent("none")
+        .live()
         .and_then(|_, _, sections| {
             let rule = |section: AccessSection| {
                 Some(AccessRule {

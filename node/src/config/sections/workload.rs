@@ -44,6 +44,8 @@ settings! {
     optional {
         /// The kind of the Kubernetes object, if several have the name.
         kind: Option<WorkloadKind> = None => WorkloadKind::setting().optional().example(r#""StatefulSet""#).live(),
+        /// The container of the Kubernetes object, if it has several.
+        container: Option<NodeName> = None => name("a container name").optional().example(r#""app""#).live(),
         /// Variables, which override those of all other sources.
         ///
         /// `config show` prints them, so they are not for secrets.

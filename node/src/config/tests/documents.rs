@@ -105,6 +105,18 @@ fn add_rows(key: &Key, prefix: &str, table: &mut Vec<String>) {
 
 /// Updates the comment and the default in the first line of `key`, or adds a line to its section.
 fn update_example(lines: &mut Vec<String>, header: Option<&str>, key: &Key) {
+    if let Some(outer) = header.filter(|_| key.shape.is_section() && key.example.is_empty()) {
+        let header = key.header().replace(
+            key.name,
+            &format!("{}.{}", outer.trim_matches(['[', ']']), key.name),
+        );
+        if lines.iter().any(|line| line.ends_with(&header)) {
+            for inner in key.shape.keys() {
+                update_example(lines, Some(&header), inner);
+            }
+            return;
+        }
+    }
     let assignment = format!("{} = ", key.name);
     let (mut current, mut last_of_section, mut found) = (None, None, None);
     for (index, line) in lines.iter().enumerate() {

@@ -14,6 +14,7 @@ const TABLES: &str = r#"
 [[workload]]
 name = "logs.shop"
 who = ["user:alice"]
+intercept = ["db"]
 
 [[workload]]
 name = "*"
@@ -55,7 +56,17 @@ fn each_kind_of_workload_has_its_variables() -> Result {
     }
     office.reconfigure("\"logs.shop\"", "'twice'\nkind = 'Pod'")?;
     assert_eq!(env(&office, "twice", "POD")?, "twice");
-    Ok(())
+
+    let script = "mesh session env a1/pair";
+    office
+        .laptop
+        .exits(DEV, script, 0, "has the first of sidecar, main")?;
+    office.reconfigure("'twice'\nkind = 'Pod'", "'pair'\ncontainer = 'main'")?;
+    assert_eq!(env(&office, "pair", "LEVEL")?, "main");
+    office.reconfigure("'main'", "'mian'")?;
+    office
+        .laptop
+        .exits(DEV, script, 1, "pair has no container mian")
 }
 
 #[test]
@@ -69,9 +80,12 @@ fn star_does_not_bypass_the_table_of_a_workload() -> Result {
         let script = format!("{BOB} mesh session env a1/{name}");
         office.laptop.exits(DEV, &script, 1, message)?;
     }
-    let script = "mesh session exec a1/db --intercept web=9000 --all -- true";
-    let message = "does not permit user:alice to intercept web";
-    office.laptop.exits(DEV, script, 125, message)
+    for service in ["web", "db"] {
+        let script = format!("mesh session exec a1/db --intercept {service}=9000 --all -- true");
+        let message = format!("does not permit user:alice to intercept {service}");
+        office.laptop.exits(DEV, &script, 125, &message)?;
+    }
+    Ok(())
 }
 
 #[test]
@@ -81,6 +95,8 @@ fn tokens_and_the_meshs_own_objects_are_withheld() -> Result {
     for message in [
         "/etc/token (secrets/token: a service account's token is never delivered)",
         "/etc/identity (secrets/identity has an identity of the mesh",
+        "/etc/enrolment (secrets/enrolment has an identity of the mesh",
+        "/etc/authority (secrets/authority has an identity of the mesh",
     ] {
         office.laptop.exits(DEV, &in_db(script), 0, message)?;
     }
@@ -102,9 +118,10 @@ fn files_of_a_pod_appear_and_follow_changes() -> Result {
     let laptop = &office.laptop;
     for message in [
         "/keys/app/KEY (needs workload.secrets_for",
+        "/etc/ssh/ssh_config.d/zz.conf (configures the tools of this machine",
         "/srv/data (the agent cannot read a volume of the type persistentVolumeClaim",
     ] {
-        let script = in_db("test -e /etc/app/LEVEL; test ! -e /keys");
+        let script = in_db("test -e /etc/app/LEVEL; test -e /usr/src/app/level; test ! -e /keys");
         laptop.exits(DEV, &format!("{BOB} {script}"), 0, message)?;
     }
     let _session = laptop.start(DEV, "mesh session start a1/db", "isolation: ")?;
@@ -126,7 +143,9 @@ fn containers_keep_secrets_private_and_remove_updated_files() -> Result {
     let (office, _server) = start()?;
     let laptop = &office.laptop;
     laptop.sh(ROOT, "rm /dev/net/tun /usr/bin/pasta; cp /etc/hosts /run/hosts; mount --bind /run/hosts /etc/hosts")?;
+    laptop.sh(ROOT, "mkdir -p /run/project/.git")?;
     let mut session = laptop.start(DOCKER, "mesh session start a1/db", "isolation: container")?;
+    session.wait_for_log("/run/project/KEY (is in the Git repository /run/project")?;
     let script = "stat -c %a /etc/app/LEVEL /keys/app/KEY";
     assert_eq!(laptop.sh(DOCKER, script)?, "644\n400");
     office
@@ -153,8 +172,17 @@ fn start() -> Result<(Office, Process)> {
     for (name, object) in added {
         objects[name] = object;
     }
-    let certificate = office.remote.sh(ROOT, "base64 -w0 /shared/a1.pem")?;
-    objects["secrets/identity"]["data"]["a1.pem"] = certificate.into();
+    let script =
+        "mesh certs bundle enrol web --dir /shared/authority --proxy p --output /shared/web.join";
+    office.remote.sh(ROOT, script)?;
+    for (secret, file) in [
+        ("secrets/identity", "a1.pem"),
+        ("secrets/enrolment", "web.join"),
+        ("secrets/authority", "authority/ca.key"),
+    ] {
+        let script = format!("base64 -w0 /shared/{file}");
+        objects[secret]["data"]["file"] = office.remote.sh(ROOT, &script)?.into();
+    }
     let resources = "services endpointslices deployments statefulsets daemonsets jobs cronjobs pods configmaps secrets";
     let role = json!({"rules": [{
         "apiGroups": ["", "apps", "batch", "discovery.k8s.io"],

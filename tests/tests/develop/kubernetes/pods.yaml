@@ -12,6 +12,9 @@ secrets/token:
 secrets/identity:
   type: Opaque
   data: { a1.key: a2V5 }
+# The test adds an enrolment file, and the authority's key.
+secrets/enrolment: { type: Opaque, data: {} }
+secrets/authority: { type: Opaque, data: {} }
 statefulsets/db: &db
   metadata: { name: db }
   spec:
@@ -24,6 +27,8 @@ statefulsets/db: &db
           - { name: keys, secret: { secretName: app, defaultMode: 288 } }
           - { name: token, secret: { secretName: token, defaultMode: 420 } }
           - { name: identity, secret: { secretName: identity, defaultMode: 420 } }
+          - { name: enrolment, secret: { secretName: enrolment, defaultMode: 420 } }
+          - { name: authority, secret: { secretName: authority, defaultMode: 420 } }
         containers:
           - name: main
             envFrom: [{ configMapRef: { name: app } }]
@@ -36,6 +41,11 @@ statefulsets/db: &db
               - { name: keys, mountPath: /keys/app }
               - { name: token, mountPath: /etc/token }
               - { name: identity, mountPath: /etc/identity }
+              - { name: enrolment, mountPath: /etc/enrolment }
+              - { name: authority, mountPath: /etc/authority }
+              - { name: config, mountPath: /etc/ssh/ssh_config.d/zz.conf, subPath: LEVEL }
+              - { name: keys, mountPath: /run/project/KEY, subPath: KEY }
+              - { name: config, mountPath: /usr/src/app/level, subPath: LEVEL }
               - { name: data, mountPath: /srv/data }
 daemonsets/logs: *db
 jobs/migrate: *db
@@ -49,6 +59,8 @@ pods/twice: { metadata: { name: twice }, spec: *spec }
 deployments/first:
   spec: { template: { spec: { containers: [{ name: main, env: [{ name: LEVEL, value: deployment }] }] } } }
 jobs/first: *db
+deployments/pair:
+  spec: { template: { spec: { containers: [{ name: sidecar }, { name: main, env: [{ name: LEVEL, value: main }] }] } } }
 deployments/agent:
   spec:
     template:

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use super::objects::{Volume, VolumeMount};
 use super::sources::{Source, Sources, TOKEN_WITHHELD};
 use super::variables::{Variable, Variables, expand};
-use super::{PodContents, PodView, downward};
+use super::{ONLY_IN_POD, PodContents, PodView, downward};
 use crate::agent::kubernetes::server::SERVICE_ACCOUNT;
 use crate::api::workload::{FileVersion, POD_FILES_MAX, is_file_path};
 
@@ -51,6 +51,19 @@ pub(super) fn add(contents: &mut PodContents, view: PodView<'_>, sources: &Sourc
             Err(why) => drop(contents.withheld_paths.insert(top, why)),
         }
     }
+    let is_added = |mount: &&VolumeMount| {
+        let mut own = view.container.volume_mounts.iter();
+        own.all(|own| own.mount_path != mount.mount_path)
+    };
+    for mount in view.in_pod.volume_mounts.iter().filter(is_added) {
+        let is_token = Path::new(&mount.mount_path) == Path::new(SERVICE_ACCOUNT);
+        let why = if is_token {
+            TOKEN_WITHHELD
+        } else {
+            ONLY_IN_POD
+        };
+        (contents.withheld_paths).insert(absolute(&mount.mount_path), why.into());
+    }
     for device in &view.container.volume_devices {
         let why = "is a block device, which sessions do not get".into();
         (contents.withheld_paths).insert(absolute(&device.device_path), why);
@@ -78,7 +91,7 @@ fn volume<'a>(view: PodView<'a>, mount: &VolumeMount) -> Result<&'a Volume, Stri
     if Path::new(&mount.mount_path) == Path::new(SERVICE_ACCOUNT) {
         return Err(TOKEN_WITHHELD.into());
     }
-    let mut all = view.pod.spec.volumes.iter();
+    let mut all = view.template.spec.volumes.iter();
     let kind = match all.find(|volume| volume.name == mount.name) {
         Some(volume) => match volume.other.keys().next() {
             Some(kind) => kind,

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use futures_util::future::join_all;
-use mesh_proto::name::ServiceName;
+use mesh_proto::name::{NodeName, ServiceName};
 
 use super::objects::{Controller, Metadata, Owner, Pod, PodList};
 use crate::agent::kubernetes::client::{Client, KubernetesError, encode};
@@ -22,6 +22,7 @@ const PODS_MAX: usize = 64;
 pub(in crate::agent::kubernetes) struct Selection {
     pub(in crate::agent::kubernetes) name: ServiceName,
     pub(in crate::agent::kubernetes) kind: Option<WorkloadKind>,
+    pub(in crate::agent::kubernetes) container: Option<NodeName>,
     /// Whether its table is `*`.
     pub(in crate::agent::kubernetes) is_by_pattern: bool,
 }

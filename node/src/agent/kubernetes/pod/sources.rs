@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use certs::{Identity, Kind};
+use certs::{Credentials, Enrolment, Identity, Kind};
 use futures_util::future::join_all;
-use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject as _;
+use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 
 use super::objects::{DataObject, DataReference};
 use super::{PodView, files};
@@ -18,6 +18,9 @@ const SOURCES_MAX: usize = 128;
 
 /// The most that are read at one time.
 const CONCURRENT_READS_MAX: usize = 8;
+
+/// The most private keys of one value that are compared with those of the mesh.
+const PRIVATE_KEYS_MAX: usize = 8;
 
 pub(super) const TOKEN_WITHHELD: &str = "a service account's token is never delivered";
 
@@ -98,9 +101,10 @@ impl Sources {
         }
     }
 
-    pub(super) fn first_forbidden(&self) -> Option<String> {
-        let mut errors = self.0.values().filter_map(|data| data.as_ref().err());
-        errors
+    /// Returns the error of the first source of variables that the agent's Role lacks.
+    pub(super) fn first_forbidden(&self, view: PodView<'_>) -> Option<String> {
+        of_variables(view)
+            .filter_map(|source| self.0.get(&source.resource)?.as_ref().err())
             .find(|error| matches!(error, KubernetesError::Forbidden(_)))
             .map(ToString::to_string)
     }
@@ -125,17 +129,23 @@ impl Data {
     }
 }
 
-/// Returns each source once, those of variables first.
-fn referenced(view: PodView<'_>) -> Vec<Source<'_>> {
+fn of_variables(view: PodView<'_>) -> impl Iterator<Item = Source<'_>> {
     let container = view.container;
     let whole = container.env_from.iter();
     let keys = container.env.iter().flat_map(|entry| &entry.value_from);
-    let mut seen = BTreeSet::new();
     whole
         .map(|from| (&from.config_map_ref, &from.secret_ref))
         .chain(keys.map(|from| (&from.config_map_key_ref, &from.secret_key_ref)))
-        .chain(files::mounted_parts(view).map(|part| (&part.config_map, &part.secret)))
         .filter_map(|(config_map, secret)| Source::new(config_map.as_ref(), secret.as_ref()))
+}
+
+/// Returns each source once, those of variables first.
+fn referenced(view: PodView<'_>) -> Vec<Source<'_>> {
+    let of_files = files::mounted_parts(view)
+        .filter_map(|part| Source::new(part.config_map.as_ref(), part.secret.as_ref()));
+    let mut seen = BTreeSet::new();
+    of_variables(view)
+        .chain(of_files)
         .filter(|source| seen.insert(source.resource.clone()))
         .take(SOURCES_MAX)
         .collect()
@@ -164,14 +174,37 @@ async fn read_one(client: Client<'_>, source: &Source<'_>) -> Result<Data, Kuber
     }
     let data = Data::decode(object, source.is_secret);
     // This also finds the Secrets that the config does not name, such as those of other agents.
-    let has_node_certificate = |pem: &Bytes| {
-        CertificateDer::pem_slice_iter(pem)
-            .map_while(Result::ok)
-            .filter_map(|certificate| Identity::from_certificate(&certificate).ok())
-            .any(|identity| identity.kind != Kind::User && identity.cluster == client.agent.cluster)
+    let credentials = client.agent.config().common.credentials.clone();
+    let is_of_mesh = |pem: &Bytes| {
+        has_node_certificate(pem, &credentials) || has_authority_key(pem, &credentials)
     };
-    if source.is_secret && data.values.values().any(has_node_certificate) {
+    if source.is_secret && data.values.values().any(is_of_mesh) {
         return Err(of_mesh());
     }
     Ok(data)
+}
+
+/// An enrolment certificate counts, because it yields those of agents.
+fn has_node_certificate(pem: &[u8], own: &Credentials) -> bool {
+    CertificateDer::pem_slice_iter(pem)
+        .map_while(Result::ok)
+        .filter_map(|certificate| match Enrolment::of(&certificate) {
+            Some(enrolment) => Some(enrolment.prefix),
+            None => Identity::from_certificate(&certificate).ok(),
+        })
+        .any(|identity| identity.kind != Kind::User && identity.cluster == own.identity().cluster)
+}
+
+/// Finds the private key of a root of the mesh, or of an intermediate in the agent's chain.
+fn has_authority_key(pem: &[u8], own: &Credentials) -> bool {
+    let is_authority = |public: &[u8]| {
+        let mut in_chain = own.chain().iter().flat_map(|der| der.windows(public.len()));
+        own.authority_keys().any(|root| public.ends_with(root))
+            || in_chain.any(|part| part == public)
+    };
+    PrivateKeyDer::pem_slice_iter(pem)
+        .map_while(Result::ok)
+        .take(PRIVATE_KEYS_MAX)
+        .filter_map(|key| certs::provider().key_provider.load_private_key(key).ok())
+        .any(|key| key.public_key().is_some_and(|public| is_authority(&public)))
 }

@@ -70,11 +70,50 @@ fn only_a_later_unreadable_source_causes_the_warning() {
         (json!([forbidden(""), readable]), false, false),
         (json!([forbidden("")]), false, true),
     ] {
-        let found = contents(&json!({"containers": [{"envFrom": sources}]}), true);
+        let spec = json!({"containers": [{"envFrom": sources}], "enableServiceLinks": false});
+        let found = contents(&spec, true);
         let why = &found.withheld_objects["secrets/forbidden"];
         assert_eq!(why.contains("may be overridden"), warns, "{sources}");
         assert_eq!(found.nothing_readable.is_some(), is_empty, "{sources}");
     }
+}
+
+#[test]
+fn an_unreadable_source_may_override_a_service_link() {
+    let spec = json!({"containers": [{
+        "envFrom": [{"secretRef": {"name": "forbidden"}}],
+        "env": [{"name": "URL", "value": "pg://db:$(MY_DB_PORT)"}],
+    }]});
+    let found = contents(&spec, true);
+    assert_eq!(variable(&found, "URL"), "withheld: depends on MY_DB_PORT");
+    assert!(found.withheld_objects["secrets/forbidden"].contains("may be overridden"));
+}
+
+#[test]
+fn a_forbidden_volume_alone_fails_no_session() {
+    let spec = json!({
+        "volumes": [{"name": "v", "secret": {"secretName": "forbidden"}}],
+        "containers": [{"volumeMounts": [{"name": "v", "mountPath": "/m"}]}],
+    });
+    let found = contents(&spec, true);
+    assert_eq!(found.withheld_paths.len(), 1);
+    assert_eq!(found.nothing_readable, None);
+}
+
+#[test]
+fn the_template_wins_over_a_pod_from_before_a_rollout() {
+    let pod = |value: &str| {
+        let containers = json!([{"env": [{"name": "V", "value": value}, {"name": value}]}]);
+        serde_json::from_value(json!({"spec": {"containers": containers}})).unwrap()
+    };
+    let found = Found {
+        template: pod("new"),
+        pod: Ok(pod("old")),
+    };
+    let view = PodView::new(&found, "shop", &found.template.spec.containers[0]);
+    let found = build(view, &Sources([].into()), Variables::new()).unwrap();
+    assert_eq!(variable(&found, "V"), "new");
+    assert_eq!(variable(&found, "old"), format!("withheld: {ONLY_IN_POD}"));
 }
 
 #[test]
@@ -222,7 +261,7 @@ fn contents(spec: &Value, is_running: bool) -> PodContents {
     ] {
         links::add_port(&mut links, service, port_name, address.parse().unwrap());
     }
-    let view = PodView::new(&found, "shop", "web").unwrap();
+    let view = PodView::new(&found, "shop", &found.template.spec.containers[0]);
     build(view, &sources, links).unwrap()
 }
 

@@ -1,10 +1,10 @@
 //! Computes the variables of a container, by the rules of the kubelet.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use super::objects::{DataReference, EnvVarSource};
+use super::objects::{DataReference, EnvVar, EnvVarSource};
 use super::sources::{Source, Sources};
-use super::{PodContents, PodView, downward, links};
+use super::{ONLY_IN_POD, PodContents, PodView, downward, links};
 use crate::agent::kubernetes::client::KubernetesError;
 use crate::api::workload::{VALUE_BYTES_MAX, VARIABLES_BYTES_MAX};
 
@@ -51,7 +51,7 @@ pub(super) fn add(
                 }
             }
             Err(mut why) => {
-                let mut earlier = contents.variables.keys();
+                let mut earlier = contents.variables.keys().chain(links.keys());
                 if earlier.any(|name| name.starts_with(&from.prefix)) {
                     why += "; warning: values of earlier sources may be overridden in the pod";
                 }
@@ -66,6 +66,13 @@ pub(super) fn add(
         };
         if let Some(value) = value {
             set(&mut contents.variables, variable.name.clone(), value)?;
+        }
+    }
+    let own = BTreeSet::from_iter(view.container.env.iter().map(|variable| &variable.name));
+    for EnvVar { name, .. } in &view.in_pod.env {
+        if !own.contains(name) && !contents.variables.contains_key(name) {
+            let value = Variable::Unknown(ONLY_IN_POD.into());
+            set(&mut contents.variables, name.clone(), value)?;
         }
     }
     Ok(())
@@ -117,13 +124,15 @@ pub(super) fn expand(mut rest: &str, earlier: &PodContents, links: &Variables) -
             rest = after.strip_prefix('$').unwrap_or(after);
             continue;
         };
-        match earlier.variables.get(name).or(links.get(name)) {
+        let is_complete = earlier.withheld_objects.is_empty();
+        let link = links.get(name).filter(|_| is_complete);
+        match earlier.variables.get(name).or(link) {
             Some(Variable::Plain(value)) => text += value,
             Some(Variable::Secret(value)) => {
                 text += value;
                 is_secret = true;
             }
-            None if earlier.withheld_objects.is_empty() && !links::is_link_name(name) => {
+            None if is_complete && !links::is_link_name(name) => {
                 text.extend(["$(", name, ")"]);
             }
             Some(Variable::Unknown(_)) | None => {

@@ -99,12 +99,16 @@ impl SessionsConfig {
             .find_map(|name| self.workloads.iter().find(|table| table.name == *name))
     }
 
-    /// Returns whether `table` permits intercepts of a `[[service]]`. Two stars leave out the service of a workload
-    /// that has its own table.
+    /// Returns whether `table` permits intercepts of a `[[service]]`. Two stars leave out the services that
+    /// another table has in its `name` or `intercept`.
     pub(crate) fn permits_intercept(&self, table: &WorkloadConfig, service: &ServiceName) -> bool {
         let has_own_table = || {
-            let mut names = self.workloads.iter().filter_map(|table| table.name.name());
-            names.any(|workload| workload.name == *service)
+            self.workloads.iter().any(|other| {
+                let mut listed = other.intercept.iter().filter_map(NameOrAny::name);
+                other.name.name().is_some_and(|workload| {
+                    workload.name == *service || listed.any(|name| name == service)
+                })
+            })
         };
         table.intercept.iter().any(|entry| match entry {
             NameOrAny::Name(name) => name == service,
@@ -137,11 +141,14 @@ pub(super) fn check_names(
             },
             Some(NameOrAny::Any) | None => {}
         }
-        if namespaces.is_empty() && workload.kind.flatten().is_some() {
-            check.warn(
-                &format!("workload[{index}].kind"),
-                "has no effect: set kubernetes.namespace",
-            );
+        for (key, is_set) in [
+            ("kind", workload.kind.flatten().is_some()),
+            ("container", matches!(workload.container, Some(Some(_)))),
+        ] {
+            if is_set && namespaces.is_empty() {
+                let key = format!("workload[{index}].{key}");
+                check.warn(&key, "has no effect: set kubernetes.namespace");
+            }
         }
     }
     let names = workloads.iter().map(|workload| &workload.name);
