@@ -1,10 +1,11 @@
 //! Requests to a node's admin API, and plain HTTP requests of the demo.
 
+mod remote_proxy;
+
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{anyhow, bail};
 use bytes::Bytes;
 use clap::Args;
 use http::{Method, StatusCode, Uri, header};
@@ -15,16 +16,15 @@ use serde::de::DeserializeOwned;
 use tokio::net::{TcpStream, UnixStream};
 use tokio::sync::OnceCell;
 
-use super::connection::{self, Notice};
-use super::identity::{IdentityFile, LoginRenewal, Logins, UserIdentity};
-use super::print::remark;
+use self::remote_proxy::RemoteProxy;
+use super::identity::{IdentityFile, Logins, UserIdentity};
 use super::{CliError, identity};
 use crate::api::admin_api::ApiError;
 use crate::config::input::{Unreadable, read_text_or_pipe};
 use crate::config::secret::{TOKENS_FILE_BYTES_MAX, TokenFault, presented};
 use crate::http::fetch::exchange;
 use crate::io::live::Live;
-use crate::user::{AdminStream, DialError, Event, StartError, UserClient, UserConfig};
+use crate::user::{UserClient, UserConfig};
 
 /// The time limit for a response of a node.
 const RESPONSE_DEADLINE: Duration = Duration::from_secs(30);
@@ -123,58 +123,6 @@ enum Endpoint {
     Tcp(String),
     Unix(PathBuf),
     Proxy(Box<RemoteProxy>),
-}
-
-/// A proxy that is connected over QUIC.
-#[derive(Debug)]
-struct RemoteProxy {
-    config: UserConfig,
-    /// The identity, if this client is the one that renews it.
-    identity: Option<UserIdentity>,
-    /// Connects with the first request.
-    client: OnceCell<(UserClient, Option<LoginRenewal>)>,
-    /// The reasons of the last failed attempt to connect to a proxy.
-    failures: Arc<Live<Vec<String>>>,
-    /// The proxy of the last request.
-    name: Live<Option<NodeName>>,
-}
-
-impl RemoteProxy {
-    async fn stream(&self) -> anyhow::Result<AdminStream> {
-        let start = async || {
-            let client = self.start()?;
-            let identity = self.identity.as_ref();
-            let renewal = identity.map(|identity| identity.renew(client.dialer()));
-            Ok::<_, StartError>((client, renewal))
-        };
-        let client = self.client.get_or_try_init(start).await;
-        // The messages of these errors already include their causes.
-        let (client, _) = client.map_err(|error| anyhow!("{error}"))?;
-        let opened = client.dialer().administer().await;
-        let failures = self.failures.now();
-        match opened {
-            Ok((name, stream)) => {
-                self.name.replace(Some(name));
-                Ok(stream)
-            }
-            Err(DialError::NoProxy { .. }) if !failures.is_empty() => bail!(failures.join("; ")),
-            Err(error) => bail!("{error}"),
-        }
-    }
-
-    fn start(&self) -> Result<UserClient, StartError> {
-        let latest = self.failures.clone();
-        connection::start(self.config.clone(), move |notice| match notice {
-            Notice::Event(Event::Unreachable { failures, .. }, _) => {
-                let texts = failures
-                    .iter()
-                    .map(|failure| format!("{}: {}", failure.at, failure.message));
-                latest.replace(texts.collect());
-            }
-            Notice::Warning(warning) => remark(&format!("warning: {warning}\n")),
-            Notice::Event(..) | Notice::Replaced { .. } => {}
-        })
-    }
 }
 
 /// Runs `work` with a client for the node of the arguments, and closes the client.
