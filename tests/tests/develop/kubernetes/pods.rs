@@ -11,10 +11,14 @@ use super::super::support::{DEV, Office, ROOT, in_session};
 use super::IN_POD;
 
 const TABLES: &str = r#"
+[[service]]
+name = "logs-http"
+address = "127.0.0.1:8001"
+
 [[workload]]
 name = "logs.shop"
 who = ["user:alice"]
-intercept = ["db"]
+intercept = ["logs-http"]
 
 [[workload]]
 name = "*"
@@ -80,9 +84,10 @@ fn star_does_not_bypass_the_table_of_a_workload() -> Result {
         let script = format!("{BOB} mesh session env a1/{name}");
         office.laptop.exits(DEV, &script, 1, message)?;
     }
-    for service in ["web", "db"] {
-        let script = format!("mesh session exec a1/db --intercept {service}=9000 --all -- true");
-        let message = format!("does not permit user:alice to intercept {service}");
+    for service in ["web", "logs-http"] {
+        let script =
+            format!("{BOB} mesh session exec a1/db --intercept {service}=9000 --all -- true");
+        let message = format!("does not permit user:bob to intercept {service}");
         office.laptop.exits(DEV, &script, 125, &message)?;
     }
     Ok(())
