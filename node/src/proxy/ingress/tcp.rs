@@ -98,21 +98,26 @@ async fn rejected(ingress: &Ingress, client: &ClientTls, backend: &Backend) -> S
             return "auth.users needs an ingress of kind \"http\": restart the proxy".to_owned();
         }
         drop(settings);
-        let proxy = &ingress.context.settings;
-        let end = client
-            .not_after
-            .filter(|_| kube::is_target(&backend.target));
-        return tokio::select! {
-            biased;
-            why = proxy.denied(client.certificate()) => why,
-            why = proxy.kube_access_expired(end) => why,
-        };
+        // Boxed, so that connections without a certificate do not pay for its state.
+        return Box::pin(revoked(ingress, client, backend)).await;
     }
     let mut changes = ingress.settings.changes();
     while ingress.settings().config.auth == AuthSpec::Open {
         changes.changed().await;
     }
     "the ingress has auth, and the client has presented no certificate".to_owned()
+}
+
+async fn revoked(ingress: &Ingress, client: &ClientTls, backend: &Backend) -> String {
+    let proxy = &ingress.context.settings;
+    let end = client
+        .not_after
+        .filter(|_| kube::is_target(&backend.target));
+    tokio::select! {
+        biased;
+        why = proxy.denied(client.certificate()) => why,
+        why = proxy.kube_access_expired(end) => why,
+    }
 }
 
 /// Dials the backend, and forwards the connection to its end. `site` is the label of a passthrough site.
