@@ -5,6 +5,7 @@
 //! | `admin_api.rs` | the types of the admin API |
 //! | `expiry.rs` | warnings about certificates that expire soon |
 //! | `kube.rs` | the name and the refusals of `service:kube` |
+//! | `tap.rs` | the ephemeral containers that an agent adds to pods |
 //! | `workload.rs` | the documents between a developer session and an agent; opens the paths of workloads |
 //! | `sftp.rs` | limits, errors and paths of SFTP, which carries volumes |
 
@@ -12,4 +13,5 @@ pub mod admin_api;
 pub(crate) mod expiry;
 pub(crate) mod kube;
 pub(crate) mod sftp;
+pub(crate) mod tap;
 pub(crate) mod workload;

@@ -5,6 +5,8 @@ pub(super) mod access;
 mod client;
 mod container_ports;
 mod discovery;
+mod ephemeral;
+mod exec;
 mod hosts;
 mod pod;
 mod secret;

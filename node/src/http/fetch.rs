@@ -23,7 +23,7 @@ pub(crate) async fn send(
     let (mut client, connection) = handshake.await.map_err(io::Error::other)?;
     let mut task = Tasks::new("HTTP connection");
     // The response and its body return the errors of the connection.
-    task.spawn(async { drop(connection.await) });
+    task.spawn(async { drop(connection.with_upgrades().await) });
     Ok((
         client
             .send_request(request)

@@ -1,4 +1,4 @@
-//! Sends `GET` requests to the API server, as the pod's service account.
+//! Sends requests to the API server, as the pod's service account.
 //!
 //! The crate `kube` is not used, because it logs a response that it cannot parse, which may be a Secret.
 
@@ -6,6 +6,8 @@ use std::io;
 use std::time::Duration;
 
 use anyhow::anyhow;
+use bytes::Bytes;
+use http::request::Builder;
 use http::{Request, Response, StatusCode, header};
 use http_body_util::Full;
 use hyper::body::Incoming;
@@ -35,7 +37,10 @@ const WAIT_MAX: Duration = Duration::from_secs(2);
 /// The most attempts of a request that the server postpones.
 const ATTEMPTS_MAX: usize = 3;
 
-/// A failed request. It contains nothing of a response's body.
+/// The most characters of the server's message in an error.
+const MESSAGE_CHARS_MAX: usize = 300;
+
+/// A failed request. It contains nothing of an object that the server has sent.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum KubernetesError {
     #[error("{0} does not exist")]
@@ -49,6 +54,9 @@ pub(super) enum KubernetesError {
     /// The object is not offered, for this reason.
     #[error("{0}")]
     Refused(String),
+    /// RBAC or an admission policy forbids a request for a pod's containers, with this message.
+    #[error("the API server refuses: {0}")]
+    Rejected(String),
     /// Another attempt may succeed.
     #[error("{0:#}")]
     Unavailable(anyhow::Error),
@@ -104,10 +112,8 @@ impl Client<'_> {
         query: &str,
     ) -> Result<(Response<Incoming>, Tasks), KubernetesError> {
         let namespace = self.namespace;
-        let uri = format!("/{group}/namespaces/{namespace}/{resource}{query}");
-        let (response, connection) = Box::pin(self.send(&uri))
-            .await
-            .map_err(KubernetesError::Unavailable)?;
+        let request = self.request(group, resource, query);
+        let (response, connection) = self.send(request, Bytes::new()).await?;
         let object = format!("{resource} in the namespace {namespace}");
         Err(match response.status() {
             StatusCode::OK => return Ok((response, connection)),
@@ -120,6 +126,22 @@ impl Client<'_> {
         })
     }
 
+    /// Begins a `GET` request.
+    pub(super) fn request(self, group: &str, resource: &str, query: &str) -> Builder {
+        let namespace = self.namespace;
+        Request::get(format!("/{group}/namespaces/{namespace}/{resource}{query}"))
+    }
+
+    /// Returns the first response that does not postpone the request.
+    pub(super) async fn send(
+        self,
+        request: Builder,
+        body: Bytes,
+    ) -> Result<(Response<Incoming>, Tasks), KubernetesError> {
+        let sent = Box::pin(self.send_patiently(request, body)).await;
+        sent.map_err(KubernetesError::Unavailable)
+    }
+
     /// Holds back the requests of all clients of the agent, as the server has demanded.
     pub(super) fn pause(self, seconds: u64) {
         let end = Instant::now() + Duration::from_secs(seconds.max(1)).min(PAUSE_MAX);
@@ -127,14 +149,17 @@ impl Client<'_> {
         *until = (*until).max(Some(end));
     }
 
-    /// Returns the first response that does not postpone the request.
-    async fn send(self, uri: &str) -> anyhow::Result<(Response<Incoming>, Tasks)> {
+    async fn send_patiently(
+        self,
+        request: Builder,
+        body: Bytes,
+    ) -> anyhow::Result<(Response<Incoming>, Tasks)> {
+        let request = request.body(Full::new(body))?;
         for _ in 0..ATTEMPTS_MAX {
             if !self.wait_for_pause().await {
                 break;
             }
-            let request = Request::get(uri).body(Full::default())?;
-            let (response, connection) = server::send(self.agent, request).await?;
+            let (response, connection) = server::send(self.agent, request.clone()).await?;
             match retry_after(&response) {
                 Some(seconds) => self.pause(seconds),
                 None => return Ok((response, connection)),
@@ -156,6 +181,25 @@ impl Client<'_> {
                 Some(until) => sleep_until(until).await,
             }
         }
+    }
+}
+
+/// Returns why the server has rejected a request for a pod's containers. Only its message names the responsible policy.
+pub(super) async fn refusal(response: Response<Incoming>) -> KubernetesError {
+    let code = response.status();
+    let body = fetch::read_body(response, RESPONSE_BYTES_MAX).await;
+    let status: serde_json::Value = parse(&body.unwrap_or_default()).unwrap_or_default();
+    let message = status["message"].as_str().unwrap_or(code.as_str());
+    let message = format!(
+        "{:.MESSAGE_CHARS_MAX$}",
+        message.lines().next().unwrap_or_default()
+    );
+    match code {
+        StatusCode::UNAUTHORIZED => KubernetesError::Unauthorized,
+        StatusCode::FORBIDDEN | StatusCode::UNPROCESSABLE_ENTITY => {
+            KubernetesError::Rejected(message)
+        }
+        _ => KubernetesError::Unavailable(anyhow!("the API server returned {code}: {message}")),
     }
 }
 

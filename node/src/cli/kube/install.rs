@@ -11,6 +11,7 @@ use mesh_proto::name::NodeName;
 use mesh_proto::principal::Principal;
 use serde_json::{Value, json};
 
+use crate::api::tap::is_image;
 use crate::cli::CliError;
 use crate::cli::print::{print, remark};
 use crate::cli::private_output::keep_private;
@@ -287,8 +288,7 @@ fn quoted(text: &impl ToString) -> Value {
 }
 
 fn image(text: &str) -> Result<String, &'static str> {
-    let is_valid = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_graphic());
-    is_valid
+    is_image(text)
         .then(|| text.to_owned())
         .ok_or("write it as in registry.example.com/mesh:0.2.0")
 }

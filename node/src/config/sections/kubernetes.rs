@@ -3,11 +3,12 @@
 use mesh_proto::name::NodeName;
 
 use super::kubernetes_access::{self, AccessRule};
+use crate::api::tap::is_image;
 use crate::config::checker::Checker;
 use crate::config::declare::section;
 use crate::config::errors::quoted;
 use crate::config::setting::Setting;
-use crate::config::values::{name, string};
+use crate::config::values::{boolean, name, string};
 
 /// The most namespaces of an agent. Each has watches of its own.
 const NAMESPACES_MAX: usize = 64;
@@ -29,6 +30,10 @@ section! {
         ///
         /// The pod must mount all its keys in one directory. The agent needs the rights `get` and `patch` for it.
         secret: Option<String> => secret_name().optional().example(r#""agent-certs""#).live(),
+        /// Whether the agent adds ephemeral containers to pods, for the intercepts and volumes of sessions.
+        tap: bool => boolean().or(false).live(),
+        /// The image of those containers: that of the mesh, as the pods can pull it.
+        tap_image: Option<String> => image().optional().example(r#""registry.example.com/mesh:0.2.0""#).live(),
         /// The users who may use the Kubernetes API through the agent, as `service:kube`.
         access: Vec<AccessRule> => kubernetes_access::rules(),
     }
@@ -41,6 +46,8 @@ pub(crate) struct KubernetesSettings {
     pub(crate) namespaces: Vec<NodeName>,
     /// The Secret with the agent's identity.
     pub(crate) secret: Option<String>,
+    /// The image of ephemeral containers. Without it, the agent adds none.
+    pub(crate) tap_image: Option<String>,
     /// Without a rule, the agent does not offer `service:kube`.
     pub(crate) access: Vec<AccessRule>,
 }
@@ -64,8 +71,20 @@ impl KubernetesSection {
         if let Some(namespace) = namespaces.first().filter(|_| !check.is_set("agent.allow")) {
             check.warn(key, &format!("the agent offers only Services that agent.allow covers; list them, as in allow = [\"*.{namespace}.svc.cluster.local:*\"]"));
         }
+        let (tap, tap_image) = (self.tap?, self.tap_image?);
+        if tap && tap_image.is_none() {
+            check.error(
+                "kubernetes.tap",
+                "needs an image for the containers",
+                "set kubernetes.tap_image to the image of the mesh",
+            );
+        }
+        if tap && namespaces.is_empty() {
+            check.warn("kubernetes.tap", "has no effect: set kubernetes.namespace");
+        }
         let settings = KubernetesSettings {
             namespaces,
+            tap_image: tap_image.filter(|_| tap),
             secret: self.secret?,
             access: self.access?,
         };
@@ -75,6 +94,20 @@ impl KubernetesSection {
         }
         Some(settings)
     }
+}
+
+fn image() -> Setting<String> {
+    string("name of an image", |check, key, text| {
+        if is_image(text) {
+            return Some(text.to_owned());
+        }
+        let what = format!("{} is not the name of an image", quoted(text));
+        check.reject(
+            key,
+            what,
+            "write it as in \"registry.example.com/mesh:0.2.0\"",
+        )
+    })
 }
 
 fn secret_name() -> Setting<String> {

@@ -76,7 +76,7 @@ settings! {
             integer(1..=65535).list().at_most(256, "declare the others as services").example("[6379]").live(),
         /// The services whose flagged requests may go to a developer.
         ///
-        /// `*` is each `[[service]]`.
+        /// `*` is each `[[service]]`. With `kubernetes.tap`, it is also each Service, for the pods of this workload.
         intercept: Vec<NameOrAny<ServiceName>> = Vec::new() =>
             name("a service name").list().at_most(SERVICES_MAX, "name each service once").example(r#"["web"]"#).live(),
         /// Whether developers may also intercept requests without their flag, and services that are not `http`.
@@ -165,7 +165,8 @@ impl SessionsConfig {
             }
         }
         for (index, workload) in workloads.iter().enumerate() {
-            workload.check_intercepts(check, &format!("workload[{index}]"), services);
+            let has_tap = config.kubernetes.tap_image.is_some();
+            workload.check_intercepts(check, &format!("workload[{index}]"), services, has_tap);
         }
         config.workloads = workloads
             .into_iter()
@@ -214,6 +215,10 @@ impl SessionsConfig {
                 "kubernetes.secret",
                 self.kubernetes.secret != new.kubernetes.secret,
             ),
+            (
+                "kubernetes.tap",
+                self.kubernetes.tap_image != new.kubernetes.tap_image,
+            ),
             ("workload", self.workloads != new.workloads),
         ];
         keys.into_iter()
@@ -240,7 +245,14 @@ impl WorkloadConfig {
 }
 
 impl WorkloadSection {
-    fn check_intercepts(&self, check: &mut Checker<'_>, table: &str, services: &[ServiceSection]) {
+    /// With the tap, a name may be that of a Service that does not exist yet.
+    fn check_intercepts(
+        &self,
+        check: &mut Checker<'_>,
+        table: &str,
+        services: &[ServiceSection],
+        has_tap: bool,
+    ) {
         let Some(names) = &self.intercept else { return };
         if names.is_empty() && self.intercept_all == Some(true) {
             check.warn(
@@ -250,6 +262,7 @@ impl WorkloadSection {
         }
         for (index, name) in names.iter().enumerate() {
             if let Some(name) = name.name()
+                && !has_tap
                 && !services
                     .iter()
                     .any(|service| service.name.as_ref() == Some(name))
