@@ -71,6 +71,7 @@ use self::leave::{Leave, accepts_dials_for};
 use self::metrics::AgentMetrics;
 pub(crate) use self::report::Observer;
 use self::share::ShareEvent;
+pub(crate) use self::workload::serve_pod_volume;
 use self::workload::service_listener::ServiceListeners;
 use crate::config::{AgentSpec, Reloaded, Role, RoleSpec, RoleStartError, Settings};
 use crate::io::clock::WallClock;

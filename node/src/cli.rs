@@ -40,6 +40,7 @@ pub mod status;
 pub mod streams;
 mod supervisor;
 mod table;
+mod tap;
 pub mod tunnel;
 mod watch;
 
@@ -135,6 +136,9 @@ enum Verb {
     Completions(completions::CompletionsArgs),
     /// Write man pages, one for each command, to a directory.
     Manual(manual::ManualArgs),
+    /// The commands that an agent runs in pods.
+    #[command(hide = true)]
+    Tap(tap::TapArgs),
 }
 
 /// Parses the arguments of this process. Exits if they are invalid or request help.
@@ -181,6 +185,7 @@ pub fn run(cli: Cli) -> Result<(), CliError> {
         Some(Verb::Session(args)) => session::run(&args),
         Some(Verb::Completions(args)) => completions::run(&args),
         Some(Verb::Manual(args)) => manual::run(&args),
+        Some(Verb::Tap(args)) => tap::run(&args),
         None => run::run(&cli.run),
     }
 }

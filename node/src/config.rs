@@ -113,6 +113,7 @@ pub(crate) use sections::saved::{
 pub(crate) use sections::site::{Site, SiteScheme, TargetTlsName};
 pub(crate) use sections::tls::expired_text;
 pub use sections::transport::{TransportMode, TransportSettings, WebSocketListen};
+pub(crate) use sections::volume::PodVolumeAccess;
 pub(crate) use sections::volume::VolumeConfig;
 pub use sections::workload::SessionsConfig;
 pub(crate) use sections::workload::{NameOrAny, WorkloadConfig, WorkloadKind, writable_volumes};

@@ -11,6 +11,7 @@ mod lifecycle;
 mod localhost;
 mod names;
 mod network;
+mod pod_volumes;
 mod rights;
 mod session_file;
 mod staging;

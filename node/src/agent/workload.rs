@@ -45,6 +45,7 @@ pub(super) use self::intercept_api::supervise_intercepts;
 pub(super) use self::intercepts::Intercepts;
 use self::reverse_connection::ReverseConnection;
 use self::volume::VolumeStream;
+pub(crate) use self::volume::serve_pod_volume;
 pub(super) use self::volume::{VolumeMounts, supervise_volumes};
 use super::AgentContext;
 use super::connections::ProxyConnectionHandle;

@@ -23,6 +23,8 @@ const PACKET_BYTES_MAX: usize = 256 << 10;
 const READ_BYTES: usize = 64 << 10;
 
 /// Types of packets.
+const CLOSE: u8 = 4;
+const HANDLE: u8 = 102;
 #[cfg(target_os = "linux")]
 const READ: u8 = 5;
 #[cfg(target_os = "linux")]
@@ -124,6 +126,16 @@ impl RawPacket {
     pub(crate) fn is_data_or_eof(&self) -> bool {
         self.bytes[4] == DATA
             || matches!(self.decode(), Ok(Packet::Status(status)) if status.status_code == StatusCode::Eof)
+    }
+
+    /// Returns the handle that this response contains.
+    pub(crate) fn opened_handle(&self) -> Option<&[u8]> {
+        self.bytes.get(13..).filter(|_| self.bytes[4] == HANDLE)
+    }
+
+    /// Returns the handle that this request closes.
+    pub(crate) fn closed_handle(&self) -> Option<&[u8]> {
+        self.bytes.get(13..).filter(|_| self.bytes[4] == CLOSE)
     }
 
     pub(crate) fn decode(&self) -> Result<Packet, SftpError> {

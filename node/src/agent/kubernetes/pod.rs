@@ -1,4 +1,4 @@
-//! Reads the variables and files that a workload's container has. Each is either delivered, or named as withheld.
+//! Reads the variables, files and volumes that a workload's container has. Each is either delivered, or named as withheld.
 
 mod downward;
 mod files;
@@ -9,6 +9,7 @@ mod sources;
 #[cfg(test)]
 mod tests;
 mod variables;
+mod volumes;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -23,6 +24,7 @@ use self::objects::{Container, Pod};
 use self::sources::Sources;
 pub(in crate::agent) use self::variables::Variable;
 use self::variables::Variables;
+pub(in crate::agent) use self::volumes::{PodVolume, VolumePod};
 use super::client::{Client, KubernetesError};
 
 /// The annotation by which kubectl chooses among the containers of a pod.
@@ -38,6 +40,8 @@ pub(in crate::agent) struct PodContents {
     /// The objects that could not be read, such as `secrets/web`, each with the reason.
     pub(in crate::agent) withheld_objects: BTreeMap<String, String>,
     pub(in crate::agent) files: BTreeMap<PathBuf, PodFile>,
+    /// In the order of their paths.
+    pub(in crate::agent) volumes: Vec<PodVolume>,
     /// The files and volumes that the agent cannot build, each with the reason.
     pub(in crate::agent) withheld_paths: BTreeMap<PathBuf, String>,
     /// Set if the agent's Role has left no variable and no file of the container.
@@ -56,6 +60,8 @@ struct PodView<'a> {
     in_pod: &'a Container,
     /// The reason why `pod` is the template.
     no_pod: Option<&'a str>,
+    /// The running pods, also those that are not ready.
+    running: &'a [Pod],
 }
 
 pub(super) async fn read(
@@ -151,6 +157,7 @@ impl<'a> PodView<'a> {
             pod,
             in_pod,
             no_pod: running.err(),
+            running: &found.running,
         }
     }
 }

@@ -10,6 +10,7 @@ use mesh_proto::target::Target;
 use mesh_proto::wire::Protocol;
 
 use super::env_file;
+use super::volume::offer::{self, VolumeOffer};
 use crate::agent::kubernetes::{DiscoveredWorkload, PodContents, PodFile, Variable};
 use crate::api::workload::paths::PathResolver;
 use crate::api::workload::{
@@ -17,7 +18,9 @@ use crate::api::workload::{
     is_variable_name, is_variable_value,
 };
 use crate::config::input::{describe, read_open};
-use crate::config::{AgentConfig, ServiceConfig, SessionsConfig, WorkloadConfig, writable_volumes};
+use crate::config::{
+    AgentConfig, PodVolumeAccess, ServiceConfig, SessionsConfig, WorkloadConfig, writable_volumes,
+};
 
 /// The most entries of a directory of variables.
 const DIRECTORY_ENTRIES_MAX: usize = 10_000;
@@ -66,6 +69,12 @@ pub(super) fn read(
         mount: volume.mount.clone(),
         write: volume.write,
     });
+    let offer = offer::pod_volumes(sessions, workload, &discovered.pod);
+    let volumes = volumes.chain(offer.volumes.iter().map(|volume| WorkloadVolume {
+        name: volume.name.clone(),
+        mount: volume.mount.clone(),
+        write: workload.pod_volumes == PodVolumeAccess::Write && volume.read_only.is_none(),
+    }));
     let mut document = Workload {
         services: services(agent, sessions, discovered.services),
         withheld,
@@ -80,7 +89,14 @@ pub(super) fn read(
     };
     document.search_domains =
         super::resolve::search_domains(&document.resolves, discovered.namespace.as_ref());
-    add_pod_files(&mut document, &discovered.pod, workload, user, &needs_right);
+    add_pod_files(
+        &mut document,
+        &discovered.pod,
+        &offer,
+        workload,
+        user,
+        &needs_right,
+    );
     for (name, value) in values {
         if secrets.contains_key(&name) && !gets_secrets {
             // The last line of an unquoted base64 text looks like a name without a value.
@@ -125,6 +141,7 @@ fn gets_secrets(workload: &WorkloadConfig, user: &Principal) -> bool {
 fn add_pod_files(
     document: &mut Workload,
     pod: &PodContents,
+    offer: &VolumeOffer<'_>,
     workload: &WorkloadConfig,
     user: &Principal,
     needs_right: &str,
@@ -141,11 +158,16 @@ fn add_pod_files(
     for (path, why) in pod
         .withheld_paths
         .iter()
+        .chain(&offer.withheld)
         .filter(|(path, _)| !is_replaced(path))
     {
         withhold(path, why);
     }
     for (path, file) in pod.files.iter().filter(|(path, _)| !is_replaced(path)) {
+        if let Some(why) = offer.covers(path) {
+            withhold(path, &why);
+            continue;
+        }
         if !may_read(workload, user, file) {
             withhold(path, needs_right);
             continue;

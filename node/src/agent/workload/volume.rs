@@ -4,12 +4,16 @@
 mod attributes;
 mod files;
 mod listing;
+pub(super) mod offer;
 mod open_paths;
+mod owner;
+mod pod_worker;
+mod rights;
+mod stream;
 #[cfg(test)]
 mod tests;
+mod worker;
 
-use std::io;
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,25 +21,25 @@ use axum::Extension;
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{Path, Query, State};
 use axum::response::{IntoResponse as _, Response};
-use bytes::BytesMut;
 use cap_std::fs::Dir;
 use http::{HeaderMap, StatusCode, header};
 use mesh_proto::name::ServiceName;
 use mesh_proto::principal::Principal;
 use parking_lot::{Mutex, MutexGuard};
-use serde::Deserialize;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::{Notify, Semaphore, mpsc};
-use tokio::time::{Instant, MissedTickBehavior, sleep, timeout};
+use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
 use self::files::VolumeFiles;
-use super::{AgentContext, Developer, REQUEST_TIMEOUT, RequestError, beside, close};
-use crate::api::sftp::{HEARTBEAT, RawPacket, UPGRADE};
-use crate::api::workload::EVENTS_DURATION;
+use self::pod_worker::PodWorker;
+use self::rights::{MountConfig, MountKey, MountQuery};
+use self::stream::FileServer;
+pub(super) use self::stream::VolumeStream;
+pub(crate) use self::worker::serve_pod_volume;
+use super::{AgentContext, Developer, RequestError};
+use crate::api::sftp::UPGRADE;
 use crate::api::workload::WorkloadName;
 use crate::config::VolumeConfig;
-use crate::io::net::Socket;
 
 /// The most mounts of an agent, and of one user. Each occupies at most one thread.
 const MOUNTS_MAX: usize = 256;
@@ -44,14 +48,6 @@ const USER_MOUNTS_MAX: usize = 64;
 /// The most open files and directories of an agent, and of one user.
 const ALL_HANDLES_MAX: usize = 8192;
 const USER_HANDLES_MAX: usize = 2048;
-
-/// The most requests that a thread executes at a time.
-const BATCH_MAX: usize = 16;
-
-const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
-
-/// The least duration of a stream, so that a mount makes progress through a proxy that the agent is leaving.
-const STREAM_DURATION_MIN: Duration = Duration::from_secs(1);
 
 /// How long a mount is kept after the start of its last stream, and the interval of that check.
 const RETENTION: Duration = Duration::from_secs(120);
@@ -85,74 +81,24 @@ impl VolumeMounts {
     fn lock(&self) -> MutexGuard<'_, Vec<Mount>> {
         self.mounts.lock()
     }
-}
 
-#[derive(PartialEq, Eq, Deserialize)]
-pub(super) struct MountQuery {
-    mount: u64,
-    #[serde(default)]
-    write: bool,
-    /// Set by sessions that send no `READDIR` before the previous one has its response.
-    #[serde(default)]
-    rewind: bool,
-}
-
-#[derive(PartialEq, Eq)]
-struct MountKey {
-    user: Principal,
-    workload: WorkloadName,
-    volume: ServiceName,
-    query: MountQuery,
-}
-
-impl MountKey {
-    fn audit(&self, why: Option<&str>, message: &str) {
-        tracing::info!(target: "audit", who = %self.user, action = %"volume", name = %self.volume, write = self.query.write, workload = %self.workload, why, "{message}");
-    }
-
-    /// Returns the volume if the current config permits this mount. Its `write` is that of the mount.
-    fn authorize(&self, agent: &Arc<AgentContext>) -> Result<VolumeConfig, RequestError> {
-        let Self {
-            user,
-            volume: name,
-            query,
-            ..
-        } = self;
-        let developer = Developer {
-            agent: agent.clone(),
-            user: user.clone(),
-        };
-        let agent = &agent.name;
-        let found = developer
-            .table(&self.workload)?
-            .into_iter()
-            .flat_map(|workload| workload.volumes)
-            .find(|volume| volume.name == *name);
-        match found {
-            None => Err(RequestError(
-                StatusCode::NOT_FOUND,
-                format!(
-                    "{agent} offers no volume \"{name}\" to {user}: check workload.volumes and workload.who at {agent}"
-                ),
-            )),
-            Some(volume) if query.write && !volume.write => Err(RequestError(
-                StatusCode::FORBIDDEN,
-                format!(
-                    "{agent} does not permit writing to the volume {name}: leave out --write, or set write = true in workload.volumes at {agent}"
-                ),
-            )),
-            Some(volume) => Ok(VolumeConfig {
-                write: query.write,
-                ..volume
-            }),
+    /// Returns the last worker of a mount. The mount does not expire while its session tries to resume it, so that it
+    /// stays tied to its storage.
+    fn last_worker(&self, key: &MountKey, config: &MountConfig) -> Option<Arc<PodWorker>> {
+        let mut mounts = self.lock();
+        let mount = mounts.iter_mut().find(|mount| mount.is(key, config))?;
+        mount.connected_at = Instant::now();
+        match &mount.files {
+            OpenFiles::Local(_) => None,
+            OpenFiles::Pod(worker) => Some(worker.clone()),
         }
     }
 }
 
 struct Mount {
     key: MountKey,
-    config: VolumeConfig,
-    files: Arc<tokio::sync::Mutex<VolumeFiles>>,
+    config: MountConfig,
+    files: OpenFiles,
     /// Shared by all mounts of the user.
     user_handles: Arc<Semaphore>,
     /// Cuts the last stream.
@@ -160,9 +106,28 @@ struct Mount {
     connected_at: Instant,
 }
 
+/// The holder of a mount's open files.
+enum OpenFiles {
+    Local(Arc<tokio::sync::Mutex<VolumeFiles>>),
+    Pod(Arc<PodWorker>),
+}
+
+/// A volume that was opened for a stream.
+enum OpenVolume {
+    Directory(Dir, VolumeConfig),
+    Pod(Arc<PodWorker>),
+}
+
 impl Mount {
+    fn is(&self, key: &MountKey, config: &MountConfig) -> bool {
+        self.key == *key && self.config == *config
+    }
+
     fn is_unused(&self) -> bool {
-        Arc::strong_count(&self.files) == 1
+        match &self.files {
+            OpenFiles::Local(files) => Arc::strong_count(files) == 1,
+            OpenFiles::Pod(worker) => Arc::strong_count(worker) == 1,
+        }
     }
 
     fn end(&self, why: &str) {
@@ -217,160 +182,94 @@ pub(super) async fn open(
         volume,
         query: query?.0,
     };
-    let config = key
-        .authorize(&developer.agent)
-        .inspect_err(|RequestError(_, why)| key.audit(Some(why), "refused"))?;
-    let (path, mut paths) = (config.path.clone(), developer.paths());
-    let open_root = move || {
-        paths
-            .directory(&path)
-            .map_err(|error| format!("{}: {error}", path.display()))
+    let audit = |RequestError(_, why): &RequestError| key.audit(Some(why), "refused");
+    let config = key.authorize(&developer.agent).inspect_err(audit)?;
+    let volume = match &config {
+        MountConfig::Directory(volume) => {
+            let (path, mut paths) = (volume.path.clone(), developer.paths());
+            let open_root = move || {
+                paths
+                    .directory(&path)
+                    .map_err(|error| format!("{}: {error}", path.display()))
+            };
+            let root = developer.read_files(&volume.path, open_root).await?;
+            OpenVolume::Directory(root, volume.clone())
+        }
+        MountConfig::Pod { .. } => {
+            let earlier = developer.agent.volumes.last_worker(&key, &config);
+            let worker = PodWorker::resume(&developer, &key, earlier).await;
+            OpenVolume::Pod(worker.inspect_err(|error| {
+                if error.0.is_client_error() {
+                    audit(error);
+                }
+            })?)
+        }
     };
-    let root = developer.read_files(&config.path, open_root).await?;
     // The channel has room for the only request of this socket.
-    let _ = upgraded.try_send(VolumeStream::new(&developer.agent, key, config, root)?);
+    let _ = upgraded.try_send(add_stream(&developer.agent, key, config, volume)?);
     let headers = [(header::CONNECTION, "upgrade"), (header::UPGRADE, UPGRADE)];
     Ok((StatusCode::SWITCHING_PROTOCOLS, headers).into_response())
 }
 
-/// One stream of a mount.
-pub(super) struct VolumeStream {
-    /// Opened for each stream, because deployments replace directories.
-    root: Arc<Dir>,
-    files: Arc<tokio::sync::Mutex<VolumeFiles>>,
-    cut: CancellationToken,
-}
-
-impl VolumeStream {
-    fn new(
-        agent: &AgentContext,
-        key: MountKey,
-        config: VolumeConfig,
-        root: Dir,
-    ) -> Result<Self, RequestError> {
-        let mut mounts = agent.volumes.lock();
-        let user_handles = match mounts.iter().find(|mount| mount.key.user == key.user) {
-            Some(other) => other.user_handles.clone(),
-            None => Arc::new(Semaphore::new(USER_HANDLES_MAX)),
-        };
-        let files = if let Some(index) = mounts
-            .iter()
-            .position(|mount| mount.key == key && mount.config == config)
-        {
-            let earlier = mounts.remove(index);
-            // A delayed request of a lost stream must not follow those of this one.
-            earlier.cut.cancel();
-            earlier.files
-        } else {
-            make_room(&mut mounts, &key.user).ok_or_else(|| {
-                RequestError(
-                    StatusCode::TOO_MANY_REQUESTS,
-                    format!(
-                        "{} has too many mounted volumes: end some sessions",
-                        agent.name
-                    ),
-                )
-            })?;
-            key.audit(None, "opened a volume");
-            agent.volumes.added.notify_one();
-            let first_handle = u64::from_be_bytes(agent.random.bytes());
-            Arc::new(tokio::sync::Mutex::new(VolumeFiles::new(
-                config.clone(),
-                key.query.rewind,
-                [agent.volumes.handles.clone(), user_handles.clone()],
-                first_handle,
-            )))
-        };
-        let cut = CancellationToken::new();
-        mounts.push(Mount {
-            key,
-            config,
-            files: files.clone(),
-            user_handles,
-            cut: cut.clone(),
-            connected_at: Instant::now(),
-        });
-        Ok(Self {
-            root: Arc::new(root),
-            files,
-            cut,
-        })
-    }
-
-    /// Serves the stream. It ends in order only if each executed request has its response.
-    pub(super) async fn serve(
-        self,
-        mut socket: Box<dyn Socket>,
-        mut forwarding: impl Future + Unpin,
-        leaving: &CancellationToken,
-    ) {
-        let work = async {
-            let served = timeout(REQUEST_TIMEOUT, self.respond(&mut socket, leaving));
-            match beside(&mut forwarding, served)
-                .await
-                .unwrap_or_else(|elapsed| Err(elapsed.into()))
-            {
-                Ok(()) => close(socket, forwarding, REQUEST_TIMEOUT).await,
-                Err(error) => tracing::debug!(%error, "a stream of a volume failed"),
-            }
-        };
-        tokio::select! {
-            biased;
-            () = self.cut.cancelled() => {}
-            () = work => {}
-        }
-    }
-
-    async fn respond(
-        &self,
-        socket: &mut Box<dyn Socket>,
-        leaving: &CancellationToken,
-    ) -> io::Result<()> {
-        let mut end = pin!(timeout(EVENTS_DURATION, async {
-            sleep(STREAM_DURATION_MIN).await;
-            leaving.cancelled().await;
-        }));
-        let mut heartbeats = tokio::time::interval(HEARTBEAT_INTERVAL);
-        heartbeats.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut input = BytesMut::new();
-        loop {
-            let batch = std::iter::from_fn(|| RawPacket::split_from(&mut input).transpose())
-                .take(BATCH_MAX)
-                .collect::<io::Result<Vec<_>>>()?;
-            let is_idle = batch.is_empty();
-            let mut responses = pin!(self.execute(batch));
-            loop {
-                tokio::select! {
-                    biased;
-                    _ = &mut end, if is_idle => return Ok(()),
-                    _ = heartbeats.tick() => send(socket, HEARTBEAT).await?,
-                    responses = &mut responses, if !is_idle => break send(socket, &responses?).await?,
-                    read = socket.read_buf(&mut input), if is_idle => match read? {
-                        0 => return Ok(()),
-                        _ => break,
-                    },
+/// Continues the mount of `key`, or adds it.
+fn add_stream(
+    agent: &AgentContext,
+    key: MountKey,
+    config: MountConfig,
+    volume: OpenVolume,
+) -> Result<VolumeStream, RequestError> {
+    let mut mounts = agent.volumes.lock();
+    let user_handles = match mounts.iter().find(|mount| mount.key.user == key.user) {
+        Some(other) => other.user_handles.clone(),
+        None => Arc::new(Semaphore::new(USER_HANDLES_MAX)),
+    };
+    let earlier = if let Some(index) = mounts.iter().position(|mount| mount.is(&key, &config)) {
+        let earlier = mounts.remove(index);
+        // A delayed request of a lost stream must not follow those of this one.
+        earlier.cut.cancel();
+        Some(earlier.files)
+    } else {
+        make_room(&mut mounts, &key.user).ok_or_else(|| {
+            RequestError(
+                StatusCode::TOO_MANY_REQUESTS,
+                format!(
+                    "{} has too many mounted volumes: end some sessions",
+                    agent.name
+                ),
+            )
+        })?;
+        key.audit(None, "opened a volume");
+        agent.volumes.added.notify_one();
+        None
+    };
+    let (files, server) = match volume {
+        OpenVolume::Pod(worker) => (OpenFiles::Pod(worker.clone()), FileServer::Pod(worker)),
+        OpenVolume::Directory(root, config) => {
+            let files = match earlier {
+                Some(OpenFiles::Local(files)) => files,
+                Some(OpenFiles::Pod(_)) | None => {
+                    Arc::new(tokio::sync::Mutex::new(VolumeFiles::new(
+                        config,
+                        key.query.rewind,
+                        [agent.volumes.handles.clone(), user_handles.clone()],
+                        u64::from_be_bytes(agent.random.bytes()),
+                    )))
                 }
-            }
+            };
+            let server = FileServer::Directory(Arc::new(root), files.clone());
+            (OpenFiles::Local(files), server)
         }
-    }
-
-    /// Executes requests in order, because sshfs sends dependent ones without waiting.
-    async fn execute(&self, batch: Vec<RawPacket>) -> io::Result<Vec<u8>> {
-        let mut files = self.files.clone().lock_owned().await;
-        let root = self.root.clone();
-        #[expect(
-            clippy::disallowed_methods,
-            reason = "a slow file system must not stop the shard"
-        )]
-        let responses = tokio::task::spawn_blocking(move || {
-            batch
-                .iter()
-                .map(|request| files.respond(&root, request))
-                .collect::<Vec<_>>()
-                .concat()
-        });
-        Ok(responses.await?)
-    }
+    };
+    let cut = CancellationToken::new();
+    mounts.push(Mount {
+        key,
+        config,
+        files,
+        user_handles,
+        cut: cut.clone(),
+        connected_at: Instant::now(),
+    });
+    Ok(VolumeStream { server, cut })
 }
 
 /// At a limit, ends the oldest unused mount, whose session has probably ended. Returns `None` if there is none.
@@ -384,9 +283,4 @@ fn make_room(mounts: &mut Vec<Mount>, user: &Principal) -> Option<()> {
         mounts.remove(index).end("replaced");
     }
     Some(())
-}
-
-async fn send(socket: &mut Box<dyn Socket>, bytes: &[u8]) -> io::Result<()> {
-    socket.write_all(bytes).await?;
-    socket.flush().await
 }

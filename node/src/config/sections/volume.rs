@@ -1,4 +1,4 @@
-//! `workload.volumes`.
+//! `workload.volumes` and `workload.pod_volumes`.
 
 use std::path::PathBuf;
 
@@ -9,7 +9,7 @@ use crate::api::workload::VOLUMES_MAX;
 use crate::config::checker::Checker;
 use crate::config::declare::settings;
 use crate::config::setting::Setting;
-use crate::config::values::{boolean, name, path, table};
+use crate::config::values::{boolean, name, path, table, word};
 
 settings! {
     /// A directory of the agent's host that developer sessions mount.
@@ -28,6 +28,24 @@ settings! {
     optional {
         /// Whether developers may change it, with `--write`.
         write: bool = false => boolean().live(),
+    }
+}
+
+/// What sessions may do with the data volumes of a workload's pod.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum PodVolumeAccess {
+    None,
+    Read,
+    Write,
+}
+
+impl PodVolumeAccess {
+    pub(super) fn setting() -> Setting<Self> {
+        word([
+            ("none", Self::None),
+            ("read", Self::Read),
+            ("write", Self::Write),
+        ])
     }
 }
 

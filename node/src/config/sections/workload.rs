@@ -16,7 +16,7 @@ use super::agent::{AgentSection, ServiceSection};
 use super::grant::{pattern_list, patterns};
 use super::kubernetes::KubernetesSettings;
 use super::sets;
-use super::volume::{VolumeConfig, volumes};
+use super::volume::{PodVolumeAccess, VolumeConfig, volumes};
 use crate::api::workload::{
     FILES_MAX, SERVICE, WorkloadName, is_file_path, is_variable_name, is_variable_value,
 };
@@ -69,6 +69,10 @@ settings! {
         /// All users in `who` can read them.
         volumes: Vec<VolumeConfig> = Vec::new() =>
             volumes().example(r#"[{ name = "data", path = "/srv/web", mount = "/var/lib/web", write = false }]"#).live(),
+        /// The access of sessions to the persistent volumes of the workload's pod.
+        ///
+        /// It needs `kubernetes.tap`, and applies to all users in `who`.
+        pod_volumes: PodVolumeAccess = PodVolumeAccess::Read => PodVolumeAccess::setting().live(),
         /// The ports of localhost that lead to the agent's localhost in sessions.
         ///
         /// `agent.allow` or a `[[service]]` must cover each of them.
@@ -229,6 +233,12 @@ impl SessionsConfig {
 }
 
 impl WorkloadConfig {
+    /// Returns the table `*`, without users.
+    #[cfg(test)]
+    pub(crate) fn any() -> Self {
+        Self::with_defaults(NameOrAny::Any, Vec::new())
+    }
+
     /// Returns whether the table itself offers variables, files or volumes.
     pub(crate) fn has_sources(&self) -> bool {
         let paths = [

@@ -124,7 +124,7 @@ fn files_of_a_pod_appear_and_follow_changes() -> Result {
     for message in [
         "/keys/app/KEY (needs workload.secrets_for",
         "/etc/ssh/ssh_config.d/zz.conf (configures the tools of this machine",
-        "/srv/data (the agent cannot read a volume of the type persistentVolumeClaim",
+        "/srv/data (a volume of the pod needs kubernetes.tap",
     ] {
         let script = in_db("test -e /etc/app/LEVEL; test -e /usr/src/app/level; test ! -e /keys");
         laptop.exits(DEV, &format!("{BOB} {script}"), 0, message)?;

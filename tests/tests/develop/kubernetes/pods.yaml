@@ -18,6 +18,7 @@ secrets/authority: { type: Opaque, data: {} }
 statefulsets/db: &db
   metadata: { name: db }
   spec:
+    volumeClaimTemplates: [{ metadata: { name: data } }]
     template: &template
       metadata: { creationTimestamp: null, labels: { app: db } }
       spec: &spec

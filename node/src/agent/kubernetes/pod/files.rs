@@ -9,7 +9,7 @@ use bytes::Bytes;
 use super::objects::{Volume, VolumeMount};
 use super::sources::{Source, Sources, TOKEN_WITHHELD};
 use super::variables::{Variable, Variables, expand};
-use super::{ONLY_IN_POD, PodContents, PodView, downward};
+use super::{ONLY_IN_POD, PodContents, PodView, downward, volumes};
 use crate::agent::kubernetes::server::SERVICE_ACCOUNT;
 use crate::api::workload::{FileVersion, POD_FILES_MAX, is_file_path};
 
@@ -34,7 +34,7 @@ struct VolumeContent {
     problems: Vec<String>,
 }
 
-/// Adds the files. Call it after the variables, to which `subPathExpr` refers.
+/// Adds the files and the data volumes. Call it after the variables, to which `subPathExpr` refers.
 pub(super) fn add(contents: &mut PodContents, view: PodView<'_>, sources: &Sources) {
     let mut mounts = Vec::from_iter(&view.container.volume_mounts);
     // A mount covers the files of those above it.
@@ -43,6 +43,10 @@ pub(super) fn add(contents: &mut PodContents, view: PodView<'_>, sources: &Sourc
         let top = absolute(&mount.mount_path);
         contents.files.retain(|path, _| !path.starts_with(&top));
         (contents.withheld_paths).retain(|path, _| !path.starts_with(&top));
+        if volumes::is_data(view, mount) && top != Path::new(SERVICE_ACCOUNT) {
+            volumes::add(contents, view, mount);
+            continue;
+        }
         let found = volume(view, mount).and_then(|volume| Ok((volume, sub_path(contents, mount)?)));
         match found {
             Ok((volume, sub_path)) => {
@@ -92,20 +96,17 @@ fn volume<'a>(view: PodView<'a>, mount: &VolumeMount) -> Result<&'a Volume, Stri
         return Err(TOKEN_WITHHELD.into());
     }
     let mut all = view.template.spec.volumes.iter();
-    let kind = match all.find(|volume| volume.name == mount.name) {
-        Some(volume) => match volume.other.keys().next() {
-            Some(kind) => kind,
-            None => return Ok(volume),
-        },
-        // The template of a StatefulSet does not list the volumes of its claims.
-        None => "persistentVolumeClaim",
-    };
-    Err(format!(
-        "the agent cannot read a volume of the type {kind}: mount it at the agent, and add it to workload.volumes"
-    ))
+    let volume = all.find(|volume| volume.name == mount.name);
+    let volume = volume.ok_or("the template does not define its volume")?;
+    match volume.other.keys().next() {
+        None => Ok(volume),
+        Some(kind) => Err(format!(
+            "sessions get no volume of the type {kind}: use a persistent volume, or mount it at the agent and add it to workload.volumes"
+        )),
+    }
 }
 
-fn sub_path(contents: &PodContents, mount: &VolumeMount) -> Result<PathBuf, String> {
+pub(super) fn sub_path(contents: &PodContents, mount: &VolumeMount) -> Result<PathBuf, String> {
     if mount.sub_path_expr.is_empty() {
         return Ok(normal(Path::new(&mount.sub_path)));
     }
@@ -216,7 +217,7 @@ impl VolumeContent {
     }
 }
 
-fn absolute(path: &str) -> PathBuf {
+pub(super) fn absolute(path: &str) -> PathBuf {
     normal(&Path::new("/").join(path))
 }
 

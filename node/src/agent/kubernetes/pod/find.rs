@@ -1,11 +1,12 @@
-//! Finds the object that a workload names, and one of its ready pods.
+//! Finds the object that a workload names, and its running pods.
 
 use std::collections::BTreeMap;
 
 use futures_util::future::join_all;
 use mesh_proto::name::{NodeName, ServiceName};
+use serde_json::json;
 
-use super::objects::{Controller, Metadata, Owner, Pod, PodList};
+use super::objects::{Controller, ControllerSpec, Metadata, Owner, Pod, PodList, Volume};
 use crate::agent::kubernetes::client::{Client, KubernetesError, encode};
 use crate::config::WorkloadKind;
 
@@ -31,6 +32,8 @@ pub(super) struct Found {
     pub(super) template: Pod,
     /// A pod, or the reason why the agent has none.
     pub(super) pod: Result<Pod, String>,
+    /// Also those that are not ready, in the order of [`running_pods`].
+    pub(super) running: Vec<Pod>,
 }
 
 /// An object of any of the kinds.
@@ -133,13 +136,28 @@ async fn get(
             });
         }
     };
-    let Controller { metadata, spec } = client.get(group, &resource).await?;
+    let Controller { metadata, mut spec } = client.get(group, &resource).await?;
+    add_claims(&mut spec, name);
     let job = spec.job_template;
     Ok(Object {
         kind,
         metadata,
         template: job.map_or(spec.template, |job| job.spec.template),
     })
+}
+
+/// Adds the claims of a StatefulSet's first pod to its template, so that sessions always get the same data.
+fn add_claims(spec: &mut ControllerSpec, name: &str) {
+    for claim in &spec.volume_claim_templates {
+        let (volumes, own) = (&mut spec.template.spec.volumes, &claim.metadata.name);
+        let source = json!({ "claimName": format!("{own}-{name}-{}", spec.ordinals.start) });
+        volumes.retain(|volume| volume.name != *own);
+        volumes.push(Volume {
+            name: own.clone(),
+            other: [("persistentVolumeClaim".into(), source)].into(),
+            ..Volume::default()
+        });
+    }
 }
 
 /// Checks that the object may be offered, and adds its pod.
@@ -171,26 +189,34 @@ async fn open(
             owner.kind, owner.name
         )));
     }
-    let pod = match object.kind {
-        WorkloadKind::Pod => Ok(object.template.clone()),
-        WorkloadKind::Deployment
-        | WorkloadKind::StatefulSet
-        | WorkloadKind::DaemonSet
-        | WorkloadKind::Job
-        | WorkloadKind::CronJob => ready_pod(client, &object, name).await?,
+    let (pod, mut running) = if object.kind == WorkloadKind::Pod {
+        let pod = object.template.clone();
+        let is_running = pod.status.phase == "Running";
+        (Ok(pod.clone()), Vec::from_iter(is_running.then_some(pod)))
+    } else {
+        match running_pods(client, &object, name).await? {
+            Ok(pods) => {
+                let ready = pods.iter().find(|pod| is_ready(pod)).cloned();
+                (ready.ok_or_else(|| NO_READY_POD.into()), pods)
+            }
+            Err(why) => (Err(why), Vec::new()),
+        }
     };
+    running.retain(|pod| pod.metadata.deletion_timestamp.is_none());
     Ok(Found {
         template: object.template,
         pod,
+        running,
     })
 }
 
-/// Returns the oldest ready pod, which stays the same while the workload scales.
-async fn ready_pod(
+/// Returns the oldest pod first, which stays the same while the workload scales. Those of a StatefulSet are in the order
+/// of their numbers.
+async fn running_pods(
     client: Client<'_>,
     object: &Object,
     name: &str,
-) -> Result<Result<Pod, String>, KubernetesError> {
+) -> Result<Result<Vec<Pod>, String>, KubernetesError> {
     let labels = object.template.metadata.labels.iter();
     let mut selector: Vec<_> = labels
         .map(|(label, value)| format!("{label}={value}"))
@@ -207,12 +233,14 @@ async fn ready_pod(
         }
         other => other?,
     };
-    Ok(list
-        .items
-        .into_iter()
-        .filter(|pod| is_ready(pod) && belongs_to(pod, object.kind, name))
-        .min_by(|a, b| (a.metadata.creation_timestamp).cmp(&b.metadata.creation_timestamp))
-        .ok_or_else(|| NO_READY_POD.into()))
+    let mut pods = list.items;
+    pods.retain(|pod| belongs_to(pod, object.kind, name));
+    if object.kind == WorkloadKind::StatefulSet {
+        pods.sort_by_key(|pod| (pod.metadata.name.len(), pod.metadata.name.clone()));
+    } else {
+        pods.sort_by_key(|pod| pod.metadata.creation_timestamp.clone());
+    }
+    Ok(Ok(pods))
 }
 
 fn is_ready(pod: &Pod) -> bool {

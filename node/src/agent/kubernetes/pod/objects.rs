@@ -38,6 +38,21 @@ pub(super) struct ControllerSpec {
     pub(super) template: Pod,
     /// Of a CronJob.
     pub(super) job_template: Option<Box<Controller>>,
+    /// Of a StatefulSet.
+    pub(super) volume_claim_templates: Vec<ClaimTemplate>,
+    pub(super) ordinals: Ordinals,
+}
+
+#[derive(Clone, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(super) struct ClaimTemplate {
+    pub(super) metadata: Metadata,
+}
+
+#[derive(Clone, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(super) struct Ordinals {
+    pub(super) start: u32,
 }
 
 #[derive(Clone, Default, Deserialize)]
@@ -64,11 +79,26 @@ pub(super) struct PodSpec {
     pub(super) service_account_name: Option<String>,
     pub(super) node_name: String,
     pub(super) enable_service_links: Option<bool>,
+    pub(super) host_network: bool,
+    #[serde(rename = "hostPID")]
+    pub(super) host_pid: bool,
+    pub(super) security_context: SecurityContext,
+}
+
+/// Of a pod or a container.
+#[derive(Clone, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(super) struct SecurityContext {
+    pub(super) run_as_user: Option<u32>,
+    pub(super) run_as_group: Option<u32>,
+    pub(super) run_as_non_root: Option<bool>,
 }
 
 #[derive(Clone, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(super) struct PodStatus {
+    pub(super) phase: String,
+    pub(super) container_statuses: Vec<ContainerStatus>,
     pub(super) conditions: Vec<Condition>,
     #[serde(rename = "podIPs")]
     pub(super) pod_ips: Vec<Address>,
@@ -76,6 +106,27 @@ pub(super) struct PodStatus {
     pub(super) host_ip: String,
     #[serde(rename = "hostIPs")]
     pub(super) host_ips: Vec<Address>,
+}
+
+#[derive(Clone, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(super) struct ContainerStatus {
+    pub(super) name: String,
+    pub(super) user: ContainerUser,
+}
+
+/// Only some container runtimes report it.
+#[derive(Clone, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(super) struct ContainerUser {
+    pub(super) linux: Option<LinuxUser>,
+}
+
+#[derive(Clone, Copy, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct LinuxUser {
+    pub(super) uid: u32,
+    pub(super) gid: u32,
 }
 
 #[derive(Clone, Default, Deserialize)]
@@ -100,6 +151,7 @@ pub(super) struct Container {
     pub(super) resources: Resources,
     pub(super) volume_mounts: Vec<VolumeMount>,
     pub(super) volume_devices: Vec<VolumeDevice>,
+    pub(super) security_context: SecurityContext,
 }
 
 #[derive(Clone, Default, Deserialize)]
@@ -174,6 +226,7 @@ pub(super) struct VolumeMount {
     pub(super) mount_path: String,
     pub(super) sub_path: String,
     pub(super) sub_path_expr: String,
+    pub(super) read_only: bool,
 }
 
 #[derive(Clone, Default, Deserialize)]

@@ -109,6 +109,7 @@ fn the_template_wins_over_a_pod_from_before_a_rollout() {
     let found = Found {
         template: pod("new"),
         pod: Ok(pod("old")),
+        running: Vec::new(),
     };
     let view = PodView::new(&found, "shop", &found.template.spec.containers[0]);
     let found = build(view, &Sources([].into()), Variables::new()).unwrap();
@@ -178,7 +179,7 @@ fn volumes_become_files_or_are_named() {
         (
             json!({"emptyDir": {}}),
             json!({}),
-            "/m: the agent cannot read a volume of the type emptyDir: mount it at the agent, and add it to workload.volumes",
+            "/m: sessions get no volume of the type emptyDir: use a persistent volume, or mount it at the agent and add it to workload.volumes",
         ),
     ] {
         (volume["name"], mount["name"], mount["mountPath"]) =
@@ -225,6 +226,7 @@ fn contents(spec: &Value, is_running: bool) -> PodContents {
     let found = Found {
         pod: (is_running.then(|| pod.clone())).ok_or(find::NO_READY_POD.into()),
         template: pod,
+        running: Vec::new(),
     };
     let data = |object, is_secret| {
         Ok(Data::decode(

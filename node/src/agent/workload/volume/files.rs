@@ -23,6 +23,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use super::attributes::{self, describe};
 use super::listing::Listing;
 use super::open_paths::OpenPaths;
+use super::owner;
 use crate::api::sftp::{
     HANDLES_MAX, RawPacket, SftpError, encode, exact_text, relative, stays_inside,
 };
@@ -50,6 +51,8 @@ pub(super) struct VolumeFiles {
     /// The limits of the agent and of the user.
     permits: [Arc<Semaphore>; 2],
     last_handle: u64,
+    /// Whether new entries get the owner of their directory.
+    pub(super) inherits_owners: bool,
 }
 
 impl VolumeFiles {
@@ -67,13 +70,26 @@ impl VolumeFiles {
             paths: OpenPaths::default(),
             permits,
             last_handle: first_handle,
+            inherits_owners: false,
         }
     }
 
+    pub(super) fn has_open_files(&self) -> bool {
+        !self.open.is_empty()
+    }
+
     pub(super) fn respond(&mut self, root: &Dir, request: &RawPacket) -> Bytes {
-        let result = request
-            .decode()
-            .and_then(|request| self.execute(root, request));
+        let result = request.decode().and_then(|request| {
+            let new = self
+                .inherits_owners
+                .then(|| owner::new_entry(root, &request));
+            let response = self.execute(root, request)?;
+            if let Some(path) = new.flatten() {
+                // Fails on file systems without owners.
+                let _ = owner::inherit(root, &path);
+            }
+            Ok(response)
+        });
         result.map_or_else(|error| error.response(request.id), encode)
     }
 

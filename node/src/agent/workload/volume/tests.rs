@@ -7,7 +7,7 @@ use russh_sftp::extensions::{HARDLINK, HardlinkExtension};
 use russh_sftp::protocol::{self as sftp, FileAttributes, OpenFlags, Packet};
 
 use super::*;
-use crate::api::sftp::{HANDLES_MAX, SftpError, encode};
+use crate::api::sftp::{HANDLES_MAX, RawPacket, SftpError, encode};
 
 /// Builds a request with the id 1.
 macro_rules! request {

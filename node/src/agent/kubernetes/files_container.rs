@@ -1,0 +1,44 @@
+//! Starts the command that serves a volume in its pod.
+
+use mesh_proto::name::NodeName;
+
+use super::client::{Client, KubernetesError};
+use super::ephemeral::{self, Wanted};
+use super::exec::Exec;
+use super::pod::VolumePod;
+use crate::agent::AgentContext;
+use crate::api::tap::FILES;
+
+/// The reason why the command has not started.
+pub(in crate::agent) enum FilesError {
+    /// Another attempt may succeed.
+    Unavailable(String),
+    Refused(String),
+}
+
+/// Without `may_write`, the container has all volumes read-only.
+pub(in crate::agent) async fn exec_files(
+    agent: &AgentContext,
+    namespace: &NodeName,
+    pod: &VolumePod,
+    may_write: bool,
+) -> Result<Exec, FilesError> {
+    let wanted = Wanted {
+        kind: &FILES,
+        pod: &pod.name,
+        pod_uid: &pod.uid,
+        fields: pod.container_fields(may_write),
+    };
+    let connected = ephemeral::connect(Client { agent, namespace }, &wanted).await;
+    connected.map_err(|error| {
+        let why = format!("cannot reach the volume in the pod {}: {error}", pod.name);
+        // A pod that was removed usually gets a successor.
+        if matches!(
+            error,
+            KubernetesError::Unavailable(_) | KubernetesError::NotFound(_)
+        ) {
+            return FilesError::Unavailable(why);
+        }
+        FilesError::Refused(why)
+    })
+}

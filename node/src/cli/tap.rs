@@ -1,0 +1,37 @@
+//! `mesh tap`: the commands that an agent runs in the ephemeral containers of pods.
+
+use clap::{Args, Subcommand};
+use nix::sys::signal::{SigSet, Signal};
+
+use super::CliError;
+
+/// Arguments of `mesh tap`.
+#[derive(Debug, Args)]
+pub(super) struct TapArgs {
+    #[command(subcommand)]
+    verb: TapVerb,
+}
+
+#[derive(Debug, Subcommand)]
+enum TapVerb {
+    /// Keep a container running until SIGTERM or SIGINT.
+    Wait,
+    /// Serve a volume in the working directory on standard input and output.
+    Files,
+}
+
+pub(super) fn run(args: &TapArgs) -> Result<(), CliError> {
+    let result = match args.verb {
+        TapVerb::Wait => wait(),
+        TapVerb::Files => crate::agent::serve_pod_volume(),
+    };
+    result.map_err(|error| CliError::Failed(format!("{error:#}")))
+}
+
+/// The first process of a container receives only signals that it handles or blocks.
+fn wait() -> anyhow::Result<()> {
+    let signals = SigSet::from_iter([Signal::SIGTERM, Signal::SIGINT]);
+    signals.thread_block()?;
+    signals.wait()?;
+    Ok(())
+}

@@ -1,0 +1,170 @@
+//! The commands that serve the volumes of a pod, with pipes in place of the API server.
+
+use std::fs;
+use std::io::{Read as _, Write as _};
+use std::os::unix::fs::{MetadataExt as _, chown, symlink};
+use std::os::unix::process::ExitStatusExt as _;
+use std::process::{Child, Command, Stdio};
+
+use anyhow::Context as _;
+use mesh_tests::{Result, binary};
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+/// Types of SFTP packets.
+const OPEN: u8 = 3;
+const READ: u8 = 5;
+const MKDIR: u8 = 14;
+const HANDLE: u8 = 102;
+
+/// The start of a response with the status `PERMISSION_DENIED`.
+const DENIED: &[u8] = b"\x65\0\0\0\x01\0\0\0\x03";
+
+/// The flags of `OPEN`, and no attributes.
+const FOR_READING: &[u8] = &[0, 0, 0, 1, 0, 0, 0, 0];
+const FOR_CREATING: &[u8] = &[0, 0, 0, 0xa, 0, 0, 0, 0];
+
+#[test]
+fn worker_serves_only_its_part_of_the_volume() -> Result {
+    let volumes = volumes()?;
+    let mut worker = Worker::start(&volumes, &json!({ "sub_path": "inside" }))?;
+    assert!(worker.receive()?.is_empty());
+    let opened = worker.request(OPEN, b"/file", FOR_READING)?;
+    assert_eq!(opened[0], HANDLE);
+    let range = [0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1, 0];
+    let data = worker.request(READ, &opened[9..], &range)?;
+    assert_eq!(&data[9..], b"data/part");
+    for (path, flags) in [
+        ("/../../other/file", FOR_READING),
+        ("/../outside/file", FOR_READING),
+        ("/../part/file", FOR_READING),
+        ("/new", FOR_CREATING),
+    ] {
+        let response = worker.request(OPEN, path.as_bytes(), flags)?;
+        assert!(response.starts_with(DENIED), "{path}: {response:?}");
+    }
+    assert!(worker.0.wait_with_output()?.status.success());
+    Ok(())
+}
+
+#[test]
+fn worker_names_a_volume_that_it_cannot_serve() -> Result {
+    let volumes = volumes()?;
+    for (settings, message) in [
+        (json!({ "sub_path": "outside" }), "outside of the file"),
+        (json!({ "sub_path": "../other" }), "outside of the file"),
+        (json!({ "sub_path": "/" }), "outside of the file"),
+        (json!({ "sub_path": "part/file" }), "is a file"),
+        (json!({ "sub_path": "none" }), "cannot open \"data/none\""),
+        (json!({ "volume": "none" }), "cannot open the volume none"),
+        (json!({ "volume": ".." }), "kubernetes.tap_image"),
+    ] {
+        let output = Worker::start(&volumes, &settings)?.0.wait_with_output()?;
+        let errors = String::from_utf8(output.stderr)?;
+        assert!(errors.contains(message), "{settings}: {errors}");
+        assert_eq!((output.status.code(), output.stdout.len()), (Some(1), 0));
+    }
+    Ok(())
+}
+
+/// Like the other tests of sessions, it needs root.
+#[test]
+fn new_entries_belong_to_the_owner_of_their_directory() -> Result {
+    let volumes = volumes()?;
+    let part = volumes.path().join("data/part");
+    chown(&part, Some(999), Some(998))?;
+    let mut worker = Worker::start(&volumes, &json!({ "write": true }))?;
+    worker.receive()?;
+    worker.request(MKDIR, b"/part/dir", &[0; 4])?;
+    worker.request(OPEN, b"/part/dir/new", FOR_CREATING)?;
+    worker.request(OPEN, b"/part/file", FOR_CREATING)?;
+    for (path, owner) in [
+        ("dir", (999, 998)),
+        ("dir/new", (999, 998)),
+        ("file", (0, 0)),
+    ] {
+        let file = part.join(path).metadata()?;
+        assert_eq!((file.uid(), file.gid()), owner, "{path}");
+    }
+    worker.0.wait()?;
+    Ok(())
+}
+
+#[test]
+fn worker_ends_when_its_agent_is_silent() -> Result {
+    let volumes = volumes()?;
+    let mut worker = Worker::start(&volumes, &json!({ "idle_seconds": 1 }))?;
+    // `wait` would close it.
+    let _input = worker.0.stdin.take();
+    assert_eq!(worker.0.wait()?.signal(), Some(14));
+    Ok(())
+}
+
+#[test]
+fn first_process_of_the_container_ends_at_a_signal() -> Result {
+    // A signal before the program is ready has no effect on a first process, so it is repeated.
+    let script = r#"unshare --pid --fork --kill-child "$0" tap wait & parent=$!
+        for _ in $(seq 300); do
+            sleep 0.1
+            children=$(cat /proc/$parent/task/$parent/children) && kill -$1 $children || break
+        done
+        kill -KILL $parent; wait $parent"#;
+    for signal in ["TERM", "INT"] {
+        let mut shell = Command::new("bash");
+        shell.args(["-c", script]).arg(binary::path()?).arg(signal);
+        assert!(shell.output()?.status.success(), "{signal}");
+    }
+    Ok(())
+}
+
+/// The volumes `data` and `other`.
+fn volumes() -> Result<TempDir> {
+    let top = tempfile::tempdir()?;
+    for directory in ["data/part", "other"] {
+        fs::create_dir_all(top.path().join(directory))?;
+        fs::write(top.path().join(directory).join("file"), directory)?;
+    }
+    symlink("part", top.path().join("data/inside"))?;
+    symlink("../other", top.path().join("data/outside"))?;
+    Ok(top)
+}
+
+struct Worker(Child);
+
+impl Worker {
+    fn start(volumes: &TempDir, changes: &Value) -> Result<Self> {
+        let mut settings = json!({
+            "volume": "data", "sub_path": "", "mount": "/srv", "write": false, "rewind": true,
+            "first_handle": 7, "idle_seconds": 60, "busy_seconds": 60,
+        });
+        for (key, value) in changes.as_object().context("no object")? {
+            settings[key] = value.clone();
+        }
+        let mut command = binary::command(volumes.path(), &["tap", "files"])?;
+        command.stdin(Stdio::piped()).stdout(Stdio::piped());
+        let mut worker = Self(command.stderr(Stdio::piped()).spawn()?);
+        worker.send(format!("{settings}\n").as_bytes())?;
+        Ok(worker)
+    }
+
+    /// Sends a heartbeat and a request with the id 1, and returns the response.
+    fn request(&mut self, kind: u8, subject: &[u8], rest: &[u8]) -> Result<Vec<u8>> {
+        let length = |bytes: &[u8]| u32::try_from(bytes.len()).map(u32::to_be_bytes);
+        let packet = [&[kind, 0, 0, 0, 1][..], &length(subject)?, subject, rest].concat();
+        self.send(&[&[0; 4][..], &length(&packet)?, &packet].concat())?;
+        self.receive()
+    }
+
+    fn send(&mut self, bytes: &[u8]) -> Result {
+        let input = self.0.stdin.as_mut().context("no input")?;
+        Ok(input.write_all(bytes)?)
+    }
+
+    fn receive(&mut self) -> Result<Vec<u8>> {
+        let (output, mut length) = (self.0.stdout.as_mut().context("no output")?, [0; 4]);
+        output.read_exact(&mut length)?;
+        let mut packet = vec![0; u32::from_be_bytes(length).try_into()?];
+        output.read_exact(&mut packet)?;
+        Ok(packet)
+    }
+}
