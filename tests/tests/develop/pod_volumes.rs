@@ -106,7 +106,8 @@ fn first_process_of_the_container_ends_at_a_signal() -> Result {
     let script = r#"unshare --pid --fork --kill-child "$0" tap wait & parent=$!
         for _ in $(seq 300); do
             sleep 0.1
-            children=$(cat /proc/$parent/task/$parent/children) && kill -$1 $children || break
+            kill -0 $parent || break
+            kill -$1 $(cat /proc/$parent/task/$parent/children)
         done
         kill -KILL $parent; wait $parent"#;
     for signal in ["TERM", "INT"] {
