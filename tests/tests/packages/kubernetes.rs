@@ -6,6 +6,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail, ensure};
+use k8s_openapi::api::admissionregistration::v1::{
+    ValidatingAdmissionPolicy, ValidatingAdmissionPolicyBinding,
+};
 use k8s_openapi::api::apps::v1::{Deployment, StatefulSet};
 use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Secret, Service, ServiceAccount};
 use k8s_openapi::api::networking::v1::NetworkPolicy;
@@ -121,6 +124,10 @@ fn check_schema(object: &Value) -> Result {
         "Secret" => has_only_known_keys::<Secret>(object)?,
         "ClusterRole" => has_only_known_keys::<ClusterRole>(object)?,
         "ClusterRoleBinding" => has_only_known_keys::<ClusterRoleBinding>(object)?,
+        "ValidatingAdmissionPolicy" => has_only_known_keys::<ValidatingAdmissionPolicy>(object)?,
+        "ValidatingAdmissionPolicyBinding" => {
+            has_only_known_keys::<ValidatingAdmissionPolicyBinding>(object)?;
+        }
         // These kinds belong to other projects.
         "Kustomization" | "ServiceMonitor" => {}
         other => bail!("unsupported kind {other}"),

@@ -1,5 +1,7 @@
 //! `mesh kube install`: prints the manifests of an agent. Each option adds its own rights.
 
+mod tap;
+
 use std::path::PathBuf;
 
 use certs::{Credentials, Kind, format_utc};
@@ -11,6 +13,7 @@ use mesh_proto::name::NodeName;
 use mesh_proto::principal::Principal;
 use serde_json::{Value, json};
 
+use self::tap::TapArgs;
 use crate::api::tap::is_image;
 use crate::cli::CliError;
 use crate::cli::print::{print, remark};
@@ -23,7 +26,7 @@ const SECRET: &str = "mesh-agent";
 
 const EXAMPLES: &str = "\
 Examples:
-  mesh kube install --join prod.join --image IMAGE --access --develop shop | kubectl apply -f -
+  mesh kube install --join prod.join --image IMAGE --access --develop shop --tap | kubectl apply -f -
   mesh kube install --join image.join --image IMAGE --replicas 3 --allow '*.shop.svc.cluster.local:80' | kubectl apply -f -";
 
 /// Arguments of `mesh kube install`.
@@ -51,6 +54,8 @@ pub(super) struct InstallArgs {
     /// The users whose sessions also get the values of Secrets; may be repeated.
     #[arg(long, value_name = "USERS", value_parser = users, requires = "develop")]
     secrets_for: Vec<PrincipalPattern>,
+    #[command(flatten)]
+    taps: TapArgs,
     /// A further destination that the agent may dial, as in agent.allow; may be repeated.
     #[arg(long, value_name = "RULE")]
     allow: Vec<AllowRule>,
@@ -91,7 +96,9 @@ pub(super) fn run(args: &InstallArgs) -> Result<(), CliError> {
         image = quoted(&args.image),
     );
     let roles = if enrols { String::new() } else { args.roles() };
-    print(&(agent + &roles))?;
+    // kubectl creates objects in this order, and the rights must not exist without the policy.
+    let policy = args.taps.policy(&args.namespace, &args.image);
+    print(&(agent + &policy + &roles))?;
     for note in args.notes(&credentials) {
         remark(&format!("note: {note}\n"));
     }
@@ -146,6 +153,7 @@ impl InstallArgs {
         if !self.develop.is_empty() {
             config["kubernetes"]["namespaces"] = texts(&self.develop).into();
             config["workload"] = json!([{ "name": "*", "who": texts(&self.who), "secrets_for": texts(&self.secrets_for) }]);
+            self.taps.configure(&mut config, &self.image);
         }
         config
     }
@@ -201,9 +209,11 @@ impl InstallArgs {
         if !self.secrets_for.is_empty() {
             rules.push(rule("", &["secrets"], &["get"], None));
         }
+        // In the same Role, so that an installation without --tap removes them.
+        rules.extend(self.taps.rules());
         for namespace in &self.develop {
             roles += &self.role(
-                "--develop: the agent reads workloads for sessions.",
+                "--develop: the agent offers workloads to sessions.",
                 Some(namespace),
                 "develop",
                 &rules,
@@ -266,6 +276,7 @@ impl InstallArgs {
         if !self.develop.is_empty() {
             notes.push("every user whom the proxies let dial this agent can reach the Services of --develop; grants restrict that".into());
         }
+        notes.extend(self.taps.notes(&self.image));
         notes
     }
 }

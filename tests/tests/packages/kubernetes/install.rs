@@ -39,7 +39,8 @@ fn install(dir: &TempDir, options: &str) -> Result<(Manifests, String)> {
     let manifests = Manifests(serde_saphyr::from_multiple(&text)?);
     manifests.0.iter().try_for_each(check_schema)?;
     for object in &manifests.0 {
-        let is_right = object["kind"].to_string().contains("Role");
+        let kind = object["kind"].to_string();
+        let is_right = kind.contains("Role") || kind.contains("AdmissionPolicy");
         let instance = &object["metadata"]["labels"]["app.kubernetes.io/instance"];
         assert_eq!(instance.is_string(), is_right, "{object}");
     }
@@ -128,6 +129,81 @@ fn each_option_adds_only_its_rights() -> Result {
     Ok(())
 }
 
+/// `tests/cluster/test_tap_policy.py` has an API server evaluate the policy.
+#[test]
+fn rights_of_the_tap_follow_their_policy() -> Result {
+    let dir = files()?;
+    let options = "agent.join --namespace 123 --develop shop";
+    let (plain, _) = install(&dir, options)?;
+    assert_eq!(plain.of("ValidatingAdmissionPolicy").count(), 0);
+    let (tap, notes) = install(&dir, &format!("{options} --tap"))?;
+    assert!(notes.contains("Pod Security"), "{notes}");
+    let rule = |resource: &str, verbs: &[&str]| json!({ "apiGroups": [""], "resources": [resource], "verbs": verbs });
+    let added = [
+        rule("pods", &["watch"]),
+        rule("pods/ephemeralcontainers", &["patch"]),
+        rule("pods/exec", &["get", "create"]),
+    ];
+    assert_eq!(
+        rules(&tap),
+        [rules(&plain), Vec::from_iter(&added)].concat()
+    );
+
+    let kinds = tap.0.iter().filter_map(|object| object["kind"].as_str());
+    let before_rights = Vec::from_iter(kinds.take_while(|kind| !kind.contains("Role")));
+    assert!(before_rights.ends_with(&[
+        "ValidatingAdmissionPolicy",
+        "ValidatingAdmissionPolicyBinding"
+    ]));
+    let binding: Value = tap.get("ValidatingAdmissionPolicyBinding", "123-tap")?;
+    assert_eq!(
+        binding["spec"],
+        json!({ "policyName": "123-tap", "validationActions": ["Deny"] })
+    );
+    let policy: Value = tap.get("ValidatingAdmissionPolicy", "123-tap")?;
+    assert_eq!(policy["spec"]["failurePolicy"], "Fail");
+    assert_eq!(
+        policy["spec"]["matchConstraints"]["resourceRules"][0]["resources"],
+        json!(["pods/ephemeralcontainers", "pods/exec"])
+    );
+    let binding: Value = tap.get("RoleBinding", "123-develop")?;
+    assert_eq!(
+        binding["subjects"],
+        json!([{ "kind": "ServiceAccount", "namespace": "123", "name": "mesh-agent" }])
+    );
+    assert_eq!(
+        policy["spec"]["matchConditions"],
+        json!([{ "name": "agent", "expression": r#"request.userInfo.username == "system:serviceaccount:123:mesh-agent""# }])
+    );
+    let validations = policy["spec"]["validations"]
+        .as_array()
+        .context("no validations")?;
+    let of_image = r#"variables.added.all(c, c.image == "mesh:1#\"")"#;
+    assert!(validations.iter().any(|it| it["expression"] == of_image));
+    Ok(())
+}
+
+#[test]
+fn writing_and_unflagged_requests_need_their_options() -> Result {
+    let dir = files()?;
+    for (option, writes, takes_all) in [
+        ("", false, false),
+        (" --write-volumes", true, false),
+        (" --intercept-all", false, true),
+    ] {
+        let (manifests, _) = install(&dir, &format!("agent.join --develop shop --tap{option}"))?;
+        let config = fs::read_to_string(dir.path().join("agent.toml"))?;
+        let has = |line: &str| config.lines().any(|it| it == line);
+        assert!(has("tap = true") && has(r#"intercept = ["*"]"#), "{config}");
+        assert_eq!(has(r#"pod_volumes = "write""#), writes, "{config}");
+        assert_eq!(has("intercept_all = true"), takes_all, "{config}");
+        let policy: Value = manifests.get("ValidatingAdmissionPolicy", "mesh-agent-tap")?;
+        let exemption = format!("\"{writes} || variables.files");
+        assert!(policy.to_string().contains(&exemption), "{policy}");
+    }
+    Ok(())
+}
+
 #[test]
 fn unsafe_combinations_print_nothing() -> Result {
     let dir = files()?;
@@ -141,6 +217,9 @@ fn unsafe_combinations_print_nothing() -> Result {
         ("enrol.join --access", "mesh certs bundle agent"),
         ("user.join", "mesh certs bundle agent"),
         ("agent.join --access system:masters", "--access"),
+        ("agent.join --tap", "--develop"),
+        ("agent.join --develop shop --write-volumes", "--tap"),
+        ("agent.join --develop shop --intercept-all", "--tap"),
         ("agent.join --who agent:*", "write user:NAME"),
     ] {
         let (code, text, error) = run(&dir, options)?;

@@ -1,0 +1,93 @@
+---
+# --tap: the agent adds only the mesh's containers to pods, and starts only the mesh's commands in them.
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: {name}
+  labels:
+    app.kubernetes.io/name: mesh
+    app.kubernetes.io/instance: {namespace}
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    resourceRules:
+      - apiGroups: [""]
+        apiVersions: ["*"]
+        operations: ["*"]
+        resources: [pods/ephemeralcontainers, pods/exec]
+  matchConditions:
+    - name: agent
+      expression: request.userInfo.username == {account}
+  variables:
+    - name: isExec
+      expression: request.subResource == "exec"
+    # Earlier entries can be neither changed nor removed. They may be from kubectl debug, or have another image.
+    - name: added
+      expression: >-
+        variables.isExec ? [] : dyn(object).spec.?ephemeralContainers.orValue([]).filter(c,
+          !(c in dyn(oldObject).spec.?ephemeralContainers.orValue([])))
+    - name: taps
+      expression: variables.added.filter(c, c.name.matches({tap_name}))
+    - name: files
+      expression: variables.added.filter(c, c.name.matches({files_name}))
+  # Fields are compared with lists of the permitted ones, so that those of a later Kubernetes are refused too.
+  validations:
+    - message: the agent may start only the mesh's commands, in the mesh's containers
+      expression: >-
+        !variables.isExec || [dyn(object)].all(e, !e.?tty.orValue(false) && (
+          e.?container.orValue("").matches({tap_name}) && e.?command.orValue([]) == {tap_exec} ||
+          e.?container.orValue("").matches({files_name}) && e.?command.orValue([]) == {files_exec}))
+    - message: the agent may not add containers to a pod with hostNetwork or hostPID, or to one of the mesh
+      expression: >-
+        size(variables.added) == 0 || [dyn(oldObject)].all(pod,
+          !pod.spec.?hostNetwork.orValue(false) && !pod.spec.?hostPID.orValue(false) &&
+          pod.metadata.?labels[?"app.kubernetes.io/name"].orValue("") != "mesh")
+    - message: the agent may add only containers with the mesh's names
+      expression: size(variables.added) == size(variables.taps) + size(variables.files)
+    - message: the agent may add only the image of `mesh kube install --image`
+      expression: >-
+        variables.added.all(c, c.image == {image})
+    - message: the agent may add only containers with the mesh's command and working directory
+      expression: >-
+        variables.taps.all(c, c.?command.orValue([]) == {tap_command} && c.?workingDir.orValue("") == {tap_directory}) &&
+        variables.files.all(c, c.?command.orValue([]) == {files_command} && c.?workingDir.orValue("") == {files_directory})
+    - message: the agent may set no further field of a container, such as arguments, variables or a target
+      expression: >-
+        variables.added.all(c,
+          c.terminationMessagePath == "/dev/termination-log" && c.terminationMessagePolicy == "File" &&
+          c.all(field, field in ["name", "image", "imagePullPolicy", "command", "workingDir", "securityContext",
+            "volumeMounts", "resources", "terminationMessagePath", "terminationMessagePolicy"]))
+    - message: the agent may add only containers with the mesh's securityContext
+      expression: >-
+        variables.added.all(c, has(c.securityContext) && [c.securityContext].all(s,
+          s.all(field, field in ["runAsUser", "runAsGroup", "runAsNonRoot", "allowPrivilegeEscalation",
+            "readOnlyRootFilesystem", "capabilities", "seccompProfile"]) &&
+          !s.?allowPrivilegeEscalation.orValue(true) && s.?readOnlyRootFilesystem.orValue(false) &&
+          s.?seccompProfile.?type.orValue("") == "RuntimeDefault" && s.?capabilities.?drop.orValue([]) == ["ALL"])) &&
+        variables.taps.map(c, c.securityContext).all(s,
+          s.?runAsUser.orValue(-1) == 0 && s.?runAsGroup.orValue(-1) == 0 && !s.?runAsNonRoot.orValue(true) &&
+          s.capabilities.?add.orValue([]) == ["NET_ADMIN"]) &&
+        variables.files.map(c, c.securityContext).all(s, s.capabilities.?add.orValue([]).all(capability,
+          s.?runAsUser.orValue(-1) == 0 && capability in ["CHOWN", "DAC_OVERRIDE", "FOWNER"]))
+    - message: the agent may mount only data volumes, each at its own path in the container for files
+      expression: >-
+        variables.taps.all(c, !has(c.volumeMounts)) &&
+        variables.files.all(c, c.?volumeMounts.orValue([]).all(mount,
+          mount.all(field, field in ["name", "mountPath", "readOnly"]) &&
+          mount.mountPath == {files_directory} + "/" + mount.name &&
+          dyn(oldObject).spec.?volumes.orValue([]).exists(volume,
+            volume.name == mount.name && volume.exists(field, field in {volume_types}))))
+    - message: the agent may write to volumes only with `mesh kube install --write-volumes`
+      expression: >-
+        {may_write} || variables.files.all(c, c.?volumeMounts.orValue([]).all(mount, mount.?readOnly.orValue(false)))
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: {name}
+  labels:
+    app.kubernetes.io/name: mesh
+    app.kubernetes.io/instance: {namespace}
+spec:
+  policyName: {name}
+  validationActions: [Deny]

@@ -1,0 +1,97 @@
+//! `mesh kube install --tap`: the config and the rights for ephemeral containers, and the admission policy that
+//! confines these rights.
+
+use clap::Args;
+use mesh_proto::name::NodeName;
+use serde_json::{Value, json};
+
+use super::{quoted, rule};
+use crate::api::tap::{ContainerKind, DATA_VOLUME_TYPES, FILES, TAP};
+
+/// The name of the agent's service account, as in `agent.yaml`.
+const SERVICE_ACCOUNT: &str = "mesh-agent";
+
+#[derive(Debug, Args)]
+pub(super) struct TapArgs {
+    /// Let sessions intercept the workloads of --develop and read their persistent volumes, by ephemeral containers.
+    #[arg(long, requires = "develop")]
+    tap: bool,
+    /// Let sessions also intercept requests without their flag, and whole connections.
+    #[arg(long, requires = "tap")]
+    intercept_all: bool,
+    /// Let sessions also write to those volumes.
+    #[arg(long, requires = "tap")]
+    write_volumes: bool,
+}
+
+impl TapArgs {
+    /// Adds the keys to a config that has the workload `*`.
+    pub(super) fn configure(&self, config: &mut Value, image: &str) {
+        if !self.tap {
+            return;
+        }
+        config["kubernetes"]["tap"] = true.into();
+        config["kubernetes"]["tap_image"] = image.into();
+        let workload = &mut config["workload"][0];
+        workload["intercept"] = json!(["*"]);
+        if self.intercept_all {
+            workload["intercept_all"] = true.into();
+        }
+        if self.write_volumes {
+            workload["pod_volumes"] = "write".into();
+        }
+    }
+
+    /// Returns the further rules for each namespace of --develop.
+    pub(super) fn rules(&self) -> Vec<Value> {
+        if !self.tap {
+            return Vec::new();
+        }
+        vec![
+            rule("", &["pods"], &["watch"], None),
+            rule("", &["pods/ephemeralcontainers"], &["patch"], None),
+            // A WebSocket begins with GET, for which later versions of Kubernetes also require `create`.
+            rule("", &["pods/exec"], &["get", "create"], None),
+        ]
+    }
+
+    /// Returns the policy for the agent in `namespace`, with its binding. It applies in all namespaces, because an
+    /// earlier installation may have left a Role in any of them.
+    pub(super) fn policy(&self, namespace: &NodeName, image: &str) -> String {
+        if !self.tap {
+            return String::new();
+        }
+        // These strings and lists of JSON are also literals of CEL.
+        let name_pattern = |kind: &ContainerKind| json!(format!("^{}[1-9][0-9]?$", kind.prefix));
+        format!(
+            include_str!("policy.yaml"),
+            name = quoted(&format!("{namespace}-tap")),
+            namespace = quoted(namespace),
+            account = json!(format!(
+                "system:serviceaccount:{namespace}:{SERVICE_ACCOUNT}"
+            )),
+            image = json!(image),
+            tap_name = name_pattern(&TAP),
+            tap_command = json!(TAP.command),
+            tap_exec = json!(TAP.exec),
+            tap_directory = json!(TAP.working_directory),
+            files_name = name_pattern(&FILES),
+            files_command = json!(FILES.command),
+            files_exec = json!(FILES.exec),
+            files_directory = json!(FILES.working_directory),
+            volume_types = json!(DATA_VOLUME_TYPES),
+            may_write = self.write_volumes,
+        )
+    }
+
+    pub(super) fn notes(&self, image: &str) -> Vec<String> {
+        if !self.tap {
+            return Vec::new();
+        }
+        vec![
+            "only the ValidatingAdmissionPolicy keeps the agent from controlling the pods of --develop: if kubectl fails to create it or its binding, install again without --tap".into(),
+            "intercepts need root and NET_ADMIN in the pod, which the Pod Security levels baseline and restricted refuse; there, put an agent in front of the Service with service.listen".into(),
+            format!("the pods of --develop must be able to pull {image}, with their own imagePullSecrets"),
+        ]
+    }
+}
