@@ -14,7 +14,7 @@ from programs import WORK, Person, eventually
 HERE = Path(__file__).resolve().parent
 REPOSITORY = HERE.parent.parent
 IMAGE = os.environ["MESH_TEST_IMAGE"]
-NAMESPACES = "mesh mesh-agent mesh-fleet shop"
+NAMESPACES = "mesh mesh-agent mesh-fleet mesh-reader mesh-writer shop store"
 
 operator = Person("operator", KUBECONFIG=os.environ["KUBECONFIG"])
 
@@ -22,7 +22,7 @@ operator = Person("operator", KUBECONFIG=os.environ["KUBECONFIG"])
 def pod_logs():
     """The state of the mesh's pods, which is lost with the cluster."""
     return operator.attempt("""
-        for namespace in mesh mesh-agent; do
+        for namespace in mesh mesh-agent mesh-reader mesh-writer; do
             kubectl -n $namespace get pods
             for pod in $(kubectl -n $namespace get pods -o name); do
                 kubectl -n $namespace logs $pod --prefix --tail 5 || true
