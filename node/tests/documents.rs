@@ -345,11 +345,9 @@ fn tests_named_in_the_threat_model_exist() {
         let tests = tests.split(" (").next().unwrap();
         let sources: Vec<String> = quoted(files).iter().map(|file| text(file)).collect();
         for test in quoted(tests) {
-            let named = format!("fn {test}(");
-            assert!(
-                sources.iter().any(|source| source.contains(&named)),
-                "{test} is not in {files}"
-            );
+            let named = [format!("fn {test}("), format!("def {test}(")];
+            let has_test = |source: &String| named.iter().any(|it| source.contains(it));
+            assert!(sources.iter().any(has_test), "{test} is not in {files}");
             promises += 1;
         }
     }
