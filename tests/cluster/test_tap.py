@@ -1,8 +1,10 @@
 """Sessions intercept the unmodified Deployment of store.yaml, and mount its volume."""
 
 import contextlib
+import os
 import re
 import shlex
+import signal
 import unittest
 from types import SimpleNamespace
 
@@ -175,12 +177,15 @@ class Kills(Case):
     def test_session(self):
         with self.developer("carol") as carol, self.developer("dave") as dave:
             self.wait_for_taps(carol, dave)
+            # The session is a process of its own, apart from `exec`.
+            sessions = installation.user("dev-dave").json("mesh session list --json")["sessions"]
+            (pid,) = (session["pid"] for session in sessions if session["flag"] == dave.flag)
             with (
                 caller().steadily() as new,
                 caller(keep_alive=True).steadily() as split,
                 caller(carol.flag).steadily() as of_carol,
             ):
-                dave.session.kill()
+                os.kill(pid, signal.SIGKILL)
                 self.wait_for_answers(dave.flag, APPLICATION)
             self.assertEqual([new, split, of_carol], [APPLICATION, APPLICATION, {"carol"}])
 
