@@ -9,6 +9,7 @@
 //! | `health.rs` | health checks of services |
 //! | `renewal.rs`, `applicant.rs`, `signer.rs` | renews the agent's certificate; reaches the signer without a valid one; signs those of others |
 //! | `kubernetes/` | services and variables from the Kubernetes API |
+//! | `tap/` | the process that an agent adds to pods, to intercept them |
 //! | `share.rs`, `share/` | the agent of `mesh share`, and the requests that it reports |
 //! | `workload/` | the API for developer sessions, and their intercepts |
 //! | `dialer.rs`, `connections.rs` | dials that this agent makes, and the connections for them |
@@ -50,6 +51,7 @@ mod report;
 mod serve;
 pub(crate) mod share;
 mod signer;
+pub(crate) mod tap;
 pub(crate) mod tunnel;
 mod workload;
 
@@ -202,6 +204,7 @@ impl Agent {
         background.spawn_on(renewal::run(context.clone()), &first);
         background.spawn_on(health::run(context.clone()), &first);
         background.spawn_on(kubernetes::run(context.clone()), &first);
+        background.spawn_on(kubernetes::taps::supervise(context.clone()), &first);
         let listeners = ServiceListeners::start(&context, &first);
         background.spawn_on(workload::supervise_volumes(context.clone()), &first);
         background.spawn_on(workload::supervise_intercepts(context.clone()), &first);

@@ -40,6 +40,9 @@ use crate::random::Random;
 /// count only until their upgrade.
 const WORKLOAD_STREAMS_MAX: usize = 256;
 
+/// The memory for all waiting copies of requests, in bytes.
+const COPIES_BYTES_MAX: usize = 64 << 20;
+
 /// The dependencies of a pool. All tunnels of a proxy have the same.
 #[derive(Debug, Clone)]
 pub(crate) struct PoolParts {
@@ -136,7 +139,7 @@ impl AgentContext {
             failing: Live::new(Vec::new()),
             kubernetes: KubernetesState::new(),
             share: ShareState::default(),
-            copies: Copies::new(cut.clone()),
+            copies: Copies::new(cut.clone(), COPIES_BYTES_MAX),
             workload_streams: tokio::sync::Semaphore::new(WORKLOAD_STREAMS_MAX),
             volumes: VolumeMounts::default(),
             intercepts: Intercepts::new(parts.clock.clone(), parts.metrics.clone()),

@@ -14,6 +14,7 @@ mod secret;
 mod server;
 mod service_objects;
 mod services;
+pub(super) mod taps;
 mod watch;
 
 use std::collections::BTreeMap;
@@ -52,6 +53,7 @@ pub(super) struct KubernetesState {
     /// The time before which the API server wants no request.
     paused_until: Mutex<Option<Instant>>,
     workloads: Mutex<WorkloadCache>,
+    pub(super) taps: taps::Taps,
 }
 
 /// By namespace and workload.
@@ -116,6 +118,13 @@ pub(super) async fn workload(
     })
 }
 
+/// Returns whether the agent knows the Services of all its namespaces.
+pub(super) fn has_listed_services(agent: &AgentContext) -> bool {
+    let listed = agent.kubernetes.listed.now();
+    let is_listed = |namespace| matches!(listed.get(namespace), Some(Ok(())));
+    namespaces(agent).iter().all(is_listed)
+}
+
 /// The name of the Secret with the agent's identity, in the agent's own namespace. No workload offers it.
 fn own_secret(agent: &AgentContext) -> Option<String> {
     agent.config().sessions.kubernetes.secret.clone()
@@ -141,6 +150,7 @@ impl KubernetesState {
             listed: Live::new(BTreeMap::new()),
             paused_until: Mutex::default(),
             workloads: Mutex::default(),
+            taps: taps::Taps::default(),
         }
     }
 

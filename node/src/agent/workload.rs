@@ -5,6 +5,7 @@ mod authenticate;
 mod document;
 mod env_file;
 mod intercept_api;
+mod intercept_rights;
 mod intercepts;
 mod resolve;
 mod reverse_connection;
@@ -43,7 +44,10 @@ use self::document::Document;
 pub(super) use self::document::port as service_port;
 pub(super) use self::intercept_api::supervise_intercepts;
 pub(super) use self::intercepts::Intercepts;
+#[cfg(target_os = "linux")]
+pub(super) use self::intercepts::select_request;
 use self::reverse_connection::ReverseConnection;
+pub(super) use self::reverse_connection_pool::{ConnectError, Intercept};
 use self::volume::VolumeStream;
 pub(crate) use self::volume::serve_pod_volume;
 pub(super) use self::volume::{VolumeMounts, supervise_volumes};

@@ -10,7 +10,7 @@ use std::path::{Component, Path, PathBuf};
 use std::time::Duration;
 
 use aws_lc_rs::digest;
-use mesh_proto::intercept::{Flag, HeaderMatch, PathPrefix};
+use mesh_proto::intercept::{Flag, HeaderMatch, InterceptRule, PathPrefix};
 use mesh_proto::name::{NodeName, ServiceName};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt as _};
@@ -29,6 +29,9 @@ pub(crate) const UPGRADE: &str = "ptth";
 
 /// In the response to an upgrade: the number of the service's connections that intercepts do not apply to.
 pub(crate) const EARLIER_CONNECTIONS_HEADER: &str = "x-mesh-earlier-connections";
+
+/// In the same response: why the intercept misses requests, percent-encoded.
+pub(crate) const WARNING_HEADER: &str = "x-mesh-warning";
 
 /// The longest head on a reverse connection, in bytes.
 const HEAD_BYTES_MAX: usize = 4096;
@@ -139,7 +142,7 @@ pub(crate) struct WorkloadService {
     pub(crate) prefers_dns: bool,
 }
 
-/// The query of a reverse connection, with the fields of an [`InterceptRule`](mesh_proto::intercept::InterceptRule).
+/// The query of a reverse connection, with the fields of an [`InterceptRule`].
 /// Unknown parameters are rejected, because ignoring a condition would intercept the requests of others.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -157,7 +160,37 @@ pub(crate) struct ReverseQuery {
     pub(crate) expose: bool,
 }
 
+impl From<&InterceptRule> for ReverseQuery {
+    fn from(rule: &InterceptRule) -> Self {
+        Self {
+            flag: rule.flag.clone(),
+            serial: rule.serial,
+            header: rule.header.clone(),
+            path: rule.path.clone(),
+            all: rule.all,
+            copy: rule.copy,
+            expose: rule.expose,
+        }
+    }
+}
+
 impl ReverseQuery {
+    pub(crate) fn into_rule(self, service: ServiceName) -> InterceptRule {
+        let mut rule = InterceptRule::new(service, self.flag);
+        (rule.serial, rule.header, rule.path) = (self.serial, self.header, self.path);
+        (rule.all, rule.copy, rule.expose) = (self.all, self.copy, self.expose);
+        rule
+    }
+
+    pub(crate) fn has_http_options(&self) -> bool {
+        self.header.is_some() || self.path.is_some() || self.copy
+    }
+
+    /// Whether the intercept also works for a protocol other than HTTP.
+    pub(crate) fn takes_connections(&self) -> bool {
+        self.all && !self.has_http_options()
+    }
+
     /// Returns the path and query. With `expose`, `service` is the name of the workload.
     #[cfg(any(target_os = "linux", test))]
     pub(crate) fn uri(&self, service: &ServiceName) -> String {

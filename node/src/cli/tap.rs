@@ -1,5 +1,8 @@
 //! `mesh tap`: the commands that an agent runs in the ephemeral containers of pods.
 
+#[cfg(target_os = "linux")]
+mod process;
+
 use clap::{Args, Subcommand};
 use nix::sys::signal::{SigSet, Signal};
 
@@ -14,6 +17,12 @@ pub(super) struct TapArgs {
 
 #[derive(Debug, Subcommand)]
 enum TapVerb {
+    /// Redirect the ports that agents name, and split their traffic.
+    #[cfg(target_os = "linux")]
+    Run,
+    /// Connect standard input and output to the tap in the working directory.
+    #[cfg(target_os = "linux")]
+    Connect,
     /// Keep a container running until SIGTERM or SIGINT.
     Wait,
     /// Serve a volume in the working directory on standard input and output.
@@ -22,6 +31,10 @@ enum TapVerb {
 
 pub(super) fn run(args: &TapArgs) -> Result<(), CliError> {
     let result = match args.verb {
+        #[cfg(target_os = "linux")]
+        TapVerb::Run => return process::run(),
+        #[cfg(target_os = "linux")]
+        TapVerb::Connect => process::connect(),
         TapVerb::Wait => wait(),
         TapVerb::Files => crate::agent::serve_pod_volume(),
     };

@@ -139,7 +139,8 @@ impl SessionIntercepts {
 
     fn create(&mut self, spec: &InterceptSpec, workload: &Workload) -> Result<Intercept> {
         let context = &self.context;
-        let service = spec.service(&context.workload, context.flag.user())?;
+        let requested = spec.service(&context.workload, context.flag.user())?;
+        let service = spec.resolve(&requested, workload)?;
         let port = spec.local_port(workload).with_context(|| {
             format!("{} has no service \"{service}\" with a port: check the name, or write {service}=PORT", context.api.agent)
         })?;
@@ -170,10 +171,13 @@ impl SessionIntercepts {
             uri: query.uri(if expose { &context.workload } else { &service }),
             serial: self.last_serial,
             kind: spec.kind.clone(),
-            is_http: !workload
-                .services
-                .iter()
-                .any(|known| known.name == service && !known.is_http),
+            // A tap finds requests on a port that does not declare HTTP.
+            is_http: !query.takes_connections()
+                || !workload
+                    .services
+                    .iter()
+                    .any(|known| known.name == service && !known.is_http),
+            requested,
             service,
             local: LocalPort {
                 port,
@@ -237,6 +241,8 @@ struct Intercept {
     serial: u32,
     kind: InterceptKind,
     uri: String,
+    /// The name as the developer has written it.
+    requested: ServiceName,
     service: ServiceName,
     is_http: bool,
     local: LocalPort,
@@ -396,7 +402,7 @@ impl Intercept {
             && spec
                 .service
                 .as_ref()
-                .is_none_or(|service| *service == self.service)
+                .is_none_or(|service| [&self.service, &self.requested].contains(&service))
             && spec.port.is_none_or(|port| port == self.local.port)
             && (spec.owner_pid.is_none()
                 || spec.owner_pid == self.owner.as_ref().map(|owner| owner.pid.cast_unsigned()))

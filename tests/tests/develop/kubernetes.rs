@@ -2,6 +2,7 @@
 
 mod names;
 mod pods;
+mod tap;
 
 use std::fs;
 
@@ -199,6 +200,7 @@ fn start() -> Result<(Office, Process)> {
     let tls = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()])?;
     for (name, content) in [
         ("api.py", include_str!("kubernetes_api.py")),
+        ("kubelet.py", include_str!("kubelet.py")),
         ("role.json", &role.to_string()),
         ("objects.json", &objects.to_string()),
         ("server.crt", &tls.cert.pem()),

@@ -10,6 +10,9 @@ import ssl
 import time
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
+from urllib.parse import parse_qs
+
+import kubelet
 
 
 class Handler(BaseHTTPRequestHandler):
@@ -47,9 +50,16 @@ class Handler(BaseHTTPRequestHandler):
             for rule in json.loads(Path("role.json").read_text())["rules"]
         ):
             return self.send_error(403)
+        pod, _, subresource = name.partition("/")
+        if subresource == "ephemeralcontainers":
+            return kubelet.patch(self, pod)
+        if subresource == "exec":
+            return kubelet.execute(self, pod, parse_qs(self.path.partition("?")[2]))
         found = json.loads(Path("objects.json").read_text()).get(path)
         if found is None:
             return self.send_error(404)
+        if resource == "pods":
+            kubelet.add_containers(found, pod)
         self.send_response(200)
         if verb == "watch":
             return self.watch(int(query["resourceVersion"]))

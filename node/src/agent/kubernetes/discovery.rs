@@ -11,6 +11,7 @@ use tokio::time::{Instant, sleep};
 
 use super::client::Client;
 use super::service_objects::{EndpointSlice, NamespaceObjects, Namespaces, Service};
+use super::watch::InNamespace;
 use super::{container_ports, namespaces, services, watch};
 use crate::agent::AgentContext;
 use crate::io::tasks::Tasks;
@@ -21,6 +22,9 @@ const PAUSE: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_s
 
 /// The time without a change after which the pause is short again.
 const CALM_AFTER: Duration = Duration::from_secs(10);
+
+/// Selects the EndpointSlices of headless Services.
+const HEADLESS: &str = "?labelSelector=service.kubernetes.io%2Fheadless&";
 
 /// Follows the namespaces of the current config. Never completes.
 pub(in crate::agent) async fn run(agent: Arc<AgentContext>) {
@@ -60,9 +64,19 @@ fn follow(agent: Arc<AgentContext>, namespace: NodeName, all: Sender<Namespaces>
     task.spawn(async move {
         let (agent, namespace) = (&*agent, &namespace);
         let client = Client { agent, namespace };
+        let services = InNamespace::<Service> {
+            all: &all,
+            namespace,
+            collection: |objects| &mut objects.services,
+        };
+        let slices = InNamespace::<EndpointSlice> {
+            all: &all,
+            namespace,
+            collection: |objects| &mut objects.slices,
+        };
         tokio::join!(
-            Box::pin(watch::follow::<Service>(client, &all)),
-            Box::pin(watch::follow::<EndpointSlice>(client, &all)),
+            Box::pin(watch::follow(client, "?", &services)),
+            Box::pin(watch::follow(client, HEADLESS, &slices)),
             Box::pin(container_ports::follow(client, &all)),
         );
     });

@@ -15,6 +15,7 @@ pub(super) struct Host<'a> {
     /// The pod's hostname.
     pub(super) pod: Option<&'a str>,
     pub(super) cluster_ip: Option<IpAddr>,
+    pub(super) selector: &'a BTreeMap<String, String>,
     /// `None` if the Service has no ports, and none were found for it.
     pub(super) ports: Option<Vec<HostPort<'a>>>,
     /// Whether this is a pod, or a Service without ports of its own.
@@ -33,6 +34,8 @@ impl Host<'_> {
 pub(super) struct HostPort<'a> {
     pub(super) name: &'a str,
     pub(super) number: u16,
+    /// The `targetPort` of a Service, or null.
+    pub(super) target: &'a serde_json::Value,
     /// The number in the name of the agent's service, if the host has several ports. Pods do not change it, because a
     /// grant for a name must not move to another port.
     pub(super) label: Option<u16>,
@@ -63,6 +66,7 @@ pub(super) fn hosts<'a>(all: &'a Namespaces, namespaces: &'a [NodeName]) -> Vec<
                 service,
                 pod,
                 cluster_ip: spec.cluster_ip.parse().ok(),
+                selector: &spec.selector,
                 ports,
                 is_derived: pod.is_some() || spec.ports.is_empty(),
             };
@@ -113,6 +117,7 @@ impl<'a> Index<'a> {
             seen.insert(number).then(|| HostPort {
                 name: &port.name,
                 number,
+                target: &port.target_port,
                 label: has_several.then_some(declared),
                 protocol: protocol(port),
             })

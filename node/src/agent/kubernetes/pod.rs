@@ -18,7 +18,7 @@ use mesh_proto::name::NodeName;
 
 pub(in crate::agent) use self::files::PodFile;
 use self::find::Found;
-pub(super) use self::find::Selection;
+pub(super) use self::find::{MESH_LABEL, Selection};
 pub(super) use self::links::use_cluster_ips;
 use self::objects::{Container, Pod};
 use self::sources::Sources;

@@ -80,6 +80,7 @@ pub(super) struct ServiceSpec {
     pub(super) cluster_ip: String,
     pub(super) external_name: String,
     pub(super) ports: Vec<Port>,
+    pub(super) selector: BTreeMap<String, String>,
 }
 
 impl ServiceSpec {

@@ -14,6 +14,7 @@ use mesh_proto::wire::{Protocol, SERVICES_MAX};
 
 use super::hosts::{Host, HostPort, hosts};
 use super::service_objects::Namespaces;
+use super::taps::TapTarget;
 use crate::api::workload::{SERVICE, WorkloadService, host_names};
 use crate::config::ServiceConfig;
 
@@ -36,6 +37,8 @@ pub(in crate::agent) struct DiscoveredService {
     pub(super) port_name: String,
     /// `None` for a headless Service and an external name.
     pub(super) cluster_ip: Option<IpAddr>,
+    /// `None` if it does not select pods.
+    pub(super) tap: Option<TapTarget>,
     /// The name that works only in its own namespace.
     short_name: String,
 }
@@ -144,7 +147,20 @@ impl Selection<'_> {
                 SERVICES_MAX - reserved
             ));
         }
+        let has_pods = host.pod.is_none() && !host.selector.is_empty();
         Ok(DiscoveredService {
+            tap: has_pods.then(|| TapTarget {
+                name: name.clone(),
+                namespace: host.namespace.clone(),
+                service: host.service.to_owned(),
+                selector: host.selector.clone(),
+                port: if port.target.is_null() {
+                    port.number.into()
+                } else {
+                    port.target.clone()
+                },
+                is_http: port.protocol == Protocol::Http,
+            }),
             in_sessions: WorkloadService {
                 name: name.clone(),
                 port: port.number,

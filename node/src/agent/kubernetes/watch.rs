@@ -1,4 +1,4 @@
-//! Keeps a copy of the Services and EndpointSlices of one namespace.
+//! Keeps a copy of the objects of one kind in one namespace.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -10,6 +10,7 @@ use http::StatusCode;
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
 use mesh_proto::backoff::Backoff;
+use mesh_proto::name::NodeName;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _};
@@ -37,8 +38,6 @@ const OBJECTS_MAX: usize = 50_000;
 pub(super) trait Watched: DeserializeOwned + Default + PartialEq {
     const GROUP: &str;
     const RESOURCE: &str;
-    /// The start of each query.
-    const QUERY: &str;
     /// The pause before the objects are listed again.
     const RETRY: Backoff;
     /// The kind in the log.
@@ -47,14 +46,40 @@ pub(super) trait Watched: DeserializeOwned + Default + PartialEq {
     const WITHOUT_RIGHT: &str;
 
     fn name(&self) -> &str;
+}
 
-    fn collection(objects: &mut NamespaceObjects) -> &mut Collection<Self>;
+/// The place of a copy.
+pub(super) trait Store<T>: Sync {
+    /// `change` returns whether it has changed anything.
+    fn edit(&self, change: impl FnOnce(&mut Collection<T>) -> bool);
+}
+
+impl<T: Send + Sync> Store<T> for watch::Sender<Collection<T>> {
+    fn edit(&self, change: impl FnOnce(&mut Collection<T>) -> bool) {
+        self.send_if_modified(change);
+    }
+}
+
+/// One collection among those of all namespaces.
+pub(super) struct InNamespace<'a, T> {
+    pub(super) all: &'a watch::Sender<Namespaces>,
+    pub(super) namespace: &'a NodeName,
+    pub(super) collection: fn(&mut NamespaceObjects) -> &mut Collection<T>,
+}
+
+impl<T> Store<T> for InNamespace<'_, T> {
+    /// `change` does not run after a reload has removed the namespace.
+    fn edit(&self, change: impl FnOnce(&mut Collection<T>) -> bool) {
+        self.all.send_if_modified(|all| {
+            let objects = all.get_mut(self.namespace);
+            objects.map(self.collection).is_some_and(change)
+        });
+    }
 }
 
 impl Watched for Service {
     const GROUP: &str = "api/v1";
     const RESOURCE: &str = "services";
-    const QUERY: &str = "?";
     const RETRY: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(10));
     const PLURAL: &str = "Services";
     const WITHOUT_RIGHT: &str = "with the verbs list and watch";
@@ -62,16 +87,11 @@ impl Watched for Service {
     fn name(&self) -> &str {
         &self.metadata.name
     }
-
-    fn collection(objects: &mut NamespaceObjects) -> &mut Collection<Self> {
-        &mut objects.services
-    }
 }
 
 impl Watched for EndpointSlice {
     const GROUP: &str = "apis/discovery.k8s.io/v1";
     const RESOURCE: &str = "endpointslices";
-    const QUERY: &str = "?labelSelector=service.kubernetes.io%2Fheadless&";
     // A Role may lack this right for good.
     const RETRY: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(60));
     const PLURAL: &str = "EndpointSlices";
@@ -80,10 +100,6 @@ impl Watched for EndpointSlice {
 
     fn name(&self) -> &str {
         &self.metadata.name
-    }
-
-    fn collection(objects: &mut NamespaceObjects) -> &mut Collection<Self> {
-        &mut objects.slices
     }
 }
 
@@ -122,8 +138,8 @@ struct StatusDetails {
     retry_after_seconds: Option<u64>,
 }
 
-/// Lists and watches in turn. Never completes.
-pub(super) async fn follow<T: Watched>(client: Client<'_>, all: &watch::Sender<Namespaces>) {
+/// Lists and watches in turn. `query` ends in `?` or `&`. Never completes.
+pub(super) async fn follow<T: Watched>(client: Client<'_>, query: &str, all: &impl Store<T>) {
     let (namespace, kind) = (client.namespace, T::PLURAL);
     let (mut backoff, mut last_error) = (T::RETRY, None);
     loop {
@@ -134,7 +150,7 @@ pub(super) async fn follow<T: Watched>(client: Client<'_>, all: &watch::Sender<N
                 tracing::info!(%namespace, "watching Kubernetes {kind} again");
             }
         };
-        let result = list_and_watch::<T>(client, all, on_watching).await;
+        let result = list_and_watch(client, query, all, on_watching).await;
         if started.is_some_and(|started| started.elapsed() >= STABLE_AFTER) {
             backoff.reset();
         }
@@ -144,7 +160,7 @@ pub(super) async fn follow<T: Watched>(client: Client<'_>, all: &watch::Sender<N
             } else {
                 error.to_string()
             };
-            edit::<T>(client, all, |known| {
+            all.edit(|known| {
                 let is_first = known.listed != Some(Ok(()));
                 if is_first {
                     known.listed = Some(Err(error.clone()));
@@ -163,18 +179,18 @@ pub(super) async fn follow<T: Watched>(client: Client<'_>, all: &watch::Sender<N
 /// Returns when the server ends the watch.
 async fn list_and_watch<T: Watched>(
     client: Client<'_>,
-    all: &watch::Sender<Namespaces>,
+    query: &str,
+    all: &impl Store<T>,
     on_watching: impl FnOnce(),
 ) -> Result<(), KubernetesError> {
-    let (by_name, version) = list::<T>(client).await?;
-    edit(client, all, |known| {
+    let (by_name, version) = list::<T>(client, query).await?;
+    all.edit(|known| {
         let listed = Some(Ok(()));
         *known = Collection { by_name, listed };
         true
     });
     let query = format!(
-        "{}watch=true&resourceVersion={}&timeoutSeconds={}",
-        T::QUERY,
+        "{query}watch=true&resourceVersion={}&timeoutSeconds={}",
         encode(&version),
         WATCH_DURATION.as_secs()
     );
@@ -188,10 +204,11 @@ async fn list_and_watch<T: Watched>(
 /// Returns the objects by name, and their resource version.
 async fn list<T: Watched>(
     client: Client<'_>,
+    query: &str,
 ) -> Result<(BTreeMap<String, T>, String), KubernetesError> {
     let (mut by_name, mut next) = (BTreeMap::new(), String::new());
     for _ in 0..OBJECTS_MAX / PAGE_OBJECTS {
-        let query = format!("{}limit={PAGE_OBJECTS}{next}", T::QUERY);
+        let query = format!("{query}limit={PAGE_OBJECTS}{next}");
         let reading = async {
             let (response, _connection) = client.open(T::GROUP, T::RESOURCE, &query).await?;
             parse::<Page<T>>(&fetch::read_body(response, RESPONSE_BYTES_MAX).await?)
@@ -209,7 +226,7 @@ async fn list<T: Watched>(
 
 async fn apply_events<T: Watched>(
     client: Client<'_>,
-    all: &watch::Sender<Namespaces>,
+    all: &impl Store<T>,
     body: Incoming,
 ) -> Result<(), KubernetesError> {
     let mut events = StreamReader::new(body.into_data_stream().map_err(io::Error::other));
@@ -221,15 +238,13 @@ async fn apply_events<T: Watched>(
         }
         let Event::<T> { r#type, object } = parse(&line)?;
         match r#type.as_str() {
-            "ADDED" | "MODIFIED" => edit(client, all, |known| {
+            "ADDED" | "MODIFIED" => all.edit(|known| {
                 let has_changed = known.by_name.get(object.name()) != Some(&object);
                 known.by_name.insert(object.name().to_owned(), object);
                 count = known.by_name.len();
                 has_changed
             }),
-            "DELETED" => edit::<T>(client, all, |known| {
-                known.by_name.remove(object.name()).is_some()
-            }),
+            "DELETED" => all.edit(|known| known.by_name.remove(object.name()).is_some()),
             "ERROR" => return end_of_watch(client, &parse::<Event<Status>>(&line)?.object),
             _ => {}
         }
@@ -249,18 +264,6 @@ fn end_of_watch(client: Client<'_>, status: &Status) -> Result<(), KubernetesErr
         "the API server ended the watch with the status {}",
         status.code
     )))
-}
-
-/// `change` returns whether it has changed anything. It does not run after a reload has removed the namespace.
-fn edit<T: Watched>(
-    client: Client<'_>,
-    all: &watch::Sender<Namespaces>,
-    change: impl FnOnce(&mut Collection<T>) -> bool,
-) {
-    all.send_if_modified(|all| {
-        let objects = all.get_mut(client.namespace);
-        objects.map(T::collection).is_some_and(change)
-    });
 }
 
 fn too_many<T: Watched>(client: Client<'_>) -> KubernetesError {

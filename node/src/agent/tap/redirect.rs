@@ -20,9 +20,9 @@ use tokio::net::{TcpSocket, TcpStream};
 /// How long a port stays redirected after [`Redirect::lease`].
 pub(super) const LEASE: Duration = Duration::from_secs(3);
 /// Keeps the ports of a lease within one netlink attribute.
-const MAX_PORTS: usize = 1024;
+const PORTS_MAX: usize = 1024;
 /// An error repeats its request, which has 16 bytes for each port.
-const MAX_REPLY_BYTES: usize = 32 * 1024;
+const REPLY_BYTES_MAX: usize = 32 * 1024;
 /// In connections. The kernel lowers it to `net.core.somaxconn`.
 const BACKLOG: i32 = 65_535;
 /// The time limit of the first attempt to connect. Each further attempt has twice as long.
@@ -44,11 +44,11 @@ impl Redirect {
 
     /// Redirects new connections to exactly these ports for [`LEASE`], in one transaction.
     pub(super) fn lease(&mut self, ports: &BTreeSet<u16>) -> io::Result<()> {
-        if ports.len() > MAX_PORTS {
+        if ports.len() > PORTS_MAX {
             return Err(io::Error::new(
                 io::ErrorKind::InvalidInput,
                 format!(
-                    "cannot redirect {} ports: intercept at most {MAX_PORTS}",
+                    "cannot redirect {} ports: intercept at most {PORTS_MAX}",
                     ports.len()
                 ),
             ));
@@ -82,7 +82,7 @@ impl Redirect {
     fn commit(&self, batch: &[u8]) -> Result<(), Errno> {
         rustix::net::send(&self.socket, batch, SendFlags::empty())?;
         let mut result = Ok(());
-        let mut reply = vec![0; MAX_REPLY_BYTES];
+        let mut reply = vec![0; REPLY_BYTES_MAX];
         loop {
             match rustix::net::recv(&self.socket, &mut reply[..], RecvFlags::empty()) {
                 Ok((length, _)) => result = result.and(Err(error_code(&reply[..length]))),
@@ -147,6 +147,11 @@ pub(super) async fn connect(client: IpAddr, destination: SocketAddr) -> io::Resu
         io::ErrorKind::TimedOut,
         format!("the application does not accept connections at {destination}"),
     ))
+}
+
+/// Returns the port that the application sees for a socket of [`connect`], together with its client's address.
+pub(super) fn translated_port(local: &SocketAddr) -> u16 {
+    !local.port()
 }
 
 fn socket_for(client: IpAddr, destination: SocketAddr) -> io::Result<TcpSocket> {

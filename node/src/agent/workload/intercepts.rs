@@ -67,19 +67,7 @@ impl Intercepts {
         service: &ServiceName,
         request: &Request<B>,
     ) -> Option<Arc<Intercept>> {
-        let uri = request.uri();
-        // In HTTP/2, the authority replaces the header `Host`.
-        let host = uri
-            .authority()
-            .map(|authority| ("host", authority.as_str().as_bytes()));
-        let headers: Vec<_> = request
-            .headers()
-            .iter()
-            .map(|(name, value)| (name.as_str(), value.as_bytes()))
-            .chain(host)
-            .collect();
-        let path = request_target::readable(uri.path());
-        self.lock().select(service, &path, &headers).cloned()
+        select_request(&self.lock(), service, request)
     }
 
     /// Returns the intercept that gets the connections of a service that is not HTTP.
@@ -149,7 +137,11 @@ impl Intercepts {
         })
     }
 
-    pub(super) fn all(&self) -> Vec<Arc<Intercept>> {
+    pub(in crate::agent) fn get(&self, id: u64) -> Option<Arc<Intercept>> {
+        self.lock().get(id).map(|entry| entry.value.clone())
+    }
+
+    pub(in crate::agent) fn all(&self) -> Vec<Arc<Intercept>> {
         self.lock()
             .iter()
             .map(|entry| entry.value.clone())
@@ -228,6 +220,27 @@ impl Intercepts {
     fn lock(&self) -> MutexGuard<'_, Table> {
         self.table.lock()
     }
+}
+
+/// Returns the value of the intercept that gets a request.
+pub(in crate::agent) fn select_request<T: Clone, B>(
+    table: &InterceptTable<T>,
+    service: &ServiceName,
+    request: &Request<B>,
+) -> Option<T> {
+    let uri = request.uri();
+    // In HTTP/2, the authority replaces the header `Host`.
+    let host = uri
+        .authority()
+        .map(|authority| ("host", authority.as_str().as_bytes()));
+    let headers: Vec<_> = request
+        .headers()
+        .iter()
+        .map(|(name, value)| (name.as_str(), value.as_bytes()))
+        .chain(host)
+        .collect();
+    let path = request_target::readable(uri.path());
+    table.select(service, &path, &headers).cloned()
 }
 
 /// Returns the action in the audit log.

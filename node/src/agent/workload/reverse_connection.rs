@@ -24,7 +24,7 @@ const END_GRACE: Duration = Duration::from_secs(10);
 #[derive(Debug)]
 pub(super) struct ReverseConnection {
     registry: Arc<Intercepts>,
-    intercept: Arc<Intercept>,
+    pub(super) intercept: Arc<Intercept>,
     skips: Watcher,
     port: u16,
 }
@@ -124,6 +124,7 @@ mod tests {
 
     use super::*;
     use crate::agent::metrics::AgentMetrics;
+    use crate::agent::workload::split::Session as _;
     use crate::io::clock::WallClock;
     use crate::io::net::pipe;
 

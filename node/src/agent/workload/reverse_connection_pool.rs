@@ -8,9 +8,11 @@ use mesh_proto::name::NodeName;
 use mesh_proto::principal::Principal;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::intercepts::Intercepts;
+use super::split::Session;
 use crate::api::admin_api::InterceptReport;
 use crate::io::changes::Changes;
 use crate::io::net::Socket;
@@ -30,11 +32,12 @@ pub(crate) enum ConnectError {
 /// An intercept or an exposed port.
 #[derive(Debug)]
 pub(crate) struct Intercept {
-    pub(super) id: u64,
-    pub(super) rule: InterceptRule,
+    pub(in crate::agent) id: u64,
+    pub(in crate::agent) rule: InterceptRule,
+    pub(in crate::agent) started: Instant,
     /// Notified when the session has missed an answer.
     pub(super) skips: Changes,
-    pub(super) ended: CancellationToken,
+    pub(in crate::agent) ended: CancellationToken,
     pub(super) end_reason: OnceLock<EndReason>,
     registry: Weak<Intercepts>,
     since_unix: u64,
@@ -51,6 +54,7 @@ impl Intercept {
         Self {
             id,
             rule,
+            started: Instant::now(),
             skips: Changes::default(),
             ended: CancellationToken::new(),
             end_reason: OnceLock::new(),
@@ -62,41 +66,6 @@ impl Intercept {
             original: AtomicU64::new(0),
             refused: AtomicU64::new(0),
         }
-    }
-
-    pub(crate) fn user(&self) -> &NodeName {
-        self.rule.flag.user()
-    }
-
-    pub(crate) fn is_copy(&self) -> bool {
-        self.rule.copy
-    }
-
-    /// Connects to the developer's program within [`ANSWER_TIMEOUT`], and counts one request. Cancel-safe.
-    pub(crate) async fn connect(&self) -> Result<Box<dyn Socket>, ConnectError> {
-        let registry = self.registry.upgrade().ok_or(ConnectError::Unanswered)?;
-        let mut skips = self.skips.watch();
-        let mut result = Err(ConnectError::Unanswered);
-        if registry.is_active(self.id) {
-            tokio::select! {
-                biased;
-                answer = self.answer() => result = answer,
-                () = self.ended.cancelled() => {}
-                () = skips.changed() => {}
-                // All connections may be in use, which does not affect the other intercepts of the session.
-                () = tokio::time::sleep(ANSWER_TIMEOUT) => registry.missed(|rule| *rule == self.rule),
-            }
-        }
-        let (count, label) = match &result {
-            Ok(_) => (&self.developer, "developer"),
-            Err(ConnectError::Unanswered) => (&self.original, "original"),
-            Err(ConnectError::Refused(_)) => (&self.refused, "refused"),
-        };
-        count.fetch_add(1, Ordering::Relaxed);
-        if !self.rule.expose {
-            registry.metrics.intercepted(label);
-        }
-        result
     }
 
     /// Adds an idle connection, until the receiver gets a request or is dropped.
@@ -120,7 +89,7 @@ impl Intercept {
         let rule = &self.rule;
         InterceptReport {
             id: self.id,
-            who: Principal::User(self.user().clone()).to_string(),
+            who: Principal::User(rule.flag.user().clone()).to_string(),
             service: rule.service.to_string(),
             header: rule.header.as_ref().map(|header| header.name().to_owned()),
             path: rule.path.as_ref().map(ToString::to_string),
@@ -150,5 +119,42 @@ impl Intercept {
 
     fn idle(&self) -> MutexGuard<'_, Vec<oneshot::Sender<AnswerSender>>> {
         self.idle.lock()
+    }
+}
+
+impl Session for Arc<Intercept> {
+    fn user(&self) -> &NodeName {
+        self.rule.flag.user()
+    }
+
+    fn is_copy(&self) -> bool {
+        self.rule.copy
+    }
+
+    /// Connects to the developer's program within [`ANSWER_TIMEOUT`], and counts one request. Cancel-safe.
+    async fn connect(&self) -> Result<Box<dyn Socket>, ConnectError> {
+        let registry = self.registry.upgrade().ok_or(ConnectError::Unanswered)?;
+        let mut skips = self.skips.watch();
+        let mut result = Err(ConnectError::Unanswered);
+        if registry.is_active(self.id) {
+            tokio::select! {
+                biased;
+                answer = self.answer() => result = answer,
+                () = self.ended.cancelled() => {}
+                () = skips.changed() => {}
+                // All connections may be in use, which does not affect the other intercepts of the session.
+                () = tokio::time::sleep(ANSWER_TIMEOUT) => registry.missed(|rule| *rule == self.rule),
+            }
+        }
+        let (count, label) = match &result {
+            Ok(_) => (&self.developer, "developer"),
+            Err(ConnectError::Unanswered) => (&self.original, "original"),
+            Err(ConnectError::Refused(_)) => (&self.refused, "refused"),
+        };
+        count.fetch_add(1, Ordering::Relaxed);
+        if !self.rule.expose {
+            registry.metrics.intercepted(label);
+        }
+        result
     }
 }

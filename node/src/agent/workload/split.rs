@@ -2,21 +2,21 @@
 //!
 //! | file | subject |
 //! |---|---|
+//! | `exchange` | one request |
 //! | `copy` | copies of requests |
 //! | `unsplit` | connections from before an intercept |
 //! | `activity` | whether such a connection has an open request |
 
 mod activity;
 mod copy;
+mod exchange;
 mod unsplit;
 
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use http::header::{CONTENT_TYPE, UPGRADE};
-use http::{HeaderValue, Method, Request, Response, StatusCode};
-use mesh_proto::intercept::SERVED_BY_HEADER;
+use http::{Request, Response};
 use mesh_proto::name::ServiceName;
 use mesh_proto::refusal::Reason;
 use mesh_proto::target::Target;
@@ -24,17 +24,17 @@ use mesh_proto::wire::{Protocol, Refused};
 use tokio::time::Instant;
 
 pub(in crate::agent) use self::copy::Copies;
+pub(in crate::agent) use self::exchange::{Session, exchange};
 use self::unsplit::{InterceptWatch, UnsplitSocket};
 use super::reverse_connection_pool::{ConnectError, Intercept};
 use crate::agent::AgentContext;
 use crate::agent::serve::connect_target;
-use crate::http::transparent::{self, Handler, RelayBody, Upstream, full, send_once};
+use crate::http::transparent::{self, Handler, RelayBody, Upstream};
 use crate::io::changes::Watcher;
-use crate::io::escape;
 use crate::io::net::{BoxFuture, Socket, pipe};
 
 /// The time to connect to the original, where no dial has a deadline.
-pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+pub(in crate::agent) const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A connection to a target, or to the relay in front of it.
 pub(in crate::agent) struct TargetConnection {
@@ -111,7 +111,7 @@ pub(in crate::agent) async fn connect(
 }
 
 /// Returns `None` if the session does not answer.
-async fn connect_session(intercept: &Intercept) -> Result<Option<TargetConnection>, Refused> {
+async fn connect_session(intercept: &Arc<Intercept>) -> Result<Option<TargetConnection>, Refused> {
     match intercept.connect().await {
         Ok(stream) => Ok(Some(TargetConnection {
             socket: stream,
@@ -165,19 +165,6 @@ impl SplitService {
         let leaving = self.leaving();
         Box::pin(transparent::serve(client, original, self, leaving))
     }
-
-    async fn send_to_original(
-        &self,
-        request: Request<RelayBody>,
-        original: &Upstream,
-    ) -> io::Result<Response<RelayBody>> {
-        match original.send(request, self).await {
-            Err(error) if error.kind() == io::ErrorKind::NotConnected => {
-                Ok(bad_gateway(&error.to_string()))
-            }
-            result => result,
-        }
-    }
 }
 
 impl InterceptWatch for SplitService {
@@ -219,62 +206,11 @@ impl Handler for SplitService {
 
     async fn exchange(
         &self,
-        mut request: Request<RelayBody>,
+        request: Request<RelayBody>,
         original: &Upstream,
     ) -> io::Result<Response<RelayBody>> {
         let selected = self.agent.intercepts.select(&self.name, &request);
-        // A tunnel would give the developer all later requests of a connection that callers share.
-        let Some(intercept) = selected.filter(|_| request.method() != Method::CONNECT) else {
-            return self.send_to_original(request, original).await;
-        };
-        if intercept.is_copy() {
-            let session = async move { Some(connect_session(&intercept).await.ok()??.socket) };
-            let request = self.agent.copies.copy(request, session, self.leaving());
-            return self.send_to_original(request, original).await;
-        }
-        let user = intercept.user();
-        let mut response = match intercept.connect().await {
-            Err(ConnectError::Unanswered) => return self.send_to_original(request, original).await,
-            Err(ConnectError::Refused(why)) => bad_gateway(&why),
-            Ok(stream) => {
-                // So would an upgrade to h2c, or one that a proxy in front of the agent does not know.
-                if !request
-                    .headers()
-                    .get_all(UPGRADE)
-                    .iter()
-                    .all(|protocol| protocol.as_bytes().eq_ignore_ascii_case(b"websocket"))
-                {
-                    request.headers_mut().remove(UPGRADE);
-                }
-                let asks_upgrade = request.headers().contains_key(UPGRADE);
-                match send_once(stream, request, original.executor()).await {
-                    Ok(response)
-                        if response.status() == StatusCode::SWITCHING_PROTOCOLS
-                            && !asks_upgrade =>
-                    {
-                        bad_gateway(&format!(
-                            "{user}'s program switched protocols without a request for it"
-                        ))
-                    }
-                    Ok(response) => response,
-                    Err(error) => {
-                        bad_gateway(&format!("{user}'s program sent no response: {error}"))
-                    }
-                }
-            }
-        };
-        let user = HeaderValue::from_str(user.as_str()).map_err(io::Error::other)?;
-        response.headers_mut().insert(SERVED_BY_HEADER, user);
-        Ok(response)
+        let copies = (&self.agent.copies, || self.leaving());
+        exchange(request, selected, (original, self), copies).await
     }
-}
-
-fn bad_gateway(why: &str) -> Response<RelayBody> {
-    let mut response = Response::new(full(format!("{}\n", escape::line(why))));
-    *response.status_mut() = StatusCode::BAD_GATEWAY;
-    response.headers_mut().insert(
-        CONTENT_TYPE,
-        HeaderValue::from_static("text/plain; charset=utf-8"),
-    );
-    response
 }

@@ -219,7 +219,7 @@ pub(super) fn intercept_text(intercept: &InterceptInfo, session: &SessionInfo) -
     }
     if *earlier_connections > 0 {
         text += &format!(
-            "\n  earlier connections: {earlier_connections}; they stay with the original while they are busy"
+            "\n  earlier connections: {earlier_connections}; their requests still reach the original"
         );
     }
     text

@@ -58,6 +58,19 @@ impl Files {
         }
     }
 
+    pub(crate) fn agent(&self, text: &str) -> crate::config::AgentSpec {
+        let RoleSpec::Agent(config) = self
+            .load("agent", text, &[])
+            .unwrap()
+            .settings
+            .0
+            .into_role()
+        else {
+            panic!("a proxy")
+        };
+        *config
+    }
+
     pub(super) fn proxy(&self, tables: &[String]) -> Running {
         let loaded = self.load("proxy", &tables.concat(), &[]).unwrap();
         let RoleSpec::Proxy(config) = loaded.settings.0.into_role() else {

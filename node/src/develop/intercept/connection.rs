@@ -5,12 +5,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mesh_proto::wire::clean_message;
+use percent_encoding::percent_decode;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::timeout;
 
 use super::Intercept;
 use crate::api::admin_api::ApiError;
-use crate::api::workload::{EARLIER_CONNECTIONS_HEADER, SERVICE, UPGRADE, read_head};
+use crate::api::workload::{
+    EARLIER_CONNECTIONS_HEADER, SERVICE, UPGRADE, WARNING_HEADER, read_head,
+};
 use crate::develop::api::{ApiFailure, WorkloadApi};
 use crate::io::net::{Socket, pipe};
 use crate::io::tasks::Tasks;
@@ -30,9 +33,17 @@ pub(in crate::develop) struct WorkloadStream {
     forwarding: Tasks,
 }
 
+/// The traffic that an intercept misses.
+pub(in crate::develop) struct Gaps {
+    /// The number of connections from before it.
+    pub(super) earlier: u64,
+    /// The agent's description of anything else.
+    pub(super) warning: Option<String>,
+}
+
 impl WorkloadStream {
-    /// Opens a reverse connection. Also returns the number of connections that the intercept does not apply to.
-    pub(super) async fn open(api: &WorkloadApi, uri: &str) -> Result<(Self, u64), ApiFailure> {
+    /// Opens a reverse connection. Also returns what the intercept does not apply to.
+    pub(super) async fn open(api: &WorkloadApi, uri: &str) -> Result<(Self, Gaps), ApiFailure> {
         Self::upgrade(api, uri, UPGRADE).await
     }
 
@@ -41,7 +52,7 @@ impl WorkloadStream {
         api: &WorkloadApi,
         uri: &str,
         protocol: &str,
-    ) -> Result<(Self, u64), ApiFailure> {
+    ) -> Result<(Self, Gaps), ApiFailure> {
         let request = format!(
             "GET {uri} HTTP/1.1\r\nHost: {SERVICE}\r\nConnection: upgrade\r\nUpgrade: {protocol}\r\n\r\n"
         );
@@ -56,12 +67,19 @@ impl WorkloadStream {
                 &connection.close().await,
             ));
         }
-        let earlier = response
-            .headers
-            .iter()
-            .find(|header| header.name.eq_ignore_ascii_case(EARLIER_CONNECTIONS_HEADER))
-            .and_then(|header| str::from_utf8(header.value).ok()?.parse().ok());
-        Ok((connection, earlier.unwrap_or(0)))
+        let header = |name: &str| {
+            let mut headers = response.headers.iter();
+            let value = headers
+                .find(|header| header.name.eq_ignore_ascii_case(name))?
+                .value;
+            Some(clean_message(&percent_decode(value).decode_utf8_lossy()))
+        };
+        let earlier = header(EARLIER_CONNECTIONS_HEADER).and_then(|count| count.parse().ok());
+        let gaps = Gaps {
+            earlier: earlier.unwrap_or(0),
+            warning: header(WARNING_HEADER),
+        };
+        Ok((connection, gaps))
     }
 
     /// Ends an intercept at the agent. If that fails, the intercept expires there.

@@ -15,7 +15,7 @@ use mesh_proto::intercept::CONNECTIONS_MAX;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
-use super::connection::WorkloadStream;
+use super::connection::{Gaps, WorkloadStream};
 use super::{Intercept, PoolState};
 use crate::api::workload::EVENTS_DURATION;
 use crate::develop::api::{ApiFailure, WorkloadApi};
@@ -49,6 +49,7 @@ pub(super) async fn run(intercept: Arc<Intercept>, api: WorkloadApi) {
         wanted: 1,
         backoff: Backoff::new(BACKOFF_FIRST, BACKOFF_MAX),
         retry_at: None,
+        warning: None,
     };
     let state = intercept.stop.run_until_cancelled(pool.maintain()).await;
     pool.opening.clear();
@@ -67,7 +68,7 @@ pub(super) async fn run(intercept: Arc<Intercept>, api: WorkloadApi) {
     pool.busy.join_all().await;
 }
 
-type Opened = Result<(WorkloadStream, u64), ApiFailure>;
+type Opened = Result<(WorkloadStream, Gaps), ApiFailure>;
 
 struct ReversePool {
     intercept: Arc<Intercept>,
@@ -86,6 +87,8 @@ struct ReversePool {
     wanted: usize,
     backoff: Backoff,
     retry_at: Option<Instant>,
+    /// The agent's last one.
+    warning: Option<String>,
 }
 
 impl ReversePool {
@@ -102,7 +105,7 @@ impl ReversePool {
                         self.oldest.send_replace(generation);
                     }
                     match opened {
-                        Ok((connection, earlier)) => self.add(generation, connection, earlier),
+                        Ok((connection, gaps)) => self.add(generation, connection, gaps),
                         Err(ApiFailure::Final(why)) => return Some(PoolState::Refused(why)),
                         Err(_) if !intercept.agents.borrow().contains(&self.api.agent) => return None,
                         Err(ApiFailure::Temporary(why)) if generation == self.generation => self.back_off(why),
@@ -145,7 +148,13 @@ impl ReversePool {
         }
     }
 
-    fn add(&mut self, generation: u64, mut connection: WorkloadStream, earlier: u64) {
+    fn add(&mut self, generation: u64, mut connection: WorkloadStream, gaps: Gaps) {
+        let Gaps { earlier, warning } = gaps;
+        if warning != self.warning {
+            let text = warning.as_deref().unwrap_or("covers all pods now");
+            self.intercept.warn(format!("{} {text}", self.intercept));
+            self.warning = warning;
+        }
         self.backoff.reset();
         self.wanted = self.wanted.max(IDLE_MIN);
         self.intercept

@@ -1,6 +1,6 @@
 //! An intercept as the developer requests it, and as the session reports it.
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, bail};
 use mesh_proto::intercept::exposed_name;
 use mesh_proto::name::{NodeName, ServiceName};
 use serde::{Deserialize, Serialize};
@@ -31,14 +31,40 @@ impl InterceptSpec {
         Ok(self.service.as_ref().unwrap_or(workload).clone())
     }
 
+    /// Returns the agent's name for `name`, which may be the host name of a Service: the agent's name of one in
+    /// another namespace, or with several ports, is longer.
+    pub(super) fn resolve(&self, name: &ServiceName, workload: &Workload) -> Result<ServiceName> {
+        let all = || workload.services.iter();
+        let first = all().find(|service| service.names.iter().any(|host| host == name.as_str()));
+        let Some(first) = first.filter(|first| first.name != *name && !self.kind.is_exposed())
+        else {
+            return Ok(name.clone());
+        };
+        if first.same_host_as.is_none() {
+            return Ok(first.name.clone());
+        }
+        let ports = || all().filter(|service| service.same_host_as == first.same_host_as);
+        let http: Vec<_> = ports().filter(|service| service.is_http).collect();
+        match (
+            ports().find(|service| Some(service.port) == self.port),
+            &http[..],
+        ) {
+            (_, &[only]) | (Some(only), _) => Ok(only.name.clone()),
+            (None, _) => {
+                let names: Vec<_> = ports().map(|service| service.name.as_str()).collect();
+                bail!(
+                    "{name} has several ports: write SERVICE=PORT with one of {}",
+                    names.join(", ")
+                )
+            }
+        }
+    }
+
     pub(crate) fn local_port(&self, workload: &Workload) -> Option<u16> {
         self.port.or_else(|| {
-            let name = self.service.as_ref()?;
-            workload
-                .services
-                .iter()
-                .find(|service| service.name == *name)?
-                .address_port
+            let name = self.resolve(self.service.as_ref()?, workload).ok()?;
+            let mut services = workload.services.iter();
+            services.find(|service| service.name == name)?.address_port
         })
     }
 }
@@ -92,6 +118,48 @@ mod tests {
         let info: InterceptInfo = serde_json::from_str(json).unwrap();
         assert_eq!(info.kind, kind.redacted());
         assert_eq!(serde_json::to_string(&info).unwrap(), json);
+    }
+
+    #[test]
+    fn a_host_name_selects_the_service_of_the_workloads_namespace() {
+        let services = [
+            ("web", "web.shop", 80, true, None),
+            ("web--data", "web", 80, true, None),
+            ("api-80", "api", 80, true, Some("api")),
+            ("api-9090", "api-9090", 9090, false, Some("api")),
+            ("db-5432", "db", 5432, false, Some("db")),
+            ("db-9187", "db-9187", 9187, false, Some("db")),
+        ];
+        let services = services.map(|(name, host, port, is_http, same_host_as)| {
+            let service = serde_json::json!({"name": name, "names": [host], "port": port, "is_http": is_http, "same_host_as": same_host_as});
+            serde_json::from_value(service).unwrap()
+        });
+        let workload = Workload {
+            services: services.into(),
+            ..Workload::default()
+        };
+        for (name, port, expected) in [
+            ("web", 8080, "web--data"),
+            ("api", 9090, "api-80"),
+            ("api-9090", 8080, "api-9090"),
+            ("db", 5432, "db-5432"),
+            (
+                "db",
+                1,
+                "db has several ports: write SERVICE=PORT with one of db-5432, db-9187",
+            ),
+            ("other", 1, "other"),
+        ] {
+            let spec = InterceptSpec {
+                port: Some(port),
+                ..InterceptSpec::default()
+            };
+            let resolved = spec.resolve(&name.parse().unwrap(), &workload);
+            assert_eq!(
+                resolved.map_or_else(|error| error.to_string(), |name| name.to_string()),
+                expected
+            );
+        }
     }
 
     #[test]

@@ -13,7 +13,8 @@ use crate::config::WorkloadKind;
 pub(super) const NO_READY_POD: &str = "no pod is ready";
 
 /// The label of the mesh's own pods, and its value.
-const MESH_LABEL: (&str, &str) = ("app.kubernetes.io/name", "mesh");
+pub(in crate::agent::kubernetes) const MESH_LABEL: (&str, &str) =
+    ("app.kubernetes.io/name", "mesh");
 
 /// The most pods among which the agent looks for a ready one.
 const PODS_MAX: usize = 64;

@@ -19,10 +19,7 @@ use crate::http::executor::TrackedExecutor;
 use crate::http::transparent::{ClientEnd, RelayBody, full, send_once};
 use crate::io::net::Socket;
 
-/// The memory for all waiting copies of an agent, in bytes.
-const TOTAL_BYTES_MAX: usize = 64 << 20;
-
-/// The part of it that a copy takes for its head and its connection, in bytes.
+/// The memory that a copy takes for its head and its connection, in bytes.
 const OVERHEAD_BYTES: u32 = 64 << 10;
 
 /// How far the body of a copy may fall behind, in bytes.
@@ -34,7 +31,7 @@ const BACKLOG_FRAMES_MAX: usize = 1024;
 /// The longest time for a copy and its response.
 const COPY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The copies of an agent. They may outlast the connections of their requests.
+/// The copies of an agent or a tap. They may outlast the connections of their requests.
 #[derive(Debug)]
 pub(in crate::agent) struct Copies {
     tasks: TrackedExecutor,
@@ -42,10 +39,11 @@ pub(in crate::agent) struct Copies {
 }
 
 impl Copies {
-    pub(in crate::agent) fn new(cut: CancellationToken) -> Self {
+    /// All waiting copies share `bytes_max`.
+    pub(in crate::agent) fn new(cut: CancellationToken, bytes_max: usize) -> Self {
         Self {
             tasks: TrackedExecutor::new(cut),
-            memory: Arc::new(Semaphore::new(TOTAL_BYTES_MAX)),
+            memory: Arc::new(Semaphore::new(bytes_max)),
         }
     }
 
@@ -195,9 +193,11 @@ mod tests {
 
     use super::*;
 
+    const TOTAL_BYTES_MAX: usize = 64 << 20;
+
     #[tokio::test]
     async fn a_copy_is_complete_or_fails() {
-        let copies = Copies::new(CancellationToken::new());
+        let copies = Copies::new(CancellationToken::new(), TOTAL_BYTES_MAX);
         for (bytes, is_read, is_complete) in [
             (0, false, true),
             (9, false, false),
@@ -217,7 +217,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn stalled_copies_are_bounded_and_release_their_memory() {
-        let copies = Copies::new(CancellationToken::new());
+        let copies = Copies::new(CancellationToken::new(), TOTAL_BYTES_MAX);
         for _ in 0..2000 {
             let request = copies.copy(Request::new(full("")), pending(), pending());
             assert!(request.is_end_stream());

@@ -1,0 +1,126 @@
+//! Puts taps into the pods of the Services that sessions intercept.
+//!
+//! | file | subject |
+//! |---|---|
+//! | `pod.rs` | who may intercept a pod, and the plan for its tap |
+//! | `service.rs` | follows the pods of one Service |
+//! | `channel.rs` | the agent's end of the channel to one tap |
+//! | `coverage.rs` | what a session learns about the pods |
+
+mod channel;
+mod coverage;
+mod pod;
+mod service;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use mesh_proto::name::{NodeName, ServiceName};
+use parking_lot::Mutex;
+use serde_json::Value;
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep};
+
+pub(in crate::agent) use self::coverage::{Coverage, TapRefusal};
+pub(in crate::agent) use self::service::TappedService;
+use crate::agent::AgentContext;
+use crate::config::{NameOrAny, WorkloadConfig};
+use crate::io::tasks::Tasks;
+
+/// How long the channels of a Service outlast its last intercept, for open requests and the next session.
+const LINGER: Duration = Duration::from_secs(30);
+
+/// The interval at which that is checked.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// One port of a Service that has a selector.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(in crate::agent) struct TapTarget {
+    /// That of the agent's service.
+    pub(super) name: ServiceName,
+    pub(super) namespace: NodeName,
+    /// That of the Service.
+    pub(super) service: String,
+    pub(super) selector: BTreeMap<String, String>,
+    /// The number or the name of the pods' port.
+    pub(super) port: Value,
+    pub(super) is_http: bool,
+}
+
+impl TapTarget {
+    /// Returns the target of a service that the agent has found, if it has taps.
+    pub(in crate::agent) fn find(agent: &AgentContext, name: &ServiceName) -> Option<Self> {
+        agent.config().sessions.kubernetes.tap_image.as_ref()?;
+        let services = agent.kubernetes.services.now();
+        let found = services.iter().find(|found| found.config.name == *name);
+        found?.tap.clone()
+    }
+
+    /// Returns whether `workload.intercept` covers the Service. That is a right for the workload's own pods alone.
+    pub(in crate::agent) fn is_listed_in(&self, table: &WorkloadConfig) -> bool {
+        table.intercept.iter().any(|entry| match entry {
+            NameOrAny::Name(name) => *name == self.name || name.as_str() == self.service,
+            NameOrAny::Any => true,
+        })
+    }
+}
+
+/// The Services whose pods an agent follows, each with the time of its last use.
+#[derive(Default)]
+pub(in crate::agent) struct Taps {
+    services: Mutex<BTreeMap<ServiceName, (Arc<TappedService>, Instant)>>,
+    added: Notify,
+}
+
+impl Taps {
+    /// Follows the pods of a Service from now on.
+    pub(in crate::agent) fn follow(&self, name: &ServiceName) -> Arc<TappedService> {
+        let mut services = self.services.lock();
+        let (service, used_at) = services.entry(name.clone()).or_insert_with(|| {
+            self.added.notify_one();
+            (Arc::default(), Instant::now())
+        });
+        *used_at = Instant::now();
+        service.clone()
+    }
+
+    pub(in crate::agent) fn get(&self, name: &ServiceName) -> Option<Arc<TappedService>> {
+        let services = self.services.lock();
+        services.get(name).map(|(service, _)| service.clone())
+    }
+}
+
+/// Runs a task for each Service that is in use. Never completes.
+pub(in crate::agent) async fn supervise(agent: Arc<AgentContext>) {
+    let taps = &agent.kubernetes.taps;
+    let mut tasks = BTreeMap::new();
+    loop {
+        let mut services = taps.services.lock().clone();
+        for name in services.keys() {
+            if agent.intercepts.is_intercepted(name) {
+                taps.follow(name);
+            }
+        }
+        {
+            let mut current = taps.services.lock();
+            current.retain(|_, (_, used_at)| used_at.elapsed() < LINGER);
+            services.clone_from(&current);
+        }
+        tasks.retain(|name, _| services.contains_key(name));
+        for (name, (service, _)) in services {
+            tasks.entry(name.clone()).or_insert_with(|| {
+                let mut task = Tasks::new("taps of a Service");
+                task.spawn(service.run(agent.clone(), name));
+                task
+            });
+        }
+        tokio::select! {
+            biased;
+            () = taps.added.notified() => {}
+            () = sleep(CHECK_INTERVAL), if !tasks.is_empty() => {}
+        }
+    }
+}

@@ -1,0 +1,266 @@
+//! A pod behind an intercepted Service: who may intercept it, and the plan for its tap.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use mesh_proto::backoff::Backoff;
+use mesh_proto::intercept::InterceptRule;
+use mesh_proto::principal::Principal;
+use serde::Deserialize;
+use serde_json::Value;
+
+use super::TapTarget;
+use crate::agent::kubernetes::pod::MESH_LABEL;
+use crate::agent::kubernetes::service_objects::Port;
+use crate::agent::kubernetes::watch::Watched;
+use crate::agent::tap::plan::{Plan, Probes};
+use crate::api::workload::WorkloadName;
+use crate::config::{NameOrAny, SessionsConfig, WorkloadKind};
+
+/// The remedy for a pod that cannot have a tap.
+pub(super) const FALLBACK: &str = "put the agent in front of the Service, with service.listen";
+
+/// The containers of service meshes. A tap would get the traffic before them, encrypted and without their checks.
+const MESH_SIDECARS: [&str; 5] = [
+    "istio-proxy",
+    "linkerd-proxy",
+    "consul-dataplane",
+    "kuma-sidecar",
+    "envoy-sidecar",
+];
+const AMBIENT_ANNOTATION: &str = "ambient.istio.io/redirection";
+
+/// The least number of digits in the name of a CronJob's Job, which counts minutes since 1970.
+const SCHEDULE_DIGITS_MIN: usize = 8;
+
+#[derive(Default, PartialEq, Deserialize)]
+#[serde(default)]
+pub(super) struct Pod {
+    pub(super) metadata: Metadata,
+    spec: Spec,
+    status: PodStatus,
+}
+
+#[derive(Default, PartialEq, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(super) struct Metadata {
+    pub(super) name: String,
+    pub(super) uid: String,
+    deletion_timestamp: Option<String>,
+    labels: BTreeMap<String, String>,
+    annotations: BTreeMap<String, serde::de::IgnoredAny>,
+    owner_references: Vec<Value>,
+}
+
+#[derive(Default, PartialEq, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct Spec {
+    host_network: bool,
+    #[serde(rename = "hostPID")]
+    host_pid: bool,
+    containers: Vec<Container>,
+    init_containers: Vec<Container>,
+}
+
+#[derive(Default, PartialEq, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct Container {
+    name: String,
+    ports: Vec<Port>,
+    liveness_probe: Value,
+    readiness_probe: Value,
+    startup_probe: Value,
+}
+
+#[derive(Default, PartialEq, Deserialize)]
+#[serde(default)]
+struct PodStatus {
+    phase: String,
+    conditions: Vec<Value>,
+    #[serde(rename = "hostIP")]
+    host_ip: Value,
+    #[serde(rename = "hostIPs")]
+    host_ips: Vec<Value>,
+}
+
+impl Watched for Pod {
+    const GROUP: &str = "api/v1";
+    const RESOURCE: &str = "pods";
+    const RETRY: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(10));
+    const PLURAL: &str = "pods";
+    const WITHOUT_RIGHT: &str = "with the verbs list and watch";
+
+    fn name(&self) -> &str {
+        &self.metadata.name
+    }
+}
+
+impl Pod {
+    /// Whether its containers are starting or running. A tap that starts with them misses the fewest requests.
+    pub(super) fn has_started(&self) -> bool {
+        let mut conditions = self.status.conditions.iter();
+        self.status.phase == "Running"
+            || (self.status.phase == "Pending"
+                && conditions.any(|it| it["type"] == "Initialized" && it["status"] == "True"))
+    }
+
+    /// Whether a Service may send it new connections, now or soon.
+    pub(super) fn is_serving(&self) -> bool {
+        self.status.phase == "Running" && !self.is_ending()
+    }
+
+    pub(super) fn is_ending(&self) -> bool {
+        self.metadata.deletion_timestamp.is_some()
+    }
+
+    /// Checks the rights in the table of the pod's own workload, because a Service may select the pods of several.
+    pub(super) fn permits(&self, rights: &Rights<'_>, rule: &InterceptRule) -> Result<(), String> {
+        let Rights {
+            sessions,
+            target,
+            own_namespace,
+        } = *rights;
+        let (kind, name) = self.workload();
+        let (label, value) = MESH_LABEL;
+        if self
+            .metadata
+            .labels
+            .get(label)
+            .is_some_and(|found| found == value)
+        {
+            return Err(format!(
+                "{name} is a part of the mesh, by its label {label}"
+            ));
+        }
+        let user = Principal::User(rule.flag.user().clone());
+        let workload = format!("{name}.{}", target.namespace).parse::<WorkloadName>();
+        let table = workload
+            .ok()
+            .and_then(|workload| sessions.workload(&workload));
+        let table = table
+            .filter(|table| table.kind.is_none_or(|wanted| wanted == kind))
+            .filter(|table| {
+                table.name != NameOrAny::Any || own_namespace != target.namespace.as_str()
+            })
+            .filter(|table| table.who.iter().any(|who| who.matches(&user)));
+        let key = match table {
+            None => "workload.who",
+            Some(table) if !target.is_listed_in(table) => "workload.intercept",
+            Some(table) if rule.all && !table.intercept_all => "workload.intercept_all",
+            Some(_) => return Ok(()),
+        };
+        Err(format!(
+            "{user} needs {key} for the {} {name}",
+            kind.as_str()
+        ))
+    }
+
+    /// Returns the plan for the pod's tap, without intercepts, or why the pod cannot have one.
+    pub(super) fn plan(&self, target: &TapTarget) -> Result<Plan, String> {
+        let (spec, mut containers) = (&self.spec, self.containers());
+        if spec.host_network || spec.host_pid {
+            return Err(format!(
+                "a tap in a pod with hostNetwork or hostPID would reach the node: {FALLBACK}"
+            ));
+        }
+        if containers.any(|container| MESH_SIDECARS.contains(&container.name.as_str()))
+            || self.metadata.annotations.contains_key(AMBIENT_ANNOTATION)
+        {
+            return Err(format!(
+                "a tap would bypass the pod's service mesh: {FALLBACK}"
+            ));
+        }
+        let port = self
+            .containers()
+            .find_map(|container| container.port(&target.port));
+        let port = port
+            .ok_or_else(|| format!("no container has the Service's targetPort {}", target.port))?;
+        let mut plan = Plan {
+            service: target.name.clone(),
+            port,
+            is_http: target.is_http,
+            probes: Probes::default(),
+            intercepts: Vec::new(),
+        };
+        for container in self.containers() {
+            for probe in [
+                &container.liveness_probe,
+                &container.readiness_probe,
+                &container.startup_probe,
+            ] {
+                let uses_port = |action: &str| container.port(&probe[action]["port"]) == Some(port);
+                if ["httpGet", "tcpSocket", "grpc"].into_iter().any(uses_port) {
+                    let addresses = self.status.host_ips.iter().map(|address| &address["ip"]);
+                    let addresses = addresses.chain([&self.status.host_ip]);
+                    plan.probes.sources = addresses
+                        .filter_map(|ip| ip.as_str()?.parse().ok())
+                        .collect();
+                }
+                plan.is_http |= uses_port("grpc");
+                if uses_port("httpGet") && probe["httpGet"]["scheme"] != "HTTPS" {
+                    plan.is_http = true;
+                    plan.probes.paths.extend(disguised_path(&probe["httpGet"]));
+                }
+            }
+        }
+        Ok(plan)
+    }
+
+    fn containers(&self) -> impl Iterator<Item = &Container> {
+        self.spec
+            .containers
+            .iter()
+            .chain(&self.spec.init_containers)
+    }
+
+    /// Returns the object by whose name sessions know the pod.
+    fn workload(&self) -> (WorkloadKind, &str) {
+        let mut owners = self.metadata.owner_references.iter();
+        let owner = owners
+            .find(|owner| owner["controller"] == true)
+            .unwrap_or(&Value::Null);
+        let name = owner["name"].as_str().unwrap_or_default();
+        let (stem, suffix) = name.rsplit_once('-').unwrap_or((name, ""));
+        let is_scheduled = suffix.len() >= SCHEDULE_DIGITS_MIN && suffix.parse::<u64>().is_ok();
+        match owner["kind"].as_str() {
+            Some("ReplicaSet") => (WorkloadKind::Deployment, stem),
+            Some("StatefulSet") => (WorkloadKind::StatefulSet, name),
+            Some("DaemonSet") => (WorkloadKind::DaemonSet, name),
+            Some("Job") if is_scheduled => (WorkloadKind::CronJob, stem),
+            Some("Job") => (WorkloadKind::Job, name),
+            _ => (WorkloadKind::Pod, &self.metadata.name),
+        }
+    }
+}
+
+/// What decides who may intercept the pods of a Service.
+#[derive(Clone, Copy)]
+pub(super) struct Rights<'a> {
+    pub(super) sessions: &'a SessionsConfig,
+    pub(super) target: &'a TapTarget,
+    /// That of the agent's pod.
+    pub(super) own_namespace: &'a str,
+}
+
+impl Container {
+    /// Resolves a number, or the name of one of the container's ports.
+    fn port(&self, port: &Value) -> Option<u16> {
+        let named = self
+            .ports
+            .iter()
+            .find(|own| *port == own.name && own.protocol != "UDP");
+        let number = port.as_u64().and_then(|number| number.try_into().ok());
+        number.or(named.map(|own| own.port))
+    }
+}
+
+/// Returns the path of an HTTP probe that sets its own `User-Agent`.
+fn disguised_path(probe: &Value) -> Option<String> {
+    let mut names = probe["httpHeaders"]
+        .as_array()?
+        .iter()
+        .filter_map(|header| header["name"].as_str());
+    names.find(|name| name.eq_ignore_ascii_case("user-agent"))?;
+    let path = probe["path"].as_str()?.split('?').next()?;
+    Some(format!("/{}", path.trim_start_matches('/')))
+}

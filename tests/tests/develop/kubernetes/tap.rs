@@ -1,0 +1,221 @@
+//! Intercepts through a real tap. The pod is a network namespace with nginx.
+
+use std::fs;
+
+use mesh_tests::Result;
+use mesh_tests::binary::Process;
+use serde_json::{Value, json};
+
+use super::super::support::{DEV, Office, ROOT};
+
+const NGINX: &str = r#"pid /tmp/nginx.pid; events {}
+http { access_log off; server { listen 8080; return 200 "pod $remote_addr"; } }"#;
+
+/// Sends requests on one connection, as the named pipe `/tmp/next` demands, and prints their outcomes.
+const CLIENT: &str = r#"
+import http.client, sys
+connection = http.client.HTTPConnection("10.98.0.2", 8080)
+for number in range(1, 9):
+    flag = "" if number == 1 else open(sys.argv[1]).read().strip()
+    connection.request("GET", "/", headers={"X-Mesh-Session": flag})
+    response = connection.getresponse()
+    print(f"{number}: {response.read().decode().strip()}, closes: {response.will_close}", flush=True)
+"#;
+
+const POD: &str = "pod 10.98.0.1";
+
+struct Cluster {
+    office: Office,
+    _server: Process,
+}
+
+impl Cluster {
+    fn start() -> Result<Self> {
+        let (mut office, server) = super::start()?;
+        let edit = |name: &str, change: &dyn Fn(&mut Value)| -> Result {
+            let path = office.shared.path().join(name);
+            let mut document = serde_json::from_slice(&fs::read(&path)?)?;
+            change(&mut document);
+            fs::write(path.with_extension("new"), document.to_string())?;
+            Ok(fs::rename(path.with_extension("new"), path)?)
+        };
+        let pod = json!({
+            "metadata": {"name": "web-1", "uid": "1", "ownerReferences": [{"controller": true, "kind": "ReplicaSet", "name": "web-5d8f"}]},
+            "spec": {"containers": [{"name": "web", "ports": [{"name": "main", "containerPort": 8080}], "livenessProbe": {"httpGet": {"port": 8080}}}]},
+            "status": {"phase": "Running", "hostIP": "10.98.0.1"},
+        });
+        edit("objects.json", &|objects| {
+            objects["pods"] = json!({"items": [pod]});
+            objects["pods/web-1"] = pod.clone();
+        })?;
+        edit("role.json", &|role| {
+            let pods = json!({"apiGroups": [""], "resources": ["pods"], "verbs": ["get", "list", "watch", "PATCH"]});
+            role["rules"].as_array_mut().unwrap().push(pods);
+        })?;
+        let spec = json!({"clusterIP": "127.0.0.1", "selector": {"app": "web"}, "ports": [{"protocol": "TCP", "port": 80, "targetPort": "main"}]});
+        let added =
+            json!({"type": "ADDED", "object": {"metadata": {"name": "shop"}, "spec": spec}});
+        fs::write(office.shared.path().join("nginx.conf"), NGINX)?;
+        fs::write(office.shared.path().join("client.py"), CLIENT)?;
+        office.remote.sh(ROOT, &format!(
+            r"echo '{added}' >>/shared/events
+            echo mesh >/var/run/secrets/kubernetes.io/serviceaccount/namespace
+            ip netns add web-1; ip link add pod type veth peer eth0 netns web-1
+            ip address add 10.98.0.1/24 dev pod; ip link set pod up
+            ip -n web-1 address add 10.98.0.2/24 dev eth0; ip -n web-1 link set eth0 up; ip -n web-1 link set lo up
+            ip netns exec web-1 nginx -e /tmp/nginx.log -c /shared/nginx.conf"))?;
+        office.reconfigure(
+            "[kubernetes]",
+            "[kubernetes]\ntap = true\ntap_image = 'mesh'",
+        )?;
+        office.reconfigure(
+            "secrets_for =",
+            "intercept = ['shop']\nintercept_all = true\nsecrets_for =",
+        )?;
+        office.laptop.sh(
+            DEV,
+            "eventually 'mesh session exec a1/web -- grep -w shop.shop /etc/hosts'",
+        )?;
+        Ok(Self {
+            office,
+            _server: server,
+        })
+    }
+
+    /// Starts a session whose server answers with the user's name, and has the file `large`. Returns its flag too.
+    fn developer(&self, user: &str, options: &str) -> Result<(Process, String)> {
+        let laptop = &self.office.laptop;
+        laptop.sh(
+            DEV,
+            &format!("mkdir -p {user}; echo {user} >{user}/index.html; seq 1000000 >{user}/large"),
+        )?;
+        let session = laptop.start(DEV, &format!(
+            "env MESH_IDENTITY=/shared/{user}.pem mesh session exec a1/web {options} -- \
+            sh -c 'echo $MESH_SESSION_FLAG >{user}/flag; exec python3 -um http.server -d {user} 3000'"), "Serving HTTP")?;
+        Ok((session, laptop.sh(DEV, &format!("cat {user}/flag"))?))
+    }
+
+    fn sh(&self, script: &str) -> Result<String> {
+        self.office.remote.sh(ROOT, script)
+    }
+
+    fn get(&self, flag: &str) -> Result<String> {
+        self.sh(&format!(
+            "curl -sS -H 'X-Mesh-Session: {flag}' 10.98.0.2:8080"
+        ))
+    }
+
+    fn eventually(&self, flag: &str, expected: &str) -> Result {
+        let request = format!("curl -sm1 -H X-Mesh-Session:{flag} 10.98.0.2:8080");
+        self.sh(&format!("eventually '{request} | grep -x \"{expected}\"'"))
+            .map(drop)
+    }
+
+    fn signal_tap(&self, signal: &str) -> Result {
+        self.sh(&format!(
+            "kill -{signal} $(ip netns pids web-1 | grep -xF \"$(pgrep -xf 'mesh tap run')\")"
+        ))
+        .map(drop)
+    }
+
+    fn client(&self, name: &str) -> Result<Process> {
+        self.sh(&format!("mkfifo /tmp/{name}"))?;
+        self.office.remote.start(
+            ROOT,
+            &format!("python3 /shared/client.py /tmp/{name}"),
+            "1: pod",
+        )
+    }
+
+    fn containers(&self) -> Result<String> {
+        self.sh("grep -c ^PATCH /shared/requests")
+    }
+}
+
+#[test]
+fn a_tap_splits_requests_and_returns_its_connections_in_order() -> Result {
+    let cluster = Cluster::start()?;
+    let mut earlier = cluster.client("earlier")?;
+    let (mut alice, to_alice) = cluster.developer("alice", "--intercept shop=3000")?;
+    let mut later = cluster.client("later")?;
+    let (mut bob, to_bob) = cluster.developer("bob", "--intercept shop=3000")?;
+    assert!(
+        bob.log().contains("earlier connections: 1;"),
+        "{}",
+        bob.log()
+    );
+    assert_eq!(
+        [
+            cluster.get(&to_alice)?,
+            cluster.get(&to_bob)?,
+            cluster.get("")?
+        ],
+        ["alice", "bob", POD]
+    );
+    cluster.sh(&format!(
+        "seq 1000000 >/tmp/large; curl -sS -H X-Mesh-Session:{to_bob} 10.98.0.2:8080/large | cmp - /tmp/large
+        echo {to_alice} >/tmp/earlier; echo >/tmp/later"))?;
+    earlier.wait_for_log(&format!("2: {POD}, closes: False"))?;
+    later.wait_for_log(&format!("2: {POD}, closes: False"))?;
+    for session in [&mut alice, &mut bob] {
+        session.signal("TERM")?;
+        session.wait()?;
+    }
+    assert_eq!(cluster.get(&to_alice)?, POD);
+    cluster.sh(
+        "eventually '! ip netns exec web-1 nft list ruleset | grep expires'; echo >/tmp/later",
+    )?;
+    later.wait_for_log(&format!("3: {POD}, closes: True"))?;
+
+    let (_all, _) = cluster.developer("alice", "--intercept shop=3000 --all")?;
+    assert_eq!(
+        cluster.sh("curl -sS 10.98.0.2:8080 --next -A kube-probe/1.34 10.98.0.2:8080")?,
+        format!("alice\n{POD}")
+    );
+    assert_eq!(cluster.containers()?, "1");
+    // The tap must not answer a probe of the port for a dead application, nor delay the end of its pod.
+    cluster.sh("kill $(cat /tmp/nginx.pid); eventually 'curl -s 10.98.0.2:8080; [ $? = 7 ]'")?;
+    cluster.signal_tap("TERM")?;
+    cluster.sh("eventually '! ip netns exec web-1 nft list tables | grep .'")?;
+    Ok(())
+}
+
+#[test]
+fn the_application_outlives_its_tap_and_the_agent() -> Result {
+    let cluster = Cluster::start()?;
+    let (_alice, flag) = cluster.developer("alice", "--intercept shop=3000")?;
+    cluster.signal_tap("STOP")?;
+    cluster.eventually(&flag, POD)?;
+    cluster.signal_tap("KILL")?;
+    cluster.eventually(&flag, "alice")?;
+    assert_eq!(cluster.containers()?, "2");
+
+    let mut client = cluster.client("client")?;
+    cluster.office.agent.signal("KILL")?;
+    assert_eq!(cluster.get(&flag)?, POD);
+    cluster.sh("echo >/tmp/client")?;
+    client.wait_for_log(&format!("2: {POD}"))
+}
+
+#[test]
+fn a_refused_tap_names_the_cause_and_the_fallback() -> Result {
+    let mut cluster = Cluster::start()?;
+    let refusal = r#"pods "web-1" is forbidden: violates PodSecurity "baseline:latest": non-default capabilities (container "mesh-tap-1" must not include "NET_ADMIN" in securityContext.capabilities.add)"#;
+    fs::write(cluster.office.shared.path().join("refusal"), refusal)?;
+    let intercept = "mesh session exec a1/web --intercept shop=3000 -- true";
+    cluster.office.laptop.exits(DEV, intercept, 125,
+        "Pod Security of the namespace shop forbids the tap, which needs root and NET_ADMIN: enforce the level privileged there, or put the agent in front of the Service, with service.listen")?;
+    // The table of another workload gives no right for these pods.
+    cluster
+        .office
+        .reconfigure("intercept = ['shop']", "intercept = []")?;
+    cluster
+        .office
+        .reconfigure("name = 'absent'", "name = 'absent'\nintercept = ['*']")?;
+    cluster.office.laptop.exits(
+        DEV,
+        intercept,
+        125,
+        "user:alice needs workload.intercept for the Deployment web",
+    )
+}
