@@ -37,8 +37,10 @@ def patch(handler, pod):
         directory = tempfile.mkdtemp()
         CONTAINERS.setdefault(pod, []).append((entry, start(pod, entry["command"], directory), directory))
     handler.send_response(code)
+    body = json.dumps(status).encode()
+    handler.send_header("Content-Length", len(body))
     handler.end_headers()
-    handler.wfile.write(json.dumps(status).encode())
+    handler.wfile.write(body)
 
 
 def execute(handler, pod, query):

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::super::support::{DEV, Office, ROOT};
 
-const NGINX: &str = r#"pid /tmp/nginx.pid; events {}
+const NGINX: &str = r#"daemon off; master_process off; pid /tmp/nginx.pid; error_log stderr notice; events {}
 http { access_log off; server { listen 8080; return 200 "pod $remote_addr"; } }"#;
 
 /// Sends requests on one connection, as the named pipe `/tmp/next` demands, and prints their outcomes.
@@ -26,7 +26,7 @@ const POD: &str = "pod 10.98.0.1";
 
 struct Cluster {
     office: Office,
-    _server: Process,
+    _servers: [Process; 2],
 }
 
 impl Cluster {
@@ -62,8 +62,12 @@ impl Cluster {
             echo mesh >/var/run/secrets/kubernetes.io/serviceaccount/namespace
             ip netns add web-1; ip link add pod type veth peer eth0 netns web-1
             ip address add 10.98.0.1/24 dev pod; ip link set pod up
-            ip -n web-1 address add 10.98.0.2/24 dev eth0; ip -n web-1 link set eth0 up; ip -n web-1 link set lo up
-            ip netns exec web-1 nginx -e /tmp/nginx.log -c /shared/nginx.conf"))?;
+            ip -n web-1 address add 10.98.0.2/24 dev eth0; ip -n web-1 link set eth0 up; ip -n web-1 link set lo up"))?;
+        let nginx = office.remote.start(
+            ROOT,
+            "ip netns exec web-1 nginx -e stderr -c /shared/nginx.conf",
+            "using the",
+        )?;
         office.reconfigure(
             "[kubernetes]",
             "[kubernetes]\ntap = true\ntap_image = 'mesh'",
@@ -78,20 +82,20 @@ impl Cluster {
         )?;
         Ok(Self {
             office,
-            _server: server,
+            _servers: [server, nginx],
         })
     }
 
     /// Starts a session whose server answers with the user's name, and has the file `large`. Returns its flag too.
-    fn developer(&self, user: &str, options: &str) -> Result<(Process, String)> {
+    fn developer(&self, user: &str, port: u16, options: &str) -> Result<(Process, String)> {
         let laptop = &self.office.laptop;
         laptop.sh(
             DEV,
             &format!("mkdir -p {user}; echo {user} >{user}/index.html; seq 1000000 >{user}/large"),
         )?;
         let session = laptop.start(DEV, &format!(
-            "env MESH_IDENTITY=/shared/{user}.pem mesh session exec a1/web {options} -- \
-            sh -c 'echo $MESH_SESSION_FLAG >{user}/flag; exec python3 -um http.server -d {user} 3000'"), "Serving HTTP")?;
+            "env MESH_IDENTITY=/shared/{user}.pem mesh session exec a1/web --intercept shop={port} {options} -- \
+            sh -c 'echo $MESH_SESSION_FLAG >{user}/flag; exec python3 -um http.server -d {user} {port}'"), "Serving HTTP")?;
         Ok((session, laptop.sh(DEV, &format!("cat {user}/flag"))?))
     }
 
@@ -136,9 +140,9 @@ impl Cluster {
 fn a_tap_splits_requests_and_returns_its_connections_in_order() -> Result {
     let cluster = Cluster::start()?;
     let mut earlier = cluster.client("earlier")?;
-    let (mut alice, to_alice) = cluster.developer("alice", "--intercept shop=3000")?;
+    let (mut alice, to_alice) = cluster.developer("alice", 3000, "")?;
     let mut later = cluster.client("later")?;
-    let (mut bob, to_bob) = cluster.developer("bob", "--intercept shop=3000")?;
+    let (mut bob, to_bob) = cluster.developer("bob", 3001, "")?;
     assert!(
         bob.log().contains("earlier connections: 1;"),
         "{}",
@@ -167,7 +171,7 @@ fn a_tap_splits_requests_and_returns_its_connections_in_order() -> Result {
     )?;
     later.wait_for_log(&format!("3: {POD}, closes: True"))?;
 
-    let (_all, _) = cluster.developer("alice", "--intercept shop=3000 --all")?;
+    let (_all, _) = cluster.developer("alice", 3002, "--all")?;
     assert_eq!(
         cluster.sh("curl -sS 10.98.0.2:8080 --next -A kube-probe/1.34 10.98.0.2:8080")?,
         format!("alice\n{POD}")
@@ -183,7 +187,7 @@ fn a_tap_splits_requests_and_returns_its_connections_in_order() -> Result {
 #[test]
 fn the_application_outlives_its_tap_and_the_agent() -> Result {
     let cluster = Cluster::start()?;
-    let (_alice, flag) = cluster.developer("alice", "--intercept shop=3000")?;
+    let (_alice, flag) = cluster.developer("alice", 3000, "")?;
     cluster.signal_tap("STOP")?;
     cluster.eventually(&flag, POD)?;
     cluster.signal_tap("KILL")?;
