@@ -4,16 +4,22 @@
 //! | file | subject |
 //! |---|---|
 //! | `plan.rs`, `channel.rs` | what an agent and a tap exchange; HTTP/2 between them |
-//! | `process.rs` | the tap's loop: listeners, leases and its end |
+//! | `process.rs`, `leases.rs`, `load.rs` | the tap's listeners; which ports it redirects, and when it ends; its limits |
 //! | `agents.rs`, `routes.rs` | the tap's end of a channel; the plans of all channels, by port |
-//! | `connection.rs` | one redirected connection |
+//! | `connection.rs`, `application.rs` | one redirected connection, and its socket to the application |
 //! | `redirect.rs`, `sockets.rs` | the rules in the kernel; the pod's TCP sockets |
 
 #[cfg(target_os = "linux")]
 mod agents;
+#[cfg(target_os = "linux")]
+mod application;
 pub(super) mod channel;
 #[cfg(target_os = "linux")]
 mod connection;
+#[cfg(target_os = "linux")]
+mod leases;
+#[cfg(target_os = "linux")]
+mod load;
 pub(super) mod plan;
 #[cfg(target_os = "linux")]
 pub(crate) mod process;

@@ -20,6 +20,8 @@ use tokio_util::sync::CancellationToken;
 
 use self::body::{ExchangeProgress, received};
 pub(crate) use self::body::{RelayBody, full};
+#[cfg(target_os = "linux")]
+pub(crate) use self::detect::may_be_http;
 use self::detect::{ClientProtocol, detect};
 pub(crate) use self::half_close::ClientEnd;
 use self::half_close::ClientSocket;

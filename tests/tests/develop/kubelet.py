@@ -24,7 +24,7 @@ def add_containers(pod, name):
     for entry, process, _ in CONTAINERS.get(name, []):
         code = process.poll()
         state = {"running": {}} if code is None else {"terminated": {"exitCode": 128 - code if code < 0 else code}}
-        pod["spec"].setdefault("ephemeralContainers", []).append(entry)
+        pod["spec"].setdefault("ephemeralContainers", []).insert(0, entry)
         pod["status"].setdefault("ephemeralContainerStatuses", []).append({"name": entry["name"], "state": state})
 
 

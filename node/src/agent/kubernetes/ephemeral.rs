@@ -113,7 +113,9 @@ fn next_step(pod: &Pod, prefix: &str, wanted: &Value) -> Step {
         let mut fields = wanted.as_object().into_iter().flatten();
         fields.all(|(field, value)| entry[field] == *value)
     };
-    if let Some(name) = own.clone().rfind(is_wanted).map(name_of) {
+    // The order of the entries is the server's choice.
+    let names = own.clone().filter(is_wanted).map(name_of);
+    if let Some(name) = names.max_by_key(|name| (name.len(), name.clone())) {
         let mut statuses = pod.status.ephemeral_container_statuses.iter();
         let status = statuses.find(|status| name_of(status) == name);
         let state = status.map_or(&Value::Null, |status| &status["state"]);
@@ -123,6 +125,11 @@ fn next_step(pod: &Pod, prefix: &str, wanted: &Value) -> Step {
             state["waiting"]["reason"].as_str(),
         ) {
             _ if state["running"].is_object() => return Step::Use(name),
+            _ if ended["reason"] == "OOMKilled" => {
+                return Step::Fail(format!(
+                    "the container {name} has exceeded the pod's memory limit: raise it"
+                ));
+            }
             (Some(code), _) if INTERRUPTED.contains(&code) => {}
             (Some(code), _) => {
                 return Step::Fail(format!(
@@ -194,7 +201,7 @@ mod tests {
             for (index, (image, state)) in entries.iter().enumerate() {
                 let name = format!("tap-{}", index + 1);
                 let entry = json!({ "name": name, "image": image, "resources": {} });
-                pod.spec.ephemeral_containers.push(entry);
+                pod.spec.ephemeral_containers.insert(0, entry);
                 let status = json!({ "name": name, "state": state });
                 pod.status.ephemeral_container_statuses.push(status);
             }
@@ -215,6 +222,13 @@ mod tests {
                 r#"Use("tap-2")"#,
             ),
             (vec![("new", ended(2))], "failed with the exit code 2"),
+            (
+                vec![(
+                    "new",
+                    json!({ "terminated": { "exitCode": 137, "reason": "OOMKilled" } }),
+                )],
+                "memory limit",
+            ),
             (vec![("old", ended(2))], r#"Add("tap-2")"#),
             (vec![("new", waiting("ErrImagePull"))], "imagePullSecrets"),
             (

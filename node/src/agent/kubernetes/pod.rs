@@ -16,6 +16,7 @@ use std::path::PathBuf;
 
 use mesh_proto::name::NodeName;
 
+pub(super) use self::downward::nano_units;
 pub(in crate::agent) use self::files::PodFile;
 use self::find::Found;
 pub(super) use self::find::{MESH_LABEL, Selection};

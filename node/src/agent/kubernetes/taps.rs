@@ -27,7 +27,7 @@ use tokio::time::{Instant, sleep};
 pub(in crate::agent) use self::coverage::{Coverage, TapRefusal};
 pub(in crate::agent) use self::service::TappedService;
 use crate::agent::AgentContext;
-use crate::config::{NameOrAny, WorkloadConfig};
+use crate::config::{NameOrAny, SessionsConfig, WorkloadConfig};
 use crate::io::tasks::Tasks;
 
 /// How long the channels of a Service outlast its last intercept, for open requests and the next session.
@@ -60,11 +60,32 @@ impl TapTarget {
     }
 
     /// Returns whether `workload.intercept` covers the Service. That is a right for the workload's own pods alone.
-    pub(in crate::agent) fn is_listed_in(&self, table: &WorkloadConfig) -> bool {
-        table.intercept.iter().any(|entry| match entry {
-            NameOrAny::Name(name) => *name == self.name || name.as_str() == self.service,
-            NameOrAny::Any => true,
-        })
+    /// Two stars leave out the Services that a table of their namespace has in its `name` or `intercept`.
+    pub(in crate::agent) fn is_listed_in(
+        &self,
+        sessions: &SessionsConfig,
+        table: &WorkloadConfig,
+    ) -> bool {
+        let is_named = |name: &ServiceName| *name == self.name || name.as_str() == self.service;
+        let names = |table: &WorkloadConfig| {
+            table
+                .intercept
+                .iter()
+                .filter_map(NameOrAny::name)
+                .any(is_named)
+        };
+        let has_own_table = sessions.workloads.iter().any(|other| {
+            other.name.name().is_some_and(|workload| {
+                let namespace = workload
+                    .namespace
+                    .as_ref()
+                    .or(sessions.kubernetes.namespaces.first());
+                namespace == Some(&self.namespace) && (is_named(&workload.name) || names(other))
+            })
+        });
+        names(table)
+            || (table.intercept.contains(&NameOrAny::Any)
+                && (table.name != NameOrAny::Any || !has_own_table))
     }
 }
 

@@ -3,19 +3,29 @@
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
+use std::time::Duration;
 
+use http::header::UPGRADE;
 use http::{Request, Response};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
+use super::application::ApplicationSocket;
 use super::process::Tap;
 use super::redirect;
+use super::routes::Splitting;
 use crate::agent::workload::ConnectError;
 use crate::agent::workload::split::{self, CONNECT_TIMEOUT, Session as _};
-use crate::http::transparent::{self, Handler, RelayBody, Upstream};
+use crate::http::transparent::{self, Handler, RelayBody, Upstream, may_be_http};
 use crate::io::forward;
 use crate::io::net::{self, Socket};
+
+/// The wait for a client's first bytes on a port of unknown protocol. A silent client may expect a greeting.
+const FIRST_BYTES_TIMEOUT: Duration = Duration::from_millis(20);
+
+/// The most bytes by which such a protocol is recognized.
+const FIRST_BYTES_MAX: usize = 256;
 
 struct Connection {
     tap: Arc<Tap>,
@@ -25,7 +35,8 @@ struct Connection {
     closing: CancellationToken,
 }
 
-pub(super) async fn serve(tap: Arc<Tap>, stream: TcpStream, peer: SocketAddr) {
+/// Without `has_room`, the bytes pass unchanged.
+pub(super) async fn serve(tap: Arc<Tap>, stream: TcpStream, peer: SocketAddr, has_room: bool) {
     let Ok(destination) = redirect::original_destination(&stream) else {
         return;
     };
@@ -35,22 +46,37 @@ pub(super) async fn serve(tap: Arc<Tap>, stream: TcpStream, peer: SocketAddr) {
         client: peer.ip().to_canonical(),
         destination,
     };
-    if let Err(error) = connection.serve(net::adopt(stream, peer)).await {
+    if let Err(error) = connection.serve(stream, peer, has_room).await {
         tracing::debug!(%peer, %error, "a connection failed");
     }
 }
 
 impl Connection {
-    async fn serve(self, client: Box<dyn Socket>) -> io::Result<()> {
-        client.set_reset_on_close(true);
-        let (is_http, session) = match self.tap.routes.now().get(&self.destination.port()) {
-            Some(routes) => (routes.is_http(), routes.select_connection(self.client)),
-            None => (false, None),
+    async fn serve(self, stream: TcpStream, peer: SocketAddr, has_room: bool) -> io::Result<()> {
+        let (splitting, session) = match self.tap.routes.now().get(&self.destination.port()) {
+            Some(routes) if has_room => (routes.splitting(), routes.select_connection(self.client)),
+            Some(_) | None => (Splitting::Never, None),
         };
-        if is_http {
-            // The relay connects on demand: an unused connection would block a server with one thread.
+        let session = session.filter(|session| session.query.takes_connections());
+        let (is_split, is_silent) = match splitting {
+            Splitting::Always => (true, false),
+            Splitting::Never => (false, false),
+            Splitting::IfHttp => match Box::pin(begins_like_http(&stream)).await {
+                Some(is_http) => (is_http, false),
+                None => (session.is_none(), true),
+            },
+        };
+        let client = net::adopt(stream, peer);
+        client.set_reset_on_close(true);
+        if is_split {
+            // Otherwise the relay connects on demand: an unused connection would block a server with one thread.
+            let application = if is_silent {
+                Some(self.connect().await?)
+            } else {
+                None
+            };
             let closing = self.closing.clone().cancelled_owned();
-            transparent::serve(client, None, self, closing).await;
+            transparent::serve(client, application, self, closing).await;
             return Ok(());
         }
         let answer = match session {
@@ -67,18 +93,29 @@ impl Connection {
     }
 }
 
+/// Returns `None` if the client is silent. Consumes no bytes.
+async fn begins_like_http(client: &TcpStream) -> Option<bool> {
+    let mut first = [0; FIRST_BYTES_MAX];
+    let peeked = timeout(FIRST_BYTES_TIMEOUT, client.peek(&mut first))
+        .await
+        .ok()?;
+    Some(peeked.is_ok_and(|length| may_be_http(&first[..length])))
+}
+
+/// A client's connection lasts as long as it would without the tap, so that the client can move to another pod.
 impl Handler for Connection {
     async fn connect(&self) -> io::Result<Box<dyn Socket>> {
-        let connected = timeout(
-            CONNECT_TIMEOUT,
-            redirect::connect(self.client, self.destination),
-        )
-        .await;
+        let connecting = redirect::connect(self.client, self.destination);
+        let connected = timeout(CONNECT_TIMEOUT, connecting).await;
         match connected.unwrap_or_else(|elapsed| Err(elapsed.into())) {
-            Ok(stream) => Ok(net::adopt(stream, self.destination)),
+            Ok(stream) => Ok(Box::new(ApplicationSocket {
+                socket: net::adopt(stream, self.destination),
+                closed: self.closing.clone(),
+            })),
             Err(error) => {
-                let message = format!("cannot connect to the application: {}", error.kind());
-                Err(io::Error::new(io::ErrorKind::NotConnected, message))
+                self.closing.cancel();
+                self.tap.look_again();
+                Err(io::Error::other(error))
             }
         }
     }
@@ -90,15 +127,21 @@ impl Handler for Connection {
     ) -> io::Result<Response<RelayBody>> {
         let selected = match self.tap.routes.now().get(&self.destination.port()) {
             Some(routes) => routes.select(self.client, &request),
+            // `Connection: close` would replace the `Connection: upgrade` of its response.
+            None if request.headers().contains_key(UPGRADE) => None,
             None => {
                 // The response announces the end. Closing an idle connection could fail a request on its way.
                 self.closing.cancel();
                 None
             }
         };
-        let copies = (&self.tap.copies, || {
-            self.tap.closing.clone().cancelled_owned()
-        });
-        split::exchange(request, selected, (original, self), copies).await
+        let leaving = || self.tap.closing.clone().cancelled_owned();
+        split::exchange(
+            request,
+            selected,
+            (original, self),
+            (&self.tap.copies, leaving),
+        )
+        .await
     }
 }

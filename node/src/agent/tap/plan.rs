@@ -34,6 +34,8 @@ pub(in crate::agent) struct Plan {
     /// Whether the manifests show that the port speaks HTTP.
     pub(in crate::agent) is_http: bool,
     pub(in crate::agent) probes: Probes,
+    /// The memory limit of the pod, which includes the tap.
+    pub(in crate::agent) memory_bytes: Option<u64>,
     /// By id, the oldest first.
     pub(in crate::agent) intercepts: Vec<(u64, ReverseQuery)>,
 }

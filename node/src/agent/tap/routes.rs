@@ -15,13 +15,21 @@ use crate::agent::workload::select_request;
 /// How the `User-Agent` of the kubelet's probes and hooks begins.
 const KUBELET_AGENTS: [&str; 2] = ["kube-probe/", "kube-lifecycle/"];
 
+/// Whether the connections of a port are split by request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Splitting {
+    Never,
+    /// An intercept needs requests, but the manifests do not show the protocol.
+    IfHttp,
+    Always,
+}
+
 /// The intercepts of one port. `S` leads to the session of one.
 pub(super) struct PortRoutes<S> {
     /// The first plan's. All rules of the port have it.
     pub(super) service: ServiceName,
     table: InterceptTable<S>,
-    /// Whether connections are split by request.
-    is_http: bool,
+    splitting: Splitting,
     probes: Probes,
 }
 
@@ -34,7 +42,7 @@ impl<S: Clone> PortRoutes<S> {
         Self {
             service: plan.service.clone(),
             table: InterceptTable::default(),
-            is_http: false,
+            splitting: Splitting::Never,
             probes,
         }
     }
@@ -44,15 +52,21 @@ impl<S: Clone> PortRoutes<S> {
         let mut is_complete = true;
         for (index, (_, query)) in plan.intercepts.iter().enumerate() {
             let rule = query.clone().into_rule(self.service.clone());
-            self.is_http |= plan.is_http || !query.takes_connections();
+            self.splitting = self
+                .splitting
+                .max(match (plan.is_http, query.takes_connections()) {
+                    (true, _) => Splitting::Always,
+                    (false, false) => Splitting::IfHttp,
+                    (false, true) => Splitting::Never,
+                });
             let opened = self.table.open(Time::ZERO, &rule, |_| session(index));
             is_complete &= !matches!(opened, Err(OpenError::Conflict(_) | OpenError::Limit));
         }
         is_complete
     }
 
-    pub(super) fn is_http(&self) -> bool {
-        self.is_http
+    pub(super) fn splitting(&self) -> Splitting {
+        self.splitting
     }
 
     /// Returns the session that gets a whole connection. Only its address shows that it may be a probe.
@@ -126,7 +140,10 @@ mod tests {
             );
         }
         let tcp = routes(&plan("db", false, "alice-00000000", true));
-        assert!(http.is_http() && !tcp.is_http());
+        assert_eq!(
+            [http.splitting(), tcp.splitting()],
+            [Splitting::Always, Splitting::Never]
+        );
         for (client, expected) in [(NODE, None), (GATEWAY, None), (OTHER, Some("first"))] {
             assert_eq!(tcp.select_connection(client.parse().unwrap()), expected);
         }
@@ -140,7 +157,7 @@ mod tests {
             |_| "second"
         ));
         assert!(routes.add(&plan("preview", false, "bob-00000000", false), |_| "third"));
-        assert!(routes.is_http(), "a flag needs requests");
+        assert_eq!(routes.splitting(), Splitting::IfHttp);
         for (flag, expected) in [("bob-00000000", "third"), ("carol-00000000", "first")] {
             let request = Request::get("/")
                 .header("x-mesh-session", flag)

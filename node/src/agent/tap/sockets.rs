@@ -15,6 +15,10 @@ type Entry = (SocketAddr, SocketAddr, TcpState);
 pub(super) struct PodSockets {
     /// The ports on which the application accepts clients from outside the pod.
     pub(super) listening: BTreeSet<u16>,
+    /// The ports on which it listens, or has a connection that it has not closed.
+    pub(super) open: BTreeSet<u16>,
+    /// By port, the sockets inside the pod that connect to it, with those that have recently closed.
+    pub(super) inside: BTreeMap<u16, usize>,
     /// By port, the connections from outside the pod that have not passed the tap.
     pub(super) direct: BTreeMap<u16, u64>,
     /// Whether a client of the tap still needs the kernel's rules, also after the tap has closed its socket.
@@ -43,6 +47,12 @@ impl PodSockets {
         let mut sockets = Self::default();
         for (local, peer, state) in entries.iter().filter(|entry| !ip(&entry.0).is_loopback()) {
             let port = local.port();
+            if [TcpState::Listen, TcpState::Established, TcpState::CloseWait].contains(state) {
+                sockets.open.insert(port);
+            }
+            if ip(local) == ip(peer) {
+                *sockets.inside.entry(peer.port()).or_default() += 1;
+            }
             if port == tap_port {
                 let ended = [TcpState::Listen, TcpState::TimeWait, TcpState::FinWait2];
                 sockets.has_clients |= !ended.contains(state);
@@ -107,7 +117,7 @@ mod tests {
         };
         let sockets = read(TcpState::FinWait1);
         assert_eq!(sockets.listening, [80].into());
-        assert_eq!(sockets.direct[&80], 1);
+        assert_eq!((sockets.direct[&80], sockets.inside[&80]), (1, 1));
         assert!(sockets.has_clients);
         assert!(!read(TcpState::TimeWait).has_clients);
     }

@@ -49,7 +49,7 @@ impl Developer {
                 Source::Agent(document::port(&config.sessions, service).unwrap_or(DEFAULT_PORT))
             }
             (None, Some(target)) => {
-                workloads.retain(|workload| target.is_listed_in(workload));
+                workloads.retain(|workload| target.is_listed_in(&config.sessions, workload));
                 Source::Taps(target)
             }
             (None, None) if workloads.is_empty() => Source::Agent(DEFAULT_PORT),

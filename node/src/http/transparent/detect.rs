@@ -75,6 +75,12 @@ async fn greeting<H: Handler>(target: &mut Option<Box<dyn Socket>>, handler: &H)
     sleep(IDLE_TIMEOUT).await;
 }
 
+/// Returns whether `first` can be the start of an HTTP connection.
+#[cfg(target_os = "linux")]
+pub(crate) fn may_be_http(first: &[u8]) -> bool {
+    classify(first) != Some(ClientProtocol::Other)
+}
+
 /// Returns `None` if more bytes are needed.
 fn classify(read: &[u8]) -> Option<ClientProtocol> {
     if read.starts_with(HTTP2_PREFACE) {

@@ -22,6 +22,19 @@ for number in range(1, 9):
     print(f"{number}: {response.read().decode().strip()}, closes: {response.will_close}", flush=True)
 "#;
 
+/// Keeps two connections open. The relay cannot parse the second one's request, and passes it unchanged.
+const IDLE_CLIENTS: &str = r#"
+import socket, time
+http, raw = (socket.create_connection(("10.98.0.2", 8080), 30) for _ in range(2))
+http.sendall(b"GET / HTTP/1.1\r\nHost: a\r\n\r\n")
+raw.sendall(b"GET / HTTP/1.1\r\nHost: a\r\nnot@valid: 1\r\n\r\n")
+assert b"pod" in http.recv(999) and b"pod" in raw.recv(999)
+print("connected")
+assert http.recv(999) == b""
+print("the HTTP connection is closed")
+time.sleep(300)
+"#;
+
 const POD: &str = "pod 10.98.0.1";
 
 struct Cluster {
@@ -199,6 +212,32 @@ fn the_application_outlives_its_tap_and_the_agent() -> Result {
     assert_eq!(cluster.get(&flag)?, POD);
     cluster.sh("echo >/tmp/client")?;
     client.wait_for_log(&format!("2: {POD}"))
+}
+
+#[test]
+fn a_tap_adds_nothing_to_the_end_of_its_application() -> Result {
+    let cluster = Cluster::start()?;
+    let _alice = cluster.developer("alice", 3000, "")?;
+    let remote = &cluster.office.remote;
+    let script = format!("python3 -uc '{IDLE_CLIENTS}'");
+    let mut clients = remote.start(ROOT, &script, "connected")?;
+    cluster.sh("kill $(cat /tmp/nginx.pid)")?;
+    clients.wait_for_log("the HTTP connection is closed")?;
+    cluster.signal_tap("TERM")?;
+    cluster
+        .sh("eventually '! ip netns exec web-1 nft list tables | grep .'")
+        .map(drop)
+}
+
+#[test]
+fn clients_go_directly_to_the_application_before_the_tap_runs_out_of_ports() -> Result {
+    let cluster = Cluster::start()?;
+    cluster.sh("ip netns exec web-1 sysctl -w net.ipv4.ip_local_port_range='50000 50199'")?;
+    let _alice = cluster.developer("alice", 3000, "")?;
+    let answers = cluster
+        .sh("for _ in $(seq 300); do curl -sS 10.98.0.2:8080; echo; sleep 0.02; done | uniq -c")?;
+    assert_eq!(answers.trim(), format!("300 {POD}"));
+    Ok(())
 }
 
 #[test]

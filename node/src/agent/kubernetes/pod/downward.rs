@@ -98,7 +98,7 @@ fn resource(view: PodView<'_>, selector: &ResourceSelector) -> Result<String, St
 }
 
 /// Parses a quantity, such as `500m`, `1.5Gi` or `12e6`.
-fn nano_units(quantity: &str) -> Option<u128> {
+pub(in crate::agent::kubernetes) fn nano_units(quantity: &str) -> Option<u128> {
     let end = quantity.find(|c: char| !c.is_ascii_digit() && c != '.');
     let (number, suffix) = quantity.split_at(end.unwrap_or(quantity.len()));
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));

@@ -10,7 +10,7 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use super::TapTarget;
-use crate::agent::kubernetes::pod::MESH_LABEL;
+use crate::agent::kubernetes::pod::{MESH_LABEL, nano_units};
 use crate::agent::kubernetes::service_objects::Port;
 use crate::agent::kubernetes::watch::Watched;
 use crate::agent::tap::plan::{Plan, Probes};
@@ -58,6 +58,7 @@ struct Spec {
     host_network: bool,
     #[serde(rename = "hostPID")]
     host_pid: bool,
+    resources: Value,
     containers: Vec<Container>,
     init_containers: Vec<Container>,
 }
@@ -67,6 +68,7 @@ struct Spec {
 struct Container {
     name: String,
     ports: Vec<Port>,
+    resources: Value,
     liveness_probe: Value,
     readiness_probe: Value,
     startup_probe: Value,
@@ -145,7 +147,7 @@ impl Pod {
             .filter(|table| table.who.iter().any(|who| who.matches(&user)));
         let key = match table {
             None => "workload.who",
-            Some(table) if !target.is_listed_in(table) => "workload.intercept",
+            Some(table) if !target.is_listed_in(sessions, table) => "workload.intercept",
             Some(table) if rule.all && !table.intercept_all => "workload.intercept_all",
             Some(_) => return Ok(()),
         };
@@ -180,6 +182,7 @@ impl Pod {
             port,
             is_http: target.is_http,
             probes: Probes::default(),
+            memory_bytes: self.memory_limit(),
             intercepts: Vec::new(),
         };
         for container in self.containers() {
@@ -204,6 +207,18 @@ impl Pod {
             }
         }
         Ok(plan)
+    }
+
+    /// In bytes. Without a limit of its own, a pod has one only if all its containers do.
+    fn memory_limit(&self) -> Option<u64> {
+        let limit = |resources: &Value| nano_units(resources["limits"]["memory"].as_str()?);
+        let containers = self
+            .spec
+            .containers
+            .iter()
+            .map(|container| limit(&container.resources));
+        let nano_bytes = limit(&self.spec.resources).or(containers.sum())?;
+        u64::try_from(nano_bytes / 1_000_000_000).ok()
     }
 
     fn containers(&self) -> impl Iterator<Item = &Container> {

@@ -21,7 +21,7 @@ intercept = ["*"]
 [[workload]]
 name = "pay"
 who = ["user:alice"]
-intercept = ["web"]
+intercept = ["*"]
 intercept_all = true
 [[workload]]
 name = "db"
@@ -126,6 +126,22 @@ fn the_table_of_a_pods_own_workload_decides() {
             "{owner}"
         );
     }
+    for (service, namespace, expected) in [
+        ("pay", "shop", false),
+        ("db", "shop", false),
+        ("pay", "own", true),
+    ] {
+        let target = TapTarget {
+            service: service.into(),
+            ..target(namespace, 80.into())
+        };
+        let sessions = &config.sessions;
+        assert_eq!(
+            target.is_listed_in(sessions, &sessions.workloads[0]),
+            expected,
+            "{service}"
+        );
+    }
     let proxy =
         pod(json!({"metadata": {"name": "proxy-0", "labels": {"app.kubernetes.io/name": "mesh"}}}));
     assert!(permits(&proxy, "shop", "alice", false).contains("a part of the mesh"));
@@ -207,6 +223,19 @@ fn a_plan_has_the_pods_port_and_its_probes() {
                 .unwrap_err()
                 .contains("targetPort")
         );
+    }
+}
+
+#[test]
+fn a_pod_has_a_memory_limit_if_all_its_containers_do() {
+    let limited = |memory| json!({"resources": {"limits": {"memory": memory}}});
+    for (containers, expected) in [
+        (json!([limited("1Mi"), limited("1k")]), Some(1_049_576)),
+        (json!([limited("1Mi"), {}]), None),
+    ] {
+        let plan =
+            pod(json!({"spec": {"containers": containers}})).plan(&target("shop", 80.into()));
+        assert_eq!(plan.unwrap().memory_bytes, expected);
     }
 }
 
