@@ -31,7 +31,8 @@ use crate::config::{NameOrAny, SessionsConfig, WorkloadConfig};
 use crate::io::tasks::Tasks;
 
 /// How long the channels of a Service outlast its last intercept, for open requests and the next session.
-const LINGER: Duration = Duration::from_secs(30);
+/// A tap keeps its connections meanwhile, because a caller's pool may never return to it.
+const LINGER: Duration = Duration::from_secs(120);
 
 /// The interval at which that is checked.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);

@@ -71,7 +71,13 @@ impl<'a> Leases<'a> {
             }
             was_unused = is_unused;
             sleep(RENEWAL_PAUSE).await;
-            let has_work = is_ending || !self.tap.routes.now().is_empty();
+            let has_work = is_ending
+                || self
+                    .tap
+                    .routes
+                    .now()
+                    .values()
+                    .any(PortRoutes::has_intercepts);
             tokio::select! {
                 biased;
                 () = self.tap.channels.changed.notified() => {}
@@ -106,7 +112,9 @@ impl<'a> Leases<'a> {
         let excess = load.excess();
         // Otherwise the tap would answer a probe of the port in place of a dead application.
         let mut ports: BTreeSet<u16> = routes.keys().copied().collect();
-        ports.retain(|port| excess.is_none() && known.listening.contains(port));
+        ports.retain(|port| {
+            routes[port].has_intercepts() && excess.is_none() && known.listening.contains(port)
+        });
         self.tap.routes.replace(routes);
         let leased = self.lease(&ports);
         let failure = sockets.as_ref().err().or(leased.as_ref().err());
@@ -135,9 +143,6 @@ impl<'a> Leases<'a> {
         plan: &Plan,
     ) -> Status {
         let mut status = Status::default();
-        if plan.intercepts.is_empty() {
-            return status;
-        }
         let session = |index: usize| RemoteSession {
             channel: channel.clone(),
             id: plan.intercepts[index].0,

@@ -39,7 +39,7 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// The state that the connections of a tap share.
 pub(super) struct Tap {
-    /// Only ports with an intercept.
+    /// The ports for which an agent has a channel.
     pub(super) routes: Live<Routes<RemoteSession>>,
     pub(super) copies: Copies,
     /// Cancelled when the pod ends and the application has closed its ports.

@@ -65,6 +65,10 @@ impl<S: Clone> PortRoutes<S> {
         is_complete
     }
 
+    pub(super) fn has_intercepts(&self) -> bool {
+        self.table.iter().next().is_some()
+    }
+
     pub(super) fn splitting(&self) -> Splitting {
         self.splitting
     }

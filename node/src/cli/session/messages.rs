@@ -219,7 +219,7 @@ pub(super) fn intercept_text(intercept: &InterceptInfo, session: &SessionInfo) -
     }
     if *earlier_connections > 0 {
         text += &format!(
-            "\n  earlier connections: {earlier_connections}; their requests still reach the original"
+            "\n  earlier connections: {earlier_connections}; their requests still reach the original, unless the caller reconnects"
         );
     }
     text

@@ -150,7 +150,7 @@ impl Cluster {
 }
 
 #[test]
-fn a_tap_splits_requests_and_returns_its_connections_in_order() -> Result {
+fn a_tap_splits_requests_for_one_session_after_another() -> Result {
     let cluster = Cluster::start()?;
     let mut earlier = cluster.client("earlier")?;
     let (mut alice, to_alice) = cluster.developer("alice", 3000, "")?;
@@ -182,13 +182,15 @@ fn a_tap_splits_requests_and_returns_its_connections_in_order() -> Result {
     cluster.sh(
         "eventually '! ip netns exec web-1 nft list ruleset | grep expires'; echo >/tmp/later",
     )?;
-    later.wait_for_log(&format!("3: {POD}, closes: True"))?;
+    later.wait_for_log(&format!("3: {POD}, closes: False"))?;
 
     let (_all, _) = cluster.developer("alice", 3002, "--all")?;
     assert_eq!(
         cluster.sh("curl -sS 10.98.0.2:8080 --next -A kube-probe/1.34 10.98.0.2:8080")?,
         format!("alice\n{POD}")
     );
+    cluster.sh("echo >/tmp/later")?;
+    later.wait_for_log("4: alice")?;
     assert_eq!(cluster.containers()?, "1");
     // The tap must not answer a probe of the port for a dead application, nor delay the end of its pod.
     cluster.sh("kill $(cat /tmp/nginx.pid); eventually 'curl -s 10.98.0.2:8080; [ $? = 7 ]'")?;
@@ -210,8 +212,10 @@ fn the_application_outlives_its_tap_and_the_agent() -> Result {
     let mut client = cluster.client("client")?;
     cluster.office.agent.signal("KILL")?;
     assert_eq!(cluster.get(&flag)?, POD);
-    cluster.sh("echo >/tmp/client")?;
-    client.wait_for_log(&format!("2: {POD}"))
+    cluster.sh(
+        "eventually '! ip netns exec web-1 nft list ruleset | grep expires'; echo >/tmp/client",
+    )?;
+    client.wait_for_log(&format!("2: {POD}, closes: True"))
 }
 
 #[test]
