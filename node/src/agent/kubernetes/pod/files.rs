@@ -44,7 +44,7 @@ pub(super) fn add(contents: &mut PodContents, view: PodView<'_>, sources: &Sourc
         contents.files.retain(|path, _| !path.starts_with(&top));
         (contents.withheld_paths).retain(|path, _| !path.starts_with(&top));
         if volumes::is_data(view, mount) && top != Path::new(SERVICE_ACCOUNT) {
-            volumes::add(contents, view, mount);
+            volumes::add(contents, view, sources, mount);
             continue;
         }
         let found = volume(view, mount).and_then(|volume| Ok((volume, sub_path(contents, mount)?)));

@@ -8,6 +8,8 @@ use serde_json::{Value, json};
 use super::files::{absolute, sub_path};
 use super::find::NO_READY_POD;
 use super::objects::{Container, Pod, VolumeMount};
+use super::sources::Sources;
+use super::variables::{self, Variables};
 use super::{PodContents, PodView, container_named};
 use crate::api::tap::{DATA_VOLUME_TYPES, FILES};
 use crate::api::workload::is_file_path;
@@ -62,8 +64,13 @@ pub(super) fn is_data(view: PodView<'_>, mount: &VolumeMount) -> bool {
 }
 
 /// Adds a mount of a data volume, or the reason why it is withheld.
-pub(super) fn add(contents: &mut PodContents, view: PodView<'_>, mount: &VolumeMount) {
-    match build(contents, view, mount) {
+pub(super) fn add(
+    contents: &mut PodContents,
+    view: PodView<'_>,
+    sources: &Sources,
+    mount: &VolumeMount,
+) {
+    match build(contents, view, sources, mount) {
         Ok(volume) => contents.volumes.push(volume),
         Err(why) => drop((contents.withheld_paths).insert(absolute(&mount.mount_path), why)),
     }
@@ -72,6 +79,7 @@ pub(super) fn add(contents: &mut PodContents, view: PodView<'_>, mount: &VolumeM
 fn build(
     contents: &PodContents,
     view: PodView<'_>,
+    sources: &Sources,
     mount: &VolumeMount,
 ) -> Result<PodVolume, String> {
     let path = absolute(&mount.mount_path);
@@ -80,7 +88,6 @@ fn build(
     if uses_host(view.template) {
         return Err("the agent adds no container to a pod with hostNetwork or hostPID: mount the volume at the agent, and add it to workload.volumes".into());
     }
-    let sub_path = sub_path(contents, mount)?;
     let running = view.running.iter().find_map(|pod| {
         let container = container_named(pod, &view.container.name)?;
         let mut mounts = container.volume_mounts.iter();
@@ -89,6 +96,13 @@ fn build(
         (is_same && !uses_host(pod)).then_some((pod, container))
     });
     let (pod, container) = running.unwrap_or((view.template, view.container));
+    let serving = running.map_or(view, |(pod, in_pod)| PodView {
+        pod,
+        in_pod,
+        no_pod: None,
+        ..view
+    });
+    let sub_path = sub_path_in(serving, sources, mount)?;
     let user = ApplicationUser::of(pod, container);
     let volumes = data_volumes(pod, container);
     let read_only = if !data.is_writable(mount) || volumes.contains(&(mount.name.clone(), false)) {
@@ -120,6 +134,20 @@ fn build(
         read_only,
         pod,
     })
+}
+
+/// Expands `subPathExpr` with the values of `view.pod`. The session's variables may be those of another pod.
+fn sub_path_in(
+    view: PodView<'_>,
+    sources: &Sources,
+    mount: &VolumeMount,
+) -> Result<PathBuf, String> {
+    let mut own = PodContents::default();
+    if !mount.sub_path_expr.is_empty() {
+        variables::add(&mut own, view, sources, &Variables::new())
+            .map_err(|error| error.to_string())?;
+    }
+    sub_path(&own, mount)
 }
 
 fn uses_host(pod: &Pod) -> bool {

@@ -1,6 +1,4 @@
 use super::super::find::Found;
-use super::super::sources::Sources;
-use super::super::variables::Variables;
 use super::*;
 
 #[test]
@@ -56,6 +54,22 @@ fn a_pod_with_another_claim_does_not_serve_the_volume() {
     };
     assert_eq!(pod(&[other.clone(), spec()]), "web-1");
     assert!(pod(&[other]).starts_with("no running pod has the claim one"));
+}
+
+#[test]
+fn sub_path_has_the_values_of_the_serving_pod() {
+    let mut spec = spec();
+    spec["containers"][0]["env"][0] =
+        json!({"name": "V", "valueFrom": {"fieldRef": {"fieldPath": "metadata.name"}}});
+    let mut ready = spec.clone();
+    ready["isReady"] = true.into();
+    for second in [&spec, &ready] {
+        let volume = contents(&spec, &[spec.clone(), second.clone()])
+            .volumes
+            .remove(1);
+        assert_eq!(volume.sub_path, PathBuf::from("logs/web-0"));
+        assert_eq!(volume.pod.unwrap().name, "web-0");
+    }
 }
 
 #[test]
@@ -120,7 +134,7 @@ fn spec() -> Value {
     })
 }
 
-/// No pod is ready.
+/// Only a pod with `isReady` is ready.
 fn contents(template: &Value, running: &[Value]) -> PodContents {
     let pod = |(index, spec): (usize, &Value)| -> Pod {
         let user = spec.get("reportedUser").cloned().unwrap_or(json!({}));
@@ -131,9 +145,10 @@ fn contents(template: &Value, running: &[Value]) -> PodContents {
         }))
         .unwrap()
     };
+    let ready = (running.iter().enumerate()).find(|(_, spec)| spec["isReady"] == true);
     let found = Found {
         template: pod((0, template)),
-        pod: Err(NO_READY_POD.into()),
+        pod: ready.map(pod).ok_or_else(|| NO_READY_POD.into()),
         running: running.iter().enumerate().map(pod).collect(),
     };
     let view = PodView::new(&found, "shop", &found.template.spec.containers[0]);
