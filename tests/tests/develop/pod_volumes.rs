@@ -14,8 +14,10 @@ use tempfile::TempDir;
 /// Types of SFTP packets.
 const OPEN: u8 = 3;
 const READ: u8 = 5;
+const REMOVE: u8 = 13;
 const MKDIR: u8 = 14;
 const HANDLE: u8 = 102;
+const EXTENDED: u8 = 200;
 
 /// The start of a response with the status `PERMISSION_DENIED`.
 const DENIED: &[u8] = b"\x65\0\0\0\x01\0\0\0\x03";
@@ -91,6 +93,39 @@ fn new_entries_belong_to_the_owner_of_their_directory() -> Result {
 }
 
 #[test]
+fn replacements_keep_the_owner_of_a_file() -> Result {
+    let volumes = volumes()?;
+    let data = volumes.path().join("data");
+    let replaced = ["by-sed", "by-editor", "by-git", "while-open"];
+    for name in replaced {
+        fs::write(data.join(name), "old")?;
+        chown(data.join(name), Some(999), Some(998))?;
+    }
+    let mut worker = Worker::start(&volumes, &json!({ "write": true }))?;
+    worker.receive()?;
+    worker.rename("/by-editor", "/backup")?;
+    worker.request(REMOVE, b"/by-git", &[])?;
+    for path in ["/by-editor", "/by-git", "/a", "/b", "/c"] {
+        worker.request(OPEN, path.as_bytes(), FOR_CREATING)?;
+    }
+    worker.rename("/a", "/by-sed")?;
+    worker.rename("/while-open", "/.fuse_hidden")?;
+    worker.rename("/b", "/while-open")?;
+    worker.rename("/c", "/new")?;
+    let state = |name| {
+        data.join(name)
+            .metadata()
+            .map(|it| (it.uid(), it.gid(), it.len()))
+    };
+    for name in replaced {
+        assert_eq!(state(name)?, (999, 998, 0), "{name}");
+    }
+    assert_eq!(state("new")?, (0, 0, 0));
+    worker.0.wait()?;
+    Ok(())
+}
+
+#[test]
 fn worker_ends_when_its_agent_is_silent() -> Result {
     let volumes = volumes()?;
     let mut worker = Worker::start(&volumes, &json!({ "idle_seconds": 1 }))?;
@@ -154,6 +189,15 @@ impl Worker {
         let packet = [&[kind, 0, 0, 0, 1][..], &length(subject)?, subject, rest].concat();
         self.send(&[&[0; 4][..], &length(&packet)?, &packet].concat())?;
         self.receive()
+    }
+
+    fn rename(&mut self, old: &str, new: &str) -> Result<Vec<u8>> {
+        let mut paths = Vec::new();
+        for path in [old, new] {
+            paths.extend(u32::try_from(path.len())?.to_be_bytes());
+            paths.extend(path.bytes());
+        }
+        self.request(EXTENDED, b"posix-rename@openssh.com", &paths)
     }
 
     fn send(&mut self, bytes: &[u8]) -> Result {

@@ -2,6 +2,7 @@
 //! holds up the drain of a proxy nor ends with it.
 
 mod attributes;
+mod effect;
 mod files;
 mod listing;
 pub(super) mod offer;

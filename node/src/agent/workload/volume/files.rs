@@ -15,15 +15,16 @@ use russh_sftp::extensions::{
     FSYNC, FsyncExtension, HARDLINK, HardlinkExtension, STATVFS, Statvfs,
 };
 use russh_sftp::protocol::{
-    Attrs, Data, Extended, ExtendedReply, File as Entry, FileAttributes, Handle, Name, OpenFlags,
-    Packet, StatusCode, Version,
+    Attrs, Data, ExtendedReply, File as Entry, FileAttributes, Handle, Name, OpenFlags, Packet,
+    StatusCode, Version,
 };
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::attributes::{self, describe};
+use super::effect::Effect;
 use super::listing::Listing;
 use super::open_paths::OpenPaths;
-use super::owner;
+use super::owner::Owners;
 use crate::api::sftp::{
     HANDLES_MAX, RawPacket, SftpError, encode, exact_text, relative, stays_inside,
 };
@@ -51,8 +52,8 @@ pub(super) struct VolumeFiles {
     /// The limits of the agent and of the user.
     permits: [Arc<Semaphore>; 2],
     last_handle: u64,
-    /// Whether new entries get the owner of their directory.
-    pub(super) inherits_owners: bool,
+    /// Set if new entries inherit their owners.
+    pub(super) owners: Option<Owners>,
 }
 
 impl VolumeFiles {
@@ -70,7 +71,7 @@ impl VolumeFiles {
             paths: OpenPaths::default(),
             permits,
             last_handle: first_handle,
-            inherits_owners: false,
+            owners: None,
         }
     }
 
@@ -79,17 +80,17 @@ impl VolumeFiles {
     }
 
     pub(super) fn respond(&mut self, root: &Dir, request: &RawPacket) -> Bytes {
+        let mut owners = self.owners.take();
         let result = request.decode().and_then(|request| {
-            let new = self
-                .inherits_owners
-                .then(|| owner::new_entry(root, &request));
-            let response = self.execute(root, request)?;
-            if let Some(path) = new.flatten() {
-                // Fails on file systems without owners.
-                let _ = owner::inherit(root, &path);
+            let Some(effect) = Effect::of(&request) else {
+                return self.execute(root, request);
+            };
+            match &mut owners {
+                Some(owners) => owners.apply(root, &effect, || self.execute(root, request)),
+                None => self.execute(root, request),
             }
-            Ok(response)
         });
+        self.owners = owners;
         result.map_or_else(|error| error.response(request.id), encode)
     }
 
@@ -172,7 +173,7 @@ impl VolumeFiles {
                 })
             }
             Packet::Extended(extended) if extended.request == FSYNC => {
-                let FsyncExtension { handle } = arguments(extended)?;
+                let FsyncExtension { handle } = arguments(&extended.data)?;
                 self.file(&handle)?.sync_all()?;
                 done()
             }
@@ -206,13 +207,13 @@ impl VolumeFiles {
                 root.symlink(exact_text(target)?, link)?;
             }
             Packet::Extended(extended) if extended.request == RENAME => {
-                let HardlinkExtension { oldpath, newpath } = arguments(extended)?;
+                let HardlinkExtension { oldpath, newpath } = arguments(&extended.data)?;
                 let (old, new) = (relative(&oldpath)?, relative(&newpath)?);
                 root.rename(old, root, new).map_err(SftpError::of_rename)?;
                 self.paths.rename(old, new);
             }
             Packet::Extended(extended) if extended.request == HARDLINK => {
-                let HardlinkExtension { oldpath, newpath } = arguments(extended)?;
+                let HardlinkExtension { oldpath, newpath } = arguments(&extended.data)?;
                 let (old, new) = (relative(&oldpath)?, relative(&newpath)?);
                 if is_link_of_git_clone(root, old, new) {
                     return Err(SftpError::DENIED);
@@ -318,8 +319,9 @@ impl Drop for VolumeFiles {
     }
 }
 
-fn arguments<T: serde::de::DeserializeOwned>(request: Extended) -> Result<T, SftpError> {
-    russh_sftp::de::from_bytes(&mut Bytes::from(request.data)).map_err(|_| SftpError::BAD_MESSAGE)
+pub(super) fn arguments<T: serde::de::DeserializeOwned>(data: &[u8]) -> Result<T, SftpError> {
+    russh_sftp::de::from_bytes(&mut Bytes::copy_from_slice(data))
+        .map_err(|_| SftpError::BAD_MESSAGE)
 }
 
 pub(super) fn open_file(

@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 
 use super::files::VolumeFiles;
+use super::owner::Owners;
 use crate::api::sftp::{HANDLES_MAX, HEARTBEAT, RawPacket};
 use crate::config::VolumeConfig;
 
@@ -63,7 +64,7 @@ pub(crate) fn serve_pod_volume() -> Result<()> {
     };
     let permits = [HANDLES_MAX; 2].map(Semaphore::new).map(Arc::new);
     let mut files = VolumeFiles::new(config, settings.rewind, permits, settings.first_handle);
-    files.inherits_owners = geteuid().is_root();
+    files.owners = (settings.write && geteuid().is_root()).then(Owners::default);
     output.write_all(HEARTBEAT)?;
     let mut requests = BytesMut::new();
     loop {
