@@ -31,7 +31,7 @@ pub(super) use self::discovery::run;
 pub(super) use self::exec::Exec;
 pub(super) use self::files_container::{FilesError, exec_files};
 use self::pod::Selection;
-pub(super) use self::pod::{PodContents, PodFile, PodVolume, Variable};
+pub(super) use self::pod::{MountPoints, PodContents, PodFile, PodVolume, Variable};
 pub(super) use self::secret::save as save_in_secret;
 pub(super) use self::services::DiscoveredService;
 use super::AgentContext;

@@ -14,8 +14,10 @@ use tempfile::TempDir;
 /// Types of SFTP packets.
 const OPEN: u8 = 3;
 const READ: u8 = 5;
+const OPENDIR: u8 = 11;
 const REMOVE: u8 = 13;
 const MKDIR: u8 = 14;
+const RMDIR: u8 = 15;
 const HANDLE: u8 = 102;
 const EXTENDED: u8 = 200;
 
@@ -58,6 +60,10 @@ fn worker_names_a_volume_that_it_cannot_serve() -> Result {
         (json!({ "sub_path": "/" }), "outside of the file"),
         (json!({ "sub_path": "part/file" }), "is a file"),
         (json!({ "sub_path": "none" }), "cannot open \"data/none\""),
+        (
+            json!({ "write": true, "mount_points": { "covered": [], "fixed": ["outside/file"] } }),
+            "leave out --write",
+        ),
         (json!({ "volume": "none" }), "cannot open the volume none"),
         (json!({ "volume": ".." }), "kubernetes.tap_image"),
     ] {
@@ -66,6 +72,60 @@ fn worker_names_a_volume_that_it_cannot_serve() -> Result {
         assert!(errors.contains(message), "{settings}: {errors}");
         assert_eq!((output.status.code(), output.stdout.len()), (Some(1), 0));
     }
+    Ok(())
+}
+
+#[test]
+fn mount_points_are_neither_served_nor_removed() -> Result {
+    let volumes = volumes()?;
+    let part = volumes.path().join("data/part");
+    for directory in ["a/uploads/below", "cache"] {
+        fs::create_dir_all(part.join(directory))?;
+    }
+    fs::write(part.join("app.conf"), "")?;
+    for (target, link) in [
+        ("a", "to-a"),
+        ("a/uploads/below", "deep"),
+        ("a/uploads/new", "dangling"),
+    ] {
+        symlink(target, part.join(link))?;
+    }
+    let covered = ["inside/to-a/uploads", "inside/app.conf"];
+    let points =
+        json!({ "covered": covered, "fixed": [covered[0], covered[1], "part/cache", "none/x"] });
+    let settings = json!({ "write": true, "sub_path": "part", "mount_points": points });
+    let mut worker = Worker::start(&volumes, &settings)?;
+    worker.receive()?;
+    for (kind, path, rest, is_denied) in [
+        (OPEN, "/app.conf", FOR_READING, true),
+        (OPEN, "/app.conf", FOR_CREATING, true),
+        (OPEN, "/a/uploads/new", FOR_CREATING, true),
+        (OPEN, "/deep/new", FOR_CREATING, true),
+        (MKDIR, "/to-a/uploads/new", &[0; 4], true),
+        (OPENDIR, "/a/uploads", &[], true),
+        (OPENDIR, "/deep", &[], true),
+        (REMOVE, "/app.conf", &[], true),
+        (RMDIR, "/a/../cache/", &[], true),
+        (OPENDIR, "/", &[], false),
+        (OPENDIR, "/cache", &[], false),
+        (OPEN, "/cache/new", FOR_CREATING, false),
+        (OPEN, "/to-a/new", FOR_CREATING, false),
+        (REMOVE, "/deep", &[], false),
+    ] {
+        let response = worker.request(kind, path.as_bytes(), rest)?;
+        assert_eq!(response.starts_with(DENIED), is_denied, "{kind} {path}");
+    }
+    for (old, new) in [
+        ("/file", "/app.conf"),
+        ("/a", "/b"),
+        ("/to-a/uploads", "/b"),
+        ("/file", "/a/uploads/new"),
+    ] {
+        assert!(worker.rename(old, new)?.starts_with(DENIED), "{old} {new}");
+    }
+    worker.request(OPEN, b"/dangling", FOR_CREATING)?;
+    assert!(part.join("a/new").exists() && !part.join("a/uploads/new").exists());
+    worker.0.wait()?;
     Ok(())
 }
 
@@ -172,6 +232,7 @@ impl Worker {
         let mut settings = json!({
             "volume": "data", "sub_path": "", "mount": "/srv", "write": false, "rewind": true,
             "first_handle": 7, "idle_seconds": 60, "busy_seconds": 60,
+            "mount_points": { "covered": [], "fixed": [] },
         });
         for (key, value) in changes.as_object().context("no object")? {
             settings[key] = value.clone();

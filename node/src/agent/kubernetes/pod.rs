@@ -25,7 +25,7 @@ use self::objects::{Container, Pod};
 use self::sources::Sources;
 pub(in crate::agent) use self::variables::Variable;
 use self::variables::Variables;
-pub(in crate::agent) use self::volumes::{PodVolume, VolumePod};
+pub(in crate::agent) use self::volumes::{MountPoints, PodVolume, VolumePod};
 use super::client::{Client, KubernetesError};
 
 /// The annotation by which kubectl chooses among the containers of a pod.

@@ -5,6 +5,7 @@ mod attributes;
 mod effect;
 mod files;
 mod listing;
+mod mount_guard;
 pub(super) mod offer;
 mod open_paths;
 mod owner;

@@ -75,6 +75,7 @@ pub(super) struct Pod {
 pub(super) struct PodSpec {
     pub(super) containers: Vec<Container>,
     pub(super) init_containers: Vec<Container>,
+    pub(super) ephemeral_containers: Vec<Container>,
     pub(super) volumes: Vec<Volume>,
     pub(super) service_account_name: Option<String>,
     pub(super) node_name: String,

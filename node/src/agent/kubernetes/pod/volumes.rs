@@ -1,10 +1,13 @@
 //! Finds the data volumes of a container, and for each a running pod that has it.
 
+mod mount_points;
+
 use std::path::PathBuf;
 
 use mesh_proto::name::ServiceName;
 use serde_json::{Value, json};
 
+pub(in crate::agent) use self::mount_points::MountPoints;
 use super::files::{absolute, sub_path};
 use super::find::NO_READY_POD;
 use super::objects::{Container, Pod, VolumeMount};
@@ -25,6 +28,7 @@ pub(in crate::agent) struct PodVolume {
     /// The name in the pod.
     pub(in crate::agent) volume: String,
     pub(in crate::agent) sub_path: PathBuf,
+    pub(in crate::agent) mount_points: MountPoints,
     /// The reason why no config permits writing.
     pub(in crate::agent) read_only: Option<&'static str>,
     /// The pod that serves it, or the reason why there is none.
@@ -103,12 +107,15 @@ fn build(
         ..view
     });
     let sub_path = sub_path_in(serving, sources, mount)?;
+    let (mount_points, is_complete) = mount_points::find(serving, sources, mount)?;
     let user = ApplicationUser::of(pod, container);
     let volumes = data_volumes(pod, container);
     let read_only = if !data.is_writable(mount) || volumes.contains(&(mount.name.clone(), false)) {
         Some("the pod mounts it read-only")
     } else if matches!(user, ApplicationUser::UnknownButNotRoot) {
         Some("new files would not belong to the application: set runAsUser in the pod")
+    } else if !is_complete {
+        Some("a container has mounts within it, below a subPathExpr that the agent cannot expand")
     } else {
         None
     };
@@ -131,6 +138,7 @@ fn build(
         mount: path,
         volume: mount.name.clone(),
         sub_path,
+        mount_points,
         read_only,
         pod,
     })
@@ -238,6 +246,12 @@ impl<'a> DataVolume<'a> {
         DATA_VOLUME_TYPES
             .contains(&kind.as_str())
             .then_some(Self { kind, fields })
+    }
+
+    /// Returns a text that is equal for all mounts of the same data, in any pod.
+    fn identity(pod: &'a Pod, mount: &VolumeMount) -> Option<String> {
+        let data = Self::of(pod, mount)?;
+        Some(data.storage(&format!("{} {}", pod.metadata.uid, mount.name)))
     }
 
     fn is_writable(self, mount: &VolumeMount) -> bool {

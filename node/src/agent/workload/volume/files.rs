@@ -23,6 +23,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use super::attributes::{self, describe};
 use super::effect::Effect;
 use super::listing::Listing;
+use super::mount_guard::MountGuard;
 use super::open_paths::OpenPaths;
 use super::owner::Owners;
 use crate::api::sftp::{
@@ -54,6 +55,7 @@ pub(super) struct VolumeFiles {
     last_handle: u64,
     /// Set if new entries inherit their owners.
     pub(super) owners: Option<Owners>,
+    pub(super) mounts: MountGuard,
 }
 
 impl VolumeFiles {
@@ -72,6 +74,7 @@ impl VolumeFiles {
             permits,
             last_handle: first_handle,
             owners: None,
+            mounts: MountGuard::default(),
         }
     }
 
@@ -85,6 +88,7 @@ impl VolumeFiles {
             let Some(effect) = Effect::of(&request) else {
                 return self.execute(root, request);
             };
+            self.mounts.check(root, &effect)?;
             match &mut owners {
                 Some(owners) => owners.apply(root, &effect, || self.execute(root, request)),
                 None => self.execute(root, request),

@@ -67,6 +67,7 @@ impl VolumeOffer<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::agent::kubernetes::MountPoints;
     use crate::config::VolumeConfig;
 
     #[test]
@@ -76,6 +77,7 @@ mod tests {
             mount: mount.into(),
             volume: name.into(),
             sub_path: PathBuf::new(),
+            mount_points: MountPoints::default(),
             read_only: None,
             pod: Err(String::new()),
         };

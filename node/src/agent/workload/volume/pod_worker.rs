@@ -128,6 +128,7 @@ impl PodWorker {
         let settings = WorkerSettings {
             volume: volume.volume.parse().map_err(|_| key.not_found(agent))?,
             sub_path: volume.sub_path.clone(),
+            mount_points: volume.mount_points.clone(),
             mount: volume.mount.clone(),
             write: key.query.write,
             rewind: key.query.rewind,

@@ -16,7 +16,9 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 
 use super::files::VolumeFiles;
+use super::mount_guard::MountGuard;
 use super::owner::Owners;
+use crate::agent::kubernetes::MountPoints;
 use crate::api::sftp::{HANDLES_MAX, HEARTBEAT, RawPacket};
 use crate::config::VolumeConfig;
 
@@ -32,6 +34,7 @@ pub(super) struct WorkerSettings {
     /// A directory in the working directory.
     pub(super) volume: ServiceName,
     pub(super) sub_path: PathBuf,
+    pub(super) mount_points: MountPoints,
     /// The path at which the application sees it.
     pub(super) mount: PathBuf,
     pub(super) write: bool,
@@ -55,7 +58,8 @@ pub(crate) fn serve_pod_volume() -> Result<()> {
     let settings: WorkerSettings = serde_json::from_slice(&line).context(
         "the first line is not that of an agent: set kubernetes.tap_image to the agent's version",
     )?;
-    let root = open_root(&settings)?;
+    let (volume, root) = open_root(&settings)?;
+    let mounts = MountGuard::new(&volume, &settings.mount_points, settings.write)?;
     let config = VolumeConfig {
         name: settings.volume,
         path: settings.mount.clone(),
@@ -64,6 +68,7 @@ pub(crate) fn serve_pod_volume() -> Result<()> {
     };
     let permits = [HANDLES_MAX; 2].map(Semaphore::new).map(Arc::new);
     let mut files = VolumeFiles::new(config, settings.rewind, permits, settings.first_handle);
+    files.mounts = mounts;
     files.owners = (settings.write && geteuid().is_root()).then(Owners::default);
     output.write_all(HEARTBEAT)?;
     let mut requests = BytesMut::new();
@@ -88,8 +93,8 @@ pub(crate) fn serve_pod_volume() -> Result<()> {
     }
 }
 
-/// Opens the volume first, so that its `subPath` cannot lead to another one.
-fn open_root(settings: &WorkerSettings) -> Result<Dir> {
+/// Returns the volume and its `subPath`, which therefore cannot lead to another volume.
+fn open_root(settings: &WorkerSettings) -> Result<(Dir, Dir)> {
     let (name, part) = (settings.volume.as_str(), &settings.sub_path);
     let volume = Dir::open_ambient_dir(".", cap_std::ambient_authority())
         .and_then(|volumes| volumes.open_dir(name))
@@ -97,7 +102,7 @@ fn open_root(settings: &WorkerSettings) -> Result<Dir> {
     let root = volume.open_dir(Path::new(".").join(part));
     // The directory may be open only as a path, which needs no permission.
     let root = root.and_then(|root| root.entries().map(|_| root));
-    root.map_err(|error| {
+    root.map(|root| (volume, root)).map_err(|error| {
         if error.kind() == ErrorKind::NotADirectory {
             return anyhow!(
                 "the subPath {part:?} is a file, and sessions mount only directories: mount its directory in the pod"

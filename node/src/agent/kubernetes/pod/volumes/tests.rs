@@ -73,6 +73,34 @@ fn sub_path_has_the_values_of_the_serving_pod() {
 }
 
 #[test]
+fn mount_points_of_all_containers_and_pods_are_found() {
+    let mount = |name: &str, path: &str| json!({"name": name, "mountPath": path});
+    let mut spec = spec();
+    let own = spec["containers"][0]["volumeMounts"]
+        .as_array_mut()
+        .unwrap();
+    own.extend([mount("sidecar", "/a/uploads/"), mount("tmp", "/ab")]);
+    spec["initContainers"] = json!([{"name": "side", "volumeMounts": [mount("data", "/v"), mount("tmp", "/v/x/cache")]}]);
+    let mut older = spec.clone();
+    older["volumes"][3]["persistentVolumeClaim"]["claimName"] = "one".into();
+    older["ephemeralContainers"] = json!([{"name": "debug", "volumeMounts": [mount("sidecar", "/w"), mount("tmp", "/w/old")]}]);
+    let volume = contents(&spec, &[spec.clone(), older]).volumes.remove(0);
+    let paths = |all: &[&str]| std::collections::BTreeSet::from_iter(all.iter().map(PathBuf::from));
+    assert_eq!(volume.mount_points.covered, paths(&["x/uploads"]));
+    assert_eq!(
+        volume.mount_points.fixed,
+        paths(&["logs/v1", "old", "x", "x/cache", "x/uploads"])
+    );
+    assert_eq!(volume.read_only, None);
+
+    let side = &mut spec["initContainers"][0];
+    side["env"] = json!([{"name": "V", "valueFrom": {"secretKeyRef": {"name": "s", "key": "k"}}}]);
+    side["volumeMounts"][0]["subPathExpr"] = "$(V)".into();
+    let volume = contents(&spec, &[spec.clone()]).volumes.remove(0);
+    assert!(volume.read_only.unwrap().contains("subPathExpr"));
+}
+
+#[test]
 fn the_container_runs_as_the_application() {
     let all = json!(["CHOWN", "DAC_OVERRIDE", "FOWNER"]);
     let (none, not_root) = (json!({}), json!({"runAsNonRoot": true}));
