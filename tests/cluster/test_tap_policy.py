@@ -45,6 +45,10 @@ FILES = {
     **mount(),
 }
 ROOT_FILES = secured(FILES, runAsUser=0, runAsNonRoot=False, **capabilities("CHOWN", "DAC_OVERRIDE", "FOWNER"))
+WRITABLE = FILES | {"name": "mesh-write-1"} | mount(readOnly=False)
+WRITABLE_EXEC = {"container": "mesh-write-1", "command": ["/usr/bin/mesh", "tap", "files"]}
+# The API server looks for the container after the admission.
+ADMITTED = "is not valid for pod"
 VOLUMES = [
     {"name": "data", "persistentVolumeClaim": {"claimName": "data"}},
     {"name": "claim", "persistentVolumeClaim": {"claimName": "data"}},
@@ -64,6 +68,12 @@ def add(container, pod="plain", agent="reader"):
     options = f"--dry-run=server {account(agent)}" if agent else ""
     command = f"{KUBECTL} patch pod {pod} --subresource ephemeralcontainers --patch-file /dev/stdin {options}"
     return operator.attempt(command, json.dumps({"spec": {"ephemeralContainers": [container]}}))
+
+
+def start(fields, verb="get", agent="reader"):
+    """Tries `exec` as an agent."""
+    query = urllib.parse.urlencode({"stdin": "true", "stdout": "true", "stderr": "true", **fields}, doseq=True)
+    return operator.attempt(f"kubectl {verb} {account(agent)} --raw '/api/v1/namespaces/store/pods/plain/exec?{query}'")
 
 
 @once
@@ -108,10 +118,12 @@ class Policy(unittest.TestCase):
         self.assert_permitted(add(TAP | {"image": "mesh:earlier"}, "debugged", None))
         self.assert_permitted(add(TAP | {"name": "mesh-tap-2"}, "debugged"))
 
-    def test_each_installation_has_its_own_policy(self):
-        writable = FILES | mount(readOnly=False)
-        self.assert_refused(add(writable), "--write-volumes")
-        self.assert_permitted(add(writable, agent="writer"))
+    def test_writing_needs_its_option_also_in_an_existing_container(self):
+        self.assert_refused(add(WRITABLE), "--write-volumes")
+        self.assert_refused(start(WRITABLE_EXEC), "--write-volumes")
+        self.assert_refused(add(FILES | mount(readOnly=False)), "container for writing")
+        self.assert_permitted(add(WRITABLE, agent="writer"))
+        self.assertIn(ADMITTED, start(WRITABLE_EXEC, agent="writer").stderr)
 
     def test_pods_of_the_host_and_of_the_mesh_are_refused(self):
         for pod in "network", "processes", "mesh":
@@ -186,13 +198,10 @@ class Policy(unittest.TestCase):
             ({"container": "app", "command": connect}, False),
             ({"command": connect}, False),
         ]:
-            query = urllib.parse.urlencode({"stdin": "true", "stdout": "true", "stderr": "true", **fields}, doseq=True)
-            path = f"/api/v1/namespaces/store/pods/plain/exec?{query}"
             for verb in "get", "create -f /dev/null":
                 with self.subTest(verb, **fields):
-                    result = operator.attempt(f"kubectl {verb} {account('reader')} --raw '{path}'")
+                    result = start(fields, verb)
                     if is_permitted:
-                        # The API server looks for the container after the admission.
-                        self.assertIn("is not valid for pod", result.stderr)
+                        self.assertIn(ADMITTED, result.stderr)
                     else:
                         self.assert_refused(result, "commands")

@@ -24,12 +24,18 @@ pub(crate) const TAP: ContainerKind = ContainerKind {
     working_directory: "/dev",
 };
 
-/// Serves the volumes of its pod, each of which it mounts as `/volumes/NAME`. It runs as the application's user.
+/// Serves the volumes of its pod, each of which it mounts read-only as `/volumes/NAME`. It runs as the application's user.
 pub(crate) const FILES: ContainerKind = ContainerKind {
     prefix: "mesh-files-",
     command: [PROGRAM, "tap", "wait"],
     exec: [PROGRAM, "tap", "files"],
     working_directory: "/volumes",
+};
+
+/// Like [`FILES`], with writable mounts. For `exec`, an admission policy can distinguish them only by their names.
+pub(crate) const WRITABLE_FILES: ContainerKind = ContainerKind {
+    prefix: "mesh-write-",
+    ..FILES
 };
 
 /// The types of volumes that [`FILES`] may mount. Others may have credentials, or belong to the host.

@@ -7,7 +7,7 @@ use super::ephemeral::{self, Wanted};
 use super::exec::Exec;
 use super::pod::VolumePod;
 use crate::agent::AgentContext;
-use crate::api::tap::FILES;
+use crate::api::tap::{FILES, WRITABLE_FILES};
 
 /// The reason why the command has not started.
 pub(in crate::agent) enum FilesError {
@@ -24,7 +24,7 @@ pub(in crate::agent) async fn exec_files(
     may_write: bool,
 ) -> Result<Exec, FilesError> {
     let wanted = Wanted {
-        kind: &FILES,
+        kind: if may_write { &WRITABLE_FILES } else { &FILES },
         pod: &pod.name,
         pod_uid: &pod.uid,
         fields: pod.container_fields(may_write),

@@ -198,7 +198,8 @@ fn writing_and_unflagged_requests_need_their_options() -> Result {
         assert_eq!(has(r#"pod_volumes = "write""#), writes, "{config}");
         assert_eq!(has("intercept_all = true"), takes_all, "{config}");
         let policy: Value = manifests.get("ValidatingAdmissionPolicy", "mesh-agent-tap")?;
-        let exemption = format!("\"{writes} || variables.files");
+        let exemption =
+            format!(r#""{writes} || !variables.names.exists(name, name.matches(\"^mesh-write-"#);
         assert!(policy.to_string().contains(&exemption), "{policy}");
     }
     Ok(())

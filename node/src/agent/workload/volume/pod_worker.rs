@@ -18,7 +18,6 @@ use super::worker::WorkerSettings;
 use super::{Developer, RETENTION, RequestError, offer};
 use crate::agent::kubernetes::{Exec, FilesError, exec_files};
 use crate::api::sftp::{HANDLES_MAX, HEARTBEAT, RawPacket};
-use crate::config::PodVolumeAccess;
 use crate::io::net::Socket;
 use crate::io::tasks::Tasks;
 
@@ -119,8 +118,7 @@ impl PodWorker {
             storage = format!("{:?} in {storage}", volume.sub_path);
         }
         check_pin(pinned.as_deref(), &storage)?;
-        let may_write = table.pod_volumes == PodVolumeAccess::Write;
-        let exec = exec_files(agent, namespace, pod, may_write).await;
+        let exec = exec_files(agent, namespace, pod, key.query.write).await;
         let exec = exec.map_err(|error| match error {
             FilesError::Unavailable(why) => unavailable(why),
             FilesError::Refused(why) => RequestError(StatusCode::FORBIDDEN, why),

@@ -29,14 +29,18 @@ spec:
     - name: taps
       expression: variables.added.filter(c, c.name.matches({tap_name}))
     - name: files
-      expression: variables.added.filter(c, c.name.matches({files_name}))
+      expression: variables.added.filter(c, c.name.matches({files_name}) || c.name.matches({writable_name}))
+    - name: names
+      expression: >-
+        variables.isExec ? [dyn(object).?container.orValue("")] : variables.added.map(c, c.name)
   # Fields are compared with lists of the permitted ones, so that those of a later Kubernetes are refused too.
   validations:
     - message: the agent may start only the mesh's commands, in the mesh's containers
       expression: >-
         !variables.isExec || [dyn(object)].all(e, !e.?tty.orValue(false) && (
-          e.?container.orValue("").matches({tap_name}) && e.?command.orValue([]) == {tap_exec} ||
-          e.?container.orValue("").matches({files_name}) && e.?command.orValue([]) == {files_exec}))
+          variables.names[0].matches({tap_name}) && e.?command.orValue([]) == {tap_exec} ||
+          (variables.names[0].matches({files_name}) || variables.names[0].matches({writable_name})) &&
+            e.?command.orValue([]) == {files_exec}))
     - message: the agent may not add containers to a pod with hostNetwork or hostPID, or to one of the mesh
       expression: >-
         size(variables.added) == 0 || [dyn(oldObject)].all(pod,
@@ -77,9 +81,13 @@ spec:
           mount.mountPath == {files_directory} + "/" + mount.name &&
           dyn(oldObject).spec.?volumes.orValue([]).exists(volume,
             volume.name == mount.name && volume.exists(field, field in {volume_types}))))
+    - message: the agent may mount volumes writable only in the container for writing
+      expression: >-
+        variables.files.all(c,
+          c.name.matches({writable_name}) || c.?volumeMounts.orValue([]).all(mount, mount.?readOnly.orValue(false)))
     - message: the agent may write to volumes only with `mesh kube install --write-volumes`
       expression: >-
-        {may_write} || variables.files.all(c, c.?volumeMounts.orValue([]).all(mount, mount.?readOnly.orValue(false)))
+        {may_write} || !variables.names.exists(name, name.matches({writable_name}))
 ---
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding

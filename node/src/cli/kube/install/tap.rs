@@ -6,7 +6,7 @@ use mesh_proto::name::NodeName;
 use serde_json::{Value, json};
 
 use super::{quoted, rule};
-use crate::api::tap::{ContainerKind, DATA_VOLUME_TYPES, FILES, TAP};
+use crate::api::tap::{ContainerKind, DATA_VOLUME_TYPES, FILES, TAP, WRITABLE_FILES};
 
 /// The name of the agent's service account, as in `agent.yaml`.
 const SERVICE_ACCOUNT: &str = "mesh-agent";
@@ -76,6 +76,7 @@ impl TapArgs {
             tap_exec = json!(TAP.exec),
             tap_directory = json!(TAP.working_directory),
             files_name = name_pattern(&FILES),
+            writable_name = name_pattern(&WRITABLE_FILES),
             files_command = json!(FILES.command),
             files_exec = json!(FILES.exec),
             files_directory = json!(FILES.working_directory),
