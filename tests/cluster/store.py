@@ -8,7 +8,7 @@ from programs import WORK, eventually
 
 KUBECTL = "kubectl -n store"
 PORT = 8090
-AGENTS = {"reader": "--intercept-all", "writer": "--write-volumes"}
+AGENTS = {"reader": "--intercept-all", "writer": "--volumes write"}
 
 
 @once

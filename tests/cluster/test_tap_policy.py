@@ -119,8 +119,8 @@ class Policy(unittest.TestCase):
         self.assert_permitted(add(TAP | {"name": "mesh-tap-2"}, "debugged"))
 
     def test_writing_needs_its_option_also_in_an_existing_container(self):
-        self.assert_refused(add(WRITABLE), "--write-volumes")
-        self.assert_refused(start(WRITABLE_EXEC), "--write-volumes")
+        self.assert_refused(add(WRITABLE), "--volumes write")
+        self.assert_refused(start(WRITABLE_EXEC), "--volumes write")
         self.assert_refused(add(FILES | mount(readOnly=False)), "container for writing")
         self.assert_permitted(add(WRITABLE, agent="writer"))
         self.assertIn(ADMITTED, start(WRITABLE_EXEC, agent="writer").stderr)

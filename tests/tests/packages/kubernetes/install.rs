@@ -186,21 +186,28 @@ fn rights_of_the_tap_follow_their_policy() -> Result {
 #[test]
 fn writing_and_unflagged_requests_need_their_options() -> Result {
     let dir = files()?;
-    for (option, writes, takes_all) in [
-        ("", false, false),
-        (" --write-volumes", true, false),
-        (" --intercept-all", false, true),
+    for (option, volumes, takes_all) in [
+        ("", "read", false),
+        (" --volumes none", "none", false),
+        (" --volumes write", "write", false),
+        (" --intercept-all", "read", true),
     ] {
-        let (manifests, _) = install(&dir, &format!("agent.join --develop shop --tap{option}"))?;
+        let (manifests, notes) =
+            install(&dir, &format!("agent.join --develop shop --tap{option}"))?;
         let config = fs::read_to_string(dir.path().join("agent.toml"))?;
         let has = |line: &str| config.lines().any(|it| it == line);
         assert!(has("tap = true") && has(r#"intercept = ["*"]"#), "{config}");
-        assert_eq!(has(r#"pod_volumes = "write""#), writes, "{config}");
+        assert!(has(&format!(r#"pod_volumes = "{volumes}""#)), "{config}");
         assert_eq!(has("intercept_all = true"), takes_all, "{config}");
+        let (reads, writes) = (volumes != "none", volumes == "write");
+        assert_eq!(notes.contains("users of --who can read"), reads, "{notes}");
         let policy: Value = manifests.get("ValidatingAdmissionPolicy", "mesh-agent-tap")?;
-        let exemption =
-            format!(r#""{writes} || !variables.names.exists(name, name.matches(\"^mesh-write-"#);
-        assert!(policy.to_string().contains(&exemption), "{policy}");
+        for (is_permitted, kind) in [(reads, "files"), (writes, "write")] {
+            let rule = format!(
+                r#""{is_permitted} || !variables.names.exists(name, name.matches(\"^mesh-{kind}-"#
+            );
+            assert!(policy.to_string().contains(&rule), "{policy}");
+        }
     }
     Ok(())
 }
@@ -219,7 +226,7 @@ fn unsafe_combinations_print_nothing() -> Result {
         ("user.join", "mesh certs bundle agent"),
         ("agent.join --access system:masters", "--access"),
         ("agent.join --tap", "--develop"),
-        ("agent.join --develop shop --write-volumes", "--tap"),
+        ("agent.join --develop shop --volumes write", "--tap"),
         ("agent.join --develop shop --intercept-all", "--tap"),
         ("agent.join --who agent:*", "write user:NAME"),
     ] {

@@ -85,7 +85,10 @@ spec:
       expression: >-
         variables.files.all(c,
           c.name.matches({writable_name}) || c.?volumeMounts.orValue([]).all(mount, mount.?readOnly.orValue(false)))
-    - message: the agent may write to volumes only with `mesh kube install --write-volumes`
+    - message: the agent may not read volumes with `mesh kube install --volumes none`
+      expression: >-
+        {may_read} || !variables.names.exists(name, name.matches({files_name}))
+    - message: the agent may write to volumes only with `mesh kube install --volumes write`
       expression: >-
         {may_write} || !variables.names.exists(name, name.matches({writable_name}))
 ---

@@ -1,8 +1,9 @@
 //! `mesh kube install --tap`: the config and the rights for ephemeral containers, and the admission policy that
 //! confines these rights.
 
-use clap::Args;
+use clap::{Args, ValueEnum};
 use mesh_proto::name::NodeName;
+use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::{quoted, rule};
@@ -19,9 +20,18 @@ pub(super) struct TapArgs {
     /// Let sessions also intercept requests without their flag, and whole connections.
     #[arg(long, requires = "tap")]
     intercept_all: bool,
-    /// Let sessions also write to those volumes.
-    #[arg(long, requires = "tap")]
-    write_volumes: bool,
+    /// The access of all users of --who to those volumes.
+    #[arg(long, value_name = "ACCESS", default_value = "read", requires = "tap")]
+    volumes: VolumeAccess,
+}
+
+/// The values of `workload.pod_volumes`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, Serialize)]
+#[serde(rename_all = "lowercase")]
+enum VolumeAccess {
+    None,
+    Read,
+    Write,
 }
 
 impl TapArgs {
@@ -37,9 +47,7 @@ impl TapArgs {
         if self.intercept_all {
             workload["intercept_all"] = true.into();
         }
-        if self.write_volumes {
-            workload["pod_volumes"] = "write".into();
-        }
+        workload["pod_volumes"] = json!(self.volumes);
     }
 
     /// Returns the further rules for each namespace of --develop.
@@ -81,7 +89,8 @@ impl TapArgs {
             files_exec = json!(FILES.exec),
             files_directory = json!(FILES.working_directory),
             volume_types = json!(DATA_VOLUME_TYPES),
-            may_write = self.write_volumes,
+            may_read = self.volumes != VolumeAccess::None,
+            may_write = self.volumes == VolumeAccess::Write,
         )
     }
 
@@ -89,10 +98,17 @@ impl TapArgs {
         if !self.tap {
             return Vec::new();
         }
-        vec![
+        let mut notes = vec![
             "only the ValidatingAdmissionPolicy keeps the agent from controlling the pods of --develop: if kubectl fails to create it or its binding, install again without --tap".into(),
             "intercepts need root and NET_ADMIN in the pod, which the Pod Security levels baseline and restricted refuse; there, put an agent in front of the Service with service.listen".into(),
             format!("the pods of --develop must be able to pull {image}, with their own imagePullSecrets"),
-        ]
+        ];
+        let verb = match self.volumes {
+            VolumeAccess::None => return notes,
+            VolumeAccess::Read => "read",
+            VolumeAccess::Write => "read and change",
+        };
+        notes.push(format!("all users of --who can {verb} the claims of the workloads of --develop, such as the files of databases, also without --secrets-for; --volumes none prevents that"));
+        notes
     }
 }
