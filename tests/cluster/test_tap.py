@@ -27,6 +27,11 @@ def pods():
     return operator.json(f"{KUBECTL} get pods -l app=web -o json")["items"]
 
 
+def tap_counts():
+    names = {pod["metadata"]["name"]: [it["name"] for it in pod["spec"]["ephemeralContainers"]] for pod in pods()}
+    return {pod: sum(name.startswith("mesh-tap-") for name in own) for pod, own in names.items()}
+
+
 def run_in(pod, script):
     return operator.run(f"{KUBECTL} exec {pod} -- sh -c {shlex.quote(script)}")
 
@@ -194,7 +199,7 @@ class Kills(Case):
             self.wait_for_taps(carol)
             statuses = [status for pod in pods() for status in pod["status"]["ephemeralContainerStatuses"]]
             taps = [status for status in statuses if status["name"].startswith("mesh-tap-")]
-            agent = agent_statuses()
+            agent, before = agent_statuses(), tap_counts()
             # The agent is paused, so that no new tap repairs what the dead ones have left.
             try:
                 run_in("box", f"{signal_command('STOP', agent)} && {signal_command('KILL', taps)}")
@@ -203,6 +208,7 @@ class Kills(Case):
             finally:
                 run_in("box", signal_command("CONT", agent))
             self.wait_for_taps(carol)
+        self.assertEqual(tap_counts(), {pod: count + 1 for pod, count in before.items()})
 
 
 class Volumes(Case):
