@@ -27,6 +27,13 @@ def application():
     return node
 
 
+def install(name, option):
+    operator.run(f"""
+        mesh kube install --join {name}.join --image {IMAGE} --namespace mesh-{name} --develop store --tap {option} |
+            tee {name}.yaml | kubectl apply -f -
+    """)
+
+
 @once
 def agents():
     application()
@@ -34,8 +41,5 @@ def agents():
         installation.bundle("agent", name)
         (WORK / f"{name}.yaml").touch()
         installation.remove_at_exit(f"--wait=false -f {name}.yaml")
-        operator.run(f"""
-            mesh kube install --join {name}.join --image {IMAGE} --namespace mesh-{name} --develop store --tap {option} |
-                tee {name}.yaml | kubectl apply -f -
-        """)
+        install(name, option)
     installation.wait_for_agents(f"(?:{'|'.join(AGENTS)})", len(AGENTS))

@@ -213,7 +213,28 @@ class Kills(Case):
 
 class Volumes(Case):
     def in_session(self, agent, script):
-        return installation.user("dev-carol").attempt(f"mesh session exec {agent}/web -- sh -c {shlex.quote(script)}")
+        return installation.user("dev-carol").attempt(self.command(agent, script))
+
+    def command(self, agent, script):
+        option = "--write" if agent == "writer" else ""
+        return f"mesh session exec {agent}/web {option} -- sh -c {shlex.quote(script)}"
+
+    def restore_writer(self):
+        store.install("writer", store.AGENTS["writer"])
+        installation.refresh_files("mesh-writer")
+        eventually(lambda: self.assertEqual(self.in_session("writer", "cat /srv/data/file").stdout, "stored\n"))
+
+    def test_removed_right_ends_a_mount(self):
+        script = "exec 3>/srv/data/open && echo before >&3 && echo is-open && read -r _ && ! echo after >&3"
+        self.addCleanup(self.restore_writer)
+        with installation.user("dev-dave").start(self.command("writer", script)) as session:
+            session.wait_for("is-open\n")
+            store.install("writer", "--volumes none")
+            installation.refresh_files("mesh-writer")
+            eventually(lambda: self.assertIn('pod_volumes is "none"', self.in_session("writer", "true").stderr))
+            session.child.communicate(b"\n", PATIENCE_SECONDS)
+            self.assertEqual(session.child.returncode, 0, session.output())
+        self.assertEqual(run_in("deployment/web", "cat /srv/data/open && rm /srv/data/open"), "before\n")
 
     def test_volume_is_read_only_unless_permitted(self):
         script = "cat /srv/data/file && echo written >/srv/data/new"
