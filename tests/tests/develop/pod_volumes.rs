@@ -181,6 +181,9 @@ fn replacements_keep_the_owner_of_a_file() -> Result {
         assert_eq!(state(name)?, (999, 998, 0), "{name}");
     }
     assert_eq!(state("new")?, (0, 0, 0));
+    // The application's own file keeps its owner when it replaces one of root.
+    worker.rename("/backup", "/new")?;
+    assert_eq!(state("new")?, (999, 998, 3));
     worker.0.wait()?;
     Ok(())
 }

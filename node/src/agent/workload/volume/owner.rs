@@ -15,6 +15,9 @@ use crate::api::sftp::SftpError;
 /// The most paths whose last owner is kept.
 const VACATED_MAX: usize = 64;
 
+/// The most new files that are remembered.
+const CREATED_MAX: usize = 4096;
+
 /// A user and a group.
 type Owner = (u32, u32);
 
@@ -22,6 +25,8 @@ type Owner = (u32, u32);
 pub(super) struct Owners {
     /// The files that were last removed or renamed, the latest first. Editors, git and sshfs do so before they replace one.
     vacated: VecDeque<(PathBuf, Owner)>,
+    /// The inodes of the session's new files, the latest first. A rename changes the owner of no other file.
+    created: VecDeque<u64>,
 }
 
 impl Owners {
@@ -39,6 +44,10 @@ impl Owners {
                 let response = execute()?;
                 let is_file = matches!(effect, Effect::CreateFile(_));
                 set_owner(root, path, self.last_owner(path).filter(|_| is_file));
+                if let Some(inode) = inode(root, path).filter(|_| is_file) {
+                    self.created.push_front(inode);
+                    self.created.truncate(CREATED_MAX);
+                }
                 Ok(response)
             }
             Effect::Remove(path) => {
@@ -48,7 +57,8 @@ impl Owners {
             Effect::Rename(old, new) => {
                 let own = file_owner(root, old);
                 let replaced = file_owner(root, new).or_else(|| self.last_owner(new));
-                let is_changed = own.is_some() && replaced.is_some() && own != replaced;
+                let is_new = inode(root, old).is_some_and(|inode| self.created.contains(&inode));
+                let is_changed = is_new && own.is_some() && replaced.is_some() && own != replaced;
                 // Before the rename, so that the application never finds a file that it cannot open.
                 if is_changed {
                     set_owner(root, old, replaced);
@@ -86,6 +96,10 @@ impl Owners {
 fn file_owner(root: &Dir, path: &Path) -> Option<Owner> {
     let file = root.symlink_metadata(path).ok().filter(Metadata::is_file)?;
     Some((file.uid(), file.gid()))
+}
+
+fn inode(root: &Dir, path: &Path) -> Option<u64> {
+    Some(root.symlink_metadata(path).ok()?.ino())
 }
 
 /// Without `owner`, the entry gets that of its directory.
