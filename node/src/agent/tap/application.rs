@@ -15,8 +15,8 @@ const READ_BYTES_MAX: usize = 16 << 10;
 #[derive(Debug)]
 pub(super) struct ApplicationSocket {
     pub(super) socket: Box<dyn Socket>,
-    /// Cancelled when the application closes the connection.
-    pub(super) closed: CancellationToken,
+    /// Cancelled when the application closes the connection before the tap does.
+    pub(super) closed: Option<CancellationToken>,
 }
 
 impl AsyncRead for ApplicationSocket {
@@ -29,8 +29,8 @@ impl AsyncRead for ApplicationSocket {
         let mut part = ReadBuf::new(buf.initialize_unfilled_to(room));
         let result = ready!(Pin::new(&mut self.socket).poll_read(cx, &mut part));
         let length = part.filled().len();
-        if length == 0 && room > 0 {
-            self.closed.cancel();
+        if let Some(closed) = self.closed.take_if(|_| length == 0 && room > 0) {
+            closed.cancel();
         }
         buf.advance(length);
         Poll::Ready(result)
@@ -38,7 +38,12 @@ impl AsyncRead for ApplicationSocket {
 }
 
 impl AsyncWrite for ApplicationSocket {
-    delegate!(socket: writes, poll_flush, poll_shutdown);
+    delegate!(socket: writes, poll_flush);
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.closed = None;
+        Pin::new(&mut self.socket).poll_shutdown(cx)
+    }
 }
 
 impl Socket for ApplicationSocket {

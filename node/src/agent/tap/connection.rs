@@ -24,6 +24,9 @@ use crate::io::net::{self, Socket};
 /// The wait for a client's first bytes on a port of unknown protocol. A silent client may expect a greeting.
 const FIRST_BYTES_TIMEOUT: Duration = Duration::from_millis(20);
 
+/// The same if a silent client goes to a session as a whole, so that a late request with another flag does not.
+const WHOLE_CONNECTION_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// The most bytes by which such a protocol is recognized.
 const FIRST_BYTES_MAX: usize = 256;
 
@@ -58,16 +61,20 @@ impl Connection {
             Some(_) | None => (Splitting::Never, None),
         };
         let session = session.filter(|session| session.query.takes_connections());
+        let patience = session
+            .as_ref()
+            .map_or(FIRST_BYTES_TIMEOUT, |_| WHOLE_CONNECTION_TIMEOUT);
         let (is_split, is_silent) = match splitting {
             Splitting::Always => (true, false),
             Splitting::Never => (false, false),
-            Splitting::IfHttp => match Box::pin(begins_like_http(&stream)).await {
+            Splitting::IfHttp => match Box::pin(begins_like_http(&stream, patience)).await {
                 Some(is_http) => (is_http, false),
                 None => (session.is_none(), true),
             },
         };
         let client = net::adopt(stream, peer);
         client.set_reset_on_close(true);
+        client.limit_unsent_bytes();
         if is_split {
             // Otherwise the relay connects on demand: an unused connection would block a server with one thread.
             let application = if is_silent {
@@ -94,11 +101,9 @@ impl Connection {
 }
 
 /// Returns `None` if the client is silent. Consumes no bytes.
-async fn begins_like_http(client: &TcpStream) -> Option<bool> {
+async fn begins_like_http(client: &TcpStream, patience: Duration) -> Option<bool> {
     let mut first = [0; FIRST_BYTES_MAX];
-    let peeked = timeout(FIRST_BYTES_TIMEOUT, client.peek(&mut first))
-        .await
-        .ok()?;
+    let peeked = timeout(patience, client.peek(&mut first)).await.ok()?;
     Some(peeked.is_ok_and(|length| may_be_http(&first[..length])))
 }
 
@@ -110,7 +115,7 @@ impl Handler for Connection {
         match connected.unwrap_or_else(|elapsed| Err(elapsed.into())) {
             Ok(stream) => Ok(Box::new(ApplicationSocket {
                 socket: net::adopt(stream, self.destination),
-                closed: self.closing.clone(),
+                closed: Some(self.closing.clone()),
             })),
             Err(error) => {
                 self.closing.cancel();
@@ -135,6 +140,9 @@ impl Handler for Connection {
                 None
             }
         };
+        if selected.is_some() {
+            original.close_unused();
+        }
         let leaving = || self.tap.closing.clone().cancelled_owned();
         split::exchange(
             request,

@@ -21,7 +21,7 @@ const RENEWAL_INTERVAL: Duration = Duration::from_secs(LEASE.as_secs() / 3);
 /// The least time between two renewals, each of which reads all sockets of the pod.
 const RENEWAL_PAUSE: Duration = Duration::from_millis(20);
 
-/// How long the clients of an ending pod get for their last bytes after the application has closed all its sockets.
+/// How long the tap of an ending pod remains after the application has closed its sockets, and clients have all bytes.
 const END_GRACE: Duration = Duration::from_secs(2);
 
 pub(super) struct Leases<'a> {
@@ -58,7 +58,7 @@ impl<'a> Leases<'a> {
                 if sockets.listening.is_disjoint(&self.used) {
                     self.tap.closing.cancel();
                 }
-                let has_ended = sockets.open.is_disjoint(&self.used);
+                let has_ended = sockets.open.is_disjoint(&self.used) && !sockets.is_sending;
                 application_ended =
                     has_ended.then(|| application_ended.unwrap_or_else(Instant::now));
                 // A single look may be from before the leases were dropped.

@@ -28,6 +28,10 @@ const BACKLOG: i32 = 65_535;
 /// The time limit of the first attempt to connect. Each further attempt has twice as long.
 const FIRST_CONNECT_TIMEOUT: Duration = Duration::from_millis(100);
 const CONNECT_ATTEMPTS: u32 = 7;
+/// The buffers of a connection to the application count against the pod's memory. With the large segments of
+/// loopback, the kernel would give both ends megabytes.
+const RECEIVE_BUFFER_BYTES: usize = 64 << 10;
+const SEGMENT_BYTES: u32 = 1448;
 
 /// The table `inet mesh-PORT`. Dropping it breaks the connections through the tap, so drain them first.
 #[derive(Debug)]
@@ -155,14 +159,16 @@ pub(super) fn translated_port(local: &SocketAddr) -> u16 {
 }
 
 fn socket_for(client: IpAddr, destination: SocketAddr) -> io::Result<TcpSocket> {
-    if destination.is_ipv6() {
-        return TcpSocket::new_v6();
-    }
-    let socket = TcpSocket::new_v4()?;
-    if let IpAddr::V4(client) = client.to_canonical() {
+    let socket = match destination {
+        SocketAddr::V4(_) => TcpSocket::new_v4()?,
+        SocketAddr::V6(_) => TcpSocket::new_v6()?,
+    };
+    let options = SockRef::from(&socket);
+    options.set_recv_buffer_size(RECEIVE_BUFFER_BYTES)?;
+    options.set_tcp_mss(SEGMENT_BYTES)?;
+    if let (IpAddr::V4(client), true) = (client.to_canonical(), destination.is_ipv4()) {
         // The priority carries the address because it has no effect on loopback, whereas arbitrary
         // marks could match the rules of other software. The rule copies its bytes as they are in memory.
-        let options = SockRef::from(&socket);
         options.set_mark(rules::MARK)?;
         options.set_priority(u32::from_ne_bytes(client.octets()))?;
     }

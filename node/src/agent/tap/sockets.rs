@@ -23,6 +23,8 @@ pub(super) struct PodSockets {
     pub(super) direct: BTreeMap<u16, u64>,
     /// Whether a client of the tap still needs the kernel's rules, also after the tap has closed its socket.
     pub(super) has_clients: bool,
+    /// Whether one of them has not received all bytes.
+    pub(super) is_sending: bool,
 }
 
 impl PodSockets {
@@ -30,11 +32,22 @@ impl PodSockets {
     pub(super) fn read(tap_port: u16) -> io::Result<Self> {
         let ipv4 = procfs::net::tcp().map_err(io::Error::other)?;
         // The kernel may lack IPv6.
-        let all = ipv4
+        let all = Vec::from_iter(
+            ipv4.into_iter()
+                .chain(procfs::net::tcp6().unwrap_or_default()),
+        );
+        let is_sending = all.iter().any(|entry| {
+            entry.local_address.port() == tap_port
+                && entry.tx_queue > 0
+                && entry.state != TcpState::Listen
+        });
+        let entries = all
             .into_iter()
-            .chain(procfs::net::tcp6().unwrap_or_default());
-        let entries = all.map(|entry| (entry.local_address, entry.remote_address, entry.state));
-        Ok(Self::new(&Vec::from_iter(entries), tap_port))
+            .map(|entry| (entry.local_address, entry.remote_address, entry.state));
+        Ok(Self {
+            is_sending,
+            ..Self::new(&Vec::from_iter(entries), tap_port)
+        })
     }
 
     fn new(entries: &[Entry], tap_port: u16) -> Self {

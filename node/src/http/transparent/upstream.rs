@@ -73,6 +73,12 @@ impl Upstream {
         }
     }
 
+    /// Closes the connection that the relay has started with, unless a request has used it.
+    #[cfg(target_os = "linux")]
+    pub(crate) fn close_unused(&self) {
+        self.lock().unused = None;
+    }
+
     pub(super) fn close(&self) {
         *self.lock() = KeptConnection::default();
     }

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use super::super::support::{DEV, Office, ROOT};
 
 const NGINX: &str = r#"daemon off; master_process off; pid /tmp/nginx.pid; error_log stderr notice; events {}
-http { access_log off; server { listen 8080; return 200 "pod $remote_addr"; } }"#;
+http { access_log off; server { listen 8080; location / { return 200 "pod $remote_addr"; } location /large { root /tmp; } } }"#;
 
 /// Sends requests on one connection, as the named pipe `/tmp/next` demands, and prints their outcomes.
 const CLIENT: &str = r#"
@@ -35,6 +35,37 @@ print("the HTTP connection is closed")
 time.sleep(300)
 "#;
 
+/// Reads a response only after the application and its tap would have ended.
+const SLOW_CLIENT: &str = r#"
+import socket, time
+client = socket.socket()
+client.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
+client.connect(("10.98.0.2", 8080))
+client.sendall(b"GET /large HTTP/1.0\r\n\r\n")
+client.recv(1)
+print("requested")
+time.sleep(6)
+print("received", client.makefile("rb").read().count(0), "bytes")
+"#;
+
+/// Pauses before a flagged request, for which the tap must close its connection to the application, and before a
+/// POST, for which it replaces that.
+const PAUSING_CLIENT: &str = r#"
+import http.client, subprocess, time
+def send(connection, pause, method, flag):
+    time.sleep(pause)
+    connection.request(method, "/", headers={"X-Mesh-Session": flag})
+    response = connection.getresponse()
+    response.read()
+    return response.will_close
+one, other = (http.client.HTTPConnection("10.98.0.2", 8080) for _ in range(2))
+one.connect()
+send(one, 0.3, "GET", "FLAG")
+unused = subprocess.getoutput("ip netns exec web-1 ss -tH state established dport = :8080 | wc -l")
+closes = [send(other, pause, method, "") for pause, method in [(0, "GET"), (1.5, "POST"), (0.2, "GET")]]
+print(f"unused: {unused}, closes: {any(closes)}, done")
+"#;
+
 const POD: &str = "pod 10.98.0.1";
 
 struct Cluster {
@@ -44,6 +75,11 @@ struct Cluster {
 
 impl Cluster {
     fn start() -> Result<Self> {
+        Self::with("main")
+    }
+
+    /// Only the name of the Service's port can show that it speaks HTTP.
+    fn with(port_name: &str) -> Result<Self> {
         let (mut office, server) = super::start()?;
         let edit = |name: &str, change: &dyn Fn(&mut Value)| -> Result {
             let path = office.shared.path().join(name);
@@ -54,7 +90,7 @@ impl Cluster {
         };
         let pod = json!({
             "metadata": {"name": "web-1", "uid": "1", "ownerReferences": [{"controller": true, "kind": "ReplicaSet", "name": "web-5d8f"}]},
-            "spec": {"containers": [{"name": "web", "ports": [{"name": "main", "containerPort": 8080}], "livenessProbe": {"httpGet": {"port": 8080}}}]},
+            "spec": {"containers": [{"name": "web", "ports": [{"name": "main", "containerPort": 8080}]}]},
             "status": {"phase": "Running", "hostIP": "10.98.0.1"},
         });
         edit("objects.json", &|objects| {
@@ -65,7 +101,7 @@ impl Cluster {
             let pods = json!({"apiGroups": [""], "resources": ["pods"], "verbs": ["get", "list", "watch", "PATCH"]});
             role["rules"].as_array_mut().unwrap().push(pods);
         })?;
-        let spec = json!({"clusterIP": "127.0.0.1", "selector": {"app": "web"}, "ports": [{"protocol": "TCP", "port": 80, "targetPort": "main"}]});
+        let spec = json!({"clusterIP": "127.0.0.1", "selector": {"app": "web"}, "ports": [{"name": port_name, "protocol": "TCP", "port": 80, "targetPort": "main"}]});
         let added =
             json!({"type": "ADDED", "object": {"metadata": {"name": "shop"}, "spec": spec}});
         fs::write(office.shared.path().join("nginx.conf"), NGINX)?;
@@ -108,7 +144,7 @@ impl Cluster {
         )?;
         let session = laptop.start(DEV, &format!(
             "env MESH_IDENTITY=/shared/{user}.pem mesh session exec a1/web --intercept shop={port} {options} -- \
-            sh -c 'echo $MESH_SESSION_FLAG >{user}/flag; exec python3 -um http.server -d {user} {port}'"), "Serving HTTP")?;
+            sh -c 'echo $MESH_SESSION_FLAG >{user}/flag; exec python3 -um http.server -p HTTP/1.1 -d {user} {port}'"), "Serving HTTP")?;
         Ok((session, laptop.sh(DEV, &format!("cat {user}/flag"))?))
     }
 
@@ -144,6 +180,12 @@ impl Cluster {
         )
     }
 
+    fn script(&self, python: &str, ready: &str) -> Result<Process> {
+        self.office
+            .remote
+            .start(ROOT, &format!("python3 -uc '{python}'"), ready)
+    }
+
     fn containers(&self) -> Result<String> {
         self.sh("grep -c ^PATCH /shared/requests")
     }
@@ -151,7 +193,7 @@ impl Cluster {
 
 #[test]
 fn a_tap_splits_requests_for_one_session_after_another() -> Result {
-    let cluster = Cluster::start()?;
+    let cluster = Cluster::with("http")?;
     let mut earlier = cluster.client("earlier")?;
     let (mut alice, to_alice) = cluster.developer("alice", 3000, "")?;
     let mut later = cluster.client("later")?;
@@ -222,15 +264,37 @@ fn the_application_outlives_its_tap_and_the_agent() -> Result {
 fn a_tap_adds_nothing_to_the_end_of_its_application() -> Result {
     let cluster = Cluster::start()?;
     let _alice = cluster.developer("alice", 3000, "")?;
-    let remote = &cluster.office.remote;
-    let script = format!("python3 -uc '{IDLE_CLIENTS}'");
-    let mut clients = remote.start(ROOT, &script, "connected")?;
+    let mut clients = cluster.script(IDLE_CLIENTS, "connected")?;
     cluster.sh("kill $(cat /tmp/nginx.pid)")?;
     clients.wait_for_log("the HTTP connection is closed")?;
     cluster.signal_tap("TERM")?;
     cluster
         .sh("eventually '! ip netns exec web-1 nft list tables | grep .'")
         .map(drop)
+}
+
+#[test]
+fn a_slow_client_gets_its_last_bytes_from_an_ending_pod() -> Result {
+    let cluster = Cluster::start()?;
+    let _alice = cluster.developer("alice", 3000, "")?;
+    cluster.sh("head -c 200000 /dev/zero >/tmp/large")?;
+    let mut client = cluster.script(SLOW_CLIENT, "requested")?;
+    cluster.signal_tap("TERM")?;
+    cluster.sh("kill -QUIT $(cat /tmp/nginx.pid)")?;
+    client.wait_for_log("received 200000 bytes")
+}
+
+#[test]
+fn a_tap_keeps_only_the_connections_that_requests_need() -> Result {
+    let cluster = Cluster::start()?;
+    let (_alice, flag) = cluster.developer("alice", 3000, "")?;
+    let mut client = cluster.script(&PAUSING_CLIENT.replace("FLAG", &flag), "done")?;
+    assert!(
+        client.log().contains("unused: 0, closes: False"),
+        "{}",
+        client.log()
+    );
+    client.wait().map(drop)
 }
 
 #[test]
