@@ -23,7 +23,7 @@ use std::time::Duration;
 
 use mesh_proto::name::NodeName;
 use parking_lot::{Mutex, MutexGuard};
-use tokio::sync::OnceCell;
+use tokio::sync::{Notify, OnceCell};
 use tokio::time::{Instant, timeout};
 
 use self::client::{Client, KubernetesError, TIMEOUT};
@@ -42,6 +42,9 @@ use crate::io::live::Live;
 /// How long all sessions of a workload share what was read for one of them.
 const CACHE_AGE_MAX: Duration = Duration::from_secs(5);
 
+/// The longest wait for a selection that changes the services.
+const REFRESH_TIMEOUT: Duration = Duration::from_millis(500);
+
 /// The most workloads in the cache. With `*`, users choose their names.
 const CACHED_WORKLOADS_MAX: usize = 128;
 
@@ -54,6 +57,8 @@ pub(super) struct KubernetesState {
     paused_until: Mutex<Option<Instant>>,
     workloads: Mutex<WorkloadCache>,
     pub(super) taps: taps::Taps,
+    /// Ends the pause after a selection of the services.
+    select_now: Notify,
 }
 
 /// By namespace and workload.
@@ -118,6 +123,13 @@ pub(super) async fn workload(
     })
 }
 
+/// Has the services selected without a pause, for a user who names a Service that may be new.
+pub(super) async fn refresh_services(agent: &AgentContext) {
+    let mut changes = agent.kubernetes.services.changes();
+    agent.kubernetes.select_now.notify_one();
+    let _ = timeout(REFRESH_TIMEOUT, changes.changed()).await;
+}
+
 /// Returns whether the agent knows the Services of all its namespaces.
 pub(super) fn has_listed_services(agent: &AgentContext) -> bool {
     let listed = agent.kubernetes.listed.now();
@@ -151,6 +163,7 @@ impl KubernetesState {
             paused_until: Mutex::default(),
             workloads: Mutex::default(),
             taps: taps::Taps::default(),
+            select_now: Notify::new(),
         }
     }
 

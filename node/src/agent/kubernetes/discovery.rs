@@ -52,6 +52,7 @@ pub(in crate::agent) async fn run(agent: Arc<AgentContext>) {
         tokio::select! {
             biased;
             () = reloads.changed() => {}
+            () = agent.kubernetes.select_now.notified() => {}
             _ = async { sleep(delay).await; changes.changed().await } => {}
         }
     }

@@ -20,6 +20,7 @@ use super::intercepts::action;
 use super::reverse_connection::ReverseConnection;
 use super::reverse_connection_pool::Intercept;
 use super::{AgentContext, Developer, RequestError};
+use crate::agent::kubernetes::refresh_services;
 use crate::agent::kubernetes::taps::Coverage;
 use crate::api::workload::{EARLIER_CONNECTIONS_HEADER, ReverseQuery, UPGRADE, WARNING_HEADER};
 
@@ -121,7 +122,15 @@ impl Developer {
         query: ReverseQuery,
     ) -> Result<(ReverseConnection, Coverage), RequestError> {
         let (rule, intercepts) = (self.rule(name, query)?, &self.agent.intercepts);
-        let source = self.authorize(&rule)?;
+        let source = match self.authorize(&rule) {
+            Err(RequestError(StatusCode::NOT_FOUND, _))
+                if self.agent.config().sessions.kubernetes.tap_image.is_some() =>
+            {
+                refresh_services(&self.agent).await;
+                self.authorize(&rule)
+            }
+            checked => checked,
+        }?;
         let Source::Taps(target) = &source else {
             let coverage = Coverage {
                 earlier: intercepts.unsplit_count(name) as u64,

@@ -123,7 +123,7 @@ impl Cluster {
         )?;
         office.reconfigure(
             "secrets_for =",
-            "intercept = ['shop']\nintercept_all = true\nsecrets_for =",
+            "intercept = ['*']\nintercept_all = true\nsecrets_for =",
         )?;
         office.laptop.sh(
             DEV,
@@ -309,6 +309,17 @@ fn clients_go_directly_to_the_application_before_the_tap_runs_out_of_ports() -> 
 }
 
 #[test]
+fn a_new_service_can_be_intercepted_while_others_keep_changing() -> Result {
+    let cluster = Cluster::start()?;
+    // Each change lengthens the agent's pause before it offers the next.
+    cluster.sh(r#"for number in $(seq 45); do
+        sleep 0.1; head -n1 /shared/events | sed "s/\"shop\"/\"new-$number\"/" >>/shared/events
+    done"#)?;
+    let intercept = "mesh session exec a1/web --intercept new-45=3000 -- true";
+    cluster.office.laptop.sh(DEV, intercept).map(drop)
+}
+
+#[test]
 fn a_refused_tap_names_the_cause_and_the_fallback() -> Result {
     let mut cluster = Cluster::start()?;
     let refusal = r#"pods "web-1" is forbidden: violates PodSecurity "baseline:latest": non-default capabilities (container "mesh-tap-1" must not include "NET_ADMIN" in securityContext.capabilities.add)"#;
@@ -319,7 +330,7 @@ fn a_refused_tap_names_the_cause_and_the_fallback() -> Result {
     // The table of another workload gives no right for these pods.
     cluster
         .office
-        .reconfigure("intercept = ['shop']", "intercept = []")?;
+        .reconfigure("intercept = ['*']", "intercept = []")?;
     cluster
         .office
         .reconfigure("name = 'absent'", "name = 'absent'\nintercept = ['*']")?;
