@@ -23,6 +23,7 @@ pub(in crate::agent) const INTERCEPTS_PATH: &str = "/v1/intercepts/";
 pub(in crate::agent) const REASON_HEADER: &str = "x-mesh-reason";
 
 /// The largest plan and the largest status, in bytes.
+#[cfg(target_os = "linux")]
 pub(in crate::agent) const PLAN_BYTES_MAX: u64 = 2 << 20;
 pub(in crate::agent) const STATUS_BYTES_MAX: u64 = 16 << 10;
 
