@@ -1,4 +1,4 @@
-//! Reads services and workloads from the Kubernetes API. Only a build with the cargo feature `kubernetes` accepts
+//! Reads services and workloads from the Kubernetes API, and adds containers to pods. Only a build with the cargo feature `kubernetes` accepts
 //! the config that enables this.
 
 pub(super) mod access;

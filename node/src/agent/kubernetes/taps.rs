@@ -90,10 +90,13 @@ impl TapTarget {
     }
 }
 
-/// The Services whose pods an agent follows, each with the time of its last use.
+/// Each with the time of its last use.
+type UsedServices = BTreeMap<ServiceName, (Arc<TappedService>, Instant)>;
+
+/// The Services whose pods an agent follows.
 #[derive(Default)]
 pub(in crate::agent) struct Taps {
-    services: Mutex<BTreeMap<ServiceName, (Arc<TappedService>, Instant)>>,
+    services: Mutex<UsedServices>,
     added: Notify,
 }
 
@@ -113,6 +116,18 @@ impl Taps {
         let services = self.services.lock();
         services.get(name).map(|(service, _)| service.clone())
     }
+
+    /// Removes the Services that have had no intercept for [`LINGER`], and returns the others.
+    fn in_use(&self, is_intercepted: impl Fn(&ServiceName) -> bool) -> UsedServices {
+        let mut services = self.services.lock();
+        services.retain(|name, (_, used_at)| {
+            if is_intercepted(name) {
+                *used_at = Instant::now();
+            }
+            used_at.elapsed() < LINGER
+        });
+        services.clone()
+    }
 }
 
 /// Runs a task for each Service that is in use. Never completes.
@@ -120,17 +135,7 @@ pub(in crate::agent) async fn supervise(agent: Arc<AgentContext>) {
     let taps = &agent.kubernetes.taps;
     let mut tasks = BTreeMap::new();
     loop {
-        let mut services = taps.services.lock().clone();
-        for name in services.keys() {
-            if agent.intercepts.is_intercepted(name) {
-                taps.follow(name);
-            }
-        }
-        {
-            let mut current = taps.services.lock();
-            current.retain(|_, (_, used_at)| used_at.elapsed() < LINGER);
-            services.clone_from(&current);
-        }
+        let services = taps.in_use(|name| agent.intercepts.is_intercepted(name));
         tasks.retain(|name, _| services.contains_key(name));
         for (name, (service, _)) in services {
             tasks.entry(name.clone()).or_insert_with(|| {
