@@ -44,8 +44,12 @@ impl Load {
     }
 }
 
-/// Returns the private memory of this process, in bytes.
-pub(super) fn memory_bytes() -> u64 {
+/// Returns the private memory of this process, in bytes. Each accept calls this, so it returns 0 without reading
+/// `/proc` while memory is not limited.
+pub(super) fn memory_bytes(connections: usize) -> u64 {
+    if connections < CONNECTIONS_MIN {
+        return 0;
+    }
     let pages = procfs::process::Process::myself().and_then(|process| process.statm());
     pages.map_or(0, |pages| pages.resident.saturating_sub(pages.shared)) * procfs::page_size()
 }

@@ -52,10 +52,10 @@ pub(super) struct Tap {
 
 impl Tap {
     pub(super) fn load(&self) -> Load {
-        let last = *self.last_load.lock();
+        let (last, connections) = (*self.last_load.lock(), self.connections.len());
         Load {
-            connections: self.connections.len(),
-            memory_bytes: load::memory_bytes(),
+            connections,
+            memory_bytes: load::memory_bytes(connections),
             ..last
         }
     }
