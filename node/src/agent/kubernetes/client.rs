@@ -62,6 +62,13 @@ pub(super) enum KubernetesError {
     Unavailable(anyhow::Error),
 }
 
+impl KubernetesError {
+    /// Whether another attempt to reach a pod may succeed. A pod that was removed usually gets a successor.
+    pub(super) fn may_pass(&self) -> bool {
+        matches!(self, Self::Unavailable(_) | Self::NotFound(_))
+    }
+}
+
 impl From<io::Error> for KubernetesError {
     fn from(error: io::Error) -> Self {
         Self::Unavailable(error.into())

@@ -2,7 +2,7 @@
 
 use mesh_proto::name::NodeName;
 
-use super::client::{Client, KubernetesError};
+use super::client::Client;
 use super::ephemeral::{self, Wanted};
 use super::exec::Exec;
 use super::pod::VolumePod;
@@ -32,11 +32,7 @@ pub(in crate::agent) async fn exec_files(
     let connected = ephemeral::connect(Client { agent, namespace }, &wanted).await;
     connected.map_err(|error| {
         let why = format!("cannot reach the volume in the pod {}: {error}", pod.name);
-        // A pod that was removed usually gets a successor.
-        if matches!(
-            error,
-            KubernetesError::Unavailable(_) | KubernetesError::NotFound(_)
-        ) {
+        if error.may_pass() {
             return FilesError::Unavailable(why);
         }
         FilesError::Refused(why)

@@ -91,7 +91,7 @@ impl PodChannel {
         };
         service
             .state
-            .send_modify(|all| drop(all.taps.insert(uid.clone(), state)));
+            .send_modify(|all| drop(all.insert(uid.clone(), state)));
         Self {
             agent,
             service,
@@ -169,11 +169,7 @@ impl PodChannel {
     /// Returns the message for developers, and whether only an operator can mend the cause.
     fn explain(&self, error: &KubernetesError) -> (String, bool) {
         let KubernetesError::Rejected(why) = error else {
-            let may_pass = matches!(
-                error,
-                KubernetesError::Unavailable(_) | KubernetesError::NotFound(_)
-            );
-            return (error.to_string(), !may_pass);
+            return (error.to_string(), !error.may_pass());
         };
         let message = if why.contains("violates PodSecurity") {
             format!(
@@ -189,7 +185,7 @@ impl PodChannel {
     fn update(&self, change: impl FnOnce(&mut TapState)) {
         self.service
             .state
-            .send_if_modified(|all| all.taps.get_mut(&self.uid).map(change).is_some());
+            .send_if_modified(|all| all.get_mut(&self.uid).map(change).is_some());
     }
 
     /// Returns why the channel has ended.

@@ -7,7 +7,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::channel::TapState;
 use super::pod::{Pod, Rights};
-use super::service::{PODS_MAX, ServiceState, with_rights};
+use super::service::{PODS_MAX, TapStates, with_rights};
 use super::{TapTarget, TappedService};
 use crate::agent::AgentContext;
 use crate::agent::workload::Intercept;
@@ -107,7 +107,7 @@ impl TappedService {
 fn at_pod(
     pod: &Pod,
     rights: &Rights<'_>,
-    state: &ServiceState,
+    state: &TapStates,
     id: u64,
     rule: &InterceptRule,
 ) -> AtPod {
@@ -121,8 +121,8 @@ fn at_pod(
         is_late,
         why: why.map_or_else(|| "the tap is still starting".into(), Clone::clone),
     };
-    match state.taps.get(&pod.metadata.uid) {
-        None if state.taps.len() >= PODS_MAX => {
+    match state.get(&pod.metadata.uid) {
+        None if state.len() >= PODS_MAX => {
             AtPod::Failed(format!("only {PODS_MAX} pods of a Service get a tap"))
         }
         Some(TapState {

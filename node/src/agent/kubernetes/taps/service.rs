@@ -23,15 +23,12 @@ pub(super) const PODS_MAX: usize = 256;
 /// The pods of an intercepted Service.
 #[derive(Default)]
 pub(in crate::agent) struct TappedService {
-    pub(super) state: watch::Sender<ServiceState>,
+    pub(super) state: watch::Sender<TapStates>,
     pub(super) pods: watch::Sender<Collection<Pod>>,
 }
 
-#[derive(Default)]
-pub(super) struct ServiceState {
-    /// By the uid of their pod.
-    pub(super) taps: BTreeMap<String, TapState>,
-}
+/// By the uid of their pod.
+pub(super) type TapStates = BTreeMap<String, TapState>;
 
 /// By the uid of their pod.
 type Channels = BTreeMap<String, (watch::Sender<Assignment>, Tasks)>;
@@ -113,7 +110,7 @@ impl TappedService {
                 }
             }
             self.state
-                .send_modify(|state| state.taps.retain(|uid, _| channels.contains_key(uid)));
+                .send_modify(|state| state.retain(|uid, _| channels.contains_key(uid)));
             tokio::select! {
                 biased;
                 () = reloads.changed() => {}
