@@ -8,8 +8,8 @@ use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
 use crate::target::{
-    HostName, HostText, Target, UnixPath, parse_host_name, parse_unix_path, parse_v6,
-    split_host_port,
+    HostName, HostText, IpProtocol, Target, UDP_UNIX_RULE, UnixPath, parse_host_name,
+    parse_unix_path, parse_v6, split_host_port,
 };
 use crate::text::{quote, serde_as_text};
 
@@ -19,8 +19,10 @@ use crate::text::{quote, serde_as_text};
 /// `db.example.com:5432`, `*.svc.local:80-443` (the star matches one or more labels),
 /// `unix:/run/db.sock`. Ports are `*`, one, or a range. IPv4-mapped IPv6 addresses and networks are
 /// parsed as IPv4; `[::]/0` therefore covers IPv6 only.
+///
+/// A rule with the prefix `udp:` permits UDP and no TCP. A rule without it permits no UDP.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub struct AllowRule(Rule);
+pub struct AllowRule(Rule, IpProtocol);
 
 /// An allow rule that could not be parsed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -37,7 +39,8 @@ pub struct InvalidAllowRule {
 ///
 /// Check a name twice: before it is resolved, with [`permits_name`](Self::permits_name) (an address
 /// rule can still permit the resolved address), and then each resolved address, with
-/// [`permits_name_address`](Self::permits_name_address). Dial exactly the address that was checked.
+/// [`permits_name_address`](Self::permits_name_address). Dial exactly the address that was checked. Methods without
+/// a protocol are about TCP.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct AllowList(pub Vec<AllowRule>);
@@ -46,14 +49,14 @@ impl AllowList {
     /// Whether an address rule permits this address. IPv4-mapped IPv6 counts as IPv4.
     #[must_use]
     pub fn permits_address(&self, address: SocketAddr) -> bool {
-        self.covers(&Target::Address(address))
+        self.permits(IpProtocol::Tcp, &Target::Address(address))
     }
 
     /// Whether a name rule permits this name and port.
     #[must_use]
     pub fn permits_name(&self, name: &HostName, port: u16) -> bool {
         let host = name.clone();
-        self.covers(&Target::Host { host, port })
+        self.permits(IpProtocol::Tcp, &Target::Host { host, port })
     }
 
     /// Whether `address`, to which `name` has resolved, may be dialled.
@@ -64,15 +67,27 @@ impl AllowList {
     /// An address rule that covers the address permits it in any case.
     #[must_use]
     pub fn permits_name_address(&self, name: &HostName, address: SocketAddr) -> bool {
-        self.permits_address(address)
-            || (self.permits_name(name, address.port())
+        self.permits_resolved(IpProtocol::Tcp, name, address)
+    }
+
+    /// Like [`permits_name_address`](Self::permits_name_address), for either protocol.
+    #[must_use]
+    pub fn permits_resolved(
+        &self,
+        protocol: IpProtocol,
+        name: &HostName,
+        address: SocketAddr,
+    ) -> bool {
+        let (host, port) = (name.clone(), address.port());
+        self.permits(protocol, &Target::Address(address))
+            || (self.permits(protocol, &Target::Host { host, port })
                 && !needs_address_rule(address.ip().to_canonical()))
     }
 
     /// Whether a rule names exactly this Unix socket.
     #[must_use]
     pub fn permits_unix(&self, path: &UnixPath) -> bool {
-        self.covers(&Target::Unix(path.clone()))
+        self.permits(IpProtocol::Tcp, &Target::Unix(path.clone()))
     }
 
     /// Returns the names of the name rules, as in `db.example.com` or `*.svc.local`, whatever their ports are.
@@ -83,17 +98,24 @@ impl AllowList {
         })
     }
 
-    fn covers(&self, target: &Target) -> bool {
-        self.0.iter().any(|rule| rule.covers(target))
+    /// Whether a rule of this protocol covers the target as written.
+    #[must_use]
+    pub fn permits(&self, protocol: IpProtocol, target: &Target) -> bool {
+        self.0.iter().any(|rule| rule.covers_by(protocol, target))
     }
 }
 
 impl AllowRule {
     /// Whether the rule covers the target as written: an address rule covers addresses, a name rule
-    /// names, and a socket rule its path. No rule covers a service.
+    /// names, and a socket rule its path. No rule covers a service, and a rule for UDP covers nothing here.
     #[must_use]
     pub fn covers(&self, target: &Target) -> bool {
+        self.covers_by(IpProtocol::Tcp, target)
+    }
+
+    pub(crate) fn covers_by(&self, protocol: IpProtocol, target: &Target) -> bool {
         match (&self.0, target) {
+            _ if self.1 != protocol => false,
             (Rule::Net { net, ports }, Target::Address(address)) => {
                 net.contains(&address.ip().to_canonical()) && ports.contain(address.port())
             }
@@ -106,25 +128,23 @@ impl AllowRule {
     }
 
     /// The rule that permits only this address and port.
-    pub(crate) fn for_address(address: SocketAddr) -> Self {
-        Self(Rule::Net {
-            net: address.ip().to_canonical().into(),
-            ports: Ports::one(address.port()),
-        })
+    pub(crate) fn for_address(protocol: IpProtocol, address: SocketAddr) -> Self {
+        let (net, ports) = (
+            address.ip().to_canonical().into(),
+            Ports::one(address.port()),
+        );
+        Self(Rule::Net { net, ports }, protocol)
     }
 
     /// The rule that permits only this name and port.
-    pub(crate) fn for_host(name: HostName, port: u16) -> Self {
-        let pattern = NamePattern { name, below: false };
-        Self(Rule::Name {
-            pattern,
-            ports: Ports::one(port),
-        })
+    pub(crate) fn for_host(protocol: IpProtocol, name: HostName, port: u16) -> Self {
+        let (pattern, ports) = (NamePattern { name, below: false }, Ports::one(port));
+        Self(Rule::Name { pattern, ports }, protocol)
     }
 
     /// The rule that permits this Unix socket.
     pub(crate) fn for_unix(path: UnixPath) -> Self {
-        Self(Rule::Unix(path))
+        Self(Rule::Unix(path), IpProtocol::Tcp)
     }
 }
 
@@ -138,15 +158,22 @@ impl FromStr for AllowRule {
     type Err = InvalidAllowRule;
 
     fn from_str(text: &str) -> Result<Self, InvalidAllowRule> {
-        parse(text).map(Self).map_err(|rule| InvalidAllowRule {
-            value: quote(text),
-            rule,
-        })
+        let (protocol, rest) = IpProtocol::split(text);
+        let rule = match parse(rest) {
+            Ok(Rule::Unix(_)) if protocol == IpProtocol::Udp => Err(UDP_UNIX_RULE.to_owned()),
+            rule => rule,
+        };
+        rule.map(|rule| Self(rule, protocol))
+            .map_err(|rule| InvalidAllowRule {
+                value: quote(text),
+                rule,
+            })
     }
 }
 
 impl fmt::Display for AllowRule {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(self.1.prefix())?;
         match &self.0 {
             Rule::Net { net, ports } => {
                 match net.addr() {
@@ -343,10 +370,13 @@ fn net_rule(address: IpAddr, length: Option<&str>, ports: &str) -> Result<Rule, 
     };
     let net = IpNet::new(address, bits).map_err(|error| error.to_string())?;
     if net.addr() != net.network() {
-        let network = AllowRule(Rule::Net {
-            net: net.trunc(),
-            ports: parse_ports(ports)?,
-        });
+        let network = AllowRule(
+            Rule::Net {
+                net: net.trunc(),
+                ports: parse_ports(ports)?,
+            },
+            IpProtocol::Tcp,
+        );
         return Err(format!(
             "the address has bits beyond the length {bits}; write {network} for the whole network, or leave the length out"
         ));

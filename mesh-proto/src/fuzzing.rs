@@ -12,11 +12,12 @@ use crate::name::{AgentRef, Cluster, Generation, Group, NodeName, ServiceName, T
 use crate::principal::Principal;
 use crate::refusal::Reason;
 use crate::routes::{Limits, PeerRoutes};
-use crate::target::{HostName, Target, UnixPath};
+use crate::target::{DialTarget, HostName, Target, UnixPath};
 use crate::time::Time;
 use crate::wire::{
     AgentFrame, Answer, FRAME_HEADER_BYTES, Frame, FrameHeader, GOSSIP_BYTES_MAX, Gossip, Open,
-    Profile, ProxyFrame, RoutesFrame, RoutesReaderFrame, TraceContext,
+    Opening, Packet, PacketReader, Profile, ProxyFrame, RoutesFrame, RoutesReaderFrame,
+    TraceContext, sized_packet,
 };
 
 /// The body of a fuzz target; the argument is one input.
@@ -34,11 +35,13 @@ pub const TARGETS: &[(&str, Run)] = &[
     ("membership", membership),
     ("text", text),
     ("allow", allow),
+    ("flow", flow),
 ];
 
 /// Frames that open a stream.
 pub fn open(data: &[u8]) {
     frames::<Open>(data);
+    frames::<Opening>(data);
 }
 
 /// Answers to [`open`] frames.
@@ -70,6 +73,22 @@ pub fn routes_reader(data: &[u8]) {
 /// A gossip datagram.
 pub fn gossip(data: &[u8]) {
     frames::<Gossip>(data);
+}
+
+/// The packets of a flow: a datagram, and a stream.
+pub fn flow(data: &[u8]) {
+    if let Some(packet) = Packet::from_datagram(data) {
+        let again = packet.to_datagram(data.len()).unwrap_or_default();
+        assert_eq!(Packet::from_datagram(&again), Some(packet));
+    }
+    let (mut reader, mut written) = (PacketReader::default(), Vec::new());
+    for chunk in data.chunks(7) {
+        reader.push(chunk);
+        while let Some(packet) = reader.pop() {
+            written.extend(sized_packet(&packet).unwrap_or_default());
+        }
+    }
+    assert!(data.starts_with(&written), "a packet has changed");
 }
 
 /// How many other proxies `p2` accepts in [`membership`].
@@ -160,6 +179,7 @@ pub fn text(data: &[u8]) {
     round_trip::<AgentRef>(text);
     round_trip::<Generation>(text);
     round_trip::<Target>(text);
+    round_trip::<DialTarget>(text);
     round_trip::<HostName>(text);
     round_trip::<UnixPath>(text);
     round_trip::<AllowRule>(text);

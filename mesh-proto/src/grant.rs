@@ -27,7 +27,7 @@ pub use self::pattern::{AgentPattern, DialScope, InvalidPattern, PrincipalPatter
 pub use self::review::GrantReview;
 use crate::name::{AgentRef, Cluster};
 use crate::principal::Principal;
-use crate::target::Target;
+use crate::target::{IpProtocol, Target};
 use crate::text::quote;
 
 /// The former name of [`DialScope`].
@@ -124,11 +124,13 @@ impl Grant {
         agents.iter().any(|pattern| pattern.covers(scope, own))
     }
 
-    fn covers_target(&self, target: &Target) -> bool {
+    fn covers_target(&self, protocol: IpProtocol, target: &Target) -> bool {
         let Some(targets) = &self.targets else {
             return true;
         };
-        targets.iter().any(|pattern| pattern.matches(target))
+        targets
+            .iter()
+            .any(|pattern| pattern.matches_by(protocol, target))
     }
 }
 
@@ -245,10 +247,11 @@ impl Policy {
         agent: &AgentRef,
         target: &Target,
     ) -> Result<(), Denied> {
-        self.decide_dial(principal, scope, agent, target).map(drop)
+        self.decide_dial(principal, scope, agent, IpProtocol::Tcp, target)
+            .map(drop)
     }
 
-    /// Like [`may_dial_in_scope`](Self::may_dial_in_scope), and returns the position of a grant that allows the
+    /// Like [`may_dial_in_scope`](Self::may_dial_in_scope), for either protocol. Returns the position of a grant that allows the
     /// dial, or `None` if the default does.
     ///
     /// # Errors
@@ -258,6 +261,7 @@ impl Policy {
         principal: &Principal,
         scope: DialScope<'_>,
         agent: &AgentRef,
+        protocol: IpProtocol,
         target: &Target,
     ) -> Result<Option<usize>, Denied> {
         if self.is_default(principal, Permission::Dial) {
@@ -267,7 +271,7 @@ impl Policy {
             grant.may.contains(&Permission::Dial)
                 && grant.applies_to(principal)
                 && grant.covers_agent(scope, &self.own)
-                && grant.covers_target(target)
+                && grant.covers_target(protocol, target)
         };
         if let Some(position) = self.find_candidate(principal, scope, allows) {
             return Ok(Some(position));
@@ -275,6 +279,7 @@ impl Policy {
         let kind = principal.kind();
         let because = if self.may(principal, Permission::Dial) {
             let hint = match target {
+                _ if protocol == IpProtocol::Udp => " (only udp: rules cover UDP)",
                 Target::Host { .. } => " (network rules do not cover names)",
                 Target::Service(_) => " (only service: rules cover a service)",
                 Target::Address(_) | Target::Unix(_) => "",
@@ -292,8 +297,9 @@ impl Policy {
             // A cluster directly below the own one has a name like an agent's: no pattern covers it.
             agents: Some(agents)
                 .filter(|agents| agents.iter().any(|agent| agent.covers(scope, &self.own))),
-            targets: Some(vec![TargetPattern::exactly(target)]),
+            targets: Some(vec![TargetPattern::exactly_by(protocol, target)]),
         };
+        let target = protocol.to(target);
         Err(Denied {
             why: format!(
                 "{principal} may not dial {target} of {agent}: {because}; to allow it, add to the config of every proxy: [[grant]] {missing}"

@@ -18,6 +18,7 @@
 //! | [`target`] | the targets that an agent can be asked to dial |
 //! | [`allow`] | allow lists: the addresses, names and sockets that a node may dial |
 //! | [`backoff`] | the delays between attempts |
+//! | [`flow`] | UDP flows: their queues, when they end, and the table of a port |
 //! | [`grant`] | the permissions of principals at a proxy |
 //! | [`intercept`] | which developer session gets a request, and when an intercept ends |
 //! | [`membership`] | the proxies' view of each other |
@@ -39,6 +40,7 @@ pub mod allow;
 pub mod backoff;
 pub mod close;
 pub mod epoch;
+pub mod flow;
 #[doc(hidden)]
 pub mod fuzzing;
 pub mod grant;
@@ -73,7 +75,7 @@ pub use name::{
 };
 pub use principal::{InvalidPrincipal, Principal};
 pub use refusal::Reason;
-pub use target::{HostName, InvalidTarget, Target, UnixPath};
+pub use target::{DialTarget, HostName, InvalidTarget, IpProtocol, Target, UnixPath};
 
 /// The former name of [`PrincipalPattern`].
 #[deprecated(note = "use `PrincipalPattern`")]

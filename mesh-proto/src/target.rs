@@ -1,5 +1,7 @@
 //! Targets: the destinations that an agent can be asked to dial.
 
+mod udp;
+
 use std::fmt;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::str::FromStr;
@@ -7,6 +9,8 @@ use std::sync::Arc;
 
 use serde::{Serialize, Serializer, ser};
 
+pub(crate) use self::udp::UDP_UNIX_RULE;
+pub use self::udp::{DialTarget, IpProtocol};
 use crate::name::{DNS_NAME_BYTES_MAX, LABEL_BYTES_MAX, ServiceName};
 use crate::text::{deserialize_as_text, quote, serialize, string_newtype};
 
@@ -183,6 +187,9 @@ fn parse(text: &str, default_port: Option<u16>) -> Result<Target, String> {
     }
     let (host, port) = split_host_port(text)?;
     let port = match (port, default_port) {
+        (Some(port), _) if text.starts_with("udp:") && port.contains('.') => {
+            return Err("the port is missing; write udp:host:port".to_owned());
+        }
         (Some(port), _) => parse_port(port)?,
         (None, Some(0)) => return Err(PORT_RULE.to_owned()),
         (None, Some(port)) => port,
@@ -240,6 +247,9 @@ pub(crate) fn split_host_port(text: &str) -> Result<(HostText<'_>, Option<&str>)
         Some((_, rest)) if rest.starts_with("//") => {
             Err("it is a URL; write host:port, without scheme and path".into())
         }
+        Some(("udp", rest)) if rest.contains(':') => Err(
+            "UDP is not possible here; it needs an ingress of kind \"udp\", or a port of `mesh forward`".into(),
+        ),
         Some((_, port)) if port.contains(':') => Err(format!("it has several colons; {V6_RULE}")),
         Some((host, port)) => Ok((HostText::Other(host), Some(port))),
     }

@@ -13,6 +13,7 @@
 //! | `codec.rs` | the calls of bincode |
 //! | `list.rs`, `ext.rs` | the encoding of bounded lists and of [`Ext`] |
 //! | `stream.rs` | the start of each stream: [`Open`] and [`Answer`] |
+//! | `flow.rs` | UDP flows: [`Opening`], and their packets |
 //! | `members.rs` | lists of proxies, sent to agents |
 //! | `peer.rs` | the control stream between proxies: [`PeerFrame`] |
 //! | `routes.rs` | routes between proxies: [`RoutesFrame`] and [`RoutesReaderFrame`] |
@@ -24,6 +25,7 @@
 pub(crate) mod codec;
 pub mod control;
 mod ext;
+mod flow;
 pub mod frame;
 pub mod gossip;
 pub mod limits;
@@ -39,6 +41,7 @@ pub use control::{
     AgentFrame, AgentHello, Connections, Draining, Leaving, Protocol, ProxyFrame, ProxyHello,
     Released, Service, Services,
 };
+pub use flow::{Opening, Packet, PacketReader, sized_packet};
 pub use frame::{Ext, Frame, FrameHeader, WireError};
 pub use gossip::{
     About, Gossip, GossipKind, GossipMessage, MemberHead, MemberUpdate, Profile, ProfileError,

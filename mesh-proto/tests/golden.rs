@@ -11,7 +11,7 @@ use std::fmt::Debug;
 use mesh_proto::wire::{
     About, AgentFrame, AgentHello, Answer, Connections, Dial, Draining, Ext, FRAME_HEADER_BYTES,
     Frame, FrameHeader, Gossip, GossipKind, GossipMessage, Leaving, Member, MemberHead,
-    MemberState, MemberUpdate, Members, Open, OpenAdmin, OpenControl, Opened, PeerChanged,
+    MemberState, MemberUpdate, Members, Open, OpenAdmin, OpenControl, Opened, Opening, PeerChanged,
     PeerFrame, PeerHello, Profile, ProfileId, Protocol, ProxyFrame, ProxyHello, Refused, Released,
     RoutesFrame, RoutesHead, RoutesReaderFrame, Service, Services, TakenForDead,
 };
@@ -126,6 +126,26 @@ fn open_dial() {
             EXT,
         ],
     );
+}
+
+#[test]
+fn open_flow_and_its_answers() {
+    pinned(
+        &Opening::Flow(dial("10.0.0.7:53", "agent:a2")),
+        &[
+            "00000020 0007",
+            "0f 7564703a31302e302e302e373a3533 02 6131 08 6167656e743a6132",
+            "00 00 00 00",
+        ],
+    );
+    pinned(
+        &Answer::Opened(Opened::default().with_flow(0x0102_0304)),
+        &["00000007 0101", "01 04 04 01020304"],
+    );
+    let refused = Refused::new(Reason::Unsupported, "");
+    assert!(refused.is_by_older_node());
+    assert_eq!(refused.clone().understood().ext, [(3, Vec::new())]);
+    assert!(!refused.understood().is_by_older_node());
 }
 
 #[test]

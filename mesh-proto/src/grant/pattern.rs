@@ -8,7 +8,7 @@ use super::set::NameSet;
 use crate::allow::{AllowRule, InvalidAllowRule};
 use crate::name::{AgentRef, Cluster, NodeName, ServiceName};
 use crate::principal::Principal;
-use crate::target::Target;
+use crate::target::{IpProtocol, Target};
 use crate::text::quote;
 
 /// Matches principals: `user:alice`, `user:*`, `agent:db-*`, `token:ci`, `ingress:127.0.0.1:8123`,
@@ -61,14 +61,15 @@ pub enum DialScope<'a> {
 }
 
 /// Matches targets: an [`AllowRule`] (`10.0.0.0/8:5432`, `*.svc.local:80-443`, `unix:/run/db.sock`), or
-/// the name of a service, which may contain one star (`service:web`, `service:*`).
+/// the name of a service, which may contain one star (`service:web`, `service:*`). Only patterns with the prefix
+/// `udp:` match UDP.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TargetPattern(TargetRule);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum TargetRule {
     Rule(AllowRule),
-    Service(Glob),
+    Service(Glob, IpProtocol),
 }
 
 /// A pattern that could not be parsed.
@@ -242,11 +243,17 @@ impl TargetPattern {
     /// The pattern that matches only this target.
     #[must_use]
     pub fn exactly(target: &Target) -> Self {
+        Self::exactly_by(IpProtocol::Tcp, target)
+    }
+
+    pub(super) fn exactly_by(protocol: IpProtocol, target: &Target) -> Self {
         Self(match target {
-            Target::Service(name) => TargetRule::Service(Glob(name.to_string())),
-            Target::Address(address) => TargetRule::Rule(AllowRule::for_address(*address)),
+            Target::Service(name) => TargetRule::Service(Glob(name.to_string()), protocol),
+            Target::Address(address) => {
+                TargetRule::Rule(AllowRule::for_address(protocol, *address))
+            }
             Target::Host { host, port } => {
-                TargetRule::Rule(AllowRule::for_host(host.clone(), *port))
+                TargetRule::Rule(AllowRule::for_host(protocol, host.clone(), *port))
             }
             Target::Unix(path) => TargetRule::Rule(AllowRule::for_unix(path.clone())),
         })
@@ -256,10 +263,16 @@ impl TargetPattern {
     /// matched by name only.
     #[must_use]
     pub fn matches(&self, target: &Target) -> bool {
+        self.matches_by(IpProtocol::Tcp, target)
+    }
+
+    pub(crate) fn matches_by(&self, protocol: IpProtocol, target: &Target) -> bool {
         match (&self.0, target) {
-            (TargetRule::Service(pattern), Target::Service(name)) => pattern.matches(name.as_str()),
-            (TargetRule::Rule(rule), _) => rule.covers(target),
-            (TargetRule::Service(_), _) => false,
+            (TargetRule::Service(pattern, own), Target::Service(name)) => {
+                *own == protocol && pattern.matches(name.as_str())
+            }
+            (TargetRule::Rule(rule), _) => rule.covers_by(protocol, target),
+            (TargetRule::Service(..), _) => false,
         }
     }
 }
@@ -299,10 +312,14 @@ impl FromStr for TargetPattern {
     type Err = InvalidPattern;
 
     fn from_str(text: &str) -> Result<Self, InvalidPattern> {
-        if let Some(name) = text.strip_prefix("service:") {
+        let (protocol, rest) = IpProtocol::split(text);
+        if let Some(name) = rest.strip_prefix("service:") {
             check_filled(name, |filled| filled.parse::<ServiceName>())
                 .map_err(|error| invalid(text, error.rule))?;
-            return Ok(Self(TargetRule::Service(Glob::parse(text, name)?)));
+            return Ok(Self(TargetRule::Service(
+                Glob::parse(text, name)?,
+                protocol,
+            )));
         }
         text.parse()
             .map(|rule| Self(TargetRule::Rule(rule)))
@@ -332,7 +349,9 @@ impl fmt::Display for TargetPattern {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.0 {
             TargetRule::Rule(rule) => rule.fmt(formatter),
-            TargetRule::Service(name) => write!(formatter, "service:{}", name.0),
+            TargetRule::Service(name, protocol) => {
+                write!(formatter, "{}service:{}", protocol.prefix(), name.0)
+            }
         }
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::{DialScope, Grant, Permission, Policy};
 use crate::principal::Principal;
-use crate::target::Target;
+use crate::target::{IpProtocol, Target};
 
 /// How a grant of [`Permission::Dial`] that applies to a principal relates to one dial.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -39,6 +39,7 @@ impl Policy {
         position: usize,
         principal: &Principal,
         scope: DialScope<'_>,
+        protocol: IpProtocol,
         target: &Target,
     ) -> Option<GrantReview<'_>> {
         let grant = self.grants.get(position)?;
@@ -52,7 +53,7 @@ impl Policy {
                 .find_map(|who| who.describe_match(principal))?,
             agent: agents.find_map(|agent| agent.describe_match(scope, &self.own)),
             covers_agent: grant.covers_agent(scope, &self.own),
-            covers_target: grant.covers_target(target),
+            covers_target: grant.covers_target(protocol, target),
         })
     }
 }

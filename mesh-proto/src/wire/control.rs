@@ -359,6 +359,19 @@ impl Frame for ProxyFrame {
 }
 
 impl Protocol {
+    /// Any protocol over UDP.
+    pub const UDP: Self = Self::Other(4);
+
+    /// How a service of this protocol is reached.
+    #[must_use]
+    pub fn ip_protocol(self) -> crate::IpProtocol {
+        if self == Self::UDP {
+            crate::IpProtocol::Udp
+        } else {
+            crate::IpProtocol::Tcp
+        }
+    }
+
     /// The code as sent on the wire. A released code never changes.
     #[must_use]
     pub const fn code(self) -> u16 {
@@ -384,7 +397,7 @@ impl Protocol {
 
 /// A text that is not the name of a [`Protocol`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("\"{value}\" is not a protocol; write tcp, http or https")]
+#[error("\"{value}\" is not a protocol; write tcp, http, https or udp")]
 pub struct UnknownProtocol {
     /// The rejected text, escaped and truncated to 80 characters.
     pub value: String,
@@ -396,6 +409,7 @@ impl fmt::Display for Protocol {
             Self::Tcp => formatter.pad("tcp"),
             Self::Http => formatter.pad("http"),
             Self::Https => formatter.pad("https"),
+            &Self::UDP => formatter.pad("udp"),
             Self::Other(code) => write!(formatter, "protocol {code}"),
         }
     }
@@ -410,6 +424,7 @@ impl FromStr for Protocol {
             "tcp" => Ok(Self::Tcp),
             "http" => Ok(Self::Http),
             "https" => Ok(Self::Https),
+            "udp" => Ok(Self::UDP),
             _ => Err(UnknownProtocol { value: quote(text) }),
         }
     }
@@ -429,7 +444,7 @@ impl Serialize for Protocol {
 impl<'de> Deserialize<'de> for Protocol {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         if deserializer.is_human_readable() {
-            crate::text::deserialize(deserializer, "tcp, http or https")
+            crate::text::deserialize(deserializer, "tcp, http, https or udp")
         } else {
             u16::deserialize(deserializer).map(Self::from_code)
         }

@@ -196,7 +196,23 @@ const CLOCK: u16 = 1;
 /// The tag in an [`Opened`] of a user's control stream that the proxy is isolated. Its value is empty.
 const ISOLATED: u16 = 3;
 
+/// The tag in the [`Opened`] of a flow with its number, as a big-endian u32.
+const FLOW: u16 = 4;
+
 impl Opened {
+    /// Permits datagrams with this number for the flow.
+    #[must_use]
+    pub fn with_flow(mut self, number: u32) -> Self {
+        ext::set(&mut self.ext, FLOW, &number.to_be_bytes());
+        self
+    }
+
+    /// The number of the flow, if its packets may travel in datagrams.
+    #[must_use]
+    pub fn flow(&self) -> Option<u32> {
+        ext::get_array(&self.ext, FLOW).map(u32::from_be_bytes)
+    }
+
     /// Marks the answer as that of an isolated proxy, until an [`Isolation`](super::Isolation) follows.
     #[must_use]
     pub fn by_isolated_proxy(mut self) -> Self {
@@ -248,7 +264,23 @@ const PROXY_LEAVES: u16 = 1;
 /// The tag in a [`Refused`] that the destination cluster has sent it. Its value is empty.
 const OTHER_CLUSTER: u16 = 2;
 
+/// The tag in a [`Refused`] that its sender knows the opening frame. Its value is empty.
+const UNDERSTOOD: u16 = 3;
+
 impl Refused {
+    /// Marks that the sender knows the opening frame, so that [`Reason::Unsupported`] is about a later node.
+    #[must_use]
+    pub fn understood(mut self) -> Self {
+        ext::set(&mut self.ext, UNDERSTOOD, &[]);
+        self
+    }
+
+    /// For an opening frame that released nodes do not know: whether the sender is such a node.
+    #[must_use]
+    pub fn is_by_older_node(&self) -> bool {
+        self.reason == Reason::Unsupported && ext::get(&self.ext, UNDERSTOOD).is_none()
+    }
+
     /// Creates a refusal. The message is cleaned as for the wire.
     #[must_use]
     pub fn new(reason: Reason, message: &str) -> Self {
@@ -428,11 +460,14 @@ fn check_hops(hops_left: u8) -> Result<u8, String> {
 
 // `serialize_with` requires this signature.
 #[expect(clippy::trivially_copy_pass_by_ref)]
-fn serialize_hops<S: Serializer>(hops_left: &u8, serializer: S) -> Result<S::Ok, S::Error> {
+pub(super) fn serialize_hops<S: Serializer>(
+    hops_left: &u8,
+    serializer: S,
+) -> Result<S::Ok, S::Error> {
     serializer.serialize_u8(check_hops(*hops_left).map_err(ser::Error::custom)?)
 }
 
-fn deserialize_hops<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u8, D::Error> {
+pub(super) fn deserialize_hops<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u8, D::Error> {
     check_hops(u8::deserialize(deserializer)?).map_err(de::Error::custom)
 }
 

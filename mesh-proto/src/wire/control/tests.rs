@@ -53,7 +53,7 @@ fn protocols_are_pinned_and_unknown_ones_are_kept() {
         let error = bad.parse::<Protocol>().unwrap_err();
         assert_eq!(
             error.to_string(),
-            format!("\"{bad}\" is not a protocol; write tcp, http or https")
+            format!("\"{bad}\" is not a protocol; write tcp, http, https or udp")
         );
     }
 }

@@ -1,0 +1,313 @@
+//! UDP flows. A flow is the packets of one client address and port: one dial and one stream.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use crate::time::Time;
+
+/// The time without packets after which a flow ends, unless it is configured.
+pub const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The time without packets after which a leaving node ends a flow. The next packet dials again.
+pub const LEAVING_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How long a refused flow is not dialled again.
+pub const REFUSED_PAUSE: Duration = Duration::from_secs(1);
+
+/// The most bytes that wait in a [`PacketQueue`] before its newest packet.
+const QUEUE_BYTES_MAX: usize = 64 << 10;
+
+/// The most packets in a [`PacketQueue`]. A client such as syslog sends hundreds before its dial has ended.
+const QUEUE_PACKETS_MAX: usize = 1024;
+
+/// An empty queue keeps the memory for this many packets.
+const QUEUE_PACKETS_KEPT: usize = 4;
+
+/// The time without packets after which a flow that has had its answer may be replaced.
+const REPLACEABLE_ANSWERED: Duration = Duration::from_secs(1);
+
+/// The same for a flow without an answer: the timeout of resolvers.
+const REPLACEABLE_UNANSWERED: Duration = Duration::from_secs(5);
+
+/// The most flows that one search for a replaceable flow visits.
+const VISITS_MAX: usize = 16;
+
+/// Returns how many flows a node accepts on a connection with `streams_max` streams. The rest remains for TCP.
+#[must_use]
+pub const fn flows_max(streams_max: u32) -> usize {
+    streams_max as usize * 3 / 4
+}
+
+/// Packets that wait for a dial, or for room on a connection. When it is full, it drops the oldest.
+#[derive(Debug, Default)]
+pub struct PacketQueue {
+    packets: VecDeque<Bytes>,
+    bytes: usize,
+}
+
+impl PacketQueue {
+    /// Adds a packet, and returns the number of dropped ones.
+    #[must_use]
+    pub fn push(&mut self, packet: Bytes) -> u64 {
+        let mut dropped = 0;
+        while self.bytes > QUEUE_BYTES_MAX || self.packets.len() >= QUEUE_PACKETS_MAX {
+            self.pop();
+            dropped += 1;
+        }
+        self.bytes += packet.len();
+        self.packets.push_back(packet);
+        dropped
+    }
+
+    /// Takes the oldest packet.
+    pub fn pop(&mut self) -> Option<Bytes> {
+        let Some(packet) = self.packets.pop_front() else {
+            self.packets.shrink_to(QUEUE_PACKETS_KEPT);
+            return None;
+        };
+        self.bytes -= packet.len();
+        Some(packet)
+    }
+
+    /// The number of waiting packets.
+    #[must_use]
+    pub fn len(&self) -> usize {
+        self.packets.len()
+    }
+
+    /// Whether no packet waits.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.packets.is_empty()
+    }
+}
+
+/// When a flow had its last packet, and how far its exchange has come.
+#[derive(Debug, Clone, Copy)]
+pub struct FlowActivity {
+    last: Time,
+    stage: Stage,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Stage {
+    Unanswered,
+    Answered,
+    /// The client has continued after an answer, or the target has continued much later.
+    Established,
+}
+
+impl FlowActivity {
+    /// Begins with the client's first packet.
+    #[must_use]
+    pub const fn new(now: Time) -> Self {
+        Self {
+            last: now,
+            stage: Stage::Unanswered,
+        }
+    }
+
+    /// Records packets of the client.
+    pub fn client_sent(&mut self, now: Time) {
+        if self.stage == Stage::Answered {
+            self.stage = Stage::Established;
+        }
+        self.last = now;
+    }
+
+    /// Records packets of the target.
+    pub fn target_sent(&mut self, now: Time) {
+        self.stage = match self.stage {
+            Stage::Unanswered => Stage::Answered,
+            Stage::Answered if now.since(self.last) < REPLACEABLE_ANSWERED => Stage::Answered,
+            Stage::Answered | Stage::Established => Stage::Established,
+        };
+        self.last = now;
+    }
+
+    /// When the flow ends unless it has another packet.
+    #[must_use]
+    pub fn ends_at(&self, timeout: Duration) -> Time {
+        self.last + timeout
+    }
+
+    /// From when a new flow may replace this one, or `None` if never.
+    #[must_use]
+    pub fn replaceable_at(&self) -> Option<Time> {
+        match self.stage {
+            Stage::Unanswered => Some(self.ends_at(REPLACEABLE_UNANSWERED)),
+            Stage::Answered => Some(self.ends_at(REPLACEABLE_ANSWERED)),
+            Stage::Established => None,
+        }
+    }
+}
+
+/// The flows of a port, by client.
+///
+/// A resolver uses a new port for each query, and would fill any table within the idle timeout. So once a quarter is in
+/// use, new flows replace quiet ones that were only one exchange.
+#[derive(Debug)]
+pub struct FlowTable<K, V> {
+    /// Each flow with its time in `visits`.
+    flows: BTreeMap<K, (Time, V)>,
+    /// The flows that may become replaceable, by the time of their next check.
+    visits: BTreeSet<(Time, K)>,
+    flows_max: usize,
+}
+
+impl<K: Ord + Copy, V> FlowTable<K, V> {
+    /// Creates a table for at most `flows_max` flows.
+    #[must_use]
+    pub const fn new(flows_max: usize) -> Self {
+        Self {
+            flows: BTreeMap::new(),
+            visits: BTreeSet::new(),
+            flows_max,
+        }
+    }
+
+    /// The flow of a client.
+    pub fn get(&self, key: &K) -> Option<&V> {
+        self.flows.get(key).map(|(_, flow)| flow)
+    }
+
+    /// Adds the flow of a client that has none. Returns `None` if the table is full.
+    pub fn insert_with(&mut self, now: Time, key: K, flow: impl FnOnce() -> V) -> Option<&V> {
+        if self.flows.len() >= self.flows_max {
+            return None;
+        }
+        let visit = now + REPLACEABLE_ANSWERED;
+        self.visits.insert((visit, key));
+        Some(&self.flows.entry(key).or_insert((visit, flow())).1)
+    }
+
+    /// Removes the flow of a client.
+    pub fn remove(&mut self, key: &K) -> Option<V> {
+        let (visit, flow) = self.flows.remove(key)?;
+        self.visits.remove(&(visit, *key));
+        Some(flow)
+    }
+
+    /// Removes a flow that a new one should replace, if there is one. Its cost is constant.
+    pub fn take_replaceable(
+        &mut self,
+        now: Time,
+        activity: impl Fn(&V) -> FlowActivity,
+    ) -> Option<V> {
+        if self.flows.len() < self.flows_max / 4 {
+            return None;
+        }
+        for _ in 0..VISITS_MAX {
+            let (_, key) = *self.visits.first().filter(|(visit, _)| *visit <= now)?;
+            self.visits.pop_first();
+            let (visit, flow) = self.flows.get_mut(&key)?;
+            match activity(flow).replaceable_at() {
+                Some(at) if at <= now => return self.remove(&key),
+                Some(at) => {
+                    // An answer can make it replaceable earlier.
+                    *visit = at.min(now + REPLACEABLE_ANSWERED);
+                    self.visits.insert((*visit, key));
+                }
+                None => {}
+            }
+        }
+        None
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(millis: u64) -> Time {
+        Time::since_start(Duration::from_millis(millis))
+    }
+
+    #[test]
+    fn a_full_queue_drops_its_oldest_packets() {
+        for (bytes, count, kept) in [
+            (0, 1100_u16, 1024),
+            (100, 600, 600),
+            (1024, 100, 65),
+            (65_507, 3, 2),
+        ] {
+            let mut queue = PacketQueue::default();
+            let packet = |number: u16| {
+                let mut packet = number.to_be_bytes().to_vec();
+                packet.resize(bytes, 0);
+                Bytes::from(packet)
+            };
+            let dropped: u64 = (0..count).map(|number| queue.push(packet(number))).sum();
+            assert_eq!(dropped, u64::from(count - kept), "{bytes}");
+            let waiting: Vec<_> = std::iter::from_fn(|| queue.pop()).collect();
+            assert_eq!(waiting, Vec::from_iter((count - kept..count).map(packet)));
+            assert!(queue.packets.capacity() <= QUEUE_PACKETS_KEPT);
+        }
+    }
+
+    #[test]
+    fn only_a_single_exchange_is_replaceable() {
+        for (packets, replaceable_at) in [
+            (&[][..], Some(5000)),
+            (&[('c', 100)], Some(5100)),
+            (&[('t', 100)], Some(1100)),
+            (&[('t', 100), ('t', 200)], Some(1200)),
+            (&[('t', 100), ('t', 1100)], None),
+            (&[('t', 100), ('c', 200)], None),
+        ] {
+            let mut activity = FlowActivity::new(at(0));
+            for &(sender, millis) in packets {
+                match sender {
+                    'c' => activity.client_sent(at(millis)),
+                    _ => activity.target_sent(at(millis)),
+                }
+                assert_eq!(activity.ends_at(IDLE_TIMEOUT), at(millis + 60_000));
+            }
+            assert_eq!(
+                activity.replaceable_at(),
+                replaceable_at.map(at),
+                "{packets:?}"
+            );
+        }
+    }
+
+    /// Adds a flow as a port does.
+    fn add(
+        table: &mut FlowTable<u64, FlowActivity>,
+        now: Time,
+        key: u64,
+        flow: FlowActivity,
+    ) -> bool {
+        table.take_replaceable(now, |flow| *flow);
+        table.insert_with(now, key, || flow).is_some()
+    }
+
+    #[test]
+    fn queries_never_fill_the_table_or_replace_an_established_flow() {
+        let mut table = FlowTable::new(4096);
+        let mut tunnel = FlowActivity::new(at(0));
+        tunnel.target_sent(at(1));
+        tunnel.client_sent(at(2));
+        assert!(add(&mut table, at(0), 0, tunnel));
+        for number in 1..120_000 {
+            let now = at(number / 2);
+            let mut query = FlowActivity::new(now);
+            query.target_sent(now + Duration::from_millis(30));
+            assert!(add(&mut table, now, number, query), "{number}");
+        }
+        assert!(table.get(&0).is_some());
+        assert_eq!(table.visits.len() + 1, table.flows.len());
+    }
+
+    #[test]
+    fn a_flood_is_refused_at_the_limit_and_an_empty_table_replaces_nothing() {
+        let mut table = FlowTable::new(8);
+        let mut add = |millis, key| add(&mut table, at(millis), key, FlowActivity::new(at(millis)));
+        assert!(add(0, 0) && add(50_000, 1));
+        assert_eq!((2..20).filter(|key| add(50_000, *key)).count(), 7);
+        assert!(!add(54_999, 20));
+        assert!(add(55_000, 21));
+    }
+}
