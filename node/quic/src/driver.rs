@@ -17,12 +17,14 @@
 //! - **Small writes do not wait behind bulk data** for space in the connection (`room`), and are sent before it
 //!   on a fast path (`schedule`).
 //! - **A fast stream on a long path gets several windows** (`lanes`).
+//! - **Datagrams of UDP flows do not starve streams** (`flows`).
 //!
 //! Lock order: endpoint, connection, queue. No lock is held while a task runs.
 
 mod connection;
 mod drive;
 mod endpoint;
+mod flows;
 mod lanes;
 mod queue;
 mod recv;
@@ -37,6 +39,7 @@ mod transmit;
 pub(crate) use connection::WeakConnection;
 pub use connection::{Connecting, Connection};
 pub use endpoint::{Endpoint, Incoming, ServerConfigs};
+pub use flows::Datagrams;
 pub(crate) use lanes::LaneBudget;
 pub use recv::RecvStream;
 pub use send::SendStream;

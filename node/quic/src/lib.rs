@@ -9,6 +9,7 @@
 //! | authenticate the peer, and raise its limits | [`identity`], [`transport::admit`] |
 //! | exchange frames | [`open::open_stream`], [`Connection::accept_bi`], [`frames`] |
 //! | carry payload | [`TunnelStream`], which [`meter`] counts and [`stall`] limits |
+//! | carry UDP packets | [`flow::TunnelFlow`] |
 //! | handle the end of a connection | [`CloseReason`] |
 //!
 //! # Other transports
@@ -25,6 +26,7 @@ mod congestion;
 mod connection_id;
 pub mod driver;
 pub mod endpoint;
+pub mod flow;
 pub mod frames;
 pub mod identity;
 pub mod keys;

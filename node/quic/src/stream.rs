@@ -193,7 +193,7 @@ impl TunnelStream {
 /// truncated body would look complete.
 #[derive(Debug)]
 pub struct TunnelSend {
-    stream: SendStream,
+    pub(crate) stream: SendStream,
     finished: bool,
     meter: Arc<StreamMeter>,
 }

@@ -25,7 +25,7 @@ const WINDOWS_BEFORE_HELLO: u64 = 4;
 const SEND_WINDOWS: u64 = 4;
 
 /// Maximum bytes of datagrams that wait to be read, or to be sent, on one connection. Older ones are dropped. Proxies
-/// use datagrams for gossip; agents and users use none.
+/// use datagrams for gossip. Those of UDP flows wait in the driver's own queues.
 const DATAGRAM_BYTES_MAX: usize = 128 << 10;
 
 /// The limits and timers of a connection.

@@ -18,6 +18,7 @@ use quinn_proto::{ConnectionHandle, Event, StreamEvent};
 use rustc_hash::FxBuildHasher;
 use tokio::sync::Notify;
 
+use super::flows::Flows;
 use super::lanes::Lanes;
 use super::queue::{Queue, Queued};
 use super::recv::RecvStream;
@@ -62,6 +63,8 @@ pub(super) struct State {
     pub(super) tails: PerStream<Tail>,
     /// `None` until the first permit in either direction.
     pub(super) lanes: Option<Box<Lanes>>,
+    /// `None` until the first UDP flow.
+    pub(super) flows: Option<Box<Flows>>,
     /// Maximum bytes of a stream that may wait to be read.
     stream_window_bytes: usize,
     /// Number of writes on all streams.
@@ -103,6 +106,7 @@ impl ConnectionInner {
                 writers: HashMap::default(),
                 tails: HashMap::default(),
                 lanes: None,
+                flows: None,
                 stream_window_bytes: 0,
                 writes: 0,
                 stopped: HashMap::default(),

@@ -364,6 +364,10 @@ impl Driver {
                             let handled = catch_panic(|| state.proto.handle_event(event));
                             state.is_broken = handled.is_none();
                             state.last_received = now;
+                            let State { flows, proto, .. } = &mut **state;
+                            if let Some(flows) = flows {
+                                flows.receive(proto);
+                            }
                             // A forged packet postpones only this timer, and not that of QUIC.
                             if let Some(timer) = &mut state.silence {
                                 timer.received(now);

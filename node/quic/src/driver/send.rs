@@ -13,6 +13,7 @@ use quinn_proto::FinishError;
 use tokio::io::AsyncWrite;
 
 use super::connection::{Connection, State};
+use super::flows::{self, Datagrams};
 use super::room::{BlockedWriter, RecentWrites};
 use super::schedule::Run;
 use super::tail::reason;
@@ -47,6 +48,41 @@ impl SendStream {
     /// Returns the number of bytes written.
     pub(crate) fn offset(&self) -> u64 {
         self.offset
+    }
+
+    /// Marks the stream as a UDP flow, or changes its use of datagrams. Returns its number, if it has one.
+    pub(crate) fn set_flow(&self, datagrams: Datagrams) -> Option<u32> {
+        let mut state = self.connection.shared().lock();
+        let flows = state.flows.get_or_insert_default();
+        flows
+            .set(self.id, datagrams)
+            .then(|| flows::number(self.id))
+    }
+
+    /// Returns the number of flows that the opener of this stream has on the connection.
+    pub(crate) fn flows_of_opener(&self) -> usize {
+        let state = self.connection.shared().lock();
+        state.flows.as_ref().map_or(0, |flows| flows.count(self.id))
+    }
+
+    /// Queues a packet of the flow as a datagram, and returns the number of dropped ones. Returns `None` if the packet
+    /// must take the stream.
+    pub(crate) fn send_datagram(&self, payload: &[u8]) -> Option<u64> {
+        let shared = self.connection.shared();
+        let mut state = shared.lock();
+        let bytes_max = state.proto.datagrams().max_size()?;
+        let dropped = state.flows.as_mut()?.send(self.id, payload, bytes_max)?;
+        drop(state);
+        shared.wake_driver();
+        Some(dropped)
+    }
+
+    /// Takes a packet of the flow that arrived as a datagram, and adds the number of dropped ones to `dropped`.
+    pub(crate) fn poll_datagram(&self, cx: &Context<'_>, dropped: &mut u64) -> Poll<Bytes> {
+        match &mut self.connection.shared().lock().flows {
+            Some(flows) => flows.poll_recv(self.id, cx, dropped),
+            None => Poll::Pending,
+        }
     }
 
     /// Writes all of `bytes`, and waits for flow control.
@@ -259,6 +295,9 @@ impl Drop for SendStream {
         let shared = self.connection.shared();
         let mut state = shared.lock();
         state.writers.remove(&self.id);
+        if let Some(flows) = &mut state.flows {
+            flows.remove(self.id);
+        }
         // Remove the notifier if no task waits for it, because it is never notified for a stream that was reset.
         if let Some(waited_for) = state.stopped.get(&self.id)
             && Arc::strong_count(waited_for) == 1

@@ -55,7 +55,8 @@ pub(super) fn send(
     }
     let lanes = state.lanes.as_ref();
     let has_requests = lanes.is_some_and(|lanes| lanes.outgoing.has_requests());
-    let demand = has_requests.then(|| congestion::Demand::of(state.proto.congestion_state()));
+    let demand = (has_requests || state.flows.is_some())
+        .then(|| congestion::Demand::of(state.proto.congestion_state()));
     let mut sent = 0;
     while sent < BYTES_PER_TURN {
         let segments = DATAGRAM_BYTES_MAX / usize::from(state.proto.current_mtu()).max(1);
@@ -63,17 +64,23 @@ pub(super) fn send(
             .min(PACKETS_MAX)
             .min(socket.max_transmit_segments());
         packets.clear();
+        if let Some(flows) = &mut state.flows {
+            flows.feed(&mut state.proto);
+        }
         if let Some(demand) = &demand {
             demand.clear();
         }
         let Some(transmit) = state.proto.poll_transmit(now, segments.max(1), packets) else {
-            // quinn-proto sends all lanes in turn, so with a backlog they would all arrive late.
             let is_idle = demand.is_some_and(|demand| !demand.exists());
-            if is_idle && state.open_lane(now) {
-                return Sent::More;
-            }
-            return Sent::All;
+            return if is_idle && use_idle_path(state, now) {
+                Sent::More
+            } else {
+                Sent::All
+            };
         };
+        if let Some(flows) = &mut state.flows {
+            flows.sent(transmit.size);
+        }
         state.schedule.sent(transmit.size as u64);
         if !try_send(socket, &transmit, packets) {
             state.unsent = Some(Unsent {
@@ -88,6 +95,16 @@ pub(super) fn send(
         }
     }
     Sent::More
+}
+
+/// Returns whether the connection has more to send, now that quinn-proto has nothing.
+fn use_idle_path(state: &mut State, now: Instant) -> bool {
+    let has_datagrams = state.flows.as_mut().is_some_and(|flows| {
+        flows.end_turn();
+        flows.has_outgoing()
+    });
+    // quinn-proto sends all lanes in turn, so with a backlog they would all arrive late.
+    state.open_lane(now) || has_datagrams
 }
 
 /// Sends one packet that the peer must acknowledge, even if lost packets fill the congestion window.

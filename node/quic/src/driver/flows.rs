@@ -1,0 +1,214 @@
+//! The UDP flows of a connection, and their datagrams.
+//!
+//! quinn-proto sends all datagrams before any stream, from one queue. So packets wait here, in a queue for each flow.
+//! Flows take turns, and while the path is full, streams get as many bytes as datagrams.
+
+use std::collections::{HashMap, VecDeque};
+use std::task::{Context, Poll, Waker};
+
+use bytes::Bytes;
+use mesh_proto::flow::PacketQueue;
+use mesh_proto::wire::Packet;
+use quinn::StreamId;
+use rustc_hash::FxBuildHasher;
+
+/// The bytes of datagrams in one turn: the most for which data of a stream waits.
+const TURN_BYTES: usize = 16 << 10;
+
+/// The most bytes of received packets that wait for the tasks of their flows. Further packets are dropped.
+const INCOMING_BYTES_MAX: usize = 2 << 20;
+
+/// An empty queue of received packets keeps the memory for this many.
+const INCOMING_PACKETS_KEPT: usize = 4;
+
+/// The use of datagrams by a flow.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Datagrams {
+    /// All packets take the stream.
+    Unused,
+    /// They are only received: they can overtake the answer that permits them.
+    Expected,
+    /// They are sent and received.
+    Permitted,
+}
+
+#[derive(Default)]
+pub(super) struct Flows {
+    /// By the low 32 bits of the id of their stream.
+    flows: HashMap<u32, Flow, FxBuildHasher>,
+    /// The number of flows that each side has opened.
+    counts: [usize; 2],
+    /// Whether the datagrams of the connection belong to flows. Between proxies they are gossip.
+    has_datagrams: bool,
+    /// The flows with packets to send, the next one first.
+    ready: VecDeque<u32>,
+    /// The bytes that the connection may send before the next turn of datagrams.
+    credit_bytes: usize,
+    incoming_bytes: usize,
+}
+
+struct Flow {
+    id: StreamId,
+    datagrams: Datagrams,
+    outgoing: PacketQueue,
+    incoming: VecDeque<Bytes>,
+    /// Received packets that were dropped, and not yet reported.
+    dropped: u64,
+    reader: Option<Waker>,
+}
+
+pub(super) fn number(id: StreamId) -> u32 {
+    u32::try_from(u64::from(id) & u64::from(u32::MAX)).unwrap_or_default()
+}
+
+fn cost_bytes(payload: &[u8]) -> usize {
+    payload.len() + size_of::<Bytes>()
+}
+
+impl Flows {
+    /// Adds the flow of a stream, or changes its use of datagrams. Returns `false` if a much older flow has its number.
+    pub(super) fn set(&mut self, id: StreamId, datagrams: Datagrams) -> bool {
+        let flow = self.flows.entry(number(id)).or_insert_with(|| {
+            self.counts[id.initiator() as usize] += 1;
+            Flow {
+                id,
+                datagrams,
+                outgoing: PacketQueue::default(),
+                incoming: VecDeque::new(),
+                dropped: 0,
+                reader: None,
+            }
+        });
+        if flow.id == id {
+            flow.datagrams = datagrams;
+            self.has_datagrams |= datagrams != Datagrams::Unused;
+        }
+        flow.id == id
+    }
+
+    /// The number of flows that the opener of this stream has.
+    pub(super) fn count(&self, id: StreamId) -> usize {
+        self.counts[id.initiator() as usize]
+    }
+
+    fn get(&mut self, id: StreamId) -> Option<&mut Flow> {
+        self.flows.get_mut(&number(id)).filter(|flow| flow.id == id)
+    }
+
+    pub(super) fn remove(&mut self, id: StreamId) {
+        if self.get(id).is_some()
+            && let Some(flow) = self.flows.remove(&number(id))
+        {
+            self.counts[id.initiator() as usize] -= 1;
+            self.incoming_bytes -= flow.incoming.iter().map(|it| cost_bytes(it)).sum::<usize>();
+            if !flow.outgoing.is_empty() {
+                self.ready.retain(|ready| *ready != number(id));
+            }
+        }
+    }
+
+    /// Queues a packet, and returns the number of dropped ones. Returns `None` if it must take the stream.
+    pub(super) fn send(
+        &mut self,
+        id: StreamId,
+        payload: &[u8],
+        datagram_bytes_max: usize,
+    ) -> Option<u64> {
+        let flow = self
+            .get(id)
+            .filter(|flow| flow.datagrams == Datagrams::Permitted)?;
+        let packet = Packet {
+            flow: number(id),
+            payload,
+        };
+        let was_empty = flow.outgoing.is_empty();
+        let dropped = flow.outgoing.push(packet.to_datagram(datagram_bytes_max)?);
+        if was_empty {
+            self.ready.push_back(packet.flow);
+        }
+        Some(dropped)
+    }
+
+    /// Takes a received packet, and adds the number of dropped ones to `dropped`.
+    pub(super) fn poll_recv(
+        &mut self,
+        id: StreamId,
+        cx: &Context<'_>,
+        dropped: &mut u64,
+    ) -> Poll<Bytes> {
+        let Some(flow) = self.get(id) else {
+            return Poll::Pending;
+        };
+        *dropped += std::mem::take(&mut flow.dropped);
+        let Some(payload) = flow.incoming.pop_front() else {
+            flow.incoming.shrink_to(INCOMING_PACKETS_KEPT);
+            flow.reader = Some(cx.waker().clone());
+            return Poll::Pending;
+        };
+        self.incoming_bytes -= cost_bytes(&payload);
+        Poll::Ready(payload)
+    }
+
+    /// Distributes the received datagrams. Call it after each packet, because quinn-proto's buffer is small.
+    pub(super) fn receive(&mut self, proto: &mut quinn_proto::Connection) {
+        while self.has_datagrams
+            && let Some(datagram) = proto.datagrams().recv()
+        {
+            if let Some(Packet { flow, payload }) = Packet::from_datagram(&datagram)
+                && let Some(flow) = self.flows.get_mut(&flow)
+                && flow.datagrams != Datagrams::Unused
+            {
+                if self.incoming_bytes > INCOMING_BYTES_MAX {
+                    flow.dropped += 1;
+                } else {
+                    self.incoming_bytes += cost_bytes(payload);
+                    // Copied, because the datagram keeps the memory of several QUIC packets.
+                    flow.incoming.push_back(Bytes::copy_from_slice(payload));
+                }
+                if let Some(reader) = flow.reader.take() {
+                    reader.wake();
+                }
+            }
+        }
+    }
+
+    pub(super) fn has_outgoing(&self) -> bool {
+        !self.ready.is_empty()
+    }
+
+    /// Passes the next datagrams to quinn-proto, if it is their turn.
+    pub(super) fn feed(&mut self, proto: &mut quinn_proto::Connection) {
+        if self.credit_bytes > 0 {
+            return;
+        }
+        let mut fed = 0;
+        while fed < TURN_BYTES
+            && let Some(number) = self.ready.pop_front()
+        {
+            let Some(Flow { outgoing, .. }) = self.flows.get_mut(&number) else {
+                continue;
+            };
+            if let Some(datagram) = outgoing.pop() {
+                fed += datagram.len();
+                // Fails if the path's MTU has fallen meanwhile. The packet is then lost, like those that showed it.
+                let _ = proto.datagrams().send(datagram, true);
+            }
+            if outgoing.is_empty() {
+                *outgoing = PacketQueue::default();
+            } else {
+                self.ready.push_back(number);
+            }
+        }
+        self.credit_bytes = 2 * fed;
+    }
+
+    /// Records packets that the connection has sent.
+    pub(super) const fn sent(&mut self, bytes: usize) {
+        self.credit_bytes = self.credit_bytes.saturating_sub(bytes);
+    }
+
+    /// Ends the turn of the streams, which have nothing to send.
+    pub(super) const fn end_turn(&mut self) {
+        self.credit_bytes = 0;
+    }
+}
