@@ -16,6 +16,7 @@ pub(crate) mod connections;
 pub(crate) mod denied;
 pub(crate) mod dial;
 pub(crate) mod final_end;
+pub(crate) mod flow;
 pub mod hooks;
 pub mod quic;
 pub(crate) mod renewal;

@@ -32,6 +32,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use certs::{Credentials, Identity, Kind};
+use mesh_proto::target::IpProtocol;
 use prometheus::Registry;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -49,6 +50,8 @@ use crate::io::net::{Network, SystemNetwork};
 use crate::io::tasks::Tasks;
 use crate::link::connect::{CLOSE_GRACE, Transports};
 pub use crate::link::connect::{ConnectError, ConnectErrorKind};
+use crate::link::dial::EarlyBytes;
+use crate::link::flow::{self, FlowEnd, FlowPorts};
 use crate::link::quic::endpoint::{self, EndpointError, EndpointParts};
 use crate::link::quic::keys::EndpointKeys;
 use crate::link::quic::stall::StallBudget;
@@ -386,7 +389,24 @@ impl UserDialer {
         request: &Request,
         socket: Option<&mut dyn crate::io::net::Socket>,
     ) -> Result<crate::link::quic::TunnelStream, DialError> {
-        dial::dial(&self.0, request, socket).await
+        let early = socket.map(EarlyBytes::of).unwrap_or_default();
+        dial::dial(&self.0, request, IpProtocol::Tcp, early.cancel_on_error()).await
+    }
+
+    /// Like [`Self::dial`], for a UDP flow. Sends its `first` packet.
+    pub(crate) async fn dial_flow(
+        &self,
+        request: &Request,
+        first: Option<&[u8]>,
+    ) -> Result<Box<dyn FlowEnd>, DialError> {
+        let stream =
+            dial::dial(&self.0, request, IpProtocol::Udp, flow::early_bytes(first)).await?;
+        Ok(flow::over(stream))
+    }
+
+    /// Creates the table for the UDP ports of this client. `limit` names the setting behind `flows_max`.
+    pub(crate) fn flow_ports(&self, flows_max: usize, limit: &str) -> Arc<FlowPorts> {
+        FlowPorts::new(flows_max, limit, self.0.metrics.flows.clone(), None)
     }
 
     /// Connects a stream to the proxy's admin API, for one HTTP/1.1 request. Also returns the name of the proxy.

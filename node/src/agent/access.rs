@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use mesh_proto::name::NodeName;
+use mesh_proto::target::IpProtocol;
 use mesh_proto::wire::{Dial, Refused};
 use tokio::time::Instant;
 
@@ -15,6 +16,7 @@ pub(super) struct AccessEntry<'a> {
     /// The proxy from which the dial arrived.
     pub(super) proxy: &'a NodeName,
     pub(super) dial: &'a Dial,
+    pub(super) protocol: IpProtocol,
     pub(super) meter: Arc<StreamMeter>,
     pub(super) started: Instant,
     /// The answer, or `None` if the dial was cancelled before.
@@ -34,7 +36,7 @@ impl Drop for AccessEntry<'_> {
             kind = "served",
             agent = %self.agent,
             proxy = %self.proxy,
-            target = %self.dial.target,
+            target = %self.protocol.to(&self.dial.target),
             principal = %self.dial.principal,
             result,
             why,

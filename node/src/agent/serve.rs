@@ -6,8 +6,8 @@ use std::time::Duration;
 use futures_util::future::OptionFuture;
 use mesh_proto::close::ResetCode;
 use mesh_proto::refusal::Reason;
-use mesh_proto::target::Target;
-use mesh_proto::wire::{Answer, Dial, Open, Opened, Refused, WireError};
+use mesh_proto::target::{IpProtocol, Target};
+use mesh_proto::wire::{Answer, Dial, Open, Opened, Opening, Refused, WireError};
 use tokio::sync::SemaphorePermit;
 use tokio::time::Instant;
 
@@ -20,6 +20,7 @@ use super::workload;
 use super::workload::split::{self, TargetConnection};
 use crate::io::forward;
 use crate::io::net::Socket;
+use crate::link::flow::{self, FlowEnd};
 use crate::link::hooks::DialInfo;
 use crate::link::quic::frames::{self, FrameError, FrameReader};
 use crate::link::quic::stall::StreamClient;
@@ -47,7 +48,7 @@ pub(super) async fn stream(
     context.node_metrics.rtt.observe(rtt.as_secs_f64());
     let mut send = TunnelSend::new(send, meter.clone());
     let dial = match read_request(&context, &mut recv).await {
-        Some(Ok(dial)) => Arc::new(ServedDial(dial)),
+        Some(Ok(dial)) => Arc::new(dial),
         Some(Err(refused)) => {
             context.metrics.dialled(Some(&refused));
             return refuse(&mut send, &mut recv, refused).await;
@@ -55,20 +56,24 @@ pub(super) async fn stream(
         None => return,
     };
     meter.set_client(&dial);
-    let dial = &dial.0;
+    let (dial, protocol) = (&dial.dial, dial.protocol);
     let mut access = AccessEntry {
         agent: &context.name,
         proxy: &connection.proxy,
         dial,
+        protocol,
         meter: meter.clone(),
         started: Instant::now(),
         result: None,
     };
-    let connected = tokio::select! {
-        biased;
-        connected = connect(&context, dial) => connected,
-        // The user has disconnected.
-        () = send.stopped() => return,
+    let connected = match admit(&context, protocol, &mut send) {
+        Ok(()) => tokio::select! {
+            biased;
+            connected = connect(&context, dial, protocol) => connected,
+            // The user has disconnected.
+            () = send.stopped() => return,
+        },
+        Err(refused) => Err(refused),
     };
     if !dial.is_probe() {
         let seconds = access.started.elapsed().as_secs_f64();
@@ -80,7 +85,11 @@ pub(super) async fn stream(
         Ok(destination) => destination,
         Err(refused) => return refuse(&mut send, &mut recv, refused).await,
     };
-    if !answer(&mut send, &Answer::Opened(Opened::default())).await {
+    let opened = Answer::Opened(match protocol {
+        IpProtocol::Tcp => Opened::default(),
+        IpProtocol::Udp => flow::opened(&mut send),
+    });
+    if !answer(&mut send, &opened).await {
         return;
     }
     let recv = TunnelRecv::new(recv, meter, &context.budget);
@@ -93,6 +102,9 @@ pub(super) async fn stream(
         // The others are boxed, so that plain streams do not pay for their state.
         Destination::Split(target) => {
             Box::pin(forward_split(target, TunnelStream::of(send, recv))).await;
+        }
+        Destination::Flow(target) => {
+            Box::pin(pass_flow(&context, TunnelStream::of(send, recv), target)).await;
         }
         Destination::Signer(signer) => {
             let (principal, stream) = (dial.principal.clone(), TunnelStream::of(send, recv));
@@ -123,12 +135,45 @@ pub(super) async fn stream(
 }
 
 /// The slow reader at an agent is the target, so that each target of a principal counts as a client.
-struct ServedDial(Dial);
+struct ServedDial {
+    dial: Dial,
+    protocol: IpProtocol,
+}
 
 impl StreamClient for ServedDial {
     fn name(&self) -> String {
-        format!("{} to {}", self.0.principal, self.0.target)
+        format!(
+            "{} to {}",
+            self.dial.principal,
+            self.protocol.to(&self.dial.target)
+        )
     }
+}
+
+fn admit(
+    context: &AgentContext,
+    protocol: IpProtocol,
+    send: &mut TunnelSend,
+) -> Result<(), Refused> {
+    if protocol == IpProtocol::Tcp {
+        return Ok(());
+    }
+    let streams_max = context.config().common.quic.streams_max;
+    flow::admit(send, streams_max, &format!("the agent {}", context.name))
+}
+
+async fn pass_flow(context: &AgentContext, stream: TunnelStream, target: Box<dyn FlowEnd>) {
+    let mut leave = context.leaving.subscribe();
+    let leaving = async {
+        let _ = leave.wait_for(Option::is_some).await;
+    };
+    flow::pass(
+        flow::over(stream),
+        target,
+        &context.node_metrics.flows,
+        leaving,
+    )
+    .await;
 }
 
 async fn forward_split(target: TargetConnection, stream: TunnelStream) {
@@ -145,6 +190,7 @@ enum Destination<'a> {
     Socket(Box<dyn Socket>),
     /// A target that developer sessions may intercept.
     Split(TargetConnection),
+    Flow(Box<dyn FlowEnd>),
     Signer(Arc<Signer>),
     Kubernetes,
     Workloads(SemaphorePermit<'a>),
@@ -154,16 +200,17 @@ enum Destination<'a> {
 async fn read_request(
     context: &AgentContext,
     recv: &mut RecvStream,
-) -> Option<Result<Dial, Refused>> {
+) -> Option<Result<ServedDial, Refused>> {
     let mut reader = FrameReader::default();
     let timeout = context.config().common.quic.handshake_timeout;
-    let request = match tokio::time::timeout(timeout, reader.next::<Open>(recv)).await {
-        Ok(Ok(Open::Dial(dial))) => Ok(dial),
-        Ok(Ok(Open::Control(_))) => Err(Refused::new(
+    let read = tokio::time::timeout(timeout, reader.next(recv)).await;
+    let request = match read.map(|read| read.map(Opening::into_parts)) {
+        Ok(Ok((protocol, Open::Dial(dial)))) => Ok(ServedDial { dial, protocol }),
+        Ok(Ok((_, Open::Control(_)))) => Err(Refused::new(
             Reason::Unsupported,
             "the agent already has a control stream with its proxy",
         )),
-        Ok(Ok(Open::Routes(_) | Open::Find(_) | Open::ClusterRoutes(_) | Open::Admin(_))) => {
+        Ok(Ok((_, Open::Routes(_) | Open::Find(_) | Open::ClusterRoutes(_) | Open::Admin(_)))) => {
             Err(Refused::new(
                 Reason::Unsupported,
                 "an agent has no routes; only proxies exchange them",
@@ -210,6 +257,7 @@ async fn refuse(send: &mut TunnelSend, recv: &mut RecvStream, refused: Refused) 
 async fn connect<'a>(
     context: &'a Arc<AgentContext>,
     dial: &Dial,
+    protocol: IpProtocol,
 ) -> Result<Destination<'a>, Refused> {
     let deadline = Duration::from_millis(dial.deadline_ms).min(DEADLINE_MAX);
     let started = Instant::now();
@@ -232,8 +280,20 @@ async fn connect<'a>(
         target: dial.target.clone(),
         principal: dial.principal.clone(),
     };
-    if let Err(why) = context.hooks.authorize(info).await {
+    if let Err(why) = context.hooks.authorize_by(protocol, info).await {
         return Err(Refused::new(Reason::NotAllowed, &why));
+    }
+    if protocol == IpProtocol::Udp {
+        let connect = async |targets: &Targets<'_>| targets.connect_flow(&dial.target).await;
+        let target = Box::pin(with_targets(
+            context,
+            &dial.target,
+            started,
+            deadline,
+            connect,
+        ))
+        .await?;
+        return Ok(Destination::Flow(Box::new(target)));
     }
     if let Some(signer) = &context.signer
         && renewal::is_target(&dial.target)
@@ -281,7 +341,23 @@ pub(super) async fn connect_target(
     started: Instant,
     deadline: Duration,
 ) -> Result<Box<dyn Socket>, Refused> {
-    let (config, until) = (context.config(), started + deadline);
+    let until = started + deadline;
+    let connect = async |targets: &Targets<'_>| context.share.connect(targets, target, until).await;
+    with_targets(context, target, started, deadline, connect)
+        .await
+        // The target is reset unless forwarding ends in order.
+        .inspect(|socket| socket.set_reset_on_close(true))
+}
+
+/// Calls `connect` with the targets of the agent, and limits its time.
+async fn with_targets<T>(
+    context: &AgentContext,
+    target: &Target,
+    started: Instant,
+    deadline: Duration,
+    connect: impl AsyncFnOnce(&Targets<'_>) -> Result<T, Refused>,
+) -> Result<T, Refused> {
+    let config = context.config();
     let node = format!("the agent {}", context.name);
     let discovered = context.kubernetes.services.now();
     let found = discovered
@@ -298,12 +374,10 @@ pub(super) async fn connect_target(
         list: "agent.allow in its config",
         reveals_dns: true,
     };
-    tokio::time::timeout_at(until, context.share.connect(&targets, target, until))
+    tokio::time::timeout_at(started + deadline, connect(&targets))
         .await
         .unwrap_or_else(|_| {
             let message = format!("{target} did not answer the agent within {deadline:?}");
             Err(Refused::new(Reason::Timeout, &message))
         })
-        // The target is reset unless forwarding ends in order.
-        .inspect(|socket| socket.set_reset_on_close(true))
 }

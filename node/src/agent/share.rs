@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use mesh_proto::refusal::Reason;
-use mesh_proto::target::Target;
+use mesh_proto::target::{IpProtocol, Target};
 use mesh_proto::wire::{Members, Refused};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -100,7 +100,7 @@ impl ShareState {
         until: Instant,
     ) -> Result<Box<dyn Socket>, Refused> {
         if self.is_enabled()
-            && let Target::Host { host, port } = targets.resolve_service(target)?
+            && let Target::Host { host, port } = targets.resolve_service(IpProtocol::Tcp, target)?
             && host.as_str() == LOCAL_HOST
         {
             let attempt =

@@ -5,6 +5,7 @@
 
 pub(crate) mod connector;
 mod delegate;
+pub(crate) mod flow;
 pub(crate) mod loopback;
 pub(crate) mod observed;
 pub(crate) mod pipe;
@@ -29,6 +30,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 #[cfg(test)]
 pub(crate) use self::delegate::assert_writes_vectored;
 pub(crate) use self::delegate::delegate;
+pub use self::flow::{FlowSocket, UdpPath};
 #[cfg(target_os = "linux")]
 pub(crate) use self::socket::adopt;
 pub use self::system::SystemNetwork;
@@ -153,6 +155,24 @@ pub trait Network: Send + Sync + fmt::Debug + 'static {
 
     /// Connects to a Unix socket. The caller must limit the time.
     fn connect_unix<'a>(&'a self, path: &'a Path) -> BoxFuture<'a, io::Result<Box<dyn Socket>>>;
+
+    /// Binds a UDP port for the packets of users, on the caller's runtime. The default does not support it.
+    ///
+    /// # Errors
+    /// Returns an error if the address is in use or does not belong to this host.
+    fn listen_flows(&self, address: SocketAddr) -> io::Result<Arc<dyn FlowSocket>> {
+        let _ = address;
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
+    /// Creates a UDP socket that is connected to a target. The default does not support it.
+    ///
+    /// # Errors
+    /// Returns an error if this host has no route to the address.
+    fn connect_flow(&self, address: SocketAddr) -> io::Result<Box<dyn FlowSocket>> {
+        let _ = address;
+        Err(io::ErrorKind::Unsupported.into())
+    }
 
     /// Resolves a host name to its addresses, in the resolver's order. The list is never empty. The caller must limit
     /// the time.

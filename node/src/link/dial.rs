@@ -13,7 +13,9 @@ use std::{fmt, io};
 use futures_util::FutureExt as _;
 use mesh_proto::close::ResetCode;
 use mesh_proto::refusal::Reason;
-use mesh_proto::wire::{Answer, Dial, Open, Refused, WireError};
+use mesh_proto::target::IpProtocol;
+use mesh_proto::wire::{Answer, Dial, Opening, Refused, WireError};
+use mesh_quic::flow::Datagrams;
 use tokio::time::Instant;
 
 pub(crate) use self::early::EarlyBytes;
@@ -31,6 +33,9 @@ pub(crate) struct PendingDial<'a, 's> {
     early: &'a mut EarlyBytes<'s>,
     send: TunnelSend,
     recv: RecvStream,
+    protocol: IpProtocol,
+    /// The number under which the datagrams of a flow are expected.
+    flow: Option<u32>,
 }
 
 impl<'a, 's> PendingDial<'a, 's> {
@@ -50,6 +55,8 @@ impl<'a, 's> PendingDial<'a, 's> {
                 early,
                 send: TunnelSend::new(send, StreamMeter::open(metrics)),
                 recv,
+                protocol: IpProtocol::Tcp,
+                flow: None,
             }),
             Err(OpenError::Lost(error)) => Err(StreamError::ConnectionLost(error).into()),
             Err(OpenError::Full) => Err(DialFailure::StreamLimit),
@@ -59,6 +66,14 @@ impl<'a, 's> PendingDial<'a, 's> {
     /// See [`EarlyBytes::defer`].
     pub(crate) fn defer_early_bytes(&mut self, is_deferred: bool) {
         self.early.defer(is_deferred);
+    }
+
+    /// Sets what is requested. With `has_datagrams`, a flow uses them if the answer permits it.
+    pub(crate) fn set_protocol(&mut self, protocol: IpProtocol, has_datagrams: bool) {
+        self.protocol = protocol;
+        if protocol == IpProtocol::Udp && has_datagrams {
+            self.flow = self.send.set_flow(Datagrams::Expected);
+        }
     }
 
     pub(crate) fn meter(&self) -> &Arc<StreamMeter> {
@@ -74,7 +89,8 @@ impl<'a, 's> PendingDial<'a, 's> {
         silence: impl Future<Output = ()>,
         budget: &Arc<StallBudget>,
     ) -> Result<TunnelStream, DialFailure> {
-        let open = frames::encode(&Open::Dial(dial)).map_err(DialFailure::Encode)?;
+        let open =
+            frames::encode(&Opening::dial(self.protocol, dial)).map_err(DialFailure::Encode)?;
         let result = tokio::select! {
             biased;
             result = self.exchange(&open, silence) => result,
@@ -119,12 +135,22 @@ impl<'a, 's> PendingDial<'a, 's> {
             }
         };
         match answer {
-            Answer::Opened(_) => match self.early.flush(&mut self.send).await {
-                // A target that accepts no more bytes may have responded before.
-                Ok(()) | Err(StreamError::Reset(_)) => Ok(()),
-                Err(error) => Err(error.into()),
-            },
-            Answer::Refused(refused) => Err(DialFailure::Refused(refused)),
+            Answer::Opened(opened) => {
+                if self.flow.is_some() && opened.flow() == self.flow {
+                    self.send.set_flow(Datagrams::Permitted);
+                }
+            }
+            Answer::Refused(refused)
+                if self.protocol == IpProtocol::Udp && refused.is_by_older_node() =>
+            {
+                return Err(DialFailure::TooOldForUdp);
+            }
+            Answer::Refused(refused) => return Err(DialFailure::Refused(refused)),
+        }
+        match self.early.flush(&mut self.send).await {
+            // A target that accepts no more bytes may have responded before.
+            Ok(()) | Err(StreamError::Reset(_)) => Ok(()),
+            Err(error) => Err(error.into()),
         }
     }
 }
@@ -135,6 +161,8 @@ impl<'a, 's> PendingDial<'a, 's> {
 pub(crate) enum DialFailure {
     /// The remote node refused the dial.
     Refused(Refused),
+    /// The remote node does not know flows.
+    TooOldForUdp,
     /// The remote node allows no further stream.
     StreamLimit,
     /// The stream ended without an answer.
@@ -157,6 +185,7 @@ impl DialFailure {
     pub(crate) fn reason(&self) -> Reason {
         match self {
             Self::Refused(refused) => refused.reason,
+            Self::TooOldForUdp => Reason::Unsupported,
             Self::StreamLimit => Reason::Overloaded,
             Self::Ended | Self::Lost(_) | Self::Silent => Reason::Lost,
             Self::Timeout => Reason::Timeout,
@@ -169,6 +198,7 @@ impl DialFailure {
     pub(crate) fn message(&self, remote: impl fmt::Display, deadline: Duration) -> String {
         match self {
             Self::Refused(refused) => refused.message.clone(),
+            Self::TooOldForUdp => format!("{remote} is too old for UDP: update it"),
             Self::StreamLimit => {
                 format!("{remote} has reached its limit of open streams (its quic.streams_max)")
             }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use mesh_proto::name::{AgentRef, NodeName};
 use mesh_proto::principal::Principal;
-use mesh_proto::target::Target;
+use mesh_proto::target::{IpProtocol, Target};
 use mesh_proto::wire::{Frame, WireError};
 
 use self::tunnels::TunnelRunner;
@@ -27,7 +27,7 @@ pub struct DialInfo {
 }
 
 /// Authorizes dials, in addition to the rules of the config: both must allow a dial. An `http` ingress also calls it
-/// before a request reuses a connection.
+/// before a request reuses a connection. A node with an authorizer refuses UDP flows, which [`DialInfo`] cannot express.
 pub trait Authorizer: Send + Sync + 'static {
     /// Returns `Err` to refuse the dial as `not_allowed`. The user receives the text.
     fn authorize<'a>(&'a self, dial: &'a DialInfo) -> BoxFuture<'a, Result<(), String>>;
@@ -98,6 +98,18 @@ impl Hooks {
             Some(authorizer) => authorizer.authorize(&dial()).await,
             None => Ok(()),
         }
+    }
+
+    /// Like [`Self::authorize`], for either protocol.
+    pub(crate) async fn authorize_by(
+        &self,
+        protocol: IpProtocol,
+        dial: impl FnOnce() -> DialInfo,
+    ) -> Result<(), String> {
+        if protocol == IpProtocol::Udp && self.authorizer.is_some() {
+            return Err("the application that embeds this node has an authorizer, which cannot decide about UDP".to_owned());
+        }
+        self.authorize(dial).await
     }
 
     /// Encodes a frame and applies [`Hooks::on_frame`].

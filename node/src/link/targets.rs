@@ -3,14 +3,14 @@
 //! A name is resolved once, and only addresses that passed the check are dialled. A resolver that changes its
 //! answer can therefore not bypass the check.
 
-use std::io;
 use std::net::SocketAddr;
 use std::path::Path;
+use std::{fmt, io};
 
 use futures_util::stream;
 use mesh_proto::allow::AllowList;
 use mesh_proto::refusal::Reason;
-use mesh_proto::target::{HostName, Target};
+use mesh_proto::target::{HostName, IpProtocol, Target};
 use mesh_proto::wire::Refused;
 use tokio::time::Instant;
 
@@ -18,6 +18,7 @@ use crate::api::workload::paths::{PathResolver, run_blocking};
 use crate::config::{ServiceConfig, WorkloadConfig, writable_volumes};
 use crate::io::net::race::{Addresses as _, Alternating, Race};
 use crate::io::net::{Network, Socket};
+use crate::link::flow::TargetEnd;
 
 /// The most addresses of one name that are tried.
 const ADDRESSES_MAX: usize = 16;
@@ -49,7 +50,7 @@ impl Targets<'_> {
         target: &Target,
         until: Instant,
     ) -> Result<Box<dyn Socket>, Refused> {
-        let target = self.resolve_service(target)?;
+        let target = self.resolve_service(IpProtocol::Tcp, target)?;
         match target {
             Target::Address(address) if self.allow.permits_address(*address) => {
                 let connected = self.network.connect(*address).await;
@@ -68,6 +69,40 @@ impl Targets<'_> {
         }
     }
 
+    /// Connects a UDP socket to a target. The caller limits the time.
+    pub(crate) async fn connect_flow(&self, target: &Target) -> Result<TargetEnd, Refused> {
+        let target = IpProtocol::Udp.to(self.resolve_service(IpProtocol::Udp, target)?);
+        let addresses = match &target.target {
+            Target::Address(address) if self.allow.permits(IpProtocol::Udp, &target.target) => {
+                vec![*address]
+            }
+            Target::Host { host, port } => {
+                self.allowed_addresses(IpProtocol::Udp, host, *port).await?
+            }
+            Target::Address(_) | Target::Unix(_) | Target::Service(_) => {
+                return Err(self.not_allowed(&target, ""));
+            }
+        };
+        // IPv4 comes first: a service on 0.0.0.0 is common, and many hosts never report a closed port.
+        let of_family = |is_ipv4| {
+            addresses
+                .iter()
+                .find(|address| address.is_ipv4() == is_ipv4)
+        };
+        let (mut sockets, mut failure) = (Vec::new(), io::Error::from(io::ErrorKind::NotFound));
+        for address in [true, false].into_iter().filter_map(of_family) {
+            match self.network.connect_flow(*address) {
+                Ok(socket) => sockets.push(socket),
+                Err(error) => failure = error,
+            }
+        }
+        let mut sockets = sockets.into_iter();
+        let first = sockets
+            .next()
+            .ok_or_else(|| self.failed(&target.to_string(), &failure))?;
+        Ok(TargetEnd::new(first, sockets.next()))
+    }
+
     async fn connect_unix(&self, path: &Path) -> io::Result<Box<dyn Socket>> {
         let mut paths = PathResolver::new(writable_volumes(self.workloads));
         if !paths.has_writable_volumes() {
@@ -79,26 +114,77 @@ impl Targets<'_> {
     }
 
     /// Returns the address of a service, and other targets unchanged.
-    pub(crate) fn resolve_service<'t>(&'t self, target: &'t Target) -> Result<&'t Target, Refused> {
+    pub(crate) fn resolve_service<'t>(
+        &'t self,
+        protocol: IpProtocol,
+        target: &'t Target,
+    ) -> Result<&'t Target, Refused> {
         let Target::Service(name) = target else {
             return Ok(target);
         };
-        let service = self.services.iter().find(|service| service.name == *name);
-        service.map(|service| &service.address).ok_or_else(|| {
-            let message = format!(
-                "{} has no service `{name}`; check the [[service]] sections in its config",
-                self.node
-            );
-            Refused::new(Reason::BadTarget, &message)
-        })
+        let node = self.node;
+        let message = match self.services.iter().find(|service| service.name == *name) {
+            Some(service) if service.protocol.ip_protocol() == protocol => {
+                return Ok(&service.address);
+            }
+            Some(service) => format!(
+                "the service `{name}` of {node} has the protocol {}; dial {}",
+                service.protocol,
+                service.protocol.ip_protocol().to(target)
+            ),
+            None => format!(
+                "{node} has no service `{name}`; check the [[service]] sections in its config"
+            ),
+        };
+        Err(Refused::new(Reason::BadTarget, &message))
     }
 
-    fn not_allowed(&self, target: &Target, what: &str) -> Refused {
+    fn not_allowed(&self, target: &impl fmt::Display, what: &str) -> Refused {
         let message = format!(
             "{} does not allow {target}{what}; add a rule that covers it to {}",
             self.node, self.list
         );
         Refused::new(Reason::NotAllowed, &message)
+    }
+
+    /// Resolves a name, and returns those of its addresses that are allowed. There is at least one.
+    async fn allowed_addresses(
+        &self,
+        protocol: IpProtocol,
+        host: &HostName,
+        port: u16,
+    ) -> Result<Vec<SocketAddr>, Refused> {
+        let resolved = self.network.resolve(host.as_str(), port).await;
+        let target = protocol.to(&Target::Host {
+            host: host.clone(),
+            port,
+        });
+        let reveals_dns = self.reveals_dns || self.allow.permits(protocol, &target.target);
+        let resolved = match resolved {
+            Ok(addresses) if !addresses.is_empty() => addresses,
+            _ if !reveals_dns => return Err(self.not_allowed(&target, "")),
+            Ok(_) => return Err(self.unresolved(host, "it has no address")),
+            Err(error) => return Err(self.unresolved(host, &error.to_string())),
+        };
+        let allowed: Vec<SocketAddr> = resolved
+            .iter()
+            .copied()
+            .filter(|address| self.allow.permits_resolved(protocol, host, *address))
+            .take(ADDRESSES_MAX)
+            .collect();
+        if !allowed.is_empty() {
+            return Ok(allowed);
+        }
+        let addresses: Vec<_> = resolved
+            .iter()
+            .map(|address| address.ip().to_string())
+            .collect();
+        let what = if self.reveals_dns {
+            format!(" (which is {})", addresses.join(", "))
+        } else {
+            String::new()
+        };
+        Err(self.not_allowed(&target, &what))
     }
 
     async fn connect_host(
@@ -108,20 +194,7 @@ impl Targets<'_> {
         port: u16,
         until: Instant,
     ) -> Result<Box<dyn Socket>, Refused> {
-        let reveals_dns = self.reveals_dns || self.allow.permits_name(host, port);
-        let resolved = self.network.resolve(host.as_str(), port).await;
-        let resolved = match resolved {
-            Ok(addresses) if !addresses.is_empty() => addresses,
-            _ if !reveals_dns => return Err(self.not_allowed(target, "")),
-            Ok(_) => return Err(self.unresolved(host, "it has no address")),
-            Err(error) => return Err(self.unresolved(host, &error.to_string())),
-        };
-        let allowed: Vec<SocketAddr> = resolved
-            .iter()
-            .copied()
-            .filter(|address| self.allow.permits_name_address(host, *address))
-            .take(ADDRESSES_MAX)
-            .collect();
+        let allowed = self.allowed_addresses(IpProtocol::Tcp, host, port).await?;
         let mut addresses = Alternating::default();
         addresses.add(allowed);
         let attempt = |address| async move {
@@ -137,18 +210,8 @@ impl Targets<'_> {
             Ok(socket) => return Ok(socket),
             Err(failures) => failures,
         };
-        Err(failures.into_iter().next_back().unwrap_or_else(|| {
-            let addresses: Vec<_> = resolved
-                .iter()
-                .map(|address| address.ip().to_string())
-                .collect();
-            let what = if self.reveals_dns {
-                format!(" (which is {})", addresses.join(", "))
-            } else {
-                String::new()
-            };
-            self.not_allowed(target, &what)
-        }))
+        let last = failures.into_iter().next_back();
+        Err(last.unwrap_or_else(|| self.not_allowed(target, "")))
     }
 
     fn unresolved(&self, host: &HostName, why: &str) -> Refused {

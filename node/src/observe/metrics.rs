@@ -7,6 +7,7 @@
 //! **A scrape does not slow down traffic.** The tasks that carry traffic update the counters; a scrape only reads
 //! these, and visits no agent, connection or stream. The number of series does not grow with the fleet.
 
+mod flows;
 mod packets;
 pub(crate) mod shards;
 
@@ -26,6 +27,7 @@ use prometheus::{
     Histogram, HistogramOpts, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts, TextEncoder,
 };
 
+pub(crate) use self::flows::{FlowMetrics, PacketCounters};
 pub(crate) use self::packets::Packets;
 use crate::api::admin_api::{Expiry, Traffic};
 use crate::api::expiry::Lifetime;
@@ -184,6 +186,8 @@ pub struct NodeMetrics {
     transport_connections: IntGaugeVec,
     pub(crate) cert_renewals: IntCounterVec,
     pub(crate) websocket_reconnects: IntCounter,
+    /// Shared, because the metrics are cloned for each connection.
+    pub(crate) flows: Arc<FlowMetrics>,
 }
 
 impl NodeMetrics {
@@ -235,6 +239,7 @@ impl NodeMetrics {
         registry.register(Box::new(crate::observe::log::dropped_lines()?))?;
         Ok(Self {
             streams: StreamMetrics::new(registry)?,
+            flows: Arc::new(FlowMetrics::new(registry)?),
             cut_as_stalled: cut.with_label_values(&["stalled"]),
             cut_at_drain_deadline: cut.with_label_values(&["drain_deadline"]),
             cert_expiry: certificate_gauge(

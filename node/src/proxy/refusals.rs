@@ -3,7 +3,7 @@
 use mesh_proto::name::AgentRef;
 use mesh_proto::principal::Principal;
 use mesh_proto::refusal::Reason;
-use mesh_proto::target::Target;
+use mesh_proto::target::DialTarget;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -24,7 +24,7 @@ pub(super) struct Refusals {
 #[derive(Debug)]
 struct RefusalRecord {
     agent: AgentRef,
-    target: Target,
+    target: DialTarget,
     principal: Principal,
     reason: Reason,
     /// The message of the last refusal.
@@ -36,12 +36,12 @@ struct RefusalRecord {
 impl Refusals {
     /// Records a refusal.
     pub(super) fn record(&self, request: &DialRequest, reason: Reason, message: &str) {
-        let now = Instant::now();
+        let (now, target) = (Instant::now(), request.dial_target());
         let mut recent = self.recent.lock();
         let same = recent.iter_mut().find(|refused| {
             refused.reason == reason
                 && refused.agent == request.agent
-                && refused.target == request.target
+                && refused.target == target
                 && refused.principal == request.principal
         });
         if let Some(refused) = same {
@@ -60,7 +60,7 @@ impl Refusals {
         }
         recent.push(RefusalRecord {
             agent: request.agent.clone(),
-            target: request.target.clone(),
+            target,
             principal: request.principal.clone(),
             reason,
             message: message.to_owned(),

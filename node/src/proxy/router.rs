@@ -14,6 +14,7 @@
 //! | `destination.rs` | resolves an agent name, and authorizes the dial |
 //! | `signer.rs` | dials for the renewal of certificates |
 //! | `direct.rs` | targets to which this proxy connects itself |
+//! | `flow.rs` | dials of UDP flows |
 //! | `search.rs` | tries one hop after the other; the error if all fail |
 //! | `hop.rs` | one hop: an agent's connection, or a peer |
 //! | `inbound.rs` | streams on which users, agents and other proxies send requests |
@@ -27,6 +28,7 @@ mod candidates;
 mod destination;
 mod direct;
 mod find;
+mod flow;
 mod hop;
 mod inbound;
 mod journal;
@@ -43,7 +45,7 @@ use std::time::Duration;
 use mesh_proto::name::{AgentName, AgentRef, Cluster};
 use mesh_proto::principal::Principal;
 use mesh_proto::refusal::Reason;
-use mesh_proto::target::Target;
+use mesh_proto::target::{DialTarget, IpProtocol, Target};
 use mesh_proto::wire::TraceContext;
 use tokio::sync::broadcast;
 use tokio::time::Instant;
@@ -100,6 +102,8 @@ pub struct DialRequest {
     pub trace: TraceContext,
     /// For a dial from another cluster: the principal there, as that cluster claims. Only for the log.
     pub claimed: Option<Principal>,
+    /// For UDP, dial with `Router::dial_flow`.
+    pub(super) protocol: IpProtocol,
     /// The address of the ingress's client, which distinguishes clients of one principal.
     pub(super) client: Option<IpAddr>,
     /// A probe: its result is logged, but it is not counted, and a refusal is not remembered.
@@ -129,12 +133,18 @@ impl DialRequest {
             deadline,
             trace,
             claimed: None,
+            protocol: IpProtocol::Tcp,
             client: None,
             is_probe: false,
             journal: None,
             has_alternatives: false,
             load: None,
         }
+    }
+
+    /// The target with its protocol, as users write it.
+    pub(super) fn dial_target(&self) -> DialTarget {
+        self.protocol.to(&self.target)
     }
 
     /// Returns the error for a failure of this dial within this cluster.
@@ -301,6 +311,17 @@ impl Router {
         // Boxed because this future takes 4 KB, which the caller's future would otherwise hold for the life of the
         // stream.
         let (path, result) = Box::pin(self.route(request, scope, early)).await;
+        self.record(request, path, started, result)
+    }
+
+    /// Counts a dial unless it is a probe, and logs it if it was refused.
+    fn record<T>(
+        &self,
+        request: &DialRequest,
+        path: Path,
+        started: Instant,
+        result: Result<T, Refusal>,
+    ) -> Result<T, DialError> {
         let stream = result.map_err(|refusal| self.refuse(request, path, started, refusal))?;
         if !request.is_probe {
             self.env.metrics.dialled(path, started.elapsed(), None);
@@ -340,7 +361,7 @@ impl Router {
         let result = self
             .env
             .hooks
-            .authorize(|| DialInfo {
+            .authorize_by(request.protocol, || DialInfo {
                 agent: request.agent.clone(),
                 target: request.target.clone(),
                 principal: request.principal.clone(),
@@ -349,24 +370,28 @@ impl Router {
         result.map_err(|why| Refusal::new(Reason::NotAllowed, why))
     }
 
+    /// Decides whether this proxy makes a dial, and returns its destination.
+    async fn admit(&self, request: &DialRequest, scope: DialScope) -> Result<Destination, Refusal> {
+        // Dials that peers forward are still served, for agents that are connected only to this proxy.
+        if scope == DialScope::Mesh && self.lifecycle.phase() == Phase::Draining {
+            let message = "this proxy is about to leave: try again, and the load balancer will choose another one";
+            return Err(Refusal::new(Reason::Draining, message));
+        }
+        let (destination, _) = self.check_access(request)?;
+        self.authorize(request).await?;
+        Ok(destination)
+    }
+
     async fn route(
         &self,
         request: &DialRequest,
         scope: DialScope,
         early: &mut EarlyBytes<'_>,
     ) -> (Path, Result<Stream, Refusal>) {
-        // Dials that peers forward are still served, for agents that are connected only to this proxy.
-        if scope == DialScope::Mesh && self.lifecycle.phase() == Phase::Draining {
-            let message = "this proxy is about to leave: try again, and the load balancer will choose another one";
-            return (Path::None, Err(Refusal::new(Reason::Draining, message)));
-        }
-        let destination = match self.check_access(request) {
-            Ok((destination, _)) => destination,
+        let destination = match self.admit(request, scope).await {
+            Ok(destination) => destination,
             Err(refusal) => return (Path::None, Err(refusal)),
         };
-        if let Err(refusal) = self.authorize(request).await {
-            return (Path::None, Err(refusal));
-        }
         let Some(name) = destination.name() else {
             let connected = self.connect_directly(request, early.header()).await;
             return (Path::Local, connected);
@@ -438,7 +463,7 @@ fn log_dial(
         target: "access",
         kind = "dial",
         agent = %request.agent,
-        target = %request.target,
+        target = %request.dial_target(),
         principal = %request.principal,
         claimed = request.claimed.as_ref().map(ToString::to_string),
         path = path.as_str(),

@@ -7,7 +7,7 @@ use std::time::Duration;
 use mesh_proto::name::{AgentRef, NodeName};
 use mesh_proto::principal::Principal;
 use mesh_proto::refusal::Reason;
-use mesh_proto::target::Target;
+use mesh_proto::target::{IpProtocol, Target};
 use mesh_proto::wire::Dial;
 use tokio::time::Instant;
 use tokio_util::task::task_tracker::TaskTrackerToken;
@@ -15,7 +15,6 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 use super::connection::{ProxyReach, UserConnection};
 use super::event::MoveReason;
 use super::{ClientContext, ClientState, GaveUp};
-use crate::io::net::Socket;
 use crate::link::dial::{DialFailure, EarlyBytes, PendingDial};
 use crate::link::quic::TunnelStream;
 
@@ -98,6 +97,7 @@ impl DialError {
                 error: message,
             },
             DialFailure::Refused(_)
+            | DialFailure::TooOldForUdp
             | DialFailure::StreamLimit
             | DialFailure::Timeout
             | DialFailure::Encode(_)
@@ -113,13 +113,10 @@ impl DialError {
 pub(super) async fn dial(
     context: &ClientContext,
     request: &Request,
-    socket: Option<&mut dyn Socket>,
+    protocol: IpProtocol,
+    mut early: EarlyBytes<'_>,
 ) -> Result<TunnelStream, DialError> {
     let config = &context.config;
-    let mut early = socket
-        .map(EarlyBytes::of)
-        .unwrap_or_default()
-        .cancel_on_error();
     let mut tried = Weak::new();
     let mut error = DialError::NoProxy {
         waited: config.wait_max,
@@ -134,7 +131,7 @@ pub(super) async fn dial(
             error = early.fill() => return Err(DialError::Local(error)),
         };
         tried = Arc::downgrade(&connection);
-        let failure = match attempt(context, &connection, request, &mut early).await {
+        let failure = match attempt(context, &connection, request, protocol, &mut early).await {
             Ok(stream) => {
                 connection.mark_answered();
                 stream.meter().on_end(Box::new(move |_| drop(in_use)));
@@ -211,11 +208,13 @@ async fn attempt(
     context: &ClientContext,
     connection: &Arc<UserConnection>,
     request: &Request,
+    protocol: IpProtocol,
     early: &mut EarlyBytes<'_>,
 ) -> Result<TunnelStream, DialFailure> {
     let deadline = context.config.dial_deadline;
     let until = Instant::now() + deadline;
     let mut pending = PendingDial::open(&connection.quic, until, &context.metrics, early).await?;
+    pending.set_protocol(protocol, true);
     pending.defer_early_bytes(!connection.is_fresh());
     let dial = Dial {
         target: request.target.clone(),

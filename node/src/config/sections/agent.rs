@@ -11,6 +11,7 @@ use certs::Credentials;
 use mesh_proto::allow::{AllowList, AllowRule};
 use mesh_proto::name::{NodeName, ServiceName};
 use mesh_proto::target::Target;
+use mesh_proto::target::{DialTarget, IpProtocol};
 use mesh_proto::wire::Protocol;
 
 use super::common::{CommonConfig, drain_deadline};
@@ -97,8 +98,10 @@ settings! {
     }
     optional {
         /// The protocol of the target, which the agent announces to the proxies.
+        ///
+        /// A service with `udp` is dialled as `udp:service:NAME`.
         protocol: Protocol = Protocol::Tcp =>
-            word([("tcp", Protocol::Tcp), ("http", Protocol::Http), ("https", Protocol::Https)]).live(),
+            word([("tcp", Protocol::Tcp), ("http", Protocol::Http), ("https", Protocol::Https), ("udp", Protocol::UDP)]).live(),
     }
     other_keys {
         /// The port of the service in developer sessions.
@@ -169,10 +172,21 @@ impl AgentSection {
         let services: Vec<_> = services.into_iter().map(ServiceSection::build).collect();
         let allow = self.allow.as_mut()?;
         for (index, service) in services.iter().enumerate() {
-            let Some(ServiceConfig { address, .. }) = service else {
+            let Some(ServiceConfig {
+                address, protocol, ..
+            }) = service
+            else {
                 continue;
             };
-            if !check.is_set("agent.allow") {
+            let address = &protocol.ip_protocol().to(address);
+            if address.protocol == IpProtocol::Udp && matches!(address.target, Target::Unix(_)) {
+                let what = "is a Unix socket, and the protocol is udp";
+                check.error(
+                    &format!("service[{index}].address"),
+                    what,
+                    "write host:port, or another protocol",
+                );
+            } else if !check.is_set("agent.allow") {
                 // The text of a target is the rule that permits only that target.
                 allow.0.extend(address.to_string().parse::<AllowRule>());
             } else if !may_permit(allow, address) {
@@ -215,10 +229,9 @@ pub(super) fn check_unique_names<'a, T: Ord + std::fmt::Display + 'a>(
 }
 
 /// Host names are not checked, because they are resolved only when they are dialled.
-fn may_permit(allow: &AllowList, target: &Target) -> bool {
+fn may_permit(allow: &AllowList, DialTarget { protocol, target }: &DialTarget) -> bool {
     match target {
-        Target::Address(address) => allow.permits_address(*address),
-        Target::Unix(path) => allow.permits_unix(path),
+        Target::Address(_) | Target::Unix(_) => allow.permits(*protocol, target),
         Target::Host { .. } | Target::Service(_) => true,
     }
 }

@@ -5,8 +5,9 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 
+use super::flow::SystemFlowSocket;
 use super::socket::{SystemListener, SystemSocket, SystemUnixListener};
-use super::{BoxFuture, Listener, Network, Socket, UdpBinding};
+use super::{BoxFuture, FlowSocket, Listener, Network, Socket, UdpBinding};
 
 /// The operating system's sockets and resolver, on tokio.
 #[derive(Debug, Clone, Copy, Default)]
@@ -45,6 +46,14 @@ impl Network for SystemNetwork {
             let socket = SystemSocket::connect_unix(path).await?;
             Ok(Box::new(socket) as Box<dyn Socket>)
         })
+    }
+
+    fn listen_flows(&self, address: SocketAddr) -> io::Result<Arc<dyn FlowSocket>> {
+        Ok(Arc::new(SystemFlowSocket::listen(address)?))
+    }
+
+    fn connect_flow(&self, address: SocketAddr) -> io::Result<Box<dyn FlowSocket>> {
+        Ok(Box::new(SystemFlowSocket::connect(address)?))
     }
 
     fn resolve<'a>(

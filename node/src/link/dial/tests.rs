@@ -1,6 +1,8 @@
 use prometheus::Registry;
 use tokio::io::AsyncWriteExt as _;
 
+use mesh_proto::wire::Open;
+
 use super::*;
 use crate::io::net::{Network as _, Socket, SystemNetwork};
 use crate::link::quic::testing::pair;

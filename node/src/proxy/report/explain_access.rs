@@ -81,7 +81,13 @@ impl Observer {
             AllowedBy::Trust => "if the `allow` of its [[trust]] covers the target".to_owned(),
             AllowedBy::Renewal => "because renewals need no grant".to_owned(),
             AllowedBy::Grant(policy, position) => {
-                let review = policy.review(position, principal, destination.scope(agent), target);
+                let review = policy.review(
+                    position,
+                    principal,
+                    destination.scope(agent),
+                    request.protocol,
+                    target,
+                );
                 let name = review.map(|review| self.describe_grant(&review));
                 format!("by {}", name.as_deref().unwrap_or("a grant"))
             }
@@ -110,7 +116,13 @@ impl Observer {
         let mut reviews = positions
             .filter(|position| Some(*position) != deciding)
             .filter_map(|position| {
-                policy.review(position, &request.principal, scope, &request.target)
+                policy.review(
+                    position,
+                    &request.principal,
+                    scope,
+                    request.protocol,
+                    &request.target,
+                )
             })
             .filter(|review| (review.covers_agent && review.covers_target) == deciding.is_some());
         for review in reviews.by_ref().take(LISTED_MAX) {

@@ -128,7 +128,9 @@ impl Observer {
         names_target: bool,
     ) {
         let (agent, target) = (&request.agent, &request.target);
-        let candidates = self.router.matching(pattern, target, &request.principal);
+        let candidates =
+            self.router
+                .matching(pattern, request.protocol, target, &request.principal);
         if candidates.allowed.is_empty() {
             // The step `grant` follows with the remedy.
             let found = format!("the grants allow no agent that matches {pattern}");

@@ -36,7 +36,7 @@ impl Observer {
                 && query
                     .target
                     .as_ref()
-                    .is_none_or(|text| request.target.to_string().contains(text))
+                    .is_none_or(|text| request.dial_target().to_string().contains(text))
         };
         let limit = query.limit.unwrap_or(STREAMS_DEFAULT).clamp(1, STREAMS_MAX);
         let order = query.sort.unwrap_or_default();
@@ -101,7 +101,7 @@ fn report(id: u64, stream: &OpenStream) -> StreamReport {
         principal: request.principal.to_string(),
         claimed: request.claimed.as_ref().map(ToString::to_string),
         agent: request.agent.to_string(),
-        target: request.target.to_string(),
+        target: request.dial_target().to_string(),
         path: path.into(),
         session: connection,
         peer,

@@ -10,7 +10,7 @@ use mesh_proto::grant::AgentPattern;
 use mesh_proto::name::{AgentName, AgentRef, NodeName};
 use mesh_proto::principal::Principal;
 use mesh_proto::refusal::Reason;
-use mesh_proto::target::Target;
+use mesh_proto::target::{IpProtocol, Target};
 use mesh_proto::wire::TraceContext;
 use tokio::time::Instant;
 
@@ -18,6 +18,7 @@ use super::usage::LoadGuard;
 use super::{DialError, DialRequest, DialScope, NextHop, Refusal, Router};
 use crate::config::{AgentSelector, Backend};
 use crate::link::dial::{DialFailure, EarlyBytes};
+use crate::link::flow::FlowEnd;
 use crate::proxy::Phase;
 use crate::proxy::metrics::Path;
 use crate::proxy::stream::Stream;
@@ -31,6 +32,7 @@ pub(in crate::proxy) struct Attempts<'a> {
     router: &'a Router,
     agents: &'a AgentSelector,
     target: &'a Target,
+    protocol: IpProtocol,
     principal: &'a Principal,
     sticky: Option<IpAddr>,
     client: Option<IpAddr>,
@@ -67,6 +69,7 @@ impl Router {
             agents,
             target,
             principal,
+            protocol: IpProtocol::Tcp,
             sticky,
             client: None,
             trace: None,
@@ -110,6 +113,35 @@ impl Router {
         }
     }
 
+    /// Like [`Self::dial_backend`], for a UDP flow. Sends its `first` packet.
+    pub(in crate::proxy) async fn dial_backend_flow(
+        &self,
+        backend: &Backend,
+        principal: &Principal,
+        client: IpAddr,
+        first: Option<&[u8]>,
+    ) -> Result<Box<dyn FlowEnd>, DialError> {
+        let sticky = backend.sticky.then_some(client);
+        let mut attempts = self
+            .candidates(&backend.agents, &backend.target, principal, sticky)
+            .with_client(Some(client))
+            .with_protocol(IpProtocol::Udp);
+        loop {
+            let mut attempt = attempts.next()?;
+            attempt.request.load.clone_from(&attempt.load);
+            match self
+                .dial_flow(&attempt.request, DialScope::Mesh, first)
+                .await
+            {
+                Ok(flow) => {
+                    attempts.succeeded(attempt);
+                    return Ok(flow.end);
+                }
+                Err(error) => attempts.failed(attempt, error),
+            }
+        }
+    }
+
     /// Completes if the agent of `request` does not acknowledge what is now sent on a reused connection. Never
     /// completes if no other agent could take over, or if the agent has no connection at this proxy.
     pub(in crate::proxy) async fn silence(&self, request: &DialRequest) -> DialError {
@@ -141,6 +173,12 @@ impl Attempts<'_> {
         self
     }
 
+    /// Sets the protocol of all attempts.
+    pub(in crate::proxy) fn with_protocol(mut self, protocol: IpProtocol) -> Self {
+        self.protocol = protocol;
+        self
+    }
+
     /// Makes the attempts probes, which are not counted and neither begin nor end a pause.
     pub(in crate::proxy) fn probing(mut self, deadline_max: Duration) -> Self {
         self.is_probe = true;
@@ -159,7 +197,7 @@ impl Attempts<'_> {
             AgentSelector::Pattern(pattern) => pattern,
         };
         let router = self.router;
-        let matching = router.matching(pattern, self.target, self.principal);
+        let matching = router.matching(pattern, self.protocol, self.target, self.principal);
         let mut untried: Vec<_> = matching.allowed.iter().collect();
         untried.retain(|agent| !self.tried.contains(agent));
         let Some(agent) = router.choose(&mut untried, self.target, self.sticky) else {
@@ -199,7 +237,8 @@ impl Attempts<'_> {
         // A draining proxy refuses all dials itself.
         let is_draining = self.router.lifecycle.phase() == Phase::Draining;
         // These can depend on the client's protocol or principal, and one client must not pause an agent for all.
-        let is_about_client = matches!(error.reason, Reason::Unsupported | Reason::NotAllowed);
+        let is_about_client = matches!(error.reason, Reason::Unsupported | Reason::NotAllowed)
+            || (self.protocol == IpProtocol::Udp && error.reason == Reason::Overloaded);
         if let Some(load) = load.filter(|_| !is_draining && !is_about_client)
             && let Some(pause) = self.router.usage.pause(load.agent(), self.target)
         {
@@ -216,6 +255,7 @@ impl Attempts<'_> {
         self.trace = Some(trace);
         Attempt {
             request: DialRequest {
+                protocol: self.protocol,
                 is_probe: self.is_probe,
                 client: self.client,
                 ..DialRequest::new(agent, target, principal, self.time_left, trace)

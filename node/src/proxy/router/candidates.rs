@@ -9,7 +9,7 @@ use mesh_proto::grant::{AgentPattern, DialScope};
 use mesh_proto::name::{AgentName, NodeName};
 use mesh_proto::pool::sticky_score;
 use mesh_proto::principal::Principal;
-use mesh_proto::target::Target;
+use mesh_proto::target::{DialTarget, IpProtocol, Target};
 use parking_lot::{Mutex, MutexGuard};
 use rand::Rng as _;
 use rand::rngs::StdRng;
@@ -49,7 +49,7 @@ pub(super) struct Chooser(Mutex<ChooserState>);
 #[derive(Debug, Default)]
 struct ChooserState {
     version: u64,
-    lists: HashMap<(String, Target, Principal), Arc<Candidates>>,
+    lists: HashMap<(String, DialTarget, Principal), Arc<Candidates>>,
     /// Created for the first choice.
     random: Option<StdRng>,
 }
@@ -65,10 +65,11 @@ impl Router {
     pub(in crate::proxy) fn matching(
         &self,
         pattern: &AgentPattern,
+        protocol: IpProtocol,
         target: &Target,
         principal: &Principal,
     ) -> Arc<Candidates> {
-        let key = (pattern.to_string(), target.clone(), principal.clone());
+        let key = (pattern.to_string(), protocol.to(target), principal.clone());
         // Held during the search, so that concurrent requests search once.
         let mut cache = self.chooser.lock();
         let version = self.settings.version() + self.directory.changes.version();
@@ -77,7 +78,7 @@ impl Router {
             cache.lists.clear();
         }
         let list = cache.lists.entry(key);
-        list.or_insert_with(|| Arc::new(self.find_candidates(pattern, target, principal)))
+        list.or_insert_with(|| Arc::new(self.find_candidates(pattern, protocol, target, principal)))
             .clone()
     }
 
@@ -96,6 +97,7 @@ impl Router {
     fn find_candidates(
         &self,
         pattern: &AgentPattern,
+        protocol: IpProtocol,
         target: &Target,
         principal: &Principal,
     ) -> Candidates {
@@ -103,8 +105,8 @@ impl Router {
         let mut candidates = Candidates::default();
         for name in self.connected_agents(pattern) {
             let (scope, agent) = (DialScope::Agent(&name), name.clone().into());
-            match policy.may_dial_in_scope(principal, scope, &agent, target) {
-                Ok(()) => candidates.allowed.push(name),
+            match policy.decide_dial(principal, scope, &agent, protocol, target) {
+                Ok(_) => candidates.allowed.push(name),
                 Err(_) => candidates.denied = candidates.denied.or(Some(name)),
             }
             if candidates.allowed.len() == CANDIDATES_MAX {

@@ -127,7 +127,13 @@ impl Router {
         }
         let (policy, scope) = (self.settings.policy(), destination.scope(&request.agent));
         let grant = policy
-            .decide_dial(&request.principal, scope, &request.agent, &request.target)
+            .decide_dial(
+                &request.principal,
+                scope,
+                &request.agent,
+                request.protocol,
+                &request.target,
+            )
             .map_err(|denied| not_allowed(denied.why))?;
         let rule = grant.map_or(AllowedBy::Default, |grant| AllowedBy::Grant(policy, grant));
         Ok((destination, rule))

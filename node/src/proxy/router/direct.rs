@@ -1,13 +1,18 @@
 //! Dials that this proxy makes itself, under the name of its cluster, so that services next to a proxy need no
 //! agent.
 
+use std::sync::Arc;
+
 use mesh_proto::allow::AllowList;
 use mesh_proto::principal::Principal;
 use mesh_proto::refusal::Reason;
+use mesh_proto::wire::Refused;
 use tokio::io::AsyncWriteExt as _;
 use tokio::time::Instant;
 
+use super::flow::DialledFlow;
 use super::{DialRequest, Refusal, Router, log_dial};
+use crate::link::flow::FlowEnd as _;
 use crate::link::targets::Targets;
 use crate::observe::metrics::StreamMeter;
 use crate::proxy::metrics::Path;
@@ -15,14 +20,64 @@ use crate::proxy::stream::{DirectStream, Stream};
 use crate::proxy::streams::StreamPath;
 
 impl Router {
-    /// Connects to the target of `request` if `proxy.allow` permits it or, for principals of another cluster, the
-    /// `allow` of its `[[trust]]`. Sends `header` first.
+    /// Connects to the target of `request`, and sends `header` first.
     pub(super) async fn connect_directly(
         &self,
         request: &DialRequest,
         header: &[u8],
     ) -> Result<Stream, Refusal> {
+        // Counted from the start of the attempt, so that a drain waits for it.
+        let meter = StreamMeter::open(&self.env.node_metrics);
         let until = Instant::now() + request.deadline;
+        let connect = async |targets: &Targets<'_>| targets.connect(&request.target, until).await;
+        let socket = self.with_targets(request, connect).await?;
+        let mut stream = DirectStream::new(socket, meter.clone());
+        stream.write_all(header).await.map_err(|error| {
+            let message = format!(
+                "cannot send the PROXY header to {}: {error}",
+                request.target
+            );
+            Refusal::new(Reason::Lost, message)
+        })?;
+        self.add_direct(request, &meter);
+        Ok(Stream::Direct(stream))
+    }
+
+    /// Connects a UDP socket to the target of `request`, and sends the `first` packet.
+    pub(super) async fn connect_flow_directly(
+        &self,
+        request: &DialRequest,
+        first: Option<&[u8]>,
+    ) -> Result<DialledFlow, Refusal> {
+        let meter = StreamMeter::open(&self.env.node_metrics);
+        let connect = async |targets: &Targets<'_>| targets.connect_flow(&request.target).await;
+        let mut end = Box::new(
+            self.with_targets(request, connect)
+                .await?
+                .counted_by(meter.clone()),
+        );
+        if let Some(first) = first {
+            end.send(first);
+        }
+        self.add_direct(request, &meter);
+        Ok(DialledFlow { end, meter })
+    }
+
+    /// Lists a stream until it ends, and logs it then.
+    fn add_direct(&self, request: &DialRequest, meter: &Arc<StreamMeter>) {
+        let open = self.streams.add(request, StreamPath::Direct, meter);
+        meter.on_end(Box::new(move |totals| {
+            log_dial(&open.request, Path::Local, None, open.since, totals);
+        }));
+    }
+
+    /// Calls `connect` within the deadline, with the targets that `proxy.allow` permits or, for principals of another
+    /// cluster, the `allow` of its `[[trust]]`.
+    async fn with_targets<T>(
+        &self,
+        request: &DialRequest,
+        connect: impl AsyncFnOnce(&Targets<'_>) -> Result<T, Refused>,
+    ) -> Result<T, Refusal> {
         let config = self.settings.config();
         let (allow, list, reveals_dns) = match &request.principal {
             Principal::Cluster(cluster) => (
@@ -50,32 +105,18 @@ impl Router {
             list: &list,
             reveals_dns,
         };
-        // Counted from the start of the attempt, so that a drain waits for it.
-        let meter = StreamMeter::open(&self.env.node_metrics);
-        let connected = tokio::time::timeout_at(until, targets.connect(&request.target, until));
-        let socket = match connected.await {
-            Ok(Ok(socket)) => socket,
-            Ok(Err(refused)) => return Err(Refusal::new(refused.reason, refused.message)),
+        match tokio::time::timeout(request.deadline, connect(&targets)).await {
+            Ok(connected) => {
+                connected.map_err(|refused| Refusal::new(refused.reason, refused.message))
+            }
             Err(_) => {
                 let message = format!(
                     "{} did not answer {node} within {:?}",
-                    request.target, request.deadline
+                    request.dial_target(),
+                    request.deadline
                 );
-                return Err(Refusal::new(Reason::Timeout, message));
+                Err(Refusal::new(Reason::Timeout, message))
             }
-        };
-        let mut stream = DirectStream::new(socket, meter.clone());
-        stream.write_all(header).await.map_err(|error| {
-            let message = format!(
-                "cannot send the PROXY header to {}: {error}",
-                request.target
-            );
-            Refusal::new(Reason::Lost, message)
-        })?;
-        let open = self.streams.add(request, StreamPath::Direct, &meter);
-        meter.on_end(Box::new(move |totals| {
-            log_dial(&open.request, Path::Local, None, open.since, totals);
-        }));
-        Ok(Stream::Direct(stream))
+        }
     }
 }

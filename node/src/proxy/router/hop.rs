@@ -113,7 +113,11 @@ impl NextHop {
         let connection = self.connection();
         let in_use = connection.streams.token();
         let opening = PendingDial::open(connection, until, &router.env.node_metrics, early);
-        let pending = router.stream_waits.during(opening).await?;
+        let mut pending = router.stream_waits.during(opening).await?;
+        pending.set_protocol(
+            request.protocol,
+            self.path() == Path::Local && !self.leads_to_cluster(),
+        );
         let meter = pending.meter().clone();
         let silent = or_pending(silence_timeout.map(|timeout| self.silent_for(timeout)));
         // Pinned here, because each function that takes the future itself would reserve memory for it.
@@ -165,6 +169,11 @@ impl NextHop {
     /// Describes a failure of [`Self::open`].
     pub(super) fn refusal(&self, failure: &DialFailure, deadline: Duration) -> Refusal {
         let mut refusal = Refusal::new(failure.reason(), failure.message(self, deadline));
+        if let (DialFailure::TooOldForUdp, Self::Agent(connection)) = (failure, self)
+            && !self.leads_to_cluster()
+        {
+            refusal.message = failure.message(format_args!("agent {}", connection.agent), deadline);
+        }
         if let DialFailure::Refused(refused) = failure {
             refusal.by_other_side = true;
             refusal.by_other_cluster = self.leads_to_cluster() || refused.is_by_other_cluster();

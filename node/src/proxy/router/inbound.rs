@@ -6,10 +6,12 @@ use std::time::Duration;
 use mesh_proto::close::ResetCode;
 use mesh_proto::principal::Principal;
 use mesh_proto::refusal::Reason;
-use mesh_proto::wire::{Answer, Dial, Open, Opened, Refused, WireError};
+use mesh_proto::target::IpProtocol;
+use mesh_proto::wire::{Answer, Dial, Open, Opened, Opening, Refused, WireError};
 
-use super::{DialRequest, DialScope, Router};
+use super::{DialError, DialRequest, DialScope, Router};
 use crate::io::forward;
+use crate::link::flow;
 use crate::link::quic::frames::{self, FrameError, FrameReader};
 use crate::link::quic::{RecvStream, SendStream, TunnelRecv, TunnelSend, TunnelStream};
 use crate::observe::metrics::StreamMeter;
@@ -27,10 +29,13 @@ pub(in crate::proxy) struct InboundStream<'a> {
     meter: Arc<StreamMeter>,
     /// The client that opened it, for the log.
     who: String,
+    /// The protocol of the requested dial.
+    pub(in crate::proxy) protocol: IpProtocol,
 }
 
 impl Router {
-    /// Reads the request on a stream that `who` has opened. Returns `None` after it has refused or reset the stream.
+    /// Reads the request on a stream that `who` has opened. Returns `None` after it has refused or reset the stream. The
+    /// request of a flow is returned as a dial.
     pub(in crate::proxy) async fn accept(
         &self,
         who: String,
@@ -40,9 +45,14 @@ impl Router {
         let meter = StreamMeter::open(&self.env.node_metrics);
         let timeout = self.settings.handshake_timeout();
         let mut reader = FrameReader::default();
-        let read = tokio::time::timeout(timeout, reader.next::<Open>(&mut recv)).await;
+        let read = tokio::time::timeout(timeout, reader.next::<Opening>(&mut recv)).await;
+        let mut protocol = IpProtocol::Tcp;
         let request = match read {
-            Ok(Ok(open)) => Ok(open),
+            Ok(Ok(opening)) => {
+                let open;
+                (protocol, open) = opening.into_parts();
+                Ok(open)
+            }
             Ok(Err(FrameError::Wire(error @ WireError::UnknownFrame { .. }))) => Err((
                 Reason::Unsupported,
                 format!(
@@ -69,6 +79,7 @@ impl Router {
             recv,
             meter,
             who,
+            protocol,
         };
         match request {
             Ok(open) => return Some((inbound, open)),
@@ -114,6 +125,7 @@ impl InboundStream<'_> {
             mut recv,
             meter,
             who,
+            protocol,
         } = self;
         let deadline =
             Duration::from_millis(dial.deadline_ms).min(router.settings.config().dial_deadline);
@@ -123,6 +135,7 @@ impl InboundStream<'_> {
         let claimed = matches!(principal, Principal::Cluster(_)).then_some(dial.principal);
         let request = DialRequest {
             claimed,
+            protocol,
             is_probe,
             client,
             ..DialRequest::new(
@@ -134,6 +147,10 @@ impl InboundStream<'_> {
             )
         };
         let mut send = TunnelSend::new(send, meter.clone());
+        if protocol == IpProtocol::Udp {
+            // Boxed, so that streams do not pay for its state.
+            return Box::pin(router.serve_flow(&request, scope, send, recv)).await;
+        }
         // The dial ends if the client cancels the stream. Its payload is not read yet, because users repeat a
         // refused dial at another proxy.
         let dialled = tokio::select! {
@@ -164,21 +181,73 @@ impl InboundStream<'_> {
                     tracing::debug!(target: LOG_TARGET, who, trace = %request.trace.id(), %error, "a stream failed");
                 }
             }
-            Err(error) => {
-                let mut refused = Refused::new(error.reason, &error.message);
-                if error.by_other_cluster {
-                    refused = refused.by_other_cluster();
-                }
-                if router.lifecycle.phase() == Phase::Draining {
-                    refused = refused.by_leaving_proxy();
-                }
-                if let Ok(answer) = frames::encode(&Answer::Refused(refused))
-                    && send.write_frame(&answer).await.is_ok()
-                {
-                    send.finish();
-                }
-                let _ = recv.stop(ResetCode::Refused.code().into());
-            }
+            Err(error) => refuse_dial(&mut send, &mut recv, router.refusal_of(&error)).await,
         }
     }
+}
+
+impl Router {
+    /// Dials a flow, and relays its packets until it ends.
+    async fn serve_flow(
+        &self,
+        request: &DialRequest,
+        scope: DialScope,
+        mut send: TunnelSend,
+        mut recv: RecvStream,
+    ) {
+        let streams_max = self.settings.config().common.quic.streams_max;
+        let node = format!("the proxy {}", self.settings.name);
+        let dialled = match flow::admit(&mut send, streams_max, &node) {
+            Ok(()) => tokio::select! {
+                biased;
+                dialled = Box::pin(self.dial_flow(request, scope, None)) => dialled.map_err(|error| self.refusal_of(&error)),
+                () = send.stopped() => return,
+            },
+            Err(refused) => Err(refused),
+        };
+        let target = match dialled {
+            Ok(target) => target,
+            Err(refused) => return refuse_dial(&mut send, &mut recv, refused.understood()).await,
+        };
+        // Between proxies, packets take the stream.
+        let opened =
+            if scope == DialScope::Mesh && !matches!(request.principal, Principal::Cluster(_)) {
+                flow::opened(&mut send)
+            } else {
+                Opened::default()
+            };
+        let Ok(answer) = frames::encode(&Answer::Opened(opened)) else {
+            return;
+        };
+        if send.write_frame(&answer).await.is_ok() {
+            let meter = send.meter().clone();
+            meter.share_client_of(&target.meter);
+            let client = flow::over(TunnelStream::of(
+                send,
+                TunnelRecv::new(recv, meter, &self.budget),
+            ));
+            let leaving = self.lifecycle.wait_for(|phase| phase == Phase::Draining);
+            flow::pass(client, target.end, &self.env.node_metrics.flows, leaving).await;
+        }
+    }
+
+    fn refusal_of(&self, error: &DialError) -> Refused {
+        let mut refused = Refused::new(error.reason, &error.message);
+        if error.by_other_cluster {
+            refused = refused.by_other_cluster();
+        }
+        if self.lifecycle.phase() == Phase::Draining {
+            refused = refused.by_leaving_proxy();
+        }
+        refused
+    }
+}
+
+async fn refuse_dial(send: &mut TunnelSend, recv: &mut RecvStream, refused: Refused) {
+    if let Ok(answer) = frames::encode(&Answer::Refused(refused))
+        && send.write_frame(&answer).await.is_ok()
+    {
+        send.finish();
+    }
+    let _ = recv.stop(ResetCode::Refused.code().into());
 }

@@ -200,6 +200,8 @@ impl<'a, 'e> Search<'a, 'e> {
             Reason::Lost => self.early.were_sent() && !refusal.by_other_side,
             // The route of a peer may be outdated.
             Reason::NoAgent => path != Path::Peer || refusal.by_other_cluster,
+            // A peer that is too old for UDP, during an upgrade.
+            Reason::Unsupported if path == Path::Peer && !refusal.by_other_side => false,
             Reason::BadTarget
             | Reason::NotAllowed
             | Reason::Refused

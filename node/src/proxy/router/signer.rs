@@ -2,7 +2,7 @@
 
 use mesh_proto::name::{AgentRef, NodeName};
 use mesh_proto::refusal::Reason;
-use mesh_proto::target::Target;
+use mesh_proto::target::{IpProtocol, Target};
 
 use super::{Destination, DialError, DialRequest, DialScope, Router};
 use crate::config::DEFAULT_SIGNER;
@@ -31,7 +31,8 @@ impl Router {
 
     /// Whether an identity of this cluster dials `service:renew` of the agent in `tls.renew`.
     pub(in crate::proxy) fn is_renewal(&self, request: &DialRequest) -> bool {
-        self.is_signer(&request.agent, &request.target)
+        request.protocol == IpProtocol::Tcp
+            && self.is_signer(&request.agent, &request.target)
             && renewal::has_certificate(&request.principal)
     }
 

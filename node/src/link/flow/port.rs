@@ -1,0 +1,319 @@
+//! UDP ports on which flows begin: those of ingresses, forwards and developer sessions.
+
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
+
+use bytes::Bytes;
+use mesh_proto::flow::{FlowTable, IDLE_TIMEOUT, PacketQueue, REFUSED_PAUSE};
+use mesh_proto::refusal::Reason;
+use mesh_proto::time::Time;
+use mesh_proto::wire::EARLY_BYTES_MAX;
+use parking_lot::Mutex;
+use prometheus::IntGauge;
+use tokio::sync::{Notify, Semaphore};
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+
+use super::{Activity, FlowEnd, FlowError, Turn, relay};
+use crate::io::net::{FlowSocket, UdpPath};
+use crate::io::tasks::Tasks;
+use crate::observe::metrics::{FlowMetrics, GaugeGuard};
+
+/// The most flows that are dialled at one time. Others wait, so that a flood leaves streams for TCP.
+const DIALS_MAX: usize = 256;
+
+/// The pause after a failed receive.
+const RECEIVE_PAUSE: Duration = Duration::from_millis(10);
+
+/// Where the flows of a port lead.
+pub(crate) trait FlowOrigin: Send + Sync + 'static {
+    /// Whether a new client may begin a flow. It is called for each packet of a rejected one.
+    fn admits(&self, _: UdpPath) -> bool {
+        true
+    }
+
+    /// The time without packets after which a new flow ends.
+    fn idle_timeout(&self) -> Duration {
+        IDLE_TIMEOUT
+    }
+
+    /// Dials a flow and sends its `first` packet. Returns `None` after it has reported a refusal.
+    fn dial(
+        &self,
+        path: UdpPath,
+        first: Option<&[u8]>,
+    ) -> impl Future<Output = Option<Box<dyn FlowEnd>>> + Send;
+
+    /// Reports a packet that the limit of flows has refused (`overloaded`), or a flow that its target has refused. A
+    /// flood calls it for each packet.
+    fn refused(&self, path: UdpPath, reason: Reason, message: &str);
+}
+
+/// The flows of the ports that share a limit.
+#[derive(Debug)]
+pub(crate) struct FlowPorts {
+    table: Mutex<FlowTable<UdpPath, Arc<Client>>>,
+    dials: Semaphore,
+    start: Instant,
+    metrics: Arc<FlowMetrics>,
+    /// Counts the flows in the table.
+    gauge: Option<IntGauge>,
+    /// The message for a flow beyond the limit.
+    overloaded: String,
+}
+
+/// The state that a port shares with the task of a flow.
+#[derive(Debug)]
+struct Client {
+    inbox: Mutex<Inbox>,
+    activity: Activity,
+    replaced: Notify,
+    _counted: Option<GaugeGuard>,
+}
+
+#[derive(Debug, Default)]
+struct Inbox {
+    packets: PacketQueue,
+    reader: Option<Waker>,
+    is_refused: bool,
+}
+
+impl FlowPorts {
+    /// `limit` is the name of the setting behind `flows_max`, for refusals.
+    pub(crate) fn new(
+        flows_max: usize,
+        limit: &str,
+        metrics: Arc<FlowMetrics>,
+        gauge: Option<IntGauge>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            table: Mutex::new(FlowTable::new(flows_max)),
+            dials: Semaphore::new(DIALS_MAX),
+            start: Instant::now(),
+            metrics,
+            gauge,
+            overloaded: format!("{flows_max} UDP flows are open, which is the limit of {limit}"),
+        })
+    }
+
+    /// Serves a port. After `leaving`, it begins no flows, ends quiet ones, and returns after the last. Dropping the
+    /// future ends all flows.
+    pub(crate) async fn serve<O: FlowOrigin>(
+        self: Arc<Self>,
+        socket: Arc<dyn FlowSocket>,
+        origin: O,
+        leaving: CancellationToken,
+    ) {
+        let port = Arc::new(Port {
+            ports: self,
+            socket,
+            origin,
+            leaving,
+        });
+        let (mut flows, mut turn) = (Tasks::new("UDP flow"), Turn::default());
+        loop {
+            let received = tokio::select! {
+                biased;
+                () = port.leaving.cancelled(), if flows.len() == 0 => return,
+                () = flows.reap() => continue,
+                received = poll_fn(|cx| port.socket.poll_recv(cx)) => received,
+            };
+            let Ok((packet, path)) = received else {
+                tokio::time::sleep(RECEIVE_PAUSE).await;
+                continue;
+            };
+            let must_yield = turn.is_over_with(&packet);
+            port.deliver(packet, path, &mut flows);
+            if must_yield {
+                turn = Turn::default();
+                tokio::task::yield_now().await;
+            }
+        }
+    }
+}
+
+struct Port<O> {
+    ports: Arc<FlowPorts>,
+    socket: Arc<dyn FlowSocket>,
+    origin: O,
+    leaving: CancellationToken,
+}
+
+impl<O: FlowOrigin> Port<O> {
+    fn deliver(self: &Arc<Self>, packet: Bytes, path: UdpPath, flows: &mut Tasks) {
+        let known = self.ports.table.lock().get(&path).cloned();
+        let dropped = match known.or_else(|| self.begin(path, flows)) {
+            Some(client) => client.push(packet),
+            None => 1,
+        };
+        if dropped > 0 {
+            self.ports.metrics.to_target.dropped.inc_by(dropped);
+        }
+    }
+
+    fn begin(self: &Arc<Self>, path: UdpPath, flows: &mut Tasks) -> Option<Arc<Client>> {
+        if self.leaving.is_cancelled() || !self.origin.admits(path) {
+            return None;
+        }
+        let ports = &self.ports;
+        let now = Time::since_start(ports.start.elapsed());
+        let mut table = ports.table.lock();
+        if let Some(old) = table.take_replaceable(now, |client| *client.activity.state.lock()) {
+            old.replaced.notify_one();
+        }
+        let client = table.insert_with(now, path, || Client::new(ports));
+        let client = client.cloned();
+        drop(table);
+        let Some(client) = client else {
+            self.origin
+                .refused(path, Reason::Overloaded, &ports.overloaded);
+            return None;
+        };
+        let end = ClientEnd {
+            port: self.clone(),
+            client: client.clone(),
+            path,
+        };
+        flows.spawn(end.serve());
+        Some(client)
+    }
+}
+
+impl Client {
+    fn new(ports: &FlowPorts) -> Arc<Self> {
+        Arc::new(Self {
+            inbox: Mutex::default(),
+            activity: Activity::new(ports.start),
+            replaced: Notify::new(),
+            _counted: ports.gauge.as_ref().map(GaugeGuard::new),
+        })
+    }
+
+    /// Queues a packet, and returns the number of dropped ones.
+    fn push(&self, packet: Bytes) -> u64 {
+        let mut inbox = self.inbox.lock();
+        if inbox.is_refused {
+            return 1;
+        }
+        if let Some(reader) = inbox.reader.take() {
+            reader.wake();
+        }
+        inbox.packets.push(packet)
+    }
+
+    fn poll_packet(&self, cx: &Context<'_>) -> Poll<Bytes> {
+        let mut inbox = self.inbox.lock();
+        inbox.packets.pop().map_or_else(
+            || {
+                inbox.reader = Some(cx.waker().clone());
+                Poll::Pending
+            },
+            Poll::Ready,
+        )
+    }
+}
+
+/// The client's end of a flow. Dropping it removes the flow from the table.
+struct ClientEnd<O> {
+    port: Arc<Port<O>>,
+    client: Arc<Client>,
+    path: UdpPath,
+}
+
+impl<O: FlowOrigin> ClientEnd<O> {
+    async fn serve(mut self) {
+        let (port, client) = (self.port.clone(), self.client.clone());
+        let target = tokio::select! {
+            biased;
+            // Boxed, so that an open flow does not keep its state.
+            target = Box::pin(self.dial()) => target,
+            () = client.replaced.notified() => return,
+        };
+        if let Some(mut target) = target {
+            let activity = &client.activity;
+            let end = async {
+                tokio::select! {
+                    biased;
+                    () = activity.quiet_for(port.origin.idle_timeout()) => {}
+                    () = activity.quiet_after(port.leaving.cancelled()) => {}
+                    () = client.replaced.notified() => {}
+                }
+            };
+            match relay(&mut self, &mut *target, &port.ports.metrics, activity, end).await {
+                Err(error @ FlowError::Refused) => {
+                    port.origin
+                        .refused(self.path, Reason::Refused, &error.to_string());
+                }
+                // The next packet dials again.
+                Ok(()) | Err(FlowError::Stream(_)) => return,
+            }
+        }
+        self.refuse_packets();
+        tokio::time::sleep(REFUSED_PAUSE).await;
+    }
+
+    async fn dial(&self) -> Option<Box<dyn FlowEnd>> {
+        let ports = &self.port.ports;
+        let first = poll_fn(|cx| self.client.poll_packet(cx)).await;
+        let _permit = ports.dials.acquire().await.ok()?;
+        let is_early = first.len() + size_of::<u16>() <= EARLY_BYTES_MAX;
+        let dialled = self
+            .port
+            .origin
+            .dial(self.path, is_early.then_some(&first))
+            .await;
+        let counters = &ports.metrics.to_target;
+        let Some(mut target) = dialled else {
+            counters.dropped.inc();
+            return None;
+        };
+        if is_early || target.send(&first) == 0 {
+            counters.passed.inc();
+        } else {
+            counters.dropped.inc();
+        }
+        Some(target)
+    }
+}
+
+impl<O> ClientEnd<O> {
+    /// Drops the waiting packets, and those that follow.
+    fn refuse_packets(&self) {
+        let mut inbox = self.client.inbox.lock();
+        inbox.is_refused = true;
+        let waiting = std::mem::take(&mut inbox.packets).len();
+        self.port
+            .ports
+            .metrics
+            .to_target
+            .dropped
+            .inc_by(waiting as u64);
+    }
+}
+
+impl<O: FlowOrigin> FlowEnd for ClientEnd<O> {
+    fn poll_recv(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Bytes>, FlowError>> {
+        self.client.poll_packet(cx).map(|packet| Ok(Some(packet)))
+    }
+
+    fn send(&mut self, packet: &[u8]) -> u64 {
+        u64::from(self.port.socket.send(packet, Some(&self.path)).is_err())
+    }
+}
+
+impl<O> Drop for ClientEnd<O> {
+    fn drop(&mut self) {
+        let mut table = self.port.ports.table.lock();
+        // A later flow of the client has the entry if this one was replaced.
+        if table
+            .get(&self.path)
+            .is_some_and(|known| Arc::ptr_eq(known, &self.client))
+        {
+            table.remove(&self.path);
+        }
+        drop(table);
+        self.refuse_packets();
+    }
+}

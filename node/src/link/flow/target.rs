@@ -1,0 +1,116 @@
+//! The socket between a flow and its target.
+
+use std::io;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+
+use bytes::Bytes;
+
+use super::{FlowEnd, FlowError};
+use crate::io::net::FlowSocket;
+use crate::observe::metrics::StreamMeter;
+
+/// A socket that is connected to the target, so that it receives packets of no other sender.
+#[derive(Debug)]
+pub(crate) struct TargetEnd {
+    socket: Box<dyn FlowSocket>,
+    fallback: Option<Fallback>,
+    /// A send has returned the report of ICMP.
+    is_refused: bool,
+    /// Only where no stream counts the packets.
+    meter: Option<Arc<StreamMeter>>,
+}
+
+/// The other address of a name with both families, until the first answer. UDP has no handshake that would show on which
+/// of them the target listens.
+#[derive(Debug)]
+struct Fallback {
+    socket: Box<dyn FlowSocket>,
+    /// The last packet, which is sent again.
+    last: Option<Vec<u8>>,
+}
+
+impl TargetEnd {
+    pub(crate) fn new(socket: Box<dyn FlowSocket>, fallback: Option<Box<dyn FlowSocket>>) -> Self {
+        Self {
+            socket,
+            fallback: fallback.map(|socket| Fallback { socket, last: None }),
+            is_refused: false,
+            meter: None,
+        }
+    }
+
+    pub(crate) fn counted_by(mut self, meter: Arc<StreamMeter>) -> Self {
+        self.meter = Some(meter);
+        self
+    }
+
+    /// Changes to the other address after a refusal. Returns `false` if there is none.
+    fn fall_back(&mut self) -> bool {
+        let Some(Fallback { socket, last }) = self.fallback.take() else {
+            return false;
+        };
+        self.socket = socket;
+        self.is_refused = last.is_some_and(|last| {
+            self.socket
+                .send(&last, None)
+                .is_err_and(|it| is_refusal(&it))
+        });
+        true
+    }
+}
+
+/// Other errors concern one packet, such as a full buffer or a smaller MTU.
+fn is_refusal(error: &io::Error) -> bool {
+    use io::ErrorKind::{ConnectionRefused, HostUnreachable, NetworkUnreachable};
+    matches!(
+        error.kind(),
+        ConnectionRefused | HostUnreachable | NetworkUnreachable
+    )
+}
+
+impl FlowEnd for TargetEnd {
+    fn poll_recv(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Bytes>, FlowError>> {
+        loop {
+            while self.is_refused {
+                if !self.fall_back() {
+                    return Poll::Ready(Err(FlowError::Refused));
+                }
+            }
+            match ready!(self.socket.poll_recv(cx)) {
+                Ok((packet, _)) => {
+                    self.fallback = None;
+                    if let Some(meter) = &self.meter {
+                        meter.add_received(packet.len());
+                    }
+                    return Poll::Ready(Ok(Some(packet)));
+                }
+                Err(error) if is_refusal(&error) => self.is_refused = true,
+                Err(_) => {
+                    cx.waker().wake_by_ref();
+                    return Poll::Pending;
+                }
+            }
+        }
+    }
+
+    fn send(&mut self, packet: &[u8]) -> u64 {
+        if let Some(Fallback { last, .. }) = &mut self.fallback {
+            *last = Some(packet.to_vec());
+        }
+        let mut sent = self.socket.send(packet, None);
+        // The error may be that of an earlier packet.
+        if let Err(error) = &sent {
+            if !is_refusal(error) {
+                sent = self.socket.send(packet, None);
+            } else if self.fall_back() {
+                sent = Ok(());
+            }
+        }
+        if let Some(meter) = &self.meter {
+            meter.add_sent(packet.len());
+        }
+        self.is_refused |= sent.as_ref().is_err_and(is_refusal);
+        u64::from(sent.is_err())
+    }
+}
