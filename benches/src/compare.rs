@@ -6,6 +6,7 @@ pub(crate) mod interactive;
 mod peers;
 pub(crate) mod phases;
 pub(crate) mod times;
+pub(crate) mod udp;
 
 use std::fs;
 use std::path::PathBuf;
@@ -99,6 +100,8 @@ enum Load {
     Https,
     /// One download beside 25 small requests a second.
     Interactive,
+    /// UDP: packets per second, round trips over a link with packet loss, and idle flows.
+    Udp,
 }
 
 fn case_names() -> PossibleValuesParser {
@@ -225,6 +228,9 @@ async fn measure(args: &CompareArgs, machine: Machine) -> anyhow::Result<Report>
     }
     if args.wants(Load::Link) {
         bench.link(args).await?;
+    }
+    if args.wants(Load::Udp) {
+        bench.udp(args).await?;
     }
     for name in &args.subject {
         if !bench.report.subjects(|_| true).contains(&name.as_str()) {

@@ -6,6 +6,7 @@ pub(crate) mod https;
 pub(crate) mod idle;
 pub(crate) mod latency;
 pub(crate) mod over_link;
+pub(crate) mod udp;
 
 use std::net::SocketAddr;
 use std::time::Duration;

@@ -1,7 +1,7 @@
 //! The service behind the tunnels, which sends, receives or echoes data. It runs in this process, so that received
 //! bytes can be counted.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::thread;
@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::runtime::Handle;
 
 /// The mode of a connection, sent as its first byte.
@@ -105,6 +105,26 @@ impl Service {
         let (counters, bulk) = (self.counters.clone(), self.bulk.clone());
         self.light.spawn(accept(listener, counters, bulk));
         Ok(addr)
+    }
+
+    /// Echoes UDP packets at a new port.
+    pub(crate) fn listen_udp(&self, ip: IpAddr) -> anyhow::Result<SocketAddr> {
+        let _runtime = self.light.enter();
+        let socket = std::net::UdpSocket::bind((ip, 0)).with_context(|| ip.to_string())?;
+        socket.set_nonblocking(true)?;
+        let addr = socket.local_addr()?;
+        self.light.spawn(echo_packets(UdpSocket::from_std(socket)?));
+        Ok(addr)
+    }
+}
+
+async fn echo_packets(socket: UdpSocket) {
+    let mut packet = vec![0; 1 << 16];
+    loop {
+        // After an error, the measurement counts the packet as unanswered.
+        if let Ok((bytes, from)) = socket.recv_from(&mut packet).await {
+            let _ = socket.send_to(&packet[..bytes], from).await;
+        }
     }
 }
 

@@ -23,8 +23,9 @@ use tokio::net::TcpStream;
 
 use crate::link::LinkConfig;
 use crate::link::udp::UdpLink;
+use crate::loads::udp::Flow;
 use crate::process::Process;
-use crate::service::Mode;
+use crate::service::{MESSAGE_BYTES, Mode, Service};
 
 /// The timeout for starting a tunnel.
 const START_PATIENCE: Duration = Duration::from_secs(20);
@@ -52,6 +53,8 @@ pub(crate) struct Place {
     pub(crate) far: IpAddr,
     /// The address of the service for the far process.
     pub(crate) target: SocketAddr,
+    /// Whether users and the service use UDP. Only `node` and rathole support it.
+    pub(crate) is_udp: bool,
     /// The network namespaces of both processes, if any.
     pub(crate) namespaces: Option<[String; 2]>,
     /// A simulated link between the processes, for subjects that support one.
@@ -69,6 +72,7 @@ impl Place {
             near: loopback,
             far: loopback,
             target,
+            is_udp: false,
             namespaces: None,
             udp_link: None,
             next_port: Cell::new(20_000),
@@ -79,6 +83,13 @@ impl Place {
     pub(crate) fn over(mut self, link: LinkConfig) -> Self {
         self.udp_link = Some(link);
         self
+    }
+
+    /// Replaces the target with a UDP port of the service.
+    pub(crate) fn udp(mut self, service: &Service) -> anyhow::Result<Self> {
+        self.target = service.listen_udp(self.target.ip())?;
+        self.is_udp = true;
+        Ok(self)
     }
 
     /// Each process in its own namespace. `entry`, `near` and `far` are addresses in them.
@@ -92,6 +103,7 @@ impl Place {
             near: near.into(),
             far: far.into(),
             target,
+            is_udp: false,
             namespaces: Some(namespaces),
             udp_link: None,
             next_port: Cell::new(20_000),
@@ -167,7 +179,7 @@ impl Running {
             .with_context(|| format!("cannot start {}", subject.name()))?;
         let started = Instant::now();
         loop {
-            let tried = tokio::time::timeout(TRY_PATIENCE, echo(tunnel.entry)).await;
+            let tried = tokio::time::timeout(TRY_PATIENCE, echo(place, tunnel.entry)).await;
             if matches!(tried, Ok(Ok(()))) {
                 break;
             }
@@ -215,7 +227,10 @@ impl Running {
     }
 }
 
-async fn echo(entry: SocketAddr) -> anyhow::Result<()> {
+async fn echo(place: &Place, entry: SocketAddr) -> anyhow::Result<()> {
+    if place.is_udp {
+        return Flow::open(entry, MESSAGE_BYTES).await.map(drop);
+    }
     let mut socket = TcpStream::connect(entry).await?;
     socket.write_u8(Mode::Echo as u8).await?;
     socket.read_u8().await?;

@@ -21,6 +21,8 @@ pub(crate) struct Times {
     pub(crate) https: Duration,
     /// The duration of a download beside a few small requests.
     pub(crate) interactive: Duration,
+    /// The duration of UDP packets over a link with packet loss.
+    pub(crate) udp_loss: Duration,
     pub(crate) rounds: usize,
     /// No round starts if it would probably end after this time.
     pub(crate) rounds_time: Duration,
@@ -43,6 +45,7 @@ impl Times {
                 distance: Duration::from_secs(2),
                 https: Duration::from_secs(1),
                 interactive: Duration::from_secs(2),
+                udp_loss: Duration::from_secs(4),
                 rounds: 1,
                 rounds_time: Duration::from_secs(60),
                 idle_streams: &[1_000],
@@ -61,6 +64,7 @@ impl Times {
                 distance: Duration::from_secs(6),
                 https: Duration::from_millis(1500),
                 interactive: Duration::from_secs(5),
+                udp_loss: Duration::from_secs(8),
                 rounds: 5,
                 rounds_time: Duration::from_secs(320),
                 idle_streams: &[1_000, 10_000],

@@ -1,4 +1,4 @@
-//! The memory of idle streams.
+//! The memory of idle streams and UDP flows.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -10,8 +10,9 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
 use super::open;
+use super::udp::Flow;
 use crate::process::resident_bytes;
-use crate::service::Mode;
+use crate::service::{MESSAGE_BYTES, Mode};
 
 /// The number of streams that are opened concurrently.
 const AT_ONCE: usize = 64;
@@ -28,10 +29,31 @@ pub(crate) async fn memory(
     pids: [u32; 2],
     streams: usize,
 ) -> anyhow::Result<[f64; 2]> {
-    drop(hold(entry, BEFORE).await?);
+    memory_of(pids, streams, || open(entry, Mode::Echo)).await
+}
+
+/// Returns the memory per UDP flow in both processes, in bytes.
+pub(crate) async fn flow_memory(
+    entry: SocketAddr,
+    pids: [u32; 2],
+    flows: usize,
+) -> anyhow::Result<[f64; 2]> {
+    memory_of(pids, flows, || Flow::open(entry, MESSAGE_BYTES)).await
+}
+
+async fn memory_of<T, F>(
+    pids: [u32; 2],
+    streams: usize,
+    open: impl Fn() -> F,
+) -> anyhow::Result<[f64; 2]>
+where
+    T: Send + 'static,
+    F: Future<Output = anyhow::Result<T>> + Send + 'static,
+{
+    drop(hold(&open, BEFORE).await?);
     tokio::time::sleep(SETTLE).await;
     let before = pids.map(resident_bytes);
-    let held = hold(entry, streams).await?;
+    let held = hold(&open, streams).await?;
     tokio::time::sleep(SETTLE).await;
     let after = pids.map(resident_bytes);
     drop(held);
@@ -51,14 +73,19 @@ pub(crate) async fn unread(entry: SocketAddr, streams: usize) -> anyhow::Result<
     Ok(held)
 }
 
-/// Opens streams, and transfers one byte in each direction.
-async fn hold(entry: SocketAddr, streams: usize) -> anyhow::Result<Vec<TcpStream>> {
+/// Opens streams or flows.
+async fn hold<T, F>(open: impl Fn() -> F, streams: usize) -> anyhow::Result<Vec<T>>
+where
+    T: Send + 'static,
+    F: Future<Output = anyhow::Result<T>> + Send + 'static,
+{
     let slots = Arc::new(Semaphore::new(AT_ONCE));
     let mut tasks = JoinSet::new();
     for _ in 0..streams {
         let slot = slots.clone().acquire_owned().await?;
+        let opening = open();
         tasks.spawn(async move {
-            let socket = open(entry, Mode::Echo).await;
+            let socket = opening.await;
             drop(slot);
             socket
         });

@@ -38,6 +38,14 @@ pub(crate) struct Schedule {
 pub(crate) struct Latencies(Histogram<u64>);
 
 impl Latencies {
+    pub(crate) fn new() -> anyhow::Result<Self> {
+        Ok(Self(Histogram::new(3)?))
+    }
+
+    pub(crate) fn record(&mut self, latency: Duration) -> anyhow::Result<()> {
+        Ok(self.0.record(u64::try_from(latency.as_nanos())?)?)
+    }
+
     pub(crate) fn micros(&self, quantile: f64) -> f64 {
         self.0.value_at_quantile(quantile) as f64 / 1e3
     }
@@ -94,22 +102,18 @@ fn run_threads(sockets: Vec<TcpStream>, schedule: Schedule) -> anyhow::Result<La
             thread::spawn(move || requests(socket, begin + offset, schedule))
         })
         .collect();
-    let mut all = histogram()?;
+    let mut all = Latencies::new()?;
     for thread in threads {
-        all.add(joined(thread)?)?;
+        all.add(&joined(thread)?)?;
     }
-    ensure!(!all.is_empty(), "the schedule has no requests");
-    Ok(Latencies(all))
+    ensure!(all.count() > 0, "the schedule has no requests");
+    Ok(all)
 }
 
 fn joined<T>(thread: JoinHandle<anyhow::Result<T>>) -> anyhow::Result<T> {
     thread
         .join()
         .map_err(|_| anyhow::anyhow!("a thread panicked"))?
-}
-
-fn histogram() -> anyhow::Result<Histogram<u64>> {
-    Ok(Histogram::new(3)?)
 }
 
 fn open(entry: SocketAddr) -> anyhow::Result<TcpStream> {
@@ -125,10 +129,10 @@ fn requests(
     mut socket: TcpStream,
     first: Instant,
     schedule: Schedule,
-) -> anyhow::Result<Histogram<u64>> {
+) -> anyhow::Result<Latencies> {
     // Wake up on time, instead of up to 50 µs late.
     prctl::set_timerslack(1)?;
-    let mut latencies = histogram()?;
+    let mut latencies = Latencies::new()?;
     let mut message = [0x11; MESSAGE_BYTES];
     let end = first + schedule.time;
     let mut due = first;
@@ -140,7 +144,7 @@ fn requests(
         }
         // For a request that was not sent, this is the minimum latency.
         let latency = Instant::now().saturating_duration_since(due);
-        latencies.record(u64::try_from(latency.as_nanos())?)?;
+        latencies.record(latency)?;
         due += schedule.interval;
     }
     Ok(latencies)

@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use comfy_table::{Table, presets};
 
 use super::Report;
-use crate::compare::{distance, interactive};
+use crate::compare::{distance, interactive, udp};
 use crate::loads::https;
 use crate::subjects::fronts::{NGINX_RATHOLE, TWO_NGINX};
 use crate::subjects::rathole::RATHOLE;
@@ -272,7 +272,51 @@ fn tables() -> Vec<(String, Vec<Column>)> {
             column("requests", load, "requests", 0, false),
         ],
     ));
+    tables.extend(udp_tables());
     tables
+}
+
+fn udp_tables() -> [(String, Vec<Column>); 4] {
+    let rates = |metric, decimals| {
+        udp::RATES.map(|(bytes, flows)| {
+            let load = udp::rate_load(bytes, flows);
+            column(
+                &format!("{bytes} B, {flows}"),
+                &load,
+                metric,
+                decimals,
+                false,
+            )
+        })
+    };
+    let (loss, idle) = (udp::LOSS_LOAD, udp::IDLE_LOAD);
+    [
+        (
+            "UDP, answered packets per second, by size and flows; ratio to rathole".into(),
+            rates("per_s", 0)
+                .map(|column| column.relative_to(RATHOLE))
+                .into(),
+        ),
+        (
+            "UDP, % of these packets without an answer".into(),
+            rates("unanswered_percent", 2).into(),
+        ),
+        (
+            "UDP, 500 packets a second, RTT 50 ms, 1 % loss each way".into(),
+            vec![
+                column("answered: p50, ms", loss, "p50_ms", 1, false),
+                column("p99, ms", loss, "p99_ms", 1, false),
+                column("no answer, %", loss, "unanswered_percent", 2, false),
+            ],
+        ),
+        (
+            "Memory of an idle UDP flow, KiB resident".into(),
+            vec![
+                column("near user", idle, "near_kib", 1, false),
+                column("near service", idle, "far_kib", 1, false),
+            ],
+        ),
+    ]
 }
 
 fn distance_tables() -> impl Iterator<Item = (String, Vec<Column>)> {

@@ -1,4 +1,4 @@
-//! `node` itself: the real binary, as a proxy with a `tcp` ingress and an agent.
+//! `node` itself: the real binary, as a proxy with a `tcp` or `udp` ingress and an agent.
 
 use std::env;
 use std::fmt::Write as _;
@@ -126,7 +126,8 @@ impl Node {
             .transpose()?;
         // The agent uses this address, and the proxy must also advertise it.
         let dialled = link.as_ref().map_or(quic, UdpLink::addr);
-        let target = place.target;
+        let target = target(place);
+        let connections_max = if place.is_udp { 100_000 } else { 20_000 };
         let line = |key: &str, value: Option<usize>| {
             value.map_or_else(String::new, |value| format!("{key} = {value}\n"))
         };
@@ -143,7 +144,7 @@ impl Node {
             format!(
                 "role = \"proxy\"\n{PROXY_TLS}[quic]\nlisten = \"{quic}\"\n\
                  advertise = [\"{dialled}\"]\n{limits}{shards}\
-                 [[ingress]]\nlisten = \"{entry}\"\nconnections_max = 20000\n{open}{ingress}"
+                 [[ingress]]\nlisten = \"{entry}\"\nconnections_max = {connections_max}\n{open}{ingress}"
             ),
         )?;
         fs::write(
@@ -178,10 +179,20 @@ impl Subject for Node {
     }
 
     fn start(&self, place: &Place, dir: &Path) -> anyhow::Result<Tunnel> {
-        let target = place.target;
-        let ingress = format!("kind = \"tcp\"\nagent = \"a1\"\ntarget = \"{target}\"\n");
+        let kind = if place.is_udp {
+            "kind = \"udp\"\nidle_timeout = \"1h\""
+        } else {
+            "kind = \"tcp\""
+        };
+        let ingress = format!("{kind}\nagent = \"a1\"\ntarget = \"{}\"\n", target(place));
         self.start_with(place, dir, &ingress)
     }
+}
+
+/// The service as the target of an ingress, and as a rule of an agent.
+fn target(place: &Place) -> String {
+    let prefix = if place.is_udp { "udp:" } else { "" };
+    format!("{prefix}{}", place.target)
 }
 
 pub(crate) const PROXY_TLS: &str =

@@ -53,13 +53,19 @@ impl Subject for Rathole {
         let entry = SocketAddr::new(place.entry, place.port()?);
         let server = SocketAddr::new(place.near, place.port()?);
         let target = place.target;
+        // All packets share one TCP connection, where Nagle's algorithm would delay them.
+        let udp = if place.is_udp {
+            "type = \"udp\"\nnodelay = true\n"
+        } else {
+            ""
+        };
         fs::write(
             dir.join("server.toml"),
             format!(
                 "[server]\nbind_addr = \"{server}\"\ndefault_token = \"bench\"\n\
                  [server.transport]\ntype = \"tls\"\n\
                  [server.transport.tls]\npkcs12 = \"identity.pfx\"\npkcs12_password = \"bench\"\n\
-                 [server.services.bench]\nbind_addr = \"{entry}\"\n"
+                 [server.services.bench]\nbind_addr = \"{entry}\"\n{udp}"
             ),
         )?;
         fs::write(
@@ -68,7 +74,7 @@ impl Subject for Rathole {
                 "[client]\nremote_addr = \"{server}\"\ndefault_token = \"bench\"\n\
                  [client.transport]\ntype = \"tls\"\n\
                  [client.transport.tls]\ntrusted_root = \"ca.pem\"\nhostname = \"{SERVER_NAME}\"\n\
-                 [client.services.bench]\nlocal_addr = \"{target}\"\n"
+                 [client.services.bench]\nlocal_addr = \"{target}\"\n{udp}"
             ),
         )?;
         let start = |mut command: Command, name: &str| {
