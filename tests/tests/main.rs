@@ -44,5 +44,6 @@ mod store;
 mod streams;
 mod trust;
 mod tunnels;
+mod udp;
 mod websocket;
 mod wire;

@@ -128,3 +128,22 @@ impl Hooks {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn an_authorizer_refuses_all_flows() {
+        let dial = || DialInfo {
+            agent: "a1".parse().unwrap(),
+            target: "10.0.0.7:53".parse().unwrap(),
+            principal: "user:alice".parse().unwrap(),
+        };
+        let mut hooks = Hooks::default();
+        assert_eq!(hooks.authorize_by(IpProtocol::Udp, dial).await, Ok(()));
+        hooks.authorizer = Some(Arc::new(|_: &DialInfo| Ok(())));
+        assert_eq!(hooks.authorize_by(IpProtocol::Tcp, dial).await, Ok(()));
+        assert!(hooks.authorize_by(IpProtocol::Udp, dial).await.is_err());
+    }
+}

@@ -4,6 +4,7 @@ mod fleet;
 mod interfaces;
 mod load;
 mod reports;
+mod udp;
 mod upgrade;
 
 use std::collections::BTreeSet;

@@ -1,6 +1,7 @@
 //! Two endpoints on loopback with real sockets, some of which simulate a full send buffer. The tests of the whole
 //! mesh cover the compatibility with quinn's own endpoints, which their hostile clients use.
 
+mod flows;
 mod gaps;
 mod lanes;
 mod path;

@@ -114,3 +114,37 @@ impl FlowEnd for TargetEnd {
         u64::from(sent.is_err())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::future::poll_fn;
+
+    use super::*;
+    use crate::io::net::{Network as _, SystemNetwork};
+
+    #[tokio::test]
+    async fn a_refused_packet_goes_to_the_other_address() {
+        let listen = || {
+            SystemNetwork
+                .listen_flows("127.0.0.1:0".parse().unwrap())
+                .unwrap()
+        };
+        let connect = |address| SystemNetwork.connect_flow(address).unwrap();
+        let (server, closed) = (listen(), listen().local_addr());
+        let mut end = TargetEnd::new(connect(closed), Some(connect(server.local_addr())));
+        assert_eq!(end.send(b"query"), 0);
+        let answer = async {
+            let (query, path) = poll_fn(|cx| server.poll_recv(cx)).await.unwrap();
+            server.send(&query, Some(&path)).unwrap();
+        };
+        let (answer, ()) = tokio::join!(poll_fn(|cx| end.poll_recv(cx)), answer);
+        assert_eq!(answer.unwrap().unwrap(), "query");
+
+        drop(server);
+        end.send(b"query");
+        assert!(matches!(
+            poll_fn(|cx| end.poll_recv(cx)).await,
+            Err(FlowError::Refused)
+        ));
+    }
+}

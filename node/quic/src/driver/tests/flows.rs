@@ -1,0 +1,105 @@
+//! UDP flows on a path in virtual time.
+
+use std::future::poll_fn;
+use std::task::Poll;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::time::{sleep, timeout};
+
+use super::body;
+use super::path::{Path, RTT};
+use crate::flow::{Datagrams, TunnelFlow};
+
+async fn open(path: &Path, datagrams: Datagrams) -> (TunnelFlow, TunnelFlow) {
+    let (mut near, mut far) = path.open().await;
+    assert_eq!(near.send.set_flow(datagrams), far.send.set_flow(datagrams));
+    (TunnelFlow::new(near), TunnelFlow::new(far))
+}
+
+async fn send(flow: &mut TunnelFlow, packet: &[u8]) {
+    assert_eq!(flow.send(packet), 0);
+    poll_fn(|cx| {
+        flow.flush(cx);
+        Poll::Ready(())
+    })
+    .await;
+}
+
+async fn recv(flow: &mut TunnelFlow, round_trips: u32) -> Option<Bytes> {
+    let received = timeout(RTT * round_trips, poll_fn(|cx| flow.poll_recv(cx))).await;
+    received
+        .ok()
+        .map(|packet| packet.expect("open").expect("not ended"))
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_packets_on_the_stream_are_repeated_after_a_loss() {
+    for (datagrams, bytes, is_repeated) in [
+        (Datagrams::Permitted, 100, false),
+        (Datagrams::Permitted, 1200, true),
+        (Datagrams::Expected, 100, true),
+        (Datagrams::Unused, 100, true),
+    ] {
+        let path = Path::new(1 << 20, 16).await;
+        let (mut near, mut far) = open(&path, datagrams).await;
+        path.up.lose(|| true);
+        send(&mut near, &body(bytes)).await;
+        sleep(RTT / 2).await;
+        path.up.lose(|| false);
+        send(&mut near, b"next").await;
+        if is_repeated {
+            assert_eq!(recv(&mut far, 20).await, Some(body(bytes).into()));
+        }
+        assert_eq!(
+            recv(&mut far, 20).await,
+            Some("next".into()),
+            "{datagrams:?}"
+        );
+        assert_eq!(recv(&mut far, 20).await, None);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_flood_starves_neither_a_stream_nor_another_flow() {
+    let path = Path::new(1 << 20, 16).await;
+    let (mut flooding, _flooded) = open(&path, Datagrams::Permitted).await;
+    let (mut asking, mut asked) = open(&path, Datagrams::Permitted).await;
+    let (mut writer, mut reader) = path.open().await;
+    // It leaves no room for other frames in its QUIC packet.
+    let packet = body(path.pair.proxy.max_datagram_size().expect("supported") - 10);
+    let mut dropped = 0;
+    let flood = async {
+        loop {
+            dropped = (0..100).map(|_| flooding.send(&packet)).sum();
+            sleep(Duration::from_millis(1)).await;
+        }
+    };
+    let others = async {
+        sleep(RTT).await;
+        send(&mut asking, b"query").await;
+        writer.write_all(&body(10_000)).await.expect("open");
+        assert_eq!(recv(&mut asked, 3).await, Some("query".into()));
+        let read = timeout(RTT * 2, reader.read_exact(&mut [0; 10_000])).await;
+        read.expect("the stream has its turn").expect("open");
+    };
+    tokio::select! {
+        () = flood => {}
+        () = others => {}
+    }
+    assert!(dropped > 50, "the path is no longer full: {dropped}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn flows_count_for_their_opener_until_they_are_dropped() {
+    let path = Path::new(1 << 20, 16).await;
+    let (_, stream) = path.open().await;
+    let flows = [
+        open(&path, Datagrams::Unused).await,
+        open(&path, Datagrams::Permitted).await,
+    ];
+    assert_eq!(stream.send.flows_of_opener(), 2);
+    drop(flows);
+    assert_eq!(stream.send.flows_of_opener(), 0);
+}

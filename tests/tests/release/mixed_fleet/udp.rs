@@ -1,0 +1,33 @@
+//! Released nodes on the path of a UDP flow.
+
+use mesh_tests::Result;
+use mesh_tests::binary::{Process, free_port};
+
+use super::Version;
+use crate::udp::chain::{Chain, Peer, ingress};
+
+#[cfg_attr(feature = "release", test)]
+fn a_released_node_refuses_flows_with_the_remedy() -> Result {
+    for (released, refusal) in [
+        ("a1", "agent a1 is too old for UDP: update it"),
+        ("proxy-2", "the proxy proxy-2 is too old for UDP: update it"),
+    ] {
+        let port = free_port()?;
+        let configs = [
+            &ingress(port, free_port()?),
+            "",
+            "allow = [\"127.0.0.1:*\"]",
+        ];
+        let mut chain = Chain::start_with(configs, "", |name, dir, args| {
+            let version = if name == released {
+                Version::Released
+            } else {
+                Version::Current
+            };
+            Process::spawn(version.command(dir, &args.join(" "))?)
+        })?;
+        Peer::new()?.send(b"ping", port)?;
+        chain.nodes[0].wait_for_log(refusal)?;
+    }
+    Ok(())
+}

@@ -1,0 +1,144 @@
+//! The packets, the ends and the limits of flows.
+
+use std::io::{Read as _, Write as _};
+use std::net::{TcpListener, TcpStream};
+
+use mesh_tests::Result;
+use mesh_tests::binary::{Process, free_port};
+use mesh_tests::installation::tcp_ingress;
+use mesh_tests::probe::PATIENCE;
+
+use super::chain::{Chain, Peer, ingress};
+
+const ALLOW: &str = "rebalance = false\nallow = [\"udp:127.0.0.1:*\", \"127.0.0.1:*\"]";
+
+#[tokio::test]
+async fn packets_of_every_size_arrive_whole() -> Result {
+    const SIZES: [usize; 10] = [65_507, 0, 1, 1150, 1200, 1400, 1472, 4096, 20_000, 65_507];
+    for transport in ["udp", "websocket"] {
+        let (target, ports) = (Peer::new()?, [free_port()?, free_port()?]);
+        let [far, near] = ports.map(|port| ingress(port, target.address()));
+        let quic = format!("transport = \"{transport}\"");
+        let chain = Chain::start_with([&far, &near, ALLOW], &quic, |_, dir, args| {
+            Process::start(dir, args)
+        })?;
+        for port in ports {
+            // The first packet of a flow takes another way, which depends on its size.
+            for sizes in [&SIZES[..], &SIZES[1..]] {
+                let client = Peer::new()?;
+                let mut senders = Vec::new();
+                for bytes in sizes {
+                    let packet: Vec<u8> = (0..*bytes).map(|at| (at % 251) as u8).collect();
+                    senders.push(client.exchange(&packet, port, &target)?);
+                }
+                senders.dedup();
+                assert_eq!(senders.len(), 1, "a flow has one socket");
+            }
+        }
+        chain.until("mesh_udp_flows", [2.0, 4.0, 4.0]).await?;
+        for direction in ["to_target", "to_client"] {
+            let series = |result| {
+                format!("mesh_udp_packets_total{{direction=\"{direction}\",result=\"{result}\"}}")
+            };
+            chain.until(&series("passed"), [19.0, 38.0, 38.0]).await?;
+            chain.until(&series("dropped"), [0.0; 3]).await?;
+        }
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn an_idle_flow_ends_at_all_nodes_and_begins_again() -> Result {
+    let (client, target, port) = (Peer::new()?, Peer::new()?, free_port()?);
+    let first = ingress(port, target.address()) + "idle_timeout = \"1s\"";
+    let mut chain = Chain::start([&first, "", ALLOW])?;
+    for round in 1..=2 {
+        client.exchange(b"ping", port, &target)?;
+        chain.nodes[2].wait_for_logs(&format!("udp:{}", target.address()), round)?;
+        chain.until("mesh_udp_flows", [0.0; 3]).await?;
+        chain.until("mesh_streams_open", [0.0; 3]).await?;
+    }
+    assert!(
+        !chain.nodes[2].log().contains("cut="),
+        "{}",
+        chain.nodes[2].log()
+    );
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_closed_port_refuses_the_flow_until_the_service_runs() -> Result {
+    let (client, port, closed) = (Peer::new()?, free_port()?, free_port()?);
+    let mut chain = Chain::start([&ingress(port, closed), "", ALLOW])?;
+    client.send(b"ping", port)?;
+    chain.nodes[0].wait_for_log("reported the port as unreachable")?;
+    chain.until("mesh_udp_flows", [0.0; 3]).await?;
+    client.until_delivered(port, &Peer::at(closed)?)
+}
+
+#[test]
+fn only_the_target_can_answer() -> Result {
+    let (client, target, port) = (Peer::new()?, Peer::new()?, free_port()?);
+    let _chain = Chain::start([&ingress(port, target.address()), "", ALLOW])?;
+    let agent = client.exchange(b"ping", port, &target)?;
+    Peer::new()?.send(b"forged", agent)?;
+    target.send(b"real", agent)?;
+    assert_eq!(client.recv_within(PATIENCE)?.0, b"real");
+    Ok(())
+}
+
+#[test]
+fn a_flood_of_flows_leaves_streams_for_tcp_and_keeps_established_flows() -> Result {
+    let (target, server) = (Peer::new()?, TcpListener::bind("127.0.0.1:0")?);
+    let (port, small, tcp) = (free_port()?, free_port()?, free_port()?);
+    let second = format!(
+        "{}{}connections_max = 2\n[[ingress]]\nlisten = \"{tcp}\"\n{}",
+        ingress(port, target.address()),
+        ingress(small, target.address()),
+        tcp_ingress(server.local_addr()?)
+    );
+    let spawn = |_: &str, dir: &_, args: &[&str]| Process::start(dir, args);
+    let mut chain = Chain::start_with(["", &second, ALLOW], "streams_max = 16", spawn)?;
+    let established = Peer::new()?;
+    established.exchange(b"hello", small, &target)?;
+    let agent = established.exchange(b"again", small, &target)?;
+
+    let flood = (0..100).map(|_| Peer::new()).collect::<Result<Vec<_>>>()?;
+    for (port, refusal) in [(small, "2 UDP flows are open"), (port, "has 12 UDP flows")] {
+        for client in &flood {
+            client.send(b"flood", port)?;
+        }
+        chain.nodes[1].wait_for_log(refusal)?;
+    }
+    TcpStream::connect(tcp)?.write_all(b"tcp")?;
+    let mut received = [0; 3];
+    server.accept()?.0.read_exact(&mut received)?;
+    assert_eq!(&received, b"tcp");
+    target.send(b"still open", agent)?;
+    assert_eq!(established.recv_within(PATIENCE)?.0, b"still open");
+    Ok(())
+}
+
+/// A resolver uses a new port for each query.
+#[test]
+fn new_flows_replace_finished_exchanges() -> Result {
+    let (target, port) = (Peer::new()?, free_port()?);
+    let first = ingress(port, target.address()) + "connections_max = 1\nidle_timeout = \"1h\"";
+    let _chain = Chain::start([&first, "", ALLOW])?;
+    let earlier = Peer::new()?;
+    earlier.exchange(b"query", port, &target)?;
+    Peer::new()?.until_delivered(port, &target)
+}
+
+#[test]
+fn an_idle_flow_delays_no_drain() -> Result {
+    for node in 0..3 {
+        let (client, target, port) = (Peer::new()?, Peer::new()?, free_port()?);
+        let first = ingress(port, target.address()) + "idle_timeout = \"1h\"";
+        let mut chain = Chain::start([&first, "", ALLOW])?;
+        client.exchange(b"ping", port, &target)?;
+        chain.nodes[node].signal("TERM")?;
+        assert!(chain.nodes[node].wait()?.success());
+    }
+    Ok(())
+}
