@@ -14,6 +14,7 @@
 //! | `body` | received bodies, which fail if they are incomplete |
 //! | `hop_by_hop` | hop-by-hop header fields, and the protocol that a request needs |
 //! | `request_target` | URLs that `http::Uri` rejects |
+//! | `refusal` | the head of the mesh's own error responses |
 //! | `upgrade` | the sockets after `101 Switching Protocols` |
 //! | `transparent` | a whole relay that keeps messages as they are, for intercepts and the inspector |
 //! | `scanner` | finds HTTP/1 messages in bytes, without hyper |
@@ -35,6 +36,7 @@ pub(crate) mod hop_by_hop;
 pub(crate) mod http2;
 pub(crate) mod idle;
 pub(crate) mod page;
+pub(crate) mod refusal;
 pub(crate) mod request_target;
 mod scanner;
 pub(crate) mod serve;

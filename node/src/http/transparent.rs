@@ -18,8 +18,7 @@ use hyper::service::service_fn;
 use hyper::upgrade::OnUpgrade;
 use tokio_util::sync::CancellationToken;
 
-use self::body::{ExchangeProgress, received};
-pub(crate) use self::body::{RelayBody, full};
+pub(crate) use self::body::{ExchangeProgress, RelayBody, full, received};
 #[cfg(target_os = "linux")]
 pub(crate) use self::detect::may_be_http;
 use self::detect::{ClientProtocol, detect};

@@ -3,9 +3,9 @@
 use std::net::{IpAddr, Ipv4Addr};
 
 use data_encoding::BASE64;
-use http::HeaderMap;
 use http::header::{AUTHORIZATION, COOKIE, HOST, ORIGIN};
 use http::uri::Authority;
+use http::{HeaderMap, HeaderValue};
 
 /// The value of `WWW-Authenticate` that makes a browser show its dialog.
 pub(crate) const BASIC_CHALLENGE: &str =
@@ -97,14 +97,21 @@ pub(crate) fn has_basic_credentials(headers: &HeaderMap) -> bool {
 
 /// Returns the password that a browser sends after its dialog (RFC 7617).
 pub(crate) fn browser_password(headers: &HeaderMap) -> Option<Vec<u8>> {
-    let value = headers.get(AUTHORIZATION)?.as_bytes();
-    let (scheme, credentials) = value.split_at_checked("basic ".len())?;
+    basic_credentials(headers.get(AUTHORIZATION)?).map(|(_, password)| password)
+}
+
+/// Returns the user name and the password in the value of an authorization field.
+pub(crate) fn basic_credentials(value: &HeaderValue) -> Option<(Vec<u8>, Vec<u8>)> {
+    let (scheme, credentials) = value.as_bytes().split_at_checked("basic ".len())?;
     if !scheme.eq_ignore_ascii_case(b"basic ") {
         return None;
     }
     let credentials = BASE64.decode(credentials.trim_ascii()).ok()?;
     let colon = credentials.iter().position(|byte| *byte == b':')?;
-    Some(credentials[colon + 1..].to_vec())
+    Some((
+        credentials[..colon].to_vec(),
+        credentials[colon + 1..].to_vec(),
+    ))
 }
 
 #[cfg(test)]

@@ -23,15 +23,15 @@ pub(crate) fn full(bytes: impl Into<Bytes>) -> RelayBody {
         .boxed_unsync()
 }
 
-pub(super) fn received(body: ReceivedBody) -> RelayBody {
+pub(crate) fn received(body: ReceivedBody) -> RelayBody {
     body.map_err(io::Error::other).boxed_unsync()
 }
 
 /// Reports the progress of one request and its response to the client's socket.
-pub(super) struct ExchangeProgress(Arc<ConnectionState>);
+pub(crate) struct ExchangeProgress(Arc<ConnectionState>);
 
 impl ExchangeProgress {
-    pub(super) fn begin(state: Arc<ConnectionState>, body: RelayBody) -> (Arc<Self>, RelayBody) {
+    pub(crate) fn begin(state: Arc<ConnectionState>, body: RelayBody) -> (Arc<Self>, RelayBody) {
         state.request_began(body.is_end_stream());
         let progress = Arc::new(Self(state));
         let body = ReportingBody {
@@ -42,7 +42,7 @@ impl ExchangeProgress {
         (progress, body.boxed_unsync())
     }
 
-    pub(super) fn response(self: Arc<Self>, inner: RelayBody) -> RelayBody {
+    pub(crate) fn response(self: Arc<Self>, inner: RelayBody) -> RelayBody {
         if inner.is_end_stream() {
             self.0.response_ended();
         }

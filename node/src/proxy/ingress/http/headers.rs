@@ -11,16 +11,10 @@ use mesh_proto::target::Target;
 
 use super::forwarded::Client;
 use super::path::Scheme;
-use crate::http::{hop_by_hop, web};
+use crate::http::{hop_by_hop, refusal, web};
 
 /// The user's token for the ingress. Never forwarded.
 pub(super) const X_MESH_TOKEN: HeaderName = HeaderName::from_static("x-mesh-token");
-
-/// The reason of a refusal by the mesh. [`to_user`] removes it from responses of targets.
-pub(super) const X_MESH_ERROR: HeaderName = HeaderName::from_static("x-mesh-error");
-
-/// The trace id of a request that the mesh itself has answered, as in the logs of all nodes.
-pub(super) const X_MESH_TRACE: HeaderName = HeaderName::from_static("x-mesh-trace");
 
 /// The number of fields that [`to_target`] usually adds.
 const ADDED_FIELDS: usize = 6;
@@ -117,8 +111,7 @@ pub(super) fn add_cookies(headers: &mut HeaderMap, cookies: Vec<HeaderValue>) {
 pub(super) fn to_user(headers: &mut HeaderMap, status: StatusCode, version: Version) {
     hop_by_hop::to_user(headers, status, version);
     // Only the mesh may set these fields.
-    headers.remove(X_MESH_ERROR);
-    headers.remove(X_MESH_TRACE);
+    refusal::remove_own_fields(headers);
 }
 
 /// Returns the `Host` of a request to a target, without the default port of the scheme.

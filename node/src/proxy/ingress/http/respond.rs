@@ -3,18 +3,17 @@
 use std::net::IpAddr;
 
 use http::header::{
-    ALLOW, CACHE_CONTROL, CONNECTION, CONTENT_TYPE, HeaderName, HeaderValue, LOCATION, RETRY_AFTER,
-    WARNING, WWW_AUTHENTICATE,
+    ALLOW, CONNECTION, CONTENT_TYPE, HeaderName, HeaderValue, LOCATION, RETRY_AFTER, WARNING,
+    WWW_AUTHENTICATE,
 };
 use http::{Response, StatusCode};
 use mesh_proto::refusal::Reason;
 use mesh_proto::wire::TraceId;
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 
-use super::headers::{X_MESH_ERROR, X_MESH_TRACE};
 use super::path::FORM;
 use crate::api::kube;
-use crate::http::web;
+use crate::http::{refusal, web};
 use crate::io::escape;
 use crate::proxy::ingress::auth::AuthError;
 use crate::proxy::router::DialError;
@@ -37,10 +36,8 @@ pub(super) struct ErrorResponse {
 impl ErrorResponse {
     /// Creates a refusal with the HTTP status of the reason.
     pub(super) fn new(reason: Reason, text: impl Into<String>) -> Self {
-        let status =
-            StatusCode::from_u16(reason.http_status()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
         Self {
-            status,
+            status: refusal::status_of(reason),
             reason: Some(reason),
             text: text.into(),
             fields: Vec::new(),
@@ -228,26 +225,9 @@ impl ErrorResponse {
 
     /// Returns the response with `body`, and with the trace id in a header field.
     pub(super) fn response<B>(&self, body: B, trace: TraceId) -> Response<B> {
-        let mut response = Response::new(body);
-        *response.status_mut() = self.status;
-        let headers = response.headers_mut();
-        headers.insert(
-            CONTENT_TYPE,
-            HeaderValue::from_static("text/plain; charset=utf-8"),
-        );
-        headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
-        if let Some(reason) = self.reason {
-            headers.insert(X_MESH_ERROR, HeaderValue::from_static(reason.as_str()));
-        }
-        // Always valid, because the id consists of hex digits.
-        if let Ok(trace) = HeaderValue::try_from(trace.to_string()) {
-            headers.insert(X_MESH_TRACE, trace);
-        }
+        let mut response = refusal::response(self.status, self.reason, Some(trace), body);
         for (name, value) in &self.fields {
-            headers.append(name, value.clone());
-        }
-        if self.status == StatusCode::SERVICE_UNAVAILABLE {
-            headers.insert(RETRY_AFTER, HeaderValue::from_static("1"));
+            response.headers_mut().append(name, value.clone());
         }
         response
     }
