@@ -98,6 +98,7 @@ pub(crate) use sections::backend::{AgentSelector, Backend, ProxyVersion};
 pub(crate) use sections::clients::ClientNetworks;
 pub(crate) use sections::header_edits::HeaderEdits;
 pub(crate) use sections::health::HealthCheck;
+pub(crate) use sections::ingress_gateway::GatewayProtocol;
 pub(crate) use sections::ingress_spec::{IngressProtocol, IngressSpec};
 pub(crate) use sections::ingress_tls::IngressCertificate;
 pub(crate) use sections::kubernetes_access::AccessRule;

@@ -35,6 +35,7 @@ pub mod config;
 mod develop;
 #[doc(hidden)]
 pub mod doctor;
+mod gateway;
 mod http;
 mod io;
 mod link;

@@ -15,6 +15,7 @@ pub(super) mod header_edits;
 pub(super) mod health;
 mod identity;
 pub(super) mod ingress;
+pub(super) mod ingress_gateway;
 pub(super) mod ingress_kind;
 pub(super) mod ingress_spec;
 pub(super) mod ingress_tls;
@@ -303,6 +304,9 @@ fn read_proxy(
         }
         if let IngressProtocol::Tcp(backend) = &ingress.protocol {
             clusters?.check_agents(check, table, &backend.agents);
+        }
+        if let Some(agents) = ingress.protocol.gateway().and_then(|it| it.agents.as_ref()) {
+            clusters?.check_agents(check, table, agents);
         }
         Some(ingress)
     });

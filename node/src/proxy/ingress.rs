@@ -7,6 +7,7 @@ mod auth;
 mod bandwidth;
 mod certificates;
 mod client_hello;
+mod gateway;
 mod http;
 mod open_files;
 mod proxy_protocol;
@@ -79,6 +80,9 @@ fn prepare(entry: &ConfigEntry<'_>) -> Result<PreparedIngress, IngressError> {
     match entry.config.protocol {
         IngressProtocol::Http => entry.prepare::<http::Server>(),
         IngressProtocol::Sites { .. } => entry.prepare::<sites::Server>(),
+        IngressProtocol::Socks5(_) | IngressProtocol::Connect(_) => {
+            entry.prepare::<gateway::Server>()
+        }
         IngressProtocol::Tcp(_) => entry.prepare::<tcp::Server>(),
     }
 }
@@ -189,7 +193,7 @@ struct IngressSettings {
     /// The sites of the proxy. Only the kind `sites` serves them.
     sites: Arc<SiteTable<Site>>,
     tls: Option<tls::Acceptor>,
-    /// For `https` targets and login services; `None` for the kind `tcp`.
+    /// For `https` targets and login services; only for the kinds `http` and `sites`.
     target_tls: Option<Arc<rustls::ClientConfig>>,
 }
 

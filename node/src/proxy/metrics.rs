@@ -235,12 +235,12 @@ impl ProxyMetrics {
                 Opts::new(
                     "mesh_ingress_requests_total",
                     "HTTP requests by status code, or by class where the code is rare; connections of a \
-                     tcp ingress or a passthrough site as `ok` or as the refusal's status.",
+                     tcp, socks5 or connect ingress or a passthrough site as `ok` or as the refusal's status.",
                 ),
                 &["kind", "code"],
             )?,
         )?;
-        for kind in ["http", "sites", "tcp"] {
+        for kind in ["http", "sites", "tcp", "socks5", "connect"] {
             for code in CODES {
                 requests.with_label_values(&[kind, code]);
             }

@@ -33,7 +33,7 @@ fn all_errors_are_reported_at_once() -> Result {
         ("agent = \"a/b\"", "ingress[1].agent"),
         ("target = \"127.1:80\"", "ingress[1].target"),
         ("[[ingress]]", ""),
-        ("kind = \"socks5\"", "ingress[2].kind"),
+        ("kind = \"socks4\"", "ingress[2].kind"),
         ("[log]", ""),
         ("level = \"loud\"", "log.level"),
     ];

@@ -94,7 +94,7 @@ section! {
         ///
         /// `tls.ca` verifies them. Without `tls`, the ingress presents the proxy's own certificate.
         users: bool => flag().live(),
-        /// The login service that decides about each request; not for `tcp`.
+        /// The login service that decides about each request; only for `http` and `sites`.
         forward_auth: Option<Uri> => string("URL", parse_url).shown(Uri::to_string).optional().live(),
         /// The fields of the login service's answer that the target receives instead of the client's.
         copy_headers: Vec<HeaderName> => string("field name", parse_field_name)

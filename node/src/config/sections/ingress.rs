@@ -12,6 +12,7 @@ use super::auth::{
     AUTH_FORMS, AuthFile, AuthMethod, AuthSpec, IngressAuth, IngressAuthSection, reject_users,
 };
 use super::clients::{ClientNetworks, allow_from};
+use super::ingress_gateway::USE_CONNECT;
 use super::ingress_kind::{IngressKind, KindSection, KindSpec};
 use super::ingress_spec::{IngressProtocol, IngressSpec};
 use super::ingress_tls::{self, IngressTls, TlsEntry};
@@ -174,6 +175,7 @@ impl IngressSection {
             }
             let forms = match self.kind {
                 Some(kind) if !kind.carries_tokens => "auth = { client_ca = \"…\" } with tls",
+                Some(_) if self.is_socks5() => "auth = { tokens_file = \"…\" }",
                 Some(_) | None => AUTH_FORMS,
             };
             return check.reject(
@@ -183,7 +185,12 @@ impl IngressSection {
             );
         }
         if self.is_plain() && !self.listener.allow_from.as_ref()?.is_restricted() {
-            check.warn(&full_key(table, "open"), &format!("every client that reaches {listen} may use it, and in the clear: add auth and tls unless that is intended"));
+            let missing = if self.is_socks5() {
+                "allow_from or auth"
+            } else {
+                "auth and tls"
+            };
+            check.warn(&full_key(table, "open"), &format!("every client that reaches {listen} may use it, and in the clear: add {missing} unless that is intended"));
         }
         Some(AuthSpec::Open)
     }
@@ -198,6 +205,17 @@ impl IngressSection {
         match auth.into_method(check, table, self.listener.open?)? {
             AuthMethod::Users if self.kind?.name == "http" => Some(AuthSpec::Users),
             AuthMethod::Users => reject_users(check, table),
+            AuthMethod::Login(_) if self.kind?.is_gateway() => {
+                let what = format!(
+                    "cannot work for kind {:?}: its clients cannot follow a login",
+                    self.kind?.name
+                );
+                check.reject(&key("auth.forward_auth"), what, "use tokens_file")
+            }
+            AuthMethod::File(AuthFile::ClientCa(_)) if self.is_socks5() => {
+                let what = "cannot work for kind \"socks5\": SOCKS clients present no certificate";
+                check.reject(&key("auth.client_ca"), what, USE_CONNECT)
+            }
             AuthMethod::Login(login) => {
                 let key = key("auth.forward_auth");
                 if let Some(KindSpec { name, .. }) = self.kind.filter(|kind| !kind.carries_tokens) {
@@ -225,9 +243,14 @@ impl IngressSection {
                 if let Some(listen) = self.exposed_address()
                     && self.is_plain()
                 {
+                    let remedy = if self.is_socks5() {
+                        USE_CONNECT
+                    } else {
+                        "add tls"
+                    };
                     check.warn(
                         &key,
-                        &format!("tokens cross the network to {listen} in the clear: add tls"),
+                        &format!("tokens cross the network to {listen} in the clear: {remedy}"),
                     );
                 }
                 Some(tokens)
@@ -250,12 +273,16 @@ impl IngressSection {
         self.listener.listen.filter(|listen| !is_loopback(*listen))
     }
 
+    fn is_socks5(&self) -> bool {
+        self.kind.is_some_and(|kind| kind.name == "socks5")
+    }
+
     fn is_plain(&self) -> bool {
         self.listener.tls.as_ref().is_some_and(Vec::is_empty)
     }
 }
 
-/// Warns if the certificates of agents open an `http` ingress, whose principal may dial everything by default.
+/// Warns if the certificates of agents open an `http` or `connect` ingress, whose principal may dial everything by default.
 pub(super) fn warn_of_node_certificates(
     check: &mut Checker<'_>,
     table: &str,
@@ -263,7 +290,8 @@ pub(super) fn warn_of_node_certificates(
     own: &Credentials,
     grants: &[Grant],
 ) {
-    let (IngressProtocol::Http, AuthSpec::ClientCa(accepted)) = (&ingress.protocol, &ingress.auth)
+    let (IngressProtocol::Http | IngressProtocol::Connect(_), AuthSpec::ClientCa(accepted)) =
+        (&ingress.protocol, &ingress.auth)
     else {
         return;
     };
@@ -275,9 +303,14 @@ pub(super) fn warn_of_node_certificates(
     if own.any(|own| accepted.certificates().contains(&own))
         && !grants.iter().any(restricts_ingresses)
     {
+        let remedy = if ingress.protocol == IngressProtocol::Http {
+            "write auth = { users = true }"
+        } else {
+            "use another authority"
+        };
         check.warn(
             &format!("{table}.auth.client_ca"),
-            "also admits the certificates of agents and proxies, as the principal of the ingress, which may dial everything: write auth = { users = true }, or add a [[grant]] for \"ingress:*\"",
+            &format!("also admits the certificates of agents and proxies, as the principal of the ingress, which may dial everything: {remedy}, or add a [[grant]] for \"ingress:*\""),
         );
     }
 }

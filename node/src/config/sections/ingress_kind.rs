@@ -12,6 +12,7 @@ use super::authorities::Authorities;
 use super::backend::{
     AgentSelector, Backend, ProxyVersion, SEND_PROXY_REMEDY, parse_agents, proxy_version,
 };
+use super::ingress_gateway;
 use super::ingress_spec::IngressProtocol;
 use crate::api::kube::{INGRESS_URL_FORM, ingress_url};
 use crate::config::checker::Checker;
@@ -91,10 +92,23 @@ const KINDS: &[KindSpec] = &[
             }))
         },
     },
+    KindSpec {
+        name: "socks5",
+        carries_tokens: true,
+        has_sites: false,
+        keys: &["agent", "sticky"],
+        other_key_remedy: "remove it: the client names the target",
+        read: ingress_gateway::read_socks5,
+    },
+    KindSpec {
+        name: "connect",
+        carries_tokens: true,
+        has_sites: false,
+        keys: &["agent", "sticky"],
+        other_key_remedy: "remove it: the client names the target",
+        read: ingress_gateway::read_connect,
+    },
 ];
-
-/// Kinds that get an error of their own until they are supported.
-const PLANNED: &[&str] = &["connect", "socks5"];
 
 section! {
     KindSection {
@@ -110,7 +124,7 @@ section! {
             .live_for_new_connections(),
         /// The agent that this port leads to.
         ///
-        /// Only for `tcp`. Write `a1` or `a1.example.com`, and `db.b.example.com` in another cluster. The
+        /// Only for `tcp`, and optionally for `socks5` and `connect`. Write `a1` or `a1.example.com`, and `db.b.example.com` in another cluster. The
         /// name of this or another cluster means its proxies themselves. A pattern such as `web-*` selects among
         /// agents of this cluster.
         agent: AgentSelector => string("agent or pattern", parse_agents).example(r#""a1""#).live_for_new_connections(),
@@ -122,7 +136,7 @@ section! {
             .live_for_new_connections(),
         /// Lead one client address always to the same agent of a pattern.
         ///
-        /// Only for `tcp`.
+        /// Only for the kinds with `agent`.
         sticky: bool => flag().live_for_new_connections(),
         /// The PROXY header that the target receives first.
         ///
@@ -156,6 +170,11 @@ section! {
 }
 
 impl KindSpec {
+    /// Whether its clients name their targets.
+    pub(super) fn is_gateway(&self) -> bool {
+        matches!(self.name, "socks5" | "connect")
+    }
+
     /// Reads the keys that only this kind has in `table`, and reports those of other kinds.
     pub(super) fn read_keys(
         &self,
@@ -211,10 +230,6 @@ fn parse_public_url(check: &mut Checker<'_>, key: &str, text: &str) -> Option<St
 fn kind() -> Setting<&'static KindSpec> {
     let names: Vec<&str> = KINDS.iter().map(|kind| kind.name).collect();
     string(&alternatives(&names), move |check, key, text| {
-        if PLANNED.contains(&text) {
-            let what = format!("{text:?} is not supported by this version of node");
-            return check.reject(key, what, format!("use {}", alternatives(&names)));
-        }
         KINDS.get(find_word(check, key, text, &names)?)
     })
 }

@@ -13,6 +13,7 @@ use super::authorities::Authorities;
 use super::backend::{AgentSelector, Backend};
 use super::clients::ClientNetworks;
 use super::ingress::{IngressConfig, ListenerSection};
+use super::ingress_gateway::GatewaySpec;
 use super::ingress_kind::{IngressKind, KindSection};
 use super::ingress_tls::IngressCertificate;
 use crate::config::key::{Effect, full_key};
@@ -54,6 +55,8 @@ pub(crate) enum IngressProtocol {
     Sites {
         redirect: bool,
     },
+    Socks5(GatewaySpec),
+    Connect(GatewaySpec),
     Tcp(Backend),
 }
 
@@ -98,8 +101,10 @@ impl IngressSpec {
 
     /// Whether nodes can open their WebSockets on this port.
     pub(crate) fn can_accept_nodes(&self) -> bool {
-        !matches!(self.protocol, IngressProtocol::Tcp(_))
-            && !matches!(self.auth, AuthSpec::ClientCa(_) | AuthSpec::Users)
+        matches!(
+            self.protocol,
+            IngressProtocol::Http | IngressProtocol::Sites { .. }
+        ) && !matches!(self.auth, AuthSpec::ClientCa(_) | AuthSpec::Users)
     }
 
     /// Whether clients reach the targets of sites through this ingress.
@@ -116,6 +121,7 @@ impl IngressSpec {
                     .as_ref()
                     .map(|it| it.certificates().to_vec()),
             },
+            IngressProtocol::Socks5(_) | IngressProtocol::Connect(_) => return None,
             IngressProtocol::Tcp(Backend {
                 agents: AgentSelector::One(agent),
                 target,
@@ -244,6 +250,10 @@ impl IngressSpec {
             (IngressProtocol::Sites { redirect }, IngressProtocol::Sites { redirect: new }) => {
                 // `redirect` excludes `tls`, so they change together.
                 report.compare(full_key(table, "redirect"), effect, redirect, new);
+            }
+            (IngressProtocol::Socks5(old), IngressProtocol::Socks5(new))
+            | (IngressProtocol::Connect(old), IngressProtocol::Connect(new)) => {
+                old.reload(new, table, report);
             }
             _ => {}
         }

@@ -148,6 +148,8 @@ fn newer_keys_of_ingresses_are_reloaded() {
     let tcp = "target = 'service:db'\nagent = 'a1'";
     for (kind, plain, key, extended) in [
         ("http", "", "trusted_proxies", "trusted_proxies = []".into()),
+        ("socks5", "", "agent", "agent = 'a1'".into()),
+        ("connect", "", "sticky", "sticky = true".into()),
         ("tcp", tcp, "agent", tcp.replace("a1", "a*")),
         ("tcp", tcp, "sticky", format!("{tcp}\nsticky = true")),
         (

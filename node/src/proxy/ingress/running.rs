@@ -100,6 +100,7 @@ impl Ingresses {
                     let config = target_configs.get(ingress.upstream_ca.as_ref());
                     Some(config.map_err(|why| IngressError::Tls { address, why })?)
                 }
+                IngressProtocol::Socks5(_) | IngressProtocol::Connect(_) => None,
             };
             prepared.push(super::prepare(&ConfigEntry {
                 context: &self.context,
