@@ -1,6 +1,7 @@
 //! `mesh forward`: local ports that lead to targets of agents.
 
 pub(super) mod output;
+mod socks;
 mod stdio;
 
 use std::collections::BTreeSet;
@@ -10,6 +11,7 @@ use std::time::Duration;
 use clap::Args;
 
 use self::output::Output;
+use self::socks::SocksArgs;
 use super::CliError;
 use super::connection::{self, Notice};
 use super::identity::{Logins, UserIdentity};
@@ -34,12 +36,14 @@ const FORWARDS_MAX: usize = 64;
 pub struct ForwardArgs {
     /// [BIND:]PORT:AGENT/TARGET, as 5432:a1/10.0.0.7:5432; may be repeated. Port 0 selects a free port
     /// and prints it. Without BIND or unix:/path, the port listens on 127.0.0.1.
-    #[arg(value_name = "FORWARD", required_unless_present = "stdio")]
+    #[arg(value_name = "FORWARD", required_unless_present_any = ["stdio", "socks"])]
     forwards: Vec<String>,
     /// Instead of ports: connect standard input and output to AGENT/TARGET, as `ProxyCommand` of ssh
     /// requires.
     #[arg(long, value_name = "AGENT/TARGET", conflicts_with_all = ["forwards", "json"])]
     stdio: Option<String>,
+    #[command(flatten)]
+    socks: SocksArgs,
     /// A proxy, HOST[:PORT] or a URL; may be repeated, or a list with commas. All addresses of all names are
     /// candidates: one is used, and another one if it is lost.
     #[arg(long, value_name = "ADDR", env = "MESH_PROXY", value_delimiter = ',')]
@@ -63,6 +67,7 @@ Examples:
   mesh forward --proxy proxy.example.com --identity alice.pem 5432:db-1/10.0.0.7:5432
   mesh forward 2222:a1/127.0.0.1:22 0:a1/service:web        (after `mesh login`)
   mesh forward unix:/tmp/db.sock:db-1/unix:/run/postgresql/.s.PGSQL.5432
+  mesh forward --socks 1080:a1        (then: curl -x socks5h://127.0.0.1:1080 http://10.0.0.7/)
   mesh forward --stdio a1/127.0.0.1:22        (the ProxyCommand of ssh)
 
 A TARGET is host:port, [v6]:port, unix:/path or service:name, as the agent sees it.";
@@ -93,7 +98,17 @@ pub fn run(args: &ForwardArgs) -> Result<(), CliError> {
     let outcome = runtime.block_on(async {
         match &remote {
             Some(request) => stdio::run(config, &identity, request, &output).await,
-            None => serve(config, &identity, &forwards, connections_max, &output).await,
+            None => {
+                serve(
+                    config,
+                    &identity,
+                    &forwards,
+                    &args.socks,
+                    connections_max,
+                    &output,
+                )
+                .await
+            }
         }
     });
     // Dropping the runtime would wait for a resolver that does not answer.
@@ -116,6 +131,7 @@ async fn serve(
     config: UserConfig,
     identity: &UserIdentity,
     forwards: &[ForwardSpec],
+    socks: &SocksArgs,
     connections_max: usize,
     output: &Output,
 ) -> Result<(), CliError> {
@@ -126,7 +142,7 @@ async fn serve(
     let printer = output.printer();
     let mut following = identity.follow(client.dialer(), move |notice| printer.notice(notice));
     let renewal = identity.renew(client.dialer());
-    let forwarder = Forwarder::start(&client, &SystemNetwork, forwards, connections_max)
+    let mut forwarder = Forwarder::start(&client, &SystemNetwork, forwards, connections_max)
         .map_err(|error| CliError::Failed(error.to_string()))?;
     let printer = output.printer();
     for listening in forwarder.listening() {
@@ -134,6 +150,7 @@ async fn serve(
             printer.exposed(&listening.local);
         }
     }
+    let socks_ports = socks.listen(&mut forwarder, &printer)?;
     let work = async {
         let connected = client.connected();
         tokio::pin!(connected);
@@ -150,6 +167,7 @@ async fn serve(
         for listening in forwarder.listening() {
             printer.ready(listening);
         }
+        socks.ready(&socks_ports, &printer);
         client.gave_up().await
     };
     let signal = tokio::select! {

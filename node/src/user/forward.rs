@@ -1,5 +1,7 @@
 //! Forwards local ports to targets of agents.
 
+pub(crate) mod socks;
+
 use std::fmt;
 use std::io;
 use std::net::SocketAddr;
@@ -11,11 +13,12 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use super::dial::DialError;
+use super::dial::{DialError, Request};
 use super::event::Event;
 use super::refusals::RefusalThrottle;
 use super::spec::{ForwardSpec, Local};
 use super::{UserClient, UserDialer};
+use crate::gateway;
 use crate::io::forward;
 use crate::io::net::{BoxFuture, Listener, Network, Socket};
 use crate::io::tasks::Tasks;
@@ -136,7 +139,7 @@ impl Forwarder {
             let forward = Arc::new(Forward {
                 context: context.clone(),
                 local: local.to_string(),
-                spec: spec.clone(),
+                remote: ForwardRemote::One(spec.request.clone()),
                 refusals: Mutex::default(),
             });
             tasks.spawn(forward.run(listener));
@@ -207,8 +210,14 @@ fn bind(network: &dyn Network, local: &Local) -> Result<BoundListener, BindError
 struct Forward {
     context: Arc<ForwarderContext>,
     local: String,
-    spec: ForwardSpec,
+    remote: ForwardRemote,
     refusals: Mutex<RefusalThrottle>,
+}
+
+enum ForwardRemote {
+    One(Request),
+    /// Each client names its target.
+    Any(Arc<socks::SocksPort>),
 }
 
 impl Forward {
@@ -265,9 +274,13 @@ impl Forward {
     }
 
     async fn serve(&self, socket: Box<dyn Socket>, permit: OwnedSemaphorePermit) {
-        let served = match &self.context.relay {
-            Some(relay) => relay(socket).await,
-            None => self.copy(socket).await,
+        let served = match (&self.remote, &self.context.relay) {
+            (ForwardRemote::One(_), Some(relay)) => relay(socket).await,
+            (ForwardRemote::One(request), None) => self.copy(socket, request).await,
+            (ForwardRemote::Any(port), _) => {
+                Box::pin(gateway::serve(socket, port, self.context.stop.cancelled())).await;
+                Ok(())
+            }
         };
         match served {
             Ok(()) => {}
@@ -280,13 +293,9 @@ impl Forward {
         drop(permit);
     }
 
-    async fn copy(&self, mut socket: Box<dyn Socket>) -> Result<(), DialError> {
+    async fn copy(&self, mut socket: Box<dyn Socket>, request: &Request) -> Result<(), DialError> {
         // Boxed, so that the memory for its state is freed when the dial has ended.
-        let dial = Box::pin(
-            self.context
-                .dialer
-                .dial(&self.spec.request, Some(&mut *socket)),
-        );
+        let dial = Box::pin(self.context.dialer.dial(request, Some(&mut *socket)));
         let tunnel = dial.await?;
         if let Err(error) = forward::socket(socket, tunnel).await {
             tracing::debug!(local = self.local, %error, "a connection failed");
@@ -297,10 +306,13 @@ impl Forward {
     fn refused(&self, reason: &'static str, message: &str) {
         let count = self.refusals.lock().count(reason, Instant::now());
         if let Some(untold) = count {
-            let request = &self.spec.request;
+            let remote = match &self.remote {
+                ForwardRemote::One(request) => format!("{}/{}", request.agent, request.target),
+                ForwardRemote::Any(_) => socks::ANY_TARGET.to_owned(),
+            };
             self.context.dialer.report(&Event::Refused {
                 local: self.local.clone(),
-                remote: format!("{}/{}", request.agent, request.target),
+                remote,
                 reason,
                 message: message.to_owned(),
                 untold,

@@ -79,7 +79,7 @@ pub struct InvalidSpec {
 }
 
 impl InvalidSpec {
-    fn new(value: &str, why: impl Into<String>) -> Self {
+    pub(super) fn new(value: &str, why: impl Into<String>) -> Self {
         let mut shown: String = value.chars().take(SHOWN_CHARS_MAX).collect();
         if shown.len() < value.len() {
             shown.push('…');
@@ -192,7 +192,7 @@ fn split_local(text: &str) -> Result<(&str, &str), String> {
     }
 }
 
-fn parse_local(text: &str) -> Result<SocketAddr, String> {
+pub(super) fn parse_local(text: &str) -> Result<SocketAddr, String> {
     if text.is_empty() {
         return Err(format!("the local port is missing; {LOCAL_FORM}"));
     }
