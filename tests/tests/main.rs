@@ -40,6 +40,7 @@ mod renewal;
 mod signer;
 mod sim;
 mod sites;
+mod socks;
 mod store;
 mod streams;
 mod trust;

@@ -1,0 +1,8 @@
+//! The ingresses `socks5` and `connect`, and `mesh forward --socks`, with the real binary.
+
+mod access;
+mod browsers;
+mod handshakes;
+mod names;
+mod programs;
+mod support;
