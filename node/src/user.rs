@@ -13,6 +13,7 @@
 //! | `spec.rs` | parses forwards and addresses of proxies |
 //! | `forward.rs`, `refusals.rs` | local ports that forward to targets; limits the reports of refusals |
 //! | `forward/socks.rs` | local ports whose clients name the target |
+//! | `forward/udp.rs` | local UDP ports |
 //!
 //! When a connection is replaced, its streams continue on it. Later streams use the new connection.
 
