@@ -1,5 +1,6 @@
 //! Targets: the destinations that an agent can be asked to dial.
 
+mod range;
 mod udp;
 
 use std::fmt;
@@ -9,6 +10,9 @@ use std::sync::Arc;
 
 use serde::{Serialize, Serializer, ser};
 
+pub use self::range::{
+    RANGE_PORTS_MAX, TOTAL_PORTS_MAX, TargetRange, UnequalPorts, ports_from, split_range,
+};
 pub(crate) use self::udp::UDP_UNIX_RULE;
 pub use self::udp::{DialTarget, IpProtocol};
 use crate::name::{DNS_NAME_BYTES_MAX, LABEL_BYTES_MAX, ServiceName};
