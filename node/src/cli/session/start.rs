@@ -4,7 +4,6 @@ use anyhow::{Context as _, Result, anyhow, bail};
 use clap::Args;
 use futures_util::StreamExt as _;
 use futures_util::stream::{self, BoxStream, SelectAll};
-use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nix::sys::signal::Signal;
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -13,8 +12,8 @@ use super::file::SessionFile;
 use super::intercept::InterceptOptions;
 use super::messages::Messages;
 use super::target::{MeshClient, WorkloadRef};
-use crate::cli::CliError;
 use crate::cli::forward::output::Output;
+use crate::cli::{CliError, open_files};
 use crate::develop::environment::VariableFilter;
 use crate::develop::host_names::HostNames;
 use crate::develop::isolation::Isolation;
@@ -179,12 +178,7 @@ pub(super) async fn with_session<T>(
         mut leases,
         owner_pid,
     } = start;
-    let (soft, hard) = getrlimit(Resource::RLIMIT_NOFILE)?;
-    setrlimit(
-        Resource::RLIMIT_NOFILE,
-        soft.max(OPEN_FILES).min(hard),
-        hard,
-    )?;
+    open_files::raise(OPEN_FILES);
     let intercepts = args.intercepts.specs(owner_pid);
     let mut reserved_ports = args.reserve_port.clone();
     reserved_ports.extend(intercepts.iter().filter_map(|spec| spec.port));

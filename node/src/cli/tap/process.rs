@@ -8,20 +8,17 @@ use std::sync::mpsc;
 use std::thread;
 
 use anyhow::Context as _;
-use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use tokio_util::sync::CancellationToken;
 
 use crate::agent::tap::process::{self, SOCKET};
 use crate::cli::run::{Signals, block_on, init_log, report_dropped};
-use crate::cli::{CliError, output};
+use crate::cli::{CliError, open_files, output};
 use crate::config::LogConfig;
 
 pub(super) fn run() -> Result<(), CliError> {
     let _flush = output::start(report_dropped)?;
     init_log(&LogConfig::default())?;
-    if let Ok((_, hard)) = getrlimit(Resource::RLIMIT_NOFILE) {
-        let _ = setrlimit(Resource::RLIMIT_NOFILE, hard, hard);
-    }
+    open_files::raise(u64::MAX);
     block_on(async {
         let (mut signals, terminated) = (Signals::new()?, CancellationToken::new());
         let mut tap = Box::pin(process::run(terminated.clone()));
