@@ -14,6 +14,7 @@
 //! | `forward.rs`, `refusals.rs` | local ports that forward to targets; limits the reports of refusals |
 //! | `forward/socks.rs` | local ports whose clients name the target |
 //! | `forward/udp.rs` | local UDP ports |
+//! | `spec/range.rs`, `forward/range.rs` | forwards with ranges of ports or UDP; opens their ports |
 //!
 //! When a connection is replaced, its streams continue on it. Later streams use the new connection.
 

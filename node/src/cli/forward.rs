@@ -1,24 +1,26 @@
 //! `mesh forward`: local ports that lead to targets of agents.
 
+mod list;
 pub(super) mod output;
 mod socks;
 mod stdio;
 
-use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
+use mesh_proto::flow::IDLE_TIMEOUT;
 
 use self::output::Output;
 use self::socks::SocksArgs;
 use super::CliError;
 use super::connection::{self, Notice};
 use super::identity::{Logins, UserIdentity};
+use super::open_files;
 use super::run::{Signals, single_threaded};
 use crate::io::net::SystemNetwork;
 use crate::user::forward::Forwarder;
-use crate::user::spec::{self, ForwardSpec, Local};
+use crate::user::spec::{self, ForwardRange};
 use crate::user::{StartError, UserClient, UserConfig};
 
 /// The time that open connections have after the first signal.
@@ -27,17 +29,21 @@ const GRACE: Duration = Duration::from_secs(10);
 /// A connection attempt that takes longer than this is reported.
 const REPORT_CONNECTING_AFTER: Duration = Duration::from_millis(500);
 
-/// The most forwards of one command.
-const FORWARDS_MAX: usize = 64;
+/// The most open files that are reserved for the rest of the command and its first connections.
+const RESERVED_FILES_MAX: u64 = 64;
 
 /// Arguments of `mesh forward`.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub struct ForwardArgs {
     /// [BIND:]PORT:AGENT/TARGET, as 5432:a1/10.0.0.7:5432; may be repeated. Port 0 selects a free port
-    /// and prints it. Without BIND or unix:/path, the port listens on 127.0.0.1.
-    #[arg(value_name = "FORWARD", required_unless_present_any = ["stdio", "socks"])]
+    /// and prints it. Without BIND or unix:/path, the port listens on 127.0.0.1. PORT and the
+    /// port of TARGET may be ranges, FIRST-LAST. A TARGET that begins with udp: forwards UDP.
+    #[arg(value_name = "FORWARD", required_unless_present_any = ["stdio", "files", "socks"])]
     forwards: Vec<String>,
+    /// A file with one FORWARD per line, in which # begins a comment; may be repeated.
+    #[arg(long = "file", value_name = "FILE", conflicts_with = "stdio")]
+    files: Vec<PathBuf>,
     /// Instead of ports: connect standard input and output to AGENT/TARGET, as `ProxyCommand` of ssh
     /// requires.
     #[arg(long, value_name = "AGENT/TARGET", conflicts_with_all = ["forwards", "json"])]
@@ -51,13 +57,16 @@ pub struct ForwardArgs {
     /// The user's join file, or alice.pem next to alice.key and ca.pem; by default, that of `mesh login`.
     #[arg(long, value_name = "FILE", env = "MESH_IDENTITY")]
     identity: Option<PathBuf>,
-    /// The most connections at one time; further ones are refused.
+    /// The most connections at one time, and the most UDP flows; further ones are refused.
     #[arg(long, value_name = "COUNT", default_value_t = 1024, value_parser = clap::value_parser!(u32).range(1..=65536))]
     connections_max: u32,
+    /// The time without packets after which a UDP flow ends, from 1s to 1h [default: 60s].
+    #[arg(long, value_name = "DURATION", value_parser = idle_timeout, conflicts_with = "stdio")]
+    udp_idle_timeout: Option<Duration>,
     /// Write one JSON object per line to standard output, for programs.
     #[arg(long)]
     json: bool,
-    /// Not supported: the mesh carries only byte streams.
+    /// Other tools have this flag. Its error shows the form for UDP.
     #[arg(long, hide = true)]
     udp: bool,
 }
@@ -66,11 +75,14 @@ const EXAMPLES: &str = "\
 Examples:
   mesh forward --proxy proxy.example.com --identity alice.pem 5432:db-1/10.0.0.7:5432
   mesh forward 2222:a1/127.0.0.1:22 0:a1/service:web        (after `mesh login`)
+  mesh forward 5432-5440:a1/10.0.0.7:5432-5440 5353:a1/udp:10.0.0.7:53
+  mesh forward --file forwards.txt
   mesh forward unix:/tmp/db.sock:db-1/unix:/run/postgresql/.s.PGSQL.5432
   mesh forward --socks 1080:a1        (then: curl -x socks5h://127.0.0.1:1080 http://10.0.0.7/)
   mesh forward --stdio a1/127.0.0.1:22        (the ProxyCommand of ssh)
 
-A TARGET is host:port, [v6]:port, unix:/path or service:name, as the agent sees it.";
+A TARGET is host:port, [v6]:port, unix:/path or service:name, as the agent sees it.
+For UDP, write udp:host:port or udp:service:name.";
 
 /// Runs `mesh forward` until a signal ends it.
 ///
@@ -80,35 +92,25 @@ A TARGET is host:port, [v6]:port, unix:/path or service:name, as the agent sees 
 pub fn run(args: &ForwardArgs) -> Result<(), CliError> {
     if args.udp {
         return Err(CliError::Usage(
-            "--udp: UDP is not forwarded. The mesh carries only byte streams (TCP, Unix sockets); remove --udp, or reach the service by TCP".into(),
+            "--udp: each target selects its protocol; remove --udp, and write udp: before the target, as 5353:a1/udp:10.0.0.7:53".into(),
         ));
     }
     let remote = args.stdio.as_deref().map(spec::remote).transpose();
     let remote = remote.map_err(|error| CliError::Usage(format!("--stdio {error}")))?;
-    let forwards = forwards(&args.forwards)?;
+    let forwards = list::read(&args.forwards, &args.files)?;
     let logins = Logins::of_user();
     let identity = UserIdentity::select(args.identity.as_deref(), &logins, "forward")?;
     let config = identity.config(&args.proxy, &logins)?;
+    reserve_files(&forwards, args.connections_max)?;
     let runtime = single_threaded()
         .map_err(|error| CliError::Failed(format!("cannot start a thread: {error}")))?;
     // Prints panics and the last error.
     let _flush = super::output::start(|_| {})?;
     let output = Output::start(args.json)?;
-    let connections_max = usize::try_from(args.connections_max).unwrap_or(usize::MAX);
     let outcome = runtime.block_on(async {
         match &remote {
             Some(request) => stdio::run(config, &identity, request, &output).await,
-            None => {
-                serve(
-                    config,
-                    &identity,
-                    &forwards,
-                    &args.socks,
-                    connections_max,
-                    &output,
-                )
-                .await
-            }
+            None => serve(config, &identity, forwards, args, &output).await,
         }
     });
     // Dropping the runtime would wait for a resolver that does not answer.
@@ -130,9 +132,8 @@ fn start_client(
 async fn serve(
     config: UserConfig,
     identity: &UserIdentity,
-    forwards: &[ForwardSpec],
-    socks: &SocksArgs,
-    connections_max: usize,
+    mut forwards: Vec<ForwardRange>,
+    args: &ForwardArgs,
     output: &Output,
 ) -> Result<(), CliError> {
     let mut signals = Signals::new()?;
@@ -142,15 +143,21 @@ async fn serve(
     let printer = output.printer();
     let mut following = identity.follow(client.dialer(), move |notice| printer.notice(notice));
     let renewal = identity.renew(client.dialer());
-    let mut forwarder = Forwarder::start(&client, &SystemNetwork, forwards, connections_max)
-        .map_err(|error| CliError::Failed(error.to_string()))?;
+    let mut forwarder = Forwarder::start_ranges(
+        &client,
+        &SystemNetwork,
+        &mut forwards,
+        usize::try_from(args.connections_max).unwrap_or(usize::MAX),
+        args.udp_idle_timeout.unwrap_or(IDLE_TIMEOUT),
+    )
+    .map_err(|error| CliError::Failed(error.to_string()))?;
     let printer = output.printer();
-    for listening in forwarder.listening() {
-        if listening.local.is_exposed() {
-            printer.exposed(&listening.local);
+    for range in &forwards {
+        if range.first.is_exposed() {
+            printer.exposed(&range.first, &range.local_side());
         }
     }
-    let socks_ports = socks.listen(&mut forwarder, &printer)?;
+    let socks_ports = args.socks.listen(&mut forwarder, &printer)?;
     let work = async {
         let connected = client.connected();
         tokio::pin!(connected);
@@ -164,10 +171,10 @@ async fn serve(
         if let Err(gave_up) = connected {
             return gave_up;
         }
-        for listening in forwarder.listening() {
-            printer.ready(listening);
+        for range in &forwards {
+            printer.ready(range);
         }
-        socks.ready(&socks_ports, &printer);
+        args.socks.ready(&socks_ports, &printer);
         client.gave_up().await
     };
     let signal = tokio::select! {
@@ -204,33 +211,25 @@ async fn serve(
     }
 }
 
-/// Parses all forwards, or returns all errors.
-fn forwards(texts: &[String]) -> Result<Vec<ForwardSpec>, CliError> {
-    if texts.len() > FORWARDS_MAX {
-        return Err(CliError::Usage(format!(
-            "one command has at most {FORWARDS_MAX} forwards: start several"
+fn idle_timeout(text: &str) -> Result<Duration, &'static str> {
+    let permitted = Duration::from_secs(1)..=Duration::from_secs(3600);
+    let timeout = humantime::parse_duration(text).ok();
+    timeout
+        .filter(|timeout| permitted.contains(timeout))
+        .ok_or("write a duration with its unit, from 1s to 1h")
+}
+
+/// Raises the limit of open files for the ports and their connections. Fails if it is too low for the ports.
+fn reserve_files(forwards: &[ForwardRange], connections_max: u32) -> Result<(), CliError> {
+    let ports: u64 = forwards.iter().map(|range| u64::from(range.ports)).sum();
+    let needed = ports + ports.min(RESERVED_FILES_MAX);
+    let wanted = ports + RESERVED_FILES_MAX + u64::from(connections_max);
+    // Two steps, because macOS rejects a value above a limit that it does not report.
+    let limit = open_files::raise(needed).max(open_files::raise(wanted));
+    if limit < needed {
+        return Err(CliError::Failed(format!(
+            "each of the {ports} ports and each connection needs an open file, but the limit is {limit}; raise `ulimit -Hn` to {wanted}, or forward fewer ports"
         )));
     }
-    let (mut forwards, mut errors) = (Vec::<ForwardSpec>::new(), Vec::new());
-    let mut locals = BTreeSet::new();
-    for text in texts {
-        match text.parse::<ForwardSpec>() {
-            Ok(spec) => {
-                let is_chosen = matches!(spec.local, Local::Tcp(address) if address.port() == 0);
-                if !is_chosen && !locals.insert(spec.local.clone()) {
-                    errors.push(format!(
-                        "`{text}`: the local side {} is used twice: give each forward its own, or port 0",
-                        spec.local
-                    ));
-                }
-                forwards.push(spec);
-            }
-            Err(error) => errors.push(error.to_string()),
-        }
-    }
-    if errors.is_empty() {
-        Ok(forwards)
-    } else {
-        Err(CliError::Usage(errors.join("\nerror: ")))
-    }
+    Ok(())
 }

@@ -1,5 +1,6 @@
 //! Forwards local ports to targets of agents.
 
+mod range;
 pub(crate) mod socks;
 mod udp;
 
@@ -137,23 +138,31 @@ impl Forwarder {
             stop: CancellationToken::new(),
             cut: CancellationToken::new(),
         });
-        let mut listening = Vec::new();
-        let mut tasks = Tasks::new("forward");
-        for ((listener, local), spec) in bound {
-            let forward = Arc::new(Forward {
-                context: context.clone(),
-                local: local.to_string(),
-                remote: ForwardRemote::One(spec.request.clone()),
-                refusals: Mutex::default(),
-            });
-            tasks.spawn(forward.run(listener));
-            listening.push(Listening { local, spec });
-        }
-        Self {
+        let mut forwarder = Self {
             context,
-            listening,
-            tasks,
+            listening: Vec::new(),
+            tasks: Tasks::new("forward"),
+        };
+        for (listener, spec) in bound {
+            forwarder.add_listener(listener, spec, Arc::default());
         }
+        forwarder
+    }
+
+    fn add_listener(
+        &mut self,
+        (listener, local): BoundListener,
+        spec: ForwardSpec,
+        refusals: Arc<Mutex<RefusalThrottle>>,
+    ) {
+        let forward = Arc::new(Forward {
+            context: self.context.clone(),
+            local: local.to_string(),
+            remote: ForwardRemote::One(spec.request.clone()),
+            refusals,
+        });
+        self.tasks.spawn(forward.run(listener));
+        self.listening.push(Listening { local, spec });
     }
 
     /// Returns the forwards, in the requested order.
@@ -215,7 +224,8 @@ struct Forward {
     context: Arc<ForwarderContext>,
     local: String,
     remote: ForwardRemote,
-    refusals: Mutex<RefusalThrottle>,
+    /// The ports of a range share it.
+    refusals: Arc<Mutex<RefusalThrottle>>,
 }
 
 enum ForwardRemote {

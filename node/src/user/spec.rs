@@ -1,14 +1,19 @@
 //! Parses forwards, `[BIND:]PORT:AGENT/TARGET` or `unix:/PATH:AGENT/TARGET`, and addresses of proxies.
 
+mod range;
+
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 use std::str::FromStr;
 
 use mesh_proto::name::{AgentRef, InvalidName};
-use mesh_proto::target::{InvalidTarget, Target, UnixPath};
+use mesh_proto::target::{
+    InvalidTarget, IpProtocol, Target, TargetRange, UnequalPorts, UnixPath, split_range,
+};
 use mesh_proto::tunnel::{DialAddress, mask_password};
 
+pub(crate) use self::range::ForwardRange;
 use super::dial::Request;
 
 /// The default port of proxies.
@@ -21,7 +26,10 @@ const FORM: &str = "write [BIND:]PORT:AGENT/TARGET, as 5432:a1/10.0.0.7:5432";
 const REMOTE_FORM: &str = "write AGENT/TARGET, as a1/10.0.0.7:5432";
 const LOCAL_FORM: &str =
     "the local side is PORT, ADDRESS:PORT, [V6]:PORT or unix:/path; port 0 selects a free port";
-const UDP: &str = "UDP is not forwarded: the mesh carries only byte streams (TCP, Unix sockets)";
+const UDP_FORM: &str =
+    "the target selects UDP: write [BIND:]PORT:AGENT/udp:TARGET, as 5353:a1/udp:10.0.0.7:53";
+const NO_UDP: &str = "a byte stream cannot carry UDP: forward a local port, as `mesh forward 5353:a1/udp:10.0.0.7:53`";
+const NO_RANGE: &str = "a range is not possible here: write one port";
 
 /// The local side of a forward.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -96,7 +104,9 @@ impl FromStr for ForwardSpec {
     type Err = InvalidSpec;
 
     fn from_str(text: &str) -> Result<Self, InvalidSpec> {
-        parse(text).map_err(|why| InvalidSpec::new(text, why))
+        let range: ForwardRange = text.parse()?;
+        check_one_stream(text, range.protocol(), range.ports)?;
+        Ok(range.at(0))
     }
 }
 
@@ -105,14 +115,35 @@ impl FromStr for ForwardSpec {
 /// # Errors
 /// Returns an [`InvalidSpec`] if the text does not have this form.
 pub fn remote(text: &str) -> Result<Request, InvalidSpec> {
-    parse_remote(text, REMOTE_FORM).map_err(|why| InvalidSpec::new(text, why))
+    if has_udp_suffix(text) {
+        return Err(InvalidSpec::new(text, NO_UDP));
+    }
+    let (agent, targets) =
+        parse_remote(text, REMOTE_FORM).map_err(|why| InvalidSpec::new(text, why))?;
+    check_one_stream(text, targets.first().protocol, targets.count())?;
+    let target = targets.at(0).target;
+    Ok(Request { agent, target })
 }
 
-fn parse(text: &str) -> Result<ForwardSpec, String> {
-    if text.starts_with("udp:") || text.ends_with("/udp") {
-        return Err(UDP.to_owned());
+/// Rejects the forms that [`ForwardSpec`] and [`Request`] cannot express.
+fn check_one_stream(text: &str, protocol: IpProtocol, ports: u16) -> Result<(), InvalidSpec> {
+    match (protocol, ports) {
+        (IpProtocol::Tcp, 1) => Ok(()),
+        (IpProtocol::Tcp, _) => Err(InvalidSpec::new(text, NO_RANGE)),
+        (IpProtocol::Udp, _) => Err(InvalidSpec::new(text, NO_UDP)),
     }
-    let (local, rest) = match text.strip_prefix("unix:") {
+}
+
+/// Returns whether the text ends in `/udp`, which selects UDP in other tools.
+fn has_udp_suffix(text: &str) -> bool {
+    text.ends_with("/udp") && !text.contains("/unix:")
+}
+
+fn parse(text: &str) -> Result<ForwardRange, String> {
+    if text.starts_with("udp:") || has_udp_suffix(text) {
+        return Err(UDP_FORM.to_owned());
+    }
+    let (first, ports, rest) = match text.strip_prefix("unix:") {
         Some(rest) => {
             let (path, rest) = rest
                 .split_once(':')
@@ -120,21 +151,39 @@ fn parse(text: &str) -> Result<ForwardSpec, String> {
             let path: UnixPath = path.parse().map_err(|error: InvalidTarget| {
                 format!("the local path \"{path}\": {}", error.rule)
             })?;
-            (Local::Unix(PathBuf::from(path.as_str())), rest)
+            (Local::Unix(PathBuf::from(path.as_str())), 1, rest)
         }
         None => {
             let (head, rest) = split_local(text)?;
-            (Local::Tcp(parse_local(head)?), rest)
+            let (first, ports) =
+                split_range(head).map_err(|rule| format!("the local side \"{head}\": {rule}"))?;
+            (Local::Tcp(parse_local(first)?), ports, rest)
         }
     };
-    Ok(ForwardSpec {
-        local,
-        request: parse_remote(rest, FORM)?,
+    let (agent, targets) = parse_remote(rest, FORM)?;
+    if targets.first().protocol == IpProtocol::Udp && matches!(first, Local::Unix(_)) {
+        return Err(
+            "a Unix socket cannot carry UDP: forward a local port, as 5353:a1/udp:10.0.0.7:53"
+                .into(),
+        );
+    }
+    targets.check_count(ports).map_err(|unequal| {
+        format!(
+            "the target has {} ports, and the local side has {ports}: {}",
+            unequal.target,
+            UnequalPorts::REMEDY
+        )
+    })?;
+    Ok(ForwardRange {
+        first,
+        ports,
+        agent,
+        targets,
     })
 }
 
 /// Parses `AGENT/TARGET`. `form` is the form of the whole text, for errors.
-fn parse_remote(rest: &str, form: &str) -> Result<Request, String> {
+fn parse_remote(rest: &str, form: &str) -> Result<(AgentRef, TargetRange), String> {
     let (agent, target) = rest
         .split_once('/')
         .ok_or_else(|| match rest.parse::<AgentRef>() {
@@ -152,10 +201,10 @@ fn parse_remote(rest: &str, form: &str) -> Result<Request, String> {
     if target.is_empty() {
         return Err("the target is missing after the slash: write host:port, [v6]:port, unix:/path or service:name".into());
     }
-    let target = target.parse().map_err(|error: InvalidTarget| {
+    let targets = target.parse().map_err(|error: InvalidTarget| {
         format!("the target \"{}\": {}", error.value, error.rule)
     })?;
-    Ok(Request { agent, target })
+    Ok((agent, targets))
 }
 
 /// Splits the local side from the rest, at the last colon before the first slash. Names of agents contain no colon.
@@ -183,7 +232,10 @@ fn split_local(text: &str) -> Result<(&str, &str), String> {
         // A colon within brackets does not separate the agent.
         Some(colon) if !head[colon..].contains(']') => Ok((&text[..colon], &text[colon + 1..])),
         Some(_) => Err(format!("the port and the agent are missing; {FORM}")),
-        None if head.bytes().all(|byte| byte.is_ascii_digit()) => {
+        None if head
+            .bytes()
+            .all(|byte| byte.is_ascii_digit() || byte == b'-') =>
+        {
             Err(format!("the agent is missing; {FORM}"))
         }
         None => Err(format!(

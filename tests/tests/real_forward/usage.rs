@@ -38,9 +38,21 @@ fn usage_errors_name_the_part_and_the_remedy() -> Result {
         ),
         (
             with(&["--udp", "53:a1/dns:53"]),
-            vec!["UDP is not forwarded"],
+            vec!["remove --udp", "5353:a1/udp:"],
         ),
-        (with(&["udp:53:a1/dns:53"]), vec!["UDP is not forwarded"]),
+        (with(&["udp:53:a1/dns:53"]), vec!["5353:a1/udp:"]),
+        (
+            with(&["--stdio", "a1/udp:dns:53"]),
+            vec!["--stdio", "cannot carry UDP"],
+        ),
+        (
+            with(&["--udp-idle-timeout", "2h", "1:a1/udp:x:1"]),
+            vec!["--udp-idle-timeout", "from 1s to 1h"],
+        ),
+        (
+            with(&["--file", "missing"]),
+            vec!["--file missing: does not exist"],
+        ),
         (
             with(&["--connections-max", "0", "1:a1/x:1"]),
             vec!["--connections-max"],

@@ -66,7 +66,13 @@ impl Chain {
             let file = format!("{name}.toml");
             std::fs::write(dir.path().join(&file), config)?;
             let mut node = spawn(name, dir.path(), &["--config", &file])?;
-            node.wait_for_log(["proxy started", "connected to a peer", "connected to a proxy"][index])?;
+            node.wait_for_log(
+                [
+                    "proxy started",
+                    "connected to a peer",
+                    "connected to a proxy",
+                ][index],
+            )?;
             nodes.push(node);
         }
         Ok(Self {

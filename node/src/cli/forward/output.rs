@@ -1,23 +1,24 @@
 //! The output of `mesh forward`: a short line for each event, or a JSON object for programs.
 
+use std::fmt::Display;
 use std::io::{self, IsTerminal as _, Write as _};
 use std::sync::mpsc::{self, Receiver, SyncSender};
 use std::thread;
 use std::time::Duration;
 
+use mesh_proto::target::{IpProtocol, TOTAL_PORTS_MAX};
 use mesh_proto::transport_selection::PacketTransport;
 use serde_json::{Value, json};
 
 use crate::cli::connection::Notice;
 use crate::cli::{CliError, as_typed};
 use crate::io::escape;
-use crate::user::forward::Listening;
-use crate::user::spec::Local;
+use crate::user::spec::{ForwardRange, Local};
 use crate::user::{ConnectFailure, Event, ReplaceReason};
 
 /// The most lines that are queued; further ones are dropped, because a stopped terminal or a program
-/// that does not read must not block the connections.
-const LINES_MAX: usize = 1024;
+/// that does not read must not block the connections. At the start, each forward may have two lines.
+const LINES_MAX: usize = 2 * TOTAL_PORTS_MAX + 1024;
 
 /// The time limit for writing the last lines.
 const FINISH_GRACE: Duration = Duration::from_secs(1);
@@ -119,20 +120,32 @@ impl Printer {
         self.progress(true, text, &object);
     }
 
-    pub(super) fn ready(&self, Listening { local, spec }: &Listening) {
-        let (agent, target) = (&spec.request.agent, &spec.request.target);
-        let text = format!("ready: {local} leads to {agent}/{target}");
+    /// `local` and `target` are those of the first port, so that programs can parse them as without a range.
+    pub(super) fn ready(&self, range: &ForwardRange) {
+        let ForwardRange {
+            first,
+            ports,
+            agent,
+            targets,
+        } = range;
+        let text = format!("ready: {} leads to {agent}/{targets}", range.local_side());
+        let protocol = match range.protocol() {
+            IpProtocol::Tcp => "tcp",
+            IpProtocol::Udp => "udp",
+        };
         let object = json!({
-            "event": "ready", "local": local.to_string(),
-            "agent": agent.to_string(), "target": target.to_string(),
+            "event": "ready", "local": first.to_string(),
+            "agent": agent.to_string(), "target": targets.first().to_string(),
+            "protocol": protocol, "ports": ports, "target_ports": targets.count(),
         });
         self.line(false, text, &object);
     }
 
-    pub(super) fn exposed(&self, local: &Local) {
+    /// Warns of a local side, which begins at `first` and has the text `whole`.
+    pub(super) fn exposed(&self, first: &Local, whole: &dyn Display) {
         let message = "other hosts can reach it, and act as you";
-        let object = json!({"event": "warning", "local": local.to_string(), "message": message});
-        self.line(true, format!("warning: {local}: {message}"), &object);
+        let object = json!({"event": "warning", "local": first.to_string(), "message": message});
+        self.line(true, format!("warning: {whole}: {message}"), &object);
     }
 
     pub(super) fn ending(&self, signal: &str, open: usize, grace: Duration) {

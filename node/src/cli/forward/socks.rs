@@ -34,7 +34,7 @@ impl SocksArgs {
                 .add_socks(&SystemNetwork, spec, &self.socks_cluster)
                 .map_err(|error| CliError::Failed(error.to_string()))?;
             if local.is_exposed() {
-                printer.exposed(&local);
+                printer.exposed(&local, &local);
             }
             Ok(local)
         };

@@ -81,7 +81,7 @@ impl Forwarder {
             context: self.context.clone(),
             local: local.to_string(),
             remote: ForwardRemote::Any(Arc::new(port)),
-            refusals: Mutex::default(),
+            refusals: Arc::default(),
         });
         self.tasks.spawn(forward.run(listener));
         Ok(local)

@@ -159,8 +159,6 @@ fn errors_name_the_part_and_the_remedy() {
             "the target is missing",
             "as a1/127.0.0.1:22",
         ),
-        ("udp:53:a1/dns:53", "UDP is not forwarded", "TCP"),
-        ("53:a1/dns:53/udp", "UDP is not forwarded", "TCP"),
         ("80:a1/web:80\n", "the target", "from 1 to 65535"),
     ] {
         let error = text.parse::<ForwardSpec>().expect_err(text).to_string();
