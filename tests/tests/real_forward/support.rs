@@ -38,6 +38,28 @@ pub(super) fn certs(dir: &Path, args: &[&str]) -> Result {
     binary::must(dir, &args).map(drop)
 }
 
+/// The settings in which meshes differ.
+pub(super) struct Setup {
+    pub(super) drain_deadline: &'static str,
+    /// The end of each proxy's config.
+    pub(super) proxy: &'static str,
+    /// The end of the agent's config, after the keys of `[agent]`.
+    pub(super) agent: String,
+    /// The agent connects only to the last proxy.
+    pub(super) is_agent_far: bool,
+}
+
+impl Default for Setup {
+    fn default() -> Self {
+        Self {
+            drain_deadline: "10s",
+            proxy: "",
+            agent: String::new(),
+            is_agent_far: false,
+        }
+    }
+}
+
 /// Running proxies and their agent.
 pub(super) struct Mesh {
     // Fields are dropped in this order: the agent before the proxies, the files last.
@@ -45,14 +67,14 @@ pub(super) struct Mesh {
     proxies: Vec<Option<Process>>,
     quic: Vec<SocketAddr>,
     metrics: Vec<SocketAddr>,
-    drain_deadline: &'static str,
+    setup: Setup,
     dir: TempDir,
 }
 
 impl Mesh {
     /// Starts `count` proxies, and an agent that connects to all of them and may dial `allow`.
     pub(super) fn start(count: usize, allow: &[String]) -> Result<Self> {
-        Self::start_with(count, allow, "10s")
+        Self::start_as(count, allow, Setup::default())
     }
 
     pub(super) fn start_with(
@@ -60,6 +82,14 @@ impl Mesh {
         allow: &[String],
         drain_deadline: &'static str,
     ) -> Result<Self> {
+        let setup = Setup {
+            drain_deadline,
+            ..Setup::default()
+        };
+        Self::start_as(count, allow, setup)
+    }
+
+    pub(super) fn start_as(count: usize, allow: &[String], setup: Setup) -> Result<Self> {
         let dir = certificates()?;
         let (mut proxies, mut quic, mut metrics) = (Vec::new(), Vec::new(), Vec::new());
         for _ in 0..count {
@@ -72,14 +102,20 @@ impl Mesh {
                 index,
                 &quic,
                 &metrics,
-                drain_deadline,
+                &setup,
             )?));
         }
-        let listed: Vec<String> = quic.iter().map(ToString::to_string).collect();
+        let (skipped, limit) = if setup.is_agent_far {
+            (count - 1, "connection_count = 1\nrebalance = false\n")
+        } else {
+            (0, "")
+        };
+        let listed: Vec<String> = quic[skipped..].iter().map(ToString::to_string).collect();
         let agent = format!(
             "role = \"agent\"\n\n\
              [tls]\nca = \"certs/ca.pem\"\ncert = \"certs/a1.pem\"\nkey = \"certs/a1.key\"\n\n\
-             [agent]\nproxies = {listed:?}\nallow = {allow:?}\ndrain_deadline = \"10s\"\n"
+             [agent]\nproxies = {listed:?}\nallow = {allow:?}\ndrain_deadline = \"10s\"\n{limit}{}",
+            setup.agent
         );
         fs::write(dir.path().join("agent.toml"), agent)?;
         let agent = Process::start(dir.path(), &["--role", "agent", "--config", "agent.toml"])?;
@@ -88,10 +124,10 @@ impl Mesh {
             proxies,
             quic,
             metrics,
-            drain_deadline,
+            setup,
             dir,
         };
-        for proxy in mesh.proxies.iter_mut().flatten() {
+        for proxy in mesh.proxies.iter_mut().flatten().skip(skipped) {
             proxy.wait_for_log("agent connected")?;
         }
         Ok(mesh)
@@ -133,7 +169,7 @@ impl Mesh {
             proxy,
             &self.quic,
             &self.metrics,
-            self.drain_deadline,
+            &self.setup,
         )?;
         process.wait_for_log("agent connected")?;
         self.proxies[proxy] = Some(process);
@@ -165,16 +201,25 @@ impl Mesh {
     /// Like [`Mesh::forward`], with more options.
     pub(super) fn forward_with(&self, options: &[&str], forwards: &[&str]) -> Result<Forward> {
         let listed: Vec<String> = self.quic.iter().map(ToString::to_string).collect();
-        let listed = listed.join(",");
+        self.forward_through(&listed.join(","), options, forwards)
+    }
+
+    /// Like [`Mesh::forward_with`], with this value of `--proxy`.
+    pub(super) fn forward_through(
+        &self,
+        proxies: &str,
+        options: &[&str],
+        forwards: &[&str],
+    ) -> Result<Forward> {
         let args = [
             &["forward", "--json", "--identity", "certs/alice.pem"][..],
-            &["--proxy", &listed],
+            &["--proxy", proxies],
             options,
             forwards,
         ]
         .concat();
         let mut forward = Forward(Process::start(self.dir(), &args)?);
-        forward.until(|events| count(events, "ready") == forwards.len())?;
+        forward.until(|events| count(events, "ready") >= forwards.len())?;
         Ok(forward)
     }
 }
@@ -184,7 +229,7 @@ fn start_proxy(
     index: usize,
     quic: &[SocketAddr],
     metrics: &[SocketAddr],
-    drain_deadline: &str,
+    setup: &Setup,
 ) -> Result<Process> {
     let name = format!("proxy-{}", index + 1);
     let peers: Vec<String> = quic[..index].iter().map(ToString::to_string).collect();
@@ -194,7 +239,9 @@ fn start_proxy(
          [quic]\nlisten = \"{listen}\"\nadvertise = \"{listen}\"\n\n\
          [proxy]\ngroup = \"test\"\nstate_dir = \"state-{name}\"\npeers = {peers:?}\n\
          drain_notice = \"0s\"\ndrain_deadline = \"{drain_deadline}\"\n\n\
-         [metrics]\nlisten = \"{metrics}\"\n",
+         [metrics]\nlisten = \"{metrics}\"\n{end}",
+        drain_deadline = setup.drain_deadline,
+        end = setup.proxy,
         listen = quic[index],
         metrics = metrics[index],
     );
@@ -205,7 +252,20 @@ fn start_proxy(
     Ok(proxy)
 }
 
-fn count(events: &[Value], name: &str) -> usize {
+/// Returns the first of `count` consecutive free ports.
+pub(super) fn free_range(count: u16) -> Result<u16> {
+    let (mut first, mut found) = (free_port()?.port(), 1);
+    while found < count {
+        let port = free_port()?.port();
+        if port != first + found {
+            (first, found) = (port, 0);
+        }
+        found += 1;
+    }
+    Ok(first)
+}
+
+pub(super) fn count(events: &[Value], name: &str) -> usize {
     events.iter().filter(|event| event["event"] == name).count()
 }
 
