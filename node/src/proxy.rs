@@ -201,10 +201,11 @@ impl Proxy {
         self.quic_addr
     }
 
-    /// The bound addresses of the ingresses, in the order of the config.
+    /// The bound addresses of the ingresses, in the order of the config. A range is represented by its first port.
     #[must_use]
     pub fn ingress_addrs(&self) -> Vec<SocketAddr> {
-        self.ingresses.addresses.now().to_vec()
+        let ranges = self.ingresses.addresses.now();
+        ranges.iter().map(|range| range.first).collect()
     }
 
     /// The connections of agents, by name and then oldest first.

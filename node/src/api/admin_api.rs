@@ -109,7 +109,7 @@ pub struct ProxyStatus {
     pub peers_known: usize,
     /// The number of open streams.
     pub streams: i64,
-    /// The addresses of the ingresses.
+    /// The addresses of the ingresses, as in `127.0.0.1:8123`, `0.0.0.0:50000-50100` and `udp:0.0.0.0:53`.
     pub ingresses: Vec<String>,
     /// The store of tunnels, if the config has one.
     #[serde(skip_serializing_if = "Option::is_none", default)]

@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use certs::Credentials;
+use mesh_proto::IpProtocol;
 
 use super::extensions::{Extensions, PUBLIC_INGRESSES_MAX};
 use crate::config::{
@@ -62,8 +63,10 @@ impl Extensions {
         let public = ingresses.iter().map(|ingress| ingress.listen);
         let further = self.further_ingresses().map(|ingress| ingress.listen);
         let taken: BTreeSet<_> = public.chain(further).filter(|it| it.port() != 0).collect();
-        self.extended_ingresses
-            .retain(|_, ingress| !taken.contains(&ingress.listen));
+        self.extended_ingresses.retain(|_, ingress| {
+            let range = ingress.range();
+            range.protocol == IpProtocol::Udp || !range.addresses().any(|it| taken.contains(&it))
+        });
         self
     }
 

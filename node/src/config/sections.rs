@@ -17,11 +17,13 @@ mod identity;
 pub(super) mod ingress;
 pub(super) mod ingress_gateway;
 pub(super) mod ingress_kind;
+pub(super) mod ingress_port;
 pub(super) mod ingress_spec;
 pub(super) mod ingress_tls;
 mod join;
 mod kubernetes;
 pub(super) mod kubernetes_access;
+pub(super) mod listeners;
 pub(super) mod loaded_files;
 pub(super) mod log;
 pub(super) mod login;
@@ -40,9 +42,7 @@ pub(super) mod trust;
 pub(super) mod volume;
 pub(super) mod workload;
 
-use std::collections::BTreeMap;
 use std::fmt::Display;
-use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::{Arc, LazyLock};
 
@@ -56,8 +56,10 @@ use self::backend::KnownClusters;
 use self::common::CommonConfig;
 use self::grant::{GrantOrigins, GrantSection};
 use self::ingress::IngressSection;
+use self::ingress_port::UdpSpec;
 use self::ingress_spec::IngressProtocol;
 use self::kubernetes::KubernetesSection;
+use self::listeners::{check_conflicts, written_ports};
 use self::log::{LogConfig, LogSection};
 use self::proxy::{ProxyConfig, ProxySection};
 use self::quic::{QuicConfig, QuicSection};
@@ -181,6 +183,7 @@ pub(super) fn read(check: &mut Checker<'_>) -> Option<NodeSpec<NodeConfig>> {
     let quic = RootSection::quic().read(check, "")?;
     let transport = TransportSettings::from_section(&quic);
     let quic = quic.validate(check, role);
+    let quic_listen = quic.as_ref().map(|quic| quic.listen);
     let common = read_common(check, credentials.clone(), quic, &mut spec);
 
     check.sets = Arc::new(RootSection::sets().read(check, "")?.validate(check));
@@ -213,9 +216,10 @@ pub(super) fn read(check: &mut Checker<'_>) -> Option<NodeSpec<NodeConfig>> {
         config = agent.map(|agent| NodeConfig::Agent(Box::new(agent)));
     }
     listeners.extend(["metrics.listen".into(), "admin.listen".into()]);
-    check_listeners(check, &listeners);
+    let ports = written_ports(check, &listeners, quic_listen);
+    check_conflicts(check, &ports);
     if role == Some(Role::Proxy) {
-        transport.check_listener(check, &listeners);
+        transport.check_listener(check, &ports);
     }
     spec.transport = transport;
     spec.reload_on = RootSection::reload_on().read(check, "").unwrap_or_default();
@@ -302,8 +306,10 @@ fn read_proxy(
         if let Some((own, grants)) = own.zip(grants.as_deref()) {
             ingress::warn_of_node_certificates(check, table, &ingress, own, grants);
         }
-        if let IngressProtocol::Tcp(backend) = &ingress.protocol {
-            clusters?.check_agents(check, table, &backend.agents);
+        if let IngressProtocol::Tcp(ports) | IngressProtocol::Udp(UdpSpec { ports, .. }) =
+            &ingress.protocol
+        {
+            clusters?.check_agents(check, table, &ports.agents);
         }
         if let Some(agents) = ingress.protocol.gateway().and_then(|it| it.agents.as_ref()) {
             clusters?.check_agents(check, table, agents);
@@ -352,44 +358,4 @@ fn check_certified<T: PartialEq + Display>(
             "correct it or leave it out, or use another certificate (`mesh certs issue`)",
         );
     }
-}
-
-/// Reports conflicts between the TCP addresses at `keys`.
-fn check_listeners(check: &mut Checker<'_>, keys: &[String]) {
-    // The index of the first listener for each port and family: at one IP address, and with `None` at any.
-    let mut first = BTreeMap::new();
-    let listeners = written_listeners(check, keys);
-    for (index, (key, address)) in listeners.iter().enumerate() {
-        let slot = |ip: Option<IpAddr>| (address.port(), address.is_ipv4(), ip);
-        let unspecified = match address {
-            SocketAddr::V4(_) => IpAddr::from([0u8; 4]),
-            SocketAddr::V6(_) => IpAddr::from([0u8; 16]),
-        };
-        let earlier = [None, Some(unspecified), Some(address.ip())]
-            .into_iter()
-            .filter_map(|ip| first.get(&slot(ip)).copied())
-            .filter(|earlier: &usize| overlap(*address, listeners[*earlier].1))
-            .min();
-        if let Some((other_key, other)) = earlier.map(|earlier| listeners[earlier]) {
-            let what = format!("{address} is taken by {other_key} ({other})");
-            check.error(key, what, "choose another port for one of them");
-        }
-        for ip in [None, Some(address.ip())] {
-            first.entry(slot(ip)).or_insert(index);
-        }
-    }
-}
-
-/// Returns the valid TCP addresses at `keys`, each with its key.
-fn written_listeners<'k>(check: &Checker<'_>, keys: &'k [String]) -> Vec<(&'k String, SocketAddr)> {
-    keys.iter()
-        .filter_map(|key| Some((key, check.written(key)?.as_str()?.parse().ok()?)))
-        .collect()
-}
-
-/// Whether two addresses conflict. Port 0 is any free port.
-fn overlap(a: SocketAddr, b: SocketAddr) -> bool {
-    let same_ip = a.ip() == b.ip()
-        || (a.is_ipv4() == b.is_ipv4() && (a.ip().is_unspecified() || b.ip().is_unspecified()));
-    a.port() == b.port() && a.port() != 0 && same_ip
 }

@@ -1,4 +1,4 @@
-//! Checks the TCP ports that a node of the config listens on: free, in use by the node itself, or in use by another
+//! Checks the ports that a node of the config listens on: free, in use by the node itself, or in use by another
 //! program.
 
 use std::cell::LazyCell;
@@ -6,13 +6,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::SocketAddr;
 
+use mesh_proto::IpProtocol;
 #[cfg(target_os = "linux")]
 use procfs::net::TcpState;
 #[cfg(target_os = "linux")]
 use procfs::process::{self, FDTarget};
 
 use super::{Finding, Health, NETWORK};
-use crate::config::{AdminListen, NodeConfig, NodeSpec, WebSocketListen};
+use crate::config::{AdminListen, ListenRange, NodeConfig, NodeSpec, WebSocketListen};
 use crate::io::net::Network as _;
 
 /// The owner of a socket, as far as this user can see it.
@@ -37,46 +38,52 @@ impl SocketOwner {
 /// Checks each port. `is_running`: a proxy of this config answers at its `quic.listen`.
 pub(super) fn check(spec: &NodeSpec<NodeConfig>, is_running: bool) -> Vec<Finding> {
     let node = &spec.base;
+    let sockets = LazyCell::new(ListeningSockets::read);
     let own = match node {
-        NodeConfig::Proxy(proxy) if is_running => owner_of_udp(proxy.common.quic.listen),
+        NodeConfig::Proxy(proxy) if is_running => {
+            sockets.owner(IpProtocol::Udp, proxy.common.quic.listen)
+        }
         NodeConfig::Proxy(_) | NodeConfig::Agent(_) => None,
     };
-    let sockets = LazyCell::new(ListeningSockets::read);
-    let check_port = |key: &str, address: SocketAddr| match NETWORK.listen(address) {
-        Ok(_) => Finding::ok("port", format!("TCP {address} ({key}) is free")),
-        Err(error) if error.kind() == io::ErrorKind::AddrInUse => {
-            let owner = sockets.owner(address);
-            let is_own = match (node, &own, owner) {
-                // A running agent can only be recognized by its program name.
-                (NodeConfig::Agent(_), _, Some(owner)) => is_node(owner),
-                (_, Some(own), Some(owner)) => owner.has_same_owner(own),
-                // The system hides the owners of sockets.
-                (_, _, None) => is_running,
-                (NodeConfig::Proxy(_), None, Some(_)) => false,
+    let is_own = |owner: Option<&SocketOwner>| match (node, own, owner) {
+        // A running agent can only be recognized by its program name.
+        (NodeConfig::Agent(_), _, Some(owner)) => is_node(owner),
+        (_, Some(own), Some(owner)) => owner.has_same_owner(own),
+        // The system hides the owners of sockets.
+        (_, _, None) => is_running,
+        (NodeConfig::Proxy(_), None, Some(_)) => false,
+    };
+    // One finding for a range: that of its first unusable port, if it has one.
+    let check_port = |key: &str, range: ListenRange| {
+        let (protocol, mut has_own) = (range.protocol, false);
+        for address in range.addresses() {
+            let bound = match protocol {
+                IpProtocol::Tcp => NETWORK.listen(address).map(drop),
+                IpProtocol::Udp => NETWORK.listen_flows(address).map(drop),
             };
-            if is_own {
-                let found = format!("the running node has TCP {address} ({key})");
-                Finding::ok("port", found)
-            } else {
-                in_use(key, address, owner)
+            match bound {
+                Ok(()) => {}
+                Err(error) if error.kind() == io::ErrorKind::AddrInUse => {
+                    let owner = sockets.owner(protocol, address);
+                    if !is_own(owner) {
+                        return in_use(key, protocol, address, owner);
+                    }
+                    has_own = true;
+                }
+                Err(error) => return unusable(key, protocol, address, &error),
             }
         }
-        Err(error) => Finding::error(
-            "port",
-            format!("cannot listen on TCP {address} ({key}): {error}"),
-            match error.kind() == io::ErrorKind::PermissionDenied {
-                true => format!(
-                    "run this as the user of the node; ports below 1024 need privileges: choose another port in {key} or grant them"
-                ),
-                false => format!("correct {key}: it must be an address of this host"),
-            },
-        ),
+        let ports = format!("{} {} ({key})", name(protocol), range.without_protocol());
+        match has_own {
+            true => Finding::ok("port", format!("the running node has {ports}")),
+            false => Finding::ok("port", format!("{ports} is free")),
+        }
     };
     let mut listeners = listeners(spec);
-    listeners.retain(|(_, address)| address.port() != 0);
+    listeners.retain(|(_, range)| range.first.port() != 0);
     let mut findings: Vec<_> = listeners
         .iter()
-        .map(|(key, address)| check_port(key, *address))
+        .map(|(key, range)| check_port(key, *range))
         .collect();
     if let NodeConfig::Proxy(_) = node {
         findings.extend(websocket_port(spec, &listeners, check_port));
@@ -87,8 +94,8 @@ pub(super) fn check(spec: &NodeSpec<NodeConfig>, is_running: bool) -> Vec<Findin
 /// Checks the port of the WebSocket listener. `others` are the other listeners of the proxy.
 fn websocket_port(
     spec: &NodeSpec<NodeConfig>,
-    others: &[(String, SocketAddr)],
-    check_port: impl Fn(&str, SocketAddr) -> Finding,
+    others: &[(String, ListenRange)],
+    check_port: impl Fn(&str, ListenRange) -> Finding,
 ) -> Option<Finding> {
     const KEY: &str = "quic.websocket_listen";
     let listen = spec.transport.websocket_listen;
@@ -102,7 +109,10 @@ fn websocket_port(
         .ingresses
         .iter()
         .any(|ingress| ingress.listen == address && ingress.can_accept_nodes());
-    let mut finding = match others.iter().find(|(_, other)| overlap(address, *other)) {
+    let has_port = |range: ListenRange| {
+        range.protocol == IpProtocol::Tcp && range.addresses().any(|other| overlap(address, other))
+    };
+    let mut finding = match others.iter().find(|(_, other)| has_port(*other)) {
         Some((key, _)) if is_shared => Finding::ok(
             "port",
             format!("TCP {address} ({KEY}) is shared with {key}"),
@@ -112,7 +122,7 @@ fn websocket_port(
             format!("{key} has TCP {address} ({KEY})"),
             format!("set {KEY} to a free address or \"off\""),
         ),
-        None => check_port(KEY, address),
+        None => check_port(KEY, ListenRange::tcp(address)),
     };
     if listen == WebSocketListen::SameAsQuic && finding.state == Health::Error {
         finding.state = Health::Warning;
@@ -121,7 +131,35 @@ fn websocket_port(
     Some(finding)
 }
 
-fn in_use(key: &str, address: SocketAddr, owner: Option<&SocketOwner>) -> Finding {
+fn name(protocol: IpProtocol) -> &'static str {
+    match protocol {
+        IpProtocol::Tcp => "TCP",
+        IpProtocol::Udp => "UDP",
+    }
+}
+
+fn unusable(key: &str, protocol: IpProtocol, address: SocketAddr, error: &io::Error) -> Finding {
+    Finding::error(
+        "port",
+        format!(
+            "cannot listen on {} {address} ({key}): {error}",
+            name(protocol)
+        ),
+        match error.kind() == io::ErrorKind::PermissionDenied {
+            true => format!(
+                "run this as the user of the node; ports below 1024 need privileges: choose another port in {key} or grant them"
+            ),
+            false => format!("correct {key}: it must be an address of this host"),
+        },
+    )
+}
+
+fn in_use(
+    key: &str,
+    protocol: IpProtocol,
+    address: SocketAddr,
+    owner: Option<&SocketOwner>,
+) -> Finding {
     let who = match owner {
         Some(SocketOwner {
             process: Some((id, name)),
@@ -131,57 +169,71 @@ fn in_use(key: &str, address: SocketAddr, owner: Option<&SocketOwner>) -> Findin
         None => "another program".to_owned(),
     };
     let port = address.port();
+    let options = match protocol {
+        IpProtocol::Tcp => "-ltnp",
+        IpProtocol::Udp => "-lunp",
+    };
     Finding::error(
         "port",
-        format!("{who} has TCP {address} ({key})"),
+        format!("{who} has {} {address} ({key})", name(protocol)),
         format!(
-            "stop it, or choose another port in {key}; `ss -ltnp 'sport = {port}'`, run as root, shows it"
+            "stop it, or choose another port in {key}; `ss {options} 'sport = {port}'`, run as root, shows it"
         ),
     )
 }
 
-/// Returns the TCP listeners of a config, each with its key.
-fn listeners(spec: &NodeSpec<NodeConfig>) -> Vec<(String, SocketAddr)> {
+/// Returns the listeners of a config except that of QUIC, each with its key.
+fn listeners(spec: &NodeSpec<NodeConfig>) -> Vec<(String, ListenRange)> {
     let common = spec.common();
     let ingresses = spec.ingresses.iter().enumerate();
     let mut listeners: Vec<_> = ingresses
-        .map(|(index, ingress)| (format!("ingress[{index}].listen"), ingress.listen))
+        .map(|(index, ingress)| (format!("ingress[{index}].listen"), ingress.range()))
         .collect();
     if let NodeConfig::Agent(agent) = &spec.base {
         for (index, service) in agent.services.iter().enumerate() {
             let listen = spec.sessions.listeners.get(&service.name);
-            listeners.extend(listen.map(|listen| (format!("service[{index}].listen"), *listen)));
+            listeners.extend(listen.map(|listen| {
+                (
+                    format!("service[{index}].listen"),
+                    ListenRange::tcp(*listen),
+                )
+            }));
         }
     }
     if let Some(metrics) = &common.metrics {
-        listeners.push(("metrics.listen".to_owned(), metrics.listen));
+        listeners.push((
+            "metrics.listen".to_owned(),
+            ListenRange::tcp(metrics.listen),
+        ));
     }
     if let Some(AdminListen::Tcp(address)) = common.admin.as_ref().map(|admin| &admin.listen) {
-        listeners.push(("admin.listen".to_owned(), *address));
+        listeners.push(("admin.listen".to_owned(), ListenRange::tcp(*address)));
     }
     listeners
 }
 
-/// The listening TCP sockets of this host by port. They are read once, because a proxy may have thousands.
+/// The listening sockets of this host by port. They are read once, because a proxy may have thousands.
 #[derive(Default)]
-struct ListeningSockets(BTreeMap<u16, Vec<(SocketAddr, SocketOwner)>>);
+struct ListeningSockets(BTreeMap<(IpProtocol, u16), Vec<(SocketAddr, SocketOwner)>>);
 
 impl ListeningSockets {
     #[cfg(target_os = "linux")]
     fn read() -> Self {
         let (v4, v6) = (procfs::net::tcp(), procfs::net::tcp6());
-        let sockets = v4.into_iter().chain(v6).flatten();
+        let tcp = v4.into_iter().chain(v6).flatten();
+        let tcp = tcp.filter(|it| it.state == TcpState::Listen);
+        let tcp = tcp.map(|it| (IpProtocol::Tcp, it.local_address, it.uid, it.inode));
+        let (v4, v6) = (procfs::net::udp(), procfs::net::udp6());
+        let udp = v4.into_iter().chain(v6).flatten();
+        let udp = udp.map(|it| (IpProtocol::Udp, it.local_address, it.uid, it.inode));
         let mut processes = processes_of_sockets();
         let mut listening = Self::default();
-        for socket in sockets.filter(|socket| socket.state == TcpState::Listen) {
-            let owner = SocketOwner {
-                user_id: socket.uid,
-                process: processes.remove(&socket.inode),
-            };
-            let address = socket.local_address;
+        for (protocol, address, user_id, inode) in tcp.chain(udp) {
+            let process = processes.remove(&inode);
+            let owner = SocketOwner { user_id, process };
             listening
                 .0
-                .entry(address.port())
+                .entry((protocol, address.port()))
                 .or_default()
                 .push((address, owner));
         }
@@ -193,28 +245,11 @@ impl ListeningSockets {
         Self::default()
     }
 
-    fn owner(&self, address: SocketAddr) -> Option<&SocketOwner> {
-        let mut same_port = self.0.get(&address.port())?.iter();
+    fn owner(&self, protocol: IpProtocol, address: SocketAddr) -> Option<&SocketOwner> {
+        let mut same_port = self.0.get(&(protocol, address.port()))?.iter();
         let (_, owner) = same_port.find(|(other, _)| overlap(*other, address))?;
         Some(owner)
     }
-}
-
-#[cfg(target_os = "linux")]
-fn owner_of_udp(address: SocketAddr) -> Option<SocketOwner> {
-    let (v4, v6) = (procfs::net::udp(), procfs::net::udp6());
-    let mut sockets = v4.into_iter().chain(v6).flatten();
-    let found = sockets.find(|socket| overlap(socket.local_address, address))?;
-    let process = processes_of_sockets().remove(&found.inode);
-    Some(SocketOwner {
-        user_id: found.uid,
-        process,
-    })
-}
-
-#[cfg(not(target_os = "linux"))]
-fn owner_of_udp(_: SocketAddr) -> Option<SocketOwner> {
-    None
 }
 
 /// Returns whether a socket at one address prevents listening on the other.

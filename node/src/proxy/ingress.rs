@@ -1,6 +1,7 @@
 //! Listeners for users.
 //!
-//! A kind of ingress is a module that implements `ServeConnection`, and one line in `prepare`.
+//! A kind of ingress is a module that implements `ServeConnection`, and one line in `prepare`. Only `udp` has no
+//! connections, and serves its ports itself.
 
 mod acme;
 mod auth;
@@ -10,6 +11,7 @@ mod client_hello;
 mod gateway;
 mod http;
 mod open_files;
+mod ports;
 mod proxy_protocol;
 mod running;
 mod shards;
@@ -17,6 +19,7 @@ mod sites;
 mod tcp;
 mod tls;
 mod tls_context;
+mod udp;
 
 use std::io;
 use std::net::SocketAddr;
@@ -31,6 +34,7 @@ use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
 pub(super) use self::acme::Acme;
+use self::ports::{BoundPorts, Listeners};
 pub(super) use self::running::Ingresses;
 use self::running::{ConfigEntry, PreparedIngress};
 pub(super) use self::shards::Shards;
@@ -41,10 +45,10 @@ use super::router::Router;
 use super::settings::ProxySettings;
 use super::websocket::WebSocketServer;
 use super::{Phase, Stream};
-use crate::config::{IngressProtocol, IngressSpec, Site};
+use crate::config::{IngressProtocol, IngressSpec, ListenRange, Site};
 use crate::io::forward::{self, ForwardError};
 use crate::io::live::Live;
-use crate::io::net::{Listener, Socket};
+use crate::io::net::Socket;
 use crate::io::tasks::Tasks;
 use crate::io::throttle::Throttle;
 use crate::observe::metrics::GaugeGuard;
@@ -60,7 +64,7 @@ pub enum IngressError {
     Bind {
         /// The index in the config's `ingress` list, from 0.
         index: usize,
-        /// The address in the config.
+        /// The address in the config; of a range, the one that failed.
         address: SocketAddr,
         /// The cause.
         error: io::Error,
@@ -84,6 +88,7 @@ fn prepare(entry: &ConfigEntry<'_>) -> Result<PreparedIngress, IngressError> {
             entry.prepare::<gateway::Server>()
         }
         IngressProtocol::Tcp(_) => entry.prepare::<tcp::Server>(),
+        IngressProtocol::Udp(_) => entry.prepare_udp(),
     }
 }
 
@@ -94,6 +99,11 @@ trait ServeConnection: Sized + Send + Sync + 'static {
 
     /// Creates the server. Must start nothing, because another ingress of the config may still fail.
     fn new(ingress: Arc<Ingress>) -> Result<Self, IngressError>;
+
+    /// Returns the server for the port of a range that is `offset` above the first.
+    fn for_port(self: &Arc<Self>, _offset: u16) -> Arc<Self> {
+        self.clone()
+    }
 
     /// Serves one connection to its end. When the ingress is leaving, the connection ends as soon
     /// as it is idle.
@@ -128,7 +138,11 @@ struct Ingress {
     context: Arc<IngressContext>,
     /// The current settings, which a reload replaces.
     settings: Live<IngressSettings>,
+    /// The address of the first port.
     address: SocketAddr,
+    /// The name in the principal, the log and the metrics.
+    name: ListenRange,
+    ports: BoundPorts,
     /// The principal of users that are not authenticated.
     anonymous: Principal,
     /// Cancelled when the ingress is removed from the config.
@@ -199,7 +213,7 @@ struct IngressSettings {
 
 /// Accepts connections on the first shard until the ingress is leaving, then waits until they end or are cut.
 async fn serve<S: ServeConnection>(
-    listener: Box<dyn Listener>,
+    mut listeners: Listeners,
     ingress: Arc<Ingress>,
     server: Arc<S>,
     connections: IntGauge,
@@ -228,12 +242,12 @@ async fn serve<S: ServeConnection>(
             // clients down.
             accepted = async {
                 let permit = permits.clone().acquire_owned().await;
-                (permit, listener.accept().await)
+                (permit, listeners.accept().await)
             } => accepted,
         };
         match accepted {
-            (Ok(permit), Ok(socket)) => {
-                let (ingress, server) = (ingress.clone(), server.clone());
+            (Ok(permit), (offset, Ok(socket))) => {
+                let (ingress, server) = (ingress.clone(), server.for_port(offset));
                 let counted = GaugeGuard::new(&connections);
                 let serve = move |socket| async move {
                     let socket = ingress.accept_proxy_header(socket).await;
@@ -248,8 +262,8 @@ async fn serve<S: ServeConnection>(
                     tasks.spawn(shards.serve(socket, &last_home, only_copies, cut.clone(), serve));
                 }
             }
-            (Ok(_), Err(error)) => {
-                tracing::warn!(listen = %ingress.address, %error, "cannot accept a connection of a user; is the limit of open files (ulimit -n) reached?");
+            (Ok(_), (_, Err(error))) => {
+                tracing::warn!(listen = %ingress.name, %error, "cannot accept a connection of a user; is the limit of open files (ulimit -n) reached?");
                 tokio::select! {
                     () = &mut leaving => break,
                     () = tokio::time::sleep(ACCEPT_PAUSE) => {}
@@ -259,7 +273,7 @@ async fn serve<S: ServeConnection>(
             (Err(_), _) => break,
         }
     }
-    drop(listener);
+    drop(listeners);
     tasks.join_all().await;
     background.shutdown(Duration::ZERO).await;
     server.finish().await;

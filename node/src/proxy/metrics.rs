@@ -5,7 +5,6 @@ mod sites;
 mod versions;
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
 use std::time::Duration;
 
 use mesh_proto::name::NodeName;
@@ -20,7 +19,7 @@ pub(super) use self::sites::ProxyHeaderResult;
 use self::sites::SiteMetrics;
 use self::versions::VersionMetrics;
 use super::disconnect::DisconnectReason;
-use crate::config::QuicConfig;
+use crate::config::{ListenRange, QuicConfig};
 use crate::observe::metrics::{self, MetricsError, NETWORK_SECONDS, gauge_value};
 
 /// The status codes with their own label values. Others are counted by class.
@@ -235,12 +234,12 @@ impl ProxyMetrics {
                 Opts::new(
                     "mesh_ingress_requests_total",
                     "HTTP requests by status code, or by class where the code is rare; connections of a \
-                     tcp, socks5 or connect ingress or a passthrough site as `ok` or as the refusal's status.",
+                     tcp, socks5 or connect ingress or a passthrough site, and flows of a udp ingress, as `ok` or as the refusal's status.",
                 ),
                 &["kind", "code"],
             )?,
         )?;
-        for kind in ["http", "sites", "tcp", "socks5", "connect"] {
+        for kind in ["http", "sites", "tcp", "udp", "socks5", "connect"] {
             for code in CODES {
                 requests.with_label_values(&[kind, code]);
             }
@@ -336,7 +335,7 @@ impl ProxyMetrics {
             )?,
             ingress_connections: per_ingress(
                 "mesh_ingress_connections",
-                "Connections of users that an ingress serves now.",
+                "Connections or UDP flows of users that an ingress serves now.",
             )?,
             ingress_connections_max: per_ingress(
                 "mesh_ingress_connections_max",
@@ -373,7 +372,7 @@ impl ProxyMetrics {
     }
 
     /// Registers an ingress. Returns the gauge of its connections.
-    pub(super) fn ingress(&self, listen: SocketAddr, connections_max: u32) -> IntGauge {
+    pub(super) fn ingress(&self, listen: ListenRange, connections_max: u32) -> IntGauge {
         let listen = listen.to_string();
         self.ingress_connections_max
             .with_label_values(&[&listen])
@@ -382,7 +381,7 @@ impl ProxyMetrics {
     }
 
     /// Removes the series of an ingress.
-    pub(super) fn remove_ingress(&self, listen: SocketAddr) {
+    pub(super) fn remove_ingress(&self, listen: ListenRange) {
         let listen = listen.to_string();
         for per_ingress in [&self.ingress_connections, &self.ingress_connections_max] {
             // Fails only if the series does not exist.

@@ -14,7 +14,6 @@ mod streams;
 mod user_ingresses;
 
 use std::collections::BTreeSet;
-use std::net::SocketAddr;
 use std::str::FromStr;
 use std::sync::Arc;
 
@@ -44,6 +43,7 @@ use crate::api::admin_api::{
     Expiry, Peer, PeerConnection, Problem, ProxyStatus, RefusedDials, Route, RouteEntry,
     SessionReport, Status, Traffic,
 };
+use crate::config::ListenRange;
 use crate::io::live::Live;
 
 /// A parameter of the request is invalid.
@@ -73,7 +73,7 @@ pub(crate) struct Observer {
     /// The tunnel resources, if the node has a store.
     pub(super) tunnels: Option<Arc<Resources>>,
     pub(super) acme: Arc<Acme>,
-    pub(super) ingress_addrs: Arc<Live<Vec<SocketAddr>>>,
+    pub(super) ingress_addrs: Arc<Live<Vec<ListenRange>>>,
     /// The problem of the state directory, if the last write failed.
     pub(super) state_problem: Arc<Live<Option<Problem>>>,
     pub(super) deny_comparison: Arc<DenyComparison>,

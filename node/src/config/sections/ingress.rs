@@ -14,16 +14,16 @@ use super::auth::{
 use super::clients::{ClientNetworks, allow_from};
 use super::ingress_gateway::USE_CONNECT;
 use super::ingress_kind::{IngressKind, KindSection, KindSpec};
+use super::ingress_port::{permit_udp, read_port_count};
 use super::ingress_spec::{IngressProtocol, IngressSpec};
 use super::ingress_tls::{self, IngressTls, TlsEntry};
+use super::listeners::listen_range;
 use super::site::SITES_MAX;
 use crate::config::checker::Checker;
 use crate::config::declare::{Section, settings};
 use crate::config::errors::quoted;
 use crate::config::key::{Key, full_key};
-use crate::config::values::{
-    GIB, KIB, flag, integer, is_loopback, listen_address, size, string, table,
-};
+use crate::config::values::{GIB, KIB, flag, integer, is_loopback, size, string, table};
 
 settings! {
     /// A listener for users on a proxy.
@@ -31,8 +31,10 @@ settings! {
     pub struct IngressConfig from ListenerSection;
 
     required {
-        /// The TCP address.
-        listen: SocketAddr => listen_address().example(r#""127.0.0.1:8123""#).live(),
+        /// The address to listen on.
+        ///
+        /// In a file, the kinds `tcp` and `udp` also accept a range, as in `0.0.0.0:50000-50100`.
+        listen: SocketAddr => listen_range().example(r#""127.0.0.1:8123""#).live(),
     }
     optional {
         /// The `Host` names or IP addresses that are served.
@@ -45,6 +47,9 @@ settings! {
             .at_most(256, "leave hosts out to serve any name")
             .live(),
         /// The most connections of users at one time; further ones wait in the kernel's queue.
+        ///
+        /// It applies to all ports of a range together. For `udp` it counts flows, and packets that would begin
+        /// further ones are dropped.
         connections_max: u32 = 4096 => integer(1..=1_000_000),
     }
     other_keys {
@@ -112,6 +117,9 @@ impl Section for IngressSection {
 impl IngressSection {
     pub(super) fn validate(mut self, check: &mut Checker<'_>, table: &str) -> Option<IngressSpec> {
         let auth = match self.listener.auth.take()? {
+            _ if self.kind.is_some_and(|kind| kind.name == "udp") => {
+                permit_udp(check, table, &self.listener)
+            }
             Some(auth) => self.load_auth(check, table, auth),
             None => self.permit_open(check, table),
         };
@@ -125,6 +133,7 @@ impl IngressSection {
                 "write one certificate, tls = { cert = \"…\", key = \"…\" }",
             );
         }
+        let port_count = read_port_count(check, table, kind);
         let protocol = kind.read_keys(check, table);
         if protocol == Some(IngressProtocol::Sites { redirect: true }) && !self.is_plain() {
             check.error(
@@ -149,6 +158,7 @@ impl IngressSection {
             has_proxy_certificate: auth == AuthSpec::Users && certificates.is_empty(),
             public_url,
             listen: self.listener.listen?,
+            port_count: port_count?,
             connections_max: self.listener.connections_max?,
             hosts: self.listener.hosts?,
             certificates,

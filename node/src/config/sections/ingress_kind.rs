@@ -2,24 +2,27 @@
 //! keys in [`KindSection`].
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use ipnet::IpNet;
+use mesh_proto::flow::IDLE_TIMEOUT;
 use mesh_proto::name::AgentRef;
-use mesh_proto::target::Target;
+use mesh_proto::target::{Target, TargetRange};
 use rustls::pki_types::CertificateDer;
 
 use super::authorities::Authorities;
-use super::backend::{
-    AgentSelector, Backend, ProxyVersion, SEND_PROXY_REMEDY, parse_agents, proxy_version,
-};
+use super::backend::{AgentSelector, ProxyVersion, SEND_PROXY_REMEDY, parse_agents, proxy_version};
 use super::ingress_gateway;
+use super::ingress_port;
 use super::ingress_spec::IngressProtocol;
 use crate::api::kube::{INGRESS_URL_FORM, ingress_url};
 use crate::config::checker::Checker;
 use crate::config::declare::section;
 use crate::config::key::full_key;
 use crate::config::setting::Setting;
-use crate::config::values::{alternatives, find_word, flag, parsed, path, peer_networks, string};
+use crate::config::values::{
+    alternatives, duration, find_word, flag, parsed, path, peer_networks, seconds, string,
+};
 
 /// The protocol of an ingress.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -79,18 +82,15 @@ const KINDS: &[KindSpec] = &[
         has_sites: false,
         keys: &["agent", "target", "sticky", "accept_proxy", "send_proxy"],
         other_key_remedy: "remove it: the proxy does not inspect the bytes",
-        read: |check, table| {
-            let agents = KindSection::agent().read(check, table);
-            let target = KindSection::target().read(check, table);
-            let sticky = KindSection::sticky().read(check, table);
-            let send_proxy = KindSection::send_proxy().read(check, table);
-            Some(IngressProtocol::Tcp(Backend {
-                agents: agents?,
-                target: target?,
-                sticky: sticky?,
-                send_proxy: send_proxy?,
-            }))
-        },
+        read: ingress_port::read_tcp,
+    },
+    KindSpec {
+        name: "udp",
+        carries_tokens: false,
+        has_sites: false,
+        keys: &["agent", "target", "sticky", "idle_timeout"],
+        other_key_remedy: "remove it: the proxy passes packets unchanged",
+        read: ingress_port::read_udp,
     },
     KindSpec {
         name: "socks5",
@@ -113,7 +113,7 @@ const KINDS: &[KindSpec] = &[
 section! {
     KindSection {
         /// The protocol of the listener.
-        kind: &'static KindSpec => kind().example(r#""http""#).hint(r#"or "sites" or "tcp""#),
+        kind: &'static KindSpec => kind().example(r#""http""#).hint(r#"or "sites", "tcp", "udp", "socks5" or "connect""#),
         /// The authorities of `https` targets, or their self-signed certificates.
         ///
         /// Only for `http` and `sites`.
@@ -124,14 +124,15 @@ section! {
             .live_for_new_connections(),
         /// The agent that this port leads to.
         ///
-        /// Only for `tcp`, and optionally for `socks5` and `connect`. Write `a1` or `a1.example.com`, and `db.b.example.com` in another cluster. The
+        /// Only for `tcp` and `udp`, and optionally for `socks5` and `connect`. Write `a1` or `a1.example.com`, and `db.b.example.com` in another cluster. The
         /// name of this or another cluster means its proxies themselves. A pattern such as `web-*` selects among
         /// agents of this cluster.
         agent: AgentSelector => string("agent or pattern", parse_agents).example(r#""a1""#).live_for_new_connections(),
         /// The target that the agent connects this port to.
         ///
-        /// Only for `tcp`. Examples: `127.0.0.1:22`, `db.local:5432`, `unix:/run/db.sock`, `service:db`.
-        target: Target => parsed::<Target>("a target", |error| error.rule)
+        /// For `tcp`: `127.0.0.1:22`, `db.local:5432`, `unix:/run/db.sock`, `service:db`. For `udp`: `udp:10.0.0.7:53`,
+        /// `udp:service:dns`. A range such as `10.0.0.7:50000-50100` has as many ports as `listen`.
+        target: TargetRange => parsed::<TargetRange>("a target", |error| error.rule)
             .example(r#""127.0.0.1:5432""#)
             .live_for_new_connections(),
         /// Lead one client address always to the same agent of a pattern.
@@ -142,6 +143,10 @@ section! {
         ///
         /// Only for `tcp`.
         send_proxy: Option<ProxyVersion> => proxy_version().live_for_new_connections(),
+        /// The time without packets after which a flow ends.
+        ///
+        /// Only for `udp`. A flow is the packets of one client address and port.
+        idle_timeout: Duration => duration(seconds(1)..=seconds(3600)).or(IDLE_TIMEOUT).live_for_new_connections(),
         /// The load balancers whose connections begin with a PROXY header.
         ///
         /// Only for `tcp` and `sites`.
@@ -209,8 +214,12 @@ impl KindSpec {
     fn foreign_key_error(&self, name: &str) -> (String, &'static str) {
         let own = self.name;
         let remedy = match name {
-            "send_proxy" => return (format!("is not for kind {own:?}"), SEND_PROXY_REMEDY),
-            "accept_proxy" | "redirect" | "public_url" => "remove it, or change the kind",
+            "send_proxy" if own != "udp" => {
+                return (format!("is not for kind {own:?}"), SEND_PROXY_REMEDY);
+            }
+            "accept_proxy" | "idle_timeout" | "redirect" | "public_url" => {
+                "remove it, or change the kind"
+            }
             _ => self.other_key_remedy,
         };
         let owners = KINDS.iter().filter(|kind| kind.keys.contains(&name));

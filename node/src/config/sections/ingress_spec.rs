@@ -1,28 +1,34 @@
 //! The model of an ingress that a running proxy uses, and its reload.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::mem::discriminant;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use ipnet::IpNet;
+use mesh_proto::IpProtocol;
 
 use super::acme::AcmeSettings;
 use super::auth::AuthSpec;
 use super::authorities::Authorities;
-use super::backend::{AgentSelector, Backend};
+use super::backend::AgentSelector;
 use super::clients::ClientNetworks;
 use super::ingress::{IngressConfig, ListenerSection};
 use super::ingress_gateway::GatewaySpec;
 use super::ingress_kind::{IngressKind, KindSection};
+use super::ingress_port::{PortSpec, UdpSpec};
 use super::ingress_tls::IngressCertificate;
+use super::listeners::ListenRange;
 use crate::config::key::{Effect, full_key};
 use crate::config::reload::Reloaded;
 
 /// All settings of an ingress. [`IngressConfig`] can express only some of them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct IngressSpec {
+    /// The address of the first port.
     pub(crate) listen: SocketAddr,
+    /// More than 1 only for the kinds `tcp` and `udp`.
+    pub(crate) port_count: u16,
     pub(crate) connections_max: u32,
     pub(crate) hosts: Vec<String>,
     /// The certificates from files. The first one serves the names that no other covers.
@@ -57,7 +63,8 @@ pub(crate) enum IngressProtocol {
     },
     Socks5(GatewaySpec),
     Connect(GatewaySpec),
-    Tcp(Backend),
+    Tcp(PortSpec),
+    Udp(UdpSpec),
 }
 
 impl From<IngressConfig> for IngressSpec {
@@ -65,17 +72,18 @@ impl From<IngressConfig> for IngressSpec {
         let (protocol, upstream_ca) = match config.kind {
             IngressKind::Http { upstream_ca } => (IngressProtocol::Http, upstream_ca),
             IngressKind::Tcp { agent, target } => {
-                let backend = Backend {
+                let ports = PortSpec {
                     agents: AgentSelector::One(agent),
-                    target,
+                    targets: IpProtocol::Tcp.to(&target).into(),
                     sticky: false,
                     send_proxy: None,
                 };
-                (IngressProtocol::Tcp(backend), None)
+                (IngressProtocol::Tcp(ports), None)
             }
         };
         Self {
             listen: config.listen,
+            port_count: 1,
             connections_max: config.connections_max,
             hosts: config.hosts,
             certificates: Vec::from_iter(config.tls.map(IngressCertificate::new)),
@@ -94,6 +102,20 @@ impl From<IngressConfig> for IngressSpec {
 }
 
 impl IngressSpec {
+    /// Returns the ports, which identify the ingress.
+    pub(crate) fn range(&self) -> ListenRange {
+        let is_udp = matches!(self.protocol, IngressProtocol::Udp(_));
+        ListenRange {
+            protocol: if is_udp {
+                IpProtocol::Udp
+            } else {
+                IpProtocol::Tcp
+            },
+            first: self.listen,
+            count: self.port_count,
+        }
+    }
+
     /// Whether clients connect with TLS.
     pub(crate) fn has_tls(&self) -> bool {
         !self.certificates.is_empty() || self.acme.is_some() || self.has_proxy_certificate
@@ -122,15 +144,17 @@ impl IngressSpec {
                     .map(|it| it.certificates().to_vec()),
             },
             IngressProtocol::Socks5(_) | IngressProtocol::Connect(_) => return None,
-            IngressProtocol::Tcp(Backend {
+            IngressProtocol::Tcp(PortSpec {
                 agents: AgentSelector::One(agent),
-                target,
+                targets,
                 ..
             }) => IngressKind::Tcp {
                 agent: agent.clone(),
-                target: target.clone(),
+                target: targets.first().target.clone(),
             },
-            IngressProtocol::Tcp(_) | IngressProtocol::Sites { .. } => return None,
+            IngressProtocol::Tcp(_) | IngressProtocol::Udp(_) | IngressProtocol::Sites { .. } => {
+                return None;
+            }
         };
         let config = IngressConfig {
             listen: self.listen,
@@ -163,7 +187,7 @@ impl IngressSpec {
         let mut new_tls = tls(new);
         report.compare(full_key(table, "tls"), effect, &tls(self), &mut new_tls);
         (new.certificates, new.acme, new.has_proxy_certificate) = new_tls;
-        let same_listener = same_kind && self.listen == new.listen;
+        let same_listener = same_kind && self.range() == new.range();
         if self.auth != new.auth {
             let written = new.auth.clone();
             // The previous listener may reach more than the new one, so it gets no clients that it refuses now.
@@ -237,15 +261,10 @@ impl IngressSpec {
         );
         match (&self.protocol, &mut new.protocol) {
             (IngressProtocol::Tcp(old), IngressProtocol::Tcp(new)) => {
-                KindSection::agent().reload(&old.agents, &mut new.agents, table, report);
-                KindSection::target().reload(&old.target, &mut new.target, table, report);
-                KindSection::sticky().reload(&old.sticky, &mut new.sticky, table, report);
-                KindSection::send_proxy().reload(
-                    &old.send_proxy,
-                    &mut new.send_proxy,
-                    table,
-                    report,
-                );
+                old.reload(new, table, report);
+            }
+            (IngressProtocol::Udp(old), IngressProtocol::Udp(new)) => {
+                old.reload(new, table, report);
             }
             (IngressProtocol::Sites { redirect }, IngressProtocol::Sites { redirect: new }) => {
                 // `redirect` excludes `tls`, so they change together.
@@ -268,53 +287,63 @@ impl IngressSpec {
     }
 }
 
-/// Adds, changes and removes ingresses, which are identified by their address. A change between a
+/// Adds, changes and removes ingresses, which are identified by their ports. A change between a
 /// specific address and all addresses on the same port needs a restart, because the port is free only
 /// after the previous listener is closed.
 pub(super) fn reload(running: &[IngressSpec], new: &mut [IngressSpec], report: &mut Reloaded) {
-    let mut positions: BTreeMap<SocketAddr, VecDeque<usize>> = BTreeMap::new();
+    let mut positions: BTreeMap<ListenRange, VecDeque<usize>> = BTreeMap::new();
     for (position, old) in running.iter().enumerate() {
         // Several ingresses can have the port 0.
-        positions.entry(old.listen).or_default().push_back(position);
+        positions
+            .entry(old.range())
+            .or_default()
+            .push_back(position);
     }
     let same: Vec<_> = new
         .iter()
-        .map(|new| positions.get_mut(&new.listen)?.pop_front())
+        .map(|new| positions.get_mut(&new.range())?.pop_front())
         .collect();
-    // The previous ingresses that have no new one at their address, by port and position.
-    let mut unmatched: BTreeMap<(u16, usize), &IngressSpec> = positions
+    // Each port of the previous ingresses that have no new one with their range, and their position.
+    let ports_of = |position: usize| {
+        running[position]
+            .range()
+            .ports()
+            .map(move |port| (port, position))
+    };
+    let mut unmatched: BTreeSet<_> = positions
         .into_values()
         .flatten()
-        .map(|position| {
-            (
-                (running[position].listen.port(), position),
-                &running[position],
-            )
-        })
+        .flat_map(ports_of)
         .collect();
     for (index, (new, same)) in new.iter_mut().zip(same).enumerate() {
-        let table = format!("ingress[{index}]");
-        let port = new.listen.port();
-        let mut same_port = unmatched.range((port, 0)..=(port, usize::MAX));
+        let (table, range) = (format!("ingress[{index}]"), new.range());
+        let (first, last) = range.ports().into_inner();
+        let mut same_ports = unmatched.range((first, 0)..=(last, usize::MAX));
         if let Some(position) = same {
             running[position].reload(new, &table, report);
-        } else if let Some((&key, &old)) =
-            same_port.find(|(_, old)| share_a_port(old.listen, new.listen))
+        } else if let Some(&(_, position)) =
+            same_ports.find(|(_, position)| exclude_each_other(running[*position].range(), range))
         {
-            unmatched.remove(&key);
+            for port in ports_of(position) {
+                unmatched.remove(&port);
+            }
             report.needs_restart.push(full_key(&table, "listen"));
-            old.reload(new, &table, report);
+            running[position].reload(new, &table, report);
         } else {
             report.changed.push(table);
         }
     }
-    for IngressSpec { listen, .. } in unmatched.values() {
-        report.changed.push(format!("ingress (without {listen})"));
+    for (port, position) in unmatched {
+        let range = running[position].range();
+        if port == range.first.port() {
+            report.changed.push(format!("ingress (without {range})"));
+        }
     }
 }
 
-/// Whether two different addresses conflict because one of them covers all addresses of the same port.
-fn share_a_port(one: SocketAddr, other: SocketAddr) -> bool {
-    let is_any = one.ip().is_unspecified() || other.ip().is_unspecified();
-    is_any && one.port() == other.port() && one.port() != 0
+/// Whether two ranges with a common port need different sockets there, of which one covers all addresses.
+fn exclude_each_other(one: ListenRange, other: ListenRange) -> bool {
+    let ips = [one, other].map(|range| range.first.ip());
+    let is_any = ips.iter().any(IpAddr::is_unspecified);
+    is_any && ips[0] != ips[1] && one.protocol == other.protocol && one.first.port() != 0
 }

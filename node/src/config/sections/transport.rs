@@ -2,10 +2,11 @@
 
 use std::net::SocketAddr;
 
+use mesh_proto::IpProtocol;
 use serde_json::Value;
 
+use super::listeners::{WrittenPort, overlap};
 use super::quic::QuicSection;
-use super::{overlap, written_listeners};
 use crate::config::checker::Checker;
 use crate::config::errors::quoted;
 use crate::config::http_proxy::{self, HttpProxy};
@@ -129,17 +130,24 @@ impl TransportSettings {
         }
     }
 
-    /// Reports conflicts of a written `websocket_listen` with the TCP addresses at `keys`.
-    pub(super) fn check_listener(&self, check: &mut Checker<'_>, keys: &[String]) {
+    /// Reports conflicts of a written `websocket_listen` with the other `ports`.
+    pub(super) fn check_listener(&self, check: &mut Checker<'_>, ports: &[WrittenPort<'_>]) {
         const ANOTHER: &str = "choose another address";
         let WebSocketListen::Address(address) = self.websocket_listen else {
             return;
         };
-        let listeners = written_listeners(check, keys).into_iter();
-        for (key, other) in listeners.filter(|(_, other)| overlap(address, *other)) {
+        let is_taken = |port: &&WrittenPort<'_>| {
+            port.range.protocol == IpProtocol::Tcp && overlap(address, port.address)
+        };
+        for &WrittenPort {
+            key,
+            range,
+            address: other,
+        } in ports.iter().filter(is_taken)
+        {
             let table = key.trim_end_matches(".listen");
             let kind = check.written(&format!("{table}.kind"));
-            let taken = format!("{address} is taken by {key} ({other})");
+            let taken = format!("{address} is taken by {key} ({range})");
             let (what, remedy) = if kind.is_none_or(|kind| kind != "http" && kind != "sites") {
                 (taken, ANOTHER)
             } else if check.is_set(&format!("{table}.auth.client_ca"))

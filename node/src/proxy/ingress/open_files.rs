@@ -8,17 +8,17 @@ use nix::sys::resource::{Resource, getrlimit};
 /// The most files that are reserved for the rest of the proxy and its first connections.
 const RESERVED_FILES_MAX: u64 = 64;
 
-/// Fails if a proxy with so many ingresses could not work. Binding them would take the last files of a running proxy.
-pub(super) fn check(ingresses: usize) -> io::Result<()> {
+/// Fails if a proxy with so many ports of ingresses could not work. Binding them would take the last files of a running proxy.
+pub(super) fn check(ports: usize) -> io::Result<()> {
     let Ok((limit, _)) = getrlimit(Resource::RLIMIT_NOFILE) else {
         return Ok(());
     };
-    let listeners = ingresses as u64;
+    let listeners = ports as u64;
     if listeners + listeners.min(RESERVED_FILES_MAX) <= limit {
         return Ok(());
     }
     Err(io::Error::other(format!(
-        "each of the {ingresses} ingresses and each connection needs an open file, but the limit is {limit}; {REMEDY}"
+        "each of the {ports} ports of ingresses and each connection needs an open file, but the limit is {limit}; {REMEDY}"
     )))
 }
 

@@ -1,7 +1,6 @@
 //! The ingresses of a running proxy, which follow its config.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 
 use mesh_proto::principal::Principal;
@@ -13,12 +12,13 @@ use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 
 use super::bandwidth::BandwidthLimit;
+use super::ports::{self, BindError, Binding, BoundPorts};
 use super::tls_context::{ServerContext, TargetConfigs};
 use super::{
     Ingress, IngressContext, IngressError, IngressSettings, ServeConnection, open_files,
-    proxy_protocol, serve, tls,
+    proxy_protocol, serve, tls, udp,
 };
-use crate::config::{IngressProtocol, IngressSpec, ProxySpec, Site};
+use crate::config::{IngressProtocol, IngressSpec, ListenRange, ProxySpec, Site};
 use crate::io::live::Live;
 use crate::io::net::BoxFuture;
 use crate::io::tasks::Tasks;
@@ -40,7 +40,7 @@ pub(in crate::proxy) struct Ingresses {
     /// The TLS config for targets of the ingresses without `upstream_ca`.
     system_tls: OnceLock<Arc<ClientConfig>>,
     /// The bound addresses of `running`.
-    pub(in crate::proxy) addresses: Arc<Live<Vec<SocketAddr>>>,
+    pub(in crate::proxy) addresses: Arc<Live<Vec<ListenRange>>>,
 }
 
 impl Ingresses {
@@ -62,7 +62,7 @@ impl Ingresses {
     }
 
     /// Prepares the ingresses of `config`, and binds the new listeners. An ingress is identified by
-    /// its address in the config.
+    /// its ports in the config.
     ///
     /// # Errors
     /// Returns [`IngressError`] if an ingress cannot start. The running ingresses are then unchanged.
@@ -72,17 +72,26 @@ impl Ingresses {
     ) -> Result<Vec<PreparedIngress>, IngressError> {
         let _entered = self.runtime.enter();
         // Several ingresses can have the port 0.
-        let mut running: BTreeMap<SocketAddr, VecDeque<_>> = BTreeMap::new();
+        let mut running: BTreeMap<ListenRange, VecDeque<_>> = BTreeMap::new();
         for ingress in &self.running {
-            let listen = ingress.settings().config.listen;
+            let listen = ingress.settings().config.range();
             running.entry(listen).or_default().push_back(ingress);
         }
         let ingresses = &config.ingresses;
+        let same: Vec<_> = ingresses
+            .iter()
+            .map(|ingress| running.get_mut(&ingress.range())?.pop_front())
+            .collect();
+        let mut vacated = BoundPorts::default();
+        for removed in running.into_values().flatten() {
+            vacated.extend(&removed.ports);
+        }
+        let port_count = ingresses.iter().map(|it| usize::from(it.port_count)).sum();
         let clock = &self.context.env.clock;
         let server_tls = ServerContext::new(ingresses, &config.sites, &config.common, clock)?;
         let mut target_configs = TargetConfigs::new(&self.system_tls, clock);
         let mut prepared = Vec::new();
-        for (index, ingress) in ingresses.iter().enumerate() {
+        for (index, (ingress, same)) in ingresses.iter().zip(same).enumerate() {
             // A reload keeps the previous values of both keys.
             if ingress.acme.is_some() && (config.state_dir.is_none() || !config.peers.is_empty()) {
                 return Err(IngressError::Tls {
@@ -90,11 +99,8 @@ impl Ingresses {
                     why: "ACME needs a proxy that was started with proxy.state_dir and without proxy.peers: restart it".into(),
                 });
             }
-            let same = running
-                .get_mut(&ingress.listen)
-                .and_then(VecDeque::pop_front);
             let target_tls = match ingress.protocol {
-                IngressProtocol::Tcp(_) => None,
+                IngressProtocol::Tcp(_) | IngressProtocol::Udp(_) => None,
                 IngressProtocol::Http | IngressProtocol::Sites { .. } => {
                     let address = ingress.listen;
                     let config = target_configs.get(ingress.upstream_ca.as_ref());
@@ -107,10 +113,11 @@ impl Ingresses {
                 server_tls: server_tls.as_ref(),
                 target_tls,
                 index,
-                count: ingresses.len(),
+                port_count,
                 config: ingress,
                 sites: &config.sites,
                 running: same,
+                vacated: &vacated,
             })?);
         }
         Ok(prepared)
@@ -128,9 +135,9 @@ impl Ingresses {
         self.tasks.reap_ended();
         for ingress in self.running.iter().filter(|ingress| !stays(ingress)) {
             ingress.removed.cancel();
-            env.metrics.remove_ingress(ingress.address);
+            env.metrics.remove_ingress(ingress.name);
             env.node_metrics
-                .forget_certificate(&certificate(ingress.address));
+                .forget_certificate(&certificate(ingress.name));
         }
         env.metrics.set_sites(config.sites.iter());
         self.running.clear();
@@ -143,11 +150,11 @@ impl Ingresses {
                 }
                 Action::Start(serve) => {
                     let connections_max = ingress.settings().config.connections_max;
-                    let connections = env.metrics.ingress(ingress.address, connections_max);
+                    let connections = env.metrics.ingress(ingress.name, connections_max);
                     self.tasks.spawn_on(serve(connections), &self.runtime);
                 }
             }
-            let name = certificate(ingress.address);
+            let name = certificate(ingress.name);
             let certificates = &ingress.settings().config.certificates;
             let earliest = certificates
                 .iter()
@@ -171,7 +178,7 @@ impl Ingresses {
         let settings: Vec<_> = self.running.iter().map(|it| it.settings()).collect();
         let configs = settings.iter().map(|settings| &settings.config);
         self.context.acme.configure(configs, &config.sites);
-        let addresses = self.running.iter().map(|ingress| ingress.address).collect();
+        let addresses = self.running.iter().map(|ingress| ingress.name).collect();
         self.addresses.replace(addresses);
     }
 }
@@ -201,22 +208,47 @@ pub(super) struct ConfigEntry<'a> {
     server_tls: Option<&'a Arc<ServerContext>>,
     target_tls: Option<Arc<ClientConfig>>,
     index: usize,
-    /// The number of ingresses in the config.
-    count: usize,
+    /// The number of ports of all ingresses in the config.
+    port_count: usize,
     pub(super) config: &'a IngressSpec,
     sites: &'a Arc<SiteTable<Site>>,
-    /// The running ingress with the same address.
+    /// The running ingress with the same ports.
     running: Option<&'a Arc<Ingress>>,
+    /// The ports of the running ingresses that the config no longer has.
+    vacated: &'a BoundPorts,
 }
 
 impl ConfigEntry<'_> {
-    /// Loads the TLS settings. For a new ingress, also binds a TCP listener that `S` will serve.
+    /// Loads the TLS settings. For a new ingress, also binds the TCP listeners that `S` will serve.
     pub(super) fn prepare<S: ServeConnection>(&self) -> Result<PreparedIngress, IngressError> {
+        self.prepare_with(S::ALPN, ports::bind_tcp, |listeners, ingress| {
+            let server = Arc::new(S::new(ingress.clone())?);
+            Ok(Action::Start(Box::new(|connections| {
+                Box::pin(serve(listeners, ingress, server, connections))
+            })))
+        })
+    }
+
+    /// Like [`Self::prepare`], for the kind `udp`.
+    pub(super) fn prepare_udp(&self) -> Result<PreparedIngress, IngressError> {
+        self.prepare_with(&[], ports::bind_udp, |sockets, ingress| {
+            Ok(Action::Start(Box::new(|flows| {
+                Box::pin(udp::serve(sockets, ingress, flows))
+            })))
+        })
+    }
+
+    fn prepare_with<P>(
+        &self,
+        alpn: &'static [&'static [u8]],
+        bind: impl FnOnce(&IngressContext, ListenRange, &BoundPorts) -> Result<Binding<P>, BindError>,
+        start: impl FnOnce(P, Arc<Ingress>) -> Result<Action, IngressError>,
+    ) -> Result<PreparedIngress, IngressError> {
         let address = self.config.listen;
         let tls = self
             .server_tls
             .filter(|_| self.config.has_tls())
-            .map(|shared| tls::Acceptor::new(self.config, S::ALPN, shared, self.context))
+            .map(|shared| tls::Acceptor::new(self.config, alpn, shared, self.context))
             .transpose();
         let settings = IngressSettings {
             config: self.config.clone(),
@@ -230,38 +262,35 @@ impl ConfigEntry<'_> {
                 action: Action::Update(Box::new(settings)),
             });
         }
-        let bind_error = |error| IngressError::Bind {
+        let bind_error = |(address, error)| IngressError::Bind {
             index: self.index,
             address,
             error,
         };
-        open_files::check(self.count).map_err(bind_error)?;
-        let port = &self.context.websocket.port;
-        let listener = port
-            .bind_ingress(address)
-            .map_err(|error| bind_error(open_files::with_remedy(error)))?;
-        let address = listener.local_addr().map_err(bind_error)?;
+        open_files::check(self.port_count).map_err(|error| bind_error((address, error)))?;
+        let Binding {
+            name,
+            ports,
+            sockets,
+        } = bind(self.context, self.config.range(), self.vacated).map_err(bind_error)?;
         let ingress = Arc::new(Ingress {
             context: self.context.clone(),
             settings: Live::new(settings),
-            address,
-            anonymous: Principal::Ingress(address.to_string()),
+            address: name.first,
+            name,
+            ports,
+            anonymous: Principal::Ingress(name.to_string()),
             removed: CancellationToken::new(),
             bandwidth: BandwidthLimit::default(),
             header_warnings: Mutex::new(Throttle::every(proxy_protocol::WARNING_INTERVAL)),
         });
         ingress.bandwidth.set(self.config.bytes_per_second);
-        let server = Arc::new(S::new(ingress.clone())?);
-        Ok(PreparedIngress {
-            ingress: ingress.clone(),
-            action: Action::Start(Box::new(|connections| {
-                Box::pin(serve(listener, ingress, server, connections))
-            })),
-        })
+        let action = start(sockets, ingress.clone())?;
+        Ok(PreparedIngress { ingress, action })
     }
 }
 
 /// The name of an ingress's certificate in the metrics.
-fn certificate(address: SocketAddr) -> String {
-    format!("ingress:{address}")
+fn certificate(ingress: ListenRange) -> String {
+    format!("ingress:{ingress}")
 }

@@ -1,4 +1,4 @@
-//! A port that forwards to one target of an agent.
+//! TCP ports, each of which forwards to one target of an agent.
 
 use std::sync::Arc;
 
@@ -17,17 +17,30 @@ use crate::proxy::site_health::Outcome;
 
 pub(super) struct Server {
     ingress: Arc<Ingress>,
+    /// The distance from the first port. The socket cannot report it, because a PROXY header replaces its addresses.
+    offset: u16,
 }
 
 impl ServeConnection for Server {
     fn new(ingress: Arc<Ingress>) -> Result<Self, IngressError> {
-        Ok(Self { ingress })
+        Ok(Self { ingress, offset: 0 })
+    }
+
+    fn for_port(self: &Arc<Self>, offset: u16) -> Arc<Self> {
+        if offset == self.offset {
+            return self.clone();
+        }
+        let ingress = self.ingress.clone();
+        Arc::new(Self { ingress, offset })
     }
 
     async fn serve(self: Arc<Self>, socket: Box<dyn Socket>) {
         let peer = socket.peer_addr();
         // A reload can change the backend, but not the kind.
-        let IngressProtocol::Tcp(backend) = self.ingress.settings().config.protocol.clone() else {
+        let backend = if let IngressProtocol::Tcp(ports) = &self.ingress.settings().config.protocol
+        {
+            ports.backend(self.offset)
+        } else {
             return;
         };
         if !admits(
@@ -46,13 +59,13 @@ impl ServeConnection for Server {
                     // A rejected client must not cause a dial.
                     biased;
                     why = when_woken(rejected(&self.ingress, &client, &backend)) => {
-                        tracing::warn!(listen = %self.ingress.address, ?peer, why, "ended a connection of a user");
+                        tracing::warn!(listen = %self.ingress.name, ?peer, why, "ended a connection of a user");
                     }
                     () = forward_to(&self.ingress, None, &backend, socket, identity) => {}
                 }
             }
             Err(error) => {
-                tracing::info!(listen = %self.ingress.address, ?peer, %error, "TLS with a user failed");
+                tracing::info!(listen = %self.ingress.name, ?peer, %error, "TLS with a user failed");
             }
         }
     }
@@ -74,7 +87,7 @@ pub(super) fn admits(
             .env
             .metrics
             .ingress_dial(kind, Some(Reason::NotAllowed));
-        tracing::info!(listen = %ingress.address, ?peer, error = "the address is not in allow_from", "refused a connection");
+        tracing::info!(listen = %ingress.name, ?peer, error = "the address is not in allow_from", "refused a connection");
     }
     is_admitted
 }
@@ -140,7 +153,7 @@ pub(super) async fn forward_to(
         None => EarlyBytes::of(&mut *socket),
         Some(Ok(header)) => EarlyBytes::of(&mut *socket).with_header(header),
         Some(Err(error)) => {
-            tracing::warn!(listen = %ingress.address, ?peer, %error, "cannot encode a PROXY header");
+            tracing::warn!(listen = %ingress.name, ?peer, %error, "cannot encode a PROXY header");
             return;
         }
     };
@@ -164,11 +177,11 @@ pub(super) async fn forward_to(
     match dialled {
         Ok((tunnel, trace)) => {
             if let Err(error) = ingress.forward(socket, tunnel).await {
-                tracing::debug!(listen = %ingress.address, ?peer, trace = %trace.id(), %error, "a connection failed");
+                tracing::debug!(listen = %ingress.name, ?peer, trace = %trace.id(), %error, "a connection failed");
             }
         }
         Err(error) => {
-            tracing::info!(listen = %ingress.address, ?peer, trace = %error.trace.id(), %error, "refused a connection");
+            tracing::info!(listen = %ingress.name, ?peer, trace = %error.trace.id(), %error, "refused a connection");
         }
     }
 }

@@ -100,7 +100,7 @@ impl Observer {
         let (config, addresses) = (self.settings.config(), self.ingress_addrs.now());
         let best = addresses
             .iter()
-            .copied()
+            .map(|range| range.first)
             .zip(config.ingresses.iter().cloned())
             .filter(|(_, it)| matches!(it.protocol, IngressProtocol::Sites { redirect: false }))
             .min_by_key(|(address, it)| (has_other_scheme(it), address.port() != url.port));

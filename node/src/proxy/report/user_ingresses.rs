@@ -12,7 +12,7 @@ impl Observer {
         ingresses
             .filter(|(it, _)| it.auth == AuthSpec::Users && it.protocol == IngressProtocol::Http)
             .map(|(ingress, address)| UserIngress {
-                port: address.port(),
+                port: address.first.port(),
                 public_url: ingress.public_url.clone(),
                 has_proxy_certificate: ingress.has_proxy_certificate,
             })

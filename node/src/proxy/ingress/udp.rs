@@ -1,0 +1,145 @@
+//! UDP ports, each of which forwards its flows to one target of an agent.
+
+use std::collections::BTreeMap;
+use std::fmt::Display;
+use std::sync::Arc;
+use std::time::Duration;
+
+use mesh_proto::flow::IDLE_TIMEOUT;
+use mesh_proto::refusal::Reason;
+use parking_lot::Mutex;
+use prometheus::IntGauge;
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+
+use super::ports::UdpPort;
+use super::{Ingress, IngressSettings};
+use crate::config::{IngressProtocol, UdpSpec};
+use crate::io::net::UdpPath;
+use crate::io::tasks::Tasks;
+use crate::io::throttle::Throttle;
+use crate::link::flow::{FlowEnd, FlowOrigin, FlowPorts};
+use crate::proxy::Phase;
+
+/// The label of this kind in the metrics.
+const KIND: &str = "udp";
+
+/// An ingress logs refusals of one reason at most this often, because each packet of a flood can cause one.
+const LOG_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Serves the ports until a drain has ended their flows. Unlike a connection, a flow needs its port, so it ends at once
+/// when the ingress is removed.
+pub(super) async fn serve(ports: Vec<Arc<UdpPort>>, ingress: Arc<Ingress>, gauge: IntGauge) {
+    let flows = FlowPorts::new(
+        ingress.settings().config.connections_max as usize,
+        "ingress.connections_max",
+        ingress.context.env.node_metrics.flows.clone(),
+        Some(gauge),
+    );
+    let (leaving, logs) = (CancellationToken::new(), Arc::default());
+    let mut tasks = Tasks::new("UDP port of an ingress");
+    for (offset, port) in (0..).zip(ports) {
+        let origin = Origin {
+            ingress: ingress.clone(),
+            offset,
+            logs: Arc::clone(&logs),
+        };
+        let (flows, leaving) = (flows.clone(), leaving.clone());
+        tasks.spawn(async move {
+            let _reader = port.reader.acquire().await;
+            flows.serve(port.socket.clone(), origin, leaving).await;
+        });
+    }
+    let lifecycle = &ingress.context.lifecycle;
+    let drain = async {
+        lifecycle.wait_for(|phase| phase == Phase::Draining).await;
+        leaving.cancel();
+        tasks.join_all().await;
+    };
+    tokio::select! {
+        biased;
+        () = ingress.removed.cancelled() => {}
+        () = lifecycle.cut.cancelled() => {}
+        () = drain => {}
+    }
+    tasks.shutdown(Duration::ZERO).await;
+}
+
+/// The step that has refused a flow. Refusals of one step do not hide those of another in the log.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Step {
+    Port,
+    Dial,
+}
+
+/// One port of an ingress.
+struct Origin {
+    ingress: Arc<Ingress>,
+    /// The distance from the first port.
+    offset: u16,
+    /// For all ports of the ingress.
+    logs: Arc<Mutex<BTreeMap<(Step, &'static str), Throttle>>>,
+}
+
+impl Origin {
+    /// Counts a refusal, and logs it unless a similar one was logged recently.
+    fn report(&self, step: Step, path: UdpPath, reason: Reason, error: &dyn Display) {
+        let ingress = &self.ingress;
+        ingress.context.env.metrics.ingress_dial(KIND, Some(reason));
+        let due = self
+            .logs
+            .lock()
+            .entry((step, reason.as_str()))
+            .or_insert(Throttle::every(LOG_INTERVAL))
+            .record((), Instant::now());
+        if let Some(suppressed) = due
+            && let Some(spec) = spec_of(&ingress.settings())
+        {
+            let (agent, target) = (&spec.ports.agents, spec.ports.targets.at(self.offset));
+            tracing::info!(listen = %ingress.name, peer = %path.remote, %agent, %target, reason = reason.as_str(), %error, suppressed, "refused a flow");
+        }
+    }
+}
+
+impl FlowOrigin for Origin {
+    fn admits(&self, path: UdpPath) -> bool {
+        let networks = &self.ingress.settings().config.allow_from;
+        let is_admitted = networks.admits(Some(path.remote.ip()));
+        if !is_admitted {
+            self.refused(path, Reason::NotAllowed, "the address is not in allow_from");
+        }
+        is_admitted
+    }
+
+    fn idle_timeout(&self) -> Duration {
+        spec_of(&self.ingress.settings()).map_or(IDLE_TIMEOUT, |spec| spec.idle_timeout)
+    }
+
+    async fn dial(&self, path: UdpPath, first: Option<&[u8]>) -> Option<Box<dyn FlowEnd>> {
+        let backend = spec_of(&self.ingress.settings())?
+            .ports
+            .backend(self.offset);
+        let (context, client) = (&self.ingress.context, path.remote.ip().to_canonical());
+        let dialled = context
+            .router
+            .dial_backend_flow(&backend, &self.ingress.anonymous, client, first)
+            .await;
+        match &dialled {
+            Ok(_) => context.env.metrics.ingress_dial(KIND, None),
+            Err(error) => self.report(Step::Dial, path, error.reason, error),
+        }
+        dialled.ok()
+    }
+
+    fn refused(&self, path: UdpPath, reason: Reason, message: &str) {
+        self.report(Step::Port, path, reason, &message);
+    }
+}
+
+/// Returns the keys of the kind, which no reload can change to another.
+fn spec_of(settings: &IngressSettings) -> Option<&UdpSpec> {
+    let IngressProtocol::Udp(spec) = &settings.config.protocol else {
+        return None;
+    };
+    Some(spec)
+}
