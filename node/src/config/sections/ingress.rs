@@ -58,18 +58,22 @@ settings! {
         /// The certificate for TLS; without it, the ingress is plain.
         ///
         /// With TLS, `http` and `sites` also speak HTTP/2. Only `sites` accepts a list: the server name (SNI)
-        /// selects the certificate, and other names get the first one.
+        /// selects the certificate, and other names get the first one. Not for `udp`.
         tls: Vec<TlsEntry> => table()
             .and_then(ingress_tls::load)
             .one_or_more(SITES_MAX, "use certificates with several names")
             .or(Vec::new()),
         /// The authentication of users: `tokens_file`, `client_ca`, `users` or `forward_auth`.
+        ///
+        /// Not for `udp`.
         auth: Option<IngressAuthSection> => table().optional().live(),
         /// The networks whose clients are admitted.
         ///
         /// It does not replace `auth` or `open`, and does not apply to nodes that use the port. An empty list admits no client.
         allow_from: ClientNetworks => allow_from().live_for_new_connections(),
         /// The bandwidth in each direction, for all clients together.
+        ///
+        /// Not for `udp`.
         bytes_per_second: Option<u64> =>
             size::<u64>(64 * KIB..=100 * GIB).optional().example(r#""10MiB""#).live_for_new_connections(),
     }
