@@ -20,6 +20,7 @@ mod login;
 mod mesh;
 mod packages;
 mod page;
+mod ports;
 mod readme;
 mod real_clusters;
 mod real_curl;

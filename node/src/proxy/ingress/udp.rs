@@ -126,7 +126,7 @@ impl FlowOrigin for Origin {
             .await;
         match &dialled {
             Ok(_) => context.env.metrics.ingress_dial(KIND, None),
-            Err(error) => self.report(Step::Dial, path, error.reason, error),
+            Err(error) => self.report(Step::Dial, path, error.reason, &error.message),
         }
         dialled.ok()
     }
