@@ -178,10 +178,13 @@ fn connected_text(agents: &[&Agent]) -> String {
             .iter()
             .map(|holder| holder.proxy.as_str())
             .collect();
-        let services: Vec<&str> = agent
+        let services: Vec<String> = agent
             .services
             .iter()
-            .map(|service| service.name.as_str())
+            .map(|service| match service.protocol.as_str() {
+                "udp" => format!("{}/udp", service.name),
+                _ => service.name.clone(),
+            })
             .collect();
         let connections = match (agent.connected, agent.desired) {
             (Some(connected), Some(desired)) => format!("{connected} of {desired}"),

@@ -4,6 +4,7 @@ use std::fmt::Write as _;
 
 use clap::Args;
 use http::Method;
+use mesh_proto::target::IpProtocol;
 
 use super::CliError;
 use super::client::{self, AdminArgs, ClientError};
@@ -21,8 +22,8 @@ pub struct ExplainArgs {
     /// the grants, and dials nothing.
     #[arg(value_name = "AGENT")]
     agent: String,
-    /// The target at the agent: HOST:PORT, unix:PATH or service:NAME. Without it, only the path to the
-    /// agent is checked.
+    /// The target at the agent: HOST:PORT, unix:PATH or service:NAME; for UDP, udp:HOST:PORT or
+    /// udp:service:NAME. Without it, only the path to the agent is checked.
     #[arg(value_name = "TARGET")]
     target: Option<String>,
     /// The principal, as in grants: user:alice. The default is you, or for an admin listener, the first
@@ -124,10 +125,11 @@ fn text(explanation: &Explanation) -> String {
         steps,
         ..
     } = explanation;
-    let verdict = if *reachable {
-        "reachable"
-    } else {
-        "not reachable"
+    let target = explanation.target.as_deref().unwrap_or_default();
+    let verdict = match (reachable, IpProtocol::split(target).0) {
+        (true, IpProtocol::Tcp) => "reachable",
+        (true, IpProtocol::Udp) => "path is open",
+        (false, _) => "not reachable",
     };
     let mut text = format!(
         "{verdict}: {}, from {proxy}, as {principal}\n",

@@ -5,6 +5,7 @@ use std::time::Duration;
 use certs::format_utc;
 use futures_util::stream::{self, StreamExt as _};
 use mesh_proto::target::Target;
+use mesh_proto::wire::Protocol;
 use nix::sys::resource::{Resource, getrlimit};
 
 use super::{Finding, NETWORK};
@@ -152,10 +153,15 @@ pub(super) fn cores() -> Finding {
     )
 }
 
-/// Connects to each service of an agent.
+/// Connects to each TCP service of an agent.
 pub(super) async fn services(agent: &AgentConfig) -> Vec<Finding> {
     let checks = agent.services.iter().map(|service| async move {
         let (name, address) = (&service.name, &service.address);
+        if service.protocol == Protocol::UDP {
+            let found =
+                format!("{name} at udp:{address} is not tested, because UDP has no connections");
+            return Finding::ok("service", found);
+        }
         let connecting = async {
             match address {
                 Target::Address(address) => NETWORK.connect(*address).await.map(drop),

@@ -30,7 +30,7 @@ pub struct Explanation {
     pub principal: String,
     /// The queried proxy, at which the dial starts.
     pub proxy: String,
-    /// Whether the target can be reached; without a target, the agent.
+    /// Whether the target can be reached; without a target, the agent. For UDP, only the path is checked.
     pub reachable: bool,
     /// The trace id of the dial in the logs of all nodes that it has reached.
     pub trace: String,

@@ -1,6 +1,6 @@
 //! `mesh explain`: makes a test dial and reports the result of each step.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use mesh_proto::grant::InvalidPattern;
 use mesh_proto::name::{AgentName, AgentRef, InvalidName, NodeName, ServiceName};
 use mesh_proto::principal::{InvalidPrincipal, Principal};
 use mesh_proto::refusal::Reason;
-use mesh_proto::target::{InvalidTarget, Target};
+use mesh_proto::target::{DialTarget, InvalidTarget, IpProtocol, Target};
 use mesh_proto::wire::MemberState;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::Instant;
@@ -32,6 +32,9 @@ const NO_SERVICE: &str = "service:mesh-explain";
 
 /// How long a target may take to close a connection that carried no data.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// UDP has no handshake, and a packet of another protocol could disturb the target.
+const UDP_REMEDY: &str = "test it with its own client, through `mesh forward`";
 
 /// The maximum number of similar names in a message.
 const SUGGESTIONS_MAX: usize = 3;
@@ -67,7 +70,7 @@ pub(crate) enum BadRequest {
 #[derive(Debug)]
 pub(crate) struct ExplainQuery {
     subject: Subject,
-    target: Option<Target>,
+    target: Option<DialTarget>,
     pub(crate) principal: Option<Principal>,
 }
 
@@ -76,8 +79,8 @@ enum Subject {
     Agents(AgentSelector),
     /// The agents of the site for this URL.
     Url(SiteUrl),
-    /// An agent that offers this service.
-    Service(ServiceName),
+    /// An agent that offers this service. Without the prefix `udp:`, the protocol is the announced one.
+    Service(ServiceName, IpProtocol),
 }
 
 impl ExplainQuery {
@@ -86,7 +89,9 @@ impl ExplainQuery {
         match &self.subject {
             Subject::Agents(agents) => agents.to_string(),
             Subject::Url(url) => url.label(),
-            Subject::Service(service) => format!("service:{service}"),
+            Subject::Service(service, protocol) => {
+                format!("{}service:{service}", protocol.prefix())
+            }
         }
     }
 }
@@ -95,8 +100,9 @@ impl TryFrom<&ExplainRequest> for ExplainQuery {
     type Error = BadRequest;
 
     fn try_from(request: &ExplainRequest) -> Result<Self, BadRequest> {
-        let subject = match request.agent.strip_prefix("service:") {
-            Some(service) => Subject::Service(service.parse()?),
+        let (protocol, rest) = IpProtocol::split(&request.agent);
+        let subject = match rest.strip_prefix("service:") {
+            Some(service) => Subject::Service(service.parse()?, protocol),
             None if request.agent.contains("://") => match request.target {
                 Some(_) => return Err(BadRequest::TargetOfUrl),
                 None => Subject::Url(SiteUrl::parse(&request.agent).ok_or(BadRequest::Url)?),
@@ -131,13 +137,21 @@ impl Observer {
             Subject::Url(url) => match self.explain_site(&mut steps, &url, query.principal) {
                 Some((backend, of_site)) => {
                     principal = of_site;
-                    (Some(backend.agents), Some(backend.target))
+                    (
+                        Some(backend.agents),
+                        Some(IpProtocol::Tcp.to(&backend.target)),
+                    )
                 }
                 None => (None, None),
             },
-            Subject::Service(service) => {
-                let agent = self.explain_service(&mut steps, &service);
-                let target = query.target.unwrap_or(Target::Service(service));
+            Subject::Service(service, written) => {
+                let (agent, announced) = self.explain_service(&mut steps, &service).unzip();
+                let protocol = announced
+                    .filter(|_| written == IpProtocol::Tcp)
+                    .unwrap_or(written);
+                let target = query
+                    .target
+                    .unwrap_or(protocol.to(&Target::Service(service)));
                 (agent.map(AgentSelector::One), Some(target))
             }
         };
@@ -164,12 +178,12 @@ impl Observer {
         steps: &mut Steps,
         explanation: &mut Explanation,
         agents: &AgentSelector,
-        target: &Target,
+        DialTarget { protocol, target }: &DialTarget,
         principal: &Principal,
     ) {
         let names_target = explanation.target.is_some();
         let attempts = self.router.candidates(agents, target, principal, None);
-        let mut attempts = attempts.probing(DEADLINE_MAX);
+        let mut attempts = attempts.with_protocol(*protocol).probing(DEADLINE_MAX);
         let mut attempt = match attempts.next() {
             Ok(attempt) => attempt,
             Err(error) => return steps.add_message("agent", StepState::Blocked, &error.message),
@@ -231,15 +245,22 @@ impl Observer {
         steps.add("proxy", state, found, Some(remedy.to_owned()));
     }
 
-    /// Selects an agent that offers a service, among those that are connected here.
-    fn explain_service(&self, steps: &mut Steps, service: &ServiceName) -> Option<AgentRef> {
+    /// Selects an agent that offers a service, among those that are connected here. Also returns its protocol there.
+    fn explain_service(
+        &self,
+        steps: &mut Steps,
+        service: &ServiceName,
+    ) -> Option<(AgentRef, IpProtocol)> {
         let connections = self.directory.connections.all();
-        let offering: BTreeSet<_> = connections
+        let offering: BTreeMap<_, _> = connections
             .iter()
-            .filter(|connection| connection.services().iter().any(|it| it.name == *service))
-            .filter_map(|connection| connection.agent.node())
+            .filter_map(|connection| {
+                let services = connection.services();
+                let offered = services.iter().find(|it| it.name == *service)?;
+                Some((connection.agent.node()?, offered.protocol.ip_protocol()))
+            })
             .collect();
-        let Some(first) = offering.first() else {
+        let Some((first, protocol)) = offering.first_key_value() else {
             let offered: BTreeSet<String> = connections
                 .iter()
                 .flat_map(|connection| connection.services())
@@ -260,7 +281,7 @@ impl Observer {
             _ => format!("{service} is offered by {first}, and by {others} others"),
         };
         steps.ok("service", found);
-        Some(first.clone().into())
+        Some((first.clone().into(), *protocol))
     }
 
     /// Resolves the agent name and checks the permission. Returns `None` if one of them fails.
@@ -319,11 +340,33 @@ impl Observer {
         }
 
         let started = Instant::now();
-        let dialled = self.router.dial(request, DialScope::Mesh, None).await;
+        let dialled = match request.protocol {
+            IpProtocol::Tcp => self
+                .router
+                .dial(request, DialScope::Mesh, None)
+                .await
+                .map(Some),
+            IpProtocol::Udp => {
+                let dialled = Box::pin(self.router.dial_flow(request, DialScope::Mesh, None)).await;
+                dialled.map(|mut flow| {
+                    flow.end.close(None);
+                    None
+                })
+            }
+        };
         let took = started.elapsed();
         let progress = explain_hops(steps, &journal.read());
         let error = match dialled {
-            Ok(stream) => {
+            Ok(None) => {
+                let target = request.protocol.to(&request.target);
+                let found = format!(
+                    "{target} is allowed; no packet was sent, so it is unknown whether it answers"
+                );
+                steps.add("target", StepState::Warning, found, Some(UDP_REMEDY.into()));
+                steps.took(took);
+                return Ok(());
+            }
+            Ok(Some(stream)) => {
                 steps.ok("target", format!("{} is connected", request.target));
                 steps.took(took);
                 close_stream(stream).await;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use mesh_proto::grant::GrantReview;
 use mesh_proto::name::AgentRef;
 use mesh_proto::principal::Principal;
-use mesh_proto::target::Target;
+use mesh_proto::target::DialTarget;
 
 use super::Observer;
 use super::explain::BadRequest;
@@ -20,7 +20,7 @@ const LISTED_MAX: usize = 8;
 #[derive(Debug)]
 pub(crate) struct AccessQuery {
     agent: AgentRef,
-    target: Target,
+    target: DialTarget,
     pub(crate) principal: Option<Principal>,
 }
 
@@ -44,13 +44,15 @@ impl Observer {
     pub(crate) fn explain_access(&self, query: AccessQuery) -> AccessDecision {
         let principal = query.principal.unwrap_or_else(|| self.default_principal());
         let trace = self.router.traces.begin();
-        let request = DialRequest::new(query.agent, query.target, principal, Duration::ZERO, trace);
+        let target = query.target.target.clone();
+        let mut request = DialRequest::new(query.agent, target, principal, Duration::ZERO, trace);
+        request.protocol = query.target.protocol;
         let mut steps = Steps::default();
         let allowed = self.explain_name(&mut steps, &request, true).is_some();
         self.explain_other_grants(&mut steps, &request);
         AccessDecision {
             agent: request.agent.to_string(),
-            target: request.target.to_string(),
+            target: query.target.to_string(),
             principal: request.principal.to_string(),
             proxy: self.settings.name.to_string(),
             allowed,
@@ -93,7 +95,7 @@ impl Observer {
             }
         };
         let what = if names_target {
-            format!("{target} of {agent}")
+            format!("{} of {agent}", request.protocol.to(target))
         } else {
             agent.to_string()
         };
