@@ -7,6 +7,7 @@
 //! | `api.rs` | the client of an agent's workload API |
 //! | `updates.rs` | receives the changes of a workload |
 //! | `services.rs`, `listener.rs` | an address and a local listener for each service |
+//! | `udp_ports.rs` | the sockets of UDP services |
 //! | `network/` | the network of a namespace: real addresses, DNS, and the ports of localhost |
 //! | `agents.rs` | finds the agents of a pattern |
 //! | `intercept/` | intercepts and exposed ports, with their reverse connections |
@@ -50,6 +51,7 @@ mod service_links;
 mod services;
 pub(crate) mod session;
 mod session_files;
+mod udp_ports;
 pub(crate) mod undo_journal;
 mod updates;
 pub(crate) mod volume;

@@ -16,4 +16,5 @@ mod rights;
 mod session_file;
 mod staging;
 mod support;
+mod udp;
 mod volumes;

@@ -68,6 +68,9 @@ pub(crate) struct WorkloadList {
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Workload {
     pub(crate) services: Vec<WorkloadService>,
+    /// They are not in `services`, where released clients would offer them over TCP.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) udp_services: Vec<WorkloadService>,
     pub(crate) variables: BTreeMap<String, String>,
     /// The variables, objects and paths that the user does not get, each with the reason.
     pub(crate) withheld: BTreeMap<String, String>,
@@ -89,6 +92,13 @@ pub(crate) struct Workload {
     /// The ports of localhost that lead to the agent's localhost.
     #[serde(default)]
     pub(crate) sidecar_ports: Vec<u16>,
+}
+
+impl Workload {
+    /// Returns the services of both protocols, those of TCP first.
+    pub(crate) fn all_services(&self) -> impl Iterator<Item = &WorkloadService> {
+        self.services.iter().chain(&self.udp_services)
+    }
 }
 
 /// Describes a file that sessions keep up to date.
@@ -140,6 +150,16 @@ pub(crate) struct WorkloadService {
     /// `address`, and gives the service no address of its own.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) prefers_dns: bool,
+    /// Set in [`Workload::udp_services`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_udp: bool,
+}
+
+impl WorkloadService {
+    /// Returns the key of its address in a session.
+    pub(crate) fn host(&self) -> &ServiceName {
+        self.same_host_as.as_ref().unwrap_or(&self.name)
+    }
 }
 
 /// The query of a reverse connection, with the fields of an [`InterceptRule`].

@@ -159,7 +159,7 @@ impl WorkloadApi {
         let workload: Workload = serde_json::from_slice(json)
             .map_err(|_| anyhow!("cannot parse the workload from {agent}: upgrade this program"))?;
         ensure!(
-            workload.services.len() <= SERVICES_MAX && workload.files.len() <= FILES_MAX,
+            workload.all_services().count() <= SERVICES_MAX && workload.files.len() <= FILES_MAX,
             "{agent} sent more than {SERVICES_MAX} services or {FILES_MAX} files"
         );
         ensure!(

@@ -89,6 +89,7 @@ impl HostNames {
         self.request(&NamesRequest::Set(NameSet {
             services: services.into(),
             origin: origin.into(),
+            user: nix::unistd::Uid::effective().as_raw(),
         }))
         .await
     }

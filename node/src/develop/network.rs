@@ -42,7 +42,7 @@ use super::api::WorkloadApi;
 use super::inspect::OutgoingContext;
 use super::redirects::Redirects;
 use super::services::LocalService;
-use crate::api::workload::{Workload, WorkloadName};
+use crate::api::workload::{Workload, WorkloadName, WorkloadService};
 use crate::http::executor::TrackedExecutor;
 use crate::io::tasks::Tasks;
 
@@ -150,7 +150,22 @@ impl SessionNetwork {
         let wanted = variables::own_port(&workload.variables);
         self.sides
             .keep_free(own_ports.iter().copied().chain(wanted));
+        let own_address = |service: &WorkloadService| {
+            let local = services.iter().find(|local| local.name == service.name)?;
+            Some((rules.udp_address(service)?, local.local))
+        };
+        let udp_addresses: Vec<_> = workload
+            .udp_services
+            .iter()
+            .filter_map(own_address)
+            .collect();
+        let sidecars = udp_addresses
+            .iter()
+            .filter(|(own, _)| own.ip().is_loopback());
+        self.sides
+            .add_udp_sidecars(sidecars.map(|(own, _)| own.port()));
         let redirects = Redirects {
+            udp_addresses,
             services: services.into(),
             networks: rules
                 .networks

@@ -1,6 +1,6 @@
 //! The nftables tables that redirect the addresses of services and remote networks to the listeners of a session.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr, SocketAddrV4};
 use std::path::Path;
 use std::process::Stdio;
 
@@ -27,6 +27,9 @@ const SYSTEM_DIRECTORIES: [&str; 5] = [
 #[derive(Serialize, Deserialize)]
 pub(super) struct Redirects {
     pub(super) services: Vec<LocalService>,
+    /// The own addresses of UDP services, each with its socket. The kernel does not report the original destination of
+    /// a redirected packet, so a whole network cannot share one.
+    pub(super) udp_addresses: Vec<(SocketAddrV4, SocketAddr)>,
     /// Networks with their prefix lengths, and whether they are remote. The first one with an address decides.
     pub(super) networks: Vec<(IpAddr, u8, bool)>,
     /// The remote ports of localhost.
@@ -38,15 +41,21 @@ pub(super) struct Redirects {
 
 impl Redirects {
     pub(super) async fn apply(mut self) -> Result<()> {
-        for service in &mut self.services {
+        for service in self.services.iter_mut().filter(|service| !service.is_udp) {
             service.local.set_port(self.port);
         }
-        set("mesh", &self.services, "127.1.31.0-127.1.255.255").await?;
-        let stand_ins = format!(
+        set("mesh", &self.services, "127.1.31.0-127.1.255.255", None).await?;
+        let mut first = format!(
             "add rule ip remote output ip daddr {STAND_INS} meta l4proto tcp redirect to :{}\n",
             self.port
         );
-        let mut rules = self.rules("ip", "127.0.0.1", self.port, &stand_ins);
+        first.extend(self.udp_addresses.iter().map(|(own, local)| {
+            format!(
+                "add rule ip remote output {} dnat to {local}\n",
+                udp_to((*own).into())
+            )
+        }));
+        let mut rules = self.rules("ip", "127.0.0.1", self.port, &first);
         rules.extend(
             self.ipv6_port
                 .map(|port| self.rules("ip6", "::1", port, "")),
@@ -86,8 +95,13 @@ impl Redirects {
 }
 
 /// Creates or replaces a table. Other connections to `closed`, a list of addresses and ranges, are refused: they would
-/// reach a local program that listens on all addresses.
-pub(super) async fn set(table: &str, services: &[LocalService], closed: &str) -> Result<()> {
+/// reach a local program that listens on all addresses. With `user`, only that user and root can send to UDP services.
+pub(super) async fn set(
+    table: &str,
+    services: &[LocalService],
+    closed: &str,
+    user: Option<u32>,
+) -> Result<()> {
     let mut rules = format!(
         "add table ip {table}
          add map ip {table} ports {{ type ipv4_addr . inet_service : inet_service; }}
@@ -102,17 +116,31 @@ pub(super) async fn set(table: &str, services: &[LocalService], closed: &str) ->
             "add rule ip {table} others ip daddr {{ {closed} }} tcp flags syn reject with tcp reset\n"
         );
     }
+    for service in services.iter().filter(|service| service.is_udp) {
+        let local = SocketAddr::new(service.address.ip(), service.local.port());
+        let (packets, redirected) = (udp_to(service.address), udp_to(local));
+        rules += &format!("add rule ip {table} services {packets} dnat to {local}\n");
+        rules.extend(user.map(|user| {
+            format!("add rule ip {table} others {redirected} meta skuid != 0 meta skuid != {user} drop\n")
+        }));
+    }
     let element = |LocalService { address, local, .. }: &LocalService| {
         format!("{} . {} : {}", address.ip(), address.port(), local.port())
     };
-    if !services.is_empty() {
-        let elements: Vec<_> = services.iter().map(element).collect();
+    let of_tcp = services.iter().filter(|service| !service.is_udp);
+    let elements: Vec<_> = of_tcp.map(element).collect();
+    if !elements.is_empty() {
         rules += &format!(
             "add element ip {table} ports {{ {} }}\n",
             elements.join(", ")
         );
     }
     nft(&rules).await
+}
+
+/// Returns the match for the UDP packets to an IPv4 address.
+fn udp_to(address: SocketAddr) -> String {
+    format!("ip daddr {} udp dport {}", address.ip(), address.port())
 }
 
 pub(super) async fn exists(table: &str) -> bool {

@@ -12,14 +12,17 @@ pub(super) fn use_names(workload: &mut Workload, is_remote: impl Fn(IpAddr) -> b
         all.any(|(name, value)| name.ends_with("_SERVICE_HOST") && value == ip)
     };
     let mut names = BTreeMap::new();
-    for service in &workload.services {
+    for service in workload.all_services() {
         if let Some(Ok(address)) = service.address.as_deref().map(str::parse::<SocketAddr>)
             && let Some(name) = service.names.first()
             && !address.ip().is_loopback()
-            && !is_remote(address.ip())
+            // UDP is redirected only in IPv4.
+            && (!is_remote(address.ip()) || (service.is_udp && address.is_ipv6()))
             && is_linked(&address.ip().to_string())
         {
-            names.entry(address.ip().to_string()).or_insert(name);
+            names
+                .entry(address.ip().to_string())
+                .or_insert_with(|| name.clone());
         }
     }
     for value in workload.variables.values_mut() {

@@ -15,7 +15,9 @@ use super::hosts::{ORIGIN_COMMENT, OtherEntries};
 use super::inspect::{Outgoing, OutgoingContext};
 use super::isolation::Mode;
 use super::listener::OwnerListener;
-use crate::api::workload::{WorkloadService, is_host_name};
+use super::network::Sides;
+use super::udp_ports::UdpPorts;
+use crate::api::workload::{Workload, WorkloadService, is_host_name};
 use crate::io::net::Listener as _;
 use crate::user::Request;
 use crate::user::forward::{ConnectionRelay, Forwarder};
@@ -24,15 +26,18 @@ use crate::user::spec::{ForwardSpec, Local};
 /// The most connections to one service at one time.
 const CONNECTIONS_MAX: usize = 1024;
 
-/// A service, as the commands of a session reach it.
+/// A service, as the commands of a session reach it. A UDP service has a further entry for the address of each TCP
+/// service with which it shares a name.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct LocalService {
     pub(crate) name: ServiceName,
     /// The address that its names resolve to, with its usual port.
     pub(crate) address: SocketAddr,
-    /// The listener, which the developer's programs outside the session can use too.
+    /// The listener, which the developer's programs outside the session can use too, unless it is of UDP.
     pub(crate) local: SocketAddr,
     pub(crate) names: Vec<String>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_udp: bool,
 }
 
 /// The services of a session.
@@ -46,24 +51,32 @@ pub(super) struct LocalServices {
     addresses: BTreeMap<ServiceName, Ipv4Addr>,
     /// The listener and its forwarder for each service and port.
     forwarders: BTreeMap<(ServiceName, u16), (SocketAddr, Forwarder)>,
+    udp_ports: UdpPorts,
 }
 
 impl LocalServices {
-    pub(super) fn new(context: OutgoingContext, mode: Mode, reserved_ports: Vec<u16>) -> Self {
+    pub(super) fn new(
+        context: OutgoingContext,
+        mode: Mode,
+        sides: Sides,
+        reserved_ports: Vec<u16>,
+    ) -> Self {
+        let rejected = Arc::<Notify>::default();
         Self {
+            udp_ports: UdpPorts::new(context.clone(), mode, sides, rejected.clone()),
             context,
             mode,
             reserved_ports,
-            rejected: Arc::default(),
+            rejected,
             addresses: BTreeMap::new(),
             forwarders: BTreeMap::new(),
         }
     }
 
-    /// Opens and closes listeners to match `wanted`. Returns the services, and warnings.
-    pub(super) fn update(
+    /// Opens and closes listeners to match a workload. Returns the services, and warnings.
+    pub(super) async fn update(
         &mut self,
-        wanted: &[WorkloadService],
+        workload: &Workload,
         hosts: OtherEntries,
     ) -> Result<(Vec<LocalService>, Vec<String>)> {
         let OtherEntries {
@@ -72,8 +85,9 @@ impl LocalServices {
         } = hosts;
         let is_listed =
             |service: &&WorkloadService| !(service.prefers_dns && self.mode == Mode::Namespace);
-        let wanted: Vec<_> = wanted.iter().filter(is_listed).collect();
-        let mut names = wanted.iter().flat_map(|service| &service.names);
+        let wanted: Vec<_> = workload.services.iter().filter(is_listed).collect();
+        let all = wanted.iter().copied().chain(&workload.udp_services);
+        let mut names = all.flat_map(|service| &service.names);
         if let Some(name) = names.find(|name| of_other_origins.contains(*name)) {
             bail!(
                 "the name {name} leads into a session with another agent or identity: close or leave that one first"
@@ -102,24 +116,99 @@ impl LocalServices {
                     continue;
                 }
             };
-            let valid = service.names.iter().filter(|name| is_host_name(name));
-            let (names, known): (Vec<_>, Vec<_>) = valid
-                .map(|name| name.to_lowercase())
-                .partition(|name| in_use.insert(name.clone()));
-            if !known.is_empty() {
-                warnings.push(format!(
-                    "service {name} does not get names that /etc/hosts already has: {}",
-                    known.join(", ")
-                ));
-            }
+            let names = claim(&name, host_names(service), &mut in_use, &mut warnings);
             services.push(LocalService {
                 name,
                 address,
                 local,
                 names,
+                is_udp: false,
             });
         }
+        let of_tcp: BTreeMap<_, _> = services
+            .iter()
+            .flat_map(|tcp| {
+                tcp.names
+                    .iter()
+                    .map(|name| (name.clone(), tcp.address.ip()))
+            })
+            .collect();
+        let mut used = BTreeSet::new();
+        for service in &workload.udp_services {
+            let name = &service.name;
+            let (shared, own): (Vec<_>, Vec<_>) =
+                host_names(service).partition(|name| of_tcp.contains_key(name));
+            let ip = match self.address(service, &mut free) {
+                Ok(ip) => ip,
+                Err(error) => {
+                    warnings.push(format!(
+                        "service {name} has no name in this session: {error:#}"
+                    ));
+                    continue;
+                }
+            };
+            let own = claim(name, own.into_iter(), &mut in_use, &mut warnings);
+            let mut by_ip = BTreeMap::from([(ip.into(), own)]);
+            for name in shared {
+                by_ip.entry(of_tcp[&name]).or_default().push(name);
+            }
+            for (ip, names) in by_ip {
+                let address = SocketAddr::new(ip, service.port);
+                match self.listen_udp(service, address, &mut used).await {
+                    Ok(local) => services.push(LocalService {
+                        name: name.clone(),
+                        address,
+                        local,
+                        names,
+                        is_udp: true,
+                    }),
+                    Err(error) => warnings.push(format!(
+                        "service {name} cannot be reached at {address} in this session: {error:#}"
+                    )),
+                }
+            }
+        }
+        self.udp_ports.retain(|address| used.contains(address));
         Ok((services, warnings))
+    }
+
+    fn address(
+        &mut self,
+        service: &WorkloadService,
+        free: &mut impl Iterator<Item = Ipv4Addr>,
+    ) -> Result<Ipv4Addr> {
+        let ip = self
+            .addresses
+            .get(service.host())
+            .copied()
+            .or_else(|| free.next())
+            .context("no address is left; restart the session")?;
+        self.addresses.insert(service.host().clone(), ip);
+        Ok(ip)
+    }
+
+    /// Returns the address of the socket for `address`, and adds `address` to those that are `used`.
+    async fn listen_udp(
+        &mut self,
+        service: &WorkloadService,
+        address: SocketAddr,
+        used: &mut BTreeSet<SocketAddr>,
+    ) -> Result<SocketAddr> {
+        let port = address.port();
+        if self.mode == Mode::Container && self.reserved_ports.contains(&port) {
+            bail!("your program needs port {port}");
+        }
+        if !used.insert(address) {
+            bail!(
+                "another UDP service has that address and port: remove the alias of one at the agent"
+            );
+        }
+        match self.udp_ports.open(address, service).await {
+            Err(error) if error.kind() == ErrorKind::AddrInUse => {
+                bail!("your program needs port {port}")
+            }
+            other => other.context("cannot listen"),
+        }
     }
 
     /// Returns the address of a service, and that of its listener.
@@ -129,15 +218,7 @@ impl LocalServices {
         free: &mut impl Iterator<Item = Ipv4Addr>,
     ) -> Result<(SocketAddr, SocketAddr)> {
         let (name, port) = (&service.name, service.port);
-        let host = service.same_host_as.as_ref().unwrap_or(name);
-        let ip = self
-            .addresses
-            .get(host)
-            .copied()
-            .or_else(|| free.next())
-            .context("no address is left; restart the session")?;
-        self.addresses.insert(host.clone(), ip);
-        let address = SocketAddr::from((ip, port));
+        let address = SocketAddr::from((self.address(service, free)?, port));
         if let Some((local, _)) = self.forwarders.get(&(name.clone(), port)) {
             return Ok((address, *local));
         }
@@ -186,18 +267,55 @@ impl LocalServices {
 
     /// Closes the listeners, and waits at most `grace` for open connections.
     pub(super) async fn shutdown(self, grace: std::time::Duration) {
-        let forwarders = self.forwarders.into_values();
-        futures_util::future::join_all(forwarders.map(|(_, forwarder)| forwarder.shutdown(grace)))
-            .await;
+        let forwarders = self
+            .forwarders
+            .into_values()
+            .map(|(_, forwarder)| forwarder);
+        let forwarders = forwarders.chain(self.udp_ports.into_forwarders());
+        futures_util::future::join_all(forwarders.map(|forwarder| forwarder.shutdown(grace))).await;
     }
+}
+
+/// Gives the hosts that have a UDP service an address in the session: their real ones lead to the agent only for TCP.
+pub(super) fn avoid_dns_for_udp(workload: &mut Workload) {
+    let hosts: BTreeSet<_> = workload
+        .udp_services
+        .iter()
+        .map(WorkloadService::host)
+        .collect();
+    for service in &mut workload.services {
+        service.prefers_dns &= !hosts.contains(service.host());
+    }
+}
+
+fn host_names(service: &WorkloadService) -> impl Iterator<Item = String> {
+    let valid = service.names.iter().filter(|name| is_host_name(name));
+    valid.map(|name| name.to_lowercase())
+}
+
+/// Returns those of `names` that were not in use, and warns of the others.
+fn claim(
+    service: &ServiceName,
+    names: impl Iterator<Item = String>,
+    in_use: &mut BTreeSet<String>,
+    warnings: &mut Vec<String>,
+) -> Vec<String> {
+    let (names, known): (Vec<_>, Vec<_>) = names.partition(|name| in_use.insert(name.clone()));
+    if !known.is_empty() {
+        warnings.push(format!(
+            "service {service} does not get names that /etc/hosts already has: {}",
+            known.join(", ")
+        ));
+    }
+    names
 }
 
 /// Returns the lines for a hosts file. Each has one name, because musl limits the length of lines.
 pub(super) fn hosts_entries(services: &[LocalService], origin: &str) -> String {
-    let mut entries = String::new();
+    let (mut entries, mut listed) = (String::new(), BTreeSet::new());
     for service in services {
         let ip = service.address.ip();
-        for name in &service.names {
+        for name in service.names.iter().filter(|name| listed.insert(*name)) {
             // The C library does not ignore a final dot, with which pods avoid their search domains.
             let absolute = name.ends_with(".svc.cluster.local").then_some(".");
             let ends = [""].into_iter().chain(absolute);

@@ -23,7 +23,7 @@ use super::isolation::{Isolation, Mode};
 use super::namespace::Namespaces;
 use super::network::{self, NetworkPlan, RouteOptions, RouteSelector, SessionNetwork, Sides};
 use super::service_links;
-use super::services::{LocalServices, hosts_entries};
+use super::services::{LocalServices, avoid_dns_for_udp, hosts_entries};
 use super::session_files::SessionFiles;
 use super::undo_journal::{Change, SessionDir};
 use super::updates::{differs_only_in_intercepts, follow};
@@ -139,12 +139,13 @@ impl Session {
             .iter()
             .filter_map(RouteSelector::port)
             .collect();
+        let sides = Sides::new(&directory.path);
         let network_plan = (mode == Mode::Namespace).then(|| NetworkPlan {
             api: api.clone(),
             workload: workload.clone(),
             outgoing: outgoing.clone(),
             options: routes,
-            sides: Sides::new(&directory.path),
+            sides: sides.clone(),
         });
         let intercepts = SessionIntercepts::new(InterceptContext {
             api: api.clone(),
@@ -189,7 +190,7 @@ impl Session {
             },
             control: control::listen(&directory.path, control::NAME)
                 .context("cannot create the socket of the session")?,
-            services: LocalServices::new(outgoing, mode, reserved_ports),
+            services: LocalServices::new(outgoing, mode, sides, reserved_ports),
             network_plan,
             network: None,
             local_ports,
@@ -423,17 +424,15 @@ impl Session {
         let SessionState { info, workload, .. } = &mut self.state;
         let id = &self.directory.id;
         let origin = format!("{} {}", info.agent, info.certificate);
-        let mut update = || {
-            (info.services, info.warnings) = self.services.update(
-                &workload.services,
-                OtherEntries::read(id, &origin, info.isolation),
-            )?;
+        let mut update = async || {
+            let hosts = OtherEntries::read(id, &origin, info.isolation);
+            (info.services, info.warnings) = self.services.update(workload, hosts).await?;
             anyhow::Ok(hosts_entries(&info.services, &origin))
         };
         match &mut self.isolation {
             Isolation::PendingNamespace => bail!("the session has not started"),
             Isolation::Namespace(namespaces) => {
-                let entries = update()?;
+                let entries = update().await?;
                 let network = self
                     .network
                     .as_ref()
@@ -449,14 +448,15 @@ impl Session {
             // Both lock first, so that two sessions do not choose the same addresses.
             Isolation::Host(names) => {
                 names.lock(id).await?;
-                match update() {
+                match update().await {
                     Ok(_) => names.set_services(&info.services, &origin).await,
                     Err(error) => names.unlock().await.and(Err(error)),
                 }
             }
             Isolation::Container => {
                 let file = HostsFile::lock().await.context("cannot lock /etc/hosts")?;
-                file.set_block(id, &update()?)
+                let entries = update().await?;
+                file.set_block(id, &entries)
                     .context("cannot change /etc/hosts")
             }
         }
@@ -473,8 +473,9 @@ impl Session {
         outcome
     }
 
-    /// Adapts the variables to the network of the session.
+    /// Adapts the services and variables to the network of the session.
     fn adapted(&self, mut workload: Workload) -> Workload {
+        avoid_dns_for_udp(&mut workload);
         let is_remote = self.network.as_ref().map(SessionNetwork::remote_addresses);
         service_links::use_names(&mut workload, |ip| {
             is_remote.as_ref().is_some_and(|is_remote| is_remote(ip))

@@ -8,14 +8,19 @@ use super::support::{DEV, Host, OTHER, Office, ROOT};
 
 pub(super) fn with_sudo() -> Result<Office> {
     let office = Office::start()?;
-    office.laptop.sh(
+    allow_sudo(&office.laptop)?;
+    Ok(office)
+}
+
+pub(super) fn allow_sudo(laptop: &Host) -> Result {
+    laptop.sh(
         ROOT,
         r"printf 'Defaults !fqdn, !pam_session, !pam_acct_mgmt, always_set_home\ndev ALL=(ALL) NOPASSWD: ALL\n' >/etc/sudoers
         printf '127.0.0.1 localhost %s\r\n# \377\n10.99.0.9 printer' $(uname -n) >/etc/hosts
         cp /etc/hosts /etc/hosts.before; mkdir /run/sudo
         mkdir bin; ln -s /bin/false bin/nft",
     )?;
-    Ok(office)
+    Ok(())
 }
 
 fn start(laptop: &Host, workload: &str) -> Result<Process> {

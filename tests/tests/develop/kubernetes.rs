@@ -3,6 +3,7 @@
 mod names;
 mod pods;
 mod tap;
+mod udp;
 
 use std::fs;
 

@@ -1,9 +1,10 @@
-//! The host names that the Services of a namespace define, and the TCP ports that clients use with them.
+//! The host names that the Services of a namespace define, and the ports that clients use with them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use mesh_proto::name::NodeName;
+use mesh_proto::target::IpProtocol;
 use mesh_proto::wire::Protocol;
 
 use super::service_objects::{EndpointSlice, NamespaceObjects, Namespaces, Port, ServiceSpec};
@@ -36,8 +37,8 @@ pub(super) struct HostPort<'a> {
     pub(super) number: u16,
     /// The `targetPort` of a Service, or null.
     pub(super) target: &'a serde_json::Value,
-    /// The number in the name of the agent's service, if the host has several ports. Pods do not change it, because a
-    /// grant for a name must not move to another port.
+    /// The number in the name of the agent's service, if the host has several ports; for a TCP port, several of TCP.
+    /// Pods do not change it, because a grant for a name must not move to another port.
     pub(super) label: Option<u16>,
     pub(super) protocol: Protocol,
 }
@@ -110,11 +111,15 @@ impl<'a> Index<'a> {
         } else {
             &spec.ports
         };
-        let tcp = ports.iter().filter(|port| port.protocol == "TCP");
-        let (has_several, mut seen) = (tcp.clone().count() > 1, BTreeSet::new());
-        let found = tcp.filter_map(|port| {
+        let of = |protocol| ports.iter().filter(move |port| port.protocol == protocol);
+        let (tcp, udp, mut seen) = (of("TCP").count(), of("UDP").count(), BTreeSet::new());
+        let found = of("TCP").chain(of("UDP")).filter_map(|port| {
             let (declared, number) = numbers(spec, port, slices);
-            seen.insert(number).then(|| HostPort {
+            let has_several = match protocol(port).ip_protocol() {
+                IpProtocol::Tcp => tcp > 1,
+                IpProtocol::Udp => tcp + udp > 1,
+            };
+            seen.insert((&port.protocol, number)).then(|| HostPort {
                 name: &port.name,
                 number,
                 target: &port.target_port,
@@ -159,6 +164,7 @@ fn protocol(port: &Port) -> Protocol {
         .as_deref()
         .or_else(|| port.name.split('-').next());
     match declared {
+        _ if port.protocol == "UDP" => Protocol::UDP,
         Some("http" | "kubernetes.io/h2c" | "kubernetes.io/ws") => Protocol::Http,
         Some("https" | "kubernetes.io/wss") => Protocol::Https,
         _ => Protocol::Tcp,

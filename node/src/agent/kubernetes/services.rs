@@ -9,7 +9,7 @@ use std::net::{IpAddr, SocketAddr};
 use aws_lc_rs::digest;
 use mesh_proto::allow::AllowList;
 use mesh_proto::name::{NodeName, ServiceName};
-use mesh_proto::target::Target;
+use mesh_proto::target::{IpProtocol, Target};
 use mesh_proto::wire::{Protocol, SERVICES_MAX};
 
 use super::hosts::{Host, HostPort, hosts};
@@ -24,7 +24,7 @@ const SERVICES_RESERVED: usize = 64;
 /// The longest name of a service, in bytes.
 const NAME_BYTES_MAX: usize = 63;
 
-/// One TCP port of a Service, or of a pod of a headless one.
+/// One port of a Service, or of a pod of a headless one.
 #[derive(Debug, PartialEq, Eq)]
 pub(in crate::agent) struct DiscoveredService {
     pub(in crate::agent) config: ServiceConfig,
@@ -61,8 +61,12 @@ pub(super) fn select(
         services: Vec::new(),
         skipped: BTreeMap::new(),
     };
-    for host in hosts(all, namespaces) {
-        selection.add(&host);
+    let hosts = hosts(all, namespaces);
+    // UDP comes last, so that it takes no name and no place of a TCP port.
+    for protocol in [IpProtocol::Tcp, IpProtocol::Udp] {
+        for host in &hosts {
+            selection.add(host, protocol);
+        }
     }
     (selection.services, selection.skipped)
 }
@@ -97,7 +101,7 @@ struct Selection<'a> {
 }
 
 impl Selection<'_> {
-    fn add(&mut self, host: &Host<'_>) {
+    fn add(&mut self, host: &Host<'_>, protocol: IpProtocol) {
         let is_default = self.namespaces.first() == Some(host.namespace);
         let mut names = host_names(&host.short_name(), Some(host.namespace));
         // The short name of a `[[service]]` belongs to the default namespace.
@@ -115,7 +119,10 @@ impl Selection<'_> {
             self.skipped.insert(subject, why.to_owned());
             return;
         };
-        for port in ports {
+        for port in ports
+            .iter()
+            .filter(|port| port.protocol.ip_protocol() == protocol)
+        {
             match self.offer(host, port) {
                 Ok(mut found) => {
                     names.extend(port.label.map(|_| found.config.name.to_string()));
@@ -123,17 +130,18 @@ impl Selection<'_> {
                     self.names.insert(found.config.name.clone());
                     self.services.push(found);
                 }
-                Err(why) => drop(
-                    self.skipped
-                        .insert(format!("{subject}:{}", port.number), why),
-                ),
+                Err(why) => drop(self.skipped.insert(
+                    format!("{}{subject}:{}", protocol.prefix(), port.number),
+                    why,
+                )),
             }
         }
     }
 
     fn offer(&self, host: &Host<'_>, port: &HostPort<'_>) -> Result<DiscoveredService, String> {
-        let address = address(host, port.number, self.allow)?;
-        let name = self.name(host, port.label)?;
+        let address = address(host, port, self.allow)?;
+        let name = self.name(host, Some(port))?;
+        let is_udp = port.protocol == Protocol::UDP;
         if name.as_str() == SERVICE
             || self.configured.contains(name.as_str())
             || self.names.contains(&name)
@@ -149,7 +157,7 @@ impl Selection<'_> {
         }
         let has_pods = host.pod.is_none() && !host.selector.is_empty();
         Ok(DiscoveredService {
-            tap: has_pods.then(|| TapTarget {
+            tap: (has_pods && !is_udp).then(|| TapTarget {
                 name: name.clone(),
                 namespace: host.namespace.clone(),
                 service: host.service.to_owned(),
@@ -169,7 +177,8 @@ impl Selection<'_> {
                 address_port: Some(port.number),
                 address: Some(address.to_string()),
                 same_host_as: port.label.map(|_| self.name(host, None)).transpose()?,
-                prefers_dns: host.is_derived,
+                prefers_dns: host.is_derived && !is_udp,
+                is_udp,
             },
             config: ServiceConfig {
                 name,
@@ -184,11 +193,18 @@ impl Selection<'_> {
         })
     }
 
-    /// Returns `SERVICE[-POD][-PORT][--NAMESPACE]`.
-    fn name(&self, host: &Host<'_>, port: Option<u16>) -> Result<ServiceName, String> {
+    /// Returns `SERVICE[-POD][-PORT[-udp]][--NAMESPACE]`.
+    fn name(&self, host: &Host<'_>, port: Option<&HostPort<'_>>) -> Result<ServiceName, String> {
         let mut stem = host.service.to_owned();
         stem.extend(host.pod.map(|pod| format!("-{pod}")));
-        stem.extend(port.map(|port| format!("-{port}")));
+        if let Some((port, label)) = port.and_then(|port| Some((port, port.label?))) {
+            let protocol = if port.protocol == Protocol::UDP {
+                "-udp"
+            } else {
+                ""
+            };
+            stem = format!("{stem}-{label}{protocol}");
+        }
         let others = self.namespaces.get(1..).unwrap_or_default();
         let own = others.iter().find(|other| *other == host.namespace);
         let suffix = own.map_or_else(String::new, |own| format!("--{own}"));
@@ -230,7 +246,8 @@ fn shortened(stem: &str, suffix: &str) -> String {
 }
 
 /// Returns the cluster IP or the DNS name of a host, whichever `allow` covers.
-fn address(host: &Host<'_>, port: u16, allow: &AllowList) -> Result<Target, String> {
+fn address(host: &Host<'_>, port: &HostPort<'_>, allow: &AllowList) -> Result<Target, String> {
+    let (protocol, port) = (port.protocol.ip_protocol(), port.number);
     let (name, namespace) = (host.short_name(), host.namespace);
     let ip = host
         .cluster_ip
@@ -241,10 +258,13 @@ fn address(host: &Host<'_>, port: u16, allow: &AllowList) -> Result<Target, Stri
     [ip, long.parse().ok(), short.parse().ok()]
         .into_iter()
         .flatten()
-        .find(|target| allow.0.iter().any(|rule| rule.covers(target)))
+        .find(|target| allow.permits(protocol, target))
         .ok_or_else(|| {
             let rule = host.pod.map(|pod| long.replacen(pod, "*", 1));
             let rule = rule.unwrap_or(long);
-            format!("agent.allow does not cover it: add \"{rule}\"")
+            format!(
+                "agent.allow does not cover it: add \"{}{rule}\"",
+                protocol.prefix()
+            )
         })
 }

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use certs::decode_text;
 use mesh_proto::principal::Principal;
-use mesh_proto::target::Target;
+use mesh_proto::target::{IpProtocol, Target};
 use mesh_proto::wire::Protocol;
 
 use super::env_file;
@@ -75,8 +75,13 @@ pub(super) fn read(
         mount: volume.mount.clone(),
         write: workload.pod_volumes == PodVolumeAccess::Write && volume.read_only.is_none(),
     }));
+    let (found_udp, found_tcp) = discovered
+        .services
+        .into_iter()
+        .partition(|found| found.is_udp);
     let mut document = Workload {
-        services: services(agent, sessions, discovered.services),
+        services: services(agent, sessions, found_tcp, IpProtocol::Tcp),
+        udp_services: services(agent, sessions, found_udp, IpProtocol::Udp),
         withheld,
         files: workload.files.clone(),
         volumes: volumes.collect(),
@@ -269,16 +274,18 @@ fn without_editor_marks(text: &str) -> String {
     }
 }
 
-/// Returns the services that have a port, in the order of their names.
+/// Returns the services of a protocol that have a port, in the order of their names.
 fn services(
     agent: &AgentConfig,
     sessions: &SessionsConfig,
     discovered: Vec<WorkloadService>,
+    protocol: IpProtocol,
 ) -> Vec<WorkloadService> {
     // A Service in the workload's namespace keeps its short name.
     let taken: BTreeSet<_> = discovered.iter().flat_map(|found| &found.names).collect();
     let mut services = Vec::new();
-    for service in &agent.services {
+    let own = agent.services.iter();
+    for service in own.filter(|service| service.protocol.ip_protocol() == protocol) {
         let Some(port) = port(sessions, service) else {
             continue;
         };
@@ -293,11 +300,17 @@ fn services(
             address: address_port(service).map(|_| service.address.to_string()),
             same_host_as: None,
             prefers_dns: false,
+            is_udp: protocol == IpProtocol::Udp,
         });
     }
-    services.extend(discovered);
+    // After a reload, the discovery may still have a name that the config has taken.
+    let own: BTreeSet<_> = agent.services.iter().map(|own| &own.name).collect();
+    services.extend(
+        discovered
+            .into_iter()
+            .filter(|found| !own.contains(&found.name)),
+    );
     services.sort_by(|a, b| a.name.cmp(&b.name));
-    services.dedup_by(|a, b| a.name == b.name);
     services
 }
 

@@ -10,6 +10,7 @@ use super::{Developer, RequestError, document};
 use crate::agent::kubernetes::has_listed_services;
 use crate::agent::kubernetes::taps::{TapRefusal, TapTarget};
 use crate::api::workload::ReverseQuery;
+use crate::config::ServiceConfig;
 
 /// The port in `CONNECT` for a service that has none.
 const DEFAULT_PORT: u16 = 80;
@@ -43,6 +44,12 @@ impl Developer {
         let mut workloads = self.workloads()?;
         let config = self.agent.config();
         let service = config.services.iter().find(|service| service.name == *name);
+        let is_udp = |found: &ServiceConfig| found.name == *name && found.protocol == Protocol::UDP;
+        if !workloads.is_empty() && self.agent.services().iter().any(is_udp) {
+            return Err(bad_request(format!(
+                "{name} is a UDP service, and only TCP can be intercepted: name another service"
+            )));
+        }
         let source = match (service, TapTarget::find(&self.agent, name)) {
             (Some(service), _) => {
                 workloads.retain(|workload| config.sessions.permits_intercept(workload, name));

@@ -139,6 +139,7 @@ impl SplitService {
         let service = config
             .services
             .iter()
+            .filter(|service| service.protocol != Protocol::UDP)
             .filter(|service| {
                 service.address == *target
                     || matches!(target, Target::Service(name) if *name == service.name)

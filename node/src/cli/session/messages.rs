@@ -1,6 +1,6 @@
 //! The messages of a session, as text or JSON. None contains the value of a variable.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use mesh_proto::wire::clean_message;
@@ -39,20 +39,28 @@ impl Messages {
             .map(|service| service.name.as_str().len())
             .max()
             .unwrap_or(0);
+        let has_udp = info.services.iter().any(|service| service.is_udp);
+        let address_width = if has_udp { 22 } else { 18 };
         for (index, service) in info.services.iter().enumerate() {
             if index == LISTED_MAX && !lists_all {
                 text += "\n  … `mesh session list --json` shows all";
                 break;
             }
-            let local = if lists_all {
+            let local = if lists_all && service.is_udp {
+                format!("{:30}", "")
+            } else if lists_all {
                 format!("on this host {:16} ", service.local)
             } else {
                 String::new()
             };
             text += &format!(
-                "\n  {:width$}  {:18} {local}{}",
+                "\n  {:width$}  {:address_width$} {local}{}",
                 service.name.as_str(),
-                service.address,
+                format!(
+                    "{}{}",
+                    service.address,
+                    if service.is_udp { "/udp" } else { "" }
+                ),
                 service.names.join(", ")
             );
         }
@@ -229,8 +237,9 @@ fn summary(event: &str, state: &SessionState, filter: &VariableFilter) -> (Strin
     let (info, mut environment) = (&state.info, filter.apply(&state.workload));
     let variables = environment.variables.len();
     let object = json!({"event": event, "session": info, "variables": variables, "withheld": environment.withheld});
+    let services: BTreeSet<_> = info.services.iter().map(|service| &service.name).collect();
     let counts = [
-        (info.services.len(), "service"),
+        (services.len(), "service"),
         (variables, "variable"),
         (info.files.len(), "file"),
     ];

@@ -109,6 +109,8 @@ settings! {
         /// A service at a Unix socket needs it to appear there.
         port: Option<u16> => integer(1..=65535).optional().if_absent("the port of `address`").example("80").live(),
         /// Further host names of the service in developer sessions.
+        ///
+        /// A TCP and a UDP service may have the same one.
         aliases: Vec<String> =>
             host_name().list().at_most(32, "remove some").or(Vec::new()).example(r#"["www.internal"]"#).live(),
         /// The address at which the agent accepts clients of its own network, so that intercepts apply to them.

@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use mesh_proto::grant::PrincipalPattern;
 use mesh_proto::name::{NodeName, ServiceName};
 use mesh_proto::target::Target;
-use mesh_proto::wire::SERVICES_MAX;
+use mesh_proto::wire::{Protocol, SERVICES_MAX};
 
 pub(crate) use self::selection::{NameOrAny, WorkloadKind};
 use super::agent::{AgentSection, ServiceSection};
@@ -134,7 +134,17 @@ impl SessionsConfig {
                     "choose another name",
                 );
             }
-            if let Some(listen) = service.listen.flatten() {
+            let is_udp = service.protocol == Some(Protocol::UDP);
+            for key in ["listen", "check"].map(|key| format!("service[{index}].{key}")) {
+                if is_udp && check.is_set(&key) {
+                    check.error(
+                        &key,
+                        "works only with TCP, and the protocol is udp",
+                        "remove this key",
+                    );
+                }
+            }
+            if let Some(listen) = service.listen.flatten().filter(|_| !is_udp) {
                 config.listeners.insert(name.clone(), listen);
                 if let Some(address) = service
                     .address
@@ -157,7 +167,7 @@ impl SessionsConfig {
             }
             for host in config.host_names(name) {
                 if let Some(owner) = owners
-                    .insert(host.clone(), name)
+                    .insert((host.clone(), is_udp), name)
                     .filter(|owner| *owner != name)
                 {
                     check.error(
@@ -271,17 +281,23 @@ impl WorkloadSection {
             );
         }
         for (index, name) in names.iter().enumerate() {
-            if let Some(name) = name.name()
-                && !has_tap
-                && !services
-                    .iter()
-                    .any(|service| service.name.as_ref() == Some(name))
+            let Some(name) = name.name() else { continue };
+            let key = format!("{table}.intercept[{index}]");
+            match services
+                .iter()
+                .find(|service| service.name.as_ref() == Some(name))
             {
-                check.error(
-                    &format!("{table}.intercept[{index}]"),
+                None if !has_tap => check.error(
+                    &key,
                     format!("\"{name}\" is not a service of this agent"),
                     "write the name of a [[service]]",
-                );
+                ),
+                Some(service) if service.protocol == Some(Protocol::UDP) => check.error(
+                    &key,
+                    format!("\"{name}\" is a UDP service, and only TCP can be intercepted"),
+                    "remove it",
+                ),
+                Some(_) | None => {}
             }
         }
     }

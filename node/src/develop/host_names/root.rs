@@ -42,6 +42,8 @@ pub(super) enum NamesRequest {
 pub(super) struct NameSet {
     pub(super) services: Vec<LocalService>,
     pub(super) origin: String,
+    /// The id of the developer.
+    pub(super) user: u32,
 }
 
 /// Serves a session until its process ends, or `stop` completes.
@@ -131,7 +133,14 @@ impl NamesServer {
 
     async fn apply(&mut self) -> Result<()> {
         let file = self.lock().await?;
-        let ((changes, _), NameSet { services, origin }) = self
+        let (
+            (changes, _),
+            NameSet {
+                services,
+                origin,
+                user,
+            },
+        ) = self
             .changes
             .as_ref()
             .zip(self.names.as_ref())
@@ -144,6 +153,7 @@ impl NamesServer {
             &changes.table,
             services,
             &Vec::from_iter(addresses).join(", "),
+            Some(*user),
         )
         .await?;
         file.set_block(&changes.block, &hosts_entries(services, origin))

@@ -6,7 +6,7 @@ use mesh_proto::name::{NodeName, ServiceName};
 use serde::{Deserialize, Serialize};
 
 use super::kind::InterceptKind;
-use crate::api::workload::Workload;
+use crate::api::workload::{Workload, WorkloadService};
 
 /// A requested intercept, or exposed port.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -36,6 +36,13 @@ impl InterceptSpec {
     pub(super) fn resolve(&self, name: &ServiceName, workload: &Workload) -> Result<ServiceName> {
         let all = || workload.services.iter();
         let first = all().find(|service| service.names.iter().any(|host| host == name.as_str()));
+        let is_udp = |udp: &WorkloadService| {
+            udp.name == *name
+                || (first.is_none() && udp.names.iter().any(|host| host == name.as_str()))
+        };
+        if !self.kind.is_exposed() && workload.udp_services.iter().any(is_udp) {
+            bail!("{name} is a UDP service, and only TCP can be intercepted: name another service");
+        }
         let Some(first) = first.filter(|first| first.name != *name && !self.kind.is_exposed())
         else {
             return Ok(name.clone());

@@ -13,9 +13,10 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use mesh_proto::target::IpProtocol;
 use tokio::sync::{Semaphore, mpsc};
 
-use self::ports::{Binding, Port, Protocol};
+use self::ports::{Binding, Port};
 use self::relay::Program;
 use super::{Side, Sides};
 use crate::http::executor::TrackedExecutor;
@@ -95,7 +96,7 @@ impl Mirrors {
         let mirrored = self
             .open
             .keys()
-            .filter(|(_, port)| port.protocol == Protocol::Tcp);
+            .filter(|(_, port)| port.protocol == IpProtocol::Tcp);
         self.sides
             .set_mirrored(mirrored.map(|(side, port)| (*side, port.number)).collect());
     }
@@ -106,7 +107,10 @@ impl Mirrors {
             Side::Namespace => self.own_ports.contains(&port.number),
             Side::Host => self.sides.is_kept_free(port.number),
         };
-        port.protocol == Protocol::Tcp && (is_own || self.sides.is_sidecar(port.number))
+        match port.protocol {
+            IpProtocol::Tcp => is_own || self.sides.is_sidecar(port.number),
+            IpProtocol::Udp => self.sides.is_udp_sidecar(port.number),
+        }
     }
 
     /// Opens the mirror of a program on `side`.
@@ -143,7 +147,7 @@ impl Mirrors {
         for ip in [ipv4, ipv6] {
             let (program, address) = (program.clone(), (ip, port.number).into());
             let opened = match port.protocol {
-                Protocol::Tcp => self
+                IpProtocol::Tcp => self
                     .sides
                     .listen(side.other(), address)
                     .await
@@ -154,7 +158,7 @@ impl Mirrors {
                             self.permits.clone(),
                         ));
                     }),
-                Protocol::Udp => self
+                IpProtocol::Udp => self
                     .sides
                     .bind_udp(side.other(), address)
                     .await

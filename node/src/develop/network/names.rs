@@ -82,11 +82,15 @@ impl Names {
             ..
         } in local
         {
-            let (IpAddr::V4(ip), Some(service)) = (address.ip(), by_name.get(name)) else {
+            let IpAddr::V4(ip) = address.ip() else {
                 continue;
             };
             self.next_service_names
                 .extend(names.iter().map(|name| (name.clone(), ip)));
+            // A UDP service has its own socket.
+            let Some(service) = by_name.get(name) else {
+                continue;
+            };
             self.services.insert(address.to_string(), (*service).into());
             if let Some(own) = &service.address {
                 self.services
@@ -262,12 +266,14 @@ mod tests {
             address: Some(address.into()),
             same_host_as: None,
             prefers_dns: false,
+            is_udp: false,
         });
         let local = (1..).zip(&services).map(|(number, service)| LocalService {
             name: service.name.clone(),
             address: ([127, 1, 31, number], 1).into(),
             local: ([127, 0, 0, 1], 9).into(),
             names: Vec::new(),
+            is_udp: false,
         });
         let workload = Workload {
             sidecar_ports: vec![6379],

@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 use std::fmt;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddrV4};
 use std::str::FromStr;
 
 use ipnet::IpNet;
@@ -10,8 +10,8 @@ use mesh_proto::target::HostName;
 use serde::{Deserialize, Serialize};
 
 use super::variables;
-use crate::api::workload::Workload;
 use crate::api::workload::names::{covers, is_localhost};
+use crate::api::workload::{Workload, WorkloadService};
 
 /// RFC 1918, RFC 6598 and RFC 4193.
 pub(super) const PRIVATE_NETWORKS: [IpNet; 5] = [
@@ -200,8 +200,7 @@ impl Rules {
         // A variable with a service's own address means that service, also on localhost.
         let named = variables::ports(&workload.variables);
         let addresses = workload
-            .services
-            .iter()
+            .all_services()
             .filter_map(|service| service.address.as_deref());
         rules.sidecar_ports.extend(
             addresses
@@ -226,6 +225,18 @@ impl Rules {
             .iter()
             .find(|(network, _)| network.contains(&address));
         !address.is_loopback() && found.is_some_and(|(_, is_remote)| *is_remote)
+    }
+
+    /// Returns the own address of a UDP service, if that leads to the agent.
+    pub(super) fn udp_address(&self, service: &WorkloadService) -> Option<SocketAddrV4> {
+        let own = service.address.as_deref()?;
+        let sidecar = variables::ports_in(own).find(|port| self.sidecar_ports.contains(port));
+        sidecar
+            .map(|port| SocketAddrV4::new(Ipv4Addr::LOCALHOST, port))
+            .or_else(|| {
+                let address: SocketAddrV4 = own.parse().ok()?;
+                self.is_remote((*address.ip()).into()).then_some(address)
+            })
     }
 
     pub(super) fn source_of(&self, name: &str) -> NameSource {

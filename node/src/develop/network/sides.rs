@@ -44,11 +44,13 @@ pub(crate) struct Sides {
     forwarded: Arc<Mutex<ForwardedPorts>>,
 }
 
-/// The TCP ports of localhost that lead elsewhere.
+/// The ports of localhost that lead elsewhere. All but `udp_sidecars` are of TCP.
 #[derive(Debug, Default)]
 struct ForwardedPorts {
     mirrored: HashSet<(Side, u16)>,
     sidecars: HashSet<u16>,
+    /// Never removed, because the kernel keeps the redirect of a client that continues to send.
+    udp_sidecars: HashSet<u16>,
     /// Those that get no mirror in the namespace.
     kept_free: HashSet<u16>,
 }
@@ -88,6 +90,14 @@ impl Sides {
         self.forwarded.lock().sidecars.extend(ports);
     }
 
+    pub(super) fn is_udp_sidecar(&self, port: u16) -> bool {
+        self.forwarded.lock().udp_sidecars.contains(&port)
+    }
+
+    pub(super) fn add_udp_sidecars(&self, ports: impl Iterator<Item = u16>) {
+        self.forwarded.lock().udp_sidecars.extend(ports);
+    }
+
     pub(super) fn set_sidecars(&self, ports: &[u16]) {
         self.forwarded.lock().sidecars = ports.iter().copied().collect();
     }
@@ -116,7 +126,7 @@ impl Sides {
         TcpListener::from_std(socket.into())
     }
 
-    pub(super) async fn bind_udp(&self, side: Side, address: SocketAddr) -> io::Result<UdpSocket> {
+    pub(crate) async fn bind_udp(&self, side: Side, address: SocketAddr) -> io::Result<UdpSocket> {
         let socket = self.socket(side, address, Type::DGRAM).await?;
         socket.bind(&address.into())?;
         UdpSocket::from_std(socket.into())

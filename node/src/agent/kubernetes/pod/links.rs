@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
+use mesh_proto::target::IpProtocol;
+
 use super::variables::{Variable, Variables};
 use crate::agent::kubernetes::client::Client;
 use crate::agent::kubernetes::{DiscoveredService, namespace};
@@ -34,7 +36,14 @@ pub(super) fn variables(client: Client<'_>) -> Variables {
             && found.namespace == *client.namespace
         {
             let address = SocketAddr::new(ip, found.in_sessions.port);
-            add_port(&mut links, &found.service, &found.port_name, address);
+            let protocol = found.config.protocol.ip_protocol();
+            add_port(
+                &mut links,
+                &found.service,
+                &found.port_name,
+                protocol,
+                address,
+            );
         }
     }
     // A `[[service]]` replaces the Service of its name.
@@ -57,9 +66,19 @@ pub(super) fn is_link_name(name: &str) -> bool {
 }
 
 /// The first port of a Service is its default.
-pub(super) fn add_port(links: &mut Variables, service: &str, port_name: &str, address: SocketAddr) {
+pub(super) fn add_port(
+    links: &mut Variables,
+    service: &str,
+    port_name: &str,
+    protocol: IpProtocol,
+    address: SocketAddr,
+) {
     let (ip, port) = (address.ip().to_string(), address.port().to_string());
-    let url = format!("tcp://{address}");
+    let protocol = match protocol {
+        IpProtocol::Tcp => "tcp",
+        IpProtocol::Udp => "udp",
+    };
+    let url = format!("{protocol}://{address}");
     let mut set = |suffix: &str, value: &str| set(links, service, suffix, value);
     set("SERVICE_HOST", &ip);
     set("SERVICE_PORT", &port);
@@ -67,10 +86,10 @@ pub(super) fn add_port(links: &mut Variables, service: &str, port_name: &str, ad
         set(&format!("SERVICE_PORT_{port_name}"), &port);
     }
     set("PORT", &url);
-    set(&format!("PORT_{port}_TCP"), &url);
-    set(&format!("PORT_{port}_TCP_PROTO"), "tcp");
-    set(&format!("PORT_{port}_TCP_PORT"), &port);
-    set(&format!("PORT_{port}_TCP_ADDR"), &ip);
+    set(&format!("PORT_{port}_{protocol}"), &url);
+    set(&format!("PORT_{port}_{protocol}_PROTO"), protocol);
+    set(&format!("PORT_{port}_{protocol}_PORT"), &port);
+    set(&format!("PORT_{port}_{protocol}_ADDR"), &ip);
 }
 
 fn set(links: &mut Variables, service: &str, suffix: &str, value: &str) {

@@ -261,7 +261,13 @@ fn contents(spec: &Value, is_running: bool) -> PodContents {
         ("my-db", "http-admin", "10.0.0.1:81"),
         ("kubernetes", "https", "10.0.0.2:443"),
     ] {
-        links::add_port(&mut links, service, port_name, address.parse().unwrap());
+        links::add_port(
+            &mut links,
+            service,
+            port_name,
+            mesh_proto::IpProtocol::Tcp,
+            address.parse().unwrap(),
+        );
     }
     let view = PodView::new(&found, "shop", &found.template.spec.containers[0]);
     build(view, &sources, links).unwrap()

@@ -148,6 +148,34 @@ fn short_names_belong_to_the_namespace_of_the_workload() {
 }
 
 #[test]
+fn udp_ports_need_their_own_rule_and_rename_no_tcp_port() {
+    let service = |name: &str, ports: &[(&str, u16)]| {
+        let port = |(protocol, port): &(&str, u16)| json!({"protocol": protocol, "port": port});
+        let ports: Vec<_> = ports.iter().map(port).collect();
+        json!({"metadata": {"name": name}, "spec": {"clusterIP": "10.96.0.9", "ports": ports}})
+    };
+    let items = [
+        service("dns", &[("UDP", 53), ("TCP", 53)]),
+        service("logs", &[("UDP", 514), ("UDP", 515), ("SCTP", 516)]),
+        service("statsd", &[("UDP", 8125)]),
+    ];
+    let answers = [("shop", json!({"services": {"items": items}}))];
+    let (services, skipped) = selected(&answers, ALL, "");
+    assert_eq!(summary(&services), "dns:53");
+    assert_eq!(
+        skipped["udp:statsd:8125"],
+        "agent.allow does not cover it: add \"udp:statsd.shop.svc.cluster.local:8125\""
+    );
+    let (services, _) = selected(&answers, &format!("{ALL} udp:{ALL}"), "");
+    assert_eq!(
+        summary(&services),
+        "dns:53 dns-53-udp:53 logs-514-udp:514 logs-515-udp:515 statsd:8125"
+    );
+    let [tcp, udp] = [0, 1].map(|index| &services[index].in_sessions);
+    assert_eq!(tcp.host(), udp.host());
+}
+
+#[test]
 fn long_names_stay_distinct() {
     let names = ["a", "b"].map(|last| "x".repeat(62) + last);
     let (services, _) = selected(&[("shop", json!({})), ("data", plain(&names))], ALL, "");

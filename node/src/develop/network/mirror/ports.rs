@@ -6,6 +6,8 @@ use std::io::{self, BufRead as _, BufReader};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::ops::RangeInclusive;
 
+use mesh_proto::target::IpProtocol;
+
 use crate::develop::network::Side;
 
 /// The states in the kernel's tables of a TCP listener, and of a UDP socket that is not connected.
@@ -13,14 +15,8 @@ const LISTENING: &str = "0A";
 const UNCONNECTED: &str = "07";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(super) enum Protocol {
-    Tcp,
-    Udp,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct Port {
-    pub(super) protocol: Protocol,
+    pub(super) protocol: IpProtocol,
     pub(super) number: u16,
 }
 
@@ -48,10 +44,10 @@ pub(super) async fn read(init_pid: u32) -> io::Result<BTreeMap<(Side, Port), Bin
             (Side::Namespace, init_pid.to_string()),
         ] {
             for (protocol, table) in [
-                (Protocol::Tcp, "tcp"),
-                (Protocol::Tcp, "tcp6"),
-                (Protocol::Udp, "udp"),
-                (Protocol::Udp, "udp6"),
+                (IpProtocol::Tcp, "tcp"),
+                (IpProtocol::Tcp, "tcp6"),
+                (IpProtocol::Udp, "udp"),
+                (IpProtocol::Udp, "udp6"),
             ] {
                 for address in read_table(&format!("/proc/{process}/net/{table}"), protocol)? {
                     let port = Port {
@@ -62,7 +58,7 @@ pub(super) async fn read(init_pid: u32) -> io::Result<BTreeMap<(Side, Port), Bin
                         || address.ip() == Ipv4Addr::LOCALHOST
                         || address.ip() == Ipv6Addr::LOCALHOST;
                     if !is_of_localhost
-                        || (protocol == Protocol::Udp && of_clients.contains(&port.number))
+                        || (protocol == IpProtocol::Udp && of_clients.contains(&port.number))
                     {
                         continue;
                     }
@@ -89,7 +85,7 @@ fn ephemeral_ports() -> Option<RangeInclusive<u16>> {
 
 /// The table of TCP begins with the listeners. `procfs` would also read the thousands of closed connections that follow
 /// under load.
-fn read_table(path: &str, protocol: Protocol) -> io::Result<Vec<SocketAddr>> {
+fn read_table(path: &str, protocol: IpProtocol) -> io::Result<Vec<SocketAddr>> {
     let table = match File::open(path) {
         // The kernel has no IPv6.
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
@@ -99,14 +95,14 @@ fn read_table(path: &str, protocol: Protocol) -> io::Result<Vec<SocketAddr>> {
     for line in BufReader::new(table).lines().skip(1) {
         match parse_line(
             &line?,
-            if protocol == Protocol::Tcp {
+            if protocol == IpProtocol::Tcp {
                 LISTENING
             } else {
                 UNCONNECTED
             },
         ) {
             Some(address) => addresses.push(address),
-            None if protocol == Protocol::Tcp => break,
+            None if protocol == IpProtocol::Tcp => break,
             None => {}
         }
     }
