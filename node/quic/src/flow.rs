@@ -3,6 +3,7 @@
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
+use futures_util::FutureExt as _;
 use mesh_proto::close::ResetCode;
 use mesh_proto::flow::PacketQueue;
 use mesh_proto::wire::{PacketReader, sized_packet};
@@ -95,7 +96,7 @@ impl TunnelFlow {
         if self.end.is_none() {
             match self.poll_stream(cx) {
                 Poll::Ready(Ok(Some(packet))) => return Poll::Ready(Ok(Some(packet))),
-                Poll::Ready(end) => self.end = Some(end.map(drop)),
+                Poll::Ready(end) => self.end = Some(end.and_then(|_| self.check_not_refused())),
                 Poll::Pending => {}
             }
         }
@@ -127,6 +128,12 @@ impl TunnelFlow {
         }
     }
 
+    fn check_not_refused(&self) -> Result<(), StreamError> {
+        let refusal = StreamError::Reset(ResetCode::Refused.code().into());
+        let stopped = self.stream.send.refused().now_or_never();
+        stopped.filter(|why| *why == refusal).map_or(Ok(()), Err)
+    }
+
     /// Returns the number of received packets that were dropped since the last call.
     pub const fn take_dropped(&mut self) -> u64 {
         std::mem::replace(&mut self.dropped, 0)
@@ -137,9 +144,11 @@ impl TunnelFlow {
         self.stream.send.finish();
     }
 
-    /// Ends the flow as failed.
-    pub fn reset(&mut self, code: ResetCode) {
-        self.stream.meter().note_cut(code.as_str());
-        self.stream.send.reset(code);
+    /// Ends the flow because its target's port is closed. The peer receives a [`ResetCode::Refused`] after all packets. A
+    /// reset would discard them, and even the answer to the dial.
+    pub fn refuse(&mut self) {
+        self.stream.meter().note_cut(ResetCode::Refused.as_str());
+        self.stream.recv.stop(ResetCode::Refused);
+        self.finish();
     }
 }

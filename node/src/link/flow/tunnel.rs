@@ -70,7 +70,7 @@ impl FlowEnd for TunnelFlow {
     fn close(&mut self, error: Option<&FlowError>) {
         match error {
             None => self.finish(),
-            Some(FlowError::Refused) => self.reset(ResetCode::Refused),
+            Some(FlowError::Refused) => self.refuse(),
             // Dropping it resets the stream.
             Some(FlowError::Stream(_)) => {}
         }
