@@ -5,7 +5,7 @@
 //! | `pool.rs`, `connect.rs` | maintains the connections that `mesh_proto::pool` requests; one attempt to connect |
 //! | `context.rs`, `lease.rs` | the state of the agent, and that of its pool |
 //! | `proxy_connection.rs`, `replacement.rs` | one connection, and its control stream; its replacement, for UDP or a new certificate |
-//! | `serve.rs`, `access.rs` | from a dial to a connected socket; the access log |
+//! | `serve.rs`, `targets.rs`, `access.rs` | from a dial to a connected socket; the access log |
 //! | `health.rs` | health checks of services |
 //! | `renewal.rs`, `applicant.rs`, `signer.rs` | renews the agent's certificate; reaches the signer without a valid one; signs those of others |
 //! | `kubernetes/` | services and variables from the Kubernetes API |
@@ -52,6 +52,7 @@ mod serve;
 pub(crate) mod share;
 mod signer;
 pub(crate) mod tap;
+mod targets;
 pub(crate) mod tunnel;
 mod workload;
 

@@ -16,6 +16,7 @@ use super::access::AccessEntry;
 use super::connections::ProxyConnectionHandle;
 use super::kubernetes;
 use super::signer::{self, Signer};
+use super::targets::{connect_flow, connect_target};
 use super::workload;
 use super::workload::split::{self, TargetConnection};
 use crate::io::forward;
@@ -26,7 +27,6 @@ use crate::link::quic::frames::{self, FrameError, FrameReader};
 use crate::link::quic::stall::StreamClient;
 use crate::link::quic::{RecvStream, SendStream, TunnelRecv, TunnelSend, TunnelStream};
 use crate::link::renewal;
-use crate::link::targets::Targets;
 use crate::observe::metrics::StreamMeter;
 
 const LOG_TARGET: &str = "node::agent::session";
@@ -47,7 +47,7 @@ pub(super) async fn stream(
     let rtt = connection.quic.rtt();
     context.node_metrics.rtt.observe(rtt.as_secs_f64());
     let mut send = TunnelSend::new(send, meter.clone());
-    let dial = match read_request(&context, &mut recv).await {
+    let dial = match read_request(&context, &mut send, &mut recv).await {
         Some(Ok(dial)) => Arc::new(dial),
         Some(Err(refused)) => {
             context.metrics.dialled(Some(&refused));
@@ -66,14 +66,11 @@ pub(super) async fn stream(
         started: Instant::now(),
         result: None,
     };
-    let connected = match admit(&context, protocol, &mut send) {
-        Ok(()) => tokio::select! {
-            biased;
-            connected = connect(&context, dial, protocol) => connected,
-            // The user has disconnected.
-            () = send.stopped() => return,
-        },
-        Err(refused) => Err(refused),
+    let connected = tokio::select! {
+        biased;
+        connected = connect(&context, dial, protocol) => connected,
+        // The user has disconnected.
+        () = send.stopped() => return,
     };
     if !dial.is_probe() {
         let seconds = access.started.elapsed().as_secs_f64();
@@ -85,11 +82,11 @@ pub(super) async fn stream(
         Ok(destination) => destination,
         Err(refused) => return refuse(&mut send, &mut recv, refused).await,
     };
-    let opened = Answer::Opened(match protocol {
+    let opened = match protocol {
         IpProtocol::Tcp => Opened::default(),
         IpProtocol::Udp => flow::opened(&mut send),
-    });
-    if !answer(&mut send, &opened).await {
+    };
+    if !answer(&mut send, &Answer::Opened(opened)).await {
         return;
     }
     let recv = TunnelRecv::new(recv, meter, &context.budget);
@@ -150,16 +147,17 @@ impl StreamClient for ServedDial {
     }
 }
 
+/// Applies the limit of flows.
 fn admit(
     context: &AgentContext,
-    protocol: IpProtocol,
+    dial: ServedDial,
     send: &mut TunnelSend,
-) -> Result<(), Refused> {
-    if protocol == IpProtocol::Tcp {
-        return Ok(());
+) -> Result<ServedDial, Refused> {
+    if dial.protocol == IpProtocol::Udp {
+        let streams_max = context.config().common.quic.streams_max;
+        flow::admit(send, streams_max, &format!("the agent {}", context.name))?;
     }
-    let streams_max = context.config().common.quic.streams_max;
-    flow::admit(send, streams_max, &format!("the agent {}", context.name))
+    Ok(dial)
 }
 
 async fn pass_flow(context: &AgentContext, stream: TunnelStream, target: Box<dyn FlowEnd>) {
@@ -199,13 +197,14 @@ enum Destination<'a> {
 /// Returns `None` if the stream ends before its request.
 async fn read_request(
     context: &AgentContext,
+    send: &mut TunnelSend,
     recv: &mut RecvStream,
 ) -> Option<Result<ServedDial, Refused>> {
     let mut reader = FrameReader::default();
     let timeout = context.config().common.quic.handshake_timeout;
     let read = tokio::time::timeout(timeout, reader.next(recv)).await;
     let request = match read.map(|read| read.map(Opening::into_parts)) {
-        Ok(Ok((protocol, Open::Dial(dial)))) => Ok(ServedDial { dial, protocol }),
+        Ok(Ok((protocol, Open::Dial(dial)))) => admit(context, ServedDial { dial, protocol }, send),
         Ok(Ok((_, Open::Control(_)))) => Err(Refused::new(
             Reason::Unsupported,
             "the agent already has a control stream with its proxy",
@@ -284,15 +283,7 @@ async fn connect<'a>(
         return Err(Refused::new(Reason::NotAllowed, &why));
     }
     if protocol == IpProtocol::Udp {
-        let connect = async |targets: &Targets<'_>| targets.connect_flow(&dial.target).await;
-        let target = Box::pin(with_targets(
-            context,
-            &dial.target,
-            started,
-            deadline,
-            connect,
-        ))
-        .await?;
+        let target = Box::pin(connect_flow(context, &dial.target, started, deadline)).await?;
         return Ok(Destination::Flow(Box::new(target)));
     }
     if let Some(signer) = &context.signer
@@ -332,52 +323,4 @@ async fn connect<'a>(
         .await
         .inspect_err(|refused| context.share.unreachable(refused))
         .map(|socket| Destination::Socket(context.share.observe(socket)))
-}
-
-/// Connects to a target that `agent.allow` permits, within `deadline` from `started`.
-pub(super) async fn connect_target(
-    context: &AgentContext,
-    target: &Target,
-    started: Instant,
-    deadline: Duration,
-) -> Result<Box<dyn Socket>, Refused> {
-    let until = started + deadline;
-    let connect = async |targets: &Targets<'_>| context.share.connect(targets, target, until).await;
-    with_targets(context, target, started, deadline, connect)
-        .await
-        // The target is reset unless forwarding ends in order.
-        .inspect(|socket| socket.set_reset_on_close(true))
-}
-
-/// Calls `connect` with the targets of the agent, and limits its time.
-async fn with_targets<T>(
-    context: &AgentContext,
-    target: &Target,
-    started: Instant,
-    deadline: Duration,
-    connect: impl AsyncFnOnce(&Targets<'_>) -> Result<T, Refused>,
-) -> Result<T, Refused> {
-    let config = context.config();
-    let node = format!("the agent {}", context.name);
-    let discovered = context.kubernetes.services.now();
-    let found = discovered
-        .iter()
-        .map(|service| &service.config)
-        .find(|service| matches!(target, Target::Service(name) if *name == service.name))
-        .filter(|found| config.services.iter().all(|own| own.name != found.name));
-    let targets = Targets {
-        network: &*context.network,
-        allow: &config.allow,
-        services: found.map_or(&config.services[..], std::slice::from_ref),
-        workloads: &config.sessions.workloads,
-        node: &node,
-        list: "agent.allow in its config",
-        reveals_dns: true,
-    };
-    tokio::time::timeout_at(started + deadline, connect(&targets))
-        .await
-        .unwrap_or_else(|_| {
-            let message = format!("{target} did not answer the agent within {deadline:?}");
-            Err(Refused::new(Reason::Timeout, &message))
-        })
 }

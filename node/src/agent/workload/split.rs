@@ -28,7 +28,7 @@ pub(in crate::agent) use self::exchange::{Session, exchange};
 use self::unsplit::{InterceptWatch, UnsplitSocket};
 use super::reverse_connection_pool::{ConnectError, Intercept};
 use crate::agent::AgentContext;
-use crate::agent::serve::connect_target;
+use crate::agent::targets::connect_target;
 use crate::http::transparent::{self, Handler, RelayBody, Upstream};
 use crate::io::changes::Watcher;
 use crate::io::net::{BoxFuture, Socket, pipe};

@@ -1,0 +1,89 @@
+//! Connects to the targets that `agent.allow` permits.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use mesh_proto::refusal::Reason;
+use mesh_proto::target::Target;
+use mesh_proto::wire::Refused;
+use tokio::time::{Instant, timeout_at};
+
+use super::AgentContext;
+use crate::config::{AgentSpec, ServiceConfig};
+use crate::io::net::Socket;
+use crate::link::flow::TargetEnd;
+use crate::link::targets::Targets;
+
+/// Connects to a target, within `deadline` from `started`.
+pub(super) async fn connect_target(
+    context: &AgentContext,
+    target: &Target,
+    started: Instant,
+    deadline: Duration,
+) -> Result<Box<dyn Socket>, Refused> {
+    let (settings, until) = (DialSettings::now(context, target), started + deadline);
+    let targets = settings.targets(context);
+    timeout_at(until, context.share.connect(&targets, target, until))
+        .await
+        .unwrap_or_else(|_| Err(timed_out(target, deadline)))
+        // The target is reset unless forwarding ends in order.
+        .inspect(|socket| socket.set_reset_on_close(true))
+}
+
+/// Like [`connect_target`], for UDP.
+pub(super) async fn connect_flow(
+    context: &AgentContext,
+    target: &Target,
+    started: Instant,
+    deadline: Duration,
+) -> Result<TargetEnd, Refused> {
+    let settings = DialSettings::now(context, target);
+    timeout_at(
+        started + deadline,
+        settings.targets(context).connect_flow(target),
+    )
+    .await
+    .unwrap_or_else(|_| Err(timed_out(target, deadline)))
+}
+
+fn timed_out(target: &Target, deadline: Duration) -> Refused {
+    let message = format!("{target} did not answer the agent within {deadline:?}");
+    Refused::new(Reason::Timeout, &message)
+}
+
+/// The settings that apply to one dial, whatever a reload changes meanwhile.
+struct DialSettings {
+    config: Arc<AgentSpec>,
+    node: String,
+    /// The dialled service, if it was discovered and the config has none of its name.
+    discovered: Option<Box<ServiceConfig>>,
+}
+
+impl DialSettings {
+    fn now(context: &AgentContext, target: &Target) -> Self {
+        let (config, discovered) = (context.config(), context.kubernetes.services.now());
+        let found = discovered
+            .iter()
+            .map(|service| &service.config)
+            .find(|service| matches!(target, Target::Service(name) if *name == service.name))
+            .filter(|found| config.services.iter().all(|own| own.name != found.name));
+        Self {
+            node: format!("the agent {}", context.name),
+            discovered: found.cloned().map(Box::new),
+            config,
+        }
+    }
+
+    fn targets<'a>(&'a self, context: &'a AgentContext) -> Targets<'a> {
+        let discovered = self.discovered.as_deref();
+        Targets {
+            network: &*context.network,
+            allow: &self.config.allow,
+            services: discovered.map_or(&self.config.services[..], std::slice::from_ref),
+            workloads: &self.config.sessions.workloads,
+            node: &self.node,
+            list: "agent.allow in its config",
+            reveals_dns: true,
+        }
+    }
+}
