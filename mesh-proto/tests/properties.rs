@@ -554,7 +554,11 @@ fn reasons_and_protocols_are_names_in_json() {
         serde_json::from_str::<Protocol>("\"https\"").unwrap(),
         Protocol::Https
     );
-    assert!(serde_json::from_str::<Protocol>("\"udp\"").is_err());
+    assert!(serde_json::from_str::<Protocol>("\"sctp\"").is_err());
+    assert_eq!(
+        serde_json::from_str::<Protocol>("\"udp\"").unwrap().code(),
+        4
+    );
     assert_eq!(
         serde_json::from_str::<Generation>("3").unwrap(),
         Generation(3)

@@ -9,7 +9,7 @@ use mesh_tests::netns::Namespace;
 use mesh_tests::probe::until;
 use mesh_tests::programs::{self, Daemon, Sha256};
 
-use super::chain::{Chain, ingress};
+use super::chain::{Chain, Peer, ingress};
 
 const ALLOW: &str = "allow = [\"udp:127.0.0.1:*\"]";
 
@@ -41,7 +41,7 @@ fn dig_gets_large_answers_from_each_address() -> Result {
     let config = dir.path().join("dnsmasq.conf");
     fs::write(
         &config,
-        records + &format!("txt-record=large.test,{}\n", "y".repeat(69)),
+        records + &format!("txt-record=large.test,{}\n", "y".repeat(80)),
     )?;
     let mut dnsmasq = nodes.command("dnsmasq")?;
     dnsmasq.args([
@@ -98,7 +98,11 @@ async fn rsyslog_receives_a_burst_of_a_new_client() -> Result {
     rsyslog.args(["-n", "-iNONE", "-f"]).arg(&config);
     let _rsyslog = Process::spawn(rsyslog)?;
     let logged = || fs::read_to_string(&log).unwrap_or_default();
-    until("rsyslog has started", || logged().contains("start")).await?;
+    let control = Peer::new()?;
+    until("rsyslog has started", || {
+        control.send(b"directly", target).is_ok() && logged().contains("directly")
+    })
+    .await?;
     let chain = Chain::start([&ingress(port, target), "", ALLOW])?;
 
     chain.nodes[2].signal("STOP")?;

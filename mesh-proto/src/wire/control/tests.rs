@@ -49,7 +49,7 @@ fn protocols_are_pinned_and_unknown_ones_are_kept() {
         ext: Ext::new(),
     });
     assert_eq!(decode(&encode(&frame).unwrap()), Ok(frame));
-    for bad in ["", "TCP", "udp", "protocol 4"] {
+    for bad in ["", "TCP", "sctp", "protocol 4"] {
         let error = bad.parse::<Protocol>().unwrap_err();
         assert_eq!(
             error.to_string(),

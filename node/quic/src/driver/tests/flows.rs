@@ -49,14 +49,13 @@ async fn only_packets_on_the_stream_are_repeated_after_a_loss() {
         sleep(RTT / 2).await;
         path.up.lose(|| false);
         send(&mut near, b"next").await;
-        if is_repeated {
-            assert_eq!(recv(&mut far, 20).await, Some(body(bytes).into()));
+        let mut expected = vec![Bytes::from("next")];
+        expected.extend(is_repeated.then(|| body(bytes).into()));
+        while !expected.is_empty() {
+            let packet = recv(&mut far, 20).await.expect("a packet");
+            assert!(expected.contains(&packet), "{datagrams:?}");
+            expected.retain(|other| *other != packet);
         }
-        assert_eq!(
-            recv(&mut far, 20).await,
-            Some("next".into()),
-            "{datagrams:?}"
-        );
         assert_eq!(recv(&mut far, 20).await, None);
     }
 }
