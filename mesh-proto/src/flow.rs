@@ -25,11 +25,17 @@ const QUEUE_PACKETS_MAX: usize = 1024;
 /// An empty queue keeps the memory for this many packets.
 const QUEUE_PACKETS_KEPT: usize = 4;
 
-/// The time without packets after which a flow that has had its answer may be replaced.
-const REPLACEABLE_ANSWERED: Duration = Duration::from_secs(1);
+/// The time without packets after which a flow of a single exchange may be replaced.
+const REPLACEABLE_AFTER: Duration = Duration::from_secs(1);
 
-/// The same for a flow without an answer: the timeout of resolvers.
-const REPLACEABLE_UNANSWERED: Duration = Duration::from_secs(5);
+/// The same while its packets still wait for the dial: the timeout of resolvers.
+const DIAL_REPLACEABLE_AFTER: Duration = Duration::from_secs(5);
+
+/// How long a table stays small after another node has refused a flow as overloaded.
+const RELIEF: Duration = Duration::from_secs(600);
+
+/// The number of flows from which new ones replace others during that time.
+const RELIEF_FLOWS: usize = 128;
 
 /// The most flows that one search for a replaceable flow visits.
 const VISITS_MAX: usize = 16;
@@ -93,6 +99,7 @@ pub struct FlowActivity {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Stage {
+    Dialling,
     Unanswered,
     Answered,
     /// The client has continued after an answer, or the target has continued much later.
@@ -105,8 +112,13 @@ impl FlowActivity {
     pub const fn new(now: Time) -> Self {
         Self {
             last: now,
-            stage: Stage::Unanswered,
+            stage: Stage::Dialling,
         }
+    }
+
+    /// Records that the dial has ended, and the first packet is sent.
+    pub const fn dialled(&mut self, now: Time) {
+        (self.stage, self.last) = (Stage::Unanswered, now);
     }
 
     /// Records packets of the client.
@@ -120,8 +132,8 @@ impl FlowActivity {
     /// Records packets of the target.
     pub fn target_sent(&mut self, now: Time) {
         self.stage = match self.stage {
-            Stage::Unanswered => Stage::Answered,
-            Stage::Answered if now.since(self.last) < REPLACEABLE_ANSWERED => Stage::Answered,
+            Stage::Dialling | Stage::Unanswered => Stage::Answered,
+            Stage::Answered if now.since(self.last) < REPLACEABLE_AFTER => Stage::Answered,
             Stage::Answered | Stage::Established => Stage::Established,
         };
         self.last = now;
@@ -137,8 +149,8 @@ impl FlowActivity {
     #[must_use]
     pub fn replaceable_at(&self) -> Option<Time> {
         match self.stage {
-            Stage::Unanswered => Some(self.ends_at(REPLACEABLE_UNANSWERED)),
-            Stage::Answered => Some(self.ends_at(REPLACEABLE_ANSWERED)),
+            Stage::Dialling => Some(self.ends_at(DIAL_REPLACEABLE_AFTER)),
+            Stage::Unanswered | Stage::Answered => Some(self.ends_at(REPLACEABLE_AFTER)),
             Stage::Established => None,
         }
     }
@@ -155,6 +167,7 @@ pub struct FlowTable<K, V> {
     /// The flows that may become replaceable, by the time of their next check.
     visits: BTreeSet<(Time, K)>,
     flows_max: usize,
+    relieves_until: Time,
 }
 
 impl<K: Ord + Copy, V> FlowTable<K, V> {
@@ -165,6 +178,7 @@ impl<K: Ord + Copy, V> FlowTable<K, V> {
             flows: BTreeMap::new(),
             visits: BTreeSet::new(),
             flows_max,
+            relieves_until: Time::ZERO,
         }
     }
 
@@ -178,7 +192,7 @@ impl<K: Ord + Copy, V> FlowTable<K, V> {
         if self.flows.len() >= self.flows_max {
             return None;
         }
-        let visit = now + REPLACEABLE_ANSWERED;
+        let visit = now + REPLACEABLE_AFTER;
         self.visits.insert((visit, key));
         Some(&self.flows.entry(key).or_insert((visit, flow())).1)
     }
@@ -190,13 +204,22 @@ impl<K: Ord + Copy, V> FlowTable<K, V> {
         Some(flow)
     }
 
+    /// Reports that a limit further along the path is lower than that of the table, or is shared with others.
+    pub fn relieve(&mut self, now: Time) {
+        self.relieves_until = now + RELIEF;
+    }
+
     /// Removes a flow that a new one should replace, if there is one. Its cost is constant.
     pub fn take_replaceable(
         &mut self,
         now: Time,
         activity: impl Fn(&V) -> FlowActivity,
     ) -> Option<V> {
-        if self.flows.len() < self.flows_max / 4 {
+        let flows_kept = match self.flows_max / 4 {
+            quarter if now < self.relieves_until => quarter.min(RELIEF_FLOWS),
+            quarter => quarter,
+        };
+        if self.flows.len() < flows_kept {
             return None;
         }
         for _ in 0..VISITS_MAX {
@@ -206,8 +229,8 @@ impl<K: Ord + Copy, V> FlowTable<K, V> {
             match activity(flow).replaceable_at() {
                 Some(at) if at <= now => return self.remove(&key),
                 Some(at) => {
-                    // An answer can make it replaceable earlier.
-                    *visit = at.min(now + REPLACEABLE_ANSWERED);
+                    // The end of its dial can make it replaceable earlier.
+                    *visit = at.min(now + REPLACEABLE_AFTER);
                     self.visits.insert((*visit, key));
                 }
                 None => {}
@@ -252,6 +275,7 @@ mod tests {
         for (packets, replaceable_at) in [
             (&[][..], Some(5000)),
             (&[('c', 100)], Some(5100)),
+            (&[('d', 100), ('c', 200)], Some(1200)),
             (&[('t', 100)], Some(1100)),
             (&[('t', 100), ('t', 200)], Some(1200)),
             (&[('t', 100), ('t', 1100)], None),
@@ -261,6 +285,7 @@ mod tests {
             for &(sender, millis) in packets {
                 match sender {
                     'c' => activity.client_sent(at(millis)),
+                    'd' => activity.dialled(at(millis)),
                     _ => activity.target_sent(at(millis)),
                 }
                 assert_eq!(activity.ends_at(IDLE_TIMEOUT), at(millis + 60_000));
@@ -299,6 +324,22 @@ mod tests {
         }
         assert!(table.get(&0).is_some());
         assert_eq!(table.visits.len() + 1, table.flows.len());
+    }
+
+    #[test]
+    fn an_overloaded_path_makes_a_large_table_small_for_a_while() {
+        let mut table = FlowTable::new(100_000);
+        for (relieved, replaced) in [(false, 0), (true, 1000 - RELIEF_FLOWS + 1)] {
+            for key in table.flows.len() as u64..1000 {
+                assert!(add(&mut table, at(0), key, FlowActivity::new(at(0))));
+            }
+            if relieved {
+                table.relieve(at(0));
+                assert!(table.take_replaceable(at(600_000), |flow| *flow).is_none());
+            }
+            let taken = std::iter::from_fn(|| table.take_replaceable(at(9000), |flow| *flow));
+            assert_eq!(taken.count(), replaced);
+        }
     }
 
     #[test]

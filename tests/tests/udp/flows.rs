@@ -142,3 +142,17 @@ fn an_idle_flow_delays_no_drain() -> Result {
     }
     Ok(())
 }
+
+#[test]
+fn finished_exchanges_make_room_at_a_lower_limit_of_the_agent() -> Result {
+    let (target, port) = (Peer::new()?, free_port()?);
+    let second =
+        ingress(port, target.address()) + "connections_max = 100000\nidle_timeout = \"1h\"";
+    let spawn = |_: &str, dir: &_, args: &[&str]| Process::start(dir, args);
+    let _chain = Chain::start_with(["", &second, ALLOW], "streams_max = 200", spawn)?;
+    let clients = (0..150).map(|_| Peer::new()).collect::<Result<Vec<_>>>()?;
+    for client in &clients {
+        client.exchange(b"query", port, &target)?;
+    }
+    Peer::new()?.until_delivered(port, &target)
+}

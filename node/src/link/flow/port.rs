@@ -6,7 +6,7 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use bytes::Bytes;
-use mesh_proto::flow::{FlowTable, IDLE_TIMEOUT, PacketQueue, REFUSED_PAUSE};
+use mesh_proto::flow::{FlowActivity, FlowTable, IDLE_TIMEOUT, PacketQueue, REFUSED_PAUSE};
 use mesh_proto::refusal::Reason;
 use mesh_proto::time::Time;
 use mesh_proto::wire::EARLY_BYTES_MAX;
@@ -24,6 +24,12 @@ use crate::observe::metrics::{FlowMetrics, GaugeGuard};
 /// The most flows that are dialled at one time. Others wait, so that a flood leaves streams for TCP.
 const DIALS_MAX: usize = 256;
 
+/// The most flows that a new one replaces. With more than one, a large table shrinks.
+const REPLACED_BY_FLOW: usize = 2;
+
+/// The most flows that end after a refusal as `overloaded`, so that the next dials find room.
+const REPLACED_BY_REFUSAL: usize = 32;
+
 /// The pause after a failed receive.
 const RECEIVE_PAUSE: Duration = Duration::from_millis(10);
 
@@ -39,12 +45,12 @@ pub(crate) trait FlowOrigin: Send + Sync + 'static {
         IDLE_TIMEOUT
     }
 
-    /// Dials a flow and sends its `first` packet. Returns `None` after it has reported a refusal.
+    /// Dials a flow and sends its `first` packet. It reports a refusal itself.
     fn dial(
         &self,
         path: UdpPath,
         first: Option<&[u8]>,
-    ) -> impl Future<Output = Option<Box<dyn FlowEnd>>> + Send;
+    ) -> impl Future<Output = Result<Box<dyn FlowEnd>, Reason>> + Send;
 
     /// Reports a packet that the limit of flows has refused (`overloaded`), or a flow that its target has refused. A
     /// flood calls it for each packet.
@@ -98,6 +104,17 @@ impl FlowPorts {
         })
     }
 
+    fn now(&self) -> Time {
+        Time::since_start(self.start.elapsed())
+    }
+
+    /// Makes room after a dial was refused as `overloaded`.
+    fn relieve(&self) {
+        let (mut table, now) = (self.table.lock(), self.now());
+        table.relieve(now);
+        replace_flows(&mut table, now, REPLACED_BY_REFUSAL);
+    }
+
     /// Serves a port. After `leaving`, it begins no flows, ends quiet ones, and returns after the last. Dropping the
     /// future ends all flows.
     pub(crate) async fn serve<O: FlowOrigin>(
@@ -134,6 +151,13 @@ impl FlowPorts {
     }
 }
 
+fn replace_flows(table: &mut FlowTable<UdpPath, Arc<Client>>, now: Time, flows_max: usize) {
+    let take = || table.take_replaceable(now, |client| *client.activity.state.lock());
+    for client in std::iter::from_fn(take).take(flows_max) {
+        client.replaced.notify_one();
+    }
+}
+
 struct Port<O> {
     ports: Arc<FlowPorts>,
     socket: Arc<dyn FlowSocket>,
@@ -158,11 +182,9 @@ impl<O: FlowOrigin> Port<O> {
             return None;
         }
         let ports = &self.ports;
-        let now = Time::since_start(ports.start.elapsed());
+        let now = ports.now();
         let mut table = ports.table.lock();
-        if let Some(old) = table.take_replaceable(now, |client| *client.activity.state.lock()) {
-            old.replaced.notify_one();
-        }
+        replace_flows(&mut table, now, REPLACED_BY_FLOW);
         let client = table.insert_with(now, path, || Client::new(ports));
         let client = client.cloned();
         drop(table);
@@ -265,10 +287,14 @@ impl<O: FlowOrigin> ClientEnd<O> {
             .dial(self.path, is_early.then_some(&first))
             .await;
         let counters = &ports.metrics.to_target;
-        let Some(mut target) = dialled else {
+        let Ok(mut target) = dialled else {
+            if matches!(dialled, Err(Reason::Overloaded)) {
+                ports.relieve();
+            }
             counters.dropped.inc();
             return None;
         };
+        self.client.activity.record(FlowActivity::dialled);
         if is_early || target.send(&first) == 0 {
             counters.passed.inc();
         } else {

@@ -115,8 +115,9 @@ impl FlowOrigin for Origin {
         spec_of(&self.ingress.settings()).map_or(IDLE_TIMEOUT, |spec| spec.idle_timeout)
     }
 
-    async fn dial(&self, path: UdpPath, first: Option<&[u8]>) -> Option<Box<dyn FlowEnd>> {
-        let backend = spec_of(&self.ingress.settings())?
+    async fn dial(&self, path: UdpPath, first: Option<&[u8]>) -> Result<Box<dyn FlowEnd>, Reason> {
+        let backend = spec_of(&self.ingress.settings())
+            .ok_or(Reason::Internal)?
             .ports
             .backend(self.offset);
         let (context, client) = (&self.ingress.context, path.remote.ip().to_canonical());
@@ -128,7 +129,7 @@ impl FlowOrigin for Origin {
             Ok(_) => context.env.metrics.ingress_dial(KIND, None),
             Err(error) => self.report(Step::Dial, path, error.reason, &error.message),
         }
-        dialled.ok()
+        dialled.map_err(|error| error.reason)
     }
 
     fn refused(&self, path: UdpPath, reason: Reason, message: &str) {

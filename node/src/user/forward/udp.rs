@@ -83,11 +83,12 @@ impl FlowOrigin for UdpForward {
         self.idle_timeout
     }
 
-    async fn dial(&self, _: UdpPath, first: Option<&[u8]>) -> Option<Box<dyn FlowEnd>> {
+    async fn dial(&self, _: UdpPath, first: Option<&[u8]>) -> Result<Box<dyn FlowEnd>, Reason> {
         let dialled = self.dialer.dial_flow(&self.request, first).await;
-        dialled
-            .inspect_err(|error| self.report(error.reason(), &error.to_string()))
-            .ok()
+        dialled.map_err(|error| {
+            self.report(error.reason(), &error.to_string());
+            error.reason().parse().unwrap_or(Reason::Lost)
+        })
     }
 
     fn refused(&self, _: UdpPath, reason: Reason, message: &str) {
