@@ -21,10 +21,12 @@ impl TunnelSend {
         self.stream.set_flow(datagrams)
     }
 
-    /// Returns the number of flows that the opener of this stream has on the connection.
-    #[must_use]
-    pub fn flows_of_opener(&self) -> usize {
-        self.stream.flows_of_opener()
+    /// Marks a stream of the peer as a flow, without datagrams.
+    ///
+    /// # Errors
+    /// Returns the connection's limit of flows if the peer has reached it.
+    pub fn admit_flow(&mut self) -> Result<(), usize> {
+        self.stream.admit_flow()
     }
 }
 

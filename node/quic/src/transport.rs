@@ -86,6 +86,7 @@ pub fn transport(limits: &Limits) -> TransportConfig {
 /// `stalled_streams_max` of them can stall without blocking the others.
 pub fn admit(connection: &Connection, limits: &Limits, streams: u32) {
     connection.set_max_concurrent_bi_streams(streams.into());
+    connection.set_streams_max(streams);
     connection.set_receive_window(var_int(connection_window_bytes(limits)));
     let window = stream_window_bytes(limits);
     connection.set_stream_window(usize::try_from(window).unwrap_or(usize::MAX));
@@ -120,6 +121,7 @@ impl StreamLimit {
     pub fn admit(connection: &Connection, limits: impl Into<Limits>, max: u32) -> Self {
         let allowed = Self::FIRST.min(max);
         admit(connection, &limits.into(), allowed);
+        connection.set_streams_max(max);
         Self { allowed, max }
     }
 

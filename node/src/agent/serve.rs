@@ -154,8 +154,7 @@ fn admit(
     send: &mut TunnelSend,
 ) -> Result<ServedDial, Refused> {
     if dial.protocol == IpProtocol::Udp {
-        let streams_max = context.config().common.quic.streams_max;
-        flow::admit(send, streams_max, &format!("the agent {}", context.name))?;
+        flow::admit(send, format_args!("the agent {}", context.name))?;
     }
     Ok(dial)
 }

@@ -168,7 +168,7 @@ pub trait Network: Send + Sync + fmt::Debug + 'static {
     /// Creates a UDP socket that is connected to a target. The default does not support it.
     ///
     /// # Errors
-    /// Returns an error if this host has no route to the address.
+    /// Returns an error if this host has no route to the address, and `QuotaExceeded` if there are too many such sockets.
     fn connect_flow(&self, address: SocketAddr) -> io::Result<Box<dyn FlowSocket>> {
         let _ = address;
         Err(io::ErrorKind::Unsupported.into())

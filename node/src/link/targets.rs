@@ -242,7 +242,15 @@ impl Targets<'_> {
             Refused::new(Reason::Timeout, &message)
         } else {
             let message = format!("{role} cannot reach {target}: {error}");
-            Refused::new(Reason::Unreachable, &message)
+            let is_full = error.kind() == io::ErrorKind::QuotaExceeded;
+            Refused::new(
+                if is_full {
+                    Reason::Overloaded
+                } else {
+                    Reason::Unreachable
+                },
+                &message,
+            )
         }
     }
 }

@@ -3,10 +3,10 @@
 use std::io::{Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
 
-use mesh_tests::Result;
-use mesh_tests::binary::{Process, free_port};
+use mesh_tests::binary::{self, Process, free_port};
 use mesh_tests::installation::tcp_ingress;
 use mesh_tests::probe::PATIENCE;
+use mesh_tests::{Result, programs};
 
 use super::chain::{Chain, Peer, ingress};
 
@@ -89,6 +89,16 @@ fn only_the_target_can_answer() -> Result {
 
 #[test]
 fn a_flood_of_flows_leaves_streams_for_tcp_and_keeps_established_flows() -> Result {
+    flood(16, 1024, "has 12 UDP flows")
+}
+
+#[test]
+fn a_flood_of_flows_leaves_files_for_tcp() -> Result {
+    flood(4096, 80, "half of its 80 open files")
+}
+
+/// The arguments are the limits of the agent, and its refusal.
+fn flood(streams_max: u32, files_max: u32, refusal: &str) -> Result {
     let (target, server) = (Peer::new()?, TcpListener::bind("127.0.0.1:0")?);
     let (port, small, tcp) = (free_port()?, free_port()?, free_port()?);
     let second = format!(
@@ -97,14 +107,23 @@ fn a_flood_of_flows_leaves_streams_for_tcp_and_keeps_established_flows() -> Resu
         ingress(small, target.address()),
         tcp_ingress(server.local_addr()?)
     );
-    let spawn = |_: &str, dir: &_, args: &[&str]| Process::start(dir, args);
-    let mut chain = Chain::start_with(["", &second, ALLOW], "streams_max = 16", spawn)?;
+    let spawn = |name: &str, dir: &_, args: &[&str]| {
+        let mut command = programs::command("prlimit")?;
+        command.arg(format!(
+            "--nofile={}",
+            if name == "a1" { files_max } else { 1024 }
+        ));
+        command.arg(binary::path()?).args(args).current_dir(dir);
+        Process::spawn(command)
+    };
+    let quic = format!("streams_max = {streams_max}");
+    let mut chain = Chain::start_with(["", &second, ALLOW], &quic, spawn)?;
     let established = Peer::new()?;
     established.exchange(b"hello", small, &target)?;
     let agent = established.exchange(b"again", small, &target)?;
 
     let flood = (0..100).map(|_| Peer::new()).collect::<Result<Vec<_>>>()?;
-    for (port, refusal) in [(small, "2 UDP flows are open"), (port, "has 12 UDP flows")] {
+    for (port, refusal) in [(small, "2 UDP flows are open"), (port, refusal)] {
         for client in &flood {
             client.send(b"flood", port)?;
         }

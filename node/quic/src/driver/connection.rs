@@ -63,6 +63,8 @@ pub(super) struct State {
     pub(super) tails: PerStream<Tail>,
     /// `None` until the first permit in either direction.
     pub(super) lanes: Option<Box<Lanes>>,
+    /// The most streams that the peer will be allowed to open.
+    pub(super) streams_max: u32,
     /// `None` until the first UDP flow.
     pub(super) flows: Option<Box<Flows>>,
     /// Maximum bytes of a stream that may wait to be read.
@@ -107,6 +109,7 @@ impl ConnectionInner {
                 tails: HashMap::default(),
                 lanes: None,
                 flows: None,
+                streams_max: 0,
                 stream_window_bytes: 0,
                 writes: 0,
                 stopped: HashMap::default(),
@@ -488,6 +491,11 @@ impl Connection {
             .proto
             .set_max_concurrent_streams(Dir::Bi, count);
         self.shared().wake_driver();
+    }
+
+    /// Sets the most streams that the peer will be allowed to open, of which a part may be UDP flows.
+    pub(crate) fn set_streams_max(&self, streams_max: u32) {
+        self.state().streams_max = streams_max;
     }
 
     /// Limits the unacknowledged bytes of streams. Bulk streams may use up to `bulk_max` together, but not more than

@@ -8,6 +8,7 @@ use std::task::{Context, Poll};
 use std::time::Instant;
 
 use bytes::Bytes;
+use mesh_proto::flow::flows_max;
 use quinn::{ClosedStream, ConnectionError, StreamId, VarInt, WriteError, Written};
 use quinn_proto::FinishError;
 use tokio::io::AsyncWrite;
@@ -59,10 +60,16 @@ impl SendStream {
             .then(|| flows::number(self.id))
     }
 
-    /// Returns the number of flows that the opener of this stream has on the connection.
-    pub(crate) fn flows_of_opener(&self) -> usize {
-        let state = self.connection.shared().lock();
-        state.flows.as_ref().map_or(0, |flows| flows.count(self.id))
+    /// Marks a stream of the peer as a UDP flow. Returns the limit if the peer has reached it.
+    pub(crate) fn admit_flow(&self) -> Result<(), usize> {
+        let mut state = self.connection.shared().lock();
+        let flows_max = flows_max(state.streams_max).max(1);
+        let flows = state.flows.get_or_insert_default();
+        if flows.count(self.id) >= flows_max {
+            return Err(flows_max);
+        }
+        flows.set(self.id, Datagrams::Unused);
+        Ok(())
     }
 
     /// Queues a packet of the flow as a datagram, and returns the number of dropped ones. Returns `None` if the packet

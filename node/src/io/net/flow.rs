@@ -6,10 +6,12 @@ use std::io::{self, IoSlice, IoSliceMut};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::fd::AsRawFd as _;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use nix::libc;
+use nix::sys::resource::{Resource, getrlimit};
 use nix::sys::socket::{
     ControlMessage, ControlMessageOwned, MsgFlags, SockaddrStorage, recvmsg, sendmsg, setsockopt,
     sockopt,
@@ -23,6 +25,9 @@ use super::BoxFuture;
 
 /// The kernel's buffers of each socket, unless its limits are lower. They use memory only while packets wait.
 const BUFFER_BYTES: usize = 2 << 20;
+
+/// The sockets to targets in this process, which shares one limit of open files.
+static TARGET_SOCKETS: AtomicU64 = AtomicU64::new(0);
 
 thread_local! {
     /// Room for the largest packet, so that idle sockets need none.
@@ -58,6 +63,31 @@ pub(crate) struct SystemFlowSocket {
     local: SocketAddr,
     /// Completes when the socket has an error. tokio does not wake a reader for one.
     error: Mutex<BoxFuture<'static, io::Error>>,
+    _counted: Option<TargetSocketGuard>,
+}
+
+/// Counts a socket in [`TARGET_SOCKETS`].
+struct TargetSocketGuard;
+
+impl TargetSocketGuard {
+    /// Leaves half of the files to TCP, because any sender of packets can cause flows.
+    fn new() -> io::Result<Self> {
+        let (earlier, guard) = (TARGET_SOCKETS.fetch_add(1, Ordering::Relaxed), Self);
+        let (files_max, _) = getrlimit(Resource::RLIMIT_NOFILE)?;
+        if earlier >= files_max / 2 {
+            let why = format!(
+                "UDP flows use half of its {files_max} open files; raise LimitNOFILE or `ulimit -n`"
+            );
+            return Err(io::Error::new(io::ErrorKind::QuotaExceeded, why));
+        }
+        Ok(guard)
+    }
+}
+
+impl Drop for TargetSocketGuard {
+    fn drop(&mut self) {
+        TARGET_SOCKETS.fetch_sub(1, Ordering::Relaxed);
+    }
 }
 
 impl SystemFlowSocket {
@@ -68,9 +98,13 @@ impl SystemFlowSocket {
     }
 
     pub(super) fn connect(address: SocketAddr) -> io::Result<Self> {
+        let counted = TargetSocketGuard::new()?;
         let socket = socket2::Socket::new(Domain::for_address(address), Type::DGRAM, None)?;
         socket.connect(&address.into())?;
-        Self::adopt(socket)
+        Ok(Self {
+            _counted: Some(counted),
+            ..Self::adopt(socket)?
+        })
     }
 
     /// Wraps a bound or connected socket, on the caller's runtime.
@@ -91,6 +125,7 @@ impl SystemFlowSocket {
             socket,
             local,
             error,
+            _counted: None,
         })
     }
 

@@ -1,10 +1,10 @@
 //! A hop of a flow to another node, and both sides of its dial.
 
+use std::fmt::Display;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use mesh_proto::close::ResetCode;
-use mesh_proto::flow::flows_max;
 use mesh_proto::refusal::Reason;
 use mesh_proto::wire::{Opened, Refused, sized_packet};
 use mesh_quic::flow::{Datagrams, TunnelFlow};
@@ -24,16 +24,13 @@ pub(crate) fn early_bytes(first: Option<&[u8]>) -> EarlyBytes<'static> {
 }
 
 /// Counts a requested flow among those of its connection. `node` is this node in the refusal: "the agent a1".
-pub(crate) fn admit(send: &mut TunnelSend, streams_max: u32, node: &str) -> Result<(), Refused> {
-    let flows_max = flows_max(streams_max).max(1);
-    if send.flows_of_opener() >= flows_max {
+pub(crate) fn admit(send: &mut TunnelSend, node: impl Display) -> Result<(), Refused> {
+    send.admit_flow().map_err(|flows_max| {
         let message = format!(
-            "{node} has {flows_max} UDP flows on this connection, three quarters of its quic.streams_max; raise that, or lower idle_timeout"
+            "{node} has {flows_max} UDP flows on this connection, three quarters of its quic.streams_max; raise that and restart it, or lower idle_timeout"
         );
-        return Err(Refused::new(Reason::Overloaded, &message));
-    }
-    send.set_flow(Datagrams::Unused);
-    Ok(())
+        Refused::new(Reason::Overloaded, &message)
+    })
 }
 
 /// Returns the answer that accepts a flow and permits datagrams.

@@ -195,9 +195,8 @@ impl Router {
         mut send: TunnelSend,
         mut recv: RecvStream,
     ) {
-        let streams_max = self.settings.config().common.quic.streams_max;
         let node = format!("the proxy {}", self.settings.name);
-        let dialled = match flow::admit(&mut send, streams_max, &node) {
+        let dialled = match flow::admit(&mut send, node) {
             Ok(()) => tokio::select! {
                 biased;
                 dialled = Box::pin(self.dial_flow(request, scope, None)) => dialled.map_err(|error| self.refusal_of(&error)),

@@ -91,14 +91,15 @@ async fn a_flood_starves_neither_a_stream_nor_another_flow() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn flows_count_for_their_opener_until_they_are_dropped() {
+async fn flows_get_three_quarters_of_the_streams_until_they_are_dropped() {
     let path = Path::new(1 << 20, 16).await;
-    let (_, stream) = path.open().await;
-    let flows = [
-        open(&path, Datagrams::Unused).await,
-        open(&path, Datagrams::Permitted).await,
-    ];
-    assert_eq!(stream.send.flows_of_opener(), 2);
-    drop(flows);
-    assert_eq!(stream.send.flows_of_opener(), 0);
+    path.pair.agent.set_streams_max(4);
+    let mut streams = Vec::new();
+    for expected in [Ok(()), Ok(()), Ok(()), Err(3)] {
+        let (near, mut far) = path.open().await;
+        assert_eq!(far.send.admit_flow(), expected);
+        streams.push((near, far));
+    }
+    streams.remove(0);
+    assert_eq!(streams[2].1.send.admit_flow(), Ok(()));
 }
