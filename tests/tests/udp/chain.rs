@@ -16,7 +16,7 @@ pub(crate) struct Chain {
     /// In the order of [`NAMES`].
     pub(crate) nodes: Vec<Process>,
     metrics: [SocketAddr; 3],
-    _dir: TempDir,
+    dir: TempDir,
 }
 
 /// Returns a `udp` ingress to `target` of `a1`.
@@ -78,8 +78,21 @@ impl Chain {
         Ok(Self {
             nodes,
             metrics,
-            _dir: dir,
+            dir,
         })
+    }
+
+    /// Starts the agent `a2` with the config of `a1`, in which `change` replaces a text.
+    pub(crate) fn add_agent(&mut self, change: (&str, &str)) -> Result {
+        let dir = self.dir.path();
+        binary::must(dir, &["certs", "issue", "agent", "a2", "--dir", "."])?;
+        let config = std::fs::read_to_string(dir.join("a1.toml"))?.replace("a1.", "a2.");
+        let config = config.replace(&self.metrics[2].to_string(), &free_port()?.to_string());
+        std::fs::write(dir.join("a2.toml"), config.replace(change.0, change.1))?;
+        let mut agent = Process::start(dir, &["--config", "a2.toml"])?;
+        agent.wait_for_log("connected to a proxy")?;
+        self.nodes.push(agent);
+        Ok(())
     }
 
     /// Waits until a series has these values at the three nodes.

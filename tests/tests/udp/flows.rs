@@ -175,3 +175,20 @@ fn finished_exchanges_make_room_at_a_lower_limit_of_the_agent() -> Result {
     }
     Peer::new()?.until_delivered(port, &target)
 }
+
+#[test]
+fn a_closed_port_pauses_its_agent_among_those_of_a_pattern() -> Result {
+    let (target, closed, port) = (Peer::new()?, free_port()?.to_string(), free_port()?);
+    let first = ingress(port, "service:dns").replace("\"a1\"", "\"a*\"");
+    let service =
+        format!("[[service]]\nname = \"dns\"\nprotocol = \"udp\"\naddress = \"{closed}\"");
+    let mut chain = Chain::start([&first, "", &service])?;
+    Peer::new()?.send(b"lost", port)?;
+    chain.nodes[0].wait_for_log("pausing an agent that failed")?;
+    chain.add_agent((&closed, &target.address().to_string()))?;
+    let clients = (0..10).map(|_| Peer::new()).collect::<Result<Vec<_>>>()?;
+    for client in &clients {
+        client.exchange(b"query", port, &target)?;
+    }
+    Ok(())
+}

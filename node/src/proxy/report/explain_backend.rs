@@ -146,7 +146,7 @@ impl Observer {
         }
         let mut by_condition: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for name in &candidates.allowed {
-            let condition = self.router.condition(name, target);
+            let condition = self.router.condition(name, &request.dial_target());
             by_condition
                 .entry(condition)
                 .or_default()

@@ -133,10 +133,7 @@ impl Router {
                 .dial_flow(&attempt.request, DialScope::Mesh, first)
                 .await
             {
-                Ok(flow) => {
-                    attempts.succeeded(attempt);
-                    return Ok(flow.end);
-                }
+                Ok(flow) => return Ok(flow.balanced(attempt.load, attempt.request.dial_target())),
                 Err(error) => attempts.failed(attempt, error),
             }
         }
@@ -200,7 +197,8 @@ impl Attempts<'_> {
         let matching = router.matching(pattern, self.protocol, self.target, self.principal);
         let mut untried: Vec<_> = matching.allowed.iter().collect();
         untried.retain(|agent| !self.tried.contains(agent));
-        let Some(agent) = router.choose(&mut untried, self.target, self.sticky) else {
+        let Some(agent) = router.choose(&mut untried, &self.protocol.to(self.target), self.sticky)
+        else {
             return match (failure, &matching.denied) {
                 (Some(error), _) => Err(error),
                 // The refusal of this dial names the missing grant.
@@ -225,7 +223,9 @@ impl Attempts<'_> {
     /// Reports that the target was reached. The agent counts as busy until the guard is dropped.
     pub(in crate::proxy) fn succeeded(&self, attempt: Attempt) -> Option<LoadGuard> {
         let load = attempt.load?;
-        self.router.usage.resume(load.agent(), self.target);
+        self.router
+            .usage
+            .resume(load.agent(), &attempt.request.dial_target());
         Some(load)
     }
 
@@ -240,7 +240,10 @@ impl Attempts<'_> {
         let is_about_client = matches!(error.reason, Reason::Unsupported | Reason::NotAllowed)
             || (self.protocol == IpProtocol::Udp && error.reason == Reason::Overloaded);
         if let Some(load) = load.filter(|_| !is_draining && !is_about_client)
-            && let Some(pause) = self.router.usage.pause(load.agent(), self.target)
+            && let Some(pause) = self
+                .router
+                .usage
+                .pause(load.agent(), &request.dial_target())
         {
             tracing::info!(agents = %self.agents, %error, ?pause, "pausing an agent that failed");
         }

@@ -121,7 +121,7 @@ impl Router {
     pub(super) fn choose<'a>(
         &self,
         agents: &mut [&'a NodeName],
-        target: &Target,
+        target: &DialTarget,
         sticky: Option<IpAddr>,
     ) -> Option<&'a NodeName> {
         if let Some(client) = sticky {
@@ -151,8 +151,8 @@ impl Router {
         drawn.into_iter().min_by_key(|agent| self.usage.load(agent))
     }
 
-    pub(in crate::proxy) fn condition(&self, agent: &NodeName, target: &Target) -> Condition {
-        let condition = self.reported_condition(agent, target);
+    pub(in crate::proxy) fn condition(&self, agent: &NodeName, target: &DialTarget) -> Condition {
+        let condition = self.reported_condition(agent, &target.target);
         if self.usage.is_paused(agent, target) {
             return condition.max(Condition::Paused);
         }

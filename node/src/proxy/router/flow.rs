@@ -1,12 +1,15 @@
 //! Dials of UDP flows. They take the same path as streams.
 
 use std::sync::Arc;
+use std::task::{Context, Poll, ready};
 
+use bytes::Bytes;
 use mesh_proto::refusal::Reason;
+use mesh_proto::target::DialTarget;
 use tokio::time::Instant;
 
-use super::{Destination, DialError, DialRequest, DialScope, Router};
-use crate::link::flow::{self, FlowEnd};
+use super::{Destination, DialError, DialRequest, DialScope, LoadGuard, Router};
+use crate::link::flow::{self, FlowEnd, FlowError};
 use crate::observe::metrics::StreamMeter;
 use crate::proxy::metrics::Path;
 use crate::proxy::stream::Stream;
@@ -15,6 +18,63 @@ use crate::proxy::stream::Stream;
 pub(in crate::proxy) struct DialledFlow {
     pub(in crate::proxy) end: Box<dyn FlowEnd>,
     pub(super) meter: Arc<StreamMeter>,
+}
+
+impl DialledFlow {
+    /// Returns the end of the flow. With the `load` of an agent that a pattern has chosen, a closed port pauses that agent.
+    pub(super) fn balanced(self, load: Option<LoadGuard>, target: DialTarget) -> Box<dyn FlowEnd> {
+        match load {
+            Some(load) => Box::new(BalancedFlow {
+                end: self.end,
+                load,
+                target,
+                is_answered: false,
+            }),
+            None => self.end,
+        }
+    }
+}
+
+/// The dial of a flow succeeds whether or not its target runs. Only an answer or a refusal shows it.
+struct BalancedFlow {
+    end: Box<dyn FlowEnd>,
+    load: LoadGuard,
+    target: DialTarget,
+    is_answered: bool,
+}
+
+impl FlowEnd for BalancedFlow {
+    fn poll_recv(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Bytes>, FlowError>> {
+        let received = ready!(self.end.poll_recv(cx));
+        let (usage, agent) = (self.load.usage(), self.load.agent());
+        if let Ok(Some(_)) = received
+            && !std::mem::replace(&mut self.is_answered, true)
+        {
+            usage.resume(agent, &self.target);
+        }
+        if let Err(error @ FlowError::Refused) = &received
+            && let Some(pause) = usage.pause(agent, &self.target)
+        {
+            tracing::info!(%agent, target = %self.target, %error, ?pause, "pausing an agent that failed");
+        }
+        Poll::Ready(received)
+    }
+
+    fn send(&mut self, packet: &[u8]) -> u64 {
+        self.end.send(packet)
+    }
+
+    fn flush(&mut self, cx: &mut Context<'_>) {
+        self.end.flush(cx);
+    }
+
+    fn take_dropped(&mut self) -> u64 {
+        self.end.take_dropped()
+    }
+
+    fn close(&mut self, error: Option<&FlowError>) {
+        self.end.close(error);
+    }
 }
 
 impl Router {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use mesh_proto::backoff::Backoff;
 use mesh_proto::name::NodeName;
-use mesh_proto::target::Target;
+use mesh_proto::target::DialTarget;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
@@ -26,7 +26,7 @@ struct UsageTables {
     /// would not be chosen until they expire.
     loads: HashMap<NodeName, usize>,
     /// The end of the last pause, and the lengths of further ones.
-    pauses: HashMap<(NodeName, Target), (Instant, Backoff)>,
+    pauses: HashMap<(NodeName, DialTarget), (Instant, Backoff)>,
 }
 
 /// Counts as load of an agent until all its clones are dropped.
@@ -56,14 +56,14 @@ impl AgentUsage {
         })
     }
 
-    pub(super) fn is_paused(&self, agent: &NodeName, target: &Target) -> bool {
+    pub(super) fn is_paused(&self, agent: &NodeName, target: &DialTarget) -> bool {
         let tables = self.lock();
         let pause = tables.pauses.get(&(agent.clone(), target.clone()));
         pause.is_some_and(|(until, _)| Instant::now() < *until)
     }
 
     /// Begins a pause and returns its length. Returns `None` during a pause, so that concurrent failures count once.
-    pub(super) fn pause(&self, agent: &NodeName, target: &Target) -> Option<Duration> {
+    pub(super) fn pause(&self, agent: &NodeName, target: &DialTarget) -> Option<Duration> {
         let now = Instant::now();
         let pauses = &mut self.lock().pauses;
         if pauses.len() >= PAUSES_MAX {
@@ -77,7 +77,7 @@ impl AgentUsage {
     }
 
     /// Ends a pause and forgets earlier failures.
-    pub(super) fn resume(&self, agent: &NodeName, target: &Target) {
+    pub(super) fn resume(&self, agent: &NodeName, target: &DialTarget) {
         self.lock().pauses.remove(&(agent.clone(), target.clone()));
     }
 }
@@ -85,6 +85,10 @@ impl AgentUsage {
 impl AgentLoad {
     pub(super) fn agent(&self) -> &NodeName {
         &self.agent
+    }
+
+    pub(super) fn usage(&self) -> &AgentUsage {
+        &self.usage
     }
 }
 
@@ -111,6 +115,7 @@ mod tests {
             tokio::time::advance(pause / 2).await;
             assert_eq!(usage.pause(&agent, &web), None);
             assert!(usage.is_paused(&agent, &web));
+            assert!(!usage.is_paused(&agent, &"udp:service:web".parse().unwrap()));
             assert!(!usage.is_paused(&agent, &"service:db".parse().unwrap()));
             tokio::time::advance(pause / 2).await;
             assert!(!usage.is_paused(&agent, &web));
