@@ -159,7 +159,7 @@ impl FromStr for AllowRule {
 
     fn from_str(text: &str) -> Result<Self, InvalidAllowRule> {
         let (protocol, rest) = IpProtocol::split(text);
-        let rule = match parse(rest) {
+        let rule = match parse(protocol, rest) {
             Ok(Rule::Unix(_)) if protocol == IpProtocol::Udp => Err(UDP_UNIX_RULE.to_owned()),
             rule => rule,
         };
@@ -317,7 +317,7 @@ fn translated(ip: Ipv6Addr) -> Option<Ipv4Addr> {
 const FORMS: &str = "write IP:ports, network/length:ports, [v6]:ports, [v6]/length:ports, name:ports, *.name:ports or unix:/path";
 const PORTS_RULE: &str = "ports are *, one port, or a range such as 80-443, each from 1 to 65535";
 
-fn parse(text: &str) -> Result<Rule, String> {
+fn parse(protocol: IpProtocol, text: &str) -> Result<Rule, String> {
     if let Some(path) = text.strip_prefix("unix:") {
         return parse_unix_path(path).map(Rule::Unix);
     }
@@ -327,22 +327,29 @@ fn parse(text: &str) -> Result<Rule, String> {
         .and_then(|inner| inner.split_once("]/"))
     {
         let (length, ports) = rest.split_once(':').ok_or_else(no_ports)?;
-        return net_rule(IpAddr::V6(parse_v6(address)?), Some(length), ports);
+        return net_rule(
+            protocol,
+            IpAddr::V6(parse_v6(address)?),
+            Some(length),
+            ports,
+        );
     }
     let (host, ports) = split_host_port(text)?;
     let ports = ports.ok_or_else(no_ports)?;
     let host = match host {
-        HostText::V6(address) => return net_rule(IpAddr::V6(parse_v6(address)?), None, ports),
+        HostText::V6(address) => {
+            return net_rule(protocol, IpAddr::V6(parse_v6(address)?), None, ports);
+        }
         HostText::Other(host) => host,
     };
     if let Some((address, length)) = host.split_once('/') {
         let address: Ipv4Addr = address.parse().map_err(|_| {
             format!("a network is an IPv4 address in full, or IPv6 in brackets; {FORMS}")
         })?;
-        return net_rule(IpAddr::V4(address), Some(length), ports);
+        return net_rule(protocol, IpAddr::V4(address), Some(length), ports);
     }
     if let Ok(address) = host.parse::<Ipv4Addr>() {
-        return net_rule(IpAddr::V4(address), None, ports);
+        return net_rule(protocol, IpAddr::V4(address), None, ports);
     }
     let ports = parse_ports(ports)?;
     let parent = host.strip_prefix("*.");
@@ -362,7 +369,12 @@ fn no_ports() -> String {
     format!("the ports are missing; {FORMS}; {PORTS_RULE}")
 }
 
-fn net_rule(address: IpAddr, length: Option<&str>, ports: &str) -> Result<Rule, String> {
+fn net_rule(
+    protocol: IpProtocol,
+    address: IpAddr,
+    length: Option<&str>,
+    ports: &str,
+) -> Result<Rule, String> {
     let bits_max: u8 = if address.is_ipv4() { 32 } else { 128 };
     let bits = match length {
         None => bits_max,
@@ -375,7 +387,7 @@ fn net_rule(address: IpAddr, length: Option<&str>, ports: &str) -> Result<Rule, 
                 net: net.trunc(),
                 ports: parse_ports(ports)?,
             },
-            IpProtocol::Tcp,
+            protocol,
         );
         return Err(format!(
             "the address has bits beyond the length {bits}; write {network} for the whole network, or leave the length out"

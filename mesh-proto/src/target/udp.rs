@@ -110,6 +110,8 @@ mod tests {
         let error = "udp:10.0.0.7:53".parse::<Target>().unwrap_err();
         assert!(error.rule.contains("UDP is not possible here"), "{error}");
         assert!("udp:unix:/run/a".parse::<TargetPattern>().is_err());
+        let error = "udp:10.0.0.7/8:53".parse::<TargetPattern>().unwrap_err();
+        assert!(error.rule.contains("write udp:10.0.0.0/8:53"), "{error}");
     }
 
     #[test]

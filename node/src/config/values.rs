@@ -8,6 +8,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use ipnet::IpNet;
+use mesh_proto::IpProtocol;
 use mesh_proto::allow::{AllowList, AllowRule};
 use mesh_proto::name::InvalidName;
 use mesh_proto::target::Target;
@@ -379,11 +380,16 @@ pub(super) fn allow_list() -> Setting<AllowList> {
 fn warn_if_unspecified(check: &mut Checker<'_>, key: &str, rule: &AllowRule) {
     // The canonical text covers all spellings of a rule.
     let text = rule.to_string();
-    if text.starts_with("0.0.0.0/0:") || text.starts_with("[::]/0:") {
+    let (protocol, bare) = IpProtocol::split(&text);
+    if protocol == IpProtocol::Tcp && text.starts_with(IpProtocol::Udp.prefix()) {
+        check.warn(key, &format!("{text:?} permits TCP to the host \"udp\": for UDP, write a host or network too, as in \"udp:10.0.0.0/8:53\""));
+    }
+    if bare.starts_with("0.0.0.0/0:") || bare.starts_with("[::]/0:") {
         check.warn(key, &format!("{text:?} permits every address that this host can reach, its own included: name networks where you can"));
     }
     for (any, loopback) in [("0.0.0.0", "127.0.0.1"), ("[::]", "[::1]")] {
-        if let Some(ports) = text.strip_prefix(any).filter(|rest| rest.starts_with(':')) {
+        if let Some(ports) = bare.strip_prefix(any).filter(|rest| rest.starts_with(':')) {
+            let loopback = format!("{}{loopback}", protocol.prefix());
             check.warn(key, &format!("{text:?} permits only the target {any} itself, and no other address: write \"{loopback}{ports}\" for this host, or name a network"));
         }
     }

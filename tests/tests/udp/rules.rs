@@ -85,3 +85,20 @@ fn each_proxy_needs_a_grant_for_udp() -> Result {
     }
     Ok(())
 }
+
+#[test]
+fn misleading_rules_cause_warnings() -> Result {
+    let chain = Chain::start([
+        "",
+        "",
+        "allow = [\"udp:*\", \"udp:0.0.0.0/0:53\", \"udp:0.0.0.0:53\"]",
+    ])?;
+    for warning in [
+        "permits TCP to the host",
+        "permits every address",
+        "udp:127.0.0.1:53",
+    ] {
+        assert!(chain.nodes[2].log().contains(warning), "{warning}");
+    }
+    Ok(())
+}
