@@ -1,5 +1,6 @@
 //! Serves a dial: reads the request, checks it, connects to the target, and forwards.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -161,9 +162,9 @@ fn admit(
 
 async fn pass_flow(context: &AgentContext, stream: TunnelStream, target: Box<dyn FlowEnd>) {
     let mut leave = context.leaving.subscribe();
-    let leaving = async {
+    let leaving = pin!(async {
         let _ = leave.wait_for(Option::is_some).await;
-    };
+    });
     flow::pass(
         flow::over(stream),
         target,

@@ -11,6 +11,7 @@ mod target;
 mod tunnel;
 
 use std::future::poll_fn;
+use std::pin::{Pin, pin};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -109,22 +110,23 @@ pub(crate) async fn pass(
     mut client: Box<dyn FlowEnd>,
     mut target: Box<dyn FlowEnd>,
     metrics: &FlowMetrics,
-    leaving: impl Future<Output = ()>,
+    leaving: Pin<&mut impl Future<Output = ()>>,
 ) {
     let activity = Activity::new(Instant::now());
-    let end = activity.quiet_after(leaving);
+    let end = pin!(activity.quiet_after(leaving));
     if let Err(error) = relay(&mut *client, &mut *target, metrics, &activity, end).await {
         tracing::debug!(target: "node::flow", %error, "a flow failed");
     }
 }
 
-/// Relays packets until one of the ends closes, or `end` completes.
+/// Relays packets until one of the ends closes, or `end` completes. It is pinned, because each function that takes a
+/// future reserves memory for it.
 async fn relay(
     client: &mut dyn FlowEnd,
     target: &mut dyn FlowEnd,
     metrics: &FlowMetrics,
     activity: &Activity,
-    end: impl Future<Output = ()>,
+    end: Pin<&mut impl Future<Output = ()>>,
 ) -> Result<(), FlowError> {
     let _open = GaugeGuard::new(&metrics.open);
     let mut to_target = Direction::new(&metrics.to_target, activity, FlowActivity::client_sent);

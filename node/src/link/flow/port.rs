@@ -1,6 +1,7 @@
 //! UDP ports on which flows begin: those of ingresses, forwards and developer sessions.
 
 use std::future::poll_fn;
+use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
@@ -255,14 +256,14 @@ impl<O: FlowOrigin> ClientEnd<O> {
         };
         if let Some(mut target) = target {
             let activity = &client.activity;
-            let end = async {
+            let end = pin!(async {
                 tokio::select! {
                     biased;
                     () = activity.quiet_for(port.origin.idle_timeout()) => {}
                     () = activity.quiet_after(port.leaving.cancelled()) => {}
                     () = client.replaced.notified() => {}
                 }
-            };
+            });
             match relay(&mut self, &mut *target, &port.ports.metrics, activity, end).await {
                 Err(error @ FlowError::Refused) => {
                     port.origin

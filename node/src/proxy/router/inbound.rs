@@ -1,5 +1,6 @@
 //! Streams that users, agents and peers open to this proxy: their request and the answer.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -225,7 +226,7 @@ impl Router {
                 send,
                 TunnelRecv::new(recv, meter, &self.budget),
             ));
-            let leaving = self.lifecycle.wait_for(|phase| phase == Phase::Draining);
+            let leaving = pin!(self.lifecycle.wait_for(|phase| phase == Phase::Draining));
             flow::pass(client, target.end, &self.env.node_metrics.flows, leaving).await;
         }
     }
