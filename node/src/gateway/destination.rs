@@ -6,6 +6,7 @@ use mesh_proto::name::{AgentRef, Cluster};
 use mesh_proto::target::{HostName, InvalidTarget, Target};
 
 use super::{Gateway, GatewayError};
+use crate::api::kube;
 use crate::config::AgentSelector;
 
 /// Converts a requested host, which can be an IP address with or without brackets. It never yields `unix:` or `service:`.
@@ -37,6 +38,11 @@ pub(super) fn select(
     if let Target::Host { host, port } = &requested
         && let Some((agent, target)) = in_host(host, *port, |name| gateway.is_cluster(name))
     {
+        if kube::is_target(&target) {
+            return Err(GatewayError::NotAllowed(
+                "service:kube has no host name here, because each page in a browser could use your rights in Kubernetes: use `mesh kube login`",
+            ));
+        }
         return Ok((AgentSelector::One(agent), target));
     }
     Err(GatewayError::AgentMissing(requested))

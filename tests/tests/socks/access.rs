@@ -121,3 +121,17 @@ async fn the_keys_of_an_ingress_restrict_its_clients() -> Result {
     )?;
     mesh.echoed(&proxy, &url).map(drop)
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_host_name_leads_to_the_kubernetes_api() -> Result {
+    let mesh = TwoProxies::start("", "").await?;
+    let url = format!("http://kube.a1.{}/api", mesh_tests::installation::CLUSTER);
+    let answer = mesh
+        .curl(&format!("http://{}", mesh.connect), &[&url])?
+        .text();
+    assert!(
+        answer.starts_with("not_allowed: service:kube has no host name"),
+        "{answer}"
+    );
+    Ok(())
+}

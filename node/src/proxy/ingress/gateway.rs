@@ -10,11 +10,9 @@ use mesh_proto::principal::Principal;
 use mesh_proto::target::Target;
 use parking_lot::Mutex;
 use tokio::time::Instant;
-use tokio_util::sync::CancellationToken;
 
 use super::tls::ClientTls;
 use super::{Ingress, IngressError, ServeConnection, shards, tcp};
-use crate::api::kube;
 use crate::config::{AgentSelector, AuthSpec, Backend, GatewayProtocol, IngressProtocol};
 use crate::gateway::{self, Gateway, GatewayError, ProxyCredentials, TargetStream};
 use crate::io::net::Socket;
@@ -77,7 +75,6 @@ impl ServeConnection for Server {
             peer,
             tls,
             admitted: Mutex::default(),
-            uses_kube: CancellationToken::new(),
         });
         tokio::select! {
             // A denied certificate must not cause a dial.
@@ -113,8 +110,6 @@ struct GatewayClient {
     tls: ClientTls,
     /// The password of the last admitted request, which each reload checks again.
     admitted: Mutex<Option<Vec<u8>>>,
-    /// Cancelled by the first dial of `service:kube`.
-    uses_kube: CancellationToken,
 }
 
 impl GatewayClient {
@@ -165,15 +160,10 @@ impl GatewayClient {
                 }
             }
         };
-        let expired = async {
-            self.uses_kube.cancelled().await;
-            proxy.kube_access_expired(self.tls.not_after).await
-        };
         tokio::select! {
             biased;
             why = proxy.denied(self.tls.certificate()) => why,
             why = no_longer_admitted => why,
-            why = expired, if self.tls.not_after.is_some() => why,
         }
     }
 }
@@ -232,9 +222,6 @@ impl Gateway for GatewayClient {
         let principal = self
             .principal(&password)
             .inspect_err(|it| self.report(it))?;
-        if kube::is_target(&target) {
-            self.uses_kube.cancel();
-        }
         let (sticky, has_tls) = {
             let config = &ingress.settings().config;
             let keys = config.protocol.gateway();
