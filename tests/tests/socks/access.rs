@@ -76,6 +76,28 @@ async fn removing_a_token_ends_its_tunnels() -> Result {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn removing_a_token_ends_its_tunnels_at_an_ingress_that_has_moved() -> Result {
+    let mut mesh = TwoProxies::start(TOKEN_AUTH, TOKEN_AUTH).await?;
+    let echo = Service::echo().await?;
+    let open = tunnels(&mesh, TOKEN, echo.addr)?;
+    let mut config = std::fs::read_to_string(mesh.dir().join("proxy-1.toml"))?;
+    for port in [mesh.socks, mesh.connect] {
+        config = config.replace(
+            &port.to_string(),
+            &mesh_tests::binary::free_port()?.to_string(),
+        );
+    }
+    mesh.reload("proxy-1.toml", &config, "ingress[0]")?;
+    mesh.reload(
+        "tokens.txt",
+        "bob:the-token-of-bob-0123456789\n",
+        "ingress[0].auth",
+    )?;
+    open.into_iter().for_each(assert_reset);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn connect_requires_a_certificate_until_it_is_denied() -> Result {
     let keys = format!("agent = 'a1'\n{TLS}\nauth = {{ client_ca = 'ca.pem' }}");
     let (mut mesh, silent) = (

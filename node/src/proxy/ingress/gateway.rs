@@ -162,8 +162,33 @@ impl GatewayClient {
         };
         tokio::select! {
             biased;
+            why = self.token_removed_with_ingress() => why.to_owned(),
             why = proxy.denied(self.tls.certificate()) => why,
             why = no_longer_admitted => why,
+        }
+    }
+
+    /// A removed ingress gets no new settings. Its tunnels continue while another ingress accepts their token.
+    async fn token_removed_with_ingress(&self) -> &'static str {
+        let ingress = &self.server.ingress;
+        let proxy = &ingress.context.settings;
+        ingress.removed.cancelled().await;
+        let had_tokens = self.needs_password();
+        let mut changes = proxy.changes();
+        loop {
+            let password = self.admitted.lock().clone().filter(|_| had_tokens);
+            let is_known = |password: Vec<u8>| {
+                let accepts = |auth: &AuthSpec| matches!(auth, AuthSpec::Tokens(tokens) if tokens.matches(&password).is_some());
+                proxy
+                    .config()
+                    .ingresses
+                    .iter()
+                    .any(|other| accepts(&other.auth))
+            };
+            if !password.is_none_or(is_known) {
+                return "the ingress was removed, and no other one accepts the token";
+            }
+            changes.changed().await;
         }
     }
 }
