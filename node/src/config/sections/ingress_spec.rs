@@ -290,7 +290,7 @@ impl IngressSpec {
 /// Adds, changes and removes ingresses, which are identified by their ports. A change between a
 /// specific address and all addresses on the same port needs a restart, because the port is free only
 /// after the previous listener is closed.
-pub(super) fn reload(running: &[IngressSpec], new: &mut [IngressSpec], report: &mut Reloaded) {
+pub(super) fn reload(running: &[IngressSpec], new: &mut Vec<IngressSpec>, report: &mut Reloaded) {
     let mut positions: BTreeMap<ListenRange, VecDeque<usize>> = BTreeMap::new();
     for (position, old) in running.iter().enumerate() {
         // Several ingresses can have the port 0.
@@ -303,47 +303,86 @@ pub(super) fn reload(running: &[IngressSpec], new: &mut [IngressSpec], report: &
         .iter()
         .map(|new| positions.get_mut(&new.range())?.pop_front())
         .collect();
-    // Each port of the previous ingresses that have no new one with their range, and their position.
-    let ports_of = |position: usize| {
-        running[position]
-            .range()
-            .ports()
-            .map(move |port| (port, position))
-    };
-    let mut unmatched: BTreeSet<_> = positions
-        .into_values()
-        .flatten()
-        .flat_map(ports_of)
-        .collect();
-    for (index, (new, same)) in new.iter_mut().zip(same).enumerate() {
-        let (table, range) = (format!("ingress[{index}]"), new.range());
-        let (first, last) = range.ports().into_inner();
-        let mut same_ports = unmatched.range((first, 0)..=(last, usize::MAX));
-        if let Some(position) = same {
-            running[position].reload(new, &table, report);
-        } else if let Some(&(_, position)) =
-            same_ports.find(|(_, position)| exclude_each_other(running[*position].range(), range))
-        {
-            for port in ports_of(position) {
-                unmatched.remove(&port);
-            }
-            report.needs_restart.push(full_key(&table, "listen"));
-            running[position].reload(new, &table, report);
-        } else {
+    let mut removed: Vec<_> = positions.into_values().flatten().collect();
+    removed.sort_by_key(|position| (running[*position].listen.port(), *position));
+    let ranges = removed
+        .iter()
+        .map(|position| (*position, running[*position].range()));
+    let blockers = blockers(
+        &ranges.collect(),
+        &Vec::from_iter(new.iter().map(IngressSpec::range)),
+    );
+    // The place in `new` of each previous ingress that stays until the restart.
+    let mut kept: BTreeMap<usize, usize> = BTreeMap::new();
+    for (index, (mut spec, blockers)) in std::mem::take(new).into_iter().zip(blockers).enumerate() {
+        let table = format!("ingress[{index}]");
+        if let Some(position) = same[index] {
+            running[position].reload(&mut spec, &table, report);
+            new.push(spec);
+        } else if blockers.is_empty() {
             report.changed.push(table);
+            new.push(spec);
+        } else {
+            report.needs_restart.push(full_key(&table, "listen"));
+            for position in blockers {
+                let place = *kept.entry(position).or_insert_with(|| {
+                    new.push(running[position].clone());
+                    new.len() - 1
+                });
+                let mut next = spec.clone();
+                new[place].reload(&mut next, &table, report);
+                new[place] = next;
+            }
         }
     }
-    for (port, position) in unmatched {
-        let range = running[position].range();
-        if port == range.first.port() {
-            report.changed.push(format!("ingress (without {range})"));
+    for position in removed
+        .into_iter()
+        .filter(|position| !kept.contains_key(position))
+    {
+        report
+            .changed
+            .push(format!("ingress (without {})", running[position].range()));
+    }
+}
+
+/// Returns for each range of `new` the positions of the `removed` ones that keep it from starting. One that needs a socket
+/// of another address on the same port waits for a restart. All that it overlaps then stay, so their other successors wait too.
+fn blockers(removed: &BTreeMap<usize, ListenRange>, new: &[ListenRange]) -> Vec<BTreeSet<usize>> {
+    let ports: BTreeSet<(u16, usize)> = removed
+        .iter()
+        .flat_map(|(position, range)| range.ports().map(|port| (port, *position)))
+        .filter(|(port, _)| *port != 0)
+        .collect();
+    let overlaps = |range: &ListenRange| -> BTreeSet<usize> {
+        let (first, last) = range.ports().into_inner();
+        let same_ports = ports
+            .range((first, 0)..=(last, usize::MAX))
+            .map(|(_, position)| *position);
+        same_ports
+            .filter(|position| shares_addresses(removed[position], *range))
+            .collect()
+    };
+    let mut overlaps: Vec<_> = new.iter().map(overlaps).collect();
+    let (mut blockers, mut kept) = (vec![BTreeSet::new(); new.len()], BTreeSet::new());
+    loop {
+        let is_blocked = |index: &usize| {
+            let blocks = |position| {
+                kept.contains(position) || removed[position].first.ip() != new[*index].first.ip()
+            };
+            overlaps[*index].iter().any(blocks)
+        };
+        let blocked: Vec<_> = (0..new.len()).filter(is_blocked).collect();
+        if blocked.is_empty() {
+            return blockers;
+        }
+        for index in blocked {
+            blockers[index] = std::mem::take(&mut overlaps[index]);
+            kept.extend(blockers[index].iter().copied());
         }
     }
 }
 
-/// Whether two ranges with a common port need different sockets there, of which one covers all addresses.
-fn exclude_each_other(one: ListenRange, other: ListenRange) -> bool {
+fn shares_addresses(one: ListenRange, other: ListenRange) -> bool {
     let ips = [one, other].map(|range| range.first.ip());
-    let is_any = ips.iter().any(IpAddr::is_unspecified);
-    is_any && ips[0] != ips[1] && one.protocol == other.protocol && one.first.port() != 0
+    one.protocol == other.protocol && (ips[0] == ips[1] || ips.iter().any(IpAddr::is_unspecified))
 }

@@ -223,6 +223,35 @@ fn a_reload_identifies_an_ingress_by_its_protocol_and_ports() {
 }
 
 #[test]
+fn ingresses_that_wait_for_a_restart_keep_all_their_ports() {
+    let files = Files::new();
+    for (old, new, applied, waiting) in [
+        (
+            &["127.0.0.1:1", "127.0.0.1:2", "127.0.0.1:9"][..],
+            &["0.0.0.0:1-3"][..],
+            &["127.0.0.1:1", "127.0.0.1:2"][..],
+            1,
+        ),
+        (
+            &["127.0.0.1:1-4"],
+            &["127.0.0.1:3-4", "0.0.0.0:1-2", "0.0.0.0:9"],
+            &["127.0.0.1:1-4", "0.0.0.0:9"],
+            2,
+        ),
+    ] {
+        let mut proxy = files.proxy(&all_named(old));
+        let report = proxy.reload(files.proxy(&all_named(new)));
+        let ranges = proxy
+            .config
+            .ingresses
+            .iter()
+            .map(|it| it.range().to_string());
+        assert_eq!(Vec::from_iter(ranges), applied);
+        assert_eq!(report.needs_restart.len(), waiting);
+    }
+}
+
+#[test]
 fn a_reload_applies_the_keys_of_udp_except_its_limit() {
     let files = Files::new();
     let mut proxy = files.proxy(&[port("udp", "[::]:1-2", "udp:db:1", "")]);
