@@ -25,7 +25,7 @@ use crate::user::Request;
 use crate::user::forward::Forwarder;
 
 /// The most flows to one address of a service.
-const FLOWS_MAX: usize = 1024;
+const FLOWS_MAX: usize = 4096;
 
 /// The ports above those that Linux gives to clients: the first, and their number.
 const FIRST_HIGH_PORT: u16 = 61_000;
@@ -90,8 +90,9 @@ impl UdpPorts {
             target: Target::Service(service.name.clone()),
         };
         let dialer = self.context.dialer.clone();
-        let mut forwarder = Forwarder::with_listeners(dialer, Vec::new(), FLOWS_MAX, None);
-        forwarder.add_flows([(socket.clone(), request)], IDLE_TIMEOUT);
+        let flows = dialer.flow_ports(FLOWS_MAX, "a service in a session");
+        let mut forwarder = Forwarder::with_listeners(dialer, Vec::new(), 0, None);
+        forwarder.add_flows(&flows, [(address, socket.clone(), request)], IDLE_TIMEOUT);
         let local = socket.local_addr();
         let port = UdpPort {
             service: service.clone(),

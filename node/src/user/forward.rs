@@ -25,7 +25,6 @@ use crate::io::forward;
 use crate::io::net::{BoxFuture, Listener, Network, Socket};
 use crate::io::tasks::Tasks;
 use crate::io::throttle::Throttle;
-use crate::link::flow::FlowPorts;
 
 /// The pause after a failed accept, whose usual cause is a lack of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(200);
@@ -84,7 +83,6 @@ struct ForwarderContext {
     relay: Option<ConnectionRelay>,
     connections: Arc<Semaphore>,
     connections_max: usize,
-    flows: Arc<FlowPorts>,
     /// Cancelled to stop accepting connections.
     stop: CancellationToken,
     /// Cancelled to cut the remaining connections.
@@ -130,7 +128,6 @@ impl Forwarder {
         relay: Option<ConnectionRelay>,
     ) -> Self {
         let context = Arc::new(ForwarderContext {
-            flows: dialer.flow_ports(connections_max, "--connections-max"),
             dialer,
             relay,
             connections: Arc::new(Semaphore::new(connections_max)),

@@ -93,7 +93,12 @@ fn publish(
 ) -> bool {
     let (config, state) = (agent.config(), &agent.kubernetes);
     let configured = config.services.iter();
-    let configured = configured.map(|service| config.sessions.host_names(&service.name));
+    let configured = configured.map(|service| {
+        (
+            service.protocol.ip_protocol(),
+            config.sessions.host_names(&service.name),
+        )
+    });
     let (services, skipped) =
         services::select(all, namespaces, &config.allow, configured.collect());
     for (service, why) in &skipped {

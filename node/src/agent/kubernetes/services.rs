@@ -44,20 +44,26 @@ pub(in crate::agent) struct DiscoveredService {
 }
 
 /// Returns the services to offer, and the reason for each port that is left out. The first of `namespaces` is the
-/// default. `configured` has the host names of each `[[service]]`, which take precedence.
+/// default. `configured` has the protocol and the host names of each `[[service]]`, its own name first. They take precedence.
 pub(super) fn select(
     all: &Namespaces,
     namespaces: &[NodeName],
     allow: &AllowList,
-    configured: Vec<Vec<String>>,
+    configured: Vec<(IpProtocol, Vec<String>)>,
 ) -> (Vec<DiscoveredService>, BTreeMap<String, String>) {
     let mut selection = Selection {
         all,
         namespaces,
         allow,
         room: SERVICES_MAX.saturating_sub(configured.len()),
-        configured: configured.into_iter().flatten().collect(),
-        names: BTreeSet::new(),
+        names: configured
+            .iter()
+            .filter_map(|(_, names)| names.first()?.parse().ok())
+            .collect(),
+        configured: configured
+            .into_iter()
+            .flat_map(|(protocol, names)| names.into_iter().map(move |name| (protocol, name)))
+            .collect(),
         services: Vec::new(),
         skipped: BTreeMap::new(),
     };
@@ -93,8 +99,8 @@ struct Selection<'a> {
     /// The most services that can be added to those of the config.
     room: usize,
     /// The host names of the config's services.
-    configured: BTreeSet<String>,
-    /// Those of `services`.
+    configured: BTreeSet<(IpProtocol, String)>,
+    /// Those of `services`, and of the config's services.
     names: BTreeSet<ServiceName>,
     services: Vec<DiscoveredService>,
     skipped: BTreeMap<String, String>,
@@ -106,7 +112,7 @@ impl Selection<'_> {
         let mut names = host_names(&host.short_name(), Some(host.namespace));
         // The short name of a `[[service]]` belongs to the default namespace.
         let mut own = names.iter().skip(usize::from(!is_default));
-        if own.any(|name| self.configured.contains(name)) {
+        if own.any(|name| self.configured.contains(&(protocol, name.clone()))) {
             return;
         }
         // All pods of a Service share an entry of the log.
@@ -143,7 +149,9 @@ impl Selection<'_> {
         let name = self.name(host, Some(port))?;
         let is_udp = port.protocol == Protocol::UDP;
         if name.as_str() == SERVICE
-            || self.configured.contains(name.as_str())
+            || self
+                .configured
+                .contains(&(port.protocol.ip_protocol(), name.to_string()))
             || self.names.contains(&name)
         {
             return Err(in_use(name.as_str()));

@@ -22,6 +22,9 @@ impl Forwarder {
     ) -> Result<Self, BindError> {
         let mut forwarder =
             Self::with_listeners(client.dialer(), Vec::new(), connections_max, None);
+        let flows = client
+            .dialer()
+            .flow_ports(connections_max, "--connections-max");
         let mut ranges: Vec<_> = ranges.iter_mut().collect();
         // Port 0 comes last, because the operating system could select a port that a range needs.
         ranges.sort_by_key(|range| range.has_free_port());
@@ -41,9 +44,9 @@ impl Forwarder {
                     for spec in range.specs() {
                         let socket = bind_udp(network, spec.local)?;
                         first.get_or_insert_with(|| Local::Tcp(socket.local_addr()));
-                        ports.push((socket, spec.request));
+                        ports.push((socket.local_addr(), socket, spec.request));
                     }
-                    forwarder.add_flows(ports, idle_timeout);
+                    forwarder.add_flows(&flows, ports, idle_timeout);
                 }
             }
             if let Some(first) = first {

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use super::Forwarder;
 use crate::io::net::{FlowSocket, UdpPath};
 use crate::io::tasks::when_woken;
-use crate::link::flow::{FlowEnd, FlowOrigin};
+use crate::link::flow::{FlowEnd, FlowOrigin, FlowPorts};
 use crate::user::refusals::RefusalThrottle;
 use crate::user::{Event, Request, UserDialer};
 
@@ -20,24 +20,25 @@ use crate::user::{Event, Request, UserDialer};
 const FLOW_GRACE: Duration = Duration::from_secs(1);
 
 impl Forwarder {
-    /// Serves bound UDP ports, each with its target. They count as one forward in the reports of refusals.
+    /// Serves bound UDP ports, each with the address that programs use for it, and its target. They count as one forward in the reports of refusals.
     ///
-    /// The limit of connections applies separately to the flows of all ports. [`Self::open`] does not count flows.
+    /// `flows` has their limit. [`Self::open`] does not count flows.
     pub(crate) fn add_flows(
         &mut self,
-        ports: impl IntoIterator<Item = (Arc<dyn FlowSocket>, Request)>,
+        flows: &Arc<FlowPorts>,
+        ports: impl IntoIterator<Item = (SocketAddr, Arc<dyn FlowSocket>, Request)>,
         idle_timeout: Duration,
     ) {
         let (context, refusals) = (&self.context, Arc::default());
-        for (socket, request) in ports {
+        for (local, socket, request) in ports {
             let forward = UdpForward {
                 dialer: context.dialer.clone(),
-                local: socket.local_addr(),
+                local,
                 request,
                 idle_timeout,
                 refusals: Arc::clone(&refusals),
             };
-            let (flows, stop) = (context.flows.clone(), context.stop.clone());
+            let (flows, stop) = (flows.clone(), context.stop.clone());
             self.tasks.spawn_until(&context.cut, async move {
                 let grace = async {
                     stop.cancelled().await;

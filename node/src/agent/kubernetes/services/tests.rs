@@ -60,7 +60,15 @@ fn selected(
         all.insert(name.parse().unwrap(), objects);
     }
     let allow = AllowList(allow.split(' ').map(|rule| rule.parse().unwrap()).collect());
-    let configured = configured.split_whitespace().map(|name| vec![name.into()]);
+    let configured = configured
+        .split_whitespace()
+        .map(|names| match names.strip_prefix("udp:") {
+            Some(names) => (
+                IpProtocol::Udp,
+                names.split(',').map(String::from).collect(),
+            ),
+            None => (IpProtocol::Tcp, vec![names.into()]),
+        });
     select(&all, &namespaces, &allow, configured.collect())
 }
 
@@ -173,6 +181,9 @@ fn udp_ports_need_their_own_rule_and_rename_no_tcp_port() {
     );
     let [tcp, udp] = [0, 1].map(|index| &services[index].in_sessions);
     assert_eq!(tcp.host(), udp.host());
+    // A UDP service of the config has the alias `dns`.
+    let (services, _) = selected(&answers, ALL, "udp:resolver,dns");
+    assert_eq!(summary(&services), "dns:53");
 }
 
 #[test]
