@@ -25,7 +25,7 @@ const QUEUE_PACKETS_MAX: usize = 1024;
 /// An empty queue keeps the memory for this many packets.
 const QUEUE_PACKETS_KEPT: usize = 4;
 
-/// The time without packets after which a flow of a single exchange may be replaced.
+/// The time without packets after which a flow of a short exchange may be replaced.
 const REPLACEABLE_AFTER: Duration = Duration::from_secs(1);
 
 /// The same while its packets still wait for the dial: the timeout of resolvers.
@@ -101,8 +101,9 @@ pub struct FlowActivity {
 enum Stage {
     Dialling,
     Unanswered,
-    Answered,
-    /// The client has continued after an answer, or the target has continued much later.
+    /// With the time of the first answer.
+    Answered(Time),
+    /// It has continued long after its first answer. A resolver may send a second query at once.
     Established,
 }
 
@@ -123,7 +124,7 @@ impl FlowActivity {
 
     /// Records packets of the client.
     pub fn client_sent(&mut self, now: Time) {
-        if self.stage == Stage::Answered {
+        if matches!(self.stage, Stage::Answered(first) if now.since(first) >= REPLACEABLE_AFTER) {
             self.stage = Stage::Established;
         }
         self.last = now;
@@ -131,12 +132,10 @@ impl FlowActivity {
 
     /// Records packets of the target.
     pub fn target_sent(&mut self, now: Time) {
-        self.stage = match self.stage {
-            Stage::Dialling | Stage::Unanswered => Stage::Answered,
-            Stage::Answered if now.since(self.last) < REPLACEABLE_AFTER => Stage::Answered,
-            Stage::Answered | Stage::Established => Stage::Established,
-        };
-        self.last = now;
+        if matches!(self.stage, Stage::Dialling | Stage::Unanswered) {
+            self.stage = Stage::Answered(now);
+        }
+        self.client_sent(now);
     }
 
     /// When the flow ends unless it has another packet.
@@ -150,7 +149,7 @@ impl FlowActivity {
     pub fn replaceable_at(&self) -> Option<Time> {
         match self.stage {
             Stage::Dialling => Some(self.ends_at(DIAL_REPLACEABLE_AFTER)),
-            Stage::Unanswered | Stage::Answered => Some(self.ends_at(REPLACEABLE_AFTER)),
+            Stage::Unanswered | Stage::Answered(_) => Some(self.ends_at(REPLACEABLE_AFTER)),
             Stage::Established => None,
         }
     }
@@ -159,7 +158,7 @@ impl FlowActivity {
 /// The flows of a port, by client.
 ///
 /// A resolver uses a new port for each query, and would fill any table within the idle timeout. So once a quarter is in
-/// use, new flows replace quiet ones that were only one exchange.
+/// use, new flows replace quiet ones that were only a short exchange.
 #[derive(Debug)]
 pub struct FlowTable<K, V> {
     /// Each flow with its time in `visits`.
@@ -271,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_single_exchange_is_replaceable() {
+    fn only_a_short_exchange_is_replaceable() {
         for (packets, replaceable_at) in [
             (&[][..], Some(5000)),
             (&[('c', 100)], Some(5100)),
@@ -279,7 +278,8 @@ mod tests {
             (&[('t', 100)], Some(1100)),
             (&[('t', 100), ('t', 200)], Some(1200)),
             (&[('t', 100), ('t', 1100)], None),
-            (&[('t', 100), ('c', 200)], None),
+            (&[('t', 100), ('c', 200), ('t', 300)], Some(1300)),
+            (&[('t', 100), ('c', 600), ('c', 1100)], None),
         ] {
             let mut activity = FlowActivity::new(at(0));
             for &(sender, millis) in packets {
@@ -314,7 +314,7 @@ mod tests {
         let mut table = FlowTable::new(4096);
         let mut tunnel = FlowActivity::new(at(0));
         tunnel.target_sent(at(1));
-        tunnel.client_sent(at(2));
+        tunnel.client_sent(at(1001));
         assert!(add(&mut table, at(0), 0, tunnel));
         for number in 1..120_000 {
             let now = at(number / 2);

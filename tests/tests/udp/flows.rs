@@ -120,6 +120,8 @@ fn flood(streams_max: u32, files_max: u32, refusal: &str) -> Result {
     let mut chain = Chain::start_with(["", &second, ALLOW], &quic, spawn)?;
     let established = Peer::new()?;
     established.exchange(b"hello", small, &target)?;
+    // A flow is established if it continues 1 s after its first answer.
+    std::thread::sleep(std::time::Duration::from_secs(1));
     let agent = established.exchange(b"again", small, &target)?;
 
     let flood = (0..100).map(|_| Peer::new()).collect::<Result<Vec<_>>>()?;
