@@ -1,6 +1,7 @@
 //! UDP flows. A flow is the packets of one client address and port: one dial and one stream.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -21,6 +22,15 @@ const QUEUE_BYTES_MAX: usize = 64 << 10;
 
 /// The most packets in a [`PacketQueue`]. A client such as syslog sends hundreds before its dial has ended.
 const QUEUE_PACKETS_MAX: usize = 1024;
+
+/// How many times as much a queue holds during a burst, such as a key frame of a video.
+const BURST_FACTOR: usize = 16;
+
+/// The longest burst. A queue that is full for longer would only add delay.
+const BURST_MAX: Duration = Duration::from_millis(500);
+
+/// The most queues of one [`BurstBudget`] that hold a burst.
+const BURSTS_MAX: usize = 8;
 
 /// An empty queue keeps the memory for this many packets.
 const QUEUE_PACKETS_KEPT: usize = 4;
@@ -51,14 +61,67 @@ pub const fn flows_max(streams_max: u32) -> usize {
 pub struct PacketQueue {
     packets: VecDeque<Bytes>,
     bytes: usize,
+    burst: Burst,
+}
+
+/// Limits the queues of a connection that hold a burst. Each has a clone.
+#[derive(Debug, Clone, Default)]
+pub struct BurstBudget(Arc<()>);
+
+#[derive(Debug, Default)]
+enum Burst {
+    #[default]
+    Possible,
+    Held {
+        until: Time,
+        _share: BurstBudget,
+    },
+    /// Until the queue is empty.
+    Over,
 }
 
 impl PacketQueue {
+    /// Like [`Self::push`], and holds more for a short time if `budget` permits it.
+    #[must_use]
+    pub fn push_with_burst(
+        &mut self,
+        packet: Bytes,
+        budget: &BurstBudget,
+        now: impl FnOnce() -> Time,
+    ) -> u64 {
+        if self.is_full(1) {
+            match self.burst {
+                Burst::Possible if Arc::strong_count(&budget.0) <= BURSTS_MAX => {
+                    self.burst = Burst::Held {
+                        until: now() + BURST_MAX,
+                        _share: budget.clone(),
+                    };
+                }
+                Burst::Held { until, .. } => {
+                    if now() >= until {
+                        self.burst = Burst::Over;
+                    }
+                }
+                Burst::Possible | Burst::Over => {}
+            }
+        }
+        self.push(packet)
+    }
+
+    fn is_full(&self, factor: usize) -> bool {
+        self.bytes > QUEUE_BYTES_MAX * factor || self.packets.len() >= QUEUE_PACKETS_MAX * factor
+    }
+
     /// Adds a packet, and returns the number of dropped ones.
     #[must_use]
     pub fn push(&mut self, packet: Bytes) -> u64 {
         let mut dropped = 0;
-        while self.bytes > QUEUE_BYTES_MAX || self.packets.len() >= QUEUE_PACKETS_MAX {
+        let factor = if matches!(self.burst, Burst::Held { .. }) {
+            BURST_FACTOR
+        } else {
+            1
+        };
+        while self.is_full(factor) {
             self.pop();
             dropped += 1;
         }
@@ -71,6 +134,7 @@ impl PacketQueue {
     pub fn pop(&mut self) -> Option<Bytes> {
         let Some(packet) = self.packets.pop_front() else {
             self.packets.shrink_to(QUEUE_PACKETS_KEPT);
+            self.burst = Burst::Possible;
             return None;
         };
         self.bytes -= packet.len();
@@ -267,6 +331,26 @@ mod tests {
             assert_eq!(waiting, Vec::from_iter((count - kept..count).map(packet)));
             assert!(queue.packets.capacity() <= QUEUE_PACKETS_KEPT);
         }
+    }
+
+    #[test]
+    fn few_queues_hold_a_burst_for_a_short_time() {
+        let budget = BurstBudget::default();
+        let fill = |queue: &mut PacketQueue, millis| {
+            for _ in 0..2000 {
+                let _ = queue.push_with_burst(vec![0; 1024].into(), &budget, || at(millis));
+            }
+            queue.len()
+        };
+        let mut queues: [PacketQueue; 9] = Default::default();
+        let held = queues.each_mut().map(|queue| fill(queue, 0));
+        assert_eq!(held, [1025, 1025, 1025, 1025, 1025, 1025, 1025, 1025, 65]);
+        assert_eq!(
+            [499, 500, 9000].map(|millis| fill(&mut queues[0], millis)),
+            [1025, 65, 65]
+        );
+        while queues[0].pop().is_some() {}
+        assert_eq!(fill(&mut queues[0], 9000), 1025);
     }
 
     #[test]

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures_util::FutureExt as _;
 use mesh_proto::close::ResetCode;
 use mesh_proto::flow::PacketQueue;
-use mesh_proto::wire::{PacketReader, sized_packet};
+use mesh_proto::wire::PacketReader;
 
 pub use crate::driver::Datagrams;
 use crate::stream::{StreamError, TunnelSend, TunnelStream};
@@ -61,11 +61,15 @@ impl TunnelFlow {
 
     /// Queues a packet, and returns the number of dropped ones. Call [`Self::flush`] afterwards.
     pub fn send(&mut self, packet: &[u8]) -> u64 {
-        if let Some(dropped) = self.stream.send.stream.send_datagram(packet) {
+        let queued = self
+            .stream
+            .send
+            .stream
+            .queue_packet(packet, &mut self.waiting);
+        if queued.is_datagram {
             self.stream.meter().add_sent(packet.len());
-            return dropped;
         }
-        sized_packet(packet).map_or(1, |sized| self.waiting.push(sized.into()))
+        queued.dropped
     }
 
     /// Writes waiting packets to the stream, and wakes the task when there is room for the others.

@@ -5,10 +5,12 @@
 
 use std::collections::{HashMap, VecDeque};
 use std::task::{Context, Poll, Waker};
+use std::time::Instant;
 
 use bytes::Bytes;
-use mesh_proto::flow::PacketQueue;
-use mesh_proto::wire::Packet;
+use mesh_proto::flow::{BurstBudget, PacketQueue};
+use mesh_proto::time::Time;
+use mesh_proto::wire::{Packet, sized_packet};
 use quinn::StreamId;
 use rustc_hash::FxBuildHasher;
 
@@ -45,6 +47,16 @@ pub(super) struct Flows {
     /// The bytes that the connection may send before the next turn of datagrams.
     credit_bytes: usize,
     incoming_bytes: usize,
+    bursts: BurstBudget,
+    /// The starting point of the queues' times.
+    start: Option<Instant>,
+}
+
+/// The result of queueing a packet.
+pub(crate) struct QueuedPacket {
+    pub(crate) is_datagram: bool,
+    /// The number of older packets that it has displaced.
+    pub(crate) dropped: u64,
 }
 
 struct Flow {
@@ -107,26 +119,43 @@ impl Flows {
         }
     }
 
-    /// Queues a packet, and returns the number of dropped ones. Returns `None` if it must take the stream.
+    /// Queues a packet as a datagram if it can be one, and otherwise in `for_stream`.
     pub(super) fn send(
         &mut self,
         id: StreamId,
         payload: &[u8],
         datagram_bytes_max: usize,
-    ) -> Option<u64> {
-        let flow = self
-            .get(id)
-            .filter(|flow| flow.datagrams == Datagrams::Permitted)?;
+        for_stream: &mut PacketQueue,
+        now: impl FnOnce() -> Instant,
+    ) -> QueuedPacket {
+        let now = || {
+            let now = now();
+            Time::since_start(now - *self.start.get_or_insert(now))
+        };
         let packet = Packet {
             flow: number(id),
             payload,
         };
-        let was_empty = flow.outgoing.is_empty();
-        let dropped = flow.outgoing.push(packet.to_datagram(datagram_bytes_max)?);
-        if was_empty {
-            self.ready.push_back(packet.flow);
+        if let Some(flow) = self.flows.get_mut(&packet.flow)
+            && (flow.id, flow.datagrams) == (id, Datagrams::Permitted)
+            && let Some(datagram) = packet.to_datagram(datagram_bytes_max)
+        {
+            if flow.outgoing.is_empty() {
+                self.ready.push_back(packet.flow);
+            }
+            let dropped = flow.outgoing.push_with_burst(datagram, &self.bursts, now);
+            return QueuedPacket {
+                is_datagram: true,
+                dropped,
+            };
         }
-        Some(dropped)
+        let dropped = sized_packet(payload).map_or(1, |sized| {
+            for_stream.push_with_burst(sized.into(), &self.bursts, now)
+        });
+        QueuedPacket {
+            is_datagram: false,
+            dropped,
+        }
     }
 
     /// Takes a received packet, and adds the number of dropped ones to `dropped`.

@@ -8,13 +8,13 @@ use std::task::{Context, Poll};
 use std::time::Instant;
 
 use bytes::Bytes;
-use mesh_proto::flow::flows_max;
+use mesh_proto::flow::{PacketQueue, flows_max};
 use quinn::{ClosedStream, ConnectionError, StreamId, VarInt, WriteError, Written};
 use quinn_proto::FinishError;
 use tokio::io::AsyncWrite;
 
 use super::connection::{Connection, State};
-use super::flows::{self, Datagrams};
+use super::flows::{self, Datagrams, QueuedPacket};
 use super::room::{BlockedWriter, RecentWrites};
 use super::schedule::Run;
 use super::tail::reason;
@@ -72,16 +72,22 @@ impl SendStream {
         Ok(())
     }
 
-    /// Queues a packet of the flow as a datagram, and returns the number of dropped ones. Returns `None` if the packet
-    /// must take the stream.
-    pub(crate) fn send_datagram(&self, payload: &[u8]) -> Option<u64> {
+    /// Queues a packet of the flow as a datagram if it can be one, and otherwise in `for_stream`.
+    pub(crate) fn queue_packet(
+        &self,
+        payload: &[u8],
+        for_stream: &mut PacketQueue,
+    ) -> QueuedPacket {
         let shared = self.connection.shared();
         let mut state = shared.lock();
-        let bytes_max = state.proto.datagrams().max_size()?;
-        let dropped = state.flows.as_mut()?.send(self.id, payload, bytes_max)?;
+        let bytes_max = state.proto.datagrams().max_size().unwrap_or(0);
+        let flows = state.flows.get_or_insert_default();
+        let queued = flows.send(self.id, payload, bytes_max, for_stream, || shared.now());
         drop(state);
-        shared.wake_driver();
-        Some(dropped)
+        if queued.is_datagram {
+            shared.wake_driver();
+        }
+        queued
     }
 
     /// Takes a packet of the flow that arrived as a datagram, and adds the number of dropped ones to `dropped`.

@@ -61,6 +61,28 @@ async fn only_packets_on_the_stream_are_repeated_after_a_loss() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_burst_far_above_the_congestion_window_arrives_whole() {
+    for datagrams in [Datagrams::Permitted, Datagrams::Unused] {
+        let path = Path::new(1 << 20, 16).await;
+        let (mut near, mut far) = open(&path, datagrams).await;
+        assert_eq!((0..500).map(|_| near.send(&body(1100))).sum::<u64>(), 0);
+        let flush = poll_fn(|cx| {
+            near.flush(cx);
+            Poll::<()>::Pending
+        });
+        let receive = async {
+            for _ in 0..500 {
+                assert_eq!(recv(&mut far, 5).await, Some(body(1100).into()));
+            }
+        };
+        tokio::select! {
+            () = flush => {}
+            () = receive => {}
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_flood_starves_neither_a_stream_nor_another_flow() {
     let path = Path::new(1 << 20, 16).await;
     let (mut flooding, _flooded) = open(&path, Datagrams::Permitted).await;
