@@ -87,9 +87,19 @@ pub(super) fn suspend_unprotected(
     applied: &[IngressSpec],
     report: &mut Reloaded,
 ) {
-    let mut ingresses = applied.iter().zip(written);
-    if ingresses
-        .all(|(applied, written)| !applied.serves_sites() || applied.has_same_access(written))
+    // The lists can differ in length and order.
+    let mut by_address: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for ingress in written {
+        by_address.entry(ingress.listen).or_default().push(ingress);
+    }
+    let is_as_written = |applied: &IngressSpec| {
+        let mut written = by_address.get(&applied.listen).into_iter().flatten();
+        written.any(|written| applied.has_same_access(written))
+    };
+    if applied
+        .iter()
+        .filter(|it| it.serves_sites())
+        .all(is_as_written)
     {
         return;
     }

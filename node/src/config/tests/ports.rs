@@ -2,7 +2,7 @@
 
 use mesh_proto::{Principal, PrincipalPattern};
 
-use super::sites::{Files, TLS, TOKENS, ingress};
+use super::sites::{Files, TLS, TOKENS, ingress, site};
 use crate::config::{IngressProtocol, UdpSpec};
 
 /// An ingress to `a1` that may listen on any address.
@@ -248,6 +248,23 @@ fn ingresses_that_wait_for_a_restart_keep_all_their_ports() {
             .map(|it| it.range().to_string());
         assert_eq!(Vec::from_iter(ranges), applied);
         assert_eq!(report.needs_restart.len(), waiting);
+    }
+}
+
+#[test]
+fn ranges_that_wait_for_a_restart_do_not_decide_about_sites() {
+    let files = Files::new();
+    let config = |ports: &[&str], sites: &str, name: &str| {
+        let sites = [ingress("sites", sites, "open = true"), site(name, "")];
+        files.proxy(&[all_named(ports), sites.to_vec()].concat())
+    };
+    let (two, one) = (["127.0.0.1:1", "127.0.0.1:2"], ["0.0.0.0:1-2"]);
+    for (old, new) in [(&two[..], &one[..]), (&one, &two)] {
+        for (sites, is_suspended) in [("127.0.0.1:9", true), ("0.0.0.0:9", false)] {
+            let mut proxy = config(old, "0.0.0.0:9", "public.test");
+            let report = proxy.reload(config(new, sites, "internal.test"));
+            assert_eq!(report.needs_restart.contains(&"site".into()), is_suspended);
+        }
     }
 }
 
