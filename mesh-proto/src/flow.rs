@@ -38,8 +38,8 @@ const QUEUE_PACKETS_KEPT: usize = 4;
 /// The time without packets after which a flow of a short exchange may be replaced.
 const REPLACEABLE_AFTER: Duration = Duration::from_secs(1);
 
-/// The same while its packets still wait for the dial: the timeout of resolvers.
-const DIAL_REPLACEABLE_AFTER: Duration = Duration::from_secs(5);
+/// The same for a flow that waits for its dial, or for its answer while there is room: the timeout of resolvers.
+const WAITING_REPLACEABLE_AFTER: Duration = Duration::from_secs(5);
 
 /// How long a table stays small after another node has refused a flow as overloaded.
 const RELIEF: Duration = Duration::from_secs(600);
@@ -209,10 +209,10 @@ impl FlowActivity {
     }
 
     /// From when a new flow may replace this one, or `None` if never.
-    #[must_use]
-    pub fn replaceable_at(&self) -> Option<Time> {
+    fn replaceable_at(&self, is_urgent: bool) -> Option<Time> {
         match self.stage {
-            Stage::Dialling => Some(self.ends_at(DIAL_REPLACEABLE_AFTER)),
+            Stage::Dialling => Some(self.ends_at(WAITING_REPLACEABLE_AFTER)),
+            Stage::Unanswered if !is_urgent => Some(self.ends_at(WAITING_REPLACEABLE_AFTER)),
             Stage::Unanswered | Stage::Answered(_) => Some(self.ends_at(REPLACEABLE_AFTER)),
             Stage::Established => None,
         }
@@ -221,8 +221,8 @@ impl FlowActivity {
 
 /// The flows of a port, by client.
 ///
-/// A resolver uses a new port for each query, and would fill any table within the idle timeout. So once a quarter is in
-/// use, new flows replace quiet ones that were only a short exchange.
+/// A resolver uses a new port for each query, and would fill any table within the idle timeout. So once such flows
+/// are a quarter of the limit, new flows replace quiet ones that were only a short exchange.
 #[derive(Debug)]
 pub struct FlowTable<K, V> {
     /// Each flow with its time in `visits`.
@@ -282,14 +282,16 @@ impl<K: Ord + Copy, V> FlowTable<K, V> {
             quarter if now < self.relieves_until => quarter.min(RELIEF_FLOWS),
             quarter => quarter,
         };
-        if self.flows.len() < flows_kept {
-            return None;
-        }
+        let is_nearly_full = self.flows.len() >= self.flows_max - self.flows_max / 8;
+        let is_urgent = is_nearly_full || now < self.relieves_until;
         for _ in 0..VISITS_MAX {
+            if self.visits.len() < flows_kept && !is_nearly_full {
+                return None;
+            }
             let (_, key) = *self.visits.first().filter(|(visit, _)| *visit <= now)?;
             self.visits.pop_first();
             let (visit, flow) = self.flows.get_mut(&key)?;
-            match activity(flow).replaceable_at() {
+            match activity(flow).replaceable_at(is_urgent) {
                 Some(at) if at <= now => return self.remove(&key),
                 Some(at) => {
                     // The end of its dial can make it replaceable earlier.
@@ -375,7 +377,7 @@ mod tests {
                 assert_eq!(activity.ends_at(IDLE_TIMEOUT), at(millis + 60_000));
             }
             assert_eq!(
-                activity.replaceable_at(),
+                activity.replaceable_at(true),
                 replaceable_at.map(at),
                 "{packets:?}"
             );
@@ -408,6 +410,29 @@ mod tests {
         }
         assert!(table.get(&0).is_some());
         assert_eq!(table.visits.len() + 1, table.flows.len());
+    }
+
+    #[test]
+    fn slow_answers_are_awaited_while_there_is_room() {
+        let mut established = FlowActivity::new(at(0));
+        established.target_sent(at(0));
+        established.client_sent(at(1000));
+        let mut waiting = FlowActivity::new(at(0));
+        waiting.dialled(at(0));
+        for (counts, millis, is_replaced) in [
+            ((300, 10), 9000, false),
+            ((0, 300), 4999, false),
+            ((0, 300), 5000, true),
+            ((890, 10), 1000, true),
+        ] {
+            let mut table = FlowTable::new(1000);
+            for key in 0..counts.0 + counts.1 {
+                let flow = if key < counts.0 { established } else { waiting };
+                assert!(table.insert_with(at(0), key, || flow).is_some());
+            }
+            let found = (0..100).any(|_| table.take_replaceable(at(millis), |it| *it).is_some());
+            assert_eq!(found, is_replaced, "{counts:?} {millis}");
+        }
     }
 
     #[test]
