@@ -64,7 +64,7 @@ pub struct PacketQueue {
     burst: Burst,
 }
 
-/// Limits the queues of a connection that hold a burst. Each has a clone.
+/// Limits the queues of a connection or a port that hold a burst. Each has a clone.
 #[derive(Debug, Clone, Default)]
 pub struct BurstBudget(Arc<()>);
 
@@ -81,14 +81,9 @@ enum Burst {
 }
 
 impl PacketQueue {
-    /// Like [`Self::push`], and holds more for a short time if `budget` permits it.
+    /// Adds a packet, and returns the number of dropped ones. It holds more for a short time if `budget` permits it.
     #[must_use]
-    pub fn push_with_burst(
-        &mut self,
-        packet: Bytes,
-        budget: &BurstBudget,
-        now: impl FnOnce() -> Time,
-    ) -> u64 {
+    pub fn push(&mut self, packet: Bytes, budget: &BurstBudget, now: impl FnOnce() -> Time) -> u64 {
         if self.is_full(1) {
             match self.burst {
                 Burst::Possible if Arc::strong_count(&budget.0) <= BURSTS_MAX => {
@@ -105,16 +100,14 @@ impl PacketQueue {
                 Burst::Possible | Burst::Over => {}
             }
         }
-        self.push(packet)
+        self.push_back(packet)
     }
 
     fn is_full(&self, factor: usize) -> bool {
         self.bytes > QUEUE_BYTES_MAX * factor || self.packets.len() >= QUEUE_PACKETS_MAX * factor
     }
 
-    /// Adds a packet, and returns the number of dropped ones.
-    #[must_use]
-    pub fn push(&mut self, packet: Bytes) -> u64 {
+    fn push_back(&mut self, packet: Bytes) -> u64 {
         let mut dropped = 0;
         let factor = if matches!(self.burst, Burst::Held { .. }) {
             BURST_FACTOR
@@ -327,7 +320,9 @@ mod tests {
                 packet.resize(bytes, 0);
                 Bytes::from(packet)
             };
-            let dropped: u64 = (0..count).map(|number| queue.push(packet(number))).sum();
+            let dropped: u64 = (0..count)
+                .map(|number| queue.push_back(packet(number)))
+                .sum();
             assert_eq!(dropped, u64::from(count - kept), "{bytes}");
             let waiting: Vec<_> = std::iter::from_fn(|| queue.pop()).collect();
             assert_eq!(waiting, Vec::from_iter((count - kept..count).map(packet)));
@@ -340,7 +335,7 @@ mod tests {
         let budget = BurstBudget::default();
         let fill = |queue: &mut PacketQueue, millis| {
             for _ in 0..2000 {
-                let _ = queue.push_with_burst(vec![0; 1024].into(), &budget, || at(millis));
+                let _ = queue.push(vec![0; 1024].into(), &budget, || at(millis));
             }
             queue.len()
         };

@@ -54,7 +54,7 @@ use crate::io::tasks::Tasks;
 use crate::link::connect::{CLOSE_GRACE, Transports};
 pub use crate::link::connect::{ConnectError, ConnectErrorKind};
 use crate::link::dial::EarlyBytes;
-use crate::link::flow::{self, FlowEnd, FlowPorts};
+use crate::link::flow::{self, FlowEnd, FlowPorts, NodePorts};
 use crate::link::quic::endpoint::{self, EndpointError, EndpointParts};
 use crate::link::quic::keys::EndpointKeys;
 use crate::link::quic::stall::StallBudget;
@@ -187,6 +187,7 @@ enum ClientState {
 /// The state that all parts of a client share.
 struct ClientContext {
     config: UserConfig,
+    udp_ports: Arc<NodePorts>,
     /// The credentials for new connections. Those in `config` are the first.
     credentials: Live<Credentials>,
     network: Arc<dyn Network>,
@@ -280,6 +281,7 @@ impl UserClient {
         let metrics = NodeMetrics::new(&Registry::new())?;
         let quic = &config.quic;
         let context = Arc::new(ClientContext {
+            udp_ports: NodePorts::new(metrics.flows.clone()),
             transports: Transports::new(
                 Arc::new(transport),
                 parts.network.clone(),
@@ -409,7 +411,7 @@ impl UserDialer {
 
     /// Creates the table for the UDP ports of this client. `limit` names the setting behind `flows_max`.
     pub(crate) fn flow_ports(&self, flows_max: usize, limit: &str) -> Arc<FlowPorts> {
-        FlowPorts::new(flows_max, limit, self.0.metrics.flows.clone(), None)
+        self.0.udp_ports.add(flows_max, limit, None)
     }
 
     /// Connects a stream to the proxy's admin API, for one HTTP/1.1 request. Also returns the name of the proxy.

@@ -21,7 +21,7 @@ use mesh_proto::time::Time;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-pub(crate) use self::port::{FlowOrigin, FlowPorts};
+pub(crate) use self::port::{FlowOrigin, FlowPorts, NodePorts};
 pub(crate) use self::target::TargetEnd;
 pub(crate) use self::tunnel::{admit, early_bytes, opened, over};
 use crate::io::tasks::when_woken;

@@ -51,6 +51,7 @@ use crate::io::live::Live;
 use crate::io::net::Socket;
 use crate::io::tasks::Tasks;
 use crate::io::throttle::Throttle;
+use crate::link::flow::NodePorts;
 use crate::observe::metrics::GaugeGuard;
 
 /// The delay after a failed accept. The usual cause is a lack of file descriptors.
@@ -130,6 +131,7 @@ pub(super) struct IngressContext {
     pub(super) websocket: Arc<WebSocketServer>,
     pub(super) acme: Arc<Acme>,
     pub(super) shards: Arc<Shards>,
+    pub(super) udp_ports: Arc<NodePorts>,
 }
 
 /// A bound ingress.

@@ -41,6 +41,7 @@ use crate::io::live::Live;
 use crate::io::net::{Network, SystemNetwork};
 use crate::io::tasks::Tasks;
 use crate::link::connect::Transports;
+use crate::link::flow::NodePorts;
 use crate::link::hooks::Hooks;
 use crate::link::quic::endpoint::EndpointError;
 use crate::link::quic::keys::EndpointKeys;
@@ -201,6 +202,7 @@ impl Proxy {
         )?;
         let acme = Arc::new(ingress::Acme::new());
         let context = IngressContext {
+            udp_ports: NodePorts::new(env.node_metrics.flows.clone()),
             acme: acme.clone(),
             websocket: websocket.clone(),
             env: env.clone(),

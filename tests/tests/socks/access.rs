@@ -88,6 +88,10 @@ async fn removing_a_token_ends_its_tunnels_at_an_ingress_that_has_moved() -> Res
         );
     }
     mesh.reload("proxy-1.toml", &config, "ingress[0]")?;
+    for mut tunnel in &open {
+        std::io::Write::write_all(&mut tunnel, b"x")?;
+        std::io::Read::read_exact(&mut tunnel, &mut [0])?;
+    }
     mesh.reload(
         "tokens.txt",
         "bob:the-token-of-bob-0123456789\n",

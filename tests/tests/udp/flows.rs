@@ -5,7 +5,7 @@ use std::net::{TcpListener, TcpStream};
 
 use mesh_tests::binary::{self, Process, free_port};
 use mesh_tests::installation::tcp_ingress;
-use mesh_tests::probe::PATIENCE;
+use mesh_tests::probe::{PATIENCE, eventually};
 use mesh_tests::{Result, programs};
 
 use super::chain::{Chain, Peer, ingress};
@@ -166,16 +166,38 @@ fn an_idle_flow_delays_no_drain() -> Result {
 
 #[test]
 fn finished_exchanges_make_room_at_a_lower_limit_of_the_agent() -> Result {
-    let (target, port) = (Peer::new()?, free_port()?);
-    let second =
-        ingress(port, target.address()) + "connections_max = 100000\nidle_timeout = \"1h\"";
+    let (target, port, other) = (Peer::new()?, free_port()?, free_port()?);
+    let second = ingress(other, target.address())
+        + &ingress(port, target.address())
+        + "connections_max = 100000\nidle_timeout = \"1h\"";
     let spawn = |_: &str, dir: &_, args: &[&str]| Process::start(dir, args);
     let _chain = Chain::start_with(["", &second, ALLOW], "streams_max = 200", spawn)?;
     let clients = (0..150).map(|_| Peer::new()).collect::<Result<Vec<_>>>()?;
     for client in &clients {
         client.exchange(b"query", port, &target)?;
     }
-    Peer::new()?.until_delivered(port, &target)
+    Peer::new()?.until_delivered(other, &target)
+}
+
+#[tokio::test]
+async fn a_burst_waits_for_its_dial() -> Result {
+    let (client, target, port) = (Peer::new()?, Peer::new()?, free_port()?);
+    let chain = Chain::start([&ingress(port, target.address()), "", ALLOW])?;
+    chain.nodes[2].signal("STOP")?;
+    for _ in 0..5 {
+        client.send(&[0; 35_000], port)?;
+    }
+    // Its flow shows that the proxy has read them.
+    let open = format!("mesh_ingress_connections{{listen=\"udp:{port}\"}}");
+    Peer::new()?.send(b"marker", port)?;
+    eventually(&open, || async {
+        anyhow::ensure!(chain.metric(0, &open).await? > 1.0);
+        Ok(())
+    })
+    .await?;
+    chain.nodes[2].signal("CONT")?;
+    let passed = "mesh_udp_packets_total{direction=\"to_target\",result=\"passed\"}";
+    chain.until(passed, [6.0; 3]).await
 }
 
 #[test]

@@ -143,15 +143,14 @@ impl Flows {
             if flow.outgoing.is_empty() {
                 self.ready.push_back(packet.flow);
             }
-            let dropped = flow.outgoing.push_with_burst(datagram, &self.bursts, now);
+            let dropped = flow.outgoing.push(datagram, &self.bursts, now);
             return QueuedPacket {
                 is_datagram: true,
                 dropped,
             };
         }
-        let dropped = sized_packet(payload).map_or(1, |sized| {
-            for_stream.push_with_burst(sized.into(), &self.bursts, now)
-        });
+        let dropped = sized_packet(payload)
+            .map_or(1, |sized| for_stream.push(sized.into(), &self.bursts, now));
         QueuedPacket {
             is_datagram: false,
             dropped,

@@ -2,12 +2,14 @@
 
 use std::future::poll_fn;
 use std::pin::pin;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use bytes::Bytes;
-use mesh_proto::flow::{FlowActivity, FlowTable, IDLE_TIMEOUT, PacketQueue, REFUSED_PAUSE};
+use mesh_proto::flow::{
+    BurstBudget, FlowActivity, FlowTable, IDLE_TIMEOUT, PacketQueue, REFUSED_PAUSE,
+};
 use mesh_proto::refusal::Reason;
 use mesh_proto::time::Time;
 use mesh_proto::wire::EARLY_BYTES_MAX;
@@ -20,6 +22,7 @@ use tokio_util::sync::CancellationToken;
 use super::{Activity, FlowEnd, FlowError, Turn, relay};
 use crate::io::net::{FlowSocket, UdpPath};
 use crate::io::tasks::Tasks;
+use crate::io::throttle::Throttle;
 use crate::observe::metrics::{FlowMetrics, GaugeGuard};
 
 /// The most flows that are dialled at one time. Others wait, so that a flood leaves streams for TCP.
@@ -30,6 +33,9 @@ const REPLACED_BY_FLOW: usize = 2;
 
 /// The most flows that end after a refusal as `overloaded`, so that the next dials find room.
 const REPLACED_BY_REFUSAL: usize = 32;
+
+/// The shortest time between two such reliefs, each of which visits all ports.
+const RELIEF_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The pause after a failed receive.
 const RECEIVE_PAUSE: Duration = Duration::from_millis(10);
@@ -58,13 +64,23 @@ pub(crate) trait FlowOrigin: Send + Sync + 'static {
     fn refused(&self, path: UdpPath, reason: Reason, message: &str);
 }
 
+/// All UDP ports of a proxy, or of a user's client. Their flows share its connections.
+#[derive(Debug)]
+pub(crate) struct NodePorts {
+    metrics: Arc<FlowMetrics>,
+    all: Mutex<Vec<Weak<FlowPorts>>>,
+    reliefs: Mutex<Throttle>,
+}
+
 /// The flows of the ports that share a limit.
 #[derive(Debug)]
 pub(crate) struct FlowPorts {
     table: Mutex<FlowTable<UdpPath, Arc<Client>>>,
+    node: Arc<NodePorts>,
     dials: Semaphore,
+    /// For the packets that wait for a dial.
+    bursts: BurstBudget,
     start: Instant,
-    metrics: Arc<FlowMetrics>,
     /// Counts the flows in the table.
     gauge: Option<IntGauge>,
     /// The message for a flow beyond the limit.
@@ -87,33 +103,56 @@ struct Inbox {
     is_refused: bool,
 }
 
-impl FlowPorts {
-    /// `limit` is the name of the setting behind `flows_max`, for refusals.
-    pub(crate) fn new(
-        flows_max: usize,
-        limit: &str,
-        metrics: Arc<FlowMetrics>,
-        gauge: Option<IntGauge>,
-    ) -> Arc<Self> {
+impl NodePorts {
+    pub(crate) fn new(metrics: Arc<FlowMetrics>) -> Arc<Self> {
         Arc::new(Self {
-            table: Mutex::new(FlowTable::new(flows_max)),
-            dials: Semaphore::new(DIALS_MAX),
-            start: Instant::now(),
             metrics,
-            gauge,
-            overloaded: format!("{flows_max} UDP flows are open, which is the limit of {limit}"),
+            all: Mutex::default(),
+            reliefs: Mutex::new(Throttle::every(RELIEF_INTERVAL)),
         })
     }
 
-    fn now(&self) -> Time {
-        Time::since_start(self.start.elapsed())
+    /// Adds ports that share the limit `flows_max`. `limit` is the name of its setting, for refusals.
+    pub(crate) fn add(
+        self: &Arc<Self>,
+        flows_max: usize,
+        limit: &str,
+        gauge: Option<IntGauge>,
+    ) -> Arc<FlowPorts> {
+        let ports = Arc::new(FlowPorts {
+            node: self.clone(),
+            table: Mutex::new(FlowTable::new(flows_max)),
+            dials: Semaphore::new(DIALS_MAX),
+            bursts: BurstBudget::default(),
+            start: Instant::now(),
+            gauge,
+            overloaded: format!("{flows_max} UDP flows are open, which is the limit of {limit}"),
+        });
+        let mut all = self.all.lock();
+        if all.len() == all.capacity() {
+            all.retain(|ports| ports.strong_count() > 0);
+        }
+        all.push(Arc::downgrade(&ports));
+        ports
     }
 
-    /// Makes room after a dial was refused as `overloaded`.
+    /// Makes room after a dial was refused as `overloaded`. The flows of any port can have filled the connection.
     fn relieve(&self) {
-        let (mut table, now) = (self.table.lock(), self.now());
-        table.relieve(now);
-        replace_flows(&mut table, now, REPLACED_BY_REFUSAL);
+        if !self.reliefs.lock().should_report(()) {
+            return;
+        }
+        let all: Vec<_> = self.all.lock().iter().filter_map(Weak::upgrade).collect();
+        for ports in all {
+            let (mut table, now) = (ports.table.lock(), ports.now());
+            table.relieve(now);
+            replace_flows(&mut table, now, REPLACED_BY_REFUSAL);
+        }
+    }
+}
+
+impl FlowPorts {
+    fn now(&self) -> Time {
+        Time::since_start(self.start.elapsed())
     }
 
     /// Serves a port. After `leaving`, it begins no flows, ends quiet ones, and returns after the last. Dropping the
@@ -170,11 +209,11 @@ impl<O: FlowOrigin> Port<O> {
     fn deliver(self: &Arc<Self>, packet: Bytes, path: UdpPath, flows: &mut Tasks) {
         let known = self.ports.table.lock().get(&path).cloned();
         let dropped = match known.or_else(|| self.begin(path, flows)) {
-            Some(client) => client.push(packet),
+            Some(client) => client.push(packet, &self.ports),
             None => 1,
         };
         if dropped > 0 {
-            self.ports.metrics.to_target.dropped.inc_by(dropped);
+            self.ports.node.metrics.to_target.dropped.inc_by(dropped);
         }
     }
 
@@ -215,7 +254,7 @@ impl Client {
     }
 
     /// Queues a packet, and returns the number of dropped ones.
-    fn push(&self, packet: Bytes) -> u64 {
+    fn push(&self, packet: Bytes, ports: &FlowPorts) -> u64 {
         let mut inbox = self.inbox.lock();
         if inbox.is_refused {
             return 1;
@@ -223,7 +262,7 @@ impl Client {
         if let Some(reader) = inbox.reader.take() {
             reader.wake();
         }
-        inbox.packets.push(packet)
+        inbox.packets.push(packet, &ports.bursts, || ports.now())
     }
 
     fn poll_packet(&self, cx: &Context<'_>) -> Poll<Bytes> {
@@ -264,7 +303,15 @@ impl<O: FlowOrigin> ClientEnd<O> {
                     () = client.replaced.notified() => {}
                 }
             });
-            match relay(&mut self, &mut *target, &port.ports.metrics, activity, end).await {
+            match relay(
+                &mut self,
+                &mut *target,
+                &port.ports.node.metrics,
+                activity,
+                end,
+            )
+            .await
+            {
                 Err(error @ FlowError::Refused) => {
                     port.origin
                         .refused(self.path, Reason::Refused, &error.to_string());
@@ -287,10 +334,10 @@ impl<O: FlowOrigin> ClientEnd<O> {
             .origin
             .dial(self.path, is_early.then_some(&first))
             .await;
-        let counters = &ports.metrics.to_target;
+        let counters = &ports.node.metrics.to_target;
         let Ok(mut target) = dialled else {
             if matches!(dialled, Err(Reason::Overloaded)) {
-                ports.relieve();
+                ports.node.relieve();
             }
             counters.dropped.inc();
             return None;
@@ -313,6 +360,7 @@ impl<O> ClientEnd<O> {
         let waiting = std::mem::take(&mut inbox.packets).len();
         self.port
             .ports
+            .node
             .metrics
             .to_target
             .dropped

@@ -18,7 +18,7 @@ use crate::config::{IngressProtocol, UdpSpec};
 use crate::io::net::UdpPath;
 use crate::io::tasks::Tasks;
 use crate::io::throttle::Throttle;
-use crate::link::flow::{FlowEnd, FlowOrigin, FlowPorts};
+use crate::link::flow::{FlowEnd, FlowOrigin};
 use crate::proxy::Phase;
 
 /// The label of this kind in the metrics.
@@ -30,12 +30,11 @@ const LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// Serves the ports until a drain has ended their flows. Unlike a connection, a flow needs its port, so it ends at once
 /// when the ingress is removed.
 pub(super) async fn serve(ports: Vec<Arc<UdpPort>>, ingress: Arc<Ingress>, gauge: IntGauge) {
-    let flows = FlowPorts::new(
-        ingress.settings().config.connections_max as usize,
-        "ingress.connections_max",
-        ingress.context.env.node_metrics.flows.clone(),
-        Some(gauge),
-    );
+    let flows_max = ingress.settings().config.connections_max as usize;
+    let flows = ingress
+        .context
+        .udp_ports
+        .add(flows_max, "ingress.connections_max", Some(gauge));
     let (leaving, logs) = (CancellationToken::new(), Arc::default());
     let mut tasks = Tasks::new("UDP port of an ingress");
     for (offset, port) in (0..).zip(ports) {
