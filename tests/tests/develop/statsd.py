@@ -1,5 +1,8 @@
 """A statsd server that prints each packet after its port, and clients that wait for no answer."""
-import select, socket, sys, time
+import select
+import socket
+import sys
+import time
 
 verb, *arguments = sys.argv[1:]
 if verb == "serve":
