@@ -94,6 +94,8 @@ async fn curl_shows_the_reason_of_each_refusal() -> Result {
 
     // A listener whose queue is full drops further handshakes.
     let (full, address) = (Socket::new(Domain::IPV4, Type::STREAM, None)?, free_port()?);
+    // Connections of an earlier test can remain on the port, in TIME-WAIT.
+    full.set_reuse_address(true)?;
     full.bind(&address.into())?;
     full.listen(0)?;
     let _queued = TcpStream::connect(address)?;

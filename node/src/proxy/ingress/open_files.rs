@@ -18,7 +18,7 @@ pub(super) fn check(ports: usize) -> io::Result<()> {
         return Ok(());
     }
     Err(io::Error::other(format!(
-        "each of the {ports} ports of ingresses and each connection needs an open file, but the limit is {limit}; {REMEDY}"
+        "each of the {ports} ingresses (a range counts for each of its ports) and each connection needs an open file, but the limit is {limit}; {REMEDY}"
     )))
 }
 
