@@ -30,7 +30,7 @@ const BODY_END_GRACE: Duration = Duration::from_secs(1);
 
 /// How long further data of a user is read and discarded after the last response. A host responds
 /// to data for a closed socket with a reset, which could discard the response.
-const LINGER: Duration = Duration::from_secs(2);
+pub(super) const LINGER: Duration = Duration::from_secs(2);
 
 /// The progress of requests and responses on a connection. For HTTP/2 only the number of requests
 /// is used, because its frames distinguish complete from incomplete responses.

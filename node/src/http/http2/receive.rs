@@ -1,5 +1,6 @@
 //! The body of a received message.
 
+use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -9,13 +10,18 @@ use h2::{Reason, RecvStream};
 use http::HeaderMap;
 use http::header::CONTENT_LENGTH;
 use http_body::{Body, Frame, SizeHint};
+use hyper::rt::Executor as _;
 use parking_lot::Mutex;
+use tokio::runtime::Handle;
 use tokio::sync::oneshot;
+use tokio::time::timeout;
 
 use super::inbox::Inbox;
 use super::load::CountedRequest;
 use super::windows::{BodyMeter, Windows};
 use crate::http::body::BodyError;
+use crate::http::connection::LINGER;
+use crate::http::executor::TrackedExecutor;
 
 /// A body that only END_STREAM completes, and no RST_STREAM or GOAWAY with NO_ERROR (RFC 9113, section 8.1).
 #[derive(Debug)]
@@ -26,6 +32,8 @@ pub(crate) struct Http2Body {
     remaining: Option<u64>,
     meter: Option<BodyMeter>,
     request: Option<SentRequest>,
+    /// Runs the task that discards the rest of an upload: see [`Self::discard_on_drop`].
+    discarder: Option<Box<TrackedExecutor>>,
 }
 
 /// The request to which a response belongs.
@@ -44,6 +52,13 @@ impl Drop for Http2Body {
             .and_then(|request| request.cancel_upload.take());
         if let Some(cancel) = cancel.filter(|_| !self.is_end_stream()) {
             let _ = cancel.send(());
+        }
+        if let Some(executor) = self.discarder.take()
+            && !self.is_end_stream()
+            && Handle::try_current().is_ok()
+            && let Some(inbox) = self.inbox.take()
+        {
+            executor.execute(discard(inbox));
         }
     }
 }
@@ -67,7 +82,17 @@ impl Http2Body {
             remaining,
             meter,
             request,
+            discarder: None,
         }
+    }
+
+    /// Keeps an upload of known length open for a moment after it was dropped. h2 would reset it directly after an early
+    /// response, such as a 403, and curl 7 then reports an error instead of that response.
+    pub(super) fn discard_on_drop(mut self, executor: &TrackedExecutor) -> Self {
+        if self.remaining.is_some_and(|bytes| bytes > 0) {
+            self.discarder = Some(Box::new(executor.clone()));
+        }
+        self
     }
 
     fn count(&mut self, bytes: usize) {
@@ -111,6 +136,12 @@ impl Body for Http2Body {
     fn size_hint(&self) -> SizeHint {
         self.remaining.map(SizeHint::with_exact).unwrap_or_default()
     }
+}
+
+async fn discard(inbox: Arc<Mutex<Inbox>>) {
+    let to_end =
+        async { while let Ok(Some(_)) = poll_fn(|cx| inbox.lock().poll_frame(cx)).await {} };
+    let _ = timeout(LINGER, to_end).await;
 }
 
 /// h2 has checked that all such fields agree, and enforces the length.

@@ -95,9 +95,11 @@ impl Http2Server {
                     return Poll::Ready(Ok(()));
                 };
                 let (head, stream) = request.into_parts();
-                let body =
-                    ReceivedBody::Http2(Http2Body::new(stream, &head.headers, windows, None));
-                let answer = service.call(Request::from_parts(head, body));
+                let mut body = Http2Body::new(stream, &head.headers, windows, None);
+                if !server.is_transparent {
+                    body = body.discard_on_drop(&server.executor);
+                }
+                let answer = service.call(Request::from_parts(head, ReceivedBody::Http2(body)));
                 server
                     .executor
                     .execute(respond(answer, reply, !server.is_transparent));

@@ -66,6 +66,26 @@ async fn an_upload_that_is_reset_without_an_error_is_incomplete() {
 }
 
 #[tokio::test]
+async fn an_early_response_does_not_reset_the_upload() {
+    let mesh = Mesh::start().await;
+    let mut sender = connect_http2(&mesh).await;
+    let mut uploads = Vec::new();
+    // The second response arrives after any reset of the first request.
+    for _ in 0..2 {
+        let request = http::Request::post(format!("http://{}/", mesh.ingress));
+        let request = request.header("content-length", 3).body(()).unwrap();
+        let (response, upload) = sender.send_request(request, false).unwrap();
+        let mut body = response.await.unwrap().into_body();
+        while body.data().await.is_some() {}
+        uploads.push(upload);
+    }
+    for upload in &mut uploads {
+        upload.send_data(Bytes::from("a=b"), true).unwrap();
+    }
+    mesh.stop().await;
+}
+
+#[tokio::test]
 async fn a_response_that_is_closed_without_an_error_is_incomplete() {
     let mesh = Mesh::start().await;
     for is_goaway in [false, true] {
