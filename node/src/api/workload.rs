@@ -94,6 +94,7 @@ pub(crate) struct Workload {
     pub(crate) sidecar_ports: Vec<u16>,
 }
 
+#[cfg(target_os = "linux")]
 impl Workload {
     /// Returns the services of both protocols, those of TCP first.
     pub(crate) fn all_services(&self) -> impl Iterator<Item = &WorkloadService> {
@@ -155,6 +156,7 @@ pub(crate) struct WorkloadService {
     pub(crate) is_udp: bool,
 }
 
+#[cfg(target_os = "linux")]
 impl WorkloadService {
     /// Returns the key of its address in a session.
     pub(crate) fn host(&self) -> &ServiceName {
