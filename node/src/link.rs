@@ -11,6 +11,7 @@
 //! | `renewal.rs` | renews the node's certificate |
 //! | `hooks.rs` | callbacks of an embedding application |
 
+pub(crate) mod answer;
 pub(crate) mod connect;
 pub(crate) mod connections;
 pub(crate) mod denied;

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::OptionFuture;
-use mesh_proto::close::ResetCode;
 use mesh_proto::refusal::Reason;
 use mesh_proto::target::{IpProtocol, Target};
 use mesh_proto::wire::{Answer, Dial, Open, Opened, Opening, Refused, WireError};
@@ -22,9 +21,10 @@ use super::workload;
 use super::workload::split::{self, TargetConnection};
 use crate::io::forward;
 use crate::io::net::Socket;
+use crate::link::answer::{answer, refuse};
 use crate::link::flow::{self, FlowEnd};
 use crate::link::hooks::DialInfo;
-use crate::link::quic::frames::{self, FrameError, FrameReader};
+use crate::link::quic::frames::{FrameError, FrameReader};
 use crate::link::quic::stall::StreamClient;
 use crate::link::quic::{RecvStream, SendStream, TunnelRecv, TunnelSend, TunnelStream};
 use crate::link::renewal;
@@ -235,21 +235,6 @@ async fn read_request(
         )),
     };
     Some(request)
-}
-
-/// Returns `false` if the stream has failed.
-async fn answer(send: &mut TunnelSend, answer: &Answer) -> bool {
-    match frames::encode(answer) {
-        Ok(frame) => send.write_frame(&frame).await.is_ok(),
-        Err(_) => false,
-    }
-}
-
-async fn refuse(send: &mut TunnelSend, recv: &mut RecvStream, refused: Refused) {
-    if answer(send, &Answer::Refused(refused)).await {
-        send.finish();
-    }
-    let _ = recv.stop(ResetCode::Refused.code().into());
 }
 
 /// Connects to the target of `dial`, within its deadline.

@@ -12,8 +12,9 @@ use mesh_proto::wire::{Answer, Dial, Open, Opened, Opening, Refused, WireError};
 
 use super::{DialError, DialRequest, DialScope, Router};
 use crate::io::forward;
+use crate::link::answer::{answer, refuse};
 use crate::link::flow;
-use crate::link::quic::frames::{self, FrameError, FrameReader};
+use crate::link::quic::frames::{FrameError, FrameReader};
 use crate::link::quic::{RecvStream, SendStream, TunnelRecv, TunnelSend, TunnelStream};
 use crate::observe::metrics::StreamMeter;
 use crate::proxy::Phase;
@@ -164,11 +165,7 @@ impl InboundStream<'_> {
         };
         match dialled {
             Ok(tunnel) => {
-                let opened = frames::encode(&Answer::Opened(Opened::default()));
-                let Ok(answer) = opened else {
-                    return;
-                };
-                if send.write_frame(&answer).await.is_err() {
+                if !answer(&mut send, &Answer::Opened(Opened::default())).await {
                     return;
                 }
                 meter.share_client_of(tunnel.meter());
@@ -182,7 +179,7 @@ impl InboundStream<'_> {
                     tracing::debug!(target: LOG_TARGET, who, trace = %request.trace.id(), %error, "a stream failed");
                 }
             }
-            Err(error) => refuse_dial(&mut send, &mut recv, router.refusal_of(&error)).await,
+            Err(error) => refuse(&mut send, &mut recv, router.refusal_of(&error)).await,
         }
     }
 }
@@ -207,7 +204,7 @@ impl Router {
         };
         let target = match dialled {
             Ok(target) => target,
-            Err(refused) => return refuse_dial(&mut send, &mut recv, refused.understood()).await,
+            Err(refused) => return refuse(&mut send, &mut recv, refused.understood()).await,
         };
         // Between proxies, packets take the stream.
         let opened =
@@ -216,10 +213,7 @@ impl Router {
             } else {
                 Opened::default()
             };
-        let Ok(answer) = frames::encode(&Answer::Opened(opened)) else {
-            return;
-        };
-        if send.write_frame(&answer).await.is_ok() {
+        if answer(&mut send, &Answer::Opened(opened)).await {
             let meter = send.meter().clone();
             meter.share_client_of(&target.meter);
             let client = flow::over(TunnelStream::of(
@@ -241,13 +235,4 @@ impl Router {
         }
         refused
     }
-}
-
-async fn refuse_dial(send: &mut TunnelSend, recv: &mut RecvStream, refused: Refused) {
-    if let Ok(answer) = frames::encode(&Answer::Refused(refused))
-        && send.write_frame(&answer).await.is_ok()
-    {
-        send.finish();
-    }
-    let _ = recv.stop(ResetCode::Refused.code().into());
 }
