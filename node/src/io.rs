@@ -18,5 +18,6 @@ pub(crate) mod escape;
 pub mod forward;
 pub(crate) mod live;
 pub mod net;
+pub(crate) mod ports;
 pub(crate) mod tasks;
 pub(crate) mod throttle;

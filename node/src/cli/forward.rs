@@ -19,6 +19,7 @@ use super::identity::{Logins, UserIdentity};
 use super::open_files;
 use super::run::{Signals, single_threaded};
 use crate::io::net::SystemNetwork;
+use crate::io::ports::{RESERVED_FILES_MAX, files_needed};
 use crate::user::forward::Forwarder;
 use crate::user::spec::{self, ForwardRange};
 use crate::user::{StartError, UserClient, UserConfig};
@@ -28,9 +29,6 @@ const GRACE: Duration = Duration::from_secs(10);
 
 /// A connection attempt that takes longer than this is reported.
 const REPORT_CONNECTING_AFTER: Duration = Duration::from_millis(500);
-
-/// The most open files that are reserved for the rest of the command and its first connections.
-const RESERVED_FILES_MAX: u64 = 64;
 
 /// Arguments of `mesh forward`.
 #[derive(Debug, Args)]
@@ -222,7 +220,7 @@ fn idle_timeout(text: &str) -> Result<Duration, &'static str> {
 /// Raises the limit of open files for the ports and their connections. Fails if it is too low for the ports.
 fn reserve_files(forwards: &[ForwardRange], connections_max: u32) -> Result<(), CliError> {
     let ports: u64 = forwards.iter().map(|range| u64::from(range.ports)).sum();
-    let needed = ports + ports.min(RESERVED_FILES_MAX);
+    let needed = files_needed(ports);
     let wanted = ports + RESERVED_FILES_MAX + u64::from(connections_max);
     // Two steps, because macOS rejects a value above a limit that it does not report.
     let limit = open_files::raise(needed).max(open_files::raise(wanted));

@@ -5,16 +5,14 @@ use std::io;
 use nix::errno::Errno;
 use nix::sys::resource::{Resource, getrlimit};
 
-/// The most files that are reserved for the rest of the proxy and its first connections.
-const RESERVED_FILES_MAX: u64 = 64;
+use crate::io::ports::files_needed;
 
 /// Fails if a proxy with so many ports of ingresses could not work. Binding them would take the last files of a running proxy.
 pub(super) fn check(ports: usize) -> io::Result<()> {
     let Ok((limit, _)) = getrlimit(Resource::RLIMIT_NOFILE) else {
         return Ok(());
     };
-    let listeners = ports as u64;
-    if listeners + listeners.min(RESERVED_FILES_MAX) <= limit {
+    if files_needed(ports as u64) <= limit {
         return Ok(());
     }
     Err(io::Error::other(format!(
