@@ -4,7 +4,8 @@
 //! |---|---|
 //! | `quic.rs` | sets up `mesh-quic` with a node's config, credentials and state directory |
 //! | `connect.rs`, `connections.rs` | opens a connection to a proxy; tracks open ones |
-//! | `dial.rs` | requests a dial on one connection |
+//! | `dial.rs`, `answer.rs` | requests a dial on one connection; answers one |
+//! | `flow.rs` | relays the packets of UDP flows |
 //! | `targets.rs` | checks a target against an allow list, and connects to it |
 //! | `trust.rs`, `denied.rs` | trusted clusters, and denied identities and certificates, which can change while connections are open |
 //! | `final_end.rs` | ends connections at the `--until` of a certificate |
