@@ -144,6 +144,33 @@ codes! {
     }
 }
 
+/// The close code of a user or an agent that exits, and whose streams therefore cannot be resumed. It is no variant of
+/// [`CloseCode`], because programs match on all of those.
+pub const EXITED: u32 = 11;
+
+/// Whether resumable streams end with a connection that either side has closed with `code`.
+#[must_use]
+pub fn forbids_resumption(code: u64) -> bool {
+    [
+        EXITED,
+        CloseCode::Untrusted.code(),
+        CloseCode::Kicked.code(),
+    ]
+    .map(u64::from)
+    .contains(&code)
+}
+
+impl ResetCode {
+    /// Whether a resumable stream ends with a path that was reset with this code.
+    #[must_use]
+    pub const fn forbids_resumption(self) -> bool {
+        match self {
+            Self::SocketFailed | Self::StalledTooLong | Self::ProtocolError | Self::Refused => true,
+            Self::Cancelled | Self::DrainDeadline | Self::DeadlinePassed => false,
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -231,6 +258,6 @@ mod tests {
         for code in CloseCode::ALL {
             assert_eq!(CloseCode::from_code(code.code()), Some(*code));
         }
-        assert_eq!(CloseCode::from_code(11), None);
+        assert_eq!((EXITED, CloseCode::from_code(11)), (11, None));
     }
 }

@@ -26,6 +26,7 @@
 //! | [`principal`] | principals, on whose behalf a stream is opened |
 //! | [`refusal`] | the reasons for which a dial is refused |
 //! | [`renewal`] | when a node renews its certificate |
+//! | [`resume`] | streams that continue on another path: what each end keeps, acknowledges and sends again |
 //! | [`close`] | codes for resetting streams and closing connections |
 //! | [`epoch`] | epochs, which order the starts of a proxy |
 //! | [`routes`] | which proxy holds which agent: a proxy's own rows, and copies of its peers' rows |
@@ -51,6 +52,7 @@ pub mod pool;
 pub mod principal;
 pub mod refusal;
 pub mod renewal;
+pub mod resume;
 mod rng;
 pub mod routes;
 pub mod site;

@@ -13,7 +13,9 @@
 //! | `codec.rs` | the calls of bincode |
 //! | `list.rs`, `ext.rs` | the encoding of bounded lists and of [`Ext`] |
 //! | `stream.rs` | the start of each stream: [`Open`] and [`Answer`] |
-//! | `flow.rs` | UDP flows: [`Opening`], and their packets |
+//! | `opening.rs` | later first frames of a stream: [`Opening`] |
+//! | `flow.rs` | the packets of UDP flows |
+//! | `resume.rs`, `record.rs` | resumable streams: how they start and continue; the frames within them |
 //! | `members.rs` | lists of proxies, sent to agents |
 //! | `peer.rs` | the control stream between proxies: [`PeerFrame`] |
 //! | `routes.rs` | routes between proxies: [`RoutesFrame`] and [`RoutesReaderFrame`] |
@@ -31,7 +33,10 @@ pub mod gossip;
 pub mod limits;
 mod list;
 pub mod members;
+mod opening;
 pub mod peer;
+pub(crate) mod record;
+mod resume;
 pub mod routes;
 pub mod stream;
 mod user;
@@ -41,7 +46,7 @@ pub use control::{
     AgentFrame, AgentHello, Connections, Draining, Leaving, Protocol, ProxyFrame, ProxyHello,
     Released, Service, Services,
 };
-pub use flow::{Opening, Packet, PacketReader, sized_packet};
+pub use flow::{Packet, PacketReader, sized_packet};
 pub use frame::{Ext, Frame, FrameHeader, WireError};
 pub use gossip::{
     About, Gossip, GossipKind, GossipMessage, MemberHead, MemberUpdate, Profile, ProfileError,
@@ -49,7 +54,9 @@ pub use gossip::{
 };
 pub use limits::*;
 pub use members::{Member, MemberState, Members};
+pub use opening::{DialKind, Opening};
 pub use peer::{PeerChanged, PeerFrame, PeerHello, TakenForDead};
+pub use resume::{Resume, ResumeAnswer, ResumeId, ResumeOffer, ResumeRequest, ResumeTicket};
 pub use routes::{
     OpenFind, OpenRoutes, RoutesApplied, RoutesDelta, RoutesFrame, RoutesPosition,
     RoutesReaderFrame, RoutesRows, RoutesSnapshot, Row,

@@ -15,6 +15,7 @@ mod membership_model;
 mod pool_model;
 mod properties;
 mod purity;
+mod resume_model;
 mod routes_model;
 mod routes_size;
 mod tracker_model;

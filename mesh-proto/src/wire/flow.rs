@@ -1,116 +1,14 @@
-//! The frames of UDP flows: the request that opens one, and its packets on a stream and in datagrams.
+//! The packets of UDP flows, on a stream and in datagrams.
 
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
-use serde::{Deserialize, Serialize};
 
-use super::codec;
-use super::frame::{Frame, FrameHeader, WireError};
-use super::limits::{FRAME_HEADER_BYTES, OPEN_BYTES_MAX};
-use super::stream::{Dial, Open};
-use crate::target::IpProtocol;
+use super::frame::FrameHeader;
+use super::limits::FRAME_HEADER_BYTES;
 
-const OPEN_FLOW: u16 = 0x0007;
 const PACKET: u16 = 0x0601;
 
 /// The size before each packet on a stream, in bytes.
 const SIZE_BYTES: usize = 2;
-
-/// The first frame of a stream: one of [`Open`], or one that was added later.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Opening {
-    /// A frame that all versions of `Open` can hold.
-    Open(Open),
-    /// A UDP flow to the target of the dial.
-    Flow(Dial),
-}
-
-impl Opening {
-    /// Requests a stream or a flow.
-    #[must_use]
-    pub const fn dial(protocol: IpProtocol, dial: Dial) -> Self {
-        match protocol {
-            IpProtocol::Tcp => Self::Open(Open::Dial(dial)),
-            IpProtocol::Udp => Self::Flow(dial),
-        }
-    }
-
-    /// Returns a flow as [`Open::Dial`], with its protocol.
-    #[must_use]
-    pub fn into_parts(self) -> (IpProtocol, Open) {
-        match self {
-            Self::Open(open) => (IpProtocol::Tcp, open),
-            Self::Flow(dial) => (IpProtocol::Udp, Open::Dial(dial)),
-        }
-    }
-}
-
-/// A [`Dial`] whose target has the prefix.
-#[derive(Serialize, Deserialize)]
-#[serde(remote = "Dial")]
-struct FlowFields {
-    #[serde(with = "udp_target")]
-    target: crate::Target,
-    agent: crate::AgentRef,
-    principal: crate::Principal,
-    #[serde(
-        serialize_with = "super::stream::serialize_hops",
-        deserialize_with = "super::stream::deserialize_hops"
-    )]
-    hops_left: u8,
-    deadline_ms: u64,
-    trace: Option<super::TraceContext>,
-    #[serde(with = "super::ext")]
-    ext: super::Ext,
-}
-
-#[derive(Serialize, Deserialize)]
-struct OpenFlow(#[serde(with = "FlowFields")] Dial);
-
-mod udp_target {
-    use serde::{Deserialize as _, Deserializer, Serializer, de, ser};
-
-    use crate::target::{DialTarget, IpProtocol, Target};
-
-    pub(super) fn serialize<S: Serializer>(
-        target: &Target,
-        serializer: S,
-    ) -> Result<S::Ok, S::Error> {
-        let text = IpProtocol::Udp.to(target).to_string();
-        text.parse::<DialTarget>().map_err(ser::Error::custom)?;
-        serializer.serialize_str(&text)
-    }
-
-    pub(super) fn deserialize<'de, D: Deserializer<'de>>(
-        deserializer: D,
-    ) -> Result<Target, D::Error> {
-        let text = <&str>::deserialize(deserializer)?;
-        let DialTarget { protocol, target } = text.parse().map_err(de::Error::custom)?;
-        match protocol {
-            IpProtocol::Udp => Ok(target),
-            IpProtocol::Tcp => Err(de::Error::custom("the target of a flow begins with udp:")),
-        }
-    }
-}
-
-impl Frame for Opening {
-    const BODY_BYTES_MAX: usize = OPEN_BYTES_MAX;
-
-    fn encode(&self, out: &mut Vec<u8>) -> Result<(), WireError> {
-        match self {
-            Self::Open(open) => open.encode(out),
-            Self::Flow(dial) => {
-                codec::encode_frame::<Self>(OPEN_FLOW, &OpenFlow(dial.clone()), out)
-            }
-        }
-    }
-
-    fn decode(header: FrameHeader, body: &[u8]) -> Result<Option<Self>, WireError> {
-        match header.kind {
-            OPEN_FLOW => codec::decode_frame(header, body, |OpenFlow(dial)| Self::Flow(dial)),
-            _ => Ok(Open::decode(header, body)?.map(Self::Open)),
-        }
-    }
-}
 
 /// A packet of a flow in a QUIC datagram.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
