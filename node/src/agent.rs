@@ -6,6 +6,7 @@
 //! | `context.rs`, `lease.rs` | the state of the agent, and that of its pool |
 //! | `proxy_connection.rs`, `replacement.rs` | one connection, and its control stream; its replacement, for UDP or a new certificate |
 //! | `serve.rs`, `targets.rs`, `access.rs` | from a dial to a connected socket; the access log |
+//! | `resume.rs`, `resume/` | streams that outlast their path, and requests to resume them |
 //! | `health.rs` | health checks of services |
 //! | `renewal.rs`, `applicant.rs`, `signer.rs` | renews the agent's certificate; reaches the signer without a valid one; signs those of others |
 //! | `kubernetes/` | services and variables from the Kubernetes API |
@@ -48,6 +49,7 @@ mod proxy_connection;
 mod renewal;
 mod replacement;
 mod report;
+mod resume;
 mod serve;
 pub(crate) mod share;
 mod signer;
@@ -321,6 +323,7 @@ impl Agent {
         self.context.cut.cancel();
         self.pool.shutdown(CLOSE_GRACE * 2).await;
         self.context.copies.join().await;
+        self.context.resumable.join().await;
         self.background.shutdown(Duration::ZERO).await;
         tracing::info!(streams_cut, "left");
         streams_cut

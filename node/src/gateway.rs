@@ -6,15 +6,15 @@
 //! | `socks` | the handshake of SOCKS5 |
 //! | `http_proxy` | `CONNECT`, and requests such as `GET http://host/` |
 //! | `destination` | the agent and the target of a request |
+//! | `target` | the connection that a dial returns |
 //! | `error` | refusals |
 
 mod destination;
 mod error;
 mod http_proxy;
 mod socks;
+mod target;
 
-use std::io;
-use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,14 +23,12 @@ use mesh_proto::name::Cluster;
 use mesh_proto::target::Target;
 use tokio::io::AsyncReadExt as _;
 use tokio::time::{Instant, timeout_at};
-use tokio_util::either::Either;
 
 pub(crate) use self::error::GatewayError;
+pub(crate) use self::target::TargetStream;
 use crate::config::{AgentSelector, GatewayProtocol};
-use crate::io::forward;
 use crate::io::net::Socket;
 use crate::io::net::rewound::Rewound;
-use crate::link::quic::TunnelStream;
 
 /// The time for a SOCKS handshake or the first HTTP head, including the wait for its first byte.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -82,22 +80,6 @@ pub(crate) struct ProxyCredentials {
     pub(crate) password: Vec<u8>,
 }
 
-/// A stream through the mesh, or a socket that a proxy has connected itself.
-pub(crate) type TargetStream = Either<TunnelStream, Box<dyn Socket>>;
-
-/// Dropping either stream before its end resets it.
-impl Socket for TargetStream {
-    fn set_reset_on_close(&self, _: bool) {}
-
-    fn peer_addr(&self) -> Option<SocketAddr> {
-        None
-    }
-
-    fn rehome(self: Box<Self>) -> io::Result<Box<dyn Socket>> {
-        Ok(self)
-    }
-}
-
 /// Serves a connection to its end. After `leaving`, it ends as soon as it is idle.
 pub(crate) async fn serve<G: Gateway>(
     mut socket: Box<dyn Socket>,
@@ -126,13 +108,8 @@ pub(crate) async fn serve<G: Gateway>(
         }
         Err(error) => return gateway.report(&error),
     };
-    let forwarded = match tunnel {
-        Some((client, Either::Left(tunnel))) => forward::socket(client, tunnel).await,
-        Some((client, Either::Right(target))) => forward::sockets(client, target).await,
-        None => return,
-    };
-    if let Err(error) = forwarded {
-        tracing::debug!(%error, "a connection failed");
+    if let Some((client, target)) = tunnel {
+        target.forward(client).await;
     }
 }
 

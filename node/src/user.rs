@@ -8,6 +8,7 @@
 //! | `replace.rs` | finds a better connection: with new credentials, or to a proxy that is not isolated |
 //! | `connection.rs` | an accepted connection |
 //! | `dial.rs` | a stream to a target, with retries on other connections |
+//! | `resume.rs`, `resume/` | streams that continue on another path, and the reports of their pauses |
 //! | `administer.rs` | a stream to the proxy's admin API |
 //! | `event.rs` | the events that the application receives |
 //! | `spec.rs` | parses forwards and addresses of proxies |
@@ -16,7 +17,7 @@
 //! | `forward/udp.rs` | local UDP ports |
 //! | `spec/range.rs`, `forward/range.rs` | forwards with ranges of ports or UDP; opens their ports |
 //!
-//! When a connection is replaced, its streams continue on it. Later streams use the new connection.
+//! When a connection is replaced, resumable streams move to the new one, and the others continue on it.
 
 mod administer;
 mod candidates;
@@ -28,6 +29,7 @@ pub mod forward;
 mod reconnect;
 mod refusals;
 mod replace;
+mod resume;
 pub mod spec;
 
 use std::fmt;
@@ -35,17 +37,22 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use certs::{Credentials, Identity, Kind};
+use mesh_proto::resume::ORIGIN_TIMEOUT;
 use mesh_proto::target::IpProtocol;
+use parking_lot::Mutex;
 use prometheus::Registry;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 pub use self::administer::AdminStream;
 use self::connection::UserConnection;
+use self::dial::Purpose;
 pub use self::dial::{DialError, Request};
 pub use self::event::{
     ConnectFailure, Event, MoveReason, OnEvent, OnTransport, ReplaceReason, TransportEvent,
 };
+use self::resume::Pauses;
+pub(crate) use self::resume::UserStream;
 use crate::config::{QuicConfig, TransportSettings};
 use crate::io::clock::WallClock;
 use crate::io::live::Live;
@@ -199,6 +206,8 @@ struct ClientContext {
     keys: EndpointKeys,
     metrics: NodeMetrics,
     budget: Arc<StallBudget>,
+    resume_timeout: Mutex<Duration>,
+    pauses: Pauses,
     state: watch::Sender<ClientState>,
     /// Cancelled when the client ends, to cut all connections and streams.
     cut: CancellationToken,
@@ -301,6 +310,8 @@ impl UserClient {
                 metrics.cut_as_stalled.clone(),
             ),
             metrics,
+            resume_timeout: Mutex::new(ORIGIN_TIMEOUT),
+            pauses: Pauses::default(),
             state: watch::Sender::new(ClientState::Connecting),
             cut: CancellationToken::new(),
             config,
@@ -311,6 +322,12 @@ impl UserClient {
         tasks.spawn(reconnect::run(context.clone()));
         tasks.spawn_until(&context.cut, context.budget.clone().enforce());
         Ok(Self { context, tasks })
+    }
+
+    /// Sets how long later connections of a [`Forwarder`](forward::Forwarder) wait for a new path when theirs is lost; the
+    /// default is 15 s. With zero, they are reset at once, like the streams of [`UserDialer::dial`].
+    pub fn set_resume_timeout(&self, timeout: Duration) {
+        *self.context.resume_timeout.lock() = timeout;
     }
 
     /// Waits for a connection to a proxy, without a time limit.
@@ -394,8 +411,19 @@ impl UserDialer {
         request: &Request,
         socket: Option<&mut dyn crate::io::net::Socket>,
     ) -> Result<crate::link::quic::TunnelStream, DialError> {
-        let early = socket.map(EarlyBytes::of).unwrap_or_default();
-        dial::dial(&self.0, request, IpProtocol::Tcp, early.cancel_on_error()).await
+        let (purpose, mut early) = (Purpose::Plain(IpProtocol::Tcp), early_bytes(socket));
+        Ok(dial::dial(&self.0, request, purpose, &mut early)
+            .await?
+            .tunnel)
+    }
+
+    /// Like [`Self::dial`], for a stream that is resumable if all nodes on its path agree.
+    pub(crate) async fn dial_resumable(
+        &self,
+        request: &Request,
+        socket: Option<&mut dyn crate::io::net::Socket>,
+    ) -> Result<UserStream, DialError> {
+        resume::dial(&self.0, request, early_bytes(socket)).await
     }
 
     /// Like [`Self::dial`], for a UDP flow. Sends its `first` packet.
@@ -404,9 +432,9 @@ impl UserDialer {
         request: &Request,
         first: Option<&[u8]>,
     ) -> Result<Box<dyn FlowEnd>, DialError> {
-        let stream =
-            dial::dial(&self.0, request, IpProtocol::Udp, flow::early_bytes(first)).await?;
-        Ok(flow::over(stream))
+        let (purpose, mut early) = (Purpose::Plain(IpProtocol::Udp), flow::early_bytes(first));
+        let dialled = dial::dial(&self.0, request, purpose, &mut early).await?;
+        Ok(flow::over(dialled.tunnel))
     }
 
     /// Creates the table for the UDP ports of this client. `limit` names the setting behind `flows_max`.
@@ -451,4 +479,11 @@ impl UserDialer {
     pub(crate) fn report(&self, event: &Event) {
         self.0.report(event);
     }
+}
+
+fn early_bytes(socket: Option<&mut dyn crate::io::net::Socket>) -> EarlyBytes<'_> {
+    socket
+        .map(EarlyBytes::of)
+        .unwrap_or_default()
+        .cancel_on_error()
 }

@@ -7,8 +7,11 @@
 //! its lanes. If all stalled halves could exceed the node's budget, some are reset: the longest-stalled of the client
 //! that has the most. The same happens if stalled halves take too many of the streams that their connection may have.
 //!
+//! The bytes that a resumable stream keeps ([`KeptBytes`]) count in the same way while it makes little progress.
+//!
 //! As long as the open streams together cannot exceed a limit, nothing is checked.
 
+mod kept;
 mod victims;
 
 use std::collections::BTreeMap;
@@ -21,6 +24,8 @@ use prometheus::IntCounter;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
+pub use self::kept::KeptBytes;
+use self::kept::KeptSlot;
 use super::driver::{LaneBudget, RecvStream};
 use crate::meter::StreamMeter;
 use crate::transport::STREAM_WINDOW_BYTES_MAX;
@@ -44,6 +49,9 @@ const LANES_DIVISOR: usize = 4;
 /// The first bytes of a stream earn no lanes, because a socket's buffer and the window of a next hop take them at once,
 /// even if no program reads them.
 const BYTES_BEFORE_LANES: u64 = 6 << 20;
+
+/// Memory is counted in units of this many bytes, so that small messages change no shared counter.
+const UNIT_BYTES: usize = 16 << 10;
 
 /// How long resets are reported after the last one.
 const REPORT_DURATION: Duration = Duration::from_secs(300);
@@ -93,8 +101,20 @@ pub(super) struct RecvSlot {
     meter: Weak<StreamMeter>,
 }
 
-/// A stalled half, and how much it counts against a limit.
-type Weighed<'a> = (&'a Arc<RecvSlot>, usize);
+/// A part of a stream that holds memory.
+trait Stallable {
+    /// Returns the number of the last check before its progress, or `None` while it holds nothing.
+    fn held_since(&self) -> Option<u64>;
+
+    fn is_cut(&self) -> bool;
+
+    fn client(&self) -> Option<Arc<dyn StreamClient>>;
+
+    fn cut_now(&self);
+}
+
+/// A stalled part, and how much it counts against a limit.
+type Weighed<'a> = (&'a dyn Stallable, usize);
 
 const WAITING: u64 = u64::MAX;
 
@@ -139,6 +159,16 @@ impl RecvSlot {
             notified.await;
         }
     }
+}
+
+impl Stallable for RecvSlot {
+    fn held_since(&self) -> Option<u64> {
+        Some(self.held_since.load(Ordering::Relaxed)).filter(|since| *since != WAITING)
+    }
+
+    fn is_cut(&self) -> bool {
+        Self::is_cut(self)
+    }
 
     fn client(&self) -> Option<Arc<dyn StreamClient>> {
         self.meter.upgrade()?.client()
@@ -169,6 +199,10 @@ pub struct StallBudget {
     buffer_bytes_max: u64,
     /// The number of stream windows in `buffer_bytes_max`.
     windows_max: usize,
+    /// A stream window, in [`UNIT_BYTES`].
+    window_units: usize,
+    /// What all resumable streams keep, in [`UNIT_BYTES`].
+    kept_units: AtomicUsize,
     lanes: Arc<LaneBudget>,
     stalled_per_connection_max: AtomicUsize,
     checks: AtomicU64,
@@ -183,6 +217,14 @@ pub struct StallBudget {
 struct Slots {
     next_id: u64,
     by_id: BTreeMap<u64, Weak<RecvSlot>>,
+    kept: BTreeMap<u64, Arc<KeptSlot>>,
+}
+
+impl Slots {
+    fn take_id(&mut self) -> u64 {
+        self.next_id += 1;
+        self.next_id
+    }
 }
 
 impl StallBudget {
@@ -211,6 +253,8 @@ impl StallBudget {
             stream_window_bytes: stream_window_bytes.into(),
             buffer_bytes_max,
             windows_max,
+            window_units: (stream_window_bytes as usize / UNIT_BYTES).max(1),
+            kept_units: AtomicUsize::new(0),
             lanes: LaneBudget::new(
                 lane_bytes.into(),
                 ignored_bytes,
@@ -238,8 +282,7 @@ impl StallBudget {
         meter: &Arc<StreamMeter>,
     ) -> Arc<RecvSlot> {
         let mut slots = self.slots();
-        let id = slots.next_id;
-        slots.next_id += 1;
+        let id = slots.take_id();
         let slot = Arc::new(RecvSlot {
             stream: Mutex::new(stream),
             // Holding until a read finds no data, because a half that is never read holds its window too.
@@ -271,8 +314,23 @@ impl StallBudget {
         self.slots.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    fn units_max(&self) -> usize {
+        self.windows_max.saturating_mul(self.window_units)
+    }
+
+    /// Replaces what one stream keeps.
+    fn change_kept(&self, before: usize, now: usize) {
+        let total = self
+            .kept_units
+            .fetch_add(now.wrapping_sub(before), Ordering::Relaxed);
+        if (total - before + now).div_ceil(self.window_units) > total.div_ceil(self.window_units) {
+            self.wake.notify_one();
+        }
+    }
+
     fn could_exceed(&self, streams: usize) -> bool {
-        streams + self.lanes.waiting() > self.windows_max
+        let kept = self.kept_units.load(Ordering::Relaxed);
+        streams + self.lanes.waiting() + kept.div_ceil(self.window_units) > self.windows_max
             || streams > self.stalled_per_connection_max.load(Ordering::Relaxed)
     }
 
@@ -309,17 +367,19 @@ impl StallBudget {
     }
 
     fn check(&self) {
-        let stalled = self.stalled();
+        let (stalled, kept) = self.stalled();
         if !self.could_exceed(stalled.len()) {
             return;
         }
         let with_data = stalled.iter().filter(|slot| slot.stream().has_data());
-        let with_data = with_data.map(|slot| (slot, slot.stream().windows()));
-        self.reset_excess(
-            with_data.collect(),
-            self.windows_max,
-            "quic.buffer_bytes_max",
-        );
+        let mut holding: Vec<Weighed<'_>> = Vec::new();
+        for slot in with_data {
+            holding.push((&**slot, slot.stream().windows() * self.window_units));
+        }
+        for slot in &kept {
+            holding.push((&**slot, slot.units.load(Ordering::Relaxed)));
+        }
+        self.reset_excess(holding, self.units_max(), "quic.buffer_bytes_max");
 
         let mut by_connection: BTreeMap<usize, Vec<Weighed<'_>>> = BTreeMap::new();
         for slot in stalled.iter().filter(|slot| !slot.is_cut()) {
@@ -329,7 +389,7 @@ impl StallBudget {
                 by_connection
                     .entry(stream.connection_id())
                     .or_default()
-                    .push((slot, 1));
+                    .push((&**slot, 1));
             }
         }
         let allowed = self.stalled_per_connection_max.load(Ordering::Relaxed);
@@ -338,14 +398,15 @@ impl StallBudget {
         }
     }
 
-    /// Resets some of `stalled`, which has the longest-stalled first, until the others weigh at most `allowed`. `limit`
+    /// Resets some of `stalled`, the longest-stalled first, until the others weigh at most `allowed`. `limit`
     /// is the key of the config.
-    fn reset_excess(&self, stalled: Vec<Weighed<'_>>, allowed: usize, limit: &'static str) {
+    fn reset_excess(&self, mut stalled: Vec<Weighed<'_>>, allowed: usize, limit: &'static str) {
         let count = stalled.len();
         let weight: usize = stalled.iter().map(|(_, weight)| weight).sum();
         if weight <= allowed {
             return;
         }
+        stalled.sort_by_cached_key(|(slot, _)| slot.held_since().unwrap_or(WAITING));
         let named = stalled.into_iter().map(|(slot, weight)| {
             let name = slot.client().map(|client| client.name());
             (
@@ -383,26 +444,20 @@ impl StallBudget {
         }
     }
 
-    /// Begins the next interval, and returns the halves without recent progress, the longest-stalled first.
-    fn stalled(&self) -> Vec<Arc<RecvSlot>> {
+    /// Begins the next interval, and returns the halves and the kept bytes without recent progress.
+    fn stalled(&self) -> (Vec<Arc<RecvSlot>>, Vec<Arc<KeptSlot>>) {
         let now = self.checks.fetch_add(1, Ordering::Relaxed) + 1;
-        // Collected before any is dropped, because dropping the last reference to a slot takes the lock.
-        let open: Vec<Arc<RecvSlot>> = self
-            .slots()
-            .by_id
-            .values()
-            .filter_map(Weak::upgrade)
-            .collect();
-        let mut stalled: Vec<(u64, Arc<RecvSlot>)> = open
-            .into_iter()
-            .filter_map(|slot| {
-                let since = slot.held_since.load(Ordering::Relaxed);
-                let is_stalled =
-                    since != WAITING && now - since.min(now) >= STALLED_CHECKS && !slot.is_cut();
-                is_stalled.then_some((since, slot))
-            })
-            .collect();
-        stalled.sort_by_key(|(since, slot)| (*since, slot.id));
-        stalled.into_iter().map(|(_, slot)| slot).collect()
+        let is_stalled = |slot: &dyn Stallable| {
+            let checks = slot.held_since().map(|since| now.saturating_sub(since));
+            checks >= Some(STALLED_CHECKS) && !slot.is_cut()
+        };
+        // Collected before any is dropped, because dropping the last reference to a half takes the lock.
+        let slots = self.slots();
+        let mut halves: Vec<_> = slots.by_id.values().filter_map(Weak::upgrade).collect();
+        let kept = slots.kept.values().filter(|slot| is_stalled(&***slot));
+        let kept = kept.cloned().collect();
+        drop(slots);
+        halves.retain(|slot| is_stalled(&**slot));
+        (halves, kept)
     }
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt as _;
-use mesh_proto::close::{ResetCode, StopCode};
+use mesh_proto::close::{self, ResetCode, StopCode};
 use quinn::{ReadError, VarInt, WriteError};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::runtime::Handle;
@@ -43,10 +43,7 @@ impl StreamError {
     #[must_use]
     pub fn cause(&self) -> &'static str {
         match self {
-            Self::Reset(code) => u32::try_from(code.into_inner())
-                .ok()
-                .and_then(ResetCode::from_code)
-                .map_or("reset", ResetCode::as_str),
+            Self::Reset(code) => known(*code).map_or("reset", ResetCode::as_str),
             Self::ConnectionLost(_) => "lost",
             Self::Stalled => "stalled",
             Self::Closed => "closed",
@@ -59,6 +56,16 @@ impl StreamError {
             Self::Reset(code) => *code == ResetCode::SocketFailed.code().into(),
             Self::ConnectionLost(_) => true,
             Self::Stalled | Self::Closed => false,
+        }
+    }
+
+    /// Returns the code with which a node passes this error on to the next stream.
+    #[must_use]
+    pub fn reset_code(&self) -> ResetCode {
+        match self {
+            Self::Reset(code) => known(*code).unwrap_or(ResetCode::Cancelled),
+            Self::Stalled => ResetCode::StalledTooLong,
+            Self::ConnectionLost(_) | Self::Closed => ResetCode::Cancelled,
         }
     }
 
@@ -82,11 +89,12 @@ impl StreamError {
     }
 }
 
+fn known(code: VarInt) -> Option<ResetCode> {
+    ResetCode::from_code(code.into_inner().try_into().ok()?)
+}
+
 fn reset_reason(code: VarInt) -> String {
-    u32::try_from(code.into_inner())
-        .ok()
-        .and_then(ResetCode::from_code)
-        .map_or_else(|| format!("code {code}"), |code| code.as_str().to_owned())
+    known(code).map_or_else(|| format!("code {code}"), |code| code.as_str().to_owned())
 }
 
 impl From<WriteError> for StreamError {
@@ -170,6 +178,19 @@ impl TunnelStream {
         &self.send.meter
     }
 
+    /// Returns whether the connection was closed in a way that also ends resumable streams.
+    #[must_use]
+    pub fn is_closed_for_good(&self) -> bool {
+        let code = self.send.stream.close_code();
+        code.is_some_and(|code| close::forbids_resumption(code.into_inner()))
+    }
+
+    /// Ends both directions as failed at once. The peer loses the data that it has not read.
+    pub fn abort(&mut self, code: ResetCode) {
+        self.send.reset(code);
+        self.recv.stop(code);
+    }
+
     /// Ends both directions as failed after the written data, which the peer reads first. Waits at most `grace` until
     /// the peer has received all of it.
     pub async fn break_off(&mut self, code: ResetCode, grace: Duration) {
@@ -241,7 +262,7 @@ impl TunnelSend {
 
     /// Writes as much of `chunks` as fits, and leaves the rest in them. Returns the number of completely written
     /// chunks.
-    fn poll_write_chunks(
+    pub fn poll_write_chunks(
         &mut self,
         cx: &mut Context<'_>,
         chunks: &mut [Bytes],

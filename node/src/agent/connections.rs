@@ -54,6 +54,7 @@ impl ProxyConnections {
             draining: AtomicBool::new(false),
             timed_out: AtomicBool::new(false),
             is_counted: AtomicBool::new(true),
+            has_resumable: AtomicBool::new(false),
         });
         self.lock().by_proxy.insert(proxy, connection.clone());
         self.count.send_modify(|count| *count += 1);
@@ -119,7 +120,7 @@ impl ProxyConnections {
 #[derive(Debug)]
 pub(super) struct ProxyConnectionHandle {
     pub(super) proxy: NodeName,
-    /// Its `streams` are the agent's own dials. The `ProxyConnection` closes that tracker when the agent leaves the proxy.
+    /// Its `streams` are the agent's own dials, and the paths of resumable streams. The `ProxyConnection` closes that tracker when the agent leaves the proxy.
     pub(super) quic: TrackedConnection,
     /// Cancelled when the agent has sent `Leaving`. Idle streams must then close.
     pub(super) leaving: CancellationToken,
@@ -127,6 +128,8 @@ pub(super) struct ProxyConnectionHandle {
     draining: AtomicBool,
     timed_out: AtomicBool,
     is_counted: AtomicBool,
+    /// It has carried a resumable stream, so that its proxy knows the close code `EXITED`.
+    pub(super) has_resumable: AtomicBool,
 }
 
 impl ProxyConnectionHandle {

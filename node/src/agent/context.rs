@@ -17,6 +17,7 @@ use super::kubernetes::KubernetesState;
 use super::lease::PoolState;
 use super::leave::Leave;
 use super::metrics::AgentMetrics;
+use super::resume::ResumableStreams;
 use super::share::ShareState;
 use super::signer::Signer;
 use super::workload::split::Copies;
@@ -77,6 +78,7 @@ pub(crate) struct AgentContext {
     /// The validity of the certificate in the agent's files, while a renewed one is only in memory.
     pub(super) outdated_files: Live<Option<Lifetime>>,
     pub(super) copies: Copies,
+    pub(super) resumable: ResumableStreams,
     /// Limits the streams to the workload API.
     pub(super) workload_streams: tokio::sync::Semaphore,
     pub(super) intercepts: Arc<Intercepts>,
@@ -140,6 +142,7 @@ impl AgentContext {
             kubernetes: KubernetesState::new(),
             share: ShareState::default(),
             copies: Copies::new(cut.clone(), COPIES_BYTES_MAX),
+            resumable: ResumableStreams::new(cut.clone()),
             workload_streams: tokio::sync::Semaphore::new(WORKLOAD_STREAMS_MAX),
             volumes: VolumeMounts::default(),
             intercepts: Intercepts::new(parts.clock.clone(), parts.metrics.clone()),

@@ -8,7 +8,7 @@ use mesh_proto::pool::{Counts, Ignored, IgnoredCounts};
 use mesh_proto::refusal::Reason;
 use mesh_proto::transport_selection::PacketTransport;
 use mesh_proto::wire::Refused;
-use prometheus::{Gauge, Histogram, IntCounterVec, IntGauge, IntGaugeVec, Registry};
+use prometheus::{Gauge, Histogram, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Registry};
 
 use super::disconnect::DisconnectReason;
 use crate::link::connect::ConnectErrorKind;
@@ -87,6 +87,9 @@ pub struct AgentMetrics {
     /// The time from a proxy's request to the connection with the target, or to the refusal.
     pub(super) dial_duration: Histogram,
     own_dials: IntCounterVec,
+    resumptions: IntCounterVec,
+    pub(super) detached_streams: IntGauge,
+    pub(super) unresumed_streams: IntCounter,
     transport_changes: IntCounterVec,
     pub(super) intercepts: IntGauge,
     intercepted: IntCounterVec,
@@ -165,6 +168,23 @@ impl AgentMetrics {
                     .iter()
                     .map(|reason| reason.as_str())
                     .chain(["ok"]),
+            )?,
+            resumptions: metrics::counter_vec(
+                registry,
+                "mesh_agent_resumptions_total",
+                "Requests to continue a stream on a new path, by result.",
+                "result",
+                Reason::ALL.map(Reason::as_str).into_iter().chain(["ok"]),
+            )?,
+            detached_streams: metrics::gauge(
+                registry,
+                "mesh_agent_detached_streams",
+                "Streams that have lost their path, and whose targets wait for a new one.",
+            )?,
+            unresumed_streams: metrics::counter(
+                registry,
+                "mesh_agent_unresumed_streams_total",
+                "Streams that lost their path, and were reset without a new one.",
             )?,
             dial_duration: metrics::histogram(
                 registry,
@@ -263,5 +283,11 @@ impl AgentMetrics {
     pub(super) fn dialled(&self, refused: Option<&Refused>) {
         let result = refused.map_or("ok", |refused| refused.reason.as_str());
         self.dials.with_label_values(&[result]).inc();
+    }
+
+    /// Counts a request to resume.
+    pub(super) fn resumed(&self, refused: Option<&Refused>) {
+        let result = refused.map_or("ok", |refused| refused.reason.as_str());
+        self.resumptions.with_label_values(&[result]).inc();
     }
 }

@@ -1,11 +1,12 @@
 //! An open connection to a proxy: its control stream, and the streams that the proxy opens.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use mesh_proto::close::CloseCode;
+use mesh_proto::close::{CloseCode, EXITED};
 use mesh_proto::pool::ReleaseReason;
 use mesh_proto::wire::{AgentFrame, Connections, ProxyFrame, Service, Services};
 use tokio::sync::{mpsc, oneshot};
@@ -212,7 +213,7 @@ impl ProxyConnection<'_> {
                         let task = serve::stream(context.clone(), handle.clone(), send, recv);
                         streams.spawn_until(&context.cut, task);
                     }
-                    stream_limit.in_use(quic, streams.len());
+                    stream_limit.in_use(quic, streams.len() + quic.streams.len());
                 }
                 () = streams.reap() => {}
                 report = or_pending(reporter.as_mut().map(|reporter| reporter.next(context))) => {
@@ -346,7 +347,11 @@ impl ProxyConnection<'_> {
         };
         let mut violation = None;
         if quic.is_open() {
-            quic.close(code.code().into(), text.as_bytes());
+            let exits = context.leaving.borrow().is_some() || context.cut.is_cancelled();
+            let ends_streams =
+                exits && result.is_ok() && self.handle.has_resumable.load(Ordering::Relaxed);
+            let code = if ends_streams { EXITED } else { code.code() };
+            quic.close(code.into(), text.as_bytes());
             violation = result.err();
         }
         quic.count_packets(&context.node_metrics);

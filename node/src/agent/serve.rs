@@ -7,7 +7,9 @@ use std::time::Duration;
 use futures_util::future::OptionFuture;
 use mesh_proto::refusal::Reason;
 use mesh_proto::target::{IpProtocol, Target};
-use mesh_proto::wire::{Answer, Dial, Open, Opened, Opening, Refused, WireError};
+use mesh_proto::wire::{
+    Answer, Dial, DialKind, Open, Opened, Opening, Refused, ResumeOffer, WireError,
+};
 use tokio::sync::SemaphorePermit;
 use tokio::time::Instant;
 
@@ -15,6 +17,8 @@ use super::AgentContext;
 use super::access::AccessEntry;
 use super::connections::ProxyConnectionHandle;
 use super::kubernetes;
+use super::leave::Leave;
+use super::resume::{self, NewStream};
 use super::signer::{self, Signer};
 use super::targets::{connect_flow, connect_target};
 use super::workload;
@@ -33,7 +37,7 @@ use crate::observe::metrics::StreamMeter;
 const LOG_TARGET: &str = "node::agent::session";
 
 /// The longest duration of a dial, even if its request has a later deadline.
-const DEADLINE_MAX: Duration = Duration::from_secs(300);
+pub(super) const DEADLINE_MAX: Duration = Duration::from_secs(300);
 
 /// Serves one stream that a proxy has opened, until it ends.
 pub(super) async fn stream(
@@ -43,12 +47,12 @@ pub(super) async fn stream(
     mut recv: RecvStream,
 ) {
     let is_earlier = context.leaving.borrow().is_none();
-    let _earlier = is_earlier.then(|| context.earlier_streams.token());
+    let earlier = is_earlier.then(|| context.earlier_streams.token());
     let meter = StreamMeter::open(&context.node_metrics);
     let rtt = connection.quic.rtt();
     context.node_metrics.rtt.observe(rtt.as_secs_f64());
     let mut send = TunnelSend::new(send, meter.clone());
-    let dial = match read_request(&context, &mut send, &mut recv).await {
+    let served = match read_request(&context, &mut send, &mut recv).await {
         Some(Ok(dial)) => Arc::new(dial),
         Some(Err(refused)) => {
             context.metrics.dialled(Some(&refused));
@@ -56,14 +60,26 @@ pub(super) async fn stream(
         }
         None => return,
     };
-    meter.set_client(&dial);
-    let (dial, protocol) = (&dial.dial, dial.protocol);
+    meter.set_client(&served);
+    if let DialKind::Resume(request) = &served.kind {
+        let dial = &served.dial;
+        return Box::pin(resume::serve(
+            &context,
+            &connection,
+            dial,
+            request,
+            send,
+            recv,
+        ))
+        .await;
+    }
+    let (dial, protocol) = (&served.dial, served.kind.protocol());
     let mut access = AccessEntry {
         agent: &context.name,
         proxy: &connection.proxy,
         dial,
         protocol,
-        meter: meter.clone(),
+        meter: Some(meter.clone()),
         started: Instant::now(),
         result: None,
     };
@@ -82,6 +98,20 @@ pub(super) async fn stream(
     let destination = match connected {
         Ok(destination) => destination,
         Err(refused) => return refuse(&mut send, &mut recv, refused).await,
+    };
+    let destination = match destination.into_resumable(&context, dial) {
+        Ok((target, offer)) => {
+            access.meter = None;
+            let stream = NewStream {
+                dial: served.clone(),
+                offer,
+                target,
+                started: access.started,
+                earlier,
+            };
+            return resume::begin(&context, &connection, stream, send, recv);
+        }
+        Err(destination) => destination,
     };
     let opened = match protocol {
         IpProtocol::Tcp => Opened::default(),
@@ -133,9 +163,10 @@ pub(super) async fn stream(
 }
 
 /// The slow reader at an agent is the target, so that each target of a principal counts as a client.
-struct ServedDial {
-    dial: Dial,
-    protocol: IpProtocol,
+#[derive(Debug)]
+pub(super) struct ServedDial {
+    pub(super) dial: Dial,
+    kind: DialKind,
 }
 
 impl StreamClient for ServedDial {
@@ -143,7 +174,7 @@ impl StreamClient for ServedDial {
         format!(
             "{} to {}",
             self.dial.principal,
-            self.protocol.to(&self.dial.target)
+            self.kind.protocol().to(&self.dial.target)
         )
     }
 }
@@ -154,7 +185,7 @@ fn admit(
     dial: ServedDial,
     send: &mut TunnelSend,
 ) -> Result<ServedDial, Refused> {
-    if dial.protocol == IpProtocol::Udp {
+    if dial.kind.protocol() == IpProtocol::Udp {
         flow::admit(send, format_args!("the agent {}", context.name))?;
     }
     Ok(dial)
@@ -194,6 +225,21 @@ enum Destination<'a> {
     Workloads(SemaphorePermit<'a>),
 }
 
+impl Destination<'_> {
+    /// Returns the connection and the terms if the stream is to be resumable. The agent's own services end with their path.
+    fn into_resumable(
+        self,
+        context: &AgentContext,
+        dial: &Dial,
+    ) -> Result<(TargetConnection, ResumeOffer), Self> {
+        match (self, resume::accept_offer(context, dial)) {
+            (Self::Socket(socket), Some(offer)) => Ok((socket.into(), offer)),
+            (Self::Split(target), Some(offer)) => Ok((target, offer)),
+            (other, _) => Err(other),
+        }
+    }
+}
+
 /// Returns `None` if the stream ends before its request.
 async fn read_request(
     context: &AgentContext,
@@ -204,7 +250,7 @@ async fn read_request(
     let timeout = context.config().common.quic.handshake_timeout;
     let read = tokio::time::timeout(timeout, reader.next(recv)).await;
     let request = match read.map(|read| read.map(Opening::into_parts)) {
-        Ok(Ok((protocol, Open::Dial(dial)))) => admit(context, ServedDial { dial, protocol }, send),
+        Ok(Ok((kind, Open::Dial(dial)))) => admit(context, ServedDial { dial, kind }, send),
         Ok(Ok((_, Open::Control(_)))) => Err(Refused::new(
             Reason::Unsupported,
             "the agent already has a control stream with its proxy",
@@ -237,18 +283,14 @@ async fn read_request(
     Some(request)
 }
 
-/// Connects to the target of `dial`, within its deadline.
-async fn connect<'a>(
-    context: &'a Arc<AgentContext>,
+/// Makes the checks that do not depend on the kind of target. Returns whether the agent is leaving.
+pub(super) async fn authorize(
+    context: &AgentContext,
     dial: &Dial,
     protocol: IpProtocol,
-) -> Result<Destination<'a>, Refused> {
-    let deadline = Duration::from_millis(dial.deadline_ms).min(DEADLINE_MAX);
-    let started = Instant::now();
-    let config = context.config();
-    let common = &config.common;
-    if dial.agent.local_name(&common.cluster).as_ref() != Some(&common.name) {
-        let message = format!("this is the agent {}, not {}", common.name, dial.agent);
+) -> Result<Option<Leave>, Refused> {
+    if dial.agent.local_name(&context.cluster).as_ref() != Some(&context.name) {
+        let message = format!("this is the agent {}, not {}", context.name, dial.agent);
         return Err(Refused::new(Reason::NoAgent, &message));
     }
     let leave = *context.leaving.borrow();
@@ -267,6 +309,18 @@ async fn connect<'a>(
     if let Err(why) = context.hooks.authorize_by(protocol, info).await {
         return Err(Refused::new(Reason::NotAllowed, &why));
     }
+    Ok(leave)
+}
+
+/// Connects to the target of `dial`, within its deadline.
+async fn connect<'a>(
+    context: &'a Arc<AgentContext>,
+    dial: &Dial,
+    protocol: IpProtocol,
+) -> Result<Destination<'a>, Refused> {
+    let deadline = Duration::from_millis(dial.deadline_ms).min(DEADLINE_MAX);
+    let started = Instant::now();
+    let leave = authorize(context, dial, protocol).await?;
     if protocol == IpProtocol::Udp {
         let target = Box::pin(connect_flow(context, &dial.target, started, deadline)).await?;
         return Ok(Destination::Flow(Box::new(target)));

@@ -1,5 +1,6 @@
 //! Connects to the targets that `agent.allow` permits.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -46,7 +47,20 @@ pub(super) async fn connect_flow(
     .unwrap_or_else(|_| Err(timed_out(target, deadline)))
 }
 
-fn timed_out(target: &Target, deadline: Duration) -> Refused {
+/// Checks that an open connection to `target`, which has reached `peer`, would still be allowed.
+pub(super) async fn check_connected(
+    context: &AgentContext,
+    target: &Target,
+    peer: Option<SocketAddr>,
+) -> Result<(), Refused> {
+    if matches!(target, Target::Service(name) if context.intercepts.exposed(name).is_some()) {
+        return Ok(());
+    }
+    let settings = DialSettings::now(context, target);
+    settings.targets(context).check(target, peer).await
+}
+
+pub(super) fn timed_out(target: &Target, deadline: Duration) -> Refused {
     let message = format!("{target} did not answer the agent within {deadline:?}");
     Refused::new(Reason::Timeout, &message)
 }

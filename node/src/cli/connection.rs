@@ -1,7 +1,9 @@
 //! The connection of a verb to a proxy, over the transport that works.
 
 use std::sync::Arc;
+use std::time::Duration;
 
+use mesh_proto::resume::TIMEOUT_MAX;
 use mesh_proto::transport_selection::PacketTransport;
 
 use super::config::variables;
@@ -23,6 +25,18 @@ pub(super) enum Notice<'a> {
         transport: PacketTransport,
         why: Option<ReplaceReason>,
     },
+    /// See [`TransportEvent::Paused`].
+    Paused {
+        why: &'a str,
+        timeout: Duration,
+    },
+    /// See [`TransportEvent::PauseEnded`].
+    PauseEnded {
+        after: Duration,
+        resumed: u64,
+        reset: u64,
+        why: Option<&'a str>,
+    },
     Warning(&'a str),
 }
 
@@ -39,6 +53,17 @@ impl Notice<'_> {
     pub(super) fn is_success(&self) -> bool {
         self.is_move() || matches!(self, Self::Event(Event::Connected { .. }, _))
     }
+}
+
+/// Parses the value of `--resume`.
+pub(super) fn resume_timeout(text: &str) -> Result<Duration, &'static str> {
+    let timeout = match text {
+        "0" => Some(Duration::ZERO),
+        _ => humantime::parse_duration(text).ok(),
+    };
+    timeout
+        .filter(|timeout| *timeout <= TIMEOUT_MAX)
+        .ok_or("write a duration with its unit, as 10m, up to 7d; 0 turns resuming off")
 }
 
 /// Starts a client that uses the HTTP proxy of this process's environment.
@@ -78,6 +103,21 @@ pub(super) fn start(
             remote: remote.to_string(),
             transport: *transport,
             why: Some(*why),
+        }),
+        TransportEvent::Paused { why, timeout } => report(&Notice::Paused {
+            why,
+            timeout: *timeout,
+        }),
+        TransportEvent::PauseEnded {
+            after,
+            resumed,
+            reset,
+            why,
+        } => report(&Notice::PauseEnded {
+            after: *after,
+            resumed: *resumed,
+            reset: *reset,
+            why: why.as_deref(),
         }),
     });
     let parts = UserParts {

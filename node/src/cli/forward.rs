@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use clap::Args;
 use mesh_proto::flow::IDLE_TIMEOUT;
+use mesh_proto::resume::ORIGIN_TIMEOUT;
 
 use self::output::Output;
 use self::socks::SocksArgs;
@@ -61,6 +62,9 @@ pub struct ForwardArgs {
     /// The time without packets after which a UDP flow ends, from 1s to 1h [default: 60s].
     #[arg(long, value_name = "DURATION", value_parser = idle_timeout, conflicts_with = "stdio")]
     udp_idle_timeout: Option<Duration>,
+    /// How long an open connection waits for a new path when its proxy is lost; 0 resets it at once [default: 15s].
+    #[arg(long, value_name = "DURATION", value_parser = connection::resume_timeout)]
+    resume: Option<Duration>,
     /// Write one JSON object per line to standard output, for programs.
     #[arg(long)]
     json: bool,
@@ -74,6 +78,7 @@ Examples:
   mesh forward --proxy proxy.example.com --identity alice.pem 5432:db-1/10.0.0.7:5432
   mesh forward 2222:a1/127.0.0.1:22 0:a1/service:web        (after `mesh login`)
   mesh forward 5432-5440:a1/10.0.0.7:5432-5440 5353:a1/udp:10.0.0.7:53
+  mesh forward --resume 10m 2222:a1/127.0.0.1:22        (connections survive a laptop's sleep)
   mesh forward --file forwards.txt
   mesh forward unix:/tmp/db.sock:db-1/unix:/run/postgresql/.s.PGSQL.5432
   mesh forward --socks 1080:a1        (then: curl -x socks5h://127.0.0.1:1080 http://10.0.0.7/)
@@ -107,7 +112,7 @@ pub fn run(args: &ForwardArgs) -> Result<(), CliError> {
     let output = Output::start(args.json)?;
     let outcome = runtime.block_on(async {
         match &remote {
-            Some(request) => stdio::run(config, &identity, request, &output).await,
+            Some(request) => stdio::run(config, args.resume, &identity, request, &output).await,
             None => serve(config, &identity, forwards, args, &output).await,
         }
     });
@@ -119,12 +124,15 @@ pub fn run(args: &ForwardArgs) -> Result<(), CliError> {
 
 fn start_client(
     config: UserConfig,
+    resume: Option<Duration>,
     report: impl Fn(&Notice<'_>) + Clone + Send + Sync + 'static,
 ) -> Result<UserClient, CliError> {
-    connection::start(config, report).map_err(|error| match error {
+    let client = connection::start(config, report).map_err(|error| match error {
         StartError::NotAUser(_) | StartError::NoProxy => CliError::Usage(error.to_string()),
         StartError::Endpoint(_) | StartError::Metrics(_) => CliError::Failed(error.to_string()),
-    })
+    })?;
+    client.set_resume_timeout(resume.unwrap_or(ORIGIN_TIMEOUT));
+    Ok(client)
 }
 
 async fn serve(
@@ -137,7 +145,7 @@ async fn serve(
     let mut signals = Signals::new()?;
     let proxies = config.proxies.clone();
     let printer = output.printer();
-    let client = start_client(config, move |notice| printer.notice(notice))?;
+    let client = start_client(config, args.resume, move |notice| printer.notice(notice))?;
     let printer = output.printer();
     let mut following = identity.follow(client.dialer(), move |notice| printer.notice(notice));
     let renewal = identity.renew(client.dialer());

@@ -311,7 +311,10 @@ async fn connect(file: &JoinFile, credentials: &Credentials) -> Result<Admission
             let _ = sender.try_send(texts.collect::<Vec<_>>().join("; "));
         }
         Notice::Warning(warning) => remark(&format!("warning: {warning}\n")),
-        Notice::Event(..) | Notice::Replaced { .. } => {}
+        Notice::Event(..)
+        | Notice::Replaced { .. }
+        | Notice::Paused { .. }
+        | Notice::PauseEnded { .. } => {}
     })
     .map_err(|error| CliError::Failed(error.to_string()))?;
     let connected = tokio::select! {

@@ -54,6 +54,9 @@ struct SessionOptions {
     /// The user's join file, or alice.pem next to alice.key and ca.pem; by default, that of `mesh login`.
     #[arg(long, global = true, value_name = "FILE", env = "MESH_IDENTITY")]
     identity: Option<PathBuf>,
+    /// How long an open connection waits for a new path when its proxy is lost; 0 resets it at once [default: 15s].
+    #[arg(long, global = true, value_name = "DURATION", value_parser = super::connection::resume_timeout)]
+    resume: Option<std::time::Duration>,
     /// Write one JSON object per line, for programs.
     #[arg(long, global = true)]
     json: bool,

@@ -2,6 +2,7 @@
 
 use std::ffi::OsStr;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use clap::Args;
 use mesh_proto::name::{Cluster, NodeName};
@@ -34,6 +35,9 @@ pub(super) struct SshConfigArgs {
     /// The user's join file, or alice.pem next to alice.key and ca.pem; by default, that of `mesh login`.
     #[arg(long, value_name = "FILE", env = "MESH_IDENTITY")]
     identity: Option<PathBuf>,
+    /// How long a login waits for a new path when its proxy is lost; 0 resets it at once [default: 15s].
+    #[arg(long, value_name = "DURATION", value_parser = super::connection::resume_timeout)]
+    resume: Option<Duration>,
 }
 
 pub(super) fn run(args: &SshConfigArgs) -> Result<(), CliError> {
@@ -52,12 +56,16 @@ pub(super) fn run(args: &SshConfigArgs) -> Result<(), CliError> {
         Some(target) => word(target.to_string())?,
         None => "127.0.0.1:%p".to_owned(),
     };
+    let resume = args.resume.map_or_else(String::new, |timeout| {
+        let timeout = humantime::format_duration(timeout).to_string();
+        format!(" --resume={}", timeout.replace(' ', ""))
+    });
     let cluster = &identity.credentials.identity().cluster;
     // The first line end protects a last line that lacks one.
     print(&format!(
         "\n# The agents of {cluster}, as AGENT.{cluster}. ssh uses the first match: remove earlier lines for them.\n\
          Host {hosts}\n    \
-         ProxyCommand {program} forward --identity {file} --proxy={named} --stdio='%h'/{target}\n",
+         ProxyCommand {program} forward --identity {file} --proxy={named}{resume} --stdio='%h'/{target}\n",
         hosts = host_patterns(&args.agents, cluster, &proxies),
         program = word(program::path().map_err(no_path)?)?,
         file = word(file.path())?,

@@ -202,6 +202,10 @@ pub(super) fn read(check: &mut Checker<'_>) -> Option<NodeSpec<NodeConfig>> {
         let agent = RootSection::agent().read(check, "")?;
         transport.check_urls(check, "agent.proxies");
         spec.rebalance.own = agent.rebalance.flatten();
+        spec.resume_timeout = agent
+            .resume_timeout
+            .map(agent::ResumeTimeout)
+            .unwrap_or_default();
         let services = RootSection::service().read(check, "").unwrap_or_default();
         let workloads = RootSection::workload().read(check, "").unwrap_or_default();
         listeners.extend((0..services.len()).map(|index| format!("service[{index}].listen")));

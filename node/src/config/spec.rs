@@ -7,6 +7,7 @@ use std::sync::Arc;
 use mesh_proto::ServiceName;
 use mesh_proto::site::SiteTable;
 
+use super::sections::agent::ResumeTimeout;
 use super::sections::grant::GrantOrigins;
 use super::sections::rebalance::RebalanceSettings;
 use super::sections::sets::Sets;
@@ -32,6 +33,7 @@ pub(crate) struct NodeSpec<C> {
     pub(crate) transport: TransportSettings,
     pub(crate) renewal: RenewalSettings,
     pub(crate) rebalance: RebalanceSettings,
+    pub(crate) resume_timeout: ResumeTimeout,
     /// When the binary reads its config again.
     pub(crate) reload_on: ReloadTrigger,
     /// The ingresses of a proxy, in the order of the config.
@@ -98,6 +100,7 @@ impl<C> NodeSpec<C> {
             transport: self.transport,
             renewal: self.renewal,
             rebalance: self.rebalance,
+            resume_timeout: self.resume_timeout,
             reload_on: self.reload_on,
             ingresses: self.ingresses,
             sites: self.sites,

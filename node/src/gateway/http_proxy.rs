@@ -16,7 +16,6 @@ use mesh_proto::refusal::Reason;
 use mesh_proto::target::Target;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until, timeout};
-use tokio_util::either::Either;
 use tokio_util::sync::CancellationToken;
 
 use super::{Gateway, GatewayError, ProxyCredentials, TargetStream, TunnelEnds, destination};
@@ -29,8 +28,8 @@ use crate::http::server::HttpServer;
 use crate::http::transparent::{ExchangeProgress, RelayBody, full, received, send_once};
 use crate::http::upgrade::{target_stream, user_socket};
 use crate::http::{hop_by_hop, refusal, web};
-use crate::io::escape;
 use crate::io::net::Socket;
+use crate::io::{escape, forward};
 
 /// How long connections to targets may take to close after that of the client.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -49,7 +48,7 @@ pub(super) async fn serve<G: Gateway>(
 ) -> Option<TunnelEnds> {
     let cut = CancellationToken::new();
     let executor = TrackedExecutor::new(cut.clone());
-    let _cut = cut.drop_guard();
+    let cut = cut.drop_guard();
     let state = ConnectionState::new(true);
     let client = Arc::new(ProxyClient {
         gateway: gateway.clone(),
@@ -95,7 +94,14 @@ pub(super) async fn serve<G: Gateway>(
         PendingTunnel::Connected(stream) => (stream, Bytes::new()),
         PendingTunnel::Upgraded(upgrade) => {
             let (socket, read) = target_stream::<Box<dyn Socket>>(upgrade).await.ok()?;
-            (Either::Right(socket), read)
+            let forward = |client| async move {
+                let forwarded = forward::sockets(client, socket).await;
+                // A task of the executor may still have bytes for the target.
+                let _ = timeout(CLOSE_TIMEOUT, executor.join()).await;
+                drop(cut);
+                forwarded
+            };
+            (TargetStream::relayed(forward), read)
         }
     };
     let socket = user_socket(upgrade, &state, read).await.ok()?;
@@ -192,7 +198,8 @@ impl<G: Gateway> ProxyClient<G> {
         to_target(&mut request, upgrade).map_err(|error| {
             GatewayError::BadTarget(format!("the URL cannot be forwarded: {error}"))
         })?;
-        let sent = send_once(Box::new(stream), request, &self.executor).await;
+        let socket = stream.into_socket(&self.executor);
+        let sent = send_once(socket, request, &self.executor).await;
         let mut response = sent.map_err(|error| {
             let what = format!("sent no HTTP response: {error}; it may have seen the request");
             failure(Reason::Lost, &what)

@@ -8,29 +8,26 @@
 //! fail in one direction only. Bytes that were sent before the failure are delivered first, because a service may
 //! respond and close before it has read the whole request. A TCP socket can still read what arrived before the
 //! reset; in the mesh, [`TunnelStream::break_off`] provides the same.
+//!
+//! `resumable.rs` does the same for streams that can continue on another tunnel.
 
 mod direction;
 mod ending;
+pub(crate) mod resumable;
 
 use std::future::poll_fn;
 use std::io;
 use std::pin::pin;
 use std::task::{Poll, ready};
-use std::time::Duration;
 
 use futures_util::future::{Either, select};
 use mesh_proto::close::ResetCode;
 use mesh_quic::{StreamError, TunnelRecv, TunnelSend, TunnelStream};
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::time::sleep;
 
 use self::direction::{Chunks, End, Side, SocketToSocket, SocketToTunnel, TunnelToSocket};
-use self::ending::{DELIVERY_GRACE, Discard, deliver_written, while_moving};
+use self::ending::{DELIVERY_GRACE, Discard, FailureWatch, deliver_written, while_moving};
 use crate::io::net::{BoxFuture, Socket};
-
-/// How long a socket must be unread before it is watched for a failure. Watching costs four system calls, and most
-/// pauses are shorter.
-const UNWATCHED: Duration = Duration::from_millis(100);
 
 /// A failure that ended forwarding before both directions had ended in order.
 #[derive(Debug, thiserror::Error)]
@@ -48,14 +45,7 @@ impl ForwardError {
     fn reset_code(&self) -> ResetCode {
         match self {
             Self::Socket(_) => ResetCode::SocketFailed,
-            Self::Stream(StreamError::Reset(code)) => u32::try_from(code.into_inner())
-                .ok()
-                .and_then(ResetCode::from_code)
-                .unwrap_or(ResetCode::Cancelled),
-            Self::Stream(StreamError::Stalled) => ResetCode::StalledTooLong,
-            Self::Stream(StreamError::ConnectionLost(_) | StreamError::Closed) => {
-                ResetCode::Cancelled
-            }
+            Self::Stream(error) => error.reset_code(),
         }
     }
 }
@@ -168,7 +158,7 @@ where
 {
     let mut up = SocketToTunnel::default();
     let mut down = TunnelToSocket::default();
-    let (mut unread, mut broken) = (None, None);
+    let mut failure = FailureWatch::default();
     let cut = tunnel.recv.cut();
     let both = poll_fn(|cx| {
         let sent = up.poll(cx, io, &mut tunnel.send)?;
@@ -178,12 +168,7 @@ where
         }
         // While `io` is not read, no read would report its failure.
         if !up.is_reading() {
-            let unread = unread.get_or_insert_with(|| Box::pin(sleep(UNWATCHED)));
-            if broken.is_none() {
-                ready!(unread.as_mut().poll(cx));
-            }
-            ready!(broken.get_or_insert_with(|| watch(io)).as_mut().poll(cx));
-            let error = io::Error::from(io::ErrorKind::ConnectionReset);
+            let error = ready!(failure.poll(cx, || watch(io)));
             return Poll::Ready(Err(ForwardError::Socket(error)));
         }
         Poll::Pending

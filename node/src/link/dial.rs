@@ -14,8 +14,11 @@ use futures_util::FutureExt as _;
 use mesh_proto::close::ResetCode;
 use mesh_proto::refusal::Reason;
 use mesh_proto::target::IpProtocol;
-use mesh_proto::wire::{Answer, Dial, Opening, Refused, WireError};
+use mesh_proto::wire::{
+    Answer, Dial, Opened, Opening, Refused, ResumeAnswer, ResumeRequest, WireError,
+};
 use mesh_quic::flow::Datagrams;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 pub(crate) use self::early::EarlyBytes;
@@ -25,6 +28,27 @@ use crate::link::quic::open::{OpenError, open_stream};
 use crate::link::quic::stall::StallBudget;
 use crate::link::quic::{RecvStream, StreamError, TunnelRecv, TunnelSend, TunnelStream};
 use crate::observe::metrics::{NodeMetrics, StreamMeter};
+
+/// What a dial requests about resumption, and the answer if the dial has succeeded.
+#[derive(Debug)]
+pub(crate) struct Resumption {
+    pub(crate) request: ResumeRequest,
+    answer: Mutex<Option<ResumeAnswer>>,
+}
+
+impl Resumption {
+    pub(crate) fn new(request: ResumeRequest) -> Self {
+        Self {
+            request,
+            answer: Mutex::default(),
+        }
+    }
+
+    /// Returns `None` if the stream is a plain one.
+    pub(crate) fn answer(&self) -> Option<ResumeAnswer> {
+        *self.answer.lock()
+    }
+}
 
 /// A stream on which a dial is about to be requested.
 pub(crate) struct PendingDial<'a, 's> {
@@ -36,6 +60,7 @@ pub(crate) struct PendingDial<'a, 's> {
     protocol: IpProtocol,
     /// The number under which the datagrams of a flow are expected.
     flow: Option<u32>,
+    resumption: Option<&'a Resumption>,
 }
 
 impl<'a, 's> PendingDial<'a, 's> {
@@ -57,6 +82,7 @@ impl<'a, 's> PendingDial<'a, 's> {
                 recv,
                 protocol: IpProtocol::Tcp,
                 flow: None,
+                resumption: None,
             }),
             Err(OpenError::Lost(error)) => Err(StreamError::ConnectionLost(error).into()),
             Err(OpenError::Full) => Err(DialFailure::StreamLimit),
@@ -76,12 +102,22 @@ impl<'a, 's> PendingDial<'a, 's> {
         }
     }
 
+    /// See [`EarlyBytes::seal`].
+    pub(crate) async fn seal_early_bytes(&mut self, wait: Duration) -> Result<u16, DialFailure> {
+        self.early.seal(wait).await.map_err(DialFailure::Local)
+    }
+
+    pub(crate) fn set_resumption(&mut self, resumption: Option<&'a Resumption>) {
+        self.resumption = resumption;
+    }
+
     pub(crate) fn meter(&self) -> &Arc<StreamMeter> {
         self.send.meter()
     }
 
     /// Requests the dial, and waits for the answer until `until`. Gives up earlier when `silence` completes, if the dial
-    /// can be repeated. On success, all bytes that were read from the local socket have been written to the stream.
+    /// can be repeated. On success, all bytes that were read from the local socket have been written to the stream,
+    /// except the later ones of a resumable stream: see [`EarlyBytes::seal`].
     pub(crate) async fn request(
         mut self,
         dial: Dial,
@@ -89,8 +125,11 @@ impl<'a, 's> PendingDial<'a, 's> {
         silence: impl Future<Output = ()>,
         budget: &Arc<StallBudget>,
     ) -> Result<TunnelStream, DialFailure> {
-        let open =
-            frames::encode(&Opening::dial(self.protocol, dial)).map_err(DialFailure::Encode)?;
+        let open = frames::encode(&match self.resumption {
+            Some(resumption) => Opening::resumable(resumption.request, dial),
+            None => Opening::dial(self.protocol, dial),
+        })
+        .map_err(DialFailure::Encode)?;
         let result = tokio::select! {
             biased;
             result = self.exchange(&open, silence) => result,
@@ -134,19 +173,18 @@ impl<'a, 's> PendingDial<'a, 's> {
                 },
             }
         };
-        match answer {
-            Answer::Opened(opened) => {
-                if self.flow.is_some() && opened.flow() == self.flow {
-                    self.send.set_flow(Datagrams::Permitted);
-                }
-            }
-            Answer::Refused(refused)
-                if self.protocol == IpProtocol::Udp && refused.is_by_older_node() =>
-            {
-                return Err(DialFailure::TooOldForUdp);
-            }
-            Answer::Refused(refused) => return Err(DialFailure::Refused(refused)),
+        let request = self.resumption.map(|resumption| &resumption.request);
+        let opened = opened(answer, self.protocol, request)?;
+        if self.flow.is_some() && opened.flow() == self.flow {
+            self.send.set_flow(Datagrams::Permitted);
         }
+        if let Some(resumption) = self.resumption {
+            *resumption.answer.lock() = opened.resume_answer(&resumption.request);
+            if resumption.answer().is_none() {
+                self.early.unseal();
+            }
+        }
+        drop(opened);
         match self.early.flush(&mut self.send).await {
             // A target that accepts no more bytes may have responded before.
             Ok(()) | Err(StreamError::Reset(_)) => Ok(()),
@@ -155,14 +193,38 @@ impl<'a, 's> PendingDial<'a, 's> {
     }
 }
 
+fn opened(
+    answer: Answer,
+    protocol: IpProtocol,
+    request: Option<&ResumeRequest>,
+) -> Result<Opened, DialFailure> {
+    let refused = match answer {
+        Answer::Opened(opened) => return Ok(opened),
+        Answer::Refused(refused) => refused,
+    };
+    Err(match (protocol, request) {
+        _ if !refused.is_by_older_node() => DialFailure::Refused(refused),
+        (IpProtocol::Udp, _) => DialFailure::TooOld(LaterDial::Flow),
+        (_, Some(ResumeRequest::Resume(_))) => DialFailure::TooOld(LaterDial::Resume),
+        (IpProtocol::Tcp, _) => DialFailure::Refused(refused),
+    })
+}
+
+/// A kind of dial that released nodes do not know.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum LaterDial {
+    Flow,
+    Resume,
+}
+
 /// Why a dial failed on one connection. If its reason is `lost`, the dial may be repeated unless
 /// [`EarlyBytes::were_sent`].
 #[derive(Debug)]
 pub(crate) enum DialFailure {
     /// The remote node refused the dial.
     Refused(Refused),
-    /// The remote node does not know flows.
-    TooOldForUdp,
+    /// The remote node does not know this kind of dial.
+    TooOld(LaterDial),
     /// The remote node allows no further stream.
     StreamLimit,
     /// The stream ended without an answer.
@@ -185,7 +247,7 @@ impl DialFailure {
     pub(crate) fn reason(&self) -> Reason {
         match self {
             Self::Refused(refused) => refused.reason,
-            Self::TooOldForUdp => Reason::Unsupported,
+            Self::TooOld(_) => Reason::Unsupported,
             Self::StreamLimit => Reason::Overloaded,
             Self::Ended | Self::Lost(_) | Self::Silent => Reason::Lost,
             Self::Timeout => Reason::Timeout,
@@ -198,7 +260,10 @@ impl DialFailure {
     pub(crate) fn message(&self, remote: impl fmt::Display, deadline: Duration) -> String {
         match self {
             Self::Refused(refused) => refused.message.clone(),
-            Self::TooOldForUdp => format!("{remote} is too old for UDP: update it"),
+            Self::TooOld(LaterDial::Flow) => format!("{remote} is too old for UDP: update it"),
+            Self::TooOld(LaterDial::Resume) => {
+                format!("{remote} is too old to resume streams: update it")
+            }
             Self::StreamLimit => {
                 format!("{remote} has reached its limit of open streams (its quic.streams_max)")
             }

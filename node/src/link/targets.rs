@@ -69,6 +69,28 @@ impl Targets<'_> {
         }
     }
 
+    /// Checks a target without connecting. With the `peer` of an open connection, that address is checked, whatever the
+    /// target means now.
+    pub(crate) async fn check(
+        &self,
+        target: &Target,
+        peer: Option<SocketAddr>,
+    ) -> Result<(), Refused> {
+        let (allow, tcp) = (self.allow, IpProtocol::Tcp);
+        let target = self.resolve_service(tcp, target)?;
+        let is_allowed = match (target, peer) {
+            (Target::Host { host, .. }, Some(peer)) => allow.permits_resolved(tcp, host, peer),
+            (Target::Host { host, port }, None) => {
+                return self.allowed_addresses(tcp, host, *port).await.map(drop);
+            }
+            (_, Some(peer)) => allow.permits_address(peer),
+            (_, None) => allow.permits(tcp, target),
+        };
+        is_allowed
+            .then_some(())
+            .ok_or_else(|| self.not_allowed(target, ""))
+    }
+
     /// Connects a UDP socket to a target. The caller limits the time.
     pub(crate) async fn connect_flow(&self, target: &Target) -> Result<TargetEnd, Refused> {
         let target = IpProtocol::Udp.to(self.resolve_service(IpProtocol::Udp, target)?);

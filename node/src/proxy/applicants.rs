@@ -11,7 +11,7 @@ use mesh_proto::name::{Cluster, NodeName};
 use mesh_proto::principal::Principal;
 use mesh_proto::refusal::Reason;
 use mesh_proto::target::IpProtocol;
-use mesh_proto::wire::Open;
+use mesh_proto::wire::{DialKind, Open};
 use rustls_pki_types::CertificateDer;
 
 use super::accept::QuicAcceptor;
@@ -149,7 +149,7 @@ impl QuicAcceptor {
             return;
         };
         if let Open::Dial(dial) = open
-            && inbound.protocol == IpProtocol::Tcp
+            && inbound.kind == DialKind::New(IpProtocol::Tcp)
             && router.is_signer(&dial.agent, &dial.target)
         {
             inbound.dial(dial, principal, DialScope::Mesh).await;

@@ -1,6 +1,6 @@
 //! The reasons for which connections of agents end.
 
-use mesh_proto::close::CloseCode;
+use mesh_proto::close::{CloseCode, EXITED};
 
 use crate::link::quic::{CloseReason, ConnectionError};
 
@@ -58,6 +58,10 @@ impl DisconnectReason {
     }
 
     pub(super) fn of(error: &ConnectionError) -> Self {
+        if matches!(error, ConnectionError::ApplicationClosed(close) if close.error_code == EXITED.into())
+        {
+            return Self::Left;
+        }
         match CloseReason::of(error) {
             CloseReason::Peer(Some(CloseCode::Left)) => Self::Left,
             CloseReason::Peer(_) | CloseReason::Refused | CloseReason::AbortedByPeer(_) => {

@@ -46,6 +46,7 @@ pub struct ProxyMetrics {
     pub(super) balance: Gauge,
     disconnects: IntCounterVec,
     dials: IntCounterVec,
+    resumptions: IntCounterVec,
     /// Indexed by [`Path`].
     dial_duration: [Histogram; 3],
     /// The incoming QUIC connections that are open.
@@ -325,6 +326,13 @@ impl ProxyMetrics {
                 DisconnectReason::ALL.map(DisconnectReason::as_str),
             )?,
             dials,
+            resumptions: metrics::counter_vec(
+                registry,
+                "mesh_proxy_resumptions_total",
+                "Requests to continue a stream on a new path, by result. They do not count as dials.",
+                "result",
+                results(),
+            )?,
             dial_duration: Path::ALL.map(|path| dial_duration.with_label_values(&[path.as_str()])),
             requests,
             request_duration: metrics::histogram(
@@ -394,6 +402,11 @@ impl ProxyMetrics {
         self.dial_duration[path as usize].observe(duration.as_secs_f64());
         let result = refused.map_or("ok", Reason::as_str);
         self.dials.with_label_values(&[path.as_str(), result]).inc();
+    }
+
+    pub(super) fn resumed(&self, refused: Option<Reason>) {
+        let result = refused.map_or("ok", Reason::as_str);
+        self.resumptions.with_label_values(&[result]).inc();
     }
 
     /// The number of dials so far, by result.

@@ -46,7 +46,7 @@ use mesh_proto::name::{AgentName, AgentRef, Cluster};
 use mesh_proto::principal::Principal;
 use mesh_proto::refusal::Reason;
 use mesh_proto::target::{DialTarget, IpProtocol, Target};
-use mesh_proto::wire::TraceContext;
+use mesh_proto::wire::{Resume, ResumeRequest, TraceContext};
 use tokio::sync::broadcast;
 use tokio::time::Instant;
 
@@ -73,7 +73,7 @@ use super::refusals::Refusals;
 use super::settings::ProxySettings;
 use super::stream::Stream;
 use super::streams::Streams;
-use crate::link::dial::EarlyBytes;
+use crate::link::dial::{EarlyBytes, Resumption};
 use crate::link::hooks::DialInfo;
 use crate::link::quic::stall::StallBudget;
 use crate::observe::metrics::StreamTotals;
@@ -110,6 +110,8 @@ pub struct DialRequest {
     pub(super) is_probe: bool,
     /// Records the hops that the dial tries, if the caller needs them.
     pub(super) journal: Option<Arc<Journal>>,
+    /// An origin's offer of a resumable stream, or its request to resume one.
+    pub(super) resumption: Option<Arc<Resumption>>,
     /// Whether another agent is tried if this dial fails.
     has_alternatives: bool,
     /// Held for the life of the stream.
@@ -137,6 +139,7 @@ impl DialRequest {
             client: None,
             is_probe: false,
             journal: None,
+            resumption: None,
             has_alternatives: false,
             load: None,
         }
@@ -145,6 +148,14 @@ impl DialRequest {
     /// The target with its protocol, as users write it.
     pub(super) fn dial_target(&self) -> DialTarget {
         self.protocol.to(&self.target)
+    }
+
+    /// The request, if this dial is for a new path of an open stream.
+    pub(super) fn resume(&self) -> Option<&Resume> {
+        match &self.resumption.as_ref()?.request {
+            ResumeRequest::Resume(resume) => Some(resume),
+            ResumeRequest::Offer(_) => None,
+        }
     }
 
     /// Returns the error for a failure of this dial within this cluster.
@@ -323,10 +334,17 @@ impl Router {
         result: Result<T, Refusal>,
     ) -> Result<T, DialError> {
         let stream = result.map_err(|refusal| self.refuse(request, path, started, refusal))?;
-        if !request.is_probe {
-            self.env.metrics.dialled(path, started.elapsed(), None);
-        }
+        self.count(request, path, started, None);
         Ok(stream)
+    }
+
+    /// Requests to resume are counted apart, because origins repeat them, and dashboards watch failed dials.
+    fn count(&self, request: &DialRequest, path: Path, started: Instant, refused: Option<Reason>) {
+        if request.resume().is_some() {
+            self.env.metrics.resumed(refused);
+        } else if !request.is_probe {
+            self.env.metrics.dialled(path, started.elapsed(), refused);
+        }
     }
 
     /// Logs a refused dial, and counts it unless it is a probe.
@@ -342,10 +360,8 @@ impl Router {
         if self.lacks_signer(request, reason) {
             return request.error(reason, message);
         }
-        if !request.is_probe {
-            self.env
-                .metrics
-                .dialled(path, started.elapsed(), Some(reason));
+        self.count(request, path, started, Some(reason));
+        if !request.is_probe && (request.resume().is_none() || reason == Reason::NotAllowed) {
             self.refusals.record(request, reason, &message);
         }
         let totals = StreamTotals::default();
@@ -393,10 +409,15 @@ impl Router {
             Err(refusal) => return (Path::None, Err(refusal)),
         };
         let Some(name) = destination.name() else {
+            if request.resume().is_some() {
+                let message = "only streams to agents can resume";
+                return (Path::None, Err(Refusal::new(Reason::BadTarget, message)));
+            }
             let connected = self.connect_directly(request, early.header()).await;
             return (Path::Local, connected);
         };
         let mut search = Search::new(self, request, scope, early);
+        search.require_instance(&name);
         match scope {
             DialScope::Here => search.all(self.hops(&name, scope)).await,
             DialScope::Mesh => loop {
@@ -466,6 +487,7 @@ fn log_dial(
         target = %request.dial_target(),
         principal = %request.principal,
         claimed = request.claimed.as_ref().map(ToString::to_string),
+        resumed = request.resume().map(|_| true),
         path = path.as_str(),
         result = refused.map_or("ok", Reason::as_str),
         duration_ms = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX),

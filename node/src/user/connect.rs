@@ -32,8 +32,8 @@ pub(super) type Accepted = (UserConnection, FrameStream);
 pub(super) enum Acceptable<'a> {
     Any,
     NotIsolated,
-    /// Neither isolated nor this one, which has reported its isolation.
-    OtherThan(&'a NodeName),
+    /// Neither isolated nor one of these.
+    OtherThan(&'a [NodeName]),
 }
 
 impl Acceptable<'_> {
@@ -50,7 +50,7 @@ impl Acceptable<'_> {
         match self {
             Self::Any => true,
             Self::NotIsolated => !new.is_isolated(),
-            Self::OtherThan(old) => !new.is_isolated() && new.proxy != *old,
+            Self::OtherThan(old) => !new.is_isolated() && !old.contains(&new.proxy),
         }
     }
 }

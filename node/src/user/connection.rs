@@ -5,9 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use certs::Credentials;
-use mesh_proto::close::CloseCode;
+use mesh_proto::close::{CloseCode, EXITED};
 use mesh_proto::name::NodeName;
-use mesh_proto::wire::Answer;
+use mesh_proto::refusal::Reason;
+use mesh_proto::wire::{Answer, Refused};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -43,7 +44,7 @@ pub(super) struct UserConnection {
     pub(super) proxy: NodeName,
     pub(super) remote: SocketAddr,
     /// The proxy announces on the control stream that it is about to leave. Older proxies only refuse dials.
-    pub(super) announces_leaving: bool,
+    announces_leaving: bool,
     pub(super) dialled: Dialled,
     pub(super) candidate: Remote,
     /// The credentials of the handshake.
@@ -51,6 +52,8 @@ pub(super) struct UserConnection {
     reach: watch::Sender<ProxyReach>,
     leave: watch::Sender<Option<MoveReason>>,
     answered_at: Mutex<Instant>,
+    /// The proxies through which a stream could not resume, while it wants to try another one.
+    pub(super) unable_to_resume: watch::Sender<Vec<NodeName>>,
 }
 
 impl UserConnection {
@@ -76,12 +79,25 @@ impl UserConnection {
             candidate,
             leave: watch::Sender::new(None),
             answered_at: Mutex::new(Instant::now()),
+            unable_to_resume: watch::Sender::default(),
         }
     }
 
     /// Records that the proxy has answered.
     pub(super) fn mark_answered(&self) {
         *self.answered_at() = Instant::now();
+    }
+
+    /// Records a refusal, and leaves the proxy if it is about to leave. Returns whether it is.
+    pub(super) fn handle_refusal(&self, refused: &Refused) -> bool {
+        self.mark_answered();
+        // If the agent is about to leave, another proxy cannot help.
+        let proxy_leaves = refused.reason == Reason::Draining
+            && (refused.is_by_leaving_proxy() || !self.announces_leaving);
+        if proxy_leaves {
+            self.leave(MoveReason::Draining);
+        }
+        proxy_leaves
     }
 
     /// Returns whether the proxy has answered recently and the connection is not to be replaced. A draining proxy
@@ -145,8 +161,11 @@ impl UserConnection {
         }
     }
 
-    /// Closes the connection, and waits until the proxy is notified.
-    pub(super) async fn close(&self) {
+    /// Closes the connection, and waits until the proxy is notified. If the client `exits`, agents keep none of its streams.
+    pub(super) async fn close(&self, exits: bool) {
+        if exits {
+            self.quic.close(EXITED.into(), b"the client has ended");
+        }
         connect::close(&self.dialled.endpoint, CloseCode::Done, "no longer needed").await;
     }
 

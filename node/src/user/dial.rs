@@ -8,14 +8,14 @@ use mesh_proto::name::{AgentRef, NodeName};
 use mesh_proto::principal::Principal;
 use mesh_proto::refusal::Reason;
 use mesh_proto::target::{IpProtocol, Target};
-use mesh_proto::wire::Dial;
+use mesh_proto::wire::{Dial, Resume, ResumeAnswer, ResumeOffer, ResumeRequest};
 use tokio::time::Instant;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::connection::{ProxyReach, UserConnection};
 use super::event::MoveReason;
 use super::{ClientContext, ClientState, GaveUp};
-use crate::link::dial::{DialFailure, EarlyBytes, PendingDial};
+use crate::link::dial::{DialFailure, EarlyBytes, PendingDial, Resumption};
 use crate::link::quic::TunnelStream;
 
 /// The most connections on which one dial is tried.
@@ -23,13 +23,17 @@ const ATTEMPTS_MAX: usize = 4;
 
 /// A connection counts as silent if no packet arrives for this long after a dial was sent. The proxy acknowledges the
 /// dial immediately, even if the answer takes longer.
-const SILENCE: Duration = Duration::from_secs(3);
+pub(super) const SILENCE: Duration = Duration::from_secs(3);
 
 /// The longest that a dial waits for another proxy after an isolated one has refused it.
 const REPLACEMENT_WAIT: Duration = Duration::from_secs(3);
 
 /// How long after the deadline the client still waits, because the proxy's refusal at the deadline contains the cause.
 const DEADLINE_GRACE: Duration = Duration::from_secs(1);
+
+/// The longest that the offer of a resumable stream waits for the first bytes of its socket. It waits a quarter of the
+/// round trip that they can save, and not at all below the resolution of timers.
+const EARLY_WAIT_MAX: Duration = Duration::from_millis(25);
 
 /// A target of an agent.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -97,7 +101,7 @@ impl DialError {
                 error: message,
             },
             DialFailure::Refused(_)
-            | DialFailure::TooOldForUdp
+            | DialFailure::TooOld(_)
             | DialFailure::StreamLimit
             | DialFailure::Timeout
             | DialFailure::Encode(_)
@@ -110,12 +114,29 @@ impl DialError {
     }
 }
 
+/// What a dial requests.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Purpose {
+    Plain(IpProtocol),
+    /// A stream that may be resumable, with this timeout.
+    Offer(Duration),
+    /// A new path, within this deadline.
+    Resume(Resume, Duration),
+}
+
+/// A dial that has succeeded.
+pub(super) struct DialledStream {
+    pub(super) tunnel: TunnelStream,
+    pub(super) connection: Arc<UserConnection>,
+    pub(super) answer: Option<ResumeAnswer>,
+}
+
 pub(super) async fn dial(
     context: &ClientContext,
     request: &Request,
-    protocol: IpProtocol,
-    mut early: EarlyBytes<'_>,
-) -> Result<TunnelStream, DialError> {
+    purpose: Purpose,
+    early: &mut EarlyBytes<'_>,
+) -> Result<DialledStream, DialError> {
     let config = &context.config;
     let mut tried = Weak::new();
     let mut error = DialError::NoProxy {
@@ -131,22 +152,12 @@ pub(super) async fn dial(
             error = early.fill() => return Err(DialError::Local(error)),
         };
         tried = Arc::downgrade(&connection);
-        let failure = match attempt(context, &connection, request, protocol, &mut early).await {
-            Ok(stream) => {
-                connection.mark_answered();
-                stream.meter().on_end(Box::new(move |_| drop(in_use)));
-                return Ok(stream);
-            }
+        let failure = match attempt(context, (&connection, in_use), request, purpose, early).await {
+            Ok(dialled) => return Ok(dialled),
             Err(failure) => failure,
         };
         let may_retry = if let DialFailure::Refused(refused) = &failure {
-            connection.mark_answered();
-            // If the agent is about to leave, another proxy cannot help.
-            let proxy_leaves = refused.reason == Reason::Draining
-                && (refused.is_by_leaving_proxy() || !connection.announces_leaving);
-            if proxy_leaves {
-                connection.leave(MoveReason::Draining);
-            }
+            let proxy_leaves = connection.handle_refusal(refused);
             // A proxy reads the payload of a user's dial only after it has accepted the dial, so no target has
             // received any.
             let found_no_path = matches!(
@@ -203,25 +214,43 @@ pub(super) async fn acquire(
     }
 }
 
-/// Dials on one connection.
-async fn attempt(
+/// Dials on one connection. The stream keeps the token of [`acquire`].
+pub(super) async fn attempt(
     context: &ClientContext,
-    connection: &Arc<UserConnection>,
+    (connection, in_use): (&Arc<UserConnection>, TaskTrackerToken),
     request: &Request,
-    protocol: IpProtocol,
+    purpose: Purpose,
     early: &mut EarlyBytes<'_>,
-) -> Result<TunnelStream, DialFailure> {
-    let deadline = context.config.dial_deadline;
+) -> Result<DialledStream, DialFailure> {
+    let deadline = match purpose {
+        Purpose::Plain(_) | Purpose::Offer(_) => context.config.dial_deadline,
+        Purpose::Resume(_, deadline) => deadline,
+    };
     let until = Instant::now() + deadline;
     let mut pending = PendingDial::open(&connection.quic, until, &context.metrics, early).await?;
-    pending.set_protocol(protocol, true);
     pending.defer_early_bytes(!connection.is_fresh());
+    let resumption = match purpose {
+        Purpose::Plain(protocol) => {
+            pending.set_protocol(protocol, true);
+            None
+        }
+        Purpose::Offer(timeout) => {
+            let wait = Duration::from_millis(millis(connection.quic.rtt() / 4));
+            Some(ResumeRequest::Offer(ResumeOffer {
+                timeout_ms: millis(timeout),
+                early_bytes: pending.seal_early_bytes(wait.min(EARLY_WAIT_MAX)).await?,
+            }))
+        }
+        Purpose::Resume(resume, _) => Some(ResumeRequest::Resume(resume)),
+    };
+    let resumption = resumption.map(Resumption::new);
+    pending.set_resumption(resumption.as_ref());
     let dial = Dial {
         target: request.target.clone(),
         agent: request.agent.clone(),
         principal: Principal::User(context.config.credentials.identity().name.clone()),
         hops_left: 1,
-        deadline_ms: u64::try_from(deadline.as_millis()).unwrap_or(u64::MAX),
+        deadline_ms: millis(deadline),
         trace: None,
         ext: Vec::new(),
     };
@@ -238,5 +267,18 @@ async fn attempt(
         }
     };
     let until = Instant::now() + deadline + DEADLINE_GRACE;
-    pending.request(dial, until, silence, &context.budget).await
+    let tunnel = pending
+        .request(dial, until, silence, &context.budget)
+        .await?;
+    connection.mark_answered();
+    tunnel.meter().on_end(Box::new(move |_| drop(in_use)));
+    Ok(DialledStream {
+        tunnel,
+        connection: connection.clone(),
+        answer: resumption.and_then(|resumption| resumption.answer()),
+    })
+}
+
+pub(super) fn millis(time: Duration) -> u64 {
+    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }

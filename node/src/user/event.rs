@@ -16,20 +16,20 @@ pub type OnEvent = Arc<dyn Fn(&Event) + Send + Sync>;
 /// Called for each [`TransportEvent`]. It runs on the client's task and must not block.
 pub type OnTransport = Arc<dyn Fn(&TransportEvent) + Send + Sync>;
 
-/// An event about the transport of the client's connection, or its replacement while it still works.
+/// An event about the transport of the client's connection, its replacement while it still works, or a pause of its streams.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub enum TransportEvent {
     /// The transport of the connection in the [`Event::Connected`] or [`Event::Moved`] that follows.
     Selected(PacketTransport),
-    /// New streams use UDP again. Open streams continue over WebSocket.
+    /// New streams use UDP again. Open streams continue over WebSocket, unless they are resumable and move.
     ReturnedToUdp {
         /// The proxy's name in its certificate.
         proxy: NodeName,
         /// The proxy's address.
         remote: SocketAddr,
     },
-    /// New streams use another connection. Open streams continue on the previous one.
+    /// New streams use another connection. Open streams continue on the previous one, unless they are resumable and move.
     #[non_exhaustive]
     Replaced {
         /// The previous proxy.
@@ -43,6 +43,26 @@ pub enum TransportEvent {
         /// The reason for the replacement.
         why: ReplaceReason,
     },
+    /// A resumable stream has lost its path, while no other one was paused.
+    #[non_exhaustive]
+    Paused {
+        /// How the path was lost.
+        why: String,
+        /// How long the stream waits for a new one.
+        timeout: Duration,
+    },
+    /// No stream is paused any more.
+    #[non_exhaustive]
+    PauseEnded {
+        /// The time since [`Self::Paused`].
+        after: Duration,
+        /// The number of streams that continue.
+        resumed: u64,
+        /// The number of streams that were reset.
+        reset: u64,
+        /// Why the last of those could not resume.
+        why: Option<String>,
+    },
 }
 
 /// Why a connection that still works is replaced.
@@ -53,6 +73,8 @@ pub enum ReplaceReason {
     Isolated,
     /// The client has another certificate.
     NewCertificate,
+    /// A stream could not resume through the proxy, which is too old or does not find the agent.
+    CannotResume,
 }
 
 /// An event that is worth showing to a user at a terminal.
@@ -65,7 +87,7 @@ pub enum Event {
         /// The proxy's address.
         remote: SocketAddr,
     },
-    /// The connection was replaced. Its streams continue on it; new streams use the new connection.
+    /// The connection was replaced. New streams use the new connection, and resumable ones move to it.
     Moved {
         /// The previous proxy.
         from: NodeName,
@@ -76,7 +98,7 @@ pub enum Event {
         /// The reason for the replacement.
         why: MoveReason,
     },
-    /// The connection was lost with its streams.
+    /// The connection was lost with its streams, except the resumable ones.
     Lost {
         /// The proxy.
         proxy: NodeName,

@@ -21,7 +21,6 @@ use super::refusals::RefusalThrottle;
 use super::spec::{ForwardSpec, Local};
 use super::{UserClient, UserDialer};
 use crate::gateway;
-use crate::io::forward;
 use crate::io::net::{BoxFuture, Listener, Network, Socket};
 use crate::io::tasks::Tasks;
 use crate::io::throttle::Throttle;
@@ -306,9 +305,13 @@ impl Forward {
 
     async fn copy(&self, mut socket: Box<dyn Socket>, request: &Request) -> Result<(), DialError> {
         // Boxed, so that the memory for its state is freed when the dial has ended.
-        let dial = Box::pin(self.context.dialer.dial(request, Some(&mut *socket)));
-        let tunnel = dial.await?;
-        if let Err(error) = forward::socket(socket, tunnel).await {
+        let dial = Box::pin(
+            self.context
+                .dialer
+                .dial_resumable(request, Some(&mut *socket)),
+        );
+        let stream = dial.await?;
+        if let Err(error) = stream.forward(socket).await {
             tracing::debug!(local = self.local, %error, "a connection failed");
         }
         Ok(())

@@ -262,13 +262,13 @@ impl Reconnector {
                 () = connection.quic.streams.wait() => {}
                 () = context.cut.cancelled() => {}
             }
-            connection.close().await;
+            connection.close(context.cut.is_cancelled()).await;
         });
     }
 
     async fn end(&mut self) {
         if let Some((connection, _)) = self.current.take() {
-            connection.close().await;
+            connection.close(true).await;
         }
         self.tasks.shutdown(CLOSE_GRACE * 2).await;
     }

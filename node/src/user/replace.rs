@@ -1,5 +1,7 @@
-//! Looks for a replacement of a connection that still works: after the credentials have changed, and while its proxy
-//! is isolated. The connection stays in use until there is a better one.
+//! Looks for a replacement of a connection that still works: after the credentials have changed, while its proxy
+//! is isolated, and when a stream cannot resume through it. The connection stays in use until there is a better one.
+
+use std::time::Duration;
 
 use mesh_proto::backoff::Backoff;
 
@@ -11,6 +13,9 @@ use super::event::{Event, ReplaceReason};
 use super::reconnect::{BACKOFF_FIRST, BACKOFF_MAX, retry_delay};
 use crate::link::connect::AddressUse;
 
+/// The pause after a search that has found no other proxy for a stream.
+const RESUME_SEARCH_PAUSE: Duration = Duration::from_secs(3);
+
 /// Completes with a connection that should replace `current`.
 pub(super) async fn find(
     context: &ClientContext,
@@ -20,6 +25,7 @@ pub(super) async fn find(
         biased;
         accepted = with_new_credentials(context, current) => (accepted, ReplaceReason::NewCertificate),
         accepted = away_from_isolation(context, current) => (accepted, ReplaceReason::Isolated),
+        accepted = able_to_resume(context, current) => (accepted, ReplaceReason::CannotResume),
     }
 }
 
@@ -61,13 +67,32 @@ async fn away_from_isolation(context: &ClientContext, current: &UserConnection) 
     }
 }
 
+async fn able_to_resume(context: &ClientContext, current: &UserConnection) -> Accepted {
+    let mut requests = current.unable_to_resume.subscribe();
+    let mut candidates = Candidates::default();
+    loop {
+        // Cannot fail: `current` owns the sender.
+        let _ = requests.wait_for(|unable| !unable.is_empty()).await;
+        let unable = current.unable_to_resume.borrow().clone();
+        candidates.mark_used(current.candidate.clone());
+        let acceptable = Acceptable::OtherThan(&unable);
+        let round = connect::round(context, &mut candidates, AddressUse::Configured, acceptable);
+        if let Ok(accepted) = Box::pin(round).await {
+            return accepted;
+        }
+        // A stream that still waits then repeats its request.
+        tokio::time::sleep(RESUME_SEARCH_PAUSE).await;
+        current.unable_to_resume.send_replace(Vec::new());
+    }
+}
+
 /// Also tries the current address, because a load balancer may select another proxy there.
 async fn other_proxy(context: &ClientContext, current: &UserConnection) -> Accepted {
     let mut backoff = Backoff::new(BACKOFF_FIRST, BACKOFF_MAX);
     let mut candidates = Candidates::default();
     loop {
         candidates.mark_used(current.candidate.clone());
-        let acceptable = Acceptable::OtherThan(&current.proxy);
+        let acceptable = Acceptable::OtherThan(std::slice::from_ref(&current.proxy));
         let round = connect::round(context, &mut candidates, AddressUse::Configured, acceptable);
         if let Ok(accepted) = Box::pin(round).await {
             return accepted;

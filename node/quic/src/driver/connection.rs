@@ -55,6 +55,8 @@ pub(super) struct State {
     is_connected: bool,
     /// Why the connection ended, if it has.
     pub(super) ended: Option<ConnectionError>,
+    /// The code with which this side has closed it; `ended` has none.
+    pub(super) own_close_code: Option<VarInt>,
     /// Tasks that wait for data to read.
     pub(super) readers: PerStream<Waker>,
     /// Tasks that wait for space to write.
@@ -104,6 +106,7 @@ impl ConnectionInner {
                 handle,
                 is_connected: false,
                 ended: None,
+                own_close_code: None,
                 readers: HashMap::default(),
                 writers: HashMap::default(),
                 tails: HashMap::default(),
@@ -228,6 +231,9 @@ impl ConnectionInner {
 
     pub(super) fn close(self: &Arc<Self>, code: VarInt, reason: Bytes) {
         let mut state = self.lock();
+        if state.ended.is_none() {
+            state.own_close_code = Some(code);
+        }
         state.proto.close(self.now(), code, reason);
         self.end(&mut state, ConnectionError::LocallyClosed);
         drop(state);

@@ -51,6 +51,15 @@ impl SendStream {
         self.offset
     }
 
+    /// Returns the code with which either side has closed the connection.
+    pub(crate) fn close_code(&self) -> Option<VarInt> {
+        let state = self.connection.shared().lock();
+        match &state.ended {
+            Some(ConnectionError::ApplicationClosed(close)) => Some(close.error_code),
+            Some(_) | None => state.own_close_code,
+        }
+    }
+
     /// Marks the stream as a UDP flow, or changes its use of datagrams. Returns its number, if it has one.
     pub(crate) fn set_flow(&self, datagrams: Datagrams) -> Option<u32> {
         let mut state = self.connection.shared().lock();

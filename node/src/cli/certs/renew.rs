@@ -85,7 +85,10 @@ async fn request(config: UserConfig, signer: &NodeName) -> anyhow::Result<Renewe
             }
         }
         Notice::Warning(warning) => remark(&format!("warning: {warning}\n")),
-        Notice::Event(..) | Notice::Replaced { .. } => {}
+        Notice::Event(..)
+        | Notice::Replaced { .. }
+        | Notice::Paused { .. }
+        | Notice::PauseEnded { .. } => {}
     })?;
     let request = Request {
         agent: signer.clone().into(),

@@ -59,7 +59,10 @@ impl RemoteProxy {
                 latest.replace(texts.collect());
             }
             Notice::Warning(warning) => remark(&format!("warning: {warning}\n")),
-            Notice::Event(..) | Notice::Replaced { .. } => {}
+            Notice::Event(..)
+            | Notice::Replaced { .. }
+            | Notice::Paused { .. }
+            | Notice::PauseEnded { .. } => {}
         })
     }
 }

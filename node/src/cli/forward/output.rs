@@ -169,7 +169,10 @@ impl Printer {
         match notice {
             Notice::Event(Event::Refused { .. } | Event::AcceptFailed { .. }, _)
             | Notice::Warning(_) => self.line(true, text, &object),
-            Notice::Event(..) | Notice::Replaced { .. } => {
+            Notice::Event(..)
+            | Notice::Replaced { .. }
+            | Notice::Paused { .. }
+            | Notice::PauseEnded { .. } => {
                 self.progress(!notice.is_success(), text, &object);
             }
         }
@@ -196,6 +199,10 @@ pub(in crate::cli) fn describe(notice: &Notice<'_>) -> (String, Value) {
                 Some(ReplaceReason::NewCertificate) => {
                     ("new_certificate", "the certificate was replaced".to_owned())
                 }
+                Some(ReplaceReason::CannotResume) => (
+                    "cannot_resume",
+                    format!("a connection could not resume through {from}"),
+                ),
             };
             let object = json!({
                 "event": "moved", "from": from, "proxy": proxy, "remote": remote,
@@ -204,6 +211,42 @@ pub(in crate::cli) fn describe(notice: &Notice<'_>) -> (String, Value) {
             let over = over(*transport);
             (
                 format!("moved to {proxy} at {remote}{over}: {text}"),
+                object,
+            )
+        }
+        Notice::Paused { why, timeout } => (
+            format!(
+                "paused: open connections wait up to {} for a new path: {why}",
+                humantime::format_duration(*timeout)
+            ),
+            json!({"event": "paused", "timeout_ms": millis(*timeout), "message": why}),
+        ),
+        Notice::PauseEnded {
+            after,
+            resumed,
+            reset,
+            why,
+        } => {
+            let mut text = format!(
+                "after {:.1} s, connections that continue: {resumed}",
+                after.as_secs_f64()
+            );
+            if *reset > 0 {
+                text += &format!(", that were reset: {reset}");
+                text.extend(why.map(|why| format!("; {why}")));
+            }
+            let object = json!({
+                "event": "pause_ended", "after_ms": millis(*after), "resumed": resumed, "reset": reset, "message": why,
+            });
+            (
+                format!(
+                    "{}: {text}",
+                    if *resumed > 0 {
+                        "resumed"
+                    } else {
+                        "not resumed"
+                    }
+                ),
                 object,
             )
         }

@@ -3,13 +3,14 @@
 
 use std::fs::File as StdFile;
 use std::io;
+use std::net::SocketAddr;
 use std::os::fd::{AsFd as _, OwnedFd};
 use std::pin::{Pin, pin};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use tokio::fs::File;
-use tokio::io::AsyncWrite;
+use tokio::io::{AsyncWrite, Join};
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::{Output, start_client};
@@ -17,7 +18,8 @@ use crate::cli::CliError;
 use crate::cli::connection::Notice;
 use crate::cli::identity::UserIdentity;
 use crate::io::forward;
-use crate::user::{Event, Request, UserClient, UserConfig};
+use crate::io::net::Socket;
+use crate::user::{Event, Request, UserClient, UserConfig, UserStream};
 
 /// The time limit for closing the connection after a signal: ssh sends one as soon as it has closed its
 /// side.
@@ -30,13 +32,14 @@ const GRACE: Duration = Duration::from_secs(1);
 /// If the target cannot be reached, or the connection fails.
 pub(super) async fn run(
     config: UserConfig,
+    resume: Option<Duration>,
     identity: &UserIdentity,
     request: &Request,
     output: &Output,
 ) -> Result<(), CliError> {
     let (input, mut signals) = (take_standard_io()?, Signals::new()?);
     let printer = output.printer();
-    let client = start_client(config, move |notice| {
+    let client = start_client(config, resume, move |notice| {
         // Without errors, only ssh writes to the terminal.
         if !matches!(
             notice,
@@ -68,12 +71,29 @@ async fn connect(
     (reader, writer): (File, ClosingFile),
 ) -> Result<(), CliError> {
     let remote = format!("{}/{}", request.agent, request.target);
-    let tunnel = client.dialer().dial(request, None).await;
-    let tunnel =
-        tunnel.map_err(|error| CliError::Failed(format!("cannot reach {remote}: {error}")))?;
-    forward::stream(&mut tokio::io::join(reader, writer), tunnel)
-        .await
+    let stream = client.dialer().dial_resumable(request, None).await;
+    let stream =
+        stream.map_err(|error| CliError::Failed(format!("cannot reach {remote}: {error}")))?;
+    let mut io = tokio::io::join(reader, writer);
+    let forwarded = match stream {
+        UserStream::Plain(tunnel) => forward::stream(&mut io, tunnel).await.map_err(Into::into),
+        resumable @ UserStream::Resumable(_) => resumable.forward(Box::new(io)).await,
+    };
+    forwarded
         .map_err(|error| CliError::Failed(format!("the connection to {remote} broke: {error}")))
+}
+
+/// Pipes have no reset, so that only the exit code shows a failure.
+impl Socket for Join<File, ClosingFile> {
+    fn set_reset_on_close(&self, _: bool) {}
+
+    fn peer_addr(&self) -> Option<SocketAddr> {
+        None
+    }
+
+    fn rehome(self: Box<Self>) -> io::Result<Box<dyn Socket>> {
+        Ok(self)
+    }
 }
 
 /// Takes standard input and output away from the rest of the process, so that the reader notices when
@@ -93,6 +113,7 @@ fn take_standard_io() -> Result<(File, ClosingFile), CliError> {
 }
 
 /// A file that is closed on shutdown, because that is the only way to end a pipe.
+#[derive(Debug)]
 struct ClosingFile(Option<File>);
 
 impl ClosingFile {

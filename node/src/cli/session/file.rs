@@ -50,6 +50,7 @@ impl SessionFile {
         args.workload = parsed.args.workload;
         args.names |= parsed.args.names;
         args.start.add_defaults(parsed.args.start);
+        options.resume = options.resume.or(parsed.options.resume);
         options.json |= parsed.options.json;
         if options.proxy.iter().all(String::is_empty) {
             options.proxy = parsed.options.proxy;

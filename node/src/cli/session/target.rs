@@ -9,6 +9,7 @@ use anyhow::{Context as _, Result, bail};
 use futures_util::future::join_all;
 use mesh_proto::grant::AgentPattern;
 use mesh_proto::name::NodeName;
+use mesh_proto::resume::ORIGIN_TIMEOUT;
 use tokio::sync::Notify;
 
 use super::messages::Messages;
@@ -140,6 +141,7 @@ impl MeshClient {
             messages.connection(notice);
         };
         let client = connection::start(config, report.clone())?;
+        client.set_resume_timeout(options.resume.unwrap_or(ORIGIN_TIMEOUT));
         Ok(Self {
             following: identity.follow(client.dialer(), report),
             renewal: identity.renew(client.dialer()),

@@ -10,6 +10,7 @@ use std::time::Duration;
 use certs::Credentials;
 use mesh_proto::allow::{AllowList, AllowRule};
 use mesh_proto::name::{NodeName, ServiceName};
+use mesh_proto::resume::TIMEOUT_MAX;
 use mesh_proto::target::Target;
 use mesh_proto::target::{DialTarget, IpProtocol};
 use mesh_proto::wire::Protocol;
@@ -25,8 +26,8 @@ use crate::config::role::Role;
 use crate::config::setting::Setting;
 use crate::config::spec::AgentSpec;
 use crate::config::values::{
-    allow_list, boolean, dial_addresses, directory, host_field, integer, listen_address, name,
-    parsed, string, strings, undialable, without_forms, word,
+    allow_list, boolean, dial_addresses, directory, duration, host_field, integer, listen_address,
+    name, parsed, string, strings, undialable, without_forms, word,
 };
 
 /// The text of the warning about an empty `agent.allow`, by which the signer recognizes it.
@@ -61,6 +62,10 @@ settings! {
     other_keys {
         /// The time for which streams continue after a signal; they are then cut.
         drain_deadline: Duration => drain_deadline(),
+        /// The longest time for which the agent keeps a stream that has lost its path; `"0s"` turns resuming off.
+        ///
+        /// The connection to the target stays open meanwhile, with its locks. A user's `--resume` can only shorten the time.
+        resume_timeout: Duration => duration(Duration::ZERO..=TIMEOUT_MAX).or(ResumeTimeout::default().0).live(),
         /// A directory in which the agent saves its identity after an [enrolment](FLEETS.md), and renewed certificates if its files are read-only.
         ///
         /// The agent creates it. Give each agent its own.
@@ -132,6 +137,16 @@ settings! {
     }
 }
 
+/// `agent.resume_timeout`
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct ResumeTimeout(pub(crate) Duration);
+
+impl Default for ResumeTimeout {
+    fn default() -> Self {
+        Self(Duration::from_secs(600))
+    }
+}
+
 impl AgentConfig {
     /// Configures an agent with the identity in `credentials` that dials `proxies`. It has no services
     /// and allows no target.
@@ -148,6 +163,8 @@ impl AgentSpec {
         let mut report = Reloaded::default();
         self.reload_common(&mut new.base.common, &new.deny, Role::Agent, &mut report);
         self.reload_keys(&mut new.base, "agent", &mut report);
+        let (running, wanted) = (&self.resume_timeout.0, &mut new.resume_timeout.0);
+        AgentSection::resume_timeout().reload(running, wanted, "agent", &mut report);
         report.compare(
             "service".into(),
             Effect::AtOnce,

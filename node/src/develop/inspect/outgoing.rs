@@ -1,5 +1,6 @@
 //! Connections from the session's commands to services and other targets of the agent.
 
+use std::fmt::Display;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -17,11 +18,11 @@ use tokio::sync::mpsc;
 
 use super::{Connect, Direction, Recorder, Route, tap};
 use crate::api::workload::WorkloadService;
-use crate::io::forward::{self, ForwardError};
+use crate::io::forward::ForwardError;
+use crate::io::forward::resumable::RelayError;
 use crate::io::net::{Socket, pipe};
 use crate::io::throttle::Throttle;
-use crate::link::quic::TunnelStream;
-use crate::user::{DialError, Event, Request, UserDialer};
+use crate::user::{DialError, Event, Request, UserDialer, UserStream};
 
 const BAGGAGE: &str = "baggage";
 
@@ -90,9 +91,9 @@ impl Outgoing {
         if route.is_http {
             // The dial gets no early data, because the first request must pass the relay too.
             let dialled = self.dial(None).await;
-            let tunnel =
+            let stream =
                 dialled.inspect_err(|error| recorder.failed(&route, &error.to_string()))?;
-            let (target, transfer) = pipe::from_tunnel(tunnel);
+            let (target, transfer) = pipe::through(|far| stream.forward(far));
             let serving =
                 recorder.serve_http(&route, self.destination.address.clone(), client, target);
             tokio::join!(serving, transfer.map(|ended| self.report_end(&ended)));
@@ -101,8 +102,8 @@ impl Outgoing {
         let recording = recorder.store.begin(&route);
         client = tap::socket(client, recording.clone());
         let dialled = self.dial(Some(&mut *client)).await;
-        let ended =
-            forward::socket(client, dialled.inspect_err(|error| recording.fail(error))?).await;
+        let stream = dialled.inspect_err(|error| recording.fail(error))?;
+        let ended = stream.forward(client).await;
         self.report_end(&ended);
         if let Err(error) = ended {
             recording.update(|entry| entry.error = Some(error.to_string()));
@@ -123,10 +124,13 @@ impl Outgoing {
         }
     }
 
-    fn report_end(&self, ended: &Result<(), ForwardError>) {
-        if let Err(ForwardError::Stream(error)) = ended
-            && self.failures.lock().should_report("cut")
-        {
+    fn report_end(&self, ended: &Result<(), RelayError>) {
+        let error: &dyn Display = match ended {
+            Ok(()) | Err(RelayError::Forward(ForwardError::Socket(_))) => return,
+            Err(RelayError::Forward(ForwardError::Stream(error))) => error,
+            Err(error) => error,
+        };
+        if self.failures.lock().should_report("cut") {
             let label = &self.destination.label;
             // If the queue is full, the developer has enough warnings.
             let _ = self.context.warnings.try_send(format!(
@@ -135,7 +139,7 @@ impl Outgoing {
         }
     }
 
-    async fn dial(&self, mut client: Option<&mut dyn Socket>) -> Result<TunnelStream, DialError> {
+    async fn dial(&self, mut client: Option<&mut dyn Socket>) -> Result<UserStream, DialError> {
         let targets = &self.destination.targets;
         let first = self.allowed.load(Ordering::Relaxed);
         let mut refusal = None;
@@ -152,11 +156,11 @@ impl Outgoing {
             };
             // Early data would be lost with a refusal.
             let early = client.take().filter(|_| targets.len() == 1);
-            match Box::pin(self.context.dialer.dial(&request, early)).await {
-                Ok(tunnel) => {
+            match Box::pin(self.context.dialer.dial_resumable(&request, early)).await {
+                Ok(stream) => {
                     self.allowed.store(position, Ordering::Relaxed);
                     self.failures.lock().reset();
-                    return Ok(tunnel);
+                    return Ok(stream);
                 }
                 Err(
                     error @ DialError::Refused {
@@ -175,8 +179,8 @@ impl Outgoing {
         let connect: Connect = Arc::new(move || {
             let outgoing = outgoing.clone();
             Box::pin(async move {
-                let tunnel = outgoing.dial(None).await.map_err(io::Error::other)?;
-                let (socket, transfer) = pipe::from_tunnel(tunnel);
+                let stream = outgoing.dial(None).await.map_err(io::Error::other)?;
+                let (socket, transfer) = pipe::through(|far| stream.forward(far));
                 let executor = outgoing.context.recorder.executor.clone();
                 executor.execute(transfer.map(move |ended| outgoing.report_end(&ended)));
                 Ok(socket)

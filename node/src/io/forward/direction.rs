@@ -20,7 +20,7 @@ const READ_BYTES_MIN: usize = 64 << 10;
 
 /// The bytes that a stream may move in one poll. Other streams then get their turn; they may wait for space in the
 /// same connection.
-const TURN_BYTES: usize = BLOCK_BYTES;
+pub(super) const TURN_BYTES: usize = BLOCK_BYTES;
 
 /// Reads of up to this many bytes are copied out of the block, because a slice would keep the whole block allocated
 /// until the peer acknowledges the bytes.
@@ -329,23 +329,35 @@ impl TunnelToSocket {
             if waiting.is_empty() {
                 return Poll::Ready(Ok(()));
             }
-            let io = Pin::new(&mut *io);
-            let written = if let [chunk] = waiting {
-                ready!(io.poll_write(cx, chunk))?
-            } else {
-                let mut slices = [IoSlice::new(&[]); CHUNKS];
-                for (slice, chunk) in slices.iter_mut().zip(&*waiting) {
-                    *slice = IoSlice::new(chunk);
-                }
-                ready!(io.poll_write_vectored(cx, &slices[..waiting.len()]))?
-            };
-            if written == 0 {
-                return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
-            }
+            let written = ready!(poll_write_chunks(cx, io, waiting.iter()))?;
             self.unflushed = true;
             self.chunks.advance(written);
         }
     }
+}
+
+/// Writes the first of `chunks` with one system call, and returns the number of written bytes.
+pub(super) fn poll_write_chunks<'a, S: AsyncWrite + Unpin>(
+    cx: &mut Context<'_>,
+    io: &mut S,
+    mut chunks: impl ExactSizeIterator<Item = &'a Bytes>,
+) -> Poll<io::Result<usize>> {
+    let (io, count) = (Pin::new(io), chunks.len().min(CHUNKS));
+    let written = if count == 1
+        && let Some(chunk) = chunks.next()
+    {
+        ready!(io.poll_write(cx, chunk))?
+    } else {
+        let mut slices = [IoSlice::new(&[]); CHUNKS];
+        for (slice, chunk) in slices.iter_mut().zip(chunks) {
+            *slice = IoSlice::new(chunk);
+        }
+        ready!(io.poll_write_vectored(cx, &slices[..count]))?
+    };
+    Poll::Ready(match written {
+        0 => Err(io::ErrorKind::WriteZero.into()),
+        _ => Ok(written),
+    })
 }
 
 thread_local! {

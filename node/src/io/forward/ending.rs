@@ -1,4 +1,4 @@
-//! Delivers the bytes that were sent before a failure.
+//! Notices a failure, and delivers the bytes that were sent before it.
 
 use std::future::poll_fn;
 use std::io;
@@ -11,7 +11,7 @@ use tokio::io::AsyncRead;
 use tokio::time::{Instant, Sleep, sleep, timeout};
 
 use super::direction::poll_read_block;
-use crate::io::net::Socket;
+use crate::io::net::{BoxFuture, Socket};
 
 /// How long the delivery of a failed stream's remaining bytes may make no progress.
 pub(super) const DELIVERY_GRACE: Duration = Duration::from_secs(10);
@@ -22,6 +22,35 @@ const LINGER: Duration = Duration::from_secs(2);
 
 /// Pause between reads of discarded bytes, so that their sender can continue but does not keep this thread busy.
 const DISCARD_PAUSE: Duration = Duration::from_millis(1);
+
+/// How long a socket must be unread before it is watched for a failure. Watching costs four system calls, and most
+/// pauses are shorter.
+const UNWATCHED: Duration = Duration::from_millis(100);
+
+/// Notices the failure of a socket that is not read.
+#[derive(Default)]
+pub(super) struct FailureWatch {
+    unread: Option<Pin<Box<Sleep>>>,
+    broken: Option<BoxFuture<'static, ()>>,
+}
+
+impl FailureWatch {
+    /// `watch` returns [`Socket::broken`]. Do not poll again after the failure.
+    pub(super) fn poll(
+        &mut self,
+        cx: &mut Context<'_>,
+        watch: impl FnOnce() -> BoxFuture<'static, ()>,
+    ) -> Poll<io::Error> {
+        if self.broken.is_none() {
+            let unread = self
+                .unread
+                .get_or_insert_with(|| Box::pin(sleep(UNWATCHED)));
+            ready!(unread.as_mut().poll(cx));
+        }
+        ready!(self.broken.get_or_insert_with(watch).as_mut().poll(cx));
+        Poll::Ready(io::ErrorKind::ConnectionReset.into())
+    }
+}
 
 /// Polls `work` until it is ready, or makes no progress for [`DELIVERY_GRACE`]. `work` also returns the number of
 /// bytes that it has moved so far.

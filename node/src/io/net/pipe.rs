@@ -40,9 +40,16 @@ pub(crate) fn from_tunnel(
     Box<dyn Socket>,
     BoxFuture<'static, Result<(), ForwardError>>,
 ) {
+    through(|far| forward::socket(far, tunnel))
+}
+
+/// Like [`from_tunnel`], for any function that forwards a socket.
+pub(crate) fn through<F: Future + Send + 'static>(
+    forward: impl FnOnce(Box<dyn Socket>) -> F,
+) -> (Box<dyn Socket>, BoxFuture<'static, F::Output>) {
     let (near, far) = pair();
     far.set_reset_on_close(true);
-    (near, Box::pin(forward::socket(far, tunnel)))
+    (near, Box::pin(forward(far)))
 }
 
 #[derive(Debug, Default)]

@@ -2,6 +2,7 @@
 
 use std::future::{pending, poll_fn};
 use std::io;
+use std::time::Duration;
 
 use bytes::Bytes;
 use mesh_proto::wire::EARLY_BYTES_MAX;
@@ -22,6 +23,8 @@ pub(crate) struct EarlyBytes<'a> {
     header_bytes: usize,
     /// The number of buffered bytes that the current attempt has sent.
     sent: usize,
+    /// The most bytes that the current attempt sends.
+    sealed_at: Option<u16>,
     is_deferred: bool,
     cancels_on_error: bool,
 }
@@ -71,8 +74,32 @@ impl<'a> EarlyBytes<'a> {
         }
     }
 
+    /// Returns the bytes that the last attempt has sent, and those that were read later.
+    pub(crate) fn into_parts(self) -> (Bytes, Bytes) {
+        let mut sent = Bytes::from(self.buffer);
+        let later = sent.split_off(self.sent);
+        (sent, later)
+    }
+
     pub(super) fn begin_attempt(&mut self) {
-        self.sent = 0;
+        (self.sent, self.sealed_at) = (0, None);
+    }
+
+    /// Fixes the bytes of this attempt and returns their number, which the offer of a resumable stream contains. Without
+    /// any, it first waits at most `wait` for some, because later ones lose a round trip.
+    pub(super) async fn seal(&mut self, wait: Duration) -> io::Result<u16> {
+        let can_send = self.socket.is_some() && !self.is_deferred;
+        if can_send && self.buffer.is_empty() && !wait.is_zero() {
+            let read = tokio::time::timeout(wait, self.read()).await;
+            read.unwrap_or(Ok(()))?;
+        }
+        let bytes = u16::try_from(self.buffer.len()).unwrap_or(u16::MAX);
+        Ok(*self.sealed_at.insert(bytes))
+    }
+
+    /// Lets this attempt send all bytes, because the stream is a plain one.
+    pub(super) fn unseal(&mut self) {
+        self.sealed_at = None;
     }
 
     /// Like [`Self::fill`], and sends the bytes unless they are deferred.
@@ -93,10 +120,11 @@ impl<'a> EarlyBytes<'a> {
 
     /// Sends the buffered bytes that this attempt has not sent yet.
     pub(super) async fn flush(&mut self, send: &mut TunnelSend) -> Result<(), StreamError> {
-        let mut rest = Bytes::copy_from_slice(&self.buffer[self.sent..]);
+        let end = self.sealed_at.map_or(self.buffer.len(), usize::from);
+        let mut rest = Bytes::copy_from_slice(&self.buffer[self.sent..end]);
         while !rest.is_empty() {
             poll_fn(|cx| send.poll_write_chunk(cx, &mut rest)).await?;
-            self.sent = self.buffer.len() - rest.len();
+            self.sent = end - rest.len();
         }
         Ok(())
     }

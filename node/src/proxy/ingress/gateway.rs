@@ -280,8 +280,8 @@ impl Gateway for GatewayClient {
             shards::pin_to_home();
         }
         Ok(match stream {
-            Stream::Tunnel(tunnel) => TargetStream::Left(tunnel),
-            Stream::Direct(socket) => TargetStream::Right(Box::new(socket)),
+            Stream::Tunnel(tunnel) => TargetStream::Tunnel(tunnel),
+            Stream::Direct(socket) => TargetStream::Socket(Box::new(socket)),
         })
     }
 

@@ -118,6 +118,7 @@ impl NextHop {
             request.protocol,
             self.path() == Path::Local && !self.leads_to_cluster(),
         );
+        pending.set_resumption(request.resumption.as_deref());
         let meter = pending.meter().clone();
         let silent = or_pending(silence_timeout.map(|timeout| self.silent_for(timeout)));
         // Pinned here, because each function that takes the future itself would reserve memory for it.
@@ -169,7 +170,7 @@ impl NextHop {
     /// Describes a failure of [`Self::open`].
     pub(super) fn refusal(&self, failure: &DialFailure, deadline: Duration) -> Refusal {
         let mut refusal = Refusal::new(failure.reason(), failure.message(self, deadline));
-        if let (DialFailure::TooOldForUdp, Self::Agent(connection)) = (failure, self)
+        if let (DialFailure::TooOld(_), Self::Agent(connection)) = (failure, self)
             && !self.leads_to_cluster()
         {
             refusal.message = failure.message(format_args!("agent {}", connection.agent), deadline);

@@ -8,11 +8,12 @@ use mesh_proto::close::ResetCode;
 use mesh_proto::principal::Principal;
 use mesh_proto::refusal::Reason;
 use mesh_proto::target::IpProtocol;
-use mesh_proto::wire::{Answer, Dial, Open, Opened, Opening, Refused, WireError};
+use mesh_proto::wire::{Answer, Dial, DialKind, Open, Opened, Opening, Refused, WireError};
 
 use super::{DialError, DialRequest, DialScope, Router};
 use crate::io::forward;
 use crate::link::answer::{answer, refuse};
+use crate::link::dial::Resumption;
 use crate::link::flow;
 use crate::link::quic::frames::{FrameError, FrameReader};
 use crate::link::quic::{RecvStream, SendStream, TunnelRecv, TunnelSend, TunnelStream};
@@ -31,13 +32,13 @@ pub(in crate::proxy) struct InboundStream<'a> {
     meter: Arc<StreamMeter>,
     /// The client that opened it, for the log.
     who: String,
-    /// The protocol of the requested dial.
-    pub(in crate::proxy) protocol: IpProtocol,
+    /// What the dial requests, if the request is one.
+    pub(in crate::proxy) kind: DialKind,
 }
 
 impl Router {
     /// Reads the request on a stream that `who` has opened. Returns `None` after it has refused or reset the stream. The
-    /// request of a flow is returned as a dial.
+    /// requests for a flow and to resume are returned as dials.
     pub(in crate::proxy) async fn accept(
         &self,
         who: String,
@@ -48,11 +49,11 @@ impl Router {
         let timeout = self.settings.handshake_timeout();
         let mut reader = FrameReader::default();
         let read = tokio::time::timeout(timeout, reader.next::<Opening>(&mut recv)).await;
-        let mut protocol = IpProtocol::Tcp;
+        let mut kind = DialKind::New(IpProtocol::Tcp);
         let request = match read {
             Ok(Ok(opening)) => {
                 let open;
-                (protocol, open) = opening.into_parts();
+                (kind, open) = opening.into_parts();
                 Ok(open)
             }
             Ok(Err(FrameError::Wire(error @ WireError::UnknownFrame { .. }))) => Err((
@@ -81,7 +82,7 @@ impl Router {
             recv,
             meter,
             who,
-            protocol,
+            kind,
         };
         match request {
             Ok(open) => return Some((inbound, open)),
@@ -127,17 +128,19 @@ impl InboundStream<'_> {
             mut recv,
             meter,
             who,
-            protocol,
+            kind,
         } = self;
         let deadline =
             Duration::from_millis(dial.deadline_ms).min(router.settings.config().dial_deadline);
         // Only the proxies of this cluster forward dials, and with them probes.
         let is_probe = scope == DialScope::Here && dial.is_probe();
         let client = dial.client().filter(|_| scope == DialScope::Here);
+        let resumption = kind.resume_request(&dial).map(Resumption::new);
         let claimed = matches!(principal, Principal::Cluster(_)).then_some(dial.principal);
         let request = DialRequest {
             claimed,
-            protocol,
+            protocol: kind.protocol(),
+            resumption: resumption.map(Arc::new),
             is_probe,
             client,
             ..DialRequest::new(
@@ -149,7 +152,7 @@ impl InboundStream<'_> {
             )
         };
         let mut send = TunnelSend::new(send, meter.clone());
-        if protocol == IpProtocol::Udp {
+        if request.protocol == IpProtocol::Udp {
             // Boxed, so that streams do not pay for its state.
             return Box::pin(router.serve_flow(&request, scope, send, recv)).await;
         }
@@ -165,13 +168,22 @@ impl InboundStream<'_> {
         };
         match dialled {
             Ok(tunnel) => {
-                if !answer(&mut send, &Answer::Opened(Opened::default())).await {
+                // Only this answer of the agent is passed on, and none that this version does not know.
+                let (opened, is_resumable) =
+                    match request.resumption.as_ref().and_then(|it| it.answer()) {
+                        Some(answer) => (Opened::default().with_resume_answer(answer), true),
+                        None => (Opened::default(), false),
+                    };
+                if !answer(&mut send, &Answer::Opened(opened)).await {
                     return;
                 }
                 meter.share_client_of(tunnel.meter());
                 let recv = TunnelRecv::new(recv, meter, &router.budget);
                 let client = TunnelStream::of(send, recv);
                 let forwarded = match tunnel {
+                    Stream::Tunnel(tunnel) if is_resumable => {
+                        forward::resumable::pass(client, tunnel).await
+                    }
                     Stream::Tunnel(tunnel) => forward::tunnels(client, tunnel).await,
                     Stream::Direct(socket) => forward::socket(Box::new(socket), client).await,
                 };
@@ -179,7 +191,13 @@ impl InboundStream<'_> {
                     tracing::debug!(target: LOG_TARGET, who, trace = %request.trace.id(), %error, "a stream failed");
                 }
             }
-            Err(error) => refuse(&mut send, &mut recv, router.refusal_of(&error)).await,
+            Err(error) => {
+                let mut refused = router.refusal_of(&error);
+                if request.resume().is_some() {
+                    refused = refused.understood();
+                }
+                refuse(&mut send, &mut recv, refused).await;
+            }
         }
     }
 }

@@ -31,6 +31,8 @@ pub(super) struct Search<'a, 'e> {
     early: &'a mut EarlyBytes<'e>,
     /// Peers that were tried. Each is tried once in a round.
     pub(super) tried: BTreeSet<NodeName>,
+    /// The only process of the agent that can serve the dial.
+    instance: Option<&'a [u8; 16]>,
     /// The refusals of the hops that failed.
     refusals: Vec<(Path, Refusal)>,
     rounds: u32,
@@ -56,11 +58,26 @@ impl<'a, 'e> Search<'a, 'e> {
             until: Instant::now() + request.deadline,
             early,
             tried: BTreeSet::new(),
+            instance: None,
             refusals: Vec::new(),
             rounds: 1,
             has_silent_hop: false,
             is_timed_out: false,
             end: None,
+        }
+    }
+
+    /// Restricts a request to resume to the process that holds its stream. Only the last cluster knows the processes.
+    pub(super) fn require_instance(&mut self, agent: &AgentName) {
+        let Some(resume) = self.request.resume().filter(|_| !agent.is_cluster()) else {
+            return;
+        };
+        self.instance = Some(&resume.instance);
+        let claims = self.router.directory.routes_of(agent).instances(agent);
+        self.tried
+            .extend(claims.iter().map(|(peer, _)| peer.clone()));
+        for (peer, _) in claims.iter().filter(|claim| claim.1 == resume.instance) {
+            self.tried.remove(peer);
         }
     }
 
@@ -99,7 +116,10 @@ impl<'a, 'e> Search<'a, 'e> {
     }
 
     /// Tries hops in this order, until one has a final result.
-    pub(super) async fn all(&mut self, hops: Vec<NextHop>) {
+    pub(super) async fn all(&mut self, mut hops: Vec<NextHop>) {
+        if let Some(instance) = self.instance {
+            hops.retain(|hop| !matches!(hop, NextHop::Agent(other) if other.instance != *instance));
+        }
         let count = hops.len();
         for (index, hop) in hops.into_iter().enumerate() {
             if self.end.is_some() {
@@ -200,7 +220,7 @@ impl<'a, 'e> Search<'a, 'e> {
             Reason::Lost => self.early.were_sent() && !refusal.by_other_side,
             // The route of a peer may be outdated.
             Reason::NoAgent => path != Path::Peer || refusal.by_other_cluster,
-            // A peer that is too old for UDP, during an upgrade.
+            // A peer that is too old for this kind of dial, during an upgrade.
             Reason::Unsupported if path == Path::Peer && !refusal.by_other_side => false,
             Reason::BadTarget
             | Reason::NotAllowed
@@ -232,6 +252,12 @@ impl<'a, 'e> Search<'a, 'e> {
                     self.request.deadline
                 );
                 return (Path::None, Err(Refusal::new(Reason::Timeout, message)));
+            }
+            if self.instance.is_some() && self.router.directory.is_connected(agent) {
+                let message = format!(
+                    "the process of the agent {agent} that held the stream is not connected; it may have restarted"
+                );
+                return (Path::None, Err(Refusal::new(Reason::NoAgent, message)));
             }
             return (
                 Path::None,

@@ -16,7 +16,7 @@ use crate::gateway::{Gateway, GatewayError, TargetStream};
 use crate::io::net::Network;
 use crate::user::refusals::RefusalThrottle;
 use crate::user::spec::{InvalidSpec, Local, parse_local};
-use crate::user::{DialError, Event, Request, UserDialer};
+use crate::user::{DialError, Event, Request, UserDialer, UserStream};
 
 /// The remote side in reports, where it is not known yet.
 pub(super) const ANY_TARGET: &str = "any target";
@@ -135,8 +135,9 @@ impl Gateway for SocksPort {
             ));
         };
         let request = Request { agent, target };
-        let error = match self.dialer.dial(&request, None).await {
-            Ok(tunnel) => return Ok(TargetStream::Left(tunnel)),
+        let error = match self.dialer.dial_resumable(&request, None).await {
+            Ok(UserStream::Plain(tunnel)) => return Ok(TargetStream::Tunnel(tunnel)),
+            Ok(stream) => return Ok(TargetStream::relayed(|client| stream.forward(client))),
             Err(error) => error,
         };
         let Request { agent, target } = request;

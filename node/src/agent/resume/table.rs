@@ -1,0 +1,167 @@
+//! The resumable streams of an agent by their ids, and the number of detached ones of each principal.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use mesh_proto::principal::Principal;
+use mesh_proto::wire::{Dial, ResumeId};
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tokio_util::sync::CancellationToken;
+
+use crate::agent::connections::ProxyConnectionHandle;
+use crate::agent::serve::ServedDial;
+use crate::http::executor::TrackedExecutor;
+use crate::link::quic::TunnelStream;
+
+#[derive(Debug)]
+pub(in crate::agent) struct ResumableStreams {
+    by_id: Mutex<BTreeMap<ResumeId, Arc<StreamEntry>>>,
+    detached: Mutex<BTreeMap<Principal, u32>>,
+    pub(super) tasks: TrackedExecutor,
+}
+
+impl ResumableStreams {
+    pub(in crate::agent) fn new(cut: CancellationToken) -> Self {
+        Self {
+            by_id: Mutex::default(),
+            detached: Mutex::default(),
+            tasks: TrackedExecutor::new(cut),
+        }
+    }
+
+    /// Waits for the tasks of all streams.
+    pub(in crate::agent) async fn join(&self) {
+        self.tasks.join().await;
+    }
+
+    pub(super) fn insert(
+        &self,
+        id: ResumeId,
+        dial: Arc<ServedDial>,
+        peer: Option<SocketAddr>,
+    ) -> Arc<StreamEntry> {
+        let entry = Arc::new(StreamEntry {
+            id,
+            dial,
+            peer,
+            next: Mutex::default(),
+            arrived: Notify::new(),
+        });
+        self.by_id.lock().insert(id, entry.clone());
+        entry
+    }
+
+    /// Also ends a path that waits for the stream.
+    pub(super) fn remove(&self, entry: &StreamEntry) {
+        self.by_id.lock().remove(&entry.id);
+        let ended = NextPath {
+            attempt: u64::MAX,
+            path: None,
+        };
+        // Dropped after the lock is released.
+        let _waiting = std::mem::replace(&mut *entry.next.lock(), ended);
+    }
+
+    /// Returns the stream, if it has the principal and the target of `dial`.
+    pub(super) fn find(&self, id: ResumeId, dial: &Dial) -> Option<Arc<StreamEntry>> {
+        let entry = self.by_id.lock().get(&id)?.clone();
+        let first = &entry.dial.dial;
+        (first.principal == dial.principal && first.target == dial.target).then_some(entry)
+    }
+
+    /// Counts a detached stream until the guard is dropped. Returns `None` if the principal has `streams_max`.
+    pub(super) fn detach<'a>(
+        &'a self,
+        principal: &'a Principal,
+        streams_max: u32,
+    ) -> Option<DetachedGuard<'a>> {
+        let mut detached = self.detached.lock();
+        let count = detached.entry(principal.clone()).or_default();
+        (*count < streams_max).then(|| {
+            *count += 1;
+            DetachedGuard {
+                streams: self,
+                principal,
+            }
+        })
+    }
+}
+
+pub(super) struct DetachedGuard<'a> {
+    streams: &'a ResumableStreams,
+    principal: &'a Principal,
+}
+
+impl Drop for DetachedGuard<'_> {
+    fn drop(&mut self) {
+        let mut detached = self.streams.detached.lock();
+        match detached.get_mut(self.principal) {
+            Some(count @ 2..) => *count -= 1,
+            Some(_) | None => drop(detached.remove(self.principal)),
+        }
+    }
+}
+
+/// A request to resume that has passed all checks.
+#[derive(Debug)]
+pub(super) struct NewPath {
+    pub(super) tunnel: TunnelStream,
+    pub(super) connection: Arc<ProxyConnectionHandle>,
+    pub(super) attempt: u64,
+    /// The origin's count.
+    pub(super) received: u64,
+}
+
+/// What a stream's task shares with the requests to resume it.
+#[derive(Debug)]
+pub(super) struct StreamEntry {
+    id: ResumeId,
+    pub(super) dial: Arc<ServedDial>,
+    /// The address of the target.
+    pub(super) peer: Option<SocketAddr>,
+    next: Mutex<NextPath>,
+    arrived: Notify,
+}
+
+#[derive(Debug, Default)]
+struct NextPath {
+    /// The highest one so far.
+    attempt: u64,
+    path: Option<Box<NewPath>>,
+}
+
+impl StreamEntry {
+    /// Returns whether `attempt` is higher than all before.
+    pub(super) fn admit_attempt(&self, attempt: u64) -> bool {
+        let mut next = self.next.lock();
+        let is_higher = attempt > next.attempt;
+        next.attempt = next.attempt.max(attempt);
+        is_higher
+    }
+
+    /// Passes a path to the task, unless a higher attempt was admitted meanwhile.
+    pub(super) fn offer_path(&self, path: NewPath) {
+        let mut path = Some(Box::new(path));
+        let mut next = self.next.lock();
+        if path
+            .as_ref()
+            .is_some_and(|path| path.attempt == next.attempt)
+        {
+            std::mem::swap(&mut next.path, &mut path);
+        }
+        drop(next);
+        self.arrived.notify_one();
+    }
+
+    /// Cancel safe.
+    pub(super) async fn next_path(&self) -> Box<NewPath> {
+        loop {
+            if let Some(path) = self.next.lock().path.take() {
+                return path;
+            }
+            self.arrived.notified().await;
+        }
+    }
+}
