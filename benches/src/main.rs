@@ -7,6 +7,7 @@
 //! cargo run --release -p mesh-benches -- scale
 //! cargo run --release -p mesh-benches -- scrape
 //! cargo run --release -p mesh-benches -- flood
+//! cargo run --release -p mesh-benches -- resume
 //! ```
 //!
 //! `docs/PERFORMANCE.md` describes the method of `compare`, and its results.
@@ -26,6 +27,7 @@
 //! | [`scale`] | the cost of one more agent, stream, proxy or route |
 //! | [`scrape`] | the effect of scrapes by Prometheus on requests, with many agents |
 //! | [`flood`] | the effect of overload by other clients on requests |
+//! | [`resume`] | the cost of resumption for streams of `mesh forward` |
 //! | [`beside`] | the comparison of requests with and without another load |
 //!
 //! `cargo bench -p mesh-benches` runs the benchmarks of single functions:
@@ -55,6 +57,7 @@ mod loads;
 mod machine;
 mod process;
 mod report;
+mod resume;
 mod scale;
 mod scrape;
 mod service;
@@ -106,6 +109,8 @@ enum Command {
     Scrape(scrape::ScrapeArgs),
     /// Measures the effect of floods on requests: of incomplete handshakes, and of dials.
     Flood(flood::FloodArgs),
+    /// Compares streams of `mesh forward` with and without resumption. Needs root, and takes less than three minutes.
+    Resume,
     /// Runs one hop of a relay.
     #[command(hide = true)]
     Relay(subjects::relay::HopArgs),
@@ -142,6 +147,10 @@ fn main() -> anyhow::Result<ExitCode> {
         Command::Scrape(args) => scrape::run(&args)?,
         Command::Flood(args) => {
             flood::run(&args)?;
+            true
+        }
+        Command::Resume => {
+            resume::run()?;
             true
         }
         Command::Relay(args) => {

@@ -3,6 +3,7 @@
 //! To measure another tunnel, implement [`Subject`] in a file here, and add its name to `compare/peers.rs`.
 
 pub(crate) mod agents;
+pub(crate) mod forward;
 pub(crate) mod fronts;
 pub(crate) mod frp;
 pub(crate) mod nginx;
@@ -167,7 +168,7 @@ pub(crate) struct Tunnel {
 pub(crate) struct Running {
     tunnel: Tunnel,
     // Declared last, so that it is dropped after the processes that write to it.
-    _dir: TempDir,
+    dir: TempDir,
 }
 
 impl Running {
@@ -197,7 +198,7 @@ impl Running {
             }
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
-        Ok(Self { tunnel, _dir: dir })
+        Ok(Self { tunnel, dir })
     }
 
     pub(crate) fn entry(&self) -> SocketAddr {

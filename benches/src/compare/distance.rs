@@ -13,8 +13,10 @@ use crate::loads::latency::{Requests, Schedule};
 use crate::loads::over_link::between;
 use crate::subjects::{Running, Subject};
 
+pub(crate) const FAR_DOWN: Case = Case::new("far-down", Direction::Down, 150, 300, 0);
+
 pub(crate) const CASES: [Case; 6] = [
-    Case::new("far-down", Direction::Down, 150, 300, 0),
+    FAR_DOWN,
     Case::new("far-up", Direction::Up, 150, 300, 0),
     Case::new("fast-down", Direction::Down, 50, 500, 0),
     Case::new("fast-up", Direction::Up, 50, 500, 0),
@@ -78,7 +80,7 @@ impl Case {
     }
 
     /// The link. Its queue holds the data of one round trip, so that a sender can halve its window and keep it full.
-    fn link(&self) -> LinkConfig {
+    pub(crate) fn link(&self) -> LinkConfig {
         let bits_per_s = u64::from(self.mbit_per_s) * 1_000_000;
         LinkConfig {
             delay: self.rtt() / 2,

@@ -23,12 +23,12 @@ pub(crate) const BEFORE: usize = 100;
 /// The time after which opened streams are idle.
 const SETTLE: Duration = Duration::from_secs(1);
 
-/// Returns the memory per stream in both processes, in bytes.
-pub(crate) async fn memory(
+/// Returns the memory per stream in each process, in bytes.
+pub(crate) async fn memory<const N: usize>(
     entry: SocketAddr,
-    pids: [u32; 2],
+    pids: [u32; N],
     streams: usize,
-) -> anyhow::Result<[f64; 2]> {
+) -> anyhow::Result<[f64; N]> {
     memory_of(pids, streams, || open(entry, Mode::Echo)).await
 }
 
@@ -41,11 +41,11 @@ pub(crate) async fn flow_memory(
     memory_of(pids, flows, || Flow::open(entry, MESSAGE_BYTES)).await
 }
 
-async fn memory_of<T, F>(
-    pids: [u32; 2],
+async fn memory_of<T, F, const N: usize>(
+    pids: [u32; N],
     streams: usize,
     open: impl Fn() -> F,
-) -> anyhow::Result<[f64; 2]>
+) -> anyhow::Result<[f64; N]>
 where
     T: Send + 'static,
     F: Future<Output = anyhow::Result<T>> + Send + 'static,
@@ -57,7 +57,7 @@ where
     tokio::time::sleep(SETTLE).await;
     let after = pids.map(resident_bytes);
     drop(held);
-    let mut each = [0.0; 2];
+    let mut each = [0.0; N];
     for ((each, before), after) in each.iter_mut().zip(before).zip(after) {
         *each = after?.saturating_sub(before?) as f64 / streams as f64;
     }

@@ -36,6 +36,8 @@ pub(crate) struct Node {
     shards: Option<usize>,
     /// The limit of streams, if it is not the default.
     streams_max: Option<usize>,
+    /// The proxy's port for QUIC, if the caller selects it.
+    quic_port: Option<u16>,
     /// The values of `--set` for both processes.
     settings: Vec<String>,
     /// Another binary than the one in the directory of this program.
@@ -50,6 +52,7 @@ impl Node {
             quic: String::new(),
             shards: None,
             streams_max: None,
+            quic_port: None,
             settings: settings.to_vec(),
             binary: None,
         }
@@ -95,6 +98,12 @@ impl Node {
         self
     }
 
+    /// With this port for QUIC at the proxy.
+    pub(crate) fn quic_port(mut self, port: u16) -> Self {
+        self.quic_port = Some(port);
+        self
+    }
+
     /// The lines for the section `[quic]` that distinguish this subject.
     pub(crate) fn quic(&self) -> &str {
         &self.quic
@@ -119,7 +128,8 @@ impl Node {
     ) -> anyhow::Result<Tunnel> {
         certificates(dir)?;
         let entry = SocketAddr::new(place.entry, place.port()?);
-        let quic = SocketAddr::new(place.near, place.port()?);
+        let quic_port = self.quic_port.map_or_else(|| place.port(), Ok)?;
+        let quic = SocketAddr::new(place.near, quic_port);
         let link = place
             .udp_link
             .map(|config| UdpLink::new(config, quic))
