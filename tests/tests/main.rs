@@ -30,6 +30,7 @@ mod real_mesh;
 mod real_network;
 mod real_nginx;
 mod real_prometheus;
+mod real_resume;
 mod real_ssh;
 #[cfg_attr(
     not(feature = "release"),

@@ -7,7 +7,7 @@ mod programs;
 mod ranges;
 mod refusals;
 mod stdio;
-mod support;
+pub(crate) mod support;
 mod traffic;
 mod udp;
 mod usage;

@@ -5,4 +5,4 @@
 mod balancer;
 mod nat;
 mod restart;
-mod support;
+pub(crate) mod support;

@@ -7,5 +7,5 @@ mod inspection;
 mod listener;
 mod ports;
 pub(crate) mod simulated;
-mod support;
+pub(crate) mod support;
 mod unauthenticated;

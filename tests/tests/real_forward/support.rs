@@ -270,7 +270,7 @@ pub(super) fn count(events: &[Value], name: &str) -> usize {
 }
 
 /// A running `mesh forward --json`.
-pub(super) struct Forward(pub(super) Process);
+pub(crate) struct Forward(pub(crate) Process);
 
 impl Forward {
     /// All events so far.
@@ -283,14 +283,14 @@ impl Forward {
     }
 
     /// The events of this type.
-    pub(super) fn events_of(&self, name: &str) -> Result<Vec<Value>> {
+    pub(crate) fn events_of(&self, name: &str) -> Result<Vec<Value>> {
         let mut events = self.events()?;
         events.retain(|event| event["event"] == name);
         Ok(events)
     }
 
     /// Waits until the events satisfy `expected`.
-    pub(super) fn until(&mut self, expected: impl Fn(&[Value]) -> bool) -> Result {
+    pub(crate) fn until(&mut self, expected: impl Fn(&[Value]) -> bool) -> Result {
         let started = std::time::Instant::now();
         while !expected(&self.events()?) {
             if let Some(status) = self.0.try_wait()? {
@@ -305,13 +305,13 @@ impl Forward {
     }
 
     /// Waits for an event of this type, and returns the newest one.
-    pub(super) fn wait_for(&mut self, name: &str) -> Result<Value> {
+    pub(crate) fn wait_for(&mut self, name: &str) -> Result<Value> {
         self.until(|events| count(events, name) > 0)?;
         self.events_of(name)?.pop().context("the event disappeared")
     }
 
     /// The address on which the forward with this index listens.
-    pub(super) fn local(&self, index: usize) -> Result<SocketAddr> {
+    pub(crate) fn local(&self, index: usize) -> Result<SocketAddr> {
         let ready = self.events_of("ready")?;
         let local = ready.get(index).context("no such forward")?["local"]
             .as_str()
@@ -320,7 +320,7 @@ impl Forward {
     }
 
     /// Stops the forward with SIGINT, like Ctrl-C; it must end successfully.
-    pub(super) fn stop(mut self) -> Result {
+    pub(crate) fn stop(mut self) -> Result {
         self.0.signal("INT")?;
         let status = self.0.wait()?;
         ensure!(status.success(), "{status}:\n{}", self.0.log());

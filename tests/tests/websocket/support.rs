@@ -188,13 +188,13 @@ pub(super) async fn upgrade(
 }
 
 /// A public host with the address 203.0.113.10, and a private one with 203.0.113.20 and a firewall.
-pub(super) struct Hosts {
-    pub(super) public: Namespace,
-    pub(super) private: Namespace,
+pub(crate) struct Hosts {
+    pub(crate) public: Namespace,
+    pub(crate) private: Namespace,
 }
 
 impl Hosts {
-    pub(super) fn new() -> Result<Self> {
+    pub(crate) fn new() -> Result<Self> {
         let (public, private) = (Namespace::new("public")?, Namespace::new("private")?);
         public.join(
             "wan",
@@ -206,7 +206,7 @@ impl Hosts {
     }
 
     /// Replaces the rules for the private host's outgoing packets.
-    pub(super) fn firewall(&self, rules: &str) -> Result {
+    pub(crate) fn firewall(&self, rules: &str) -> Result {
         filter(&self.private, "output", rules)
     }
 }

@@ -1,0 +1,9 @@
+//! Open connections of `mesh forward` survive their path: real programs, with real proxies that restart or die. The
+//! tests of `programs` need root.
+
+#![expect(clippy::disallowed_methods, reason = "real programs run in real time")]
+
+mod programs;
+mod site;
+mod sockets;
+mod workload;
