@@ -3,6 +3,7 @@
 mod endings;
 mod failover;
 mod identity;
+mod listing;
 mod programs;
 mod ranges;
 mod refusals;

@@ -11,8 +11,8 @@ use utoipa_axum::routes;
 use super::error::{ApiResult, ErrorResponse, bad_request};
 use super::state::{Api, Endpoints};
 use crate::api::admin_api::{
-    AccessDecision, AccessRequest, ExplainRequest, Explanation, Peer, Route, Streams, StreamsQuery,
-    UserIngress,
+    AccessDecision, AccessRequest, ExplainRequest, Explanation, Peer, Route, StreamList,
+    StreamsQuery, UserIngress,
 };
 use crate::proxy::{AccessQuery, Caller, ExplainQuery, Observer};
 
@@ -60,12 +60,12 @@ async fn user_ingresses(api: Api) -> ApiResult<Json<Vec<UserIngress>>> {
 #[utoipa::path(
     get, path = "/api/v1/streams", tag = "streams", operation_id = "streams",
     params(StreamsQuery),
-    responses((status = 200, description = "The streams, in the requested order", body = Streams))
+    responses((status = 200, description = "The streams, in the requested order", body = StreamList))
 )]
 async fn streams(
     api: Api,
     query: Result<Query<StreamsQuery>, QueryRejection>,
-) -> ApiResult<Json<Streams>> {
+) -> ApiResult<Json<StreamList>> {
     Ok(Json(api.proxy()?.streams(&query?.0).map_err(bad_request)?))
 }
 

@@ -6,7 +6,7 @@ use super::CliError;
 use super::client::{AdminArgs, with_query};
 use super::status::{OutputArgs, show};
 use super::table::{bytes, span, table};
-use crate::api::admin_api::{StreamOrder, Streams, StreamsQuery};
+use crate::api::admin_api::{StreamList, StreamOrder, StreamsQuery};
 
 /// Arguments of `mesh streams`.
 #[derive(Debug, Args)]
@@ -48,10 +48,11 @@ pub fn run(args: &StreamsArgs) -> Result<(), CliError> {
     show(&args.admin, &args.output, &path, text)
 }
 
-fn text(streams: &Streams) -> String {
+fn text(streams: &StreamList) -> String {
     let mut text = String::new();
     if !streams.streams.is_empty() {
-        let rows = streams.streams.iter().map(|stream| {
+        let rows = streams.streams.iter().map(|listed| {
+            let stream = &listed.report;
             [
                 stream.id.to_string(),
                 stream.principal.clone(),
@@ -61,6 +62,7 @@ fn text(streams: &Streams) -> String {
                 span(stream.age_seconds),
                 bytes(stream.sent_bytes),
                 bytes(stream.received_bytes),
+                listed.resumption.as_deref().unwrap_or("plain").to_owned(),
             ]
         });
         text += &table(
@@ -73,6 +75,7 @@ fn text(streams: &Streams) -> String {
                 "AGE",
                 "SENT",
                 "RECEIVED",
+                "RESUMPTION",
             ],
             rows,
         );
@@ -82,5 +85,33 @@ fn text(streams: &Streams) -> String {
     match streams.fitting {
         matching if matching > shown => format!("{text}{shown} of {matching} shown, {open} open\n"),
         _ => format!("{text}{shown} shown, {open} open\n"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::api::admin_api::Streams;
+
+    #[test]
+    fn answers_with_and_without_resumption_are_shown() {
+        let older = json!({
+            "id": 7, "principal": "user:alice", "claimed": null, "agent": "a1", "target": "127.0.0.1:22", "path": "local",
+            "session": 1, "peer": null, "trace": "ab", "age_seconds": 1.5, "sent_bytes": 2, "received_bytes": 3,
+        });
+        let mut newer = older.clone();
+        newer["resumption"] = json!("resumed");
+        let answer = json!({"open": 2, "fitting": 2, "streams": [older, newer]});
+        let list: StreamList = serde_json::from_str(&answer.to_string()).unwrap();
+        let shown = text(&list);
+        let last_column: Vec<_> = (shown.lines().skip(1).take(2))
+            .filter_map(|line| line.split_whitespace().next_back())
+            .collect();
+        assert_eq!(last_column, ["plain", "resumed"]);
+        assert_eq!(serde_json::to_value(&list).unwrap(), answer);
+        let released: Streams = serde_json::from_value(answer).unwrap();
+        assert_eq!(released.streams[1], list.streams[1].report);
     }
 }

@@ -51,6 +51,31 @@ pub struct Streams {
     pub streams: Vec<StreamReport>,
 }
 
+/// The streams that are open at a proxy, and whether they can resume: `GET /api/v1/streams`
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[schema(as = Streams)]
+pub(crate) struct StreamList {
+    /// The number of all open streams.
+    pub(crate) open: usize,
+    /// The number of open streams that match the query. The list may be shorter, because it has a limit.
+    pub(crate) fitting: usize,
+    /// The streams, in the requested order.
+    pub(crate) streams: Vec<ListedStream>,
+}
+
+/// An open stream of a dial, and whether it can resume.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[schema(as = StreamReport)]
+pub(crate) struct ListedStream {
+    #[serde(flatten)]
+    #[schema(inline)]
+    pub(crate) report: StreamReport,
+    /// `plain` if the stream ends with its path, `resumable` on the first path of one that does not, and `resumed` on a
+    /// later path. Proxies of version 0.1.0 omit it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) resumption: Option<String>,
+}
+
 /// An open stream of a dial.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct StreamReport {

@@ -3,9 +3,10 @@
 use std::cmp::Reverse;
 
 use mesh_proto::grant::{AgentPattern, PrincipalPattern};
+use mesh_proto::wire::ResumeAnswer;
 
 use super::{InvalidQuery, Observer, parse};
-use crate::api::admin_api::{StreamOrder, StreamReport, Streams, StreamsQuery};
+use crate::api::admin_api::{ListedStream, StreamList, StreamOrder, StreamReport, StreamsQuery};
 use crate::proxy::streams::{OpenStream, StreamPath};
 
 /// The default number of streams in one answer.
@@ -19,7 +20,7 @@ const PAGE_SIZE: usize = 1_000;
 
 impl Observer {
     /// The open streams that match the request, in the requested order.
-    pub(crate) fn streams(&self, query: &StreamsQuery) -> Result<Streams, InvalidQuery> {
+    pub(crate) fn streams(&self, query: &StreamsQuery) -> Result<StreamList, InvalidQuery> {
         let own = &self.settings.cluster;
         let agent: Option<AgentPattern> =
             parse(query.agent.as_ref()).map_err(InvalidQuery::Agent)?;
@@ -77,14 +78,26 @@ impl Observer {
         }
         found.sort_by_key(|(key, id, _)| (*key, *id));
         found.truncate(limit);
-        Ok(Streams {
+        Ok(StreamList {
             open,
             fitting,
             streams: found
                 .iter()
-                .map(|(_, id, stream)| report(*id, stream))
+                .map(|(_, id, stream)| ListedStream {
+                    report: report(*id, stream),
+                    resumption: Some(resumption(stream).into()),
+                })
                 .collect(),
         })
+    }
+}
+
+fn resumption(stream: &OpenStream) -> &'static str {
+    let resumption = stream.request.resumption.as_ref();
+    match resumption.and_then(|resumption| resumption.answer()) {
+        None => "plain",
+        Some(ResumeAnswer::Ticket(_)) => "resumable",
+        Some(ResumeAnswer::Received(_)) => "resumed",
     }
 }
 

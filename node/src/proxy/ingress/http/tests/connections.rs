@@ -101,6 +101,7 @@ async fn the_list_of_open_streams_keeps_its_limit() {
         };
         let report = mesh.proxy.observer().streams(&query).unwrap();
         assert_eq!((report.fitting, report.streams.len()), (3, listed));
+        assert_eq!(report.streams[0].resumption.as_deref(), Some("plain"));
     }
     drop(open);
     mesh.stop().await;
