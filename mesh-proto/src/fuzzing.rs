@@ -1,11 +1,15 @@
 //! The bodies of the fuzz targets under `fuzz/`. `tests/corpus.rs` runs them on the committed corpus.
 //! Each function panics only if an invariant of this crate is violated.
 
+mod resume;
+
 use std::fmt::{Debug, Display};
 use std::net::{IpAddr, SocketAddr};
 use std::str::FromStr;
 use std::time::Duration;
 
+pub use self::resume::resume;
+use self::resume::{assert_answers_round_trip, assert_offer_round_trips};
 use crate::allow::{AllowList, AllowRule};
 use crate::membership::{Membership, Output, Settings};
 use crate::name::{AgentRef, Cluster, Generation, Group, NodeName, ServiceName, TokenName};
@@ -36,17 +40,26 @@ pub const TARGETS: &[(&str, Run)] = &[
     ("text", text),
     ("allow", allow),
     ("flow", flow),
+    ("resume", resume),
 ];
 
 /// Frames that open a stream.
 pub fn open(data: &[u8]) {
     frames::<Open>(data);
-    frames::<Opening>(data);
+    for opening in frames::<Opening>(data) {
+        if let (_, Open::Dial(dial)) = opening.into_parts() {
+            assert_offer_round_trips(dial);
+        }
+    }
 }
 
 /// Answers to [`open`] frames.
 pub fn answer(data: &[u8]) {
-    frames::<Answer>(data);
+    for answer in frames::<Answer>(data) {
+        if let Answer::Opened(opened) = answer {
+            assert_answers_round_trip(&opened);
+        }
+    }
 }
 
 /// A control stream from an agent to a proxy.
@@ -233,14 +246,15 @@ pub fn allow(data: &[u8]) {
     }
 }
 
-/// Decodes frames as a stream's reader does, until one is incomplete or invalid.
-fn frames<F: Frame + PartialEq + Debug>(mut data: &[u8]) {
+/// Decodes frames as a stream's reader does, until one is incomplete or invalid. Returns the valid ones.
+fn frames<F: Frame + PartialEq + Debug>(mut data: &[u8]) -> Vec<F> {
+    let mut decoded = Vec::new();
     while let Some((header, rest)) = data.split_first_chunk::<FRAME_HEADER_BYTES>() {
         let Ok(header) = FrameHeader::decode(*header, F::BODY_BYTES_MAX) else {
-            return;
+            break;
         };
         let Ok(body_bytes) = usize::try_from(header.body_bytes) else {
-            return;
+            break;
         };
         let Some((body, rest)) = rest.split_at_checked(body_bytes) else {
             // A reader would wait for more data. Decoding the incomplete body must not panic either.
@@ -249,15 +263,19 @@ fn frames<F: Frame + PartialEq + Debug>(mut data: &[u8]) {
                 ..header
             };
             let _ = F::decode(cut, rest);
-            return;
+            break;
         };
         match F::decode(header, body) {
-            Ok(Some(frame)) => assert_reencodes(&frame),
+            Ok(Some(frame)) => {
+                assert_reencodes(&frame);
+                decoded.push(frame);
+            }
             Ok(None) => assert!(header.optional, "only an optional frame is skipped"),
-            Err(_) => return,
+            Err(_) => break,
         }
         data = rest;
     }
+    decoded
 }
 
 /// Asserts that a decoded frame can be encoded, and decodes to the same frame.

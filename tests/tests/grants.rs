@@ -14,5 +14,5 @@ mod binary;
 mod floods;
 mod hostile;
 mod sets;
-mod support;
+pub(crate) mod support;
 mod users;

@@ -39,6 +39,7 @@ mod real_ssh;
 mod release;
 mod reload;
 mod renewal;
+mod resume;
 mod signer;
 mod sim;
 mod sites;

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use mesh_proto::wire::{
-    AgentFrame, Answer, Frame, FrameHeader, Gossip, Member, MemberState, Members, Open, PeerFrame,
-    ProxyFrame, RoutesFrame, RoutesReaderFrame, UserFrame, WireError,
+    AgentFrame, Answer, Frame, FrameHeader, Gossip, Member, MemberState, Members, Open, Opening,
+    PeerFrame, ProxyFrame, RoutesFrame, RoutesReaderFrame, UserFrame, WireError,
 };
 
 use super::{MEMBER, member, pinned};
@@ -26,6 +26,7 @@ fn known<F: Frame>() -> BTreeSet<u16> {
 #[test]
 fn every_frame_is_pinned() {
     assert_eq!(known::<Open>(), [1, 2, 3, 4, 5, 6].into());
+    assert_eq!(known::<Opening>(), [1, 2, 3, 4, 5, 6, 7, 8].into());
     assert_eq!(known::<Answer>(), [0x0101, 0x0102].into());
     assert_eq!(
         known::<AgentFrame>(),

@@ -1,0 +1,76 @@
+//! The frames and tags that begin a resumable stream and its further paths.
+
+use mesh_proto::wire::{
+    Answer, Open, Opened, Opening, Resume, ResumeAnswer, ResumeId, ResumeOffer, ResumeRequest,
+    ResumeTicket,
+};
+
+use super::{dial, pinned};
+
+const OFFER: ResumeOffer = ResumeOffer {
+    timeout_ms: 15_000,
+    early_bytes: 258,
+};
+
+const RESUME: Resume = Resume {
+    instance: [0x11; 16],
+    id: ResumeId([0xfe; 16]),
+    attempt: 2,
+    received: 70_000,
+};
+
+/// The target, the agent, the principal, `hops_left`, the deadline and the trace.
+const DIAL: &str = "0b 31302e302e302e373a3232 02 6131 0a 757365723a616c696365 00 00 00";
+
+#[test]
+fn the_offer_and_its_ticket() {
+    let offered = dial("10.0.0.7:22", "user:alice").with_resume_offer(OFFER);
+    assert_eq!(offered.resume_offer(), Some(OFFER));
+    pinned(
+        &Open::Dial(offered),
+        &["0000002a 0002", DIAL, "01 03 0a 0000000000003a98 0102"],
+    );
+
+    let ticket = ResumeAnswer::Ticket(ResumeTicket {
+        id: RESUME.id,
+        instance: RESUME.instance,
+        timeout_ms: 600_000,
+    });
+    let opened = Opened::default().with_resume_answer(ticket);
+    let read = opened.resume_answer(&ResumeRequest::Offer(OFFER));
+    assert_eq!(read, Some(ticket));
+    pinned(
+        &Answer::Opened(opened),
+        &[
+            "0000002b 0101",
+            "01 05 28",
+            "fefefefefefefefefefefefefefefefe",
+            "11111111111111111111111111111111",
+            "00000000000927c0",
+        ],
+    );
+}
+
+#[test]
+fn the_request_to_resume_and_its_count() {
+    pinned(
+        &Opening::Resume(RESUME, dial("10.0.0.7:22", "user:alice")),
+        &[
+            "00000044 0008",
+            "11111111111111111111111111111111",
+            "fefefefefefefefefefefefefefefefe",
+            "02 fc70110100",
+            DIAL,
+            "00",
+        ],
+    );
+
+    let count = ResumeAnswer::Received(70_000);
+    let opened = Opened::default().with_resume_answer(count);
+    let read = opened.resume_answer(&ResumeRequest::Resume(RESUME));
+    assert_eq!(read, Some(count));
+    pinned(
+        &Answer::Opened(opened),
+        &["0000000b 0101", "01 06 08 0000000000011170"],
+    );
+}

@@ -1,0 +1,16 @@
+//! Streams of users that continue on another path. All but `guards` run in the simulator.
+//!
+//! | file | subject |
+//! |---|---|
+//! | `paths` | restarts, deaths and partitions; half-closed and stalled streams; two processes of an agent |
+//! | `ends` | timeouts, exits, and the limit of detached streams |
+//! | `access` | kicks, the deny list, grants and `agent.allow` |
+//! | `guards` | requests to resume that a client of the mesh never sends |
+//! | `support`, `sockets` | a fleet with a user; the two sockets of a stream |
+
+mod access;
+mod ends;
+mod guards;
+mod paths;
+mod sockets;
+mod support;

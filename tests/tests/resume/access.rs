@@ -1,0 +1,83 @@
+//! Resuming is a dial, and does not undo the decision of an operator.
+
+use anyhow::{bail, ensure};
+use mesh_proto::allow::AllowList;
+use mesh_tests::Result;
+use mesh_tests::sim::run;
+use node::config::NodeConfig;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+use super::support::{
+    DETECTION, Fleet, SECOND, TIMEOUT, expect_no_request_to_resume, grant, resumptions,
+};
+
+const KICK: &[u8] = b"POST /api/v1/agents/a-1/kick HTTP/1.1\r\nhost: localhost\r\n\
+    content-type: application/json\r\ncontent-length: 2\r\n\r\n{}";
+
+#[test]
+fn streams_of_a_kicked_connection_do_not_resume() -> Result {
+    let name = "streams_of_a_kicked_connection_do_not_resume";
+    run(name, 1, async |world| {
+        let fleet = Fleet::start(world).await?;
+        let mut sockets = fleet.open().await?;
+        let (_, mut admin) = fleet.user.client.dialer().administer().await?;
+        admin.write_all(KICK).await?;
+        let mut status = [0; 12];
+        admin.read_exact(&mut status).await?;
+        ensure!(&status == b"HTTP/1.1 200", "{}", status.escape_ascii());
+        sockets.expect_resets(SECOND).await?;
+        expect_no_request_to_resume(world, fleet.agent)
+    })
+}
+
+/// The other proxy would still accept the user.
+#[test]
+fn streams_of_a_denied_user_do_not_resume() -> Result {
+    run("streams_of_a_denied_user_do_not_resume", 1, async |world| {
+        let fleet = Fleet::start(world).await?;
+        let mut sockets = fleet.open().await?;
+        world.settings(fleet.proxies[0]).deny("user:alice")?;
+        world.reload(fleet.proxies[0])?;
+        sockets.expect_resets(SECOND).await?;
+        expect_no_request_to_resume(world, fleet.agent)
+    })
+}
+
+#[test]
+fn a_removed_grant_refuses_the_resumption() -> Result {
+    run("a_removed_grant_refuses_the_resumption", 1, async |world| {
+        let fleet = Fleet::start(world).await?;
+        let mut sockets = fleet.open().await?;
+        let NodeConfig::Proxy(config) = world.config(fleet.proxies[1]) else {
+            bail!("not a proxy")
+        };
+        config.grants = vec![grant("user:bob")?];
+        world.reload(fleet.proxies[1])?;
+        world.kill(fleet.proxies[0]);
+        let [user, _] = sockets.expect_resets(DETECTION + TIMEOUT).await?;
+        ensure!(user < DETECTION, "the user waited {user:?}");
+        expect_no_request_to_resume(world, fleet.agent)
+    })
+}
+
+#[test]
+fn a_narrowed_allow_list_refuses_the_resumption() -> Result {
+    let name = "a_narrowed_allow_list_refuses_the_resumption";
+    run(name, 1, async |world| {
+        let fleet = Fleet::start(world).await?;
+        let mut sockets = fleet.open().await?;
+        let NodeConfig::Agent(config) = world.config(fleet.agent) else {
+            bail!("not an agent")
+        };
+        let other_port = format!("{}:80", fleet.target.address.ip());
+        config.allow = AllowList(vec![other_port.parse()?]);
+        world.reload(fleet.agent)?;
+        sockets.exchange().await?;
+        world.kill(fleet.proxies[0]);
+        let [user, _] = sockets.expect_resets(DETECTION + TIMEOUT).await?;
+        ensure!(user < DETECTION, "the user waited {user:?}");
+        ensure!(resumptions(world, fleet.agent, "not_allowed")? >= 1.0);
+        ensure!(resumptions(world, fleet.agent, "ok")? == 0.0);
+        Ok(())
+    })
+}

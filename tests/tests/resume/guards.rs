@@ -1,0 +1,129 @@
+//! A client with hand-made frames requests paths that it must not get. The stream is not disturbed.
+
+use anyhow::{Context as _, bail, ensure};
+use mesh_proto::refusal::Reason;
+use mesh_proto::wire::{
+    Answer, Dial, Opening, Refused, Resume, ResumeAnswer, ResumeId, ResumeOffer, ResumeRequest,
+};
+use mesh_tests::quic::{self, Raw};
+use mesh_tests::{Result, probe};
+use quinn::{RecvStream, SendStream};
+
+use crate::grants::support::Mesh;
+
+const ECHO: &str = "service:echo";
+
+/// A frame with two bytes of payload.
+const DATA: &[u8; 8] = b"\0\0\0\x02\x07\x01hi";
+
+/// The header of an acknowledgement, which a count of eight bytes follows.
+const ACK: &[u8; 6] = b"\0\0\0\x08\x07\x02";
+
+type Path = (SendStream, RecvStream);
+
+/// The frame claims to be from alice, also if bob sends it.
+fn opening(target: &str, request: ResumeRequest) -> Result<Opening> {
+    let dial = Dial {
+        target: target.parse()?,
+        agent: "a1".parse()?,
+        principal: "user:alice".parse()?,
+        hops_left: 0,
+        deadline_ms: 30_000,
+        trace: None,
+        ext: Vec::new(),
+    };
+    Ok(Opening::resumable(request, dial))
+}
+
+async fn accepted(user: &Raw, request: ResumeRequest) -> Result<(ResumeAnswer, Path)> {
+    let (answer, send, recv) = quic::ask(&user.connection, &opening(ECHO, request)?).await?;
+    let Answer::Opened(opened) = &answer else {
+        bail!("{answer:?}")
+    };
+    let answer = opened.resume_answer(&request).context("a plain stream")?;
+    Ok((answer, (send, recv)))
+}
+
+async fn refused(user: &Raw, target: &str, resume: Resume) -> Result<Refused> {
+    let frame = opening(target, ResumeRequest::Resume(resume))?;
+    match quic::ask(&user.connection, &frame).await?.0 {
+        Answer::Opened(_) => bail!("{resume:?} was accepted for {target}"),
+        Answer::Refused(refused) => Ok(refused),
+    }
+}
+
+/// Opens a stream. Returns its first request to resume, and its path.
+async fn open(user: &Raw) -> Result<(Resume, Path)> {
+    let offer = ResumeRequest::Offer(ResumeOffer {
+        timeout_ms: 60_000,
+        early_bytes: 0,
+    });
+    let (ResumeAnswer::Ticket(ticket), mut path) = accepted(user, offer).await? else {
+        bail!("no ticket")
+    };
+    // The first acknowledgement confirms the ticket.
+    path.0.write_all(&[&ACK[..], &[0; 8]].concat()).await?;
+    let resume = Resume {
+        instance: ticket.instance,
+        id: ticket.id,
+        attempt: 1,
+        received: 0,
+    };
+    Ok((resume, path))
+}
+
+async fn echoes((send, recv): &mut Path) -> Result {
+    send.write_all(DATA).await?;
+    let mut frame = [0; 8];
+    loop {
+        tokio::time::timeout(probe::PATIENCE, recv.read_exact(&mut frame)).await??;
+        if !frame.starts_with(ACK) {
+            break;
+        }
+        recv.read_exact(&mut [0; 6]).await?;
+    }
+    ensure!(&frame == DATA, "{frame:?}");
+    Ok(())
+}
+
+#[tokio::test]
+async fn an_id_works_only_with_its_principal_and_its_target() -> Result {
+    let mesh = Mesh::start(Vec::new(), &["a1"]).await?;
+    let (alice, bob) = (mesh.user("alice").await?, mesh.user("bob").await?);
+    let (resume, mut path) = open(&alice).await?;
+    let id = ResumeId([0; 16]);
+    let unknown = refused(&alice, ECHO, Resume { id, ..resume }).await?;
+    ensure!(unknown.reason == Reason::BadTarget, "{unknown:?}");
+
+    // The agent allows this address too. No refusal reveals that the id exists.
+    let address = mesh.echoes[0].addr.to_string();
+    for (user, target) in [(&bob, ECHO), (&alice, address.as_str())] {
+        let refusal = refused(user, target, resume).await?;
+        ensure!(refusal.reason == unknown.reason, "{refusal:?}");
+        ensure!(refusal.message == unknown.message, "{refusal:?}");
+    }
+    echoes(&mut path).await?;
+
+    // The refused requests have not used up the attempt.
+    let (answer, _path) = accepted(&alice, ResumeRequest::Resume(resume)).await?;
+    ensure!(answer == ResumeAnswer::Received(2), "{answer:?}");
+    ensure!(mesh.echoes[0].accepted() == 1);
+    Ok(())
+}
+
+#[tokio::test]
+async fn only_a_higher_attempt_replaces_a_path() -> Result {
+    let mesh = Mesh::start(Vec::new(), &["a1"]).await?;
+    let alice = mesh.user("alice").await?;
+    let (resume, _first) = open(&alice).await?;
+    let numbered = |attempt| Resume { attempt, ..resume };
+    let (_, mut path) = accepted(&alice, ResumeRequest::Resume(numbered(5))).await?;
+    for attempt in [0, 4, 5] {
+        let refusal = refused(&alice, ECHO, numbered(attempt)).await?;
+        ensure!(refusal.reason == Reason::Lost, "{attempt}: {refusal:?}");
+    }
+    echoes(&mut path).await?;
+    accepted(&alice, ResumeRequest::Resume(numbered(6))).await?;
+    ensure!(mesh.echoes[0].accepted() == 1);
+    Ok(())
+}
