@@ -1,6 +1,7 @@
 //! The task of one resumable stream: forwards on its current path, and waits for a new one after a loss.
 
 use std::ops::ControlFlow;
+use std::pin::pin;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -26,6 +27,9 @@ use crate::link::quic::{StreamError, TunnelStream, frames};
 use crate::observe::metrics::{GaugeGuard, StreamTotals};
 
 const LOG_TARGET: &str = "node::agent::session";
+
+/// How long a request to move may wait behind bytes that the origin does not read, while the proxy drains.
+const MOVE_PATIENCE: Duration = Duration::from_secs(3);
 
 /// Starts the task. It sends the ticket first.
 pub(super) fn spawn(
@@ -54,6 +58,7 @@ pub(super) fn spawn(
         timeout: Duration::from_millis(ticket.timeout_ms),
         first_proxy: connection.proxy.clone(),
         connection: Some(connection),
+        pending_move: None,
         started: new.started,
         resumptions: 0,
         cut: None,
@@ -77,6 +82,18 @@ fn opened(answer: ResumeAnswer) -> Bytes {
     frames::encode(&opened).unwrap_or_default().into()
 }
 
+/// Completes when no request can arrive any more. A leaving agent opens no new connection.
+async fn becomes_unreachable(context: &AgentContext) {
+    let (mut leaving, mut connections) = (context.leaving.subscribe(), context.connections.count());
+    // The context owns the senders.
+    let _ = leaving.wait_for(Option::is_some).await;
+    tokio::select! {
+        biased;
+        _ = leaving.wait_for(|leave| leave.is_some_and(|leave| !leave.accepts_dials)) => {}
+        _ = connections.wait_for(|count| *count == 0) => {}
+    }
+}
+
 /// Dropping it writes the stream's line of the access log.
 struct ServedStream {
     context: Arc<AgentContext>,
@@ -85,6 +102,8 @@ struct ServedStream {
     timeout: Duration,
     /// That of the current path, until the agent leaves it.
     connection: Option<Arc<ProxyConnectionHandle>>,
+    /// The end of [`MOVE_PATIENCE`], and the bytes before the request.
+    pending_move: Option<(Instant, u64)>,
     first_proxy: NodeName,
     started: Instant,
     resumptions: u64,
@@ -99,25 +118,30 @@ impl ServedStream {
     async fn run(&mut self) {
         let result = loop {
             let (entry, connection) = (&self.entry, &self.connection);
+            let patience = self
+                .pending_move
+                .map(|(until, _)| Box::pin(tokio::time::sleep_until(until)));
             let news = async {
                 let leaving = connection.as_ref().map(|it| it.leaving.cancelled());
                 tokio::select! {
                     biased;
                     path = entry.next_path() => Some(path),
                     () = or_pending(leaving) => None,
+                    () = or_pending(patience) => None,
                 }
             };
             // The relay comes first, so that a path that an operator has ended is not replaced.
             let event = tokio::select! {
                 biased;
                 event = self.relay.next() => event,
-                path = when_woken(news) => {
-                    match path {
-                        Some(path) => drop(self.attach(*path)),
-                        None => self.leave_connection(),
+                path = when_woken(news) => match path {
+                    Some(path) => {
+                        self.attach(*path);
+                        continue;
                     }
-                    continue;
-                }
+                    None if self.leave_connection() => continue,
+                    None => self.relay.detach(),
+                },
             };
             match event {
                 RelayEvent::Ended(result) => break result,
@@ -141,12 +165,23 @@ impl ServedStream {
         }
     }
 
-    /// The agent leaves a connection when it has a better one, unless it exits.
-    fn leave_connection(&mut self) {
-        self.connection = None;
-        if self.context.leaving.borrow().is_none() {
-            self.relay.request_move();
+    /// Takes the next step away from a connection, which the agent leaves when it has a better one, unless it exits.
+    /// Returns whether the path stays in use.
+    fn leave_connection(&mut self) -> bool {
+        if let Some((_, bytes_before)) = self.pending_move.take() {
+            return self.relay.stream().acknowledged_count() >= bytes_before;
         }
+        if let Some(connection) = self.connection.take()
+            && self.context.leaving.borrow().is_none()
+        {
+            self.relay.request_move();
+            let pending = (
+                Instant::now() + MOVE_PATIENCE,
+                self.relay.stream().read_bytes(),
+            );
+            self.pending_move = connection.is_draining().then_some(pending);
+        }
+        true
     }
 
     /// Returns `false` for a request that was delayed until its count became outdated.
@@ -156,7 +191,7 @@ impl ServedStream {
             tracing::debug!(target: LOG_TARGET, %error, "ignored a request to resume");
             return false;
         }
-        self.connection = Some(path.connection);
+        (self.connection, self.pending_move) = (Some(path.connection), None);
         self.resumptions += 1;
         true
     }
@@ -164,7 +199,7 @@ impl ServedStream {
     async fn wait_for_path(&mut self, loss: StreamError) -> Waited {
         let (context, entry) = (self.context.clone(), self.entry.clone());
         let give_up = |why: String| Waited::Break(Err(RelayError::NotResumed { loss, why }));
-        self.connection = None;
+        (self.connection, self.pending_move) = (None, None);
         let (principal, config) = (&entry.dial.dial.principal, context.config());
         let (streams_max, timeout) = (config.common.quic.streams_max, config.resume_timeout.0);
         drop(config);
@@ -175,7 +210,8 @@ impl ServedStream {
         };
         let _detached = GaugeGuard::new(&context.metrics.detached_streams);
         let timeout = self.timeout.min(timeout);
-        let (until, mut leaving) = (Instant::now() + timeout, context.leaving.subscribe());
+        let until = Instant::now() + timeout;
+        let mut unreachable = pin!(becomes_unreachable(&context));
         loop {
             tokio::select! {
                 biased;
@@ -185,8 +221,7 @@ impl ServedStream {
                 path = entry.next_path() => if self.attach(*path) {
                     return Waited::Continue(());
                 },
-                // It opens no new connection, and would wait for an origin that may sleep.
-                _ = leaving.wait_for(Option::is_some) => return give_up("the agent is leaving".into()),
+                () = &mut unreachable => return give_up("the agent is leaving".into()),
                 () = tokio::time::sleep_until(until) => return give_up(format!("no request within {timeout:?}")),
             }
         }

@@ -57,6 +57,7 @@ settings! {
         /// The most bytes that all stalled streams of the node buffer together.
         ///
         /// Each counts as one `stream_window`, which is also the minimum, or as several if it was fast before.
+        /// A resumable stream also counts with the bytes that it keeps, about 3 MiB.
         /// Above it, the client with the most stalled streams loses those that have stalled longest.
         buffer_bytes_max: u64 = GIB => size(64 * KIB..=16 * 1024 * GIB),
         /// The interval of keep-alive packets, which also keep NAT mappings open.

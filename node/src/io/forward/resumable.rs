@@ -122,6 +122,12 @@ impl Relay {
         Ok(())
     }
 
+    /// Ends the path. The other end notices that even if it does not read.
+    pub(crate) fn detach(&mut self) -> RelayEvent {
+        self.abort(ResetCode::Cancelled);
+        RelayEvent::Detached(StreamError::Closed)
+    }
+
     /// Sets whether the path rests, so that [`ResumableStream::received_count`] stays valid.
     pub(crate) fn set_suspended(&mut self, is_suspended: bool) {
         self.is_suspended = is_suspended;

@@ -68,17 +68,10 @@ impl<'a, 'e> Search<'a, 'e> {
     }
 
     /// Restricts a request to resume to the process that holds its stream. Only the last cluster knows the processes.
+    /// Peers choose for themselves, because their routes lack a process that is about to leave.
     pub(super) fn require_instance(&mut self, agent: &AgentName) {
-        let Some(resume) = self.request.resume().filter(|_| !agent.is_cluster()) else {
-            return;
-        };
-        self.instance = Some(&resume.instance);
-        let claims = self.router.directory.routes_of(agent).instances(agent);
-        self.tried
-            .extend(claims.iter().map(|(peer, _)| peer.clone()));
-        for (peer, _) in claims.iter().filter(|claim| claim.1 == resume.instance) {
-            self.tried.remove(peer);
-        }
+        let resume = self.request.resume().filter(|_| !agent.is_cluster());
+        self.instance = resume.map(|resume| &resume.instance);
     }
 
     /// Whether no connection of the agent was found so far, and there is time to query other peers.

@@ -42,7 +42,7 @@ impl<'a> PauseGuard<'a> {
         if is_first {
             let why = match loss {
                 StreamError::Reset(_) => {
-                    "a proxy on the way has lost its connection, or has left".to_owned()
+                    "a proxy on the way has left, or has lost the agent or another proxy".to_owned()
                 }
                 StreamError::ConnectionLost(_) | StreamError::Stalled | StreamError::Closed => {
                     loss.to_string()

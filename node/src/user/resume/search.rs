@@ -122,7 +122,7 @@ impl<'a> PathSearch<'a> {
     fn timed_out(&self, timeout: Duration) -> String {
         let timeout = humantime::format_duration(timeout);
         let last = self.last_failure.as_deref();
-        let last = last.unwrap_or("no proxy has answered");
+        let last = last.unwrap_or("no proxy has accepted a connection");
         format!(
             "no new path within {timeout}, the limit of --resume or agent.resume_timeout: {last}"
         )
@@ -208,7 +208,9 @@ impl<'a> PathSearch<'a> {
             return Step::GaveUp(message);
         }
         let has_waited = self.tried_since.elapsed() >= NO_AGENT_PATIENCE;
-        if reason == Reason::Unsupported || (reason == Reason::NoAgent && has_waited) {
+        // A proxy searches the whole mesh, so that a second opinion is enough. Each change moves all streams.
+        let is_doubted = reason == Reason::NoAgent && has_waited && self.unable.is_empty();
+        if reason == Reason::Unsupported || is_doubted {
             if !self.unable.contains(&connection.proxy) && self.unable.len() < UNABLE_MAX {
                 self.unable.push(connection.proxy.clone());
             }
