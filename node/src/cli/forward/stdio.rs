@@ -1,24 +1,19 @@
 //! `mesh forward --stdio`: connects standard input and output to a target, for the `ProxyCommand` of
 //! ssh.
 
-use std::fs::File as StdFile;
-use std::io;
-use std::net::SocketAddr;
-use std::os::fd::{AsFd as _, OwnedFd};
-use std::pin::{Pin, pin};
-use std::task::{Context, Poll, ready};
+mod pipes;
+
+use std::pin::pin;
 use std::time::Duration;
 
-use tokio::fs::File;
-use tokio::io::{AsyncWrite, Join};
 use tokio::signal::unix::{SignalKind, signal};
 
+use self::pipes::{Pipes, take_standard_io};
 use super::{Output, start_client};
 use crate::cli::CliError;
 use crate::cli::connection::Notice;
 use crate::cli::identity::UserIdentity;
 use crate::io::forward;
-use crate::io::net::Socket;
 use crate::user::{Event, Request, UserClient, UserConfig, UserStream};
 
 /// The time limit for closing the connection after a signal: ssh sends one as soon as it has closed its
@@ -65,89 +60,17 @@ pub(super) async fn run(
     outcome
 }
 
-async fn connect(
-    client: &UserClient,
-    request: &Request,
-    (reader, writer): (File, ClosingFile),
-) -> Result<(), CliError> {
+async fn connect(client: &UserClient, request: &Request, mut io: Pipes) -> Result<(), CliError> {
     let remote = format!("{}/{}", request.agent, request.target);
     let stream = client.dialer().dial_resumable(request, None).await;
     let stream =
         stream.map_err(|error| CliError::Failed(format!("cannot reach {remote}: {error}")))?;
-    let mut io = tokio::io::join(reader, writer);
     let forwarded = match stream {
         UserStream::Plain(tunnel) => forward::stream(&mut io, tunnel).await.map_err(Into::into),
         resumable @ UserStream::Resumable(_) => resumable.forward(Box::new(io)).await,
     };
     forwarded
         .map_err(|error| CliError::Failed(format!("the connection to {remote} broke: {error}")))
-}
-
-/// Pipes have no reset, so that only the exit code shows a failure.
-impl Socket for Join<File, ClosingFile> {
-    fn set_reset_on_close(&self, _: bool) {}
-
-    fn peer_addr(&self) -> Option<SocketAddr> {
-        None
-    }
-
-    fn rehome(self: Box<Self>) -> io::Result<Box<dyn Socket>> {
-        Ok(self)
-    }
-}
-
-/// Takes standard input and output away from the rest of the process, so that the reader notices when
-/// the output is closed.
-fn take_standard_io() -> Result<(File, ClosingFile), CliError> {
-    let take = || {
-        let input = io::stdin().as_fd().try_clone_to_owned()?;
-        let output = io::stdout().as_fd().try_clone_to_owned()?;
-        nix::unistd::dup2_stdout(StdFile::options().write(true).open("/dev/null")?)?;
-        io::Result::Ok((input, output))
-    };
-    let file = |descriptor: OwnedFd| File::from_std(StdFile::from(descriptor));
-    let (input, output) = take().map_err(|error| {
-        CliError::Failed(format!("cannot use standard input and output: {error}"))
-    })?;
-    Ok((file(input), ClosingFile(Some(file(output)))))
-}
-
-/// A file that is closed on shutdown, because that is the only way to end a pipe.
-#[derive(Debug)]
-struct ClosingFile(Option<File>);
-
-impl ClosingFile {
-    fn poll_with<T>(
-        &mut self,
-        poll: impl FnOnce(Pin<&mut File>) -> Poll<io::Result<T>>,
-    ) -> Poll<io::Result<T>> {
-        match &mut self.0 {
-            Some(file) => poll(Pin::new(file)),
-            None => Poll::Ready(Err(io::ErrorKind::BrokenPipe.into())),
-        }
-    }
-}
-
-impl AsyncWrite for ClosingFile {
-    fn poll_write(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        bytes: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        self.poll_with(|file| file.poll_write(cx, bytes))
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.poll_with(|file| file.poll_flush(cx))
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if self.0.is_some() {
-            ready!(self.poll_with(|file| file.poll_flush(cx)))?;
-            self.0 = None;
-        }
-        Poll::Ready(Ok(()))
-    }
 }
 
 /// The signals that end the command: ssh sends SIGHUP.
