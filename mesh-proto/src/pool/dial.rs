@@ -191,6 +191,10 @@ impl Pool {
         if let Some(known) = known {
             known.cooldown.fail(now, delays, jitter);
         }
+        if connection.draining && self.in_use().next().is_none() {
+            // The proxy has refused dials during its drain, and may restart now. Detached streams wait for it.
+            self.configured_failures.reset();
+        }
         if !is_known || (connection.via_configured_address && !connection.settled) {
             self.configured_failed(now, jitter);
         }

@@ -479,3 +479,19 @@ fn a_new_config_is_applied() {
     pool.configure(vec!["other:7443".into()], Some(0));
     assert_eq!(pool.counts(at(0)).desired, 3);
 }
+
+#[test]
+fn refusals_during_the_drain_of_the_only_proxy_do_not_delay_the_return() {
+    let (mut pool, leases) = connected(None, 1, 1);
+    pool.draining(at(10), leases[0], 30 * SECOND, &mut Longest);
+    let mut refusals = 0;
+    for second in 10..40 {
+        for (lease, _) in dials(&mut pool, at(second)) {
+            pool.failed(at(second), lease, &mut Longest);
+            refusals += 1;
+        }
+    }
+    assert!(refusals >= 5, "{refusals}");
+    pool.closed(at(40), leases[0], &mut Longest);
+    assert_eq!(whom(&mut pool, at(41)), [None]);
+}

@@ -159,7 +159,11 @@ impl Reconnector {
                 AddressUse::Configured,
                 Acceptable::Any,
             );
+            let had_connection = self.current.is_some();
             let outcome = watch_current(&self.context, &mut self.current, round).await;
+            if had_connection && self.current.is_none() {
+                self.backoff.reset();
+            }
             let failures = match outcome {
                 Ok(accepted) => return Ok(accepted),
                 Err(failures) => failures,
@@ -175,8 +179,18 @@ impl Reconnector {
         }
     }
 
-    async fn sleep(&mut self, wait: Duration) {
-        watch_current(&self.context, &mut self.current, tokio::time::sleep(wait)).await;
+    /// The loss of the connection in use restarts the backoff: its proxy may have refused during a drain, and restart now.
+    async fn sleep(&mut self, mut wait: Duration) {
+        if let Some((connection, _)) = &self.current {
+            let Ok(error) = tokio::time::timeout(wait, connection.quic.closed()).await else {
+                return;
+            };
+            lost(&self.context, connection, &error);
+            self.current = None;
+            self.backoff.reset();
+            wait = retry_delay(&mut self.backoff, &mut self.rng);
+        }
+        tokio::time::sleep(wait).await;
     }
 
     /// Uses a connection for all new streams, and retires the previous one.
