@@ -19,6 +19,7 @@ pub mod drain;
 mod enrol;
 pub mod explain;
 pub mod forward;
+mod hangup;
 mod identity;
 mod kube;
 pub mod log;

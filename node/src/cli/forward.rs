@@ -6,6 +6,7 @@ mod socks;
 mod stdio;
 
 use std::path::PathBuf;
+use std::pin::pin;
 use std::time::Duration;
 
 use clap::Args;
@@ -17,8 +18,8 @@ use self::socks::SocksArgs;
 use super::CliError;
 use super::connection::{self, Notice};
 use super::identity::{Logins, UserIdentity};
-use super::open_files;
 use super::run::{Signals, single_threaded};
+use super::{hangup, open_files};
 use crate::io::net::SystemNetwork;
 use crate::io::ports::{RESERVED_FILES_MAX, files_needed};
 use crate::user::forward::Forwarder;
@@ -27,6 +28,9 @@ use crate::user::{StartError, UserClient, UserConfig};
 
 /// The time that open connections have after the first signal.
 const GRACE: Duration = Duration::from_secs(10);
+
+/// The time for notifying the proxy when the command ends at once.
+const NOTIFY_GRACE: Duration = Duration::from_millis(200);
 
 /// A connection attempt that takes longer than this is reported.
 const REPORT_CONNECTING_AFTER: Duration = Duration::from_millis(500);
@@ -142,7 +146,7 @@ async fn serve(
     args: &ForwardArgs,
     output: &Output,
 ) -> Result<(), CliError> {
-    let mut signals = Signals::new()?;
+    let (mut signals, mut hangup) = (Signals::new()?, pin!(hangup::received()));
     let proxies = config.proxies.clone();
     let printer = output.printer();
     let client = start_client(config, args.resume, move |notice| printer.notice(notice))?;
@@ -186,6 +190,7 @@ async fn serve(
     let signal = tokio::select! {
         biased;
         name = signals.next() => name,
+        () = &mut hangup => return end_at_once(client, "SIGHUP").await,
         gave_up = work => {
             following.shutdown(Duration::ZERO).await;
             forwarder.shutdown(Duration::ZERO).await;
@@ -202,19 +207,27 @@ async fn serve(
     let ended = async {
         let cut = forwarder.shutdown(GRACE).await;
         renewal.finish().await;
-        client.shutdown().await;
         cut
     };
-    tokio::select! {
+    let cause = tokio::select! {
         biased;
         cut = ended => {
+            client.shutdown().await;
             printer.ended(cut);
-            Ok(())
+            return Ok(());
         }
-        name = signals.next() => Err(CliError::Failed(format!(
-            "ended at once by a second signal ({name}), without waiting for connections"
-        ))),
-    }
+        name = signals.next() => format!("a second signal ({name})"),
+        () = hangup => "SIGHUP".to_owned(),
+    };
+    end_at_once(client, &cause).await
+}
+
+/// Only notifies the proxy, so that agents do not wait for the connections to resume.
+async fn end_at_once(client: UserClient, cause: &str) -> Result<(), CliError> {
+    let _ = tokio::time::timeout(NOTIFY_GRACE, client.shutdown()).await;
+    Err(CliError::Failed(format!(
+        "ended at once by {cause}, without waiting for connections"
+    )))
 }
 
 fn idle_timeout(text: &str) -> Result<Duration, &'static str> {

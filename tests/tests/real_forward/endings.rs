@@ -55,6 +55,31 @@ async fn second_signal_stops_at_once() -> Result {
     Ok(())
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_end_at_once_leaves_no_connection_at_the_target() -> Result {
+    let target = tokio::net::TcpListener::bind("127.0.0.1:0").await?;
+    let address = target.local_addr()?;
+    let mesh = Mesh::start(1, &[address.to_string()])?;
+    for signals in [&["HUP"][..], &["TERM", "INT"]] {
+        let mut forward = mesh.forward(&["--resume", "10m", &format!("0:a1/{address}")])?;
+        let mut open = TcpStream::connect(forward.local(0)?).await?;
+        let (mut served, _) = target.accept().await?;
+        served.write_all(b"x").await?;
+        open.read_exact(&mut [0]).await?;
+        open.write_all(b"y").await?;
+        served.read_exact(&mut [0]).await?;
+        for signal in signals {
+            forward.0.signal(signal)?;
+        }
+        assert_eq!(forward.0.wait()?.code(), Some(1));
+        let mut rest = Vec::new();
+        let ended = served.read_to_end(&mut rest);
+        let ended = tokio::time::timeout(std::time::Duration::from_secs(60), ended).await?;
+        ended.expect_err("a reset");
+    }
+    Ok(())
+}
+
 /// The lines for people have this format, and connections continue when the reader of the lines closes its pipe.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn output_lines_and_closed_pipe() -> Result {

@@ -243,7 +243,6 @@ pub(super) struct SessionSignals(SelectAll<BoxStream<'static, Signal>>);
 
 impl SessionSignals {
     pub(super) fn new() -> Result<Self> {
-        let ignored = procfs::process::Process::myself()?.status()?.sigign;
         let mut all = SelectAll::new();
         for kind in [
             Signal::SIGHUP,
@@ -253,8 +252,7 @@ impl SessionSignals {
             Signal::SIGUSR1,
             Signal::SIGUSR2,
         ] {
-            // `nohup` must keep its effect.
-            if kind == Signal::SIGHUP && ignored & 1 != 0 {
+            if kind == Signal::SIGHUP && !crate::cli::hangup::may_handle() {
                 continue;
             }
             let mut received = signal(SignalKind::from_raw(kind as i32))?;
