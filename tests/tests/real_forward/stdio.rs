@@ -168,3 +168,19 @@ async fn unreachable_target_is_reported() -> Result {
     }
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_closed_output_ends_a_download_while_the_input_is_open() -> Result {
+    let listener = TcpListener::bind("127.0.0.1:0").await?;
+    let address = listener.local_addr()?;
+    let mesh = Mesh::start(1, &[address.to_string()])?;
+    let mut child = spawn(stdio(&mesh, &format!("a1/{address}"))?)?;
+    let _input = child.stdin.take();
+    drop(child.stdout.take());
+    let (mut target, _) = listener.accept().await?;
+    let mut endless = tokio::io::repeat(0).take(128 << 20);
+    let sent = tokio::io::copy(&mut endless, &mut target).await;
+    sent.expect_err("a reset");
+    assert_eq!(child.wait()?.code(), Some(1));
+    Ok(())
+}

@@ -193,3 +193,61 @@ fn a_stream_resumes_only_at_its_own_process_of_the_agent() -> Result {
         Ok(())
     })
 }
+
+/// The request to move waits behind the bytes that the reader has not taken.
+#[test]
+fn a_stalled_download_does_not_delay_a_drain() -> Result {
+    const BYTES: usize = 16 << 20;
+    let name = "a_stalled_download_does_not_delay_a_drain";
+    run(name, 1, async |world| {
+        let fleet = three_proxies(world, true).await?;
+        let (mut writer, mut reader) = fleet.open().await?.into_writer_and_reader(false);
+        let writing = tokio::spawn(async move {
+            writer.write_all(&pattern(0, BYTES)).await?;
+            writer.shutdown().await
+        });
+        world.run_for(5 * SECOND).await;
+        let cut = world.stop(fleet.proxies[2]).await?;
+        ensure!(cut == 0, "{cut} streams were cut");
+        ensure!(read_rest(&mut reader).await? == pattern(0, BYTES));
+        Ok(writing.await??)
+    })
+}
+
+/// The agent's proxy claims only the newer process, and the user reaches no other proxy than its own.
+#[test]
+fn a_stream_resumes_at_a_leaving_agent_that_has_a_successor() -> Result {
+    let name = "a_stream_resumes_at_a_leaving_agent_that_has_a_successor";
+    run(name, 1, async |world| {
+        let fleet = Fleet::start_with(world, 2, |plan| {
+            plan.config.connection_count = Some(1);
+            plan.config.common.drain_deadline = TIMEOUT;
+            Ok(())
+        })
+        .await?;
+        let (own, other) = (fleet.proxies[0], fleet.proxies[1]);
+        world.net().cut(fleet.user_host, other);
+        let mut sockets = fleet.open().await?;
+        let first = world.config(fleet.agent).common().clone();
+        let newer = world
+            .start_agents_with(1, |_, plan| {
+                plan.config.common = first.clone();
+                plan.allow(&[fleet.target.address.to_string()])
+            })
+            .await?;
+        world
+            .until("the newer process is connected", |w| w.all_hold(&newer, 2))
+            .await?;
+        world.net().cut(newer[0], own);
+        let leaving = tokio::spawn(world.leave(fleet.agent)?);
+        world.kill(own);
+        // The agent notices the loss before the user can resume.
+        world.run_for(30 * SECOND).await;
+        world.restart(own).await?;
+        world.run_for(30 * SECOND).await;
+        sockets.exchange().await?;
+        drop(sockets);
+        ensure!(leaving.await? == 0);
+        Ok(())
+    })
+}
