@@ -347,7 +347,9 @@ impl ProxyConnection<'_> {
         };
         let mut violation = None;
         if quic.is_open() {
-            let exits = context.leaving.borrow().is_some() || context.cut.is_cancelled();
+            let leave = *context.leaving.borrow();
+            let exits =
+                leave.is_some_and(|leave| !leave.accepts_dials) || context.cut.is_cancelled();
             let ends_streams =
                 exits && result.is_ok() && self.handle.has_resumable.load(Ordering::Relaxed);
             let code = if ends_streams { EXITED } else { code.code() };

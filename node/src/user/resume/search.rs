@@ -45,6 +45,8 @@ pub(super) struct PathSearch<'a> {
     /// The first request on the connection of the last one.
     tried_since: Instant,
     unable: Vec<NodeName>,
+    /// The first proxy that has not found the agent for long.
+    doubted: Option<NodeName>,
     last_failure: Option<String>,
 }
 
@@ -76,6 +78,7 @@ impl<'a> PathSearch<'a> {
             retry_after: RETRY_MIN,
             tried_since: Instant::now(),
             unable: Vec::new(),
+            doubted: None,
             last_failure: None,
         }
     }
@@ -208,8 +211,11 @@ impl<'a> PathSearch<'a> {
             return Step::GaveUp(message);
         }
         let has_waited = self.tried_since.elapsed() >= NO_AGENT_PATIENCE;
+        let first = || connection.proxy.clone();
         // A proxy searches the whole mesh, so that a second opinion is enough. Each change moves all streams.
-        let is_doubted = reason == Reason::NoAgent && has_waited && self.unable.is_empty();
+        let is_doubted = reason == Reason::NoAgent
+            && has_waited
+            && *self.doubted.get_or_insert_with(first) == connection.proxy;
         if reason == Reason::Unsupported || is_doubted {
             if !self.unable.contains(&connection.proxy) && self.unable.len() < UNABLE_MAX {
                 self.unable.push(connection.proxy.clone());
