@@ -61,7 +61,7 @@ async fn an_end_at_once_leaves_no_connection_at_the_target() -> Result {
     let address = target.local_addr()?;
     let mesh = Mesh::start(1, &[address.to_string()])?;
     for signals in [&["HUP"][..], &["TERM", "INT"]] {
-        let mut forward = mesh.forward(&["--resume", "10m", &format!("0:a1/{address}")])?;
+        let mut forward = mesh.forward_with(&["--resume", "10m"], &[&format!("0:a1/{address}")])?;
         let mut open = TcpStream::connect(forward.local(0)?).await?;
         let (mut served, _) = target.accept().await?;
         served.write_all(b"x").await?;

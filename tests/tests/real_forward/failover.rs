@@ -11,7 +11,7 @@ use super::support::Mesh;
 async fn killed_proxy_is_replaced() -> Result {
     let echo = Service::echo().await?;
     let mut mesh = Mesh::start(2, &[echo.rule()])?;
-    let mut forward = mesh.forward(&[&format!("0:a1/{}", echo.addr)])?;
+    let mut forward = mesh.forward_with(&["--resume", "0"], &[&format!("0:a1/{}", echo.addr)])?;
     let local = forward.local(0)?;
     assert_eq!(forward.wait_for("connected")?["proxy"], "proxy-1");
     echoes(local, &pattern(0, 100_000)).await?;
@@ -35,7 +35,7 @@ async fn killed_proxy_is_replaced() -> Result {
         })?;
         mesh.restart_proxy(dead)?;
     }
-    // The stream through the killed proxy ends with an error, not as if it were complete.
+    // The plain stream through the killed proxy ends with an error, not as if it were complete.
     open.read_to_end(&mut Vec::new()).await.expect_err("cut");
     forward.stop()
 }

@@ -149,6 +149,10 @@ fn a_final_end_cuts_users_also_during_a_drain() -> Result {
             let issued = world.pki().issue_until(Kind::User, "alice", until)?;
             dialer.set_credentials(&*world.pki().credentials(&issued)?)?;
             world.run_for(2 * SECOND).await;
+            if before == Before::Replacement {
+                // A resumable stream would move to the connection with the new certificate.
+                user.client.set_resume_timeout(Duration::ZERO);
+            }
             let mut stream = user.connect().await?;
             stream.write_all(b"x").await?;
             stream.read_u8().await?;

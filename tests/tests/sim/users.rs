@@ -226,6 +226,8 @@ fn proxies_come_and_go_under_load() -> Result {
             addresses(world, &proxies),
             &forward,
         )?);
+        // Resumable streams would not break.
+        user.client.set_resume_timeout(Duration::ZERO);
         user.client.connected().await?;
         let mut losses = 0;
         for round in 0..6 {
