@@ -4,6 +4,7 @@
 mod resume;
 
 use std::fmt::{Debug, Display};
+use std::hint::black_box;
 use std::net::{IpAddr, SocketAddr};
 use std::str::FromStr;
 use std::time::Duration;
@@ -11,17 +12,18 @@ use std::time::Duration;
 pub use self::resume::resume;
 use self::resume::{assert_answers_round_trip, assert_offer_round_trips};
 use crate::allow::{AllowList, AllowRule};
+use crate::grant::{AgentPattern, PrincipalPattern, TargetPattern};
 use crate::membership::{Membership, Output, Settings};
 use crate::name::{AgentRef, Cluster, Generation, Group, NodeName, ServiceName, TokenName};
 use crate::principal::Principal;
 use crate::refusal::Reason;
 use crate::routes::{Limits, PeerRoutes};
-use crate::target::{DialTarget, HostName, Target, UnixPath};
+use crate::target::{DialTarget, HostName, Target, TargetRange, UnixPath};
 use crate::time::Time;
 use crate::wire::{
     AgentFrame, Answer, FRAME_HEADER_BYTES, Frame, FrameHeader, GOSSIP_BYTES_MAX, Gossip, Open,
-    Opening, Packet, PacketReader, Profile, ProxyFrame, RoutesFrame, RoutesReaderFrame,
-    TraceContext, sized_packet,
+    Opening, Packet, PacketReader, PeerFrame, Profile, ProxyFrame, RoutesFrame, RoutesReaderFrame,
+    TraceContext, UserFrame, sized_packet,
 };
 
 /// The body of a fuzz target; the argument is one input.
@@ -33,6 +35,8 @@ pub const TARGETS: &[(&str, Run)] = &[
     ("answer", answer),
     ("agent", agent),
     ("proxy", proxy),
+    ("peer", peer),
+    ("user", user),
     ("routes", routes),
     ("routes_reader", routes_reader),
     ("gossip", gossip),
@@ -48,6 +52,7 @@ pub fn open(data: &[u8]) {
     frames::<Open>(data);
     for opening in frames::<Opening>(data) {
         if let (_, Open::Dial(dial)) = opening.into_parts() {
+            black_box((dial.client(), dial.is_probe()));
             assert_offer_round_trips(dial);
         }
     }
@@ -57,6 +62,7 @@ pub fn open(data: &[u8]) {
 pub fn answer(data: &[u8]) {
     for answer in frames::<Answer>(data) {
         if let Answer::Opened(opened) = answer {
+            black_box((opened.flow(), opened.clock()));
             assert_answers_round_trip(&opened);
         }
     }
@@ -70,6 +76,29 @@ pub fn agent(data: &[u8]) {
 /// A control stream from a proxy to an agent.
 pub fn proxy(data: &[u8]) {
     frames::<ProxyFrame>(data);
+}
+
+/// A control stream between two proxies.
+pub fn peer(data: &[u8]) {
+    for frame in frames::<PeerFrame>(data) {
+        match frame {
+            PeerFrame::Hello(hello) => {
+                black_box((hello.certificate(), hello.deny_list()));
+            }
+            PeerFrame::Changed(changed) => {
+                black_box((changed.certificate(), changed.deny_list()));
+                black_box(changed.reconfigured_agents());
+            }
+            PeerFrame::TakenForDead(dead) => {
+                black_box(dead.state());
+            }
+        }
+    }
+}
+
+/// A control stream from a proxy to a user.
+pub fn user(data: &[u8]) {
+    frames::<UserFrame>(data);
 }
 
 /// Routes from their owner, as frames and applied to a reader's copies.
@@ -193,14 +222,22 @@ pub fn text(data: &[u8]) {
     round_trip::<Generation>(text);
     round_trip::<Target>(text);
     round_trip::<DialTarget>(text);
+    round_trip::<TargetRange>(text);
     round_trip::<HostName>(text);
     round_trip::<UnixPath>(text);
     round_trip::<AllowRule>(text);
     round_trip::<Principal>(text);
+    round_trip::<PrincipalPattern>(text);
+    round_trip::<AgentPattern>(text);
+    round_trip::<TargetPattern>(text);
     round_trip::<Reason>(text);
     round_trip::<TraceContext>(text);
     if let Ok(target) = Target::default_port(text, 443) {
         round_trip::<Target>(&target.to_string());
+    }
+    if let Ok(range) = text.parse::<TargetRange>() {
+        let last = range.at(u16::MAX);
+        assert_eq!(last.to_string().parse().ok(), Some(last), "{text:?}");
     }
 }
 
