@@ -59,16 +59,9 @@ pub(super) async fn serve<G: Gateway>(
     let io = UserIo::new(socket, vec![first].into(), state.clone());
     let service = service_fn({
         let client = client.clone();
-        move |request: Request<ReceivedBody>| {
-            // hyper reads again before it polls the future, and would take a half-close for the client's end.
-            let (head, body) = request.into_parts();
-            let (progress, body) = ExchangeProgress::begin(client.state.clone(), received(body));
-            client
-                .clone()
-                .answer(Request::from_parts(head, body), progress)
-        }
+        move |request| client.clone().answer(request)
     });
-    let served = HttpServer::new(executor.clone()).serve(io, &state, service, leaving);
+    let served = HttpServer::new(executor.clone()).serve(io, service, leaving);
     let is_late = async {
         sleep_until(deadline).await;
         state.idle_since() == Some(0)
@@ -126,9 +119,11 @@ enum PendingTunnel {
 impl<G: Gateway> ProxyClient<G> {
     async fn answer(
         self: Arc<Self>,
-        request: Request<RelayBody>,
-        progress: Arc<ExchangeProgress>,
+        request: Request<ReceivedBody>,
     ) -> Result<Response<RelayBody>, h2::Error> {
+        let (head, body) = request.into_parts();
+        let (progress, body) = ExchangeProgress::begin(self.state.clone(), received(body));
+        let request = Request::from_parts(head, body);
         let (method, version) = (request.method().clone(), request.version());
         let credentials = request.headers().get(PROXY_AUTHORIZATION);
         let credentials = credentials

@@ -196,12 +196,12 @@ mod tests {
         let accepted = observe(accepted, writes.clone());
         tokio::spawn(async move {
             let state = ConnectionState::new(false);
-            let io = UserIo::new(accepted, Bytes::new(), state.clone());
+            let io = UserIo::new(accepted, Bytes::new(), state);
             let body = || Full::new(Bytes::from_static(&[0; 2000]));
             let service =
                 service_fn(move |_| std::future::ready(Ok::<_, h2::Error>(Response::new(body()))));
             let server = HttpServer::new(TrackedExecutor::new(CancellationToken::new()));
-            let _ = server.serve(io, &state, service, pending()).await;
+            let _ = server.serve(io, service, pending()).await;
         });
         let (mut sender, connection) = h2::client::handshake(client).await.unwrap();
         tokio::spawn(connection);

@@ -41,6 +41,8 @@ pub(crate) struct ConnectionState {
     begun: AtomicU64,
     /// The number of requests that have ended, including their bodies and upgrades.
     completed: AtomicU64,
+    /// hyper has a request whose future it may not have polled yet, so the other fields may be those of the previous one.
+    has_new_request: AtomicBool,
     request_ended: AtomicBool,
     response_ended: AtomicBool,
     /// A response is expected, or not completely written to the socket yet.
@@ -59,6 +61,7 @@ impl ConnectionState {
             http1,
             begun: AtomicU64::new(0),
             completed: AtomicU64::new(0),
+            has_new_request: AtomicBool::new(false),
             request_ended: AtomicBool::new(true),
             response_ended: AtomicBool::new(true),
             unflushed: AtomicBool::new(false),
@@ -67,6 +70,11 @@ impl ConnectionState {
             read_bytes: AtomicU64::new(0),
             written_bytes: AtomicU64::new(0),
         })
+    }
+
+    /// hyper has passed an HTTP/1 request to its service. It reads again before it polls the service's future.
+    pub(super) fn request_dispatched(&self) {
+        self.has_new_request.store(true, Ordering::Release);
     }
 
     /// The head of a request was received; with `bodyless`, that is the whole request.
@@ -189,6 +197,10 @@ impl UserIo {
         io
     }
 
+    pub(super) fn state(&self) -> Arc<ConnectionState> {
+        self.state.clone()
+    }
+
     /// Prepares the socket for raw bytes after an upgrade. `read_first` has bytes of the user that
     /// hyper has read already, `write_first` those of the target.
     pub(crate) fn after_upgrade(&mut self, read_first: Bytes, write_first: Bytes) {
@@ -248,7 +260,14 @@ impl UserIo {
     /// response, so this completes only when hyper should handle the end. TCP keep-alives detect a
     /// user that has disconnected: its host resets the connection about a minute later.
     fn poll_end(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if !self.state.is_http1() || !self.state.is_answering() {
+        if !self.state.is_http1() {
+            return Poll::Ready(Ok(()));
+        }
+        if !self.state.is_answering() {
+            if self.state.has_new_request.swap(false, Ordering::AcqRel) {
+                cx.waker().wake_by_ref();
+                return Poll::Pending;
+            }
             return Poll::Ready(Ok(()));
         }
         if !self.state.request_ended.load(Ordering::Acquire) {

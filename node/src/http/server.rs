@@ -81,7 +81,6 @@ impl HttpServer {
     pub(crate) fn serve<'a, S, B>(
         &self,
         io: UserIo,
-        state: &'a ConnectionState,
         service: S,
         leaving: impl Future<Output = ()> + Send + 'a,
     ) -> BoxFuture<'a, Result<(), HttpError>>
@@ -93,9 +92,11 @@ impl HttpServer {
         B: Body<Data = Bytes> + Send + Unpin + 'static,
         B::Error: Into<Box<dyn Error + Send + Sync>>,
     {
+        let state = io.state();
         if state.is_http1() {
             let io = TokioIo::new(io);
             let service = service_fn(move |request: Request<Incoming>| {
+                state.request_dispatched();
                 service.call(request.map(ReceivedBody::Http1))
             });
             let mut connection = Box::pin(self.http1.serve_connection(io, service).with_upgrades());
@@ -110,11 +111,12 @@ impl HttpServer {
         }
         io.limit_unsent_bytes();
         let (io, flusher) = batched(io);
+        let requests = state.clone();
         let closing = async move {
             tokio::select! {
                 biased;
                 () = leaving => {}
-                () = idle(state) => {}
+                () = idle(&requests) => {}
             }
         };
         let served = flusher.run(self.http2.clone().serve(io, service, closing));
@@ -123,7 +125,7 @@ impl HttpServer {
             tokio::select! {
                 biased;
                 served = served => Ok(served?),
-                () = stalled(state, sends_pings) => {
+                () = stalled(&state, sends_pings) => {
                     tracing::debug!("closed an HTTP/2 connection whose client neither reads nor responds");
                     Ok(())
                 }

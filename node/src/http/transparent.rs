@@ -156,7 +156,7 @@ impl<H: Handler> RelayedConnection<H> {
         let server = HttpServer::transparent(self.target.executor().clone());
         tokio::select! {
             biased;
-            served = server.serve(io, &self.state, service, closing) => served.map_err(io::Error::other),
+            served = server.serve(io, service, closing) => served.map_err(io::Error::other),
             () = broken => Err(io::ErrorKind::ConnectionReset.into()),
         }
     }

@@ -309,6 +309,25 @@ async fn http2_garbage_ends() -> Result {
     Ok(())
 }
 
+/// As `printf … | nc -N` does.
+#[tokio::test]
+async fn each_request_before_a_half_close_is_answered() -> Result {
+    let (pair, ingress) = pair().await?;
+    let echo = web::start().await?;
+    let path = path(echo.addr, "/");
+    let request = format!("GET {path} HTTP/1.1\r\nHost: localhost\r\n\r\n");
+    for count in 1..=3 {
+        let mut stream = TcpStream::connect(ingress).await?;
+        stream.write_all(request.repeat(count).as_bytes()).await?;
+        stream.shutdown().await?;
+        let mut answer = String::new();
+        stream.read_to_string(&mut answer).await?;
+        ensure!(answer.matches("HTTP/1.1 200 ").count() == count, "{answer}");
+    }
+    pair.stop().await;
+    Ok(())
+}
+
 /// Pipelined requests are answered in order.
 #[tokio::test]
 async fn pipelined_requests_keep_their_order() -> Result {

@@ -33,15 +33,14 @@ fn start(
     let served = tokio::spawn(async move {
         let state = ConnectionState::new(false);
         let io = UserIo::new(accepted, Bytes::new(), state.clone());
-        let requests = state.clone();
         let service = service_fn(move |_| {
-            requests.request_began(true);
+            state.request_began(true);
             let data = Ok::<_, Infallible>(Frame::data(Bytes::from(vec![0; bytes])));
             let body = StreamBody::new(stream::iter([data]).chain(stream::pending()));
             std::future::ready(Ok::<_, h2::Error>(Response::new(body)))
         });
         let server = server(TrackedExecutor::new(CancellationToken::new()));
-        let _ = server.serve(io, &state, service, pending()).await;
+        let _ = server.serve(io, service, pending()).await;
     });
     (client, served)
 }

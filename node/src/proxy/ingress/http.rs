@@ -143,7 +143,7 @@ impl Server {
         };
         let served = self
             .http
-            .serve(io, &user.state, self.service(&user), when_woken(leaving));
+            .serve(io, self.service(&user), when_woken(leaving));
         if let Err(error) = served.await {
             self.log_failure(&user, &error);
         }
