@@ -166,17 +166,18 @@ impl SessionIntercepts {
             copy,
             expose,
         };
+        let declares_http = !workload
+            .services
+            .iter()
+            .any(|known| known.name == service && !known.is_http);
         Ok(Intercept {
             context: context.clone(),
             uri: query.uri(if expose { &context.workload } else { &service }),
             serial: self.last_serial,
             kind: spec.kind.clone(),
             // A tap finds requests on a port that does not declare HTTP.
-            is_http: !query.takes_connections()
-                || !workload
-                    .services
-                    .iter()
-                    .any(|known| known.name == service && !known.is_http),
+            is_http: declares_http || !query.takes_connections(),
+            declares_http,
             requested,
             service,
             local: LocalPort {
@@ -245,6 +246,7 @@ struct Intercept {
     requested: ServiceName,
     service: ServiceName,
     is_http: bool,
+    declares_http: bool,
     local: LocalPort,
     owner: Option<Process>,
     /// The agents that should have a pool.
@@ -337,6 +339,11 @@ impl Intercept {
             is_in_effect,
             "no connected agent matches: see `mesh agents`"
         );
+        if self.kind.takes_all() && self.is_http && !self.declares_http {
+            self.warn(format!(
+                "{self} gets only cleartext HTTP, which its port does not declare: for other protocols, use --all without --header, --path and --copy"
+            ));
+        }
         self.has_started.store(true, Ordering::Relaxed);
         Ok(())
     }

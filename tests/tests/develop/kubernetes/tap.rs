@@ -320,6 +320,24 @@ fn a_new_service_can_be_intercepted_while_others_keep_changing() -> Result {
 }
 
 #[test]
+fn protocols_that_do_not_fit_an_intercept_are_named() -> Result {
+    let cluster = Cluster::start()?;
+    let (mut bob, _) = cluster.developer("bob", 3001, "--all --copy")?;
+    bob.wait_for_log("the intercept of shop gets only cleartext HTTP")?;
+
+    let (alice, flag) = cluster.developer("alice", 3000, "")?;
+    let response = cluster.sh(&format!(
+        "curl -sS --http2-prior-knowledge -H X-Mesh-Session:{flag} 10.98.0.2:8080"
+    ))?;
+    assert!(
+        response.contains("ensure that it accepts cleartext HTTP/2"),
+        "{response}"
+    );
+    assert!(!alice.log().contains("gets only"), "{}", alice.log());
+    Ok(())
+}
+
+#[test]
 fn a_refused_tap_names_the_cause_and_the_fallback() -> Result {
     let mut cluster = Cluster::start()?;
     let refusal = r#"pods "web-1" is forbidden: violates PodSecurity "baseline:latest": non-default capabilities (container "mesh-tap-1" must not include "NET_ADMIN" in securityContext.capabilities.add)"#;

@@ -3,7 +3,7 @@
 use std::io;
 
 use http::header::{CONTENT_TYPE, UPGRADE};
-use http::{HeaderValue, Method, Request, Response, StatusCode};
+use http::{HeaderValue, Method, Request, Response, StatusCode, Version};
 use mesh_proto::intercept::SERVED_BY_HEADER;
 use mesh_proto::name::NodeName;
 
@@ -54,6 +54,7 @@ pub(in crate::agent) async fn exchange<F: Future<Output = ()> + Send + 'static>(
                 request.headers_mut().remove(UPGRADE);
             }
             let asks_upgrade = request.headers().contains_key(UPGRADE);
+            let is_http2 = request.version() == Version::HTTP_2;
             match send_once(stream, request, original.executor()).await {
                 Ok(response)
                     if response.status() == StatusCode::SWITCHING_PROTOCOLS && !asks_upgrade =>
@@ -63,6 +64,9 @@ pub(in crate::agent) async fn exchange<F: Future<Output = ()> + Send + 'static>(
                     ))
                 }
                 Ok(response) => response,
+                Err(error) if is_http2 => bad_gateway(&format!(
+                    "{user}'s program sent no response: {error}; ensure that it accepts cleartext HTTP/2, which the caller uses"
+                )),
                 Err(error) => bad_gateway(&format!("{user}'s program sent no response: {error}")),
             }
         }
