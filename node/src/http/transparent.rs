@@ -169,6 +169,10 @@ impl<H: Handler> RelayedConnection<H> {
         let (mut head, body) = request.into_parts();
         let (progress, body) = ExchangeProgress::begin(self.state.clone(), received(body));
         let (method, upgrade) = (head.method.clone(), head.extensions.remove::<OnUpgrade>());
+        // The handler would not see the requests that follow this upgrade.
+        if list_has(&head.headers, &UPGRADE, "h2c") {
+            head.headers.remove(UPGRADE);
+        }
         // After an upgrade, the half-close must follow the client's remaining bytes.
         if method != Method::CONNECT && !head.headers.contains_key(UPGRADE) {
             head.extensions.insert(self.client_end.clone());

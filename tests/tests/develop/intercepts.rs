@@ -88,6 +88,19 @@ fn only_flagged_requests_reach_the_developer() -> Result {
 }
 
 #[test]
+fn an_offer_of_h2c_does_not_hide_later_requests() -> Result {
+    let staging = Staging::start()?;
+    let alice = staging.developer("alice", "a1/web --intercept 3001")?;
+    // The original accepts every upgrade.
+    let request = format!("--http2 -m 20 -w '%{{num_connects}} ' {A1}");
+    assert_eq!(
+        staging.curl(&format!("{request} --next {} {request}", alice.header()?))?,
+        "original\n1 alice\n0"
+    );
+    Ok(())
+}
+
+#[test]
 fn no_grpc_call_fails_at_the_limits_of_the_original() -> Result {
     let staging = Staging::start()?;
     let _alice = staging.developer("alice", "a1/web --intercept 3001")?;

@@ -44,7 +44,7 @@ pub(in crate::agent) async fn exchange<F: Future<Output = ()> + Send + 'static>(
         Err(ConnectError::Unanswered) => return send_to_original(request, original, handler).await,
         Err(ConnectError::Refused(why)) => bad_gateway(&why),
         Ok(stream) => {
-            // So would an upgrade to h2c, or one that a proxy in front of the agent does not know.
+            // So would an upgrade that a proxy in front of the agent does not know.
             if !request
                 .headers()
                 .get_all(UPGRADE)
