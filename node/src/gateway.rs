@@ -5,10 +5,12 @@
 //! |---|---|
 //! | `socks` | the handshake of SOCKS5 |
 //! | `http_proxy` | `CONNECT`, and requests such as `GET http://host/` |
+//! | `connect_line` | IPv6 addresses without brackets |
 //! | `destination` | the agent and the target of a request |
 //! | `target` | the connection that a dial returns |
 //! | `error` | refusals |
 
+mod connect_line;
 mod destination;
 mod error;
 mod http_proxy;

@@ -18,7 +18,9 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::{Gateway, GatewayError, ProxyCredentials, TargetStream, TunnelEnds, destination};
+use super::{
+    Gateway, GatewayError, ProxyCredentials, TargetStream, TunnelEnds, connect_line, destination,
+};
 use crate::config::AgentSelector;
 use crate::http::body::ReceivedBody;
 use crate::http::connection::{ConnectionState, UserIo};
@@ -40,12 +42,13 @@ const CHALLENGE: &str =
 /// Serves requests until the connection ends or becomes a tunnel. `first` was read from the socket already, and the first
 /// head must be complete at `deadline`.
 pub(super) async fn serve<G: Gateway>(
-    socket: Box<dyn Socket>,
+    mut socket: Box<dyn Socket>,
     first: u8,
     gateway: &Arc<G>,
     deadline: Instant,
     leaving: impl Future<Output = ()> + Send,
 ) -> Option<TunnelEnds> {
+    let read_first = connect_line::read(&mut socket, first, deadline).await;
     let cut = CancellationToken::new();
     let executor = TrackedExecutor::new(cut.clone());
     let cut = cut.drop_guard();
@@ -56,7 +59,7 @@ pub(super) async fn serve<G: Gateway>(
         executor: executor.clone(),
         tunnel: Mutex::default(),
     });
-    let io = UserIo::new(socket, vec![first].into(), state.clone());
+    let io = UserIo::new(socket, read_first.into(), state.clone());
     let service = service_fn({
         let client = client.clone();
         move |request| client.clone().answer(request)
@@ -222,6 +225,10 @@ impl<G: Gateway> ProxyClient<G> {
 /// Returns the host and port in the request line.
 fn requested(method: &Method, uri: &Uri) -> Result<Target, GatewayError> {
     let is_connect = method == Method::CONNECT;
+    if !is_connect && uri.scheme().is_some_and(|scheme| *scheme != Scheme::HTTP) {
+        let why = "this proxy fetches only http:// URLs: for https:// or ftp://, use a client that sends `CONNECT`, such as `curl --proxytunnel`";
+        return Err(GatewayError::BadTarget(why.into()));
+    }
     let has_form = uri.scheme() == (!is_connect).then_some(&Scheme::HTTP);
     let form = || {
         let why = "this port is a proxy: configure it as one in the client, which then sends `CONNECT host:port` or `GET http://host/path`";
@@ -308,6 +315,14 @@ mod tests {
             let target = requested(&method.parse().unwrap(), &uri.parse().unwrap());
             let target = target.ok().map(|target| target.to_string());
             assert_eq!(target.as_deref(), expected, "{method} {uri}");
+        }
+    }
+
+    #[test]
+    fn other_schemes_are_refused_with_a_remedy() {
+        for uri in ["https://web/", "ftp://files/a"] {
+            let error = requested(&Method::GET, &uri.parse().unwrap()).unwrap_err();
+            assert!(error.to_string().contains("--proxytunnel"), "{error}");
         }
     }
 }

@@ -126,6 +126,22 @@ async fn proxychains_redirects_a_program() -> Result {
     Ok(())
 }
 
+/// proxychains writes the address without brackets.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn proxychains_reaches_an_ipv6_address_with_connect() -> Result {
+    let mesh = TwoProxies::start("", "").await?;
+    let target = std::net::TcpListener::bind("[::1]:0")?;
+    let config = format!(
+        "strict_chain\n[ProxyList]\nhttp 127.0.0.1 {} a1 x\n",
+        mesh.connect.port()
+    );
+    fs::write(mesh.dir().join("proxychains.conf"), config)?;
+    let port = target.local_addr()?.port();
+    let args = format!("-q -f proxychains.conf ncat --send-only ::1 {port}");
+    run(mesh.command("proxychains4")?.args(args.split(' ')))?.must()?;
+    Ok(())
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_exposed_socks_port_causes_a_warning() -> Result {
     let mesh = TwoProxies::start("", "").await?;
