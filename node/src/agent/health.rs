@@ -134,7 +134,7 @@ async fn check(
     let config = context.config();
     let node = format!("the agent {}", context.name);
     let targets = Targets {
-        network: &*context.network,
+        network: &context.network,
         allow: &config.allow,
         services: &[],
         workloads: &config.sessions.workloads,

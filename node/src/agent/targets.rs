@@ -91,7 +91,7 @@ impl DialSettings {
     fn targets<'a>(&'a self, context: &'a AgentContext) -> Targets<'a> {
         let discovered = self.discovered.as_deref();
         Targets {
-            network: &*context.network,
+            network: &context.network,
             allow: &self.config.allow,
             services: discovered.map_or(&self.config.services[..], std::slice::from_ref),
             workloads: &self.config.sessions.workloads,

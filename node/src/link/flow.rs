@@ -4,9 +4,10 @@
 //! |---|---|
 //! | `port.rs` | a client of a UDP port, where the flow begins |
 //! | `tunnel.rs` | a hop to another node |
-//! | `target.rs` | the socket to the target |
+//! | `target.rs` | the socket to the target, whose addresses `route.rs` checks |
 
 mod port;
+mod route;
 mod target;
 mod tunnel;
 
@@ -22,6 +23,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 pub(crate) use self::port::{FlowOrigin, FlowPorts, NodePorts};
+pub(crate) use self::route::RouteWatch;
 pub(crate) use self::target::TargetEnd;
 pub(crate) use self::tunnel::{admit, early_bytes, opened, over};
 use crate::io::tasks::when_woken;

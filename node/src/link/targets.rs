@@ -5,6 +5,7 @@
 
 use std::net::SocketAddr;
 use std::path::Path;
+use std::sync::Arc;
 use std::{fmt, io};
 
 use futures_util::stream;
@@ -18,7 +19,7 @@ use crate::api::workload::paths::{PathResolver, run_blocking};
 use crate::config::{ServiceConfig, WorkloadConfig, writable_volumes};
 use crate::io::net::race::{Addresses as _, Alternating, Race};
 use crate::io::net::{Network, Socket};
-use crate::link::flow::TargetEnd;
+use crate::link::flow::{RouteWatch, TargetEnd};
 
 /// The most addresses of one name that are tried.
 const ADDRESSES_MAX: usize = 16;
@@ -26,7 +27,7 @@ const ADDRESSES_MAX: usize = 16;
 /// Connects to the targets that an allow list permits.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Targets<'a> {
-    pub(crate) network: &'a dyn Network,
+    pub(crate) network: &'a Arc<dyn Network>,
     pub(crate) allow: &'a AllowList,
     pub(crate) services: &'a [ServiceConfig],
     /// Their developers may be able to replace a Unix socket with a link.
@@ -94,12 +95,13 @@ impl Targets<'_> {
     /// Connects a UDP socket to a target. The caller limits the time.
     pub(crate) async fn connect_flow(&self, target: &Target) -> Result<TargetEnd, Refused> {
         let target = IpProtocol::Udp.to(self.resolve_service(IpProtocol::Udp, target)?);
-        let addresses = match &target.target {
+        let (addresses, host) = match &target.target {
             Target::Address(address) if self.allow.permits(IpProtocol::Udp, &target.target) => {
-                vec![*address]
+                (vec![*address], None)
             }
             Target::Host { host, port } => {
-                self.allowed_addresses(IpProtocol::Udp, host, *port).await?
+                let addresses = self.allowed_addresses(IpProtocol::Udp, host, *port).await?;
+                (addresses, Some(host.clone()))
             }
             Target::Address(_) | Target::Unix(_) | Target::Service(_) => {
                 return Err(self.not_allowed(&target, ""));
@@ -112,7 +114,12 @@ impl Targets<'_> {
                 .find(|address| address.is_ipv4() == is_ipv4)
         };
         let (mut sockets, mut failure) = (Vec::new(), io::Error::from(io::ErrorKind::NotFound));
-        for address in [true, false].into_iter().filter_map(of_family) {
+        let remotes: Vec<SocketAddr> = [true, false]
+            .into_iter()
+            .filter_map(of_family)
+            .copied()
+            .collect();
+        for address in &remotes {
             match self.network.connect_flow(*address) {
                 Ok(socket) => sockets.push(socket),
                 Err(error) => failure = error,
@@ -122,7 +129,8 @@ impl Targets<'_> {
         let first = sockets
             .next()
             .ok_or_else(|| self.failed(&target.to_string(), &failure))?;
-        Ok(TargetEnd::new(first, sockets.next()))
+        let route = RouteWatch::new(Arc::clone(self.network), host, remotes);
+        Ok(TargetEnd::new(first, sockets.next(), route))
     }
 
     async fn connect_unix(&self, path: &Path) -> io::Result<Box<dyn Socket>> {

@@ -2,11 +2,11 @@
 
 use std::io;
 use std::sync::Arc;
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll};
 
 use bytes::Bytes;
 
-use super::{FlowEnd, FlowError};
+use super::{FlowEnd, FlowError, RouteWatch};
 use crate::io::net::FlowSocket;
 use crate::observe::metrics::StreamMeter;
 
@@ -15,6 +15,7 @@ use crate::observe::metrics::StreamMeter;
 pub(crate) struct TargetEnd {
     socket: Box<dyn FlowSocket>,
     fallback: Option<Fallback>,
+    route: RouteWatch,
     /// A send has returned the report of ICMP.
     is_refused: bool,
     /// Only where no stream counts the packets.
@@ -31,10 +32,15 @@ struct Fallback {
 }
 
 impl TargetEnd {
-    pub(crate) fn new(socket: Box<dyn FlowSocket>, fallback: Option<Box<dyn FlowSocket>>) -> Self {
+    pub(crate) fn new(
+        socket: Box<dyn FlowSocket>,
+        fallback: Option<Box<dyn FlowSocket>>,
+        route: RouteWatch,
+    ) -> Self {
         Self {
             socket,
             fallback: fallback.map(|socket| Fallback { socket, last: None }),
+            route,
             is_refused: false,
             meter: None,
         }
@@ -77,9 +83,14 @@ impl FlowEnd for TargetEnd {
                     return Poll::Ready(Err(FlowError::Refused));
                 }
             }
-            match ready!(self.socket.poll_recv(cx)) {
+            let Poll::Ready(received) = self.socket.poll_recv(cx) else {
+                // The client's next packet dials again.
+                return self.route.poll_outdated(cx).map(|()| Ok(None));
+            };
+            match received {
                 Ok((packet, _)) => {
                     self.fallback = None;
+                    self.route.answered();
                     if let Some(meter) = &self.meter {
                         meter.add_received(packet.len());
                     }
@@ -110,6 +121,7 @@ impl FlowEnd for TargetEnd {
         if let Some(meter) = &self.meter {
             meter.add_sent(packet.len());
         }
+        self.route.sent(self.socket.local_addr());
         self.is_refused |= sent.as_ref().is_err_and(is_refusal);
         u64::from(sent.is_err())
     }
@@ -118,6 +130,9 @@ impl FlowEnd for TargetEnd {
 #[cfg(test)]
 mod tests {
     use std::future::poll_fn;
+    use std::time::Duration;
+
+    use tokio::time::timeout;
 
     use super::*;
     use crate::io::net::{Network as _, SystemNetwork};
@@ -131,7 +146,8 @@ mod tests {
         };
         let connect = |address| SystemNetwork.connect_flow(address).unwrap();
         let (server, closed) = (listen(), listen().local_addr());
-        let mut end = TargetEnd::new(connect(closed), Some(connect(server.local_addr())));
+        let route = RouteWatch::new(Arc::new(SystemNetwork), None, vec![closed]);
+        let mut end = TargetEnd::new(connect(closed), Some(connect(server.local_addr())), route);
         assert_eq!(end.send(b"query"), 0);
         let answer = async {
             let (query, path) = poll_fn(|cx| server.poll_recv(cx)).await.unwrap();
@@ -146,5 +162,21 @@ mod tests {
             poll_fn(|cx| end.poll_recv(cx)).await,
             Err(FlowError::Refused)
         ));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_unanswered_flow_ends_when_its_name_has_moved() {
+        let silent = SystemNetwork
+            .listen_flows("127.0.0.1:0".parse().unwrap())
+            .unwrap();
+        let socket = SystemNetwork.connect_flow(silent.local_addr()).unwrap();
+        let (host, former) = ("localhost".parse().unwrap(), "127.0.0.7:9".parse().unwrap());
+        let route = RouteWatch::new(Arc::new(SystemNetwork), Some(host), vec![former]);
+        let mut end = TargetEnd::new(socket, None, route);
+        end.send(b"first");
+        tokio::time::advance(Duration::from_secs(5)).await;
+        end.send(b"second");
+        let ended = timeout(Duration::from_secs(60), poll_fn(|cx| end.poll_recv(cx))).await;
+        assert!(matches!(ended, Ok(Ok(None))));
     }
 }

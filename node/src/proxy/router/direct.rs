@@ -97,7 +97,7 @@ impl Router {
         };
         let node = format!("the proxy {}", config.common.name);
         let targets = Targets {
-            network: &*self.env.network,
+            network: &self.env.network,
             allow: &allow,
             services: &[],
             workloads: &[],
