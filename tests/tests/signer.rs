@@ -235,6 +235,34 @@ fn users_renew_unless_the_signer_is_absent_or_denies_them() -> Result {
     cluster.run(&renew, 1, "403 Forbidden")
 }
 
+#[test]
+fn an_agent_refuses_the_dials_and_flows_of_a_user_that_it_denies() -> Result {
+    let cluster = Cluster::new()?;
+    let _proxy = cluster.proxy()?;
+    cluster.bundle(Kind::Agent, "a1", 89 * DAY)?;
+    cluster.bundle_as("alice.join", "user alice")?;
+    cluster.bundle_as("bob.join", "user bob")?;
+    fs::write(cluster.path("denied"), "user:alice\n")?;
+    let listener = std::net::TcpListener::bind("127.0.0.1:0")?;
+    let target = listener.local_addr()?;
+    let _agent = cluster.start(
+        &format!("--join a1.join --set tls.deny=denied --allow {target} --allow udp:{target}"),
+        "connected to a proxy",
+    )?;
+    for target in [target.to_string(), format!("udp:{target}")] {
+        let dial = |user| format!("explain a1 {target} --identity {user}.join");
+        cluster.must(&dial("bob"))?;
+        let output = binary::run(
+            cluster.dir.path(),
+            &Vec::from_iter(dial("alice").split(' ')),
+        )?;
+        let text = String::from_utf8(output.stdout)?;
+        assert_eq!(output.status.code(), Some(1), "{text}");
+        assert!(text.contains("user/alice is denied by a1"), "{text}");
+    }
+    Ok(())
+}
+
 #[tokio::test]
 async fn a_missing_signer_causes_no_warning_until_expiry_is_near() -> Result {
     let cluster = Cluster::new()?;

@@ -26,6 +26,7 @@ use super::workload::split::{self, TargetConnection};
 use crate::io::forward;
 use crate::io::net::Socket;
 use crate::link::answer::{answer, refuse};
+use crate::link::denied;
 use crate::link::flow::{self, FlowEnd};
 use crate::link::hooks::DialInfo;
 use crate::link::quic::frames::{FrameError, FrameReader};
@@ -300,6 +301,11 @@ pub(super) async fn authorize(
             "the agent is about to leave",
         ));
     }
+    // The agent's own services check each request, and respond with the reason in their protocol.
+    if protocol == IpProtocol::Udp || !is_own_service(context, &dial.target) {
+        denied::check_principal(&context.config(), &dial.principal)
+            .map_err(|why| Refused::new(Reason::NotAllowed, &why))?;
+    }
     context.share.check(&dial.target)?;
     let info = || DialInfo {
         agent: dial.agent.clone(),
@@ -310,6 +316,12 @@ pub(super) async fn authorize(
         return Err(Refused::new(Reason::NotAllowed, &why));
     }
     Ok(leave)
+}
+
+fn is_own_service(context: &AgentContext, target: &Target) -> bool {
+    (context.signer.is_some() && renewal::is_target(target))
+        || kubernetes::access::is_target(context, target)
+        || workload::is_target(context, target)
 }
 
 /// Connects to the target of `dial`, within its deadline.

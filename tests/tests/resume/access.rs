@@ -44,6 +44,23 @@ fn streams_of_a_denied_user_do_not_resume() -> Result {
 }
 
 #[test]
+fn a_user_that_the_agent_denies_does_not_resume() -> Result {
+    let name = "a_user_that_the_agent_denies_does_not_resume";
+    run(name, 1, async |world| {
+        let fleet = Fleet::start(world).await?;
+        let mut sockets = fleet.open().await?;
+        world.settings(fleet.agent).deny("user:alice")?;
+        world.reload(fleet.agent)?;
+        sockets.exchange().await?;
+        world.kill(fleet.proxies[0]);
+        sockets.expect_resets(DETECTION + TIMEOUT).await?;
+        ensure!(resumptions(world, fleet.agent, "not_allowed")? >= 1.0);
+        ensure!(resumptions(world, fleet.agent, "ok")? == 0.0);
+        Ok(())
+    })
+}
+
+#[test]
 fn a_removed_grant_refuses_the_resumption() -> Result {
     run("a_removed_grant_refuses_the_resumption", 1, async |world| {
         let fleet = Fleet::start(world).await?;
