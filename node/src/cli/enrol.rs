@@ -4,27 +4,50 @@ use std::sync::Arc;
 
 use tokio::sync::watch;
 
+use super::reload::Reloader;
 use super::supervisor::Supervisor;
 use super::{CliError, reload};
 use crate::admin::Readiness;
 use crate::agent::AgentContext;
 use crate::app::{self, Parts};
-use crate::config::{ConfigFiles, ReplacedCertificates, Settings, Sources};
+use crate::config::{ConfigFiles, ReplacedCertificates, Resolved, Settings, Sources};
 use crate::io::clock::{CLOCK_INTERVAL, WallClock};
 
 /// Enrols if the settings require it. Meanwhile, the supervisor sees an agent without a proxy, and so does not restart it.
+/// A reload begins the enrolment again, with the new config after `prepare`.
 pub(super) async fn obtain_identity(
-    settings: Settings,
-    parts: &Parts,
+    mut settings: Settings,
+    parts: &mut Parts,
+    reloader: &mut Reloader,
+    prepare: &impl Fn(&mut Resolved) -> Result<(), CliError>,
 ) -> Result<Settings, CliError> {
     if settings.credentials().enrolment().is_none() {
         return Ok(settings);
     }
     let (_connections, none) = watch::channel(0);
     let supervisor = Supervisor::start(Readiness::Agent(none), &parts.runtimes);
-    let enrolled = app::enrol(settings, parts).await;
+    let (log, shards) = (settings.log().clone(), settings.quic().shards);
+    let enrolled = loop {
+        let mut loaded = tokio::select! {
+            biased;
+            enrolled = app::enrol(settings, parts) => {
+                break enrolled.map_err(|error| CliError::Failed(error.to_string()));
+            }
+            loaded = reloader.read_before_start() => loaded,
+        };
+        if let Err(error) = prepare(&mut loaded) {
+            break Err(error);
+        }
+        tracing::info!("reloaded the config before the enrolment");
+        parts.config_text = reload::text(&loaded);
+        settings = loaded.settings;
+        // The log and the threads already run. The reload after the start applies or reports their changes.
+        let common = settings.0.base.common_mut();
+        common.log.clone_from(&log);
+        common.quic.shards = shards;
+    };
     supervisor.finish().await;
-    enrolled.map_err(|error| CliError::Failed(error.to_string()))
+    enrolled
 }
 
 /// Completes when an enrolled agent is disconnected and cannot renew its certificate, while a new start could enrol.

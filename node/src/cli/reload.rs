@@ -55,7 +55,7 @@ pub(super) struct Reloader {
     reading: Option<Reading>,
     /// The files that the last reload did not wait for. Another reload follows when they are settled.
     unsettled: Vec<PathBuf>,
-    /// `revoke` has applied only a part of the last config. If the drain is cancelled, the rest is due.
+    /// Only a part of the last config was applied, in a drain or before the start. The rest is due when the node serves.
     is_partly_applied: bool,
     /// The next attempt after a failure.
     retry: Option<Retry>,
@@ -176,10 +176,27 @@ impl Reloader {
         if std::mem::take(&mut self.is_partly_applied) {
             self.request(Reason::Files);
         }
-        self.next_reason(revoker).await
+        self.next_reason(Some(revoker)).await
     }
 
-    async fn next_reason(&mut self, revoker: &Revoker) -> Reason {
+    /// Waits for the next valid config of a node that has not started yet. Cancel safe.
+    pub(super) async fn read_before_start(&mut self) -> Resolved {
+        loop {
+            let reason = self.next_reason(None).await;
+            match self.read(None).await {
+                Some(Ok(loaded)) => {
+                    self.is_partly_applied = true;
+                    self.retry = None;
+                    self.running = RunningConfig::of(&loaded);
+                    return loaded;
+                }
+                Some(Err(errors)) => self.failed(&ReloadError::Config(errors), reason),
+                None => {}
+            }
+        }
+    }
+
+    async fn next_reason(&mut self, revoker: Option<&Revoker>) -> Reason {
         if let (Some((reason, _)), Some(_)) = (self.pending, &self.reading) {
             return reason;
         }
@@ -204,7 +221,9 @@ impl Reloader {
             }
             let waited = self.pending.map(|(_, since)| since.elapsed());
             let is_blocked = self.retry.is_some() && self.is_deny_list_valid;
-            if is_blocked || waited.map_or(!follows_files, |waited| waited >= DENIAL_WAIT_MAX) {
+            if let Some(revoker) = revoker
+                && (is_blocked || waited.map_or(!follows_files, |waited| waited >= DENIAL_WAIT_MAX))
+            {
                 self.running
                     .denials
                     .apply_additions(&self.files, revoker)
@@ -239,7 +258,7 @@ impl Reloader {
     /// Reads the config, or continues a cancelled read. Returns `None` if there is no result to apply.
     pub(super) async fn read(
         &mut self,
-        revoker: &Revoker,
+        revoker: Option<&Revoker>,
     ) -> Option<Result<Resolved, ConfigErrors>> {
         if self.reading.is_none() {
             self.reading = Some(self.start_reading());
@@ -320,7 +339,7 @@ impl Reloader {
         }
     }
 
-    fn set_unsettled(&mut self, files: Vec<PathBuf>, revoker: &Revoker) {
+    fn set_unsettled(&mut self, files: Vec<PathBuf>, revoker: Option<&Revoker>) {
         let names: Vec<String> = files
             .iter()
             .map(|file| file.display().to_string())
@@ -328,7 +347,9 @@ impl Reloader {
         if let Some(problem) = reload_delayed(&names).filter(|_| files != self.unsettled) {
             tracing::warn!(remedy = problem.remedy, "{}", problem.what);
         }
-        revoker.last_reload().set_unsettled(names);
+        if let Some(revoker) = revoker {
+            revoker.last_reload().set_unsettled(names);
+        }
         self.unsettled = files;
     }
 
@@ -373,8 +394,8 @@ impl Reloader {
     /// longer permits.
     pub(super) async fn revoke(&mut self, revoker: &Revoker) -> Infallible {
         loop {
-            let reason = self.next_reason(revoker).await;
-            match self.read(revoker).await {
+            let reason = self.next_reason(Some(revoker)).await;
+            match self.read(Some(revoker)).await {
                 Some(Ok(loaded)) => {
                     self.is_partly_applied = true;
                     self.retry = None;

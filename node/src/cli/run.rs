@@ -59,7 +59,7 @@ pub fn run(args: &RunArgs) -> Result<(), CliError> {
 /// Like [`run`]. `prepare` can change the config for the start, and `on_connected` runs when an agent first connects.
 pub(super) fn run_node(
     sources: Sources,
-    prepare: impl FnOnce(&mut Resolved) -> Result<(), CliError>,
+    prepare: impl Fn(&mut Resolved) -> Result<(), CliError>,
     on_connected: impl FnOnce(),
 ) -> Result<(), CliError> {
     let _flush = output::start(report_dropped)?;
@@ -92,7 +92,7 @@ pub(super) fn run_node(
         let mut signals = Signals::new()?;
         let runtimes = threads.runtimes.clone();
         let mut reloader = Reloader::new(sources.clone(), read, &runtimes.admin)?;
-        let parts = Parts {
+        let mut parts = Parts {
             runtimes: runtimes.clone(),
             log: Some(log),
             config_text: reload::text(&loaded),
@@ -101,7 +101,7 @@ pub(super) fn run_node(
         let settings = tokio::select! {
             biased;
             _ = signals.next() => return Ok(()),
-            enrolled = enrol::obtain_identity(loaded.settings, &parts) => enrolled?,
+            enrolled = enrol::obtain_identity(loaded.settings, &mut parts, &mut reloader, &prepare) => enrolled?,
         };
         let mut bound = app::start(settings, parts)
             .await
@@ -162,7 +162,7 @@ async fn reload_until_drain(bound: &mut Bound, reloader: &mut Reloader, supervis
                 // A read can hang, for example on a network file system.
                 tokio::select! {
                     biased;
-                    read = reloader.read(&revoker) => {
+                    read = reloader.read(Some(&revoker)) => {
                         if let Some(loaded) = read {
                             reloader.reload(bound, loaded, reason);
                         }

@@ -57,13 +57,14 @@ async fn machines_of_one_image_serve_a_site_restart_and_are_denied() -> Result {
             .await
     })
     .await?;
+    // Before the proxy, because an agent reloads a file that is as new as its start, and may then enrol twice.
+    cluster.bundle_as("image.join", "enrol web")?;
     fs::write(cluster.path("proxy-denied"), "")?;
     let _proxy = cluster.proxy_with(&format!(
         "tls.deny = 'proxy-denied'\ningress = [{{ kind = 'sites', listen = '{ingress}' }}]\n\
          site = [{{ name = 'web.localhost', agent = 'web-*', target = '{}' }}]",
         web.rule()
     ))?;
-    cluster.bundle_as("image.join", "enrol web")?;
     let image = fs::read(cluster.path("image.join"))?;
     let start_all = || -> Result<Vec<Process>> {
         let line = |number| {
@@ -173,6 +174,30 @@ fn an_identity_survives_a_new_file_of_its_prefix_only() -> Result {
     cluster.start(AGENT, "agent=db-")?;
     assert_eq!(name()?, first);
     cluster.run("--state-dir state", 2, "name one with --join")
+}
+
+#[test]
+fn a_machine_that_waits_to_enrol_follows_its_files() -> Result {
+    let (cluster, _proxy, _signer) = start()?;
+    let correct = fs::read_to_string(cluster.path("image.join"))?;
+    let wrong = correct.replace(&cluster.quic.to_string(), &free_port()?.to_string());
+    for trigger in ["change", "signal"] {
+        fs::write(cluster.path("image.join"), &wrong)?;
+        fs::write(cluster.path("agent.toml"), "log.level = 'info'")?;
+        let line = format!("--join image.join --config agent.toml --set reload_on={trigger}");
+        let mut agent = cluster.start(&line, "enrolling")?;
+        fs::write(cluster.path("image.join"), "invalid")?;
+        agent.signal("HUP")?;
+        agent.wait_for_log("the config was not reloaded")?;
+        fs::write(cluster.path("agent.toml"), "log.level = 'info,access=off'")?;
+        fs::write(cluster.path("image.join"), &correct)?;
+        if trigger == "signal" {
+            agent.signal("HUP")?;
+        }
+        agent.wait_for_log(CONNECTED)?;
+        agent.wait_for_log("changed: log.level")?;
+    }
+    Ok(())
 }
 
 #[tokio::test]
