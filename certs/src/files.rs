@@ -1,5 +1,6 @@
 //! Reads files of certificates and keys with a size limit, creates new ones, and replaces existing ones atomically.
 
+use std::ffi::OsString;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt, PermissionsExt as _, fchown};
@@ -145,7 +146,7 @@ pub fn write_new(files: &[NewFile<'_>]) -> Result<(), FileError> {
 }
 
 /// Replaces the contents of an existing file atomically. Follows symbolic links, and keeps the mode and, if permitted,
-/// the owner and the group.
+/// the owner and the group. A crash can leave a file `.tmp.NAME.` with a random suffix beside it.
 ///
 /// # Errors
 /// Returns an error if the file does not exist, or its directory cannot be written.
@@ -155,14 +156,19 @@ pub fn replace_file(path: &Path, content: &[u8]) -> io::Result<()> {
     if !old.is_file() {
         return Err(io::Error::other("it is not a regular file"));
     }
+    let mut prefix = OsString::from(".tmp.");
+    prefix.push(path.file_name().unwrap_or_default());
+    prefix.push(".");
     // Unlike `tempfile_in`, this returns the system's error without the temporary name.
-    let mut new = tempfile::Builder::new().make_in(&directory, |path| {
-        OpenOptions::new()
-            .write(true)
-            .create_new(true)
-            .mode(0o600)
-            .open(path)
-    })?;
+    let mut new = tempfile::Builder::new()
+        .prefix(&prefix)
+        .make_in(&directory, |path| {
+            OpenOptions::new()
+                .write(true)
+                .create_new(true)
+                .mode(0o600)
+                .open(path)
+        })?;
     new.write_all(content)?;
     let file = new.as_file();
     // Another group must not inherit the permissions of the previous one.

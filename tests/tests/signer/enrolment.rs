@@ -7,7 +7,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use certs::{KeyKind, Terms, Validity};
 use mesh_tests::binary::{self, Process, free_port};
 use mesh_tests::probe::{eventually, until};
-use mesh_tests::{Result, depth, http};
+use mesh_tests::{Result, depth, http, programs};
 use node::config::join::JoinFile;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
@@ -281,6 +281,37 @@ fn unusable_state_and_wrong_files_name_the_remedy() -> Result {
     };
     other.bundle_as("image.join", "enrol web")?;
     other.run("--join image.join", 1, "the same authority")
+}
+
+#[test]
+fn the_next_save_removes_the_file_of_a_crashed_one() -> Result {
+    let (cluster, _proxy, _signer) = start()?;
+    // The limit of 512 bytes for files kills the process in its write.
+    let crash = |line: &str| -> Result {
+        let script = format!("ulimit -c 0; ulimit -f 1; exec \"$0\" {line} 2>/dev/null");
+        let mut shell = programs::command("sh")?;
+        shell
+            .args(["-c", &script])
+            .arg(binary::path()?)
+            .current_dir(cluster.dir.path());
+        assert_eq!(programs::run(&mut shell)?.code(), None);
+        Ok(())
+    };
+    let count = |directory: &str| fs::read_dir(cluster.path(directory)).map(Iterator::count);
+
+    crash(AGENT)?;
+    assert_eq!(count("state")?, 1);
+    cluster.start(AGENT, CONNECTED)?;
+    assert!(cluster.path("state/enrolled-web.join").exists());
+    assert_eq!(count("state")?, 1);
+
+    fs::create_dir(cluster.path("user"))?;
+    cluster.bundle_as("user/alice.join", "user alice")?;
+    crash("certs renew user/alice.join")?;
+    assert_eq!(count("user")?, 2);
+    cluster.must("certs renew user/alice.join")?;
+    assert_eq!(count("user")?, 1);
+    Ok(())
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! Saves a renewed certificate to the files of the previous one.
 
+use std::ffi::OsString;
 use std::fs::{self, DirBuilder, File, TryLockError};
 use std::io::{self, Write as _};
 use std::os::unix::fs::DirBuilderExt as _;
@@ -56,6 +57,10 @@ fn write(
             Some(lock_files(files.cert())?)
         }
     };
+    remove_unfinished(files.cert());
+    if let CredentialFiles::Separate { key, .. } = files {
+        remove_unfinished(key);
+    }
     let is_replaced = |pem: &[u8]| {
         let leaf = CertificateDer::from_pem_slice(pem).map_err(io::Error::other)?;
         io::Result::Ok(replaced.contains_leaf(&leaf))
@@ -110,7 +115,34 @@ pub(crate) fn prepare_state(file: &StateFile) -> io::Result<tempfile::NamedTempF
         .recursive(true)
         .mode(0o700)
         .create(file.path.parent().unwrap_or(&directory))?;
-    tempfile::NamedTempFile::new_in(directory)
+    tempfile::Builder::new()
+        .prefix(&temporary_prefix(&file.path))
+        .tempfile_in(directory)
+}
+
+/// The start of the names of a file's temporary versions, as in [`certs::replace_file`].
+fn temporary_prefix(path: &Path) -> OsString {
+    let mut prefix = OsString::from(".tmp.");
+    prefix.push(path.file_name().unwrap_or_default());
+    prefix.push(".");
+    prefix
+}
+
+/// A crash during an earlier write has left a temporary file, which can contain a valid key.
+fn remove_unfinished(path: &Path) {
+    let path = path.canonicalize().unwrap_or_else(|_| path.to_owned());
+    let prefix = temporary_prefix(&path);
+    let entries = fs::read_dir(path.with_file_name("."));
+    for entry in entries.into_iter().flatten().flatten() {
+        let name = entry.file_name();
+        let suffix = name
+            .as_encoded_bytes()
+            .strip_prefix(prefix.as_encoded_bytes());
+        // With a further dot, it belongs to a file with a longer name.
+        if suffix.is_some_and(|suffix| !suffix.contains(&b'.')) {
+            let _ = fs::remove_file(entry.path());
+        }
+    }
 }
 
 /// Creates or replaces the file atomically. Then removes the renewals of certificates that are no longer configured.
