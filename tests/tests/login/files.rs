@@ -92,6 +92,27 @@ fn a_bad_file_never_replaces_a_login() -> Result {
 }
 
 #[test]
+fn a_damaged_login_names_remedies_that_work() -> Result {
+    let (site, account) = (cluster("")?, Account::new()?);
+    let (file, other) = (
+        bundle(&site, "user", "alice")?,
+        bundle(&site, "user", "bob")?,
+    );
+    let key_at = |text: &str| text.find("\nkey = ").unwrap();
+    let wrong_key = file[..key_at(&file)].to_owned() + &other[key_at(&other)..];
+    for content in ["", &file[..900], &wrong_key] {
+        account.login(&file)?;
+        fs::write(account.stored(&format!("{CLUSTER}.join")), content)?;
+        let error = account.mesh("agents", 2, "run `mesh login FILE` again")?;
+        assert!(!error.contains("mesh certs"), "{error}");
+    }
+    fs::write(account.stored("current"), "")?;
+    account.mesh(&format!("logout {CLUSTER}"), 0, "logged out")?;
+    assert_eq!(fs::read_dir(account.stored(""))?.count(), 0);
+    Ok(())
+}
+
+#[test]
 fn a_failed_write_keeps_the_login() -> Result {
     let (site, account) = (cluster("")?, Account::new()?);
     account.login(&overdue(&site)?)?;

@@ -270,6 +270,9 @@ fn unusable_state_and_wrong_files_name_the_remedy() -> Result {
         "repair it, or remove it to enrol under a new name",
     )?;
     assert_eq!(fs::read(&saved)?, cut);
+    fs::write(&saved, "")?;
+    cluster.run(AGENT, 2, "(it is empty): repair it")?;
+    cluster.run("--state-dir state", 2, "is empty: repair it")?;
 
     let mut expired = start_at(&cluster, "+31d", "--join image.join")?;
     expired.wait_for_log("the enrolment file of web expired on")?;

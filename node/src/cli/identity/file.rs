@@ -115,7 +115,12 @@ impl IdentityFile {
         reject_key(&self.path).map_err(usage)?;
         let invalid =
             |error: &dyn std::error::Error| CliError::Usage(format!("{argument}: {error}"));
-        let (credentials, proxies) = self.read().map_err(|error| invalid(&error))?;
+        let (credentials, proxies) = self.read().map_err(|error| {
+            // Except for a file that cannot be read, the remedies of the error do not fit a login.
+            let login =
+                Login::at(&self.path).filter(|_| read_text(&self.path, PEM_BYTES_MAX).is_ok());
+            login.map_or_else(|| invalid(&error), |login| login.damaged())
+        })?;
         require_user(&self.path, &credentials, verb, self.is_join).map_err(usage)?;
         if self.is_join {
             check_time(&self.path, &credentials).map_err(usage)?;

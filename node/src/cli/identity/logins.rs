@@ -171,6 +171,15 @@ impl Login {
         ))
     }
 
+    /// The error for a login whose file has an invalid content.
+    pub(super) fn damaged(&self) -> CliError {
+        CliError::Usage(format!(
+            "the login to {cluster} is damaged ({}): run `mesh login FILE` again, or `mesh logout {cluster}`",
+            self.path.display(),
+            cluster = self.cluster
+        ))
+    }
+
     /// Returns the file and its credentials, which may have expired.
     pub(in crate::cli) fn read(&self) -> Result<(JoinFile, Credentials), IdentityFileError> {
         read_join(&self.path)
@@ -234,8 +243,9 @@ impl LoginWriter {
     /// Removes a login. No other one becomes current, so that commands never change their cluster unnoticed.
     pub(in crate::cli) fn remove(&self, login: &Login) -> Result<(), CliError> {
         let current = self.directory.join(CURRENT);
-        let is_current =
-            read_name(&current, "").is_ok_and(|name| name == Some(login.cluster.clone()));
+        // A damaged selection is removed too, because it fails every command.
+        let selected = read_name::<Cluster>(&current, "").ok().flatten();
+        let is_current = selected.is_none_or(|cluster| cluster == login.cluster);
         let files = [
             login.path.clone(),
             login.signer_path(),

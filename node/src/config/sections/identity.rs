@@ -33,7 +33,9 @@ pub(super) fn load(
         check.watch(absent);
     }
     // A join file sets the role.
-    let joined = enrolled.or(configured).map(|path| join::load(check, path));
+    let joined = enrolled
+        .or(configured)
+        .map(|path| join::load(check, path, is_saved));
     let role = RootSection::role().read(check, "");
     let loaded = joined.unwrap_or_else(|| tls::load(check));
     if is_saved {

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use certs::{Credentials, Kind, PEM_BYTES_MAX};
 
 use super::renewal::CredentialFiles;
+use super::saved::REPAIR;
 use super::tls::{CredentialsProblem, LoadedCredentials, check_time};
 use crate::config::checker::Checker;
 use crate::config::join::{JoinFile, JoinFileError};
@@ -14,15 +15,19 @@ use crate::config::values::parse_dial_address;
 const KEY: &str = "join";
 
 /// Loads the join file, and sets absent keys from it: the role, and the proxies of an agent or the peers
-/// of a proxy.
-pub(super) fn load(check: &mut Checker<'_>, path: PathBuf) -> Option<LoadedCredentials> {
+/// of a proxy. `is_saved` means that the agent has written the file in an enrolment.
+pub(super) fn load(
+    check: &mut Checker<'_>,
+    path: PathBuf,
+    is_saved: bool,
+) -> Option<LoadedCredentials> {
     for key in ["tls.ca", "tls.cert", "tls.key"] {
         if check.is_set(key) {
             let what = "is set, but join is too, and its file contains one";
             check.error(key, what, "remove one of the two");
         }
     }
-    let Some((credentials, proxies)) = read(check, &path) else {
+    let Some((credentials, proxies)) = read(check, &path, is_saved) else {
         // The file may contain the missing values.
         check.ignore_missing_keys();
         return None;
@@ -52,13 +57,18 @@ pub(super) fn load(check: &mut Checker<'_>, path: PathBuf) -> Option<LoadedCrede
     })
 }
 
-fn read(check: &mut Checker<'_>, path: &Path) -> Option<(Credentials, Vec<String>)> {
+fn read(
+    check: &mut Checker<'_>,
+    path: &Path,
+    is_saved: bool,
+) -> Option<(Credentials, Vec<String>)> {
     let text = check.read_text(KEY, path, PEM_BYTES_MAX)?;
     check.warn_if_readable(KEY, path);
     let file = match JoinFile::from_text(&text) {
         Ok(file) => file,
         Err(JoinFileError { line, what, remedy }) => {
             let line = line.map(|line| format!(":{line}")).unwrap_or_default();
+            let remedy = if is_saved { REPAIR } else { remedy };
             return check.reject(KEY, format!("{}{line} {what}", path.display()), remedy);
         }
     };

@@ -9,15 +9,19 @@
 use std::path::{Path, PathBuf};
 
 use aws_lc_rs::digest::{SHA256, digest};
-use certs::{Credentials, Enrolment};
+use certs::{Credentials, Enrolment, PEM_BYTES_MAX};
 use data_encoding::HEXLOWER;
 
 use super::renewal::CredentialFiles;
 use super::tls::{CredentialsProblem, LoadedCredentials, check_time};
 use crate::config::checker::Checker;
+use crate::config::input::read_text;
 use crate::config::join::JoinFile;
 
 pub(super) const AGENT_KEY: &str = "agent.state_dir";
+
+/// The remedy for a damaged file of an enrolled identity.
+pub(super) const REPAIR: &str = "repair it, or remove it to enrol under a new name";
 
 const ENROLLED_FILE_PREFIX: &str = "enrolled-";
 
@@ -124,8 +128,7 @@ pub(super) fn prefer_saved(
         Ok(saved) => saved,
         // An enrolment would overwrite what may be the only copy of the identity.
         Err(why) if enrolment.is_some() => {
-            let remedy = "repair it, or remove it to enrol under a new name";
-            return check.reject(key, format!("{path} cannot be used ({why})"), remedy);
+            return check.reject(key, format!("{path} cannot be used ({why})"), REPAIR);
         }
         Err(why) => {
             check.warn(
@@ -175,7 +178,9 @@ fn read(path: &Path) -> Result<Option<Credentials>, String> {
     if is_absent(path) {
         return Ok(None);
     }
-    let file = JoinFile::read(path)?;
+    // The remedies of these errors are for the files of `mesh certs bundle`.
+    let text = read_text(path, PEM_BYTES_MAX).map_err(|error| format!("it {}", error.what))?;
+    let file = JoinFile::from_text(&text).map_err(|error| format!("it {}", error.what))?;
     let [ca, cert, key] = [&file.ca, &file.cert, &file.key].map(String::as_bytes);
     Credentials::from_embedded_pem(path, ca, cert, key)
         .map(Some)
