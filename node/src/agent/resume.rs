@@ -13,6 +13,7 @@ use std::time::Duration;
 use mesh_proto::refusal::Reason;
 use mesh_proto::target::IpProtocol;
 use mesh_proto::wire::{Dial, Refused, Resume, ResumeOffer};
+use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
@@ -74,22 +75,34 @@ pub(super) async fn serve(
         () = send.stopped() => return,
         () = tokio::time::sleep(deadline) => Err(timed_out(&dial.target, deadline)),
     };
-    let (first, refused) = (admitted.as_ref().ok(), admitted.as_ref().err());
-    let first = first.map(|entry| &entry.dial.dial);
-    context.metrics.resumed(refused);
-    access::log_resumption(&context.name, &connection.proxy, dial, first, refused);
-    match admitted {
-        Ok(entry) => {
-            send.meter().set_client(&entry.dial);
-            entry.offer_path(NewPath {
-                tunnel: as_path(context, connection, send, recv),
-                connection: connection.clone(),
-                attempt: request.attempt,
-                received: request.received,
-            });
+    let report = |first: Option<&Dial>, refused: Option<&Refused>| {
+        context.metrics.resumed(refused);
+        access::log_resumption(&context.name, &connection.proxy, dial, first, refused);
+    };
+    let entry = match admitted {
+        Ok(entry) => entry,
+        Err(refused) => {
+            report(None, Some(&refused));
+            return refuse(&mut send, &mut recv, refused.understood()).await;
         }
-        Err(refused) => refuse(&mut send, &mut recv, refused.understood()).await,
-    }
+    };
+    send.meter().set_client(&entry.dial);
+    let (first, (outcome, attached)) = (entry.dial.clone(), oneshot::channel());
+    entry.offer_path(NewPath {
+        tunnel: as_path(context, connection, send, recv),
+        connection: connection.clone(),
+        attempt: request.attempt,
+        received: request.received,
+        outcome,
+    });
+    // A path that the task does not take ends with the entry at the latest.
+    drop(entry);
+    let why = match attached.await {
+        Ok(Ok(())) => return report(Some(&first.dial), None),
+        Ok(Err(violation)) => format!("the request is outdated: {violation}"),
+        Err(_) => "a later request has replaced this one, or the stream has ended".to_owned(),
+    };
+    report(None, Some(&Refused::new(Reason::Lost, &why)));
 }
 
 /// Applies the checks of a dial again, and finds the stream.

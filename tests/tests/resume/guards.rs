@@ -127,3 +127,33 @@ async fn only_a_higher_attempt_replaces_a_path() -> Result {
     ensure!(mesh.echoes[0].accepted() == 1);
     Ok(())
 }
+
+#[tokio::test]
+async fn a_request_with_an_outdated_count_is_not_counted_as_accepted() -> Result {
+    let mesh = Mesh::start(Vec::new(), &["a1"]).await?;
+    let alice = mesh.user("alice").await?;
+    let (outdated, mut path) = open(&alice).await?;
+    echoes(&mut path).await?;
+    let acknowledgement = [&ACK[..], &2_u64.to_be_bytes()].concat();
+    path.0.write_all(&acknowledgement).await?;
+    // This echo follows the acknowledgement, so the agent has dropped the first two bytes.
+    echoes(&mut path).await?;
+
+    let requests = |result: &str| {
+        let series = format!("mesh_agent_resumptions_total{{result=\"{result}\"}}");
+        mesh.agents[0].metrics()?.get(&series)
+    };
+    let is_counted = |result: &str| requests(result).is_ok_and(|count| count >= 1.0);
+    refused(&alice, ECHO, outdated).await?;
+    probe::until("the request is counted", || is_counted("lost")).await?;
+    ensure!(requests("ok")? == 0.0);
+    echoes(&mut path).await?;
+
+    let current = Resume {
+        attempt: 2,
+        received: 6,
+        ..outdated
+    };
+    let _path = accepted(&alice, ResumeRequest::Resume(current)).await?;
+    probe::until("the path is counted", || is_counted("ok")).await
+}

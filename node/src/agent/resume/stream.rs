@@ -187,13 +187,15 @@ impl ServedStream {
     /// Returns `false` for a request that was delayed until its count became outdated.
     fn attach(&mut self, path: NewPath) -> bool {
         let answer = opened(ResumeAnswer::Received(self.relay.stream().received_count()));
-        if let Err(error) = self.relay.attach((path.tunnel, answer), path.received) {
-            tracing::debug!(target: LOG_TARGET, %error, "ignored a request to resume");
-            return false;
+        let attached = self.relay.attach((path.tunnel, answer), path.received);
+        let is_attached = attached.is_ok();
+        if is_attached {
+            (self.connection, self.pending_move) = (Some(path.connection), None);
+            self.resumptions += 1;
         }
-        (self.connection, self.pending_move) = (Some(path.connection), None);
-        self.resumptions += 1;
-        true
+        // Fails if the connection of the request has ended.
+        let _ = path.outcome.send(attached);
+        is_attached
     }
 
     async fn wait_for_path(&mut self, loss: StreamError) -> Waited {

@@ -5,9 +5,10 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use mesh_proto::principal::Principal;
+use mesh_proto::resume::Violation;
 use mesh_proto::wire::{Dial, ResumeId};
 use parking_lot::Mutex;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, oneshot};
 use tokio_util::sync::CancellationToken;
 
 use crate::agent::connections::ProxyConnectionHandle;
@@ -104,7 +105,7 @@ impl Drop for DetachedGuard<'_> {
     }
 }
 
-/// A request to resume that has passed all checks.
+/// A request to resume that has passed all checks but that of its count, which only the stream's task can make.
 #[derive(Debug)]
 pub(super) struct NewPath {
     pub(super) tunnel: TunnelStream,
@@ -112,6 +113,8 @@ pub(super) struct NewPath {
     pub(super) attempt: u64,
     /// The origin's count.
     pub(super) received: u64,
+    /// Receives the result of that check.
+    pub(super) outcome: oneshot::Sender<Result<(), Violation>>,
 }
 
 /// What a stream's task shares with the requests to resume it.
