@@ -27,6 +27,8 @@ use super::{AgentContext, access};
 use crate::link::answer::refuse;
 use crate::link::quic::{RecvStream, TunnelRecv, TunnelSend, TunnelStream};
 
+const LOG_TARGET: &str = "node::agent::session";
+
 /// A dial that has reached its target, and whose offer was accepted.
 pub(super) struct NewStream {
     pub(super) dial: Arc<ServedDial>,

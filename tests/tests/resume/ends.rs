@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use anyhow::ensure;
 use certs::Kind;
-use mesh_tests::Result;
 use mesh_tests::sim::{World, run};
+use mesh_tests::{Result, logs};
 use node::config::{self, Sources};
 
 use super::sockets::expect_reset;
@@ -120,6 +120,7 @@ fn the_exit_of_an_agent_leaves_no_paused_stream() -> Result {
 #[test]
 fn detached_streams_of_a_principal_are_limited() -> Result {
     let name = "detached_streams_of_a_principal_are_limited";
+    let (log, scenario) = (logs::capture(), logs::of_scenario(name));
     run(name, 1, async |world| {
         let fleet = Fleet::start_with(world, 2, |plan| {
             plan.config.common.quic.streams_max = 64;
@@ -143,6 +144,9 @@ fn detached_streams_of_a_principal_are_limited() -> Result {
             resets += usize::from(expect_reset(&mut sockets.target, MS).await.is_ok());
         }
         ensure!(resets == 70 - 64, "{resets} streams were reset");
+        let warnings = log.lines_with(&[&scenario, "WARN", "raise quic.streams_max"]);
+        ensure!(warnings.len() == 1, "{warnings:?}");
+        ensure!(warnings[0]["principal"] == "user:alice", "{warnings:?}");
         Ok(())
     })
 }

@@ -15,8 +15,8 @@ use mesh_proto::wire::{Answer, Opened, ResumeAnswer, ResumeId, ResumeTicket};
 use tokio::time::Instant;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
-use super::NewStream;
 use super::table::{NewPath, StreamEntry};
+use super::{LOG_TARGET, NewStream};
 use crate::agent::AgentContext;
 use crate::agent::access::AccessEntry;
 use crate::agent::connections::ProxyConnectionHandle;
@@ -25,8 +25,6 @@ use crate::io::tasks::{or_pending, when_woken};
 use crate::link::quic::stall::{KeptBytes, StreamClient};
 use crate::link::quic::{StreamError, TunnelStream, frames};
 use crate::observe::metrics::{GaugeGuard, StreamTotals};
-
-const LOG_TARGET: &str = "node::agent::session";
 
 /// How long a request to move may wait behind bytes that the origin does not read, while the proxy drains.
 const MOVE_PATIENCE: Duration = Duration::from_secs(3);

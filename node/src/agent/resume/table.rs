@@ -3,23 +3,31 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use mesh_proto::principal::Principal;
 use mesh_proto::resume::Violation;
 use mesh_proto::wire::{Dial, ResumeId};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use super::LOG_TARGET;
 use crate::agent::connections::ProxyConnectionHandle;
 use crate::agent::serve::ServedDial;
 use crate::http::executor::TrackedExecutor;
+use crate::io::throttle::Throttle;
 use crate::link::quic::TunnelStream;
+
+/// The least time between two warnings about the limit of detached streams.
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 #[derive(Debug)]
 pub(in crate::agent) struct ResumableStreams {
     by_id: Mutex<BTreeMap<ResumeId, Arc<StreamEntry>>>,
     detached: Mutex<BTreeMap<Principal, u32>>,
+    limit_warnings: Mutex<Throttle>,
     pub(super) tasks: TrackedExecutor,
 }
 
@@ -28,6 +36,7 @@ impl ResumableStreams {
         Self {
             by_id: Mutex::default(),
             detached: Mutex::default(),
+            limit_warnings: Mutex::new(Throttle::every(WARNING_INTERVAL)),
             tasks: TrackedExecutor::new(cut),
         }
     }
@@ -72,7 +81,7 @@ impl ResumableStreams {
         (first.principal == dial.principal && first.target == dial.target).then_some(entry)
     }
 
-    /// Counts a detached stream until the guard is dropped. Returns `None` if the principal has `streams_max`.
+    /// Counts a detached stream until the guard is dropped. Warns and returns `None` if the principal has `streams_max`.
     pub(super) fn detach<'a>(
         &'a self,
         principal: &'a Principal,
@@ -80,13 +89,19 @@ impl ResumableStreams {
     ) -> Option<DetachedGuard<'a>> {
         let mut detached = self.detached.lock();
         let count = detached.entry(principal.clone()).or_default();
-        (*count < streams_max).then(|| {
+        if *count < streams_max {
             *count += 1;
-            DetachedGuard {
+            return Some(DetachedGuard {
                 streams: self,
                 principal,
-            }
-        })
+            });
+        }
+        drop(detached);
+        let due = self.limit_warnings.lock().record((), Instant::now());
+        if let Some(suppressed) = due {
+            tracing::warn!(target: LOG_TARGET, %principal, streams_max, suppressed, "reset a stream, because too many of its principal wait for a path; raise quic.streams_max");
+        }
+        None
     }
 }
 
