@@ -153,17 +153,19 @@ impl Reconnector {
             if let Err(error) = self.check_time() {
                 return Err(GaveUp::Expired(error));
             }
-            let round = connect::round(
-                &self.context,
-                &mut self.candidates,
-                AddressUse::Configured,
-                Acceptable::Any,
-            );
-            let had_connection = self.current.is_some();
-            let outcome = watch_current(&self.context, &mut self.current, round).await;
-            if had_connection && self.current.is_none() {
-                self.backoff.reset();
-            }
+            let outcome = {
+                let mut round = pin!(connect::round(
+                    &self.context,
+                    &mut self.candidates,
+                    AddressUse::Configured,
+                    Acceptable::Any,
+                ));
+                tokio::select! {
+                    biased;
+                    outcome = &mut round => outcome,
+                    () = watch_current(&self.context, &mut self.current, &mut self.backoff) => round.await,
+                }
+            };
             let failures = match outcome {
                 Ok(accepted) => return Ok(accepted),
                 Err(failures) => failures,
@@ -179,18 +181,12 @@ impl Reconnector {
         }
     }
 
-    /// The loss of the connection in use restarts the backoff: its proxy may have refused during a drain, and restart now.
-    async fn sleep(&mut self, mut wait: Duration) {
-        if let Some((connection, _)) = &self.current {
-            let Ok(error) = tokio::time::timeout(wait, connection.quic.closed()).await else {
-                return;
-            };
-            lost(&self.context, connection, &error);
-            self.current = None;
-            self.backoff.reset();
-            wait = retry_delay(&mut self.backoff, &mut self.rng);
+    /// The loss of the connection in use replaces the rest of `wait` with the first delay of the backoff.
+    async fn sleep(&mut self, wait: Duration) {
+        let loss = watch_current(&self.context, &mut self.current, &mut self.backoff);
+        if tokio::time::timeout(wait, loss).await.is_ok() {
+            tokio::time::sleep(retry_delay(&mut self.backoff, &mut self.rng)).await;
         }
-        tokio::time::sleep(wait).await;
     }
 
     /// Uses a connection for all new streams, and retires the previous one.
@@ -322,22 +318,16 @@ impl Reconnector {
 /// The connection in use, and the reason to replace it, if there is one.
 type Current = Option<(Arc<UserConnection>, Option<MoveReason>)>;
 
-/// Waits for `work`, and reports if the connection in use ends meanwhile.
-async fn watch_current<T>(
-    context: &ClientContext,
-    current: &mut Current,
-    work: impl Future<Output = T>,
-) -> T {
-    let mut work = pin!(work);
-    if let Some((connection, _)) = current {
-        tokio::select! {
-            biased;
-            done = &mut work => return done,
-            error = connection.quic.closed() => lost(context, connection, &error),
-        }
-        *current = None;
-    }
-    work.await
+/// Completes when the connection in use is lost, and never if there is none. The loss restarts the backoff, because the
+/// proxy may have refused during a drain, and restart now. Cancel safe.
+async fn watch_current(context: &ClientContext, current: &mut Current, backoff: &mut Backoff) {
+    let Some((connection, _)) = current else {
+        return std::future::pending().await;
+    };
+    let error = connection.quic.closed().await;
+    lost(context, connection, &error);
+    *current = None;
+    backoff.reset();
 }
 
 /// Reports that the connection in use was lost.

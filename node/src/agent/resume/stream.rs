@@ -6,6 +6,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::FutureExt as _;
 use futures_util::future::OptionFuture;
 use hyper::rt::Executor as _;
 use mesh_proto::name::NodeName;
@@ -109,6 +110,17 @@ struct ServedStream {
     _earlier: Option<TaskTrackerToken>,
 }
 
+/// An event outside the relay that concerns the current path.
+enum PathChange {
+    Offered(Box<NewPath>),
+    /// The agent has a better connection, or exits.
+    ConnectionLeft,
+    /// [`MOVE_PATIENCE`] has passed. The origin cannot read the request to move before these bytes.
+    MoveOverdue {
+        bytes_before: u64,
+    },
+}
+
 /// How the wait for a path has ended: with the path, or with the result of the stream.
 type Waited = ControlFlow<Result<(), RelayError>>;
 
@@ -116,29 +128,38 @@ impl ServedStream {
     async fn run(&mut self) {
         let result = loop {
             let (entry, connection) = (&self.entry, &self.connection);
-            let patience = self
-                .pending_move
-                .map(|(until, _)| Box::pin(tokio::time::sleep_until(until)));
-            let news = async {
+            let patience = self.pending_move.map(|(until, bytes_before)| {
+                Box::pin(tokio::time::sleep_until(until).map(move |()| bytes_before))
+            });
+            let change = async {
                 let leaving = connection.as_ref().map(|it| it.leaving.cancelled());
                 tokio::select! {
                     biased;
-                    path = entry.next_path() => Some(path),
-                    () = or_pending(leaving) => None,
-                    () = or_pending(patience) => None,
+                    path = entry.next_path() => PathChange::Offered(path),
+                    () = or_pending(leaving) => PathChange::ConnectionLeft,
+                    bytes_before = or_pending(patience) => PathChange::MoveOverdue { bytes_before },
                 }
             };
             // The relay comes first, so that a path that an operator has ended is not replaced.
             let event = tokio::select! {
                 biased;
                 event = self.relay.next() => event,
-                path = when_woken(news) => match path {
-                    Some(path) => {
+                change = when_woken(change) => match change {
+                    PathChange::Offered(path) => {
                         self.attach(*path);
                         continue;
                     }
-                    None if self.leave_connection() => continue,
-                    None => self.relay.detach(),
+                    PathChange::ConnectionLeft => {
+                        self.leave_connection();
+                        continue;
+                    }
+                    PathChange::MoveOverdue { bytes_before } => {
+                        self.pending_move = None;
+                        if self.relay.stream().acknowledged_count() >= bytes_before {
+                            continue;
+                        }
+                        self.relay.detach()
+                    }
                 },
             };
             match event {
@@ -163,12 +184,8 @@ impl ServedStream {
         }
     }
 
-    /// Takes the next step away from a connection, which the agent leaves when it has a better one, unless it exits.
-    /// Returns whether the path stays in use.
-    fn leave_connection(&mut self) -> bool {
-        if let Some((_, bytes_before)) = self.pending_move.take() {
-            return self.relay.stream().acknowledged_count() >= bytes_before;
-        }
+    /// Requests a move to another connection, unless the agent exits.
+    fn leave_connection(&mut self) {
         if let Some(connection) = self.connection.take()
             && self.context.leaving.borrow().is_none()
         {
@@ -179,7 +196,6 @@ impl ServedStream {
             );
             self.pending_move = connection.is_draining().then_some(pending);
         }
-        true
     }
 
     /// Returns `false` for a request that was delayed until its count became outdated.
