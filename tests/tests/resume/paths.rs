@@ -4,6 +4,7 @@ use anyhow::ensure;
 use mesh_tests::Result;
 use mesh_tests::services::pattern;
 use mesh_tests::sim::{HostId, World, run};
+use node::user::Event;
 use tokio::io::AsyncWriteExt as _;
 
 use super::sockets::{Traffic, expect_reset, read_rest, transfer};
@@ -83,6 +84,31 @@ fn streams_survive_the_death_of_all_proxies() -> Result {
         traffic.finish().await?;
         fleet.target.expect_no_connection().await
     })
+}
+
+/// The refusals during the drain raise the user's backoff to 10 s. Its waits are random, so several seeds run.
+#[test]
+fn the_backoff_restarts_when_the_only_proxy_has_drained() -> Result {
+    let name = "the_backoff_restarts_when_the_only_proxy_has_drained";
+    for seed in 1..=8 {
+        run(name, seed, async |world| {
+            let fleet = Fleet::start_with(world, 1, |_| Ok(())).await?;
+            let mut sockets = fleet.open().await?;
+            ensure!(
+                world.stop(fleet.proxies[0]).await? > 0,
+                "the drain ended early"
+            );
+            world.restart(fleet.proxies[0]).await?;
+            let is_connected = |event: &Event| matches!(event, Event::Connected { .. });
+            let has_returned = |_: &World| fleet.user.count(is_connected) == 2;
+            world
+                .within(3 * SECOND, "the user has reconnected", has_returned)
+                .await?;
+            sockets.exchange().await?;
+            fleet.target.expect_no_connection().await
+        })?;
+    }
+    Ok(())
 }
 
 #[test]

@@ -92,7 +92,7 @@ pub(super) struct Target {
 }
 
 impl Target {
-    fn start(world: &World) -> Result<Self> {
+    pub(super) fn start(world: &World) -> Result<Self> {
         let host = world.net().add_host("target");
         let address = SocketAddr::new(world.net().ip(host), 5432);
         let listener = world.net().network(host).listen(address)?;
