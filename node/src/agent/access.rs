@@ -7,6 +7,7 @@ use mesh_proto::target::IpProtocol;
 use mesh_proto::wire::{Dial, Refused};
 use tokio::time::Instant;
 
+use crate::io::clock::whole_ms;
 use crate::observe::metrics::{StreamMeter, StreamTotals};
 
 /// One dial. With a meter, it is logged when this is dropped, exactly once on every path.
@@ -49,7 +50,7 @@ impl AccessEntry<'_> {
             principal = %self.dial.principal,
             result,
             why,
-            duration_ms = u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX),
+            duration_ms = whole_ms(self.started.elapsed()),
             sent_bytes = totals.sent_bytes,
             received_bytes = totals.received_bytes,
             cut = totals.cut,

@@ -12,6 +12,7 @@ use tokio::time::Instant;
 
 use super::AgentContext;
 use super::connections::ProxyConnectionHandle;
+use crate::io::clock::whole_ms;
 use crate::link::dial::{DialFailure, EarlyBytes, PendingDial};
 use crate::link::quic::TunnelStream;
 
@@ -170,7 +171,7 @@ impl Dialer {
             agent: self.agent.clone(),
             principal: Principal::Agent(context.name.clone()),
             hops_left: 0,
-            deadline_ms: u64::try_from(remaining.as_millis()).unwrap_or(u64::MAX),
+            deadline_ms: whole_ms(remaining),
             trace: None,
             ext: Vec::new(),
         };

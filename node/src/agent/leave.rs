@@ -5,6 +5,8 @@ use std::time::Duration;
 use mesh_proto::wire::Leaving;
 use tokio::time::Instant;
 
+use crate::io::clock::whole_ms;
+
 /// How long before its deadline an agent stops accepting dials, so that short requests can complete.
 const LAST_DIALS_BEFORE: Duration = Duration::from_secs(1);
 
@@ -41,7 +43,7 @@ impl Leave {
         let left = self
             .until
             .map_or(Duration::MAX, |until| until.saturating_duration_since(now));
-        let deadline_ms = u64::try_from(left.as_millis()).unwrap_or(u64::MAX);
+        let deadline_ms = whole_ms(left);
         if self.accepts_dials {
             return Leaving::accepting_dials(deadline_ms);
         }

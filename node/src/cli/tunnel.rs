@@ -14,6 +14,7 @@ use super::print::{print, render};
 use super::status::{OutputArgs, show};
 use super::table::{span, table};
 use crate::api::admin_api::{TunnelChange, TunnelReport, TunnelRequest, Tunnels};
+use crate::io::clock::whole_ms;
 
 /// Arguments of `mesh tunnel`.
 #[derive(Debug, Args)]
@@ -136,9 +137,7 @@ fn request(args: &UpsertArgs) -> Result<TunnelRequest, CliError> {
         connections: request.connections,
         labels: request.labels.clone(),
         created_ms: 0,
-        expires_ms: args
-            .ttl
-            .map(|ttl| u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX)),
+        expires_ms: args.ttl.map(whole_ms),
     };
     if let Err(error) = draft.check() {
         errors.extend(error.to_string().lines().map(str::to_owned));

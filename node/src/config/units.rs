@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use crate::io::clock::whole_ms;
+
 /// The longest duration that a config may contain.
 pub const DURATION_MAX: Duration = Duration::from_secs(366 * 24 * 60 * 60);
 
@@ -129,7 +131,7 @@ pub fn parse_size(text: &str) -> Result<u64, UnitError> {
 /// Formats a duration so that [`parse_duration`] returns the same one, to the millisecond.
 #[must_use]
 pub fn format_duration(duration: Duration) -> String {
-    let mut rest = u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
+    let mut rest = whole_ms(duration);
     let mut out = String::new();
     for (suffix, ms) in DURATION_UNITS {
         let count = rest / ms;

@@ -13,6 +13,7 @@ use tokio::time::Instant;
 
 use super::client::Ended;
 use super::hop_by_hop;
+use crate::io::clock::whole_ms;
 
 /// The limit of a target about which nothing is known: the least that most servers can be set to.
 const ASSUMED: Duration = Duration::from_secs(1);
@@ -122,7 +123,7 @@ impl IdleTimer {
     fn learn(&self, idle: Duration, has_closed: bool) {
         let limit = self.limit();
         if (has_closed && idle < limit) || (self.is_exact && idle / 2 > limit) {
-            let millis = u64::try_from(idle.as_millis()).unwrap_or(u64::MAX);
+            let millis = whole_ms(idle);
             self.learned.0.store(millis.max(1), Ordering::Relaxed);
         }
     }

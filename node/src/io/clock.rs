@@ -15,6 +15,11 @@ use self::millis::Clock;
 /// How often a waiting task reads the wall clock. Timers do not notice that it was set, or that the host was suspended.
 pub(crate) const CLOCK_INTERVAL: Duration = Duration::from_secs(10);
 
+/// Returns the milliseconds of a duration for a frame, a document or the log. It saturates.
+pub(crate) fn whole_ms(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}
+
 /// A node's source of the time of day.
 #[derive(Clone)]
 pub struct WallClock {

@@ -184,6 +184,7 @@ impl<'a, 's> PendingDial<'a, 's> {
                 self.early.unseal();
             }
         }
+        // The flush can wait long, and needs none of the answer's memory.
         drop(opened);
         match self.early.flush(&mut self.send).await {
             // A target that accepts no more bytes may have responded before.

@@ -9,6 +9,8 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use crate::io::clock::whole_ms;
+
 /// The phase of the proxy between start and exit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Phase {
@@ -110,7 +112,7 @@ impl Lifecycle {
             until.saturating_duration_since(Instant::now())
         });
         ProxyFrame::Draining(Draining {
-            deadline_ms: u64::try_from(remaining.as_millis()).unwrap_or(u64::MAX),
+            deadline_ms: whole_ms(remaining),
             ext: Vec::new(),
         })
     }

@@ -21,6 +21,7 @@ use super::links::PeerLinks;
 use super::metrics::ProxyMetrics;
 use super::settings::ProxySettings;
 use crate::io::changes::{Changes, Watcher};
+use crate::io::clock::whole_ms;
 
 /// How long agents keep an entry about a proxy without an update.
 pub(super) const MEMBER_TTL: Duration = Duration::from_secs(180);
@@ -289,7 +290,7 @@ fn member(profile: &Profile, state: MemberState) -> Member {
         epoch: profile.epoch,
         addresses: profile.addresses.clone(),
         state,
-        ttl_ms: u64::try_from(MEMBER_TTL.as_millis()).unwrap_or(u64::MAX),
+        ttl_ms: whole_ms(MEMBER_TTL),
         ext: Vec::new(),
     }
 }

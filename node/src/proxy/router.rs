@@ -73,6 +73,7 @@ use super::refusals::Refusals;
 use super::settings::ProxySettings;
 use super::stream::Stream;
 use super::streams::Streams;
+use crate::io::clock::whole_ms;
 use crate::link::dial::{EarlyBytes, Resumption};
 use crate::link::hooks::DialInfo;
 use crate::link::quic::stall::StallBudget;
@@ -490,7 +491,7 @@ fn log_dial(
         resumed = request.resume().map(|_| true),
         path = path.as_str(),
         result = refused.map_or("ok", Reason::as_str),
-        duration_ms = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX),
+        duration_ms = whole_ms(started.elapsed()),
         sent_bytes = totals.sent_bytes,
         received_bytes = totals.received_bytes,
         cut = totals.cut,

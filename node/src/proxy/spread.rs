@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use crate::io::clock::whole_ms;
+
 /// Returns the time in milliseconds over which `agents` must spread their dials, so that at most `budget` arrive
 /// in any second.
 ///
@@ -13,7 +15,7 @@ pub(super) fn spread_ms(agents: u64, budget: u32) -> u64 {
     let root = ((DEVIATIONS * DEVIATIONS + 4.0 * budget).sqrt() - DEVIATIONS) / 2.0;
     let agents = f64::from(u32::try_from(agents).unwrap_or(u32::MAX));
     let spread = Duration::try_from_secs_f64(agents / (root * root)).unwrap_or(Duration::MAX);
-    u64::try_from(spread.as_millis()).unwrap_or(u64::MAX)
+    whole_ms(spread)
 }
 
 #[cfg(test)]

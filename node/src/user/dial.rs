@@ -15,6 +15,7 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 use super::connection::{ProxyReach, UserConnection};
 use super::event::MoveReason;
 use super::{ClientContext, ClientState, GaveUp};
+use crate::io::clock::whole_ms;
 use crate::link::dial::{DialFailure, EarlyBytes, PendingDial, Resumption};
 use crate::link::quic::TunnelStream;
 
@@ -235,9 +236,9 @@ pub(super) async fn attempt(
             None
         }
         Purpose::Offer(timeout) => {
-            let wait = Duration::from_millis(millis(connection.quic.rtt() / 4));
+            let wait = Duration::from_millis(whole_ms(connection.quic.rtt() / 4));
             Some(ResumeRequest::Offer(ResumeOffer {
-                timeout_ms: millis(timeout),
+                timeout_ms: whole_ms(timeout),
                 early_bytes: pending.seal_early_bytes(wait.min(EARLY_WAIT_MAX)).await?,
             }))
         }
@@ -250,7 +251,7 @@ pub(super) async fn attempt(
         agent: request.agent.clone(),
         principal: Principal::User(context.config.credentials.identity().name.clone()),
         hops_left: 1,
-        deadline_ms: millis(deadline),
+        deadline_ms: whole_ms(deadline),
         trace: None,
         ext: Vec::new(),
     };
@@ -277,8 +278,4 @@ pub(super) async fn attempt(
         connection: connection.clone(),
         answer: resumption.and_then(|resumption| resumption.answer()),
     })
-}
-
-pub(super) fn millis(time: Duration) -> u64 {
-    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }

@@ -26,6 +26,7 @@ use self::silence::SilenceWatch;
 use super::ClientContext;
 use super::connection::UserConnection;
 use super::dial::{self, DialError, Purpose, Request, acquire};
+use crate::io::clock::whole_ms;
 use crate::io::forward;
 use crate::io::forward::resumable::{Relay, RelayError, RelayEvent};
 use crate::io::net::Socket;
@@ -85,7 +86,7 @@ pub(super) async fn dial(
     let Some(ResumeAnswer::Ticket(mut ticket)) = dialled.answer else {
         return Ok(UserStream::Plain(dialled.tunnel));
     };
-    ticket.timeout_ms = ticket.timeout_ms.min(dial::millis(timeout));
+    ticket.timeout_ms = ticket.timeout_ms.min(whole_ms(timeout));
     let (sent, later) = early.into_parts();
     let mut stream = ResumableStream::origin(sent, Limits::WIRE);
     stream.handle_socket_bytes(later);

@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 
 use crate::cli::connection::Notice;
 use crate::cli::{CliError, as_typed};
+use crate::io::clock::whole_ms;
 use crate::io::escape;
 use crate::user::spec::{ForwardRange, Local};
 use crate::user::{ConnectFailure, Event, ReplaceReason};
@@ -152,7 +153,7 @@ impl Printer {
         let text = format!(
             "{signal}: waiting at most {grace:?} for open connections ({open}); a second one ends at once"
         );
-        let object = json!({"event": "ending", "signal": signal, "connections": open, "grace_ms": millis(grace)});
+        let object = json!({"event": "ending", "signal": signal, "connections": open, "grace_ms": whole_ms(grace)});
         self.line(true, text, &object);
     }
 
@@ -219,7 +220,7 @@ pub(in crate::cli) fn describe(notice: &Notice<'_>) -> (String, Value) {
                 "paused: open connections wait up to {} for a new path: {why}",
                 humantime::format_duration(*timeout)
             ),
-            json!({"event": "paused", "timeout_ms": millis(*timeout), "message": why}),
+            json!({"event": "paused", "timeout_ms": whole_ms(*timeout), "message": why}),
         ),
         Notice::PauseEnded {
             after,
@@ -236,7 +237,7 @@ pub(in crate::cli) fn describe(notice: &Notice<'_>) -> (String, Value) {
                 text.extend(why.map(|why| format!("; {why}")));
             }
             let object = json!({
-                "event": "pause_ended", "after_ms": millis(*after), "resumed": resumed, "reset": reset, "message": why,
+                "event": "pause_ended", "after_ms": whole_ms(*after), "resumed": resumed, "reset": reset, "message": why,
             });
             (
                 format!(
@@ -302,7 +303,7 @@ fn describe_event(event: &Event, transport: PacketTransport) -> (String, Value) 
                 text += &format!("\n  {at}: {message}");
                 objects.push(json!({"at": at, "reason": kind.as_str(), "message": message}));
             }
-            let object = json!({"event": "unreachable", "retry_in_ms": millis(*retry_in), "failures": objects});
+            let object = json!({"event": "unreachable", "retry_in_ms": whole_ms(*retry_in), "failures": objects});
             (text, object)
         }
         Event::Refused {
@@ -330,8 +331,4 @@ fn describe_event(event: &Event, transport: PacketTransport) -> (String, Value) 
             (text, object)
         }
     }
-}
-
-fn millis(time: Duration) -> u64 {
-    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }

@@ -4,6 +4,8 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::UNIX_EPOCH;
 
+use crate::io::clock::whole_ms;
+
 /// A wall clock in milliseconds since 1970. It may jump.
 #[derive(Clone)]
 pub struct Clock(Arc<dyn Fn() -> u64 + Send + Sync>);
@@ -15,9 +17,7 @@ impl Clock {
         Self::new(|| {
             #[expect(clippy::disallowed_methods, reason = "the edge where wall time enters")]
             let now = std::time::SystemTime::now();
-            now.duration_since(UNIX_EPOCH).map_or(0, |since| {
-                u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
-            })
+            now.duration_since(UNIX_EPOCH).map_or(0, whole_ms)
         })
     }
 

@@ -10,6 +10,7 @@ use mesh_proto::wire::Dial;
 use tokio::time::Instant;
 
 use super::{DialRequest, Refusal, Router, log_dial};
+use crate::io::clock::whole_ms;
 use crate::io::tasks::or_pending;
 use crate::link::connections::TrackedConnection;
 use crate::link::dial::{DialFailure, EarlyBytes, PendingDial};
@@ -152,7 +153,7 @@ impl NextHop {
             principal: request.principal.clone(),
             // Another cluster may forward the dial once. Agents and peers do not forward it.
             hops_left: u8::from(self.leads_to_cluster()),
-            deadline_ms: u64::try_from(remaining.as_millis()).unwrap_or(u64::MAX),
+            deadline_ms: whole_ms(remaining),
             trace: Some(request.trace),
             ext: Vec::new(),
         };

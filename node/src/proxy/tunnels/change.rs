@@ -11,6 +11,7 @@ use mesh_proto::tunnel::{Draft, InvalidTunnel, Tunnel};
 
 use super::Resources;
 use super::gauges::Operation;
+use crate::io::clock::whole_ms;
 use crate::store::{Entry, Revision, StoreError};
 
 /// How often a renewal is attempted if other clients renew the same tunnel concurrently.
@@ -83,9 +84,7 @@ impl Resources {
             connections: spec.connections,
             labels: spec.labels.clone(),
             created_ms: now_ms,
-            expires_ms: spec.ttl.map(|ttl| {
-                now_ms.saturating_add(u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX))
-            }),
+            expires_ms: spec.ttl.map(|ttl| now_ms.saturating_add(whole_ms(ttl))),
         }
         .check()?;
         if *requested.cluster() == self.own {

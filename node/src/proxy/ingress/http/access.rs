@@ -19,6 +19,7 @@ use tokio::time::Instant;
 
 use crate::http::connection::ConnectionState;
 use crate::http::{executor, request_target};
+use crate::io::clock::whole_ms;
 use crate::link::quic::StreamError;
 use crate::link::quic::stall::StreamClient;
 use crate::proxy::metrics::ProxyMetrics;
@@ -266,7 +267,7 @@ impl Drop for AccessLogEntry {
             // None if the user disconnected before there was a response.
             status = (status > 0).then_some(status),
             reason = self.reason.get().map(|reason| reason.as_str()),
-            duration_ms = u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX),
+            duration_ms = whole_ms(self.started.elapsed()),
             sent_bytes = self.sent_bytes.load(Ordering::Relaxed),
             received_bytes = self.received_bytes.load(Ordering::Relaxed),
             peer = client().or_else(|| self.peer.as_ref().map(text)),
