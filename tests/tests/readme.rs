@@ -290,8 +290,8 @@ pub(crate) fn first_real_use(mesh: &Path) -> Result {
                     } else {
                         let output = machines.must(machine, &line)?.text();
                         if line.starts_with("curl ") {
-                            // The directory listing of the private machine's web server.
-                            assert!(output.contains("href=\"mesh/\""), "{line}: {output}");
+                            // A listing of the home directory would expose the agent's key.
+                            assert_eq!(output, "hello\n", "{line}");
                             users += 1;
                         }
                     }
