@@ -24,7 +24,7 @@ use crate::config::input::{Unreadable, read_text_or_pipe};
 use crate::config::secret::{TOKENS_FILE_BYTES_MAX, TokenFault, presented};
 use crate::http::fetch::exchange;
 use crate::io::live::Live;
-use crate::user::{UserClient, UserConfig};
+use crate::user::{GaveUp, UserClient, UserConfig};
 
 /// The time limit for a response of a node.
 const RESPONSE_DEADLINE: Duration = Duration::from_secs(30);
@@ -205,6 +205,9 @@ pub(super) enum ClientError {
         reason: String,
         remedy: &'static str,
     },
+    /// No proxy accepts the identity, or it has expired.
+    #[error(transparent)]
+    Identity(GaveUp),
     /// The node returned an error.
     #[error("the node at {url} refused: {reason}")]
     Refused { url: String, reason: String },
@@ -425,7 +428,10 @@ impl AdminClient {
         tokio::time::timeout(RESPONSE_DEADLINE, exchange)
             .await
             .map_err(|_| unreachable(format!("no response within {RESPONSE_DEADLINE:?}")))?
-            .map_err(|error| unreachable(format!("{error:#}")))
+            .map_err(|error| match error.downcast::<GaveUp>() {
+                Ok(why) => ClientError::Identity(why),
+                Err(error) => unreachable(format!("{error:#}")),
+            })
     }
 }
 

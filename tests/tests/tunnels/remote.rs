@@ -216,6 +216,7 @@ fn the_last_given_address_selects_the_proxy() -> Result {
     let flags = ["status", "--proxy", &quic, "--identity", "alice.pem"];
     let (_, error) = other.node_with(&[], &flags, 1)?;
     ensure!(error.contains("do not trust each other"), "{error}");
+    ensure!(!error.contains("no node answers"), "{error}");
     // Only a user's certificate is accepted.
     let (_, error) = site.node_with(
         &[],

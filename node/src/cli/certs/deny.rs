@@ -50,9 +50,9 @@ impl From<ClientError> for Delivery {
     fn from(error: ClientError) -> Self {
         match error {
             ClientError::Refused { reason, .. } => Self::Refused(reason),
-            ClientError::Unreachable { .. } | ClientError::InvalidResponse { .. } => {
-                Self::Unreachable(error.to_string())
-            }
+            ClientError::Unreachable { .. }
+            | ClientError::Identity(_)
+            | ClientError::InvalidResponse { .. } => Self::Unreachable(error.to_string()),
         }
     }
 }
@@ -218,7 +218,10 @@ async fn send_through_balancer(
                 );
             }
             client.close().await;
-            if matches!(scope, Err(ClientError::Unreachable { .. })) {
+            if matches!(
+                scope,
+                Err(ClientError::Unreachable { .. } | ClientError::Identity(_))
+            ) {
                 break;
             }
         }
