@@ -408,6 +408,7 @@ async fn demo_matches_readme() -> Result {
             .text(),
         index
     );
+    assert!(!share.log().contains("expires"), "{}", share.log());
     share.signal("INT")?;
     assert!(share.wait()?.success(), "{}", share.log());
 

@@ -99,7 +99,8 @@ impl Demo {
         let files = make_files().context("cannot create the files")?;
         let (file_addr, file_server) = serve_files(port(8125), files.path()).await?;
         let validity = Validity::days(1)?;
-        let authority = Authority::create("demo.example.com".parse()?, &validity)?;
+        // An authority near its end would cause warnings in the printed commands.
+        let authority = Authority::create("demo.example.com".parse()?, &Validity::days(365)?)?;
         let identities = tempfile::Builder::new().prefix("mesh-demo-").tempdir()?;
         std::fs::write(identities.path().join("ca.pem"), authority.ca_pem())?;
         for (kind, name) in [
