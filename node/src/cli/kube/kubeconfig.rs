@@ -57,8 +57,8 @@ pub(super) fn files(named: Option<&Path>) -> Result<Vec<PathBuf>, CliError> {
     Ok(files)
 }
 
-/// Stores and selects `context` in the first of `files` that exists, whose entries override those of the others.
-/// Returns that file.
+/// Stores `context` in the first of `files` that has one of its entries, because a copy in an earlier file would hide
+/// the user's settings. Returns that file. The first existing file gets a new context, and always the selection.
 pub(super) async fn store<'a>(
     files: &'a [PathBuf],
     context: &Context,
@@ -67,17 +67,27 @@ pub(super) async fn store<'a>(
         CliError::Failed(format!("{}: {error:#}", path.display()))
     };
     let existing = files.iter().find(|path| path.exists());
-    let path = existing.or(files.first());
-    let path = path.ok_or_else(|| CliError::Usage("no kubeconfig is named".into()))?;
-    for other in files.iter().filter(|other| *other != path) {
-        if let Ok(config) = read(other).and_then(|text| parse(&text)) {
+    let first = existing.or(files.first());
+    let first = first.ok_or_else(|| CliError::Usage("no kubeconfig is named".into()))?;
+    let mut previous = None;
+    for file in files {
+        if let Ok(config) = read(file).and_then(|text| parse(&text)) {
             context
                 .check_name(&config)
-                .map_err(|error| failed(other, error))?;
+                .map_err(|error| failed(file, error))?;
+            if previous.is_none() && context.has_entry_in(&config) {
+                previous = Some(file);
+            }
         }
     }
-    let updated = update(path, context).await;
-    updated.map_err(|error| failed(path, error))?;
+    let path = previous.unwrap_or(first);
+    let stored = update(path, |config| context.merge_into(config)).await;
+    stored.map_err(|error| failed(path, error))?;
+    let selected = update(first, |config| {
+        config.insert("current-context".into(), json!(context.name));
+        Ok(())
+    });
+    selected.await.map_err(|error| failed(first, error))?;
     Ok(path)
 }
 
@@ -85,6 +95,15 @@ impl Context {
     /// The name of its cluster and of its user.
     fn entry_name(&self) -> String {
         format!("mesh:{}", self.name)
+    }
+
+    fn has_entry_in(&self, config: &Map<String, Value>) -> bool {
+        let has = |list: &str, name: &str| {
+            let entries = config.get(list).and_then(Value::as_array);
+            entries.is_some_and(|entries| entries.iter().any(|entry| entry["name"] == name))
+        };
+        let name = self.entry_name();
+        has("contexts", &self.name) || has("clusters", &name) || has("users", &name)
     }
 
     /// Rejects a context of the same name that no login has written.
@@ -104,10 +123,6 @@ impl Context {
     fn merge_into(&self, config: &mut Map<String, Value>) -> anyhow::Result<()> {
         self.check_name(config)?;
         let name = self.entry_name();
-        config.entry("apiVersion").or_insert("v1".into());
-        config.entry("kind").or_insert("Config".into());
-        config.insert("current-context".into(), self.name.as_str().into());
-
         let cluster = entry(config, "cluster", &name)?;
         cluster.insert("server".into(), self.server.as_str().into());
         if let Some(trust) = &self.trust {
@@ -159,7 +174,10 @@ fn entry<'a>(
     settings.as_object_mut().ok_or_else(invalid)
 }
 
-async fn update(path: &Path, context: &Context) -> anyhow::Result<()> {
+async fn update(
+    path: &Path,
+    edit: impl FnOnce(&mut Map<String, Value>) -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
     let file = follow_links(path)?;
     let directory = file.parent().context("is not a file")?;
     DirBuilder::new()
@@ -168,7 +186,7 @@ async fn update(path: &Path, context: &Context) -> anyhow::Result<()> {
         .create(directory)
         .context("cannot create its directory")?;
     let _lock = lock(path).await?;
-    let text = merged(&read(&file)?, context)?;
+    let text = edited(&read(&file)?, edit)?;
     let write = || {
         // The new file has the mode 0600.
         let mut new = NamedTempFile::new_in(directory)?;
@@ -184,10 +202,15 @@ async fn update(path: &Path, context: &Context) -> anyhow::Result<()> {
     write().context("cannot write it; name another file with --kubeconfig")
 }
 
-/// Returns `text` with the context, in the same format and with the same line ends.
-fn merged(text: &str, context: &Context) -> anyhow::Result<String> {
+/// Returns `text` after `edit`, in the same format and with the same line ends.
+fn edited(
+    text: &str,
+    edit: impl FnOnce(&mut Map<String, Value>) -> anyhow::Result<()>,
+) -> anyhow::Result<String> {
     let mut config = parse(text)?;
-    context.merge_into(&mut config)?;
+    config.entry("apiVersion").or_insert("v1".into());
+    config.entry("kind").or_insert("Config".into());
+    edit(&mut config)?;
     let new = if text.trim_start().starts_with('{') {
         serde_json::to_string_pretty(&config)? + "\n"
     } else {

@@ -60,7 +60,7 @@ pub(super) struct LoginArgs {
     /// The default namespace of the context.
     #[arg(long, short, value_name = "NS")]
     namespace: Option<NodeName>,
-    /// The file to change; by default, the first existing one of KUBECONFIG, or ~/.kube/config.
+    /// The file to change; by default, the one of KUBECONFIG that has the context, the first existing one, or ~/.kube/config.
     #[arg(long, value_name = "FILE")]
     kubeconfig: Option<PathBuf>,
     #[command(flatten)]

@@ -33,6 +33,10 @@ fn context(name: &str) -> Context {
     }
 }
 
+fn merged(text: &str, context: &Context) -> anyhow::Result<String> {
+    edited(text, |config| context.merge_into(config))
+}
+
 #[test]
 fn other_values_and_the_format_are_kept() {
     let before = Value::from(parse(OTHER).unwrap());
@@ -49,8 +53,6 @@ fn other_values_and_the_format_are_kept() {
         assert_eq!(new.starts_with('{'), text.starts_with('{'));
         assert_eq!(merged(&new, &context("prod")).unwrap(), new);
         let mut after = Value::from(parse(&new).unwrap());
-        assert_eq!(after["current-context"], "prod");
-        after["current-context"] = "work".into();
         for list in ["clusters", "contexts", "users"] {
             after[list].as_array_mut().unwrap().pop();
         }
@@ -107,4 +109,37 @@ async fn the_first_existing_file_is_replaced_behind_its_link() {
     assert!(fs::read_to_string(&real).unwrap().contains("mesh:prod\r\n"));
     assert_eq!(real.metadata().unwrap().mode() & 0o777, 0o600);
     assert_eq!(fs::read_to_string(&last).unwrap(), OTHER);
+}
+
+#[tokio::test]
+async fn a_context_is_updated_in_its_own_file_and_selected_in_the_first() {
+    let dir = tempfile::tempdir().unwrap();
+    let files = ["first", "second"].map(|name| dir.path().join(name));
+    let content = |path: &Path| Value::from(parse(&read(path).unwrap()).unwrap());
+    let customized = edited("current-context: other", |config| {
+        context("prod").merge_into(config)?;
+        entry(config, "cluster", "mesh:prod")?.insert("proxy-url".into(), json!("http://gate"));
+        Ok(())
+    });
+    fs::write(&files[0], OTHER).unwrap();
+    fs::write(&files[1], customized.unwrap()).unwrap();
+    let (mut first, mut second) = (content(&files[0]), content(&files[1]));
+    let moved = Context {
+        server: "https://moved".into(),
+        namespace: None,
+        ..context("prod")
+    };
+
+    assert_eq!(store(&files, &moved).await.unwrap(), files[1]);
+    first["current-context"] = json!("prod");
+    second["clusters"][0]["cluster"]["server"] = json!("https://moved");
+    assert_eq!(content(&files[0]), first);
+    assert_eq!(content(&files[1]), second);
+
+    // `kubectl config delete-context` leaves the cluster and the user, which override those of later files.
+    for kind in ["cluster", "user"] {
+        let left = edited("", |config| entry(config, kind, "mesh:prod").map(drop));
+        fs::write(&files[0], left.unwrap()).unwrap();
+        assert_eq!(store(&files, &moved).await.unwrap(), files[0], "{kind}");
+    }
 }
