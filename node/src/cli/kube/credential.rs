@@ -64,7 +64,6 @@ pub(super) fn exec_config(identity: &UserIdentity, proxies: &[String]) -> Result
         "command": text(&program::path().map_err(no_path)?)?,
         "args": ["kube", "credential", "--identity", text(file.path())?, format!("--proxy={proxies}")],
         "interactiveMode": "Never",
-        "installHint": "If the program has moved, run `mesh kube login` again.",
     }))
 }
 
