@@ -2,7 +2,7 @@
 //! commands in the texts must then have that name.
 
 use std::borrow::Cow;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
 use clap::Command;
@@ -77,14 +77,26 @@ pub(super) fn named_as(command: Command, name: &str) -> Command {
         .after_help(examples)
 }
 
-/// The absolute path of this program. Prefers the entry in `PATH`, which package managers keep while its link changes with each version.
-pub(super) fn path() -> std::io::Result<std::path::PathBuf> {
+/// The absolute path of this program. Prefers the entry in `PATH`, and then the path with which it was started, because
+/// package managers keep a link whose target changes with each version.
+pub(super) fn path() -> std::io::Result<PathBuf> {
     let running = std::env::current_exe()?.canonicalize()?;
     let search_path = std::env::var_os("PATH").unwrap_or_default();
     let listed = std::env::split_paths(&search_path)
         .map(|directory| directory.join(name()))
+        .chain(started_path())
         .find(|path| path.is_absolute() && path.canonicalize().is_ok_and(|path| path == running));
     Ok(listed.unwrap_or(running))
+}
+
+/// Resolves links only up to the last `..`, so that the result does not depend on the working directory.
+fn started_path() -> Option<PathBuf> {
+    let path = std::path::absolute(std::env::args_os().next()?).ok()?;
+    let Some(base) = path.ancestors().find(|base| base.ends_with("..")) else {
+        return Some(path);
+    };
+    let rest = path.strip_prefix(base).ok()?;
+    Some(base.canonicalize().ok()?.join(rest))
 }
 
 #[cfg(test)]

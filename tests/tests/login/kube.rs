@@ -211,6 +211,26 @@ fn kube_login_writes_a_context_whose_plugin_renews() -> Result {
 }
 
 #[test]
+fn the_plugin_is_the_link_through_which_the_program_was_started() -> Result {
+    let (kube, account) = (Kube::start()?, Account::new()?);
+    account.login(&bundle(&kube.site, "user", "alice")?)?;
+    let home = account.home().canonicalize()?;
+    let link = home.join("mesh");
+    std::os::unix::fs::symlink(binary::path()?, &link)?;
+    for typed in ["\"$HOME/mesh\"", "./mesh", ".config/../mesh"] {
+        let mut shell = Command::new("/bin/sh");
+        shell.env_clear().env("HOME", &home).current_dir(&home);
+        shell.env("PATH", "/nonexistent");
+        programs::run(shell.args(["-c", &format!("{typed} kube login prod")]))?.must()?;
+        let text = fs::read_to_string(home.join(".kube/config"))?;
+        let config: Value = serde_saphyr::from_str(&text)?;
+        let command = &config["users"][0]["user"]["exec"]["command"];
+        assert_eq!(command.as_str(), link.to_str(), "{typed}");
+    }
+    Ok(())
+}
+
+#[test]
 fn kube_login_warns_of_a_host_that_the_ingress_refuses() -> Result {
     let (kube, account) = (Kube::start()?, Account::new()?);
     account.login(&bundle(&kube.site, "user", "alice")?)?;
