@@ -21,7 +21,7 @@ pub(in crate::agent) use self::files::PodFile;
 use self::find::Found;
 pub(super) use self::find::{MESH_LABEL, Selection};
 pub(super) use self::links::use_cluster_ips;
-use self::objects::{Container, Pod};
+use self::objects::{Container, Pod, PodSpec};
 use self::sources::Sources;
 pub(in crate::agent) use self::variables::Variable;
 use self::variables::Variables;
@@ -140,7 +140,26 @@ fn build(
     if has_no_value && contents.files.is_empty() {
         contents.nothing_readable = sources.first_forbidden(view);
     }
+    withhold_name_settings(&mut contents, &view.template.spec);
     Ok(contents)
+}
+
+/// Names the settings by which a pod resolves names differently from a session. Call it last, because a withheld
+/// object counts as a possible source of variables.
+fn withhold_name_settings(contents: &mut PodContents, spec: &PodSpec) {
+    let aliases = spec.host_aliases.iter().flat_map(|alias| &alias.hostnames);
+    let names = Vec::from_iter(aliases.map(String::as_str)).join(", ");
+    if !names.is_empty() {
+        let why = format!(
+            "sessions do not apply them: {names} must be in service.aliases or your /etc/hosts"
+        );
+        contents.withheld_objects.insert("hostAliases".into(), why);
+    }
+    let dns = &spec.dns_config;
+    if !dns.nameservers.is_empty() || !dns.searches.is_empty() {
+        let why = "sessions use the agent's name servers and search domains: use full names that agent.allow covers";
+        (contents.withheld_objects).insert("dnsConfig".into(), why.into());
+    }
 }
 
 impl<'a> PodView<'a> {

@@ -80,10 +80,25 @@ pub(super) struct PodSpec {
     pub(super) service_account_name: Option<String>,
     pub(super) node_name: String,
     pub(super) enable_service_links: Option<bool>,
+    pub(super) host_aliases: Vec<HostAlias>,
+    pub(super) dns_config: DnsConfig,
     pub(super) host_network: bool,
     #[serde(rename = "hostPID")]
     pub(super) host_pid: bool,
     pub(super) security_context: SecurityContext,
+}
+
+#[derive(Clone, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct HostAlias {
+    pub(super) hostnames: Vec<String>,
+}
+
+#[derive(Clone, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct DnsConfig {
+    pub(super) nameservers: Vec<String>,
+    pub(super) searches: Vec<String>,
 }
 
 /// Of a pod or a container.

@@ -101,6 +101,43 @@ fn a_forbidden_volume_alone_fails_no_session() {
 }
 
 #[test]
+fn host_aliases_and_dns_settings_are_named() {
+    let aliases = json!([{"ip": "10.0.0.9", "hostnames": ["a.test", "b"]}, {"ip": "::1", "hostnames": ["c"]}]);
+    for (field, value, expected) in [
+        ("hostAliases", aliases, Some("a.test, b, c must be")),
+        ("hostAliases", json!([]), None),
+        (
+            "dnsConfig",
+            json!({"searches": ["corp.test"]}),
+            Some("search domains"),
+        ),
+        (
+            "dnsConfig",
+            json!({"nameservers": ["10.0.0.53"]}),
+            Some("name servers"),
+        ),
+        (
+            "dnsConfig",
+            json!({"options": [{"name": "ndots", "value": "2"}]}),
+            None,
+        ),
+    ] {
+        let mut spec =
+            json!({"containers": [{"env": [{"name": "A", "value": "$(MY_DB_SERVICE_PORT)"}]}]});
+        spec[field] = value;
+        let found = contents(&spec, true);
+        let why = found.withheld_objects.get(field);
+        assert_eq!(why.is_some(), expected.is_some(), "{spec}");
+        assert!(
+            why.zip(expected)
+                .is_none_or(|(why, part)| why.contains(part)),
+            "{why:?}"
+        );
+        assert_eq!(variable(&found, "A"), "80", "{spec}");
+    }
+}
+
+#[test]
 fn the_template_wins_over_a_pod_from_before_a_rollout() {
     let pod = |value: &str| {
         let containers = json!([{"env": [{"name": "V", "value": value}, {"name": value}]}]);
