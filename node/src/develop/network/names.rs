@@ -111,11 +111,25 @@ impl Names {
         self.service_names.get(name).copied()
     }
 
-    /// Returns the name to resolve in place of `name`.
+    /// Returns the name to resolve in place of `name`. It completes the short name of a service, also after
+    /// `_service._proto.`, because some clients apply no search domain to a name with a dot.
     pub(super) fn long_name(&self, name: String) -> String {
-        let is_local = self.source_of(&name) == NameSource::Host { is_local: true };
-        let long = self.long_names.get(&name).filter(|_| !is_local);
-        long.map_or(name, HostName::to_string)
+        let source = self.source_of(&name);
+        let is_local = source == NameSource::Host { is_local: true };
+        let is_unlisted = source == NameSource::Host { is_local: false };
+        let labels = name.split_inclusive('.').take(2);
+        let labels = labels.take_while(|label| label.starts_with('_'));
+        let (prefix, host) = name.split_at(labels.map(str::len).sum());
+        let completed = || {
+            let address = self.service_address(host).filter(|_| is_unlisted)?;
+            let mut all = self.completions(host).into_iter();
+            all.find(|long| self.service_address(long) == Some(address))
+        };
+        let declared = self.long_names.get(host).filter(|_| !is_local);
+        let Some(long) = declared.map(HostName::to_string).or_else(completed) else {
+            return name;
+        };
+        format!("{prefix}{long}")
     }
 
     /// Returns the remote names that the agent's search domains make of `name`.
@@ -249,6 +263,59 @@ mod tests {
     use super::*;
     use crate::api::workload::Workload;
     use crate::develop::network::RouteOptions;
+
+    #[test]
+    fn short_names_of_services_are_completed() {
+        let pod = WorkloadService {
+            name: "db-db-0".parse().unwrap(),
+            port: 80,
+            names: vec!["db-0.db".into()],
+            is_http: false,
+            address_port: None,
+            address: Some("db-0.db.shop.svc.test:80".into()),
+            same_host_as: None,
+            prefers_dns: true,
+            is_udp: false,
+        };
+        let local = [
+            (1, "web", "web web.shop web.shop.svc.test"),
+            (2, "own", "own own.shop.svc.test"),
+            (3, "cache", "cache"),
+        ];
+        let local = local.map(|(number, name, names)| LocalService {
+            name: name.parse().unwrap(),
+            address: ([127, 1, 31, number], 80).into(),
+            local: ([127, 0, 0, 1], 9).into(),
+            names: names.split(' ').map(String::from).collect(),
+            is_udp: false,
+        });
+        let workload = Workload {
+            resolves: vec!["*.svc.test".into()],
+            search_domains: vec!["shop.svc.test".into(), "svc.test".into()],
+            ..Workload::default()
+        };
+        let options = RouteOptions {
+            remote: Vec::new(),
+            local: vec!["own".parse().unwrap()],
+        };
+        let mut names = Names::default();
+        names.update(Rules::new(&options, &workload, &[], &[]), &[pod], &local);
+        names.applied();
+        for (name, added) in [
+            ("_http._tcp.web", ".shop.svc.test"),
+            ("_http._tcp.web.shop", ".svc.test"),
+            ("web.shop", ".svc.test"),
+            ("db-0.db", ".shop.svc.test"),
+            ("_pg._tcp.db-0.db", ".shop.svc.test"),
+            ("_http._tcp.web.shop.svc.test", ""),
+            ("_http._tcp.own", ""),
+            ("_redis._tcp.cache", ""),
+            ("_http._tcp.example.org", ""),
+            ("_http", ""),
+        ] {
+            assert_eq!(names.long_name(name.into()), format!("{name}{added}"));
+        }
+    }
 
     #[test]
     fn an_address_leads_to_itself_then_to_its_service_and_current_names() {
