@@ -75,7 +75,10 @@ pub(super) async fn workload(
         let objects = forbidden.join(", ");
         why += &format!("; if the workload is one of {objects}, add that to the agent's Role");
     } else if selection.kind.is_none() {
-        why += ", and no other kind of workload has that name";
+        why += ", and no StatefulSet, DaemonSet, Job, CronJob or Pod has that name";
+    }
+    if selection.kind.is_none() {
+        why += "; for another kind, such as a Rollout, name one of its pods in a [[workload]]";
     }
     if selection.is_by_pattern {
         return Err(KubernetesError::Refused(why));
@@ -186,7 +189,7 @@ async fn open(
         && let Some(owner) = controller(&object.metadata).filter(is_workload)
     {
         return Err(KubernetesError::Refused(format!(
-            "{resource} belongs to the {} {}: name the workload that created it",
+            "{resource} belongs to the {} {}: name the workload that created it, or name the pod in a [[workload]]",
             owner.kind, owner.name
         )));
     }
