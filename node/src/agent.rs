@@ -10,6 +10,7 @@
 //! | `health.rs` | health checks of services |
 //! | `renewal.rs`, `applicant.rs`, `signer.rs` | renews the agent's certificate; reaches the signer without a valid one; signs those of others |
 //! | `kubernetes/` | services and variables from the Kubernetes API |
+//! | `request_error.rs` | the error response of the signer and of the workload API |
 //! | `tap/` | the process that an agent adds to pods, to intercept them |
 //! | `share.rs`, `share/` | the agent of `mesh share`, and the requests that it reports |
 //! | `workload/` | the API for developer sessions, and their intercepts |
@@ -49,6 +50,7 @@ mod proxy_connection;
 mod renewal;
 mod replacement;
 mod report;
+mod request_error;
 mod resume;
 mod serve;
 pub(crate) mod share;

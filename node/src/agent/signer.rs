@@ -6,7 +6,6 @@ use std::sync::Arc;
 
 use axum::extract::rejection::BytesRejection;
 use axum::extract::{DefaultBodyLimit, State};
-use axum::response::{IntoResponse, Response};
 use axum::routing::post;
 use axum::{Json, Router};
 use bytes::Bytes;
@@ -22,7 +21,8 @@ use tokio::io::AsyncReadExt as _;
 
 use self::limits::{Group, RateLimits};
 use super::AgentContext;
-use crate::api::admin_api::{ApiError, DenyRequest};
+use super::request_error::RequestError;
+use crate::api::admin_api::DenyRequest;
 use crate::config::RenewalSettings;
 use crate::link::denied;
 use crate::link::quic::TunnelStream;
@@ -91,38 +91,29 @@ struct Caller {
     principal: Principal,
 }
 
-/// An error response.
-struct Refusal(StatusCode, String);
-
-impl IntoResponse for Refusal {
-    fn into_response(self) -> Response {
-        (self.0, Json(ApiError { error: self.1 })).into_response()
-    }
-}
-
 async fn renew(
     State(caller): State<Caller>,
     body: Result<Bytes, BytesRejection>,
-) -> Result<Json<RenewedBody>, Refusal> {
+) -> Result<Json<RenewedBody>, RequestError> {
     let who = &caller.principal;
     // Before the rate limit, so that clients of an ingress cannot use it up.
     if !renewal::has_certificate(who) {
-        return Err(Refusal(
+        return Err(RequestError(
             StatusCode::FORBIDDEN,
             format!("{who} has no certificate of this cluster to renew"),
         ));
     }
     let admitted = caller.signer.limits.admit(Group::Caller(who.clone()));
-    admitted.map_err(|why| Refusal(StatusCode::TOO_MANY_REQUESTS, why))?;
+    admitted.map_err(|why| RequestError(StatusCode::TOO_MANY_REQUESTS, why))?;
     let action = if renewal::is_enrolment(who) {
         "enrol"
     } else {
         "renew"
     };
     let signed = body
-        .map_err(|error| Refusal(error.status(), error.body_text()))
+        .map_err(|error| RequestError(error.status(), error.body_text()))
         .and_then(|body| sign(&caller, &body))
-        .inspect_err(|Refusal(status, why)| {
+        .inspect_err(|RequestError(status, why)| {
             if *status != StatusCode::TOO_MANY_REQUESTS {
                 tracing::info!(target: "audit", %who, %action, why, "refused");
             }
@@ -140,7 +131,7 @@ async fn renew(
     }))
 }
 
-fn sign(caller: &Caller, body: &[u8]) -> Result<Signed, Refusal> {
+fn sign(caller: &Caller, body: &[u8]) -> Result<Signed, RequestError> {
     let Caller {
         agent,
         signer,
@@ -148,11 +139,11 @@ fn sign(caller: &Caller, body: &[u8]) -> Result<Signed, Refusal> {
     } = caller;
     let request = parse(body).ok_or_else(|| {
         let why = "expected JSON with request and certificate in PEM, and signature in base64";
-        Refusal(StatusCode::BAD_REQUEST, why.into())
+        RequestError(StatusCode::BAD_REQUEST, why.into())
     })?;
     let now = agent.clock.tls_time();
     let validity = Validity::starting(now, signer.days)
-        .map_err(|error| Refusal(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?;
+        .map_err(|error| RequestError(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?;
     // No signer could renew this one after its expiry.
     let is_own = *principal == Principal::Agent(agent.name.clone());
     let grace_secs = if is_own { 0 } else { signer.grace_secs };
@@ -179,7 +170,7 @@ fn sign(caller: &Caller, body: &[u8]) -> Result<Signed, Refusal> {
                 StatusCode::INTERNAL_SERVER_ERROR
             }
         };
-        Refusal(status, error.to_string())
+        RequestError(status, error.to_string())
     })
 }
 
@@ -219,12 +210,12 @@ fn check_principal(applicant: &Applicant, principal: &Principal) -> Result<(), S
 async fn deny(
     State(caller): State<Caller>,
     Json(request): Json<DenyRequest>,
-) -> Result<StatusCode, Refusal> {
+) -> Result<StatusCode, RequestError> {
     if !renewal::is_proxy(&caller.principal) {
         let why = "only proxies may add entries: use `mesh certs deny`";
-        return Err(Refusal(StatusCode::FORBIDDEN, why.into()));
+        return Err(RequestError(StatusCode::FORBIDDEN, why.into()));
     }
     let added = caller.agent.deny(&request.entry, "a proxy").await;
-    added.map_err(|error| Refusal(error.status(), error.to_string()))?;
+    added.map_err(|error| RequestError(error.status(), error.to_string()))?;
     Ok(StatusCode::NO_CONTENT)
 }

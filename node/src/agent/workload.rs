@@ -23,7 +23,7 @@ use std::time::Duration;
 
 use axum::extract::{Path, Query, Request, State};
 use axum::response::sse::{Event, Sse};
-use axum::response::{IntoResponse, Response};
+use axum::response::{IntoResponse as _, Response};
 use axum::routing::get;
 use axum::{Extension, Json, Router, middleware};
 use bytes::Bytes;
@@ -54,7 +54,7 @@ pub(super) use self::volume::{VolumeMounts, supervise_volumes};
 use super::AgentContext;
 use super::connections::ProxyConnectionHandle;
 use super::kubernetes::{self, DiscoveredWorkload};
-use crate::api::admin_api::ApiError;
+use super::request_error::RequestError;
 use crate::api::workload::paths::{PathResolver, run_blocking};
 use crate::api::workload::{
     EVENTS_DURATION, FILE_BYTES_MAX, SERVICE, Workload, WorkloadList, WorkloadName, sha256,
@@ -234,15 +234,6 @@ async fn close_unless_upgraded(mut response: Response) -> Response {
         .entry(header::CONNECTION)
         .or_insert(HeaderValue::from_static("close"));
     response
-}
-
-/// An error response.
-struct RequestError(StatusCode, String);
-
-impl IntoResponse for RequestError {
-    fn into_response(self) -> Response {
-        (self.0, Json(ApiError { error: self.1 })).into_response()
-    }
 }
 
 /// An authenticated user of the API.
