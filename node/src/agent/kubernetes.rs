@@ -22,7 +22,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mesh_proto::name::NodeName;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::{Notify, OnceCell};
 use tokio::time::{Instant, timeout};
 
@@ -206,7 +206,7 @@ impl KubernetesState {
 
     /// Returns the attempt that is in progress or has recently succeeded, or else a new one.
     fn current_read(&self, key: (NodeName, Selection)) -> Arc<SharedRead> {
-        let mut cache = self.cache();
+        let mut cache = self.workloads.lock();
         if cache.len() >= CACHED_WORKLOADS_MAX && !cache.contains_key(&key) {
             // Failures go first, then the oldest.
             let least_useful = cache.iter().min_by_key(|(_, shared)| {
@@ -230,10 +230,6 @@ impl KubernetesState {
             });
         }
         shared.clone()
-    }
-
-    fn cache(&self) -> MutexGuard<'_, WorkloadCache> {
-        self.workloads.lock()
     }
 }
 

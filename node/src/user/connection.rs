@@ -9,7 +9,7 @@ use mesh_proto::close::{CloseCode, EXITED};
 use mesh_proto::name::NodeName;
 use mesh_proto::refusal::Reason;
 use mesh_proto::wire::{Answer, Refused};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -85,7 +85,7 @@ impl UserConnection {
 
     /// Records that the proxy has answered.
     pub(super) fn mark_answered(&self) {
-        *self.answered_at() = Instant::now();
+        *self.answered_at.lock() = Instant::now();
     }
 
     /// Records a refusal, and leaves the proxy if it is about to leave. Returns whether it is.
@@ -105,7 +105,7 @@ impl UserConnection {
     pub(super) fn is_fresh(&self) -> bool {
         self.leave.borrow().is_none()
             && !self.is_isolated()
-            && self.answered_at().elapsed() < FRESH_FOR
+            && self.answered_at.lock().elapsed() < FRESH_FOR
     }
 
     pub(super) fn is_isolated(&self) -> bool {
@@ -167,9 +167,5 @@ impl UserConnection {
             self.quic.close(EXITED.into(), b"the client has ended");
         }
         connect::close(&self.dialled.endpoint, CloseCode::Done, "no longer needed").await;
-    }
-
-    fn answered_at(&self) -> MutexGuard<'_, Instant> {
-        self.answered_at.lock()
     }
 }

@@ -36,7 +36,7 @@ pub(in crate::agent) async fn run(agent: Arc<AgentContext>) {
         if followers.keys().any(|name| !wanted.contains(name)) {
             followers.retain(|name, _| wanted.contains(name));
             all.send_modify(|all| all.retain(|name, _| wanted.contains(name)));
-            agent.kubernetes.cache().clear();
+            agent.kubernetes.workloads.lock().clear();
         }
         for name in &wanted {
             let follower = followers.entry(name.clone());

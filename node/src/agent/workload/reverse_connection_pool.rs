@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use mesh_proto::intercept::{ANSWER_TIMEOUT, EndReason, InterceptRule};
 use mesh_proto::name::NodeName;
 use mesh_proto::principal::Principal;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -71,7 +71,7 @@ impl Intercept {
     /// Adds an idle connection, until the receiver gets a request or is dropped.
     pub(super) fn offer(&self) -> oneshot::Receiver<AnswerSender> {
         let (sender, receiver) = oneshot::channel();
-        let mut idle = self.idle();
+        let mut idle = self.idle.lock();
         idle.retain(|connection| !connection.is_closed());
         idle.push(sender);
         drop(idle);
@@ -105,7 +105,7 @@ impl Intercept {
     async fn answer(&self) -> Result<Box<dyn Socket>, ConnectError> {
         let mut arrivals = self.arrivals.watch();
         loop {
-            let Some(connection) = self.idle().pop() else {
+            let Some(connection) = self.idle.lock().pop() else {
                 arrivals.changed().await;
                 continue;
             };
@@ -115,10 +115,6 @@ impl Intercept {
                 return answer;
             }
         }
-    }
-
-    fn idle(&self) -> MutexGuard<'_, Vec<oneshot::Sender<AnswerSender>>> {
-        self.idle.lock()
     }
 }
 

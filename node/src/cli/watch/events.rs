@@ -11,7 +11,7 @@ use std::{fs, io};
 
 use futures_util::StreamExt as _;
 use inotify::{EventMask, EventOwned, Inotify, WatchDescriptor, WatchMask, Watches};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::time::Instant;
 
@@ -101,7 +101,7 @@ impl Watcher {
         if let Some(error) = failure.filter(|_| !has_warned) {
             warn_unwatched(&error);
         }
-        let before = lock(&self.state).replace_interests(added.clone());
+        let before = self.state.lock().replace_interests(added.clone());
         if before != added {
             // A directory may have changed between its examination and the start of its watch.
             self.activity.notify();
@@ -122,7 +122,7 @@ impl Watcher {
     /// Returns a test for whether a writer has a file open now. Both block on the disk.
     pub(super) fn open_files(&self) -> impl Fn(&Path) -> bool {
         let writers: Vec<(PathBuf, Writer)> = {
-            let state = lock(&self.state);
+            let state = self.state.lock();
             let with_path = |((watch, name), writer): (&(_, Option<OsString>), &Writer)| {
                 let mut path = state.interests.get(watch)?.0.clone();
                 path.extend(name);
@@ -232,12 +232,12 @@ async fn listen(inotify: Inotify, state: Arc<Mutex<WatchState>>, activity: Arc<A
     while let Some(event) = events.next().await {
         match event {
             Ok(event) if !event.mask.contains(EventMask::Q_OVERFLOW) => {
-                if lock(&state).record(event) {
+                if state.lock().record(event) {
                     activity.notify();
                 }
             }
             Ok(_) | Err(_) => {
-                lock(&state).record_lost_events();
+                state.lock().record_lost_events();
                 activity.notify_lost_events();
                 if event.is_err() {
                     tokio::time::sleep(RETRY_DELAY).await;
@@ -247,10 +247,6 @@ async fn listen(inotify: Inotify, state: Arc<Mutex<WatchState>>, activity: Arc<A
         // The stream does not yield while events are waiting, and this thread also answers health checks.
         tokio::task::coop::consume_budget().await;
     }
-}
-
-fn lock(state: &Mutex<WatchState>) -> MutexGuard<'_, WatchState> {
-    state.lock()
 }
 
 fn warn_unwatched(error: &io::Error) {
