@@ -20,7 +20,6 @@ use tokio_util::io::StreamReader;
 
 use super::client::{Client, KubernetesError, RESPONSE_BYTES_MAX, TIMEOUT, encode, parse};
 use super::service_objects::{Collection, EndpointSlice, NamespaceObjects, Namespaces, Service};
-use crate::http::fetch;
 
 /// The time after which the server ends a watch. It limits how long a silently lost connection goes unnoticed.
 const WATCH_DURATION: Duration = Duration::from_secs(120);
@@ -209,10 +208,7 @@ async fn list<T: Watched>(
     let (mut by_name, mut next) = (BTreeMap::new(), String::new());
     for _ in 0..OBJECTS_MAX / PAGE_OBJECTS {
         let query = format!("{query}limit={PAGE_OBJECTS}{next}");
-        let reading = async {
-            let (response, _connection) = client.open(T::GROUP, T::RESOURCE, &query).await?;
-            parse::<Page<T>>(&fetch::read_body(response, RESPONSE_BYTES_MAX).await?)
-        };
+        let reading = client.query::<Page<T>>(T::GROUP, T::RESOURCE, &query);
         let Page { metadata, items } = timeout(TIMEOUT, reading).await??;
         let items = items.into_iter().flatten();
         by_name.extend(items.map(|object| (object.name().to_owned(), object)));
