@@ -156,7 +156,7 @@ impl<'a> Leases<'a> {
                 "another --all takes the same requests, through another Service or agent".into(),
             );
         }
-        status.intercepts = plan.intercepts.iter().map(|(id, _)| *id).collect();
+        status.intercepts = plan.ids();
         status
     }
 

@@ -41,6 +41,12 @@ pub(in crate::agent) struct Plan {
     pub(in crate::agent) intercepts: Vec<(u64, ReverseQuery)>,
 }
 
+impl Plan {
+    pub(in crate::agent) fn ids(&self) -> Vec<u64> {
+        self.intercepts.iter().map(|(id, _)| *id).collect()
+    }
+}
+
 /// The kubelet's use of a port.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::agent) struct Probes {

@@ -54,10 +54,6 @@ impl Assignment {
     pub(super) fn needs_tap(&self) -> bool {
         !self.is_ending && !self.plan.intercepts.is_empty()
     }
-
-    fn ids(&self) -> Vec<u64> {
-        self.plan.intercepts.iter().map(|(id, _)| *id).collect()
-    }
 }
 
 /// What the agent knows of a tap.
@@ -133,7 +129,8 @@ impl PodChannel {
                     .map_or_else(Instant::now, |(since, _)| since);
                 state.status = Status::default();
                 if is_final {
-                    (state.status.intercepts, state.status.failure) = (assignment.ids(), Some(why));
+                    (state.status.intercepts, state.status.failure) =
+                        (assignment.plan.ids(), Some(why));
                 } else {
                     state.connecting = Some((since, Some(why)));
                 }
@@ -274,7 +271,7 @@ impl PodChannel {
             .path()
             .strip_prefix(INTERCEPTS_PATH)
             .and_then(|id| id.parse().ok());
-        let id = id.filter(|id| self.assignment.borrow().ids().contains(id));
+        let id = id.filter(|id| self.assignment.borrow().plan.ids().contains(id));
         let intercept = id.and_then(|id| self.agent.intercepts.get(id));
         let mut refusal = Response::new(());
         *refusal.status_mut() = StatusCode::SERVICE_UNAVAILABLE;
@@ -300,7 +297,7 @@ impl PodChannel {
         };
         // An intercept that ends has its own rules for open connections.
         let is_revoked = |now: &Assignment| {
-            !now.ids().contains(&intercept.id) && !intercept.ended.is_cancelled()
+            !now.plan.ids().contains(&intercept.id) && !intercept.ended.is_cancelled()
         };
         tokio::select! {
             biased;
