@@ -4,13 +4,14 @@ mod env_format;
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
-use std::io::{self, Read as _, Write as _};
+use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
 use serde::{Deserialize, Serialize};
 
 use super::environment::{Environment, VariableFilter};
+use super::files;
 use crate::api::workload::Workload;
 
 /// The first line of a file, by which it is recognized later.
@@ -240,13 +241,7 @@ impl ExportFile {
             Some(end) => format!("{JSON_MARKER}{end}"),
             None => format!("{MARKER}{text}"),
         };
-        let write = || -> io::Result<File> {
-            let mut file = tempfile::NamedTempFile::new_in(path.parent().unwrap_or(path))?;
-            file.write_all(content.as_bytes())?;
-            Ok(file.persist(path)?)
-        };
-        write()
-            .map(drop)
+        files::replace_private(path, &content)
             .with_context(|| format!("cannot write {}", path.display()))
     }
 }

@@ -125,6 +125,14 @@ pub(super) fn write(path: &Path, content: &[u8], mode: u32, replaces: bool) -> i
     file.set_permissions(Permissions::from_mode(mode))
 }
 
+/// Creates or replaces a file of the session itself in one step, with the mode 0600.
+pub(super) fn replace_private(path: &Path, text: &str) -> io::Result<()> {
+    let mut file = tempfile::NamedTempFile::new_in(path.parent().unwrap_or(path))?;
+    file.write_all(text.as_bytes())?;
+    file.persist(path)?;
+    Ok(())
+}
+
 fn is_for_writing(directory: &Path) -> bool {
     if Uid::effective().is_root() {
         directory

@@ -4,8 +4,10 @@
 
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
-use std::io::{self, Write as _};
+use std::io;
 use std::path::{Path, PathBuf};
+
+use super::files;
 
 /// Passes the user's value of `ENV` or `ZDOTDIR` to the startup file, which restores it.
 const OWN_STARTUP: &str = "MESH_SESSION_OWN_STARTUP";
@@ -86,12 +88,8 @@ fn prefix(workload: &str) -> String {
 
 /// Replaces the file in one step, because the shell of another terminal may be reading it.
 fn write(directory: &Path, name: &str, text: &str) -> io::Result<PathBuf> {
-    let (mut file, path) = (
-        tempfile::NamedTempFile::new_in(directory)?,
-        directory.join(name),
-    );
-    file.write_all(text.as_bytes())?;
-    file.persist(&path)?;
+    let path = directory.join(name);
+    files::replace_private(&path, text)?;
     Ok(path)
 }
 
