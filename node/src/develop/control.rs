@@ -22,7 +22,7 @@ use super::isolation::Mode;
 use super::services::LocalService;
 use super::volume::VolumeInfo;
 use crate::api::admin_api::InterceptReport;
-use crate::api::workload::Workload;
+use crate::api::workload::{Workload, sha256};
 
 /// The name of the socket in the session's directory.
 pub(super) const NAME: &str = "control";
@@ -105,10 +105,7 @@ pub(crate) fn fingerprint(credentials: &certs::Credentials) -> String {
 }
 
 fn short_hash(bytes: &[u8]) -> String {
-    super::undo_journal::sha256(bytes)
-        .chars()
-        .take(16)
-        .collect()
+    sha256(bytes).chars().take(16).collect()
 }
 
 /// Sends a request to the session with this directory. Returns `None` if it is ending.

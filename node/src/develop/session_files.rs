@@ -10,8 +10,8 @@ use super::api::WorkloadApi;
 use super::control::SessionInfo;
 use super::files;
 use super::isolation::{Isolation, sudo_user};
-use super::undo_journal::{Change, SessionDir, is_changed, sha256};
-use crate::api::workload::{FileVersion, Workload, WorkloadName};
+use super::undo_journal::{Change, SessionDir, is_changed};
+use crate::api::workload::{FileVersion, Workload, WorkloadName, sha256};
 
 /// The most files that are fetched at one time.
 const CONCURRENT_FETCHES_MAX: usize = 8;

@@ -16,8 +16,7 @@ use super::host_names::changes::{self, HostChanges};
 use super::hosts::{self, HostsFile};
 use super::isolation::{Mode, home, sudo_user};
 use super::{export, processes, volume};
-use crate::api::workload::FILE_BYTES_MAX;
-pub(crate) use crate::api::workload::sha256;
+use crate::api::workload::{FILE_BYTES_MAX, sha256};
 use crate::config::input::read_bounded;
 use crate::random::Random;
 

@@ -12,12 +12,13 @@ use toml::de::DeValue;
 
 use super::SessionOptions;
 use super::start::StartVerbArgs;
+use crate::api::workload::sha256;
 use crate::cli::{CliError, identity};
 use crate::config::input::read_text;
 use crate::config::syntax::parse_table;
 use crate::config::truncated;
 use crate::develop::isolation::home;
-use crate::develop::undo_journal::{sha256, state_directory};
+use crate::develop::undo_journal::state_directory;
 
 pub(super) const NAME: &str = "mesh-session.toml";
 

@@ -11,7 +11,7 @@ use nix::fcntl::{OFlag, openat};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sys::stat::Mode;
 
-use crate::develop::undo_journal::sha256;
+use crate::api::workload::sha256;
 use crate::develop::{files, hosts};
 use crate::io::dns;
 
