@@ -156,12 +156,9 @@ pub fn replace_file(path: &Path, content: &[u8]) -> io::Result<()> {
     if !old.is_file() {
         return Err(io::Error::other("it is not a regular file"));
     }
-    let mut prefix = OsString::from(".tmp.");
-    prefix.push(path.file_name().unwrap_or_default());
-    prefix.push(".");
     // Unlike `tempfile_in`, this returns the system's error without the temporary name.
     let mut new = tempfile::Builder::new()
-        .prefix(&prefix)
+        .prefix(&temporary_prefix(&path))
         .make_in(&directory, |path| {
             OpenOptions::new()
                 .write(true)
@@ -183,6 +180,15 @@ pub fn replace_file(path: &Path, content: &[u8]) -> io::Result<()> {
     file.sync_all()?;
     new.persist(&path)?;
     File::open(directory)?.sync_all()
+}
+
+/// Returns the start of the names of the temporary files that [`replace_file`] creates for `path`.
+#[must_use]
+pub fn temporary_prefix(path: &Path) -> OsString {
+    let mut prefix = OsString::from(".tmp.");
+    prefix.push(path.file_name().unwrap_or_default());
+    prefix.push(".");
+    prefix
 }
 
 fn write_one(new: &NewFile<'_>) -> Result<(), FileError> {

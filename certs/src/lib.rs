@@ -46,7 +46,9 @@ pub use authority::{
 pub use credentials::{Credentials, CredentialsError};
 pub use csr::{Csr, CsrError};
 pub use enrolment::{Enrolment, PREFIX_BYTES_MAX};
-pub use files::{Access, FileError, NewFile, PEM_BYTES_MAX, read_pem, replace_file, write_new};
+pub use files::{
+    Access, FileError, NewFile, PEM_BYTES_MAX, read_pem, replace_file, temporary_prefix, write_new,
+};
 pub use foreign::{ForeignAuthority, ForeignAuthorityError, TrustedClusters};
 pub use identity::{Identity, IdentityError, Kind, UnknownKind, proxy_dns_name, proxy_server_name};
 pub use inspect::{InspectError, Inspection, Subject, inspect_file, inspect_pem};

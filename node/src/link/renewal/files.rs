@@ -1,13 +1,12 @@
 //! Saves a renewed certificate to the files of the previous one.
 
-use std::ffi::OsString;
 use std::fs::{self, DirBuilder, File, TryLockError};
 use std::io::{self, Write as _};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::Path;
 use std::time::Duration;
 
-use certs::{Renewed, Subject, format_utc};
+use certs::{Renewed, Subject, format_utc, temporary_prefix};
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject as _;
 
@@ -118,14 +117,6 @@ pub(crate) fn prepare_state(file: &StateFile) -> io::Result<tempfile::NamedTempF
     tempfile::Builder::new()
         .prefix(&temporary_prefix(&file.path))
         .tempfile_in(directory)
-}
-
-/// The start of the names of a file's temporary versions, as in [`certs::replace_file`].
-fn temporary_prefix(path: &Path) -> OsString {
-    let mut prefix = OsString::from(".tmp.");
-    prefix.push(path.file_name().unwrap_or_default());
-    prefix.push(".");
-    prefix
 }
 
 /// A crash during an earlier write has left a temporary file, which can contain a valid key.
