@@ -1,6 +1,7 @@
 //! UDP flows. A flow is the packets of one client address and port: one dial and one stream.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,6 +11,10 @@ use crate::time::Time;
 
 /// The time without packets after which a flow ends, unless it is configured.
 pub const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The idle timeouts that can be configured.
+pub const IDLE_TIMEOUT_RANGE: RangeInclusive<Duration> =
+    Duration::from_secs(1)..=Duration::from_secs(3600);
 
 /// The time without packets after which a leaving node ends a flow. The next packet dials again.
 pub const LEAVING_TIMEOUT: Duration = Duration::from_secs(2);

@@ -10,7 +10,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use clap::Args;
-use mesh_proto::flow::IDLE_TIMEOUT;
+use mesh_proto::flow::{IDLE_TIMEOUT, IDLE_TIMEOUT_RANGE};
 use mesh_proto::resume::ORIGIN_TIMEOUT;
 
 use self::output::Output;
@@ -231,10 +231,9 @@ async fn end_at_once(client: UserClient, cause: &str) -> Result<(), CliError> {
 }
 
 fn idle_timeout(text: &str) -> Result<Duration, &'static str> {
-    let permitted = Duration::from_secs(1)..=Duration::from_secs(3600);
     let timeout = humantime::parse_duration(text).ok();
     timeout
-        .filter(|timeout| permitted.contains(timeout))
+        .filter(|timeout| IDLE_TIMEOUT_RANGE.contains(timeout))
         .ok_or("write a duration with its unit, from 1s to 1h")
 }
 

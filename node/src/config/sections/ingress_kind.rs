@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use ipnet::IpNet;
-use mesh_proto::flow::IDLE_TIMEOUT;
+use mesh_proto::flow::{IDLE_TIMEOUT, IDLE_TIMEOUT_RANGE};
 use mesh_proto::name::AgentRef;
 use mesh_proto::target::{Target, TargetRange};
 use rustls::pki_types::CertificateDer;
@@ -21,7 +21,7 @@ use crate::config::declare::section;
 use crate::config::key::full_key;
 use crate::config::setting::Setting;
 use crate::config::values::{
-    alternatives, duration, find_word, flag, parsed, path, peer_networks, seconds, string,
+    alternatives, duration, find_word, flag, parsed, path, peer_networks, string,
 };
 
 /// The protocol of an ingress.
@@ -146,7 +146,7 @@ section! {
         /// The time without packets after which a flow ends.
         ///
         /// Only for `udp`. A flow is the packets of one client address and port.
-        idle_timeout: Duration => duration(seconds(1)..=seconds(3600)).or(IDLE_TIMEOUT).live_for_new_connections(),
+        idle_timeout: Duration => duration(IDLE_TIMEOUT_RANGE).or(IDLE_TIMEOUT).live_for_new_connections(),
         /// The load balancers whose connections begin with a PROXY header.
         ///
         /// Only for `tcp` and `sites`.
