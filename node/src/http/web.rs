@@ -1,6 +1,6 @@
 //! Checks of requests that all HTTP listeners share: host names, origins and tokens.
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 
 use data_encoding::BASE64;
 use http::header::{AUTHORIZATION, COOKIE, HOST, ORIGIN};
@@ -21,7 +21,6 @@ pub(crate) fn is_loopback_name(host: &str) -> bool {
         || host
             .parse::<IpAddr>()
             .is_ok_and(|ip| ip.to_canonical().is_loopback())
-        || host.parse::<Ipv4Addr>().is_ok_and(|ip| ip.is_loopback())
 }
 
 /// Returns whether the browser marked the request as same-origin. Such a request has `Origin: null` if the page's
