@@ -212,28 +212,20 @@ impl NodeMetrics {
             "reason",
             ["stalled", "drain_deadline"],
         )?;
-        let transport_connections = registered(
+        let transport_connections = gauge_vec(
             registry,
-            IntGaugeVec::new(
-                Opts::new(
-                    "mesh_transport_connections",
-                    "Open QUIC connections, by transport.",
-                ),
-                &["transport"],
-            )?,
+            "mesh_transport_connections",
+            "Open QUIC connections, by transport.",
+            &["transport"],
         )?;
         for transport in PacketTransport::ALL {
             transport_connections.with_label_values(&[transport.as_str()]);
         }
-        let build = registered(
+        let build = gauge_vec(
             registry,
-            IntGaugeVec::new(
-                Opts::new(
-                    "mesh_build_info",
-                    "Always 1; the label identifies the build.",
-                ),
-                &["version"],
-            )?,
+            "mesh_build_info",
+            "Always 1; the label identifies the build.",
+            &["version"],
         )?;
         build.with_label_values(&[env!("CARGO_PKG_VERSION")]).set(1);
         registry.register(Box::new(crate::observe::log::dropped_lines()?))?;
@@ -320,12 +312,11 @@ impl NodeMetrics {
         credentials: &Credentials,
     ) -> Result<(), MetricsError> {
         let identity = credentials.identity();
-        let info = registered(
+        let info = gauge_vec(
             registry,
-            IntGaugeVec::new(
-                Opts::new("mesh_node_info", "Always 1; the labels identify the node."),
-                &["role", "cluster", "name"],
-            )?,
+            "mesh_node_info",
+            "Always 1; the labels identify the node.",
+            &["role", "cluster", "name"],
         )?;
         info.with_label_values(&[
             identity.kind.as_str(),
@@ -413,8 +404,7 @@ impl NodeMetrics {
     pub(crate) fn reloaded(&self, successful: bool, now: u64) {
         self.last_reload_successful.set(successful.into());
         if successful {
-            self.last_reload_success
-                .set(i64::try_from(now).unwrap_or(i64::MAX));
+            self.last_reload_success.set(gauge_value(now));
         }
     }
 

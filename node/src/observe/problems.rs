@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use certs::format_utc;
 use mesh_quic::stall::StallBudget;
-use prometheus::{IntGaugeVec, Opts, Registry};
+use prometheus::{IntGaugeVec, Registry};
 use tokio::time::Instant;
 
 use crate::api::admin_api::{
@@ -265,14 +265,12 @@ pub(crate) fn slow_readers(budget: &StallBudget) -> Option<Problem> {
 
 /// Registers `mesh_problems`, with a series for each kind.
 pub(crate) fn gauge(registry: &Registry) -> Result<IntGaugeVec, MetricsError> {
-    let gauge = IntGaugeVec::new(
-        Opts::new(
-            "mesh_problems",
-            "Problems that this node reports now, by kind: `mesh status` names them.",
-        ),
+    let gauge = metrics::gauge_vec(
+        registry,
+        "mesh_problems",
+        "Problems that this node reports now, by kind: `mesh status` names them.",
         &["kind"],
     )?;
-    let gauge = metrics::registered(registry, gauge)?;
     for kind in Problem::kind_names() {
         gauge.with_label_values(&[kind]);
     }

@@ -6,7 +6,7 @@ use mesh_proto::Generation;
 use mesh_proto::membership::KnownMember;
 use mesh_proto::name::Group;
 use mesh_proto::wire::{MemberState, Profile};
-use prometheus::{IntGauge, IntGaugeVec, Opts, Registry};
+use prometheus::{IntGauge, IntGaugeVec, Registry};
 
 use crate::observe::metrics::{self, MetricsError, gauge_value};
 use crate::proxy::mesh::{is_active, state_name};
@@ -37,30 +37,22 @@ pub(in crate::proxy) struct MeshMetrics {
 
 impl MeshMetrics {
     pub(super) fn new(registry: &Registry) -> Result<Self, MetricsError> {
-        let members = metrics::registered(
+        let members = metrics::gauge_vec(
             registry,
-            IntGaugeVec::new(
-                Opts::new(
-                    "mesh_proxy_members",
-                    "Other proxies of the cluster that this one knows of, by state. Those that have left or are down are removed after a while.",
-                ),
-                &["state"],
-            )?,
+            "mesh_proxy_members",
+            "Other proxies of the cluster that this one knows of, by state. Those that have left or are down are removed after a while.",
+            &["state"],
         )?;
         for state in STATES.map(state_name) {
             members.with_label_values(&[state]);
         }
         Ok(Self {
             members,
-            generations: metrics::registered(
+            generations: metrics::gauge_vec(
                 registry,
-                IntGaugeVec::new(
-                    Opts::new(
-                        "mesh_membership_generation",
-                        "Highest generation of a group among the proxies that serve, this one too; of 32 groups at most.",
-                    ),
-                    &["group"],
-                )?,
+                "mesh_membership_generation",
+                "Highest generation of a group among the proxies that serve, this one too; of 32 groups at most.",
+                &["group"],
             )?,
             desired_peers: metrics::gauge(
                 registry,
