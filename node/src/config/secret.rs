@@ -359,7 +359,7 @@ pub(super) fn digest_of_parts<'a>(parts: impl Iterator<Item = &'a [u8]>) -> Dige
     to_array(&context.finish())
 }
 
-pub(super) fn digest_of(bytes: &[u8]) -> Digest {
+pub(crate) fn digest_of(bytes: &[u8]) -> Digest {
     to_array(&digest::digest(&digest::SHA256, bytes))
 }
 

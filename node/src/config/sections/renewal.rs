@@ -4,13 +4,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use aws_lc_rs::digest::{SHA256, digest};
 use certs::{Authority, Credentials, Renewed};
 use mesh_proto::name::NodeName;
 
 use super::saved::StateFile;
 use super::tls::TlsSection;
 use crate::config::reload::Reloaded;
+use crate::config::secret::{Digest, digest_of};
 use crate::config::setting::Setting;
 use crate::config::values::name;
 
@@ -109,7 +109,7 @@ impl CredentialFiles {
 /// The certificates that a running node has renewed. Its files may still contain one of them.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct ReplacedCertificates {
-    hashes: Vec<Vec<u8>>,
+    hashes: Vec<Digest>,
     /// The result of the last renewal.
     latest: Option<Arc<Credentials>>,
 }
@@ -120,11 +120,8 @@ impl ReplacedCertificates {
             // Read-only files contain the first.
             self.hashes.remove(1);
         }
-        self.hashes.extend(
-            old.chain()
-                .first()
-                .map(|leaf| digest(&SHA256, leaf).as_ref().to_vec()),
-        );
+        self.hashes
+            .extend(old.chain().first().map(|leaf| digest_of(leaf)));
         self.latest = Some(Arc::new(new.clone()));
     }
 
@@ -136,8 +133,7 @@ impl ReplacedCertificates {
     }
 
     pub(crate) fn contains_leaf(&self, leaf: &[u8]) -> bool {
-        self.hashes
-            .contains(&digest(&SHA256, leaf).as_ref().to_vec())
+        self.hashes.contains(&digest_of(leaf))
     }
 }
 

@@ -5,7 +5,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use aws_lc_rs::digest::{SHA256, digest};
 use certs::Credentials;
 use mesh_proto::backoff::Backoff;
 use mesh_proto::name::NodeName;
@@ -16,6 +15,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::{Transports, log_return};
+use crate::config::secret::digest_of;
 use crate::link::quic::{Connection, identity};
 
 /// The target that operators name in `log.level`.
@@ -44,12 +44,7 @@ pub(crate) fn fingerprint(credentials: &Credentials) -> Fingerprint {
     credentials
         .chain()
         .first()
-        .map_or_else(Fingerprint::default, |leaf| hash(leaf))
-}
-
-fn hash(certificate: &[u8]) -> Fingerprint {
-    let hash = digest(&SHA256, certificate);
-    hash.as_ref().try_into().unwrap_or_default()
+        .map_or_else(Fingerprint::default, |leaf| digest_of(leaf))
 }
 
 /// Why a connection is replaced.
@@ -76,7 +71,7 @@ impl HandshakeCertificates {
     pub(crate) fn new(own: Fingerprint, connection: &Connection) -> Self {
         Self {
             own,
-            peer: identity::certificate(connection).map(|leaf| hash(&leaf)),
+            peer: identity::certificate(connection).map(|leaf| digest_of(&leaf)),
             since: Instant::now(),
             own_changed: CancellationToken::new(),
             peer_changed: CancellationToken::new(),
