@@ -147,7 +147,7 @@ pub(super) async fn connect(
         }
     })
     .await
-    .map_err(|failed| failed.unwrap_or_else(no_address))
+    .map_err(|mut errors| errors.pop().unwrap_or_else(no_address))
 }
 
 /// Resolves a name, and selects the addresses to try.

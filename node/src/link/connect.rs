@@ -190,25 +190,11 @@ impl FrameStream {
     }
 }
 
-/// Returns the first connection for which `handshake` and `greet` succeed, or else the last error; `None` if `names`
-/// yields no address.
+/// Returns the first connection for which `handshake` and `greet` succeed. Otherwise returns the errors of all hellos, and
+/// of the handshakes after the last hello.
 ///
 /// Only handshakes run in parallel, because two addresses may belong to one proxy, which must not receive two hellos.
 pub(crate) async fn race_then_greet<C, T, E, H, G>(
-    names: impl Stream<Item = Result<Vec<Remote>, E>> + Unpin,
-    handshake: impl Fn(Remote) -> H,
-    greet: impl Fn(C) -> G,
-) -> Result<T, Option<E>>
-where
-    H: Future<Output = Result<C, E>>,
-    G: Future<Output = Result<T, E>>,
-{
-    let greeted = race_then_greet_with_errors(names, handshake, greet).await;
-    greeted.map_err(|mut errors| errors.pop())
-}
-
-/// Like [`race_then_greet`], but returns the errors of all hellos, and of the handshakes after the last hello.
-pub(crate) async fn race_then_greet_with_errors<C, T, E, H, G>(
     mut names: impl Stream<Item = Result<Vec<Remote>, E>> + Unpin,
     handshake: impl Fn(Remote) -> H,
     greet: impl Fn(C) -> G,
@@ -266,7 +252,8 @@ mod tests {
                 |remote| fails_at(1, remote.port()),
                 |port| fails_at(2, port),
             );
-            assert_eq!(result.await, expected, "{ports:?}");
+            let result = result.await.map_err(|mut errors| errors.pop());
+            assert_eq!(result, expected, "{ports:?}");
         }
     }
 }

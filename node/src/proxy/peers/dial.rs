@@ -17,7 +17,7 @@ use super::maintain::{LOG_TARGET, peer_addresses};
 use crate::io::tasks::or_pending;
 use crate::link::connect::{
     AddressUse, ClientRole, Connector, Dialled, HandshakeCertificates, Remote, ReplaceReason,
-    TransportGuard, check_room, fingerprint, log_replacement, race_then_greet_with_errors,
+    TransportGuard, check_room, fingerprint, log_replacement, race_then_greet,
 };
 use crate::link::final_end;
 use crate::link::quic::keys::EndpointKeys;
@@ -85,7 +85,7 @@ impl Peers {
             Box::pin(self.handshake(source, remote, name, false, until))
         };
         let greet = |pending| self.greet_if_new(pending, reason);
-        let greeted = race_then_greet_with_errors(names, handshake, greet).await;
+        let greeted = race_then_greet(names, handshake, greet).await;
         greeted.map_err(|errors| {
             // An answer explains more than the silence of another address, which is noticed last.
             let is_answer = |error: &PeerError| {
