@@ -16,7 +16,7 @@ use super::CliError;
 use super::connection::{self, Notice};
 use super::identity::{self, Login, Logins, NEW_FILE, UserIdentity};
 use super::print::{print, remark, render};
-use super::run::single_threaded;
+use super::run::block_on;
 use super::table::{Tone, or_dash, toned_table};
 use crate::config::input::{Unreadable, read_text_or_pipe};
 use crate::config::join::JoinFile;
@@ -117,15 +117,6 @@ pub(super) fn logout(args: &LogoutArgs) -> Result<(), CliError> {
         text.push_str("next: select another login with `mesh login --use CLUSTER`\n");
     }
     print(&text)
-}
-
-fn block_on(verb: impl Future<Output = Result<(), CliError>>) -> Result<(), CliError> {
-    let runtime =
-        single_threaded().map_err(|error| CliError::Failed(format!("cannot start: {error}")))?;
-    let outcome = runtime.block_on(verb);
-    // Dropping the runtime would wait for a resolver that does not respond.
-    runtime.shutdown_background();
-    outcome
 }
 
 fn existing(logins: &Logins, cluster: &Cluster) -> Result<Login, CliError> {

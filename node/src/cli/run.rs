@@ -288,9 +288,12 @@ impl Threads {
 /// # Errors
 /// The error of the verb, or [`CliError::Failed`] if the runtime cannot start.
 pub(super) fn block_on<T>(verb: impl Future<Output = Result<T, CliError>>) -> Result<T, CliError> {
-    single_threaded()
-        .map_err(|error| CliError::Failed(format!("cannot start: {error}")))?
-        .block_on(verb)
+    let runtime =
+        single_threaded().map_err(|error| CliError::Failed(format!("cannot start: {error}")))?;
+    let outcome = runtime.block_on(verb);
+    // Dropping the runtime would wait for a resolver that does not respond.
+    runtime.shutdown_timeout(BLOCKED_GRACE);
+    outcome
 }
 
 pub(super) fn single_threaded() -> std::io::Result<Runtime> {
@@ -299,4 +302,26 @@ pub(super) fn single_threaded() -> std::io::Result<Runtime> {
         .event_interval(EVENT_INTERVAL)
         .global_queue_interval(REMOTE_WAKE_INTERVAL)
         .build()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_verb_ends_although_a_lookup_hangs() {
+        let (release, released) = std::sync::mpsc::sync_channel::<()>(0);
+        let (start, started) = tokio::sync::oneshot::channel();
+        let verb = async {
+            let lookup = tokio::task::spawn_blocking(move || {
+                start.send(()).unwrap();
+                released.recv_timeout(Duration::from_secs(60)).is_ok()
+            });
+            started.await.unwrap();
+            Ok([lookup])
+        };
+        let [lookup] = block_on(verb).unwrap();
+        assert!(!lookup.is_finished());
+        release.send(()).unwrap();
+    }
 }
