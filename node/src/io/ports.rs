@@ -1,4 +1,6 @@
-//! The open files that listening ports need.
+//! The limits of a host for ports: the open files of listeners, and the ports of clients.
+
+use std::ops::RangeInclusive;
 
 /// The most files that are reserved for the rest of the process and its first connections.
 pub(crate) const RESERVED_FILES_MAX: u64 = 64;
@@ -6,4 +8,14 @@ pub(crate) const RESERVED_FILES_MAX: u64 = 64;
 /// Returns the lowest limit of open files with which a process can serve so many ports.
 pub(crate) fn files_needed(ports: u64) -> u64 {
     ports + ports.min(RESERVED_FILES_MAX)
+}
+
+/// Returns the ports from which outgoing connections get their own, or the default of Linux.
+pub(crate) fn ephemeral_ports() -> RangeInclusive<u16> {
+    let read = || {
+        let range = std::fs::read_to_string("/proc/sys/net/ipv4/ip_local_port_range").ok()?;
+        let mut ends = range.split_whitespace().map(str::parse);
+        Some(ends.next()?.ok()?..=ends.next()?.ok()?)
+    };
+    read().unwrap_or(32768..=60999)
 }

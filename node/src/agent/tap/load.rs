@@ -10,9 +10,6 @@ const CONNECTIONS_MIN: usize = 32;
 const MEMORY_DIVISOR: u64 = 4;
 const MEMORY_BYTES_MAX: u64 = 256 << 20;
 
-/// The number of local ports that Linux has by default.
-const DEFAULT_LOCAL_PORTS: usize = 28_232;
-
 /// What a tap uses, and what its pod has.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Load {
@@ -52,17 +49,6 @@ pub(super) fn memory_bytes(connections: usize) -> u64 {
     }
     let pages = procfs::process::Process::myself().and_then(|process| process.statm());
     pages.map_or(0, |pages| pages.resident.saturating_sub(pages.shared)) * procfs::page_size()
-}
-
-/// Returns the number of ports from which the pod's connections get their own.
-pub(super) fn local_ports() -> usize {
-    let range =
-        std::fs::read_to_string("/proc/sys/net/ipv4/ip_local_port_range").unwrap_or_default();
-    let mut ends = range
-        .split_whitespace()
-        .filter_map(|port| port.parse::<usize>().ok());
-    let ends = ends.next().zip(ends.next());
-    ends.map_or(DEFAULT_LOCAL_PORTS, |(first, last)| (first..=last).count())
 }
 
 #[cfg(test)]

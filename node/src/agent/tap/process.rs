@@ -20,6 +20,7 @@ use crate::agent::workload::split::Copies;
 use crate::http::executor::TrackedExecutor;
 use crate::io::live::Live;
 use crate::io::net::{Listener, Network as _, SystemNetwork};
+use crate::io::ports::ephemeral_ports;
 use crate::io::tasks::Tasks;
 
 /// The socket for `mesh tap connect`, in the working directory.
@@ -83,7 +84,7 @@ pub(crate) async fn run(terminated: CancellationToken) -> io::Result<()> {
             memory_bytes: 0,
             pod_memory_bytes: None,
             used_ports: 0,
-            local_ports: load::local_ports(),
+            local_ports: ephemeral_ports().count(),
         }),
     });
     let leases = Leases::new(&tap, clients.local_addr()?.port());

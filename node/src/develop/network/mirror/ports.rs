@@ -1,14 +1,14 @@
 //! Reads the ports of localhost that are open on the host and in the namespace.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{self, BufRead as _, BufReader};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::ops::RangeInclusive;
 
 use mesh_proto::target::IpProtocol;
 
 use crate::develop::network::Side;
+use crate::io::ports::ephemeral_ports;
 
 /// The states in the kernel's tables of a TCP listener, and of a UDP socket that is not connected.
 const LISTENING: &str = "0A";
@@ -38,7 +38,7 @@ pub(super) async fn read(init_pid: u32) -> io::Result<BTreeMap<(Side, Port), Bin
     let reading = tokio::task::spawn_blocking(move || {
         let mut ports = BTreeMap::new();
         // The sockets of clients have such ports, and only wait for responses.
-        let of_clients = ephemeral_ports().unwrap_or(32768..=60999);
+        let of_clients = ephemeral_ports();
         for (side, process) in [
             (Side::Host, "self".to_owned()),
             (Side::Namespace, init_pid.to_string()),
@@ -75,12 +75,6 @@ pub(super) async fn read(init_pid: u32) -> io::Result<BTreeMap<(Side, Port), Bin
         Ok(ports)
     });
     reading.await?
-}
-
-fn ephemeral_ports() -> Option<RangeInclusive<u16>> {
-    let range = fs::read_to_string("/proc/sys/net/ipv4/ip_local_port_range").ok()?;
-    let mut ends = range.split_whitespace().map(str::parse);
-    Some(ends.next()?.ok()?..=ends.next()?.ok()?)
 }
 
 /// The table of TCP begins with the listeners. `procfs` would also read the thousands of closed connections that follow
