@@ -103,3 +103,18 @@ async fn a_role_starts_alone_only_with_its_own_settings() {
         .await
         .unwrap();
 }
+
+#[test]
+fn setters_replace_the_loaded_renewal_and_sessions() {
+    let text = "agent.proxies = '127.0.0.1:9'\n[[workload]]\nname = 'web'\nwho = ['user:*']";
+    let loaded = settings(&Files::new(), "agent", text);
+    assert!(loaded.renewal().signer.is_some() && loaded.renewal().files.is_some());
+    assert_eq!(loaded.sessions().workloads.len(), 1);
+
+    let mut changed = loaded.clone();
+    changed.set_signer(None).set_sessions(Default::default());
+    assert!(changed.renewal().signer.is_none() && changed.renewal().files.is_some());
+    assert!(changed.sessions().workloads.is_empty());
+    changed.set_renewal(Default::default());
+    assert!(changed.renewal().signer.is_some() && changed.renewal().files.is_none());
+}
