@@ -111,7 +111,7 @@ fn setters_replace_the_loaded_renewal_and_sessions() {
     assert!(loaded.renewal().signer.is_some() && loaded.renewal().files.is_some());
     assert_eq!(loaded.sessions().workloads.len(), 1);
 
-    let mut changed = loaded.clone();
+    let mut changed = loaded;
     changed.set_signer(None).set_sessions(Default::default());
     assert!(changed.renewal().signer.is_none() && changed.renewal().files.is_some());
     assert!(changed.sessions().workloads.is_empty());

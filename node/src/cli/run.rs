@@ -313,6 +313,7 @@ mod tests {
         let (release, released) = std::sync::mpsc::sync_channel::<()>(0);
         let (start, started) = tokio::sync::oneshot::channel();
         let verb = async {
+            #[expect(clippy::disallowed_methods, reason = "the resolver runs like this")]
             let lookup = tokio::task::spawn_blocking(move || {
                 start.send(()).unwrap();
                 released.recv_timeout(Duration::from_secs(60)).is_ok()
