@@ -10,7 +10,8 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use mesh_proto::target::HostName;
-use tokio::time::{Instant, timeout};
+use tokio::sync::Semaphore;
+use tokio::time::{Instant, sleep};
 
 use crate::io::net::{BoxFuture, Network};
 
@@ -20,8 +21,24 @@ const INTERVAL_MIN: Duration = Duration::from_secs(5);
 /// The interval doubles up to this, because a target such as syslog never answers.
 const INTERVAL_MAX: Duration = Duration::from_secs(60);
 
-/// The time limit of a name's resolution.
-const RESOLVE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a check waits for the answer to the packet that has caused it.
+const ANSWER_WAIT: Duration = Duration::from_secs(2);
+
+/// The number of consecutive checks in which the name must lack the address: a name server may return only some of them.
+const MISSES_MAX: u8 = 3;
+
+/// Limits the lookups of all checks. Each occupies a thread that dials need too, for long if the resolver is down.
+static LOOKUPS: Semaphore = Semaphore::const_new(4);
+
+/// The result of a check.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Finding {
+    Current,
+    /// The name's addresses lack that of the flow.
+    NameMiss,
+    /// A new socket would have another local address.
+    OtherSource,
+}
 
 /// Checks the addresses of a flow while its packets get no answer. It only ends the flow: the next dial applies the rules.
 pub(crate) struct RouteWatch {
@@ -32,8 +49,9 @@ pub(crate) struct RouteWatch {
     interval: Duration,
     /// When a packet causes the next check. `None` after an answer.
     due: Option<Instant>,
-    /// Returns whether the addresses are outdated.
-    check: Option<BoxFuture<'static, bool>>,
+    check: Option<BoxFuture<'static, Finding>>,
+    /// The consecutive checks with [`Finding::NameMiss`].
+    misses: u8,
 }
 
 impl RouteWatch {
@@ -49,6 +67,7 @@ impl RouteWatch {
             interval: INTERVAL_MIN,
             due: None,
             check: None,
+            misses: 0,
         }
     }
 
@@ -63,7 +82,7 @@ impl RouteWatch {
         let mut remotes = self.remotes.iter().copied();
         if let Some(remote) = remotes.find(|remote| remote.is_ipv4() == local.is_ipv4()) {
             let (network, host) = (self.network.clone(), self.host.clone());
-            self.check = Some(Box::pin(is_outdated(network, host, local, remote)));
+            self.check = Some(Box::pin(check(network, host, local, remote)));
         }
     }
 
@@ -72,14 +91,20 @@ impl RouteWatch {
         self.interval = INTERVAL_MIN;
         self.due = None;
         self.check = None;
+        self.misses = 0;
     }
 
     /// Is ready when a new dial would use other addresses.
     pub(super) fn poll_outdated(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         if let Some(check) = &mut self.check {
-            let is_outdated = ready!(check.as_mut().poll(cx));
+            let finding = ready!(check.as_mut().poll(cx));
             self.check = None;
-            if is_outdated {
+            self.misses = match finding {
+                Finding::Current => 0,
+                Finding::NameMiss => self.misses.saturating_add(1),
+                Finding::OtherSource => MISSES_MAX,
+            };
+            if self.misses >= MISSES_MAX {
                 return Poll::Ready(());
             }
         }
@@ -88,23 +113,27 @@ impl RouteWatch {
 }
 
 /// Errors keep the flow, because a new dial would fail as well.
-async fn is_outdated(
+async fn check(
     network: Arc<dyn Network>,
     host: Option<HostName>,
     local: SocketAddr,
     remote: SocketAddr,
-) -> bool {
-    if let Some(host) = host {
-        let resolve = network.resolve(host.as_str(), remote.port());
-        if let Ok(Ok(addresses)) = timeout(RESOLVE_TIMEOUT, resolve).await
-            && !addresses.contains(&remote)
-        {
-            return true;
-        }
-    }
+) -> Finding {
+    sleep(ANSWER_WAIT).await;
     // Connecting sends no packet.
-    let probe = network.connect_flow(remote);
-    probe.is_ok_and(|probe| probe.local_addr().ip() != local.ip())
+    let source = network.connect_flow(remote).map(|it| it.local_addr().ip());
+    if source.is_ok_and(|source| source != local.ip()) {
+        return Finding::OtherSource;
+    }
+    let Some(host) = host else {
+        return Finding::Current;
+    };
+    // No timeout: it would release the permit while the thread still waits.
+    let _permit = LOOKUPS.acquire().await;
+    match network.resolve(host.as_str(), remote.port()).await {
+        Ok(addresses) if !addresses.contains(&remote) => Finding::NameMiss,
+        Ok(_) | Err(_) => Finding::Current,
+    }
 }
 
 impl fmt::Debug for RouteWatch {
@@ -117,6 +146,11 @@ impl fmt::Debug for RouteWatch {
 
 #[cfg(test)]
 mod tests {
+    use std::future::poll_fn;
+    use std::task::Waker;
+
+    use tokio::time::timeout;
+
     use super::*;
     use crate::io::net::SystemNetwork;
 
@@ -138,15 +172,60 @@ mod tests {
         assert_eq!(checks, [5, 15, 35, 75, 135, 195, 215]);
     }
 
-    #[tokio::test]
-    async fn another_source_or_another_address_of_the_name_is_outdated() {
-        for (host, local, remote, expected) in [
-            (None, "127.0.0.1:1", "127.0.0.1:9", false),
-            (Some("localhost"), "127.0.0.1:1", "127.0.0.1:9", false),
-            (None, "127.0.0.7:1", "127.0.0.1:9", true),
-            (Some("localhost"), "127.0.0.1:1", "127.0.0.7:9", true),
+    #[test]
+    fn a_name_must_lack_the_address_in_consecutive_checks() {
+        use Finding::{Current, NameMiss, OtherSource};
+        for findings in [
+            &[OtherSource][..],
+            &[NameMiss, NameMiss, Current, NameMiss, NameMiss, NameMiss],
         ] {
-            let found = is_outdated(
+            let mut watch = RouteWatch::new(Arc::new(SystemNetwork), None, Vec::new());
+            let end = findings.iter().position(|finding| {
+                watch.check = Some(Box::pin(std::future::ready(*finding)));
+                let mut cx = Context::from_waker(Waker::noop());
+                watch.poll_outdated(&mut cx).is_ready()
+            });
+            assert_eq!(end, Some(findings.len() - 1));
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_answer_to_a_packet_after_a_pause_keeps_the_flow() {
+        let (former, remote) = (
+            "127.0.0.7:1".parse().unwrap(),
+            "127.0.0.1:9".parse().unwrap(),
+        );
+        let mut watch = RouteWatch::new(Arc::new(SystemNetwork), None, vec![remote]);
+        watch.sent(former);
+        sleep(INTERVAL_MAX).await;
+        watch.sent(former);
+        assert!(watch.check.is_some());
+        let round_trip = Duration::from_secs(1);
+        let outdated = timeout(round_trip, poll_fn(|cx| watch.poll_outdated(cx)));
+        assert!(outdated.await.is_err());
+        watch.answered();
+        assert!(watch.check.is_none());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_check_finds_another_source_and_another_address_of_the_name() {
+        for (host, local, remote, expected) in [
+            (None, "127.0.0.1:1", "127.0.0.1:9", Finding::Current),
+            (
+                Some("localhost"),
+                "127.0.0.1:1",
+                "127.0.0.1:9",
+                Finding::Current,
+            ),
+            (None, "127.0.0.7:1", "127.0.0.1:9", Finding::OtherSource),
+            (
+                Some("localhost"),
+                "127.0.0.1:1",
+                "127.0.0.7:9",
+                Finding::NameMiss,
+            ),
+        ] {
+            let found = check(
                 Arc::new(SystemNetwork),
                 host.map(|host| host.parse().unwrap()),
                 local.parse().unwrap(),

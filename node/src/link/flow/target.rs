@@ -173,10 +173,17 @@ mod tests {
         let (host, former) = ("localhost".parse().unwrap(), "127.0.0.7:9".parse().unwrap());
         let route = RouteWatch::new(Arc::new(SystemNetwork), Some(host), vec![former]);
         let mut end = TargetEnd::new(socket, None, route);
-        end.send(b"first");
-        tokio::time::advance(Duration::from_secs(5)).await;
-        end.send(b"second");
-        let ended = timeout(Duration::from_secs(60), poll_fn(|cx| end.poll_recv(cx))).await;
+        let sending = poll_fn(|cx| {
+            end.send(b"line");
+            end.poll_recv(cx)
+        });
+        let mut sending = std::pin::pin!(sending);
+        let mut ended = timeout(Duration::ZERO, &mut sending).await;
+        for _ in 0..60 {
+            if ended.is_err() {
+                ended = timeout(Duration::from_secs(1), &mut sending).await;
+            }
+        }
         assert!(matches!(ended, Ok(Ok(None))));
     }
 }
