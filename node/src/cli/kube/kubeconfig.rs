@@ -13,6 +13,8 @@ use tempfile::{NamedTempFile, TempPath};
 use crate::cli::CliError;
 use crate::config::input::read_bounded;
 
+const SELECTION: &str = "current-context";
+
 /// The size limit of a kubeconfig, in bytes.
 const FILE_BYTES_MAX: u64 = 16 << 20;
 
@@ -81,13 +83,27 @@ pub(super) async fn store<'a>(
         }
     }
     let path = previous.unwrap_or(first);
-    let stored = update(path, |config| context.merge_into(config)).await;
-    stored.map_err(|error| failed(path, error))?;
-    let selected = update(first, |config| {
-        config.insert("current-context".into(), json!(context.name));
-        Ok(())
+    let select = |config: &mut Map<String, Value>| {
+        config.insert(SELECTION.into(), json!(context.name));
+    };
+    let stored = update(path, |config| {
+        if path == first {
+            select(config);
+        }
+        context.merge_into(config)
     });
-    selected.await.map_err(|error| failed(first, error))?;
+    stored.await.map_err(|error| failed(path, error))?;
+    // A rewrite would cost that file its comments, and it may be read-only.
+    let is_selected = read(first)
+        .and_then(|text| parse(&text))
+        .is_ok_and(|config| config.get(SELECTION) == Some(&json!(context.name)));
+    if !is_selected {
+        let selected = update(first, |config| {
+            select(config);
+            Ok(())
+        });
+        selected.await.map_err(|error| failed(first, error))?;
+    }
     Ok(path)
 }
 

@@ -98,7 +98,7 @@ pub(super) fn run(args: &LoginArgs) -> Result<(), CliError> {
             ));
         }
         print(&format!(
-            "selected the context {} in {}: kubectl reaches {agent} as {}{}, through {server}\n",
+            "selected the context {}, stored in {}: kubectl reaches {agent} as {}{}, through {server}\n",
             context.name,
             path.display(),
             kube::NAME_PREFIX,

@@ -136,6 +136,11 @@ async fn a_context_is_updated_in_its_own_file_and_selected_in_the_first() {
     assert_eq!(content(&files[0]), first);
     assert_eq!(content(&files[1]), second);
 
+    let selected = "current-context: prod # by hand\n";
+    fs::write(&files[0], selected).unwrap();
+    store(&files, &moved).await.unwrap();
+    assert_eq!(read(&files[0]).unwrap(), selected);
+
     // `kubectl config delete-context` leaves the cluster and the user, which override those of later files.
     for kind in ["cluster", "user"] {
         let left = edited("", |config| entry(config, kind, "mesh:prod").map(drop));
