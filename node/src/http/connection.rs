@@ -289,6 +289,14 @@ impl UserIo {
         Poll::Ready(Err(io::ErrorKind::ConnectionReset.into()))
     }
 
+    /// Returns whether the user has sent more than hyper has read, such as bytes behind a refused `CONNECT`.
+    fn discard_byte(&mut self, cx: &mut Context<'_>) -> bool {
+        let mut byte = [0];
+        let mut byte = ReadBuf::new(&mut byte);
+        let _ = Pin::new(&mut *self.socket).poll_read(cx, &mut byte);
+        !byte.filled().is_empty()
+    }
+
     fn note_written(&self, bytes: usize) {
         self.state
             .written_bytes
@@ -422,7 +430,7 @@ impl AsyncWrite for UserIo {
             let head = matches!(&this.wait, Some(Wait { what: Awaited::Head(begun), .. })
                 if *begun == this.state.begun.load(Ordering::Acquire));
             let all_read = this.state.request_ended.load(Ordering::Acquire) && !head;
-            if this.ended || all_read || !this.state.is_http1() {
+            if this.ended || !this.state.is_http1() || (all_read && !this.discard_byte(cx)) {
                 return Poll::Ready(Ok(()));
             }
         }

@@ -78,6 +78,7 @@ async fn malformed_handshakes_are_refused_with_few_log_lines() -> Result {
     let hidden = format!(
         "CONNECT a2.test.example.com:1 HTTP/1.1\r\n\r\nGET http://a1.test.example.com:{port}/ HTTP/1.1\r\n\r\n"
     );
+    let eager = format!("{hidden}{}", "x".repeat(20_000));
     for (request, status) in [
         (
             "GET / HTTP/1.1\r\nHost: web.a1.test.example.com\r\n\r\n",
@@ -87,6 +88,7 @@ async fn malformed_handshakes_are_refused_with_few_log_lines() -> Result {
         ("NOT HTTP\r\n\r\n", 400),
         (&large, 431),
         (&hidden, 502),
+        (&eager, 502),
     ] {
         let response = String::from_utf8(exchange(mesh.connect, request.as_bytes())?)?;
         assert!(
