@@ -15,6 +15,8 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::{Buf as _, Bytes};
+use hyper::upgrade::OnUpgrade;
+use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Sleep;
 
@@ -49,6 +51,8 @@ pub(crate) struct ConnectionState {
     unflushed: AtomicBool,
     /// The connection was upgraded, and no longer carries HTTP.
     upgraded: AtomicBool,
+    /// Receives the socket at the end if the last upgrade that the user requested was declined.
+    pub(super) declined_upgrade: Mutex<Option<OnUpgrade>>,
     /// The socket was dropped.
     closed: AtomicBool,
     read_bytes: AtomicU64,
@@ -66,6 +70,7 @@ impl ConnectionState {
             response_ended: AtomicBool::new(true),
             unflushed: AtomicBool::new(false),
             upgraded: AtomicBool::new(false),
+            declined_upgrade: Mutex::default(),
             closed: AtomicBool::new(false),
             read_bytes: AtomicU64::new(0),
             written_bytes: AtomicU64::new(0),

@@ -5,6 +5,7 @@ use std::io;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use futures_util::TryFutureExt as _;
 use http::{Request, Response};
 use http_body::Body;
 use hyper::body::Incoming;
@@ -19,6 +20,7 @@ use super::connection::{ConnectionState, UserIo};
 use super::error::HttpError;
 use super::executor::TrackedExecutor;
 use super::http2::Http2Server;
+use super::upgrade::{RequestedUpgrade, close_if_declined};
 use crate::io::net::{BoxFuture, Socket};
 
 /// The maximum idle time of a user's connection between requests.
@@ -95,18 +97,29 @@ impl HttpServer {
         let state = io.state();
         if state.is_http1() {
             let io = TokioIo::new(io);
+            let shared = state.clone();
             let service = service_fn(move |request: Request<Incoming>| {
-                state.request_dispatched();
-                service.call(request.map(ReceivedBody::Http1))
+                shared.request_dispatched();
+                let upgrade = RequestedUpgrade::of(&request, &shared);
+                service
+                    .call(request.map(ReceivedBody::Http1))
+                    .inspect_ok(move |response| {
+                        if let Some(upgrade) = upgrade {
+                            upgrade.answered(response.status());
+                        }
+                    })
             });
             let mut connection = Box::pin(self.http1.serve_connection(io, service).with_upgrades());
             return Box::pin(async move {
                 tokio::select! {
-                    served = connection.as_mut() => return Ok(served?),
-                    () = leaving => {}
+                    served = connection.as_mut() => served?,
+                    () = leaving => {
+                        connection.as_mut().graceful_shutdown();
+                        connection.as_mut().await?;
+                    }
                 }
-                connection.as_mut().graceful_shutdown();
-                Ok(connection.await?)
+                close_if_declined(&state).await;
+                Ok(())
             });
         }
         io.limit_unsent_bytes();

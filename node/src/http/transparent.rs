@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::header::{CONNECTION, UPGRADE};
-use http::{Method, Request, Response, StatusCode, Version};
+use http::{Method, Request, Response, Version};
 use hyper::service::service_fn;
 use hyper::upgrade::OnUpgrade;
 use tokio_util::sync::CancellationToken;
@@ -31,7 +31,7 @@ use super::error::is_unprocessed;
 use super::executor::TrackedExecutor;
 use super::hop_by_hop::list_has;
 use super::server::HttpServer;
-use super::upgrade::{target_stream, user_socket};
+use super::upgrade::{is_accepted, target_stream, user_socket};
 use crate::io::forward;
 use crate::io::net::Socket;
 use crate::io::net::rewound::Rewound;
@@ -187,9 +187,7 @@ impl<H: Handler> RelayedConnection<H> {
                 reset_reason(&error)
             })?
             .into_parts();
-        let is_upgrade = head.status == StatusCode::SWITCHING_PROTOCOLS
-            || (method == Method::CONNECT && head.status.is_success());
-        if is_upgrade {
+        if is_accepted(method == Method::CONNECT, head.status) {
             let sides = upgrade
                 .zip(head.extensions.remove::<OnUpgrade>())
                 .filter(|_| self.state.is_http1());

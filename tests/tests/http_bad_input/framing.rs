@@ -328,6 +328,29 @@ async fn each_request_before_a_half_close_is_answered() -> Result {
     Ok(())
 }
 
+/// The client is still sending when the response ends the connection.
+#[tokio::test]
+async fn a_declined_upgrade_ends_without_a_reset() -> Result {
+    const CODED: &[u8] = b"HTTP/1.1 101 Switching Protocols\r\nConnection: upgrade\r\nUpgrade: websocket\r\nTransfer-Encoding: gzip\r\n\r\nraw";
+    let (pair, ingress) = pair().await?;
+    for (answer, status) in [(OK, "200"), (CODED, "502")] {
+        let target = Target::start(answer).await?;
+        let path = path(target.service.addr, "/");
+        let mut stream = TcpStream::connect(ingress).await?;
+        let request = format!(
+            "GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: upgrade, close\r\nUpgrade: websocket\r\n\r\n{}",
+            "x".repeat(100_000)
+        );
+        stream.write_all(request.as_bytes()).await?;
+        let mut response = String::new();
+        stream.read_to_string(&mut response).await?;
+        ensure!(response.split(' ').nth(1) == Some(status), "{response}");
+        ensure!(!response.ends_with("raw"), "{response}");
+    }
+    pair.stop().await;
+    Ok(())
+}
+
 /// Pipelined requests are answered in order.
 #[tokio::test]
 async fn pipelined_requests_keep_their_order() -> Result {

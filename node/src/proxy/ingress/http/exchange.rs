@@ -347,6 +347,12 @@ fn finish(
     user_upgrade: Option<OnUpgrade>,
     version: Version,
 ) -> Result<Response<ReceivedBody>, ErrorResponse> {
+    if hop_by_hop::has_unknown_coding(response.headers()) {
+        let why = format!(
+            "{target} answered with a transfer coding that this proxy does not support; configure it to use `Content-Encoding` instead"
+        );
+        return Err(ErrorResponse::new(Reason::Unsupported, why));
+    }
     if response.status() == StatusCode::SWITCHING_PROTOCOLS {
         let Some(user) = user_upgrade else {
             let why = format!("{target} answered with an upgrade that was not requested");
@@ -358,12 +364,6 @@ fn finish(
             target,
             access: access.clone(),
         }));
-    }
-    if hop_by_hop::has_unknown_coding(response.headers()) {
-        let why = format!(
-            "{target} answered with a transfer coding that this proxy does not support; configure it to use `Content-Encoding` instead"
-        );
-        return Err(ErrorResponse::new(Reason::Unsupported, why));
     }
     let status = response.status();
     headers::to_user(response.headers_mut(), status, version);
