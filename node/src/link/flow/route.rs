@@ -128,12 +128,24 @@ async fn check(
     let Some(host) = host else {
         return Finding::Current;
     };
-    // No timeout: it would release the permit while the thread still waits.
-    let _permit = LOOKUPS.acquire().await;
-    match network.resolve(host.as_str(), remote.port()).await {
-        Ok(addresses) if !addresses.contains(&remote) => Finding::NameMiss,
-        Ok(_) | Err(_) => Finding::Current,
+    let lookup = async move { network.resolve(host.as_str(), remote.port()).await };
+    match with_permit(&LOOKUPS, lookup).await {
+        Some(Ok(addresses)) if !addresses.contains(&remote) => Finding::NameMiss,
+        Some(_) | None => Finding::Current,
     }
+}
+
+/// The permit owns the task: the thread of a lookup cannot be cancelled, so it must count also after its check was dropped.
+async fn with_permit<T: Send + 'static>(
+    permits: &'static Semaphore,
+    lookup: impl Future<Output = T> + Send + 'static,
+) -> Option<T> {
+    let permit = permits.acquire().await.ok()?;
+    let task = tokio::spawn(async move {
+        let _permit = permit;
+        lookup.await
+    });
+    task.await.ok()
 }
 
 impl fmt::Debug for RouteWatch {
@@ -170,6 +182,16 @@ mod tests {
             tokio::time::advance(Duration::from_secs(1)).await;
         }
         assert_eq!(checks, [5, 15, 35, 75, 135, 195, 215]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_abandoned_lookup_counts_until_it_ends() {
+        static PERMITS: Semaphore = Semaphore::const_new(1);
+        let lookup = with_permit(&PERMITS, sleep(INTERVAL_MAX));
+        assert!(timeout(ANSWER_WAIT, lookup).await.is_err());
+        assert_eq!(PERMITS.available_permits(), 0);
+        sleep(INTERVAL_MAX).await;
+        assert_eq!(PERMITS.available_permits(), 1);
     }
 
     #[test]
