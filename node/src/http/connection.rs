@@ -137,7 +137,7 @@ impl ConnectionState {
     }
 
     /// Whether a response is expected or being written.
-    fn is_answering(&self) -> bool {
+    pub(super) fn is_answering(&self) -> bool {
         self.unflushed.load(Ordering::Acquire)
     }
 }

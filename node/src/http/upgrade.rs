@@ -46,6 +46,8 @@ pub(super) async fn close_if_declined(state: &ConnectionState) {
     let upgrade = state.declined_upgrade.lock().take();
     if let Some(upgrade) = upgrade
         && let Ok(socket) = upgrade.await
+        // hyper discards what it has not written yet. Dropping the socket then resets the connection.
+        && !state.is_answering()
     {
         let _ = TokioIo::new(socket).shutdown().await;
     }

@@ -1,4 +1,4 @@
-//! Slow and dead HTTP/2 clients, in virtual time.
+//! Slow and dead clients, in virtual time.
 
 use std::convert::Infallible;
 use std::future::pending;
@@ -89,5 +89,27 @@ async fn without_pings_only_a_silent_client_without_a_request_is_disconnected() 
         begin(&mut client, request).await;
         sleep(10 * MINUTE).await;
         assert_eq!(served.is_finished(), request.is_empty());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn after_a_declined_upgrade_only_a_whole_response_ends_in_order() {
+    for is_whole in [true, false] {
+        let (mut client, accepted) = pipe::pair();
+        let state = ConnectionState::new(true);
+        let io = UserIo::new(accepted, Bytes::new(), state.clone());
+        let service = service_fn(move |_| {
+            state.request_began(true);
+            if is_whole {
+                state.response_ended();
+            }
+            std::future::ready(Ok::<_, h2::Error>(Response::new(String::new())))
+        });
+        let request = b"GET / HTTP/1.1\r\nConnection: upgrade, close\r\nUpgrade: h2c\r\n\r\n";
+        client.write_all(request).await.unwrap();
+        let server = HttpServer::new(TrackedExecutor::new(CancellationToken::new()));
+        server.serve(io, service, pending()).await.unwrap();
+        let read = client.read_to_end(&mut Vec::new()).await;
+        assert_eq!(read.is_ok(), is_whole, "{read:?}");
     }
 }
