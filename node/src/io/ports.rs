@@ -1,7 +1,5 @@
 //! The limits of a host for ports: the open files of listeners, and the ports of clients.
 
-use std::ops::RangeInclusive;
-
 /// The most files that are reserved for the rest of the process and its first connections.
 pub(crate) const RESERVED_FILES_MAX: u64 = 64;
 
@@ -11,7 +9,8 @@ pub(crate) fn files_needed(ports: u64) -> u64 {
 }
 
 /// Returns the ports from which outgoing connections get their own, or the default of Linux.
-pub(crate) fn ephemeral_ports() -> RangeInclusive<u16> {
+#[cfg(target_os = "linux")]
+pub(crate) fn ephemeral_ports() -> std::ops::RangeInclusive<u16> {
     let read = || {
         let range = std::fs::read_to_string("/proc/sys/net/ipv4/ip_local_port_range").ok()?;
         let mut ends = range.split_whitespace().map(str::parse);
