@@ -13,7 +13,7 @@ use crate::readme::first_real_use;
 
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 
-/// The build directory. Later runs reuse its content.
+/// The build directory. Later runs reuse the crates of the registry.
 const SHARED: &str = env!("CARGO_TARGET_TMPDIR");
 
 /// The repository URL in docs/LIBRARY.md.
@@ -26,7 +26,7 @@ const EXAMPLES: [(&str, &str); 2] = [
 ];
 
 /// Creates a git repository with one commit of the current files; returns its URL. The commit's hash depends only on
-/// the files, so that cargo reuses earlier builds.
+/// the files, so that cargo reuses its checkout.
 fn publish() -> Result<String> {
     let dir = Path::new(SHARED).join("mesh.git");
     if dir.exists() {
@@ -94,6 +94,15 @@ fn git_url_works_for_install_and_as_dependency() -> Result {
     lock.lock()?;
     let url = publish()?;
     let options = ["--profile", "quick", "--target-dir", &target_dir()?];
+
+    // `cargo install` would reuse the builds of these crates from another commit of the same URL.
+    let own_crates = ["mesh-proto", "certs", "mesh-quic", "mesh-commit", "node"];
+    must_finish(
+        programs::cargo()
+            .arg("clean")
+            .args(own_crates.iter().flat_map(|name| ["--package", name]))
+            .args(options),
+    )?;
 
     let installed = tempfile::tempdir()?;
     must_finish(
