@@ -52,7 +52,7 @@ pub fn open(data: &[u8]) {
     frames::<Open>(data);
     for opening in frames::<Opening>(data) {
         if let (_, Open::Dial(dial)) = opening.into_parts() {
-            black_box((dial.client(), dial.is_probe()));
+            black_box((dial.client(), dial.application(), dial.is_probe()));
             assert_offer_round_trips(dial);
         }
     }

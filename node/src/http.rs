@@ -5,6 +5,7 @@
 //! |---|---|
 //! | `server` | serves HTTP/1 and HTTP/2 on the socket of a user |
 //! | `connection` | that socket, as hyper sees it |
+//! | `abandoned` | ends the requests of HTTP/1 clients that have probably given up |
 //! | `batch` | joins the writes of an HTTP/2 connection |
 //! | `client` | HTTP/1 to a target |
 //! | `idle` | how long a target keeps idle connections |
@@ -24,6 +25,7 @@
 //! | `exchanges` | pairs requests with responses, in bytes that are only copied |
 //! | `executor` | the tasks of connections and requests |
 
+pub(crate) mod abandoned;
 mod batch;
 pub(crate) mod body;
 pub(crate) mod client;

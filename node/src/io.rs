@@ -9,6 +9,7 @@
 //! | `clock.rs` | the wall clock, which tests replace |
 //! | `tasks.rs` | tasks with an owner |
 //! | `live.rs`, `changes.rs` | values that are replaced while in use; notifications of changes, in a repeatable order |
+//! | `slots.rs` | divides connections, streams and requests among applications |
 //! | `throttle.rs` | limits how often a repeated failure is logged |
 //! | `escape.rs` | keeps others' text from controlling a terminal |
 
@@ -20,5 +21,6 @@ pub mod forward;
 pub(crate) mod live;
 pub mod net;
 pub(crate) mod ports;
+pub(crate) mod slots;
 pub(crate) mod tasks;
 pub(crate) mod throttle;

@@ -59,6 +59,9 @@ const SHARE: u16 = 1;
 /// The tag in an [`AgentHello`] with the name of the agent's host.
 const HOST: u16 = 2;
 
+/// The tag in an [`AgentHello`] with the agent's limit of streams.
+const STREAMS_MAX: u16 = 3;
+
 /// The longest host name, in bytes, as in Linux.
 const HOST_BYTES_MAX: usize = 64;
 
@@ -78,6 +81,19 @@ impl AgentHello {
     #[must_use]
     pub fn host(&self) -> Option<String> {
         ext::get(&self.ext, HOST).map(printable_host)
+    }
+
+    /// Adds the most streams that the agent accepts on this connection.
+    #[must_use]
+    pub fn with_streams_max(mut self, streams_max: u32) -> Self {
+        ext::set(&mut self.ext, STREAMS_MAX, &streams_max.to_be_bytes());
+        self
+    }
+
+    /// The most streams that the agent accepts on this connection, if it reports them.
+    #[must_use]
+    pub fn streams_max(&self) -> Option<u32> {
+        ext::get_array(&self.ext, STREAMS_MAX).map(u32::from_be_bytes)
     }
 
     /// Marks the agent as a share. The proxy refuses it if another process of its name is connected, and otherwise

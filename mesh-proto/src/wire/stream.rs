@@ -109,6 +109,9 @@ const PROBE: u16 = 1;
 /// The extension with the address of the client.
 const CLIENT: u16 = 2;
 
+/// The tag in a [`Dial`] with the number of its site or target.
+const APPLICATION: u16 = 6;
+
 impl Dial {
     /// Adds the address of the ingress's client, so that a peer can distinguish the clients of one principal.
     #[must_use]
@@ -126,6 +129,19 @@ impl Dial {
     pub fn client(&self) -> Option<IpAddr> {
         let v4 = ext::get_array::<4>(&self.ext, CLIENT).map(IpAddr::from);
         v4.or_else(|| ext::get_array::<16>(&self.ext, CLIENT).map(IpAddr::from))
+    }
+
+    /// Adds a number for the site or target, so that the next proxy can distinguish the sites of one target.
+    #[must_use]
+    pub fn with_application(mut self, number: u64) -> Self {
+        ext::set(&mut self.ext, APPLICATION, &number.to_be_bytes());
+        self
+    }
+
+    /// The number of the site or target. Ignore it unless a proxy sent the dial.
+    #[must_use]
+    pub fn application(&self) -> Option<u64> {
+        ext::get_array(&self.ext, APPLICATION).map(u64::from_be_bytes)
     }
 
     /// Marks this dial as a probe: only its answer matters, and nodes exclude it from the metrics of user dials.

@@ -163,6 +163,12 @@ fn client_of_a_dial() {
         ext: Ext::new(),
     };
     assert_eq!(dial.client(), None);
+    let of_site = dial.clone().with_application(0x0102);
+    assert_eq!(of_site.ext.last(), Some(&(6, vec![0, 0, 0, 0, 0, 0, 1, 2])));
+    assert_eq!(
+        (dial.application(), of_site.application()),
+        (None, Some(0x0102))
+    );
     let mut v6 = vec![0; 16];
     v6[15] = 1;
     for (address, bytes) in [("192.0.2.7", vec![192, 0, 2, 7]), ("::1", v6)] {

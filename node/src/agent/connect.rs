@@ -363,6 +363,7 @@ fn hello_bytes(context: &AgentContext, services: Vec<Service>) -> Result<Vec<u8>
     {
         hello = hello.with_host(&host.to_string_lossy());
     }
+    hello = hello.with_streams_max(context.config().common.quic.streams_max);
     bytes.extend(context.hooks.encode(&AgentFrame::Hello(hello))?);
     Ok(bytes)
 }

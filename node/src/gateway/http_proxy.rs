@@ -15,7 +15,7 @@ use hyper::upgrade::OnUpgrade;
 use mesh_proto::refusal::Reason;
 use mesh_proto::target::Target;
 use parking_lot::Mutex;
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::{
@@ -29,12 +29,15 @@ use crate::http::executor::TrackedExecutor;
 use crate::http::server::HttpServer;
 use crate::http::transparent::{ExchangeProgress, RelayBody, full, received, send_once};
 use crate::http::upgrade::{target_stream, user_socket};
-use crate::http::{hop_by_hop, refusal, web};
+use crate::http::{abandoned, hop_by_hop, refusal, web};
 use crate::io::net::Socket;
 use crate::io::{escape, forward};
 
 /// How long connections to targets may take to close after that of the client.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How long a client that has closed its sending side waits for the response of a target.
+const HALF_CLOSED_TIMEOUT: Duration = Duration::from_secs(5);
 
 const CHALLENGE: &str =
     "Basic realm=\"mesh: an agent as the name, and a token as the password\", charset=\"UTF-8\"";
@@ -58,6 +61,7 @@ pub(super) async fn serve<G: Gateway>(
         state: state.clone(),
         executor: executor.clone(),
         tunnel: Mutex::default(),
+        has_fetched: CancellationToken::new(),
     });
     let io = UserIo::new(socket, read_first.into(), state.clone());
     let service = service_fn({
@@ -69,9 +73,14 @@ pub(super) async fn serve<G: Gateway>(
         sleep_until(deadline).await;
         state.idle_since() == Some(0)
     };
+    let abandoned = abandoned::unanswered(&state, async {
+        client.has_fetched.cancelled().await;
+        sleep(HALF_CLOSED_TIMEOUT).await;
+    });
     tokio::select! {
         biased;
         true = is_late => gateway.report(&GatewayError::Timeout),
+        () = abandoned => tracing::debug!("ended the request of a half-closed client"),
         served = served => match served {
             Ok(()) => {}
             // hyper has sent the response itself.
@@ -111,6 +120,8 @@ struct ProxyClient<G> {
     executor: TrackedExecutor,
     /// Both ends of the tunnel that begins when hyper has finished with the connection.
     tunnel: Mutex<Option<(OnUpgrade, PendingTunnel)>>,
+    /// Cancelled by a request other than `CONNECT`, whose half-close belongs to its tunnel.
+    has_fetched: CancellationToken,
 }
 
 enum PendingTunnel {
@@ -140,9 +151,16 @@ impl<G: Gateway> ProxyClient<G> {
                 (Err(error), false)
             }
         };
+        // An idle connection would take the room that is kept for other targets.
+        let is_overloaded = result
+            .as_ref()
+            .is_err_and(|error| error.reason() == Reason::Overloaded);
         let mut response = result.unwrap_or_else(|error| refuse(&error, has_credentials));
         // The bytes after a refused CONNECT were meant for the target, and must not be read as requests.
-        let is_last = method == Method::CONNECT || !is_admitted || self.gateway.is_about_to_leave();
+        let is_last = method == Method::CONNECT
+            || !is_admitted
+            || is_overloaded
+            || self.gateway.is_about_to_leave();
         if is_last && self.tunnel.lock().is_none() {
             // hyper would replace the field with `keep-alive` in an HTTP/1.1 response to an HTTP/1.0 client.
             *response.version_mut() = version;
@@ -185,6 +203,7 @@ impl<G: Gateway> ProxyClient<G> {
             *self.tunnel.lock() = Some((client, PendingTunnel::Connected(stream)));
             return Ok(Response::new(full("")));
         }
+        self.has_fetched.cancel();
         let failure = |reason, what: &str| GatewayError::Target {
             reason,
             message: format!("{target} {what}"),

@@ -19,6 +19,7 @@ use hyper::upgrade::OnUpgrade;
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Sleep;
+use tokio_util::sync::CancellationToken;
 
 use super::request_target::RequestReader;
 use crate::io::net::{BoxFuture, Socket, delegate};
@@ -53,6 +54,9 @@ pub(crate) struct ConnectionState {
     upgraded: AtomicBool,
     /// Receives the socket at the end if the last upgrade that the user requested was declined.
     pub(super) declined_upgrade: Mutex<Option<OnUpgrade>>,
+    /// Cancelled when an HTTP/1 client closes its sending side during a request.
+    pub(super) half_closed: CancellationToken,
+    abandoned: AtomicBool,
     /// The socket was dropped.
     closed: AtomicBool,
     read_bytes: AtomicU64,
@@ -71,6 +75,8 @@ impl ConnectionState {
             unflushed: AtomicBool::new(false),
             upgraded: AtomicBool::new(false),
             declined_upgrade: Mutex::default(),
+            half_closed: CancellationToken::new(),
+            abandoned: AtomicBool::new(false),
             closed: AtomicBool::new(false),
             read_bytes: AtomicU64::new(0),
             written_bytes: AtomicU64::new(0),
@@ -115,6 +121,15 @@ impl ConnectionState {
     /// The connection now carries raw bytes instead of HTTP.
     pub(crate) fn upgraded(&self) {
         self.upgraded.store(true, Ordering::Release);
+    }
+
+    pub(super) fn set_abandoned(&self) {
+        self.abandoned.store(true, Ordering::Release);
+    }
+
+    /// Whether the connection ends because its client has probably given up; see [`super::abandoned`].
+    pub(crate) fn is_abandoned(&self) -> bool {
+        self.abandoned.load(Ordering::Acquire)
     }
 
     /// Returns the number of bytes written to and read from the user.
@@ -263,7 +278,7 @@ impl UserIo {
 
     /// Called after the user has closed its sending side. Such a user may still wait for the
     /// response, so this completes only when hyper should handle the end. TCP keep-alives detect a
-    /// user that has disconnected: its host resets the connection about a minute later.
+    /// user that has disconnected, within about two minutes; [`super::abandoned`] bounds their number.
     fn poll_end(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         if !self.state.is_http1() {
             return Poll::Ready(Ok(()));
@@ -288,6 +303,7 @@ impl UserIo {
                 return Poll::Ready(Ok(()));
             }
         }
+        self.state.half_closed.cancel();
         let socket = &self.socket;
         let broken = self.broken.get_or_insert_with(|| socket.broken());
         ready!(broken.as_mut().poll(cx));

@@ -43,6 +43,13 @@ pub(crate) fn response<B>(
     response
 }
 
+/// Returns what an anonymous client of another host reads instead of a text with agents and internal addresses.
+pub(crate) fn text_for_visitors(trace: TraceId) -> String {
+    format!(
+        "the request could not be served; the operator finds the cause in the proxy's log under the trace id {trace}"
+    )
+}
+
 /// Removes the fields with which the response of a target could pass for a refusal of the mesh.
 pub(crate) fn remove_own_fields(headers: &mut HeaderMap) {
     headers.remove(X_MESH_ERROR);

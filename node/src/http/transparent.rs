@@ -25,6 +25,7 @@ use self::detect::{ClientProtocol, detect};
 pub(crate) use self::half_close::ClientEnd;
 use self::half_close::ClientSocket;
 pub(crate) use self::upstream::{Upstream, send_once};
+use super::abandoned::HalfClosedClients;
 use super::body::ReceivedBody;
 use super::connection::{ConnectionState, UserIo};
 use super::error::is_unprocessed;
@@ -35,6 +36,8 @@ use super::upgrade::{is_accepted, target_stream, user_socket};
 use crate::io::forward;
 use crate::io::net::Socket;
 use crate::io::net::rewound::Rewound;
+use crate::io::slots::ApplicationId;
+use crate::io::tasks::or_pending;
 
 /// How long connections to targets may take to close after that of the client.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -54,6 +57,12 @@ pub(crate) trait Handler: Send + Sync + 'static {
         request: Request<RelayBody>,
         target: &Upstream,
     ) -> impl Future<Output = io::Result<Response<RelayBody>>> + Send;
+
+    /// Returns where this connection counts while its client is half-closed, if other users share its limits. A target
+    /// that hangs does not react to the half-close.
+    fn half_closed_clients(&self) -> Option<(&HalfClosedClients, ApplicationId)> {
+        None
+    }
 
     /// May wrap the socket of a client that does not speak HTTP, or has upgraded its connection.
     fn raw(&self, client: Box<dyn Socket>, _is_upgrade: bool) -> Box<dyn Socket> {
@@ -106,7 +115,6 @@ async fn run<H: Handler>(
         handler,
         target: Upstream::new(target, executor.clone()),
         state: ConnectionState::new(protocol == ClientProtocol::Http1),
-        client_end: ClientEnd::default(),
         upgrade: OnceLock::new(),
         first_request: CancellationToken::new(),
         last_response: CancellationToken::new(),
@@ -128,7 +136,6 @@ struct RelayedConnection<H> {
     handler: H,
     target: Upstream,
     state: Arc<ConnectionState>,
-    client_end: ClientEnd,
     /// The sides of the client and of the target, after the target has accepted an upgrade.
     upgrade: OnceLock<(OnUpgrade, OnUpgrade)>,
     /// Cancelled when a request has arrived.
@@ -145,7 +152,7 @@ impl<H: Handler> RelayedConnection<H> {
         leaving: impl Future<Output = ()> + Send,
     ) -> io::Result<()> {
         let broken = client.broken();
-        let client = ClientSocket::new(client, self.state.clone(), self.client_end.clone());
+        let client = ClientSocket::new(client, self.state.clone());
         let io = UserIo::new(Box::new(client), read, self.state.clone());
         let relay = self.clone();
         let service = service_fn(move |request| relay.clone().exchange(request));
@@ -153,11 +160,15 @@ impl<H: Handler> RelayedConnection<H> {
             self.first_request.cancelled().await;
             self.last_response.run_until_cancelled(leaving).await;
         };
+        let clients = self.handler.half_closed_clients();
+        let displaced = clients
+            .map(|(clients, application)| clients.displaced(&self.state, move || application));
         let server = HttpServer::transparent(self.target.executor().clone());
         tokio::select! {
             biased;
             served = server.serve(io, service, closing) => served.map_err(io::Error::other),
             () = broken => Err(io::ErrorKind::ConnectionReset.into()),
+            () = or_pending(displaced) => Err(io::Error::other("too many half-closed clients wait")),
         }
     }
 
@@ -175,7 +186,8 @@ impl<H: Handler> RelayedConnection<H> {
         }
         // After an upgrade, the half-close must follow the client's remaining bytes.
         if method != Method::CONNECT && !head.headers.contains_key(UPGRADE) {
-            head.extensions.insert(self.client_end.clone());
+            head.extensions
+                .insert(ClientEnd(self.state.half_closed.clone()));
         }
         let response = self
             .handler

@@ -13,6 +13,7 @@ use rustls_pki_types::CertificateDer;
 use tokio::runtime::Handle;
 use tokio_util::task::TaskTracker;
 
+use crate::io::slots::Slots;
 use crate::link::quic::{Connection, identity};
 use crate::observe::metrics::{NodeMetrics, Packets};
 
@@ -27,6 +28,8 @@ pub(crate) struct TrackedConnection {
     pub(crate) runtime: Handle,
     /// Each dial and its stream hold a token. Closing the tracker allows waiting for the last of them.
     pub(crate) streams: TaskTracker,
+    /// The streams that a proxy has opened, by application.
+    pub(crate) slots: Slots,
     packets: Packets,
     /// The number of received datagrams when the connection was marked as silent.
     silent_at: AtomicU64,
@@ -41,6 +44,7 @@ impl TrackedConnection {
             connection,
             runtime: Handle::current(),
             streams: TaskTracker::new(),
+            slots: Slots::default(),
             packets: Packets::default(),
             silent_at: AtomicU64::new(NOT_SILENT),
             later_certificate: Mutex::default(),

@@ -228,6 +228,8 @@ pub(crate) enum DialFailure {
     TooOld(LaterDial),
     /// The remote node allows no further stream.
     StreamLimit,
+    /// The remaining streams of the connection are kept for other applications.
+    ApplicationLimit,
     /// The stream ended without an answer.
     Ended,
     /// The stream or its connection failed.
@@ -249,7 +251,7 @@ impl DialFailure {
         match self {
             Self::Refused(refused) => refused.reason,
             Self::TooOld(_) => Reason::Unsupported,
-            Self::StreamLimit => Reason::Overloaded,
+            Self::StreamLimit | Self::ApplicationLimit => Reason::Overloaded,
             Self::Ended | Self::Lost(_) | Self::Silent => Reason::Lost,
             Self::Timeout => Reason::Timeout,
             Self::Encode(_) => Reason::BadTarget,
@@ -268,6 +270,9 @@ impl DialFailure {
             Self::StreamLimit => {
                 format!("{remote} has reached its limit of open streams (its quic.streams_max)")
             }
+            Self::ApplicationLimit => format!(
+                "{remote} is near its limit of open streams, and the rest is kept for other sites and targets; check whether this one hangs, or raise quic.streams_max there"
+            ),
             Self::Ended | Self::Lost(StreamError::Reset(_)) => {
                 format!("{remote} ended the stream before it had answered; it may be restarting")
             }

@@ -39,6 +39,8 @@ pub struct AgentConnection {
     pub since: Instant,
     /// The host name that an enrolled agent claims.
     pub(super) host: Option<Box<str>>,
+    /// The agent's `quic.streams_max`, if it reports that.
+    pub(super) streams_max: Option<u32>,
     pub(super) quic: TrackedConnection,
     services: Mutex<Vec<Service>>,
     /// The services that fail their health checks.
@@ -198,6 +200,7 @@ pub(super) struct NewAgentConnection {
     pub(super) instance: [u8; 16],
     pub(super) version: String,
     pub(super) host: Option<String>,
+    pub(super) streams_max: Option<u32>,
     pub(super) services: Vec<Service>,
     pub(super) quic: crate::link::quic::Connection,
 }
@@ -235,6 +238,7 @@ impl AgentConnections {
             instance: new.instance,
             version: new.version,
             host: new.host.map(Into::into),
+            streams_max: new.streams_max,
             remote: new.quic.remote_address(),
             since: Instant::now(),
             certificate_lifetime: Mutex::new(identity::inspect(&new.quic).map(|leaf| Lifetime {

@@ -180,6 +180,7 @@ impl AgentServer {
             instance,
             version,
             host: hello.host(),
+            streams_max: hello.streams_max(),
             services,
             quic: quic.clone(),
         });

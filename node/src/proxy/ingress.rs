@@ -6,6 +6,7 @@
 mod acme;
 mod auth;
 mod bandwidth;
+mod capacity;
 mod certificates;
 mod client_hello;
 mod gateway;
@@ -30,7 +31,6 @@ use mesh_proto::principal::Principal;
 use mesh_proto::site::SiteTable;
 use parking_lot::Mutex;
 use prometheus::IntGauge;
-use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
 pub(super) use self::acme::Acme;
@@ -152,6 +152,7 @@ struct Ingress {
     /// Limits the warnings about PROXY headers.
     header_warnings: Mutex<Throttle>,
     bandwidth: bandwidth::BandwidthLimit,
+    capacity: capacity::Capacity,
 }
 
 impl Ingress {
@@ -226,12 +227,10 @@ async fn serve<S: ServeConnection>(
         let config = &ingress.settings().config;
         matches!(config.protocol, IngressProtocol::Tcp(_)) && !config.has_tls()
     };
-    let permits = Arc::new(Semaphore::new(
-        ingress.settings().config.connections_max as usize,
-    ));
     let mut tasks = Tasks::new("connection of a user");
     let mut background = Tasks::new("ingress background");
     background.spawn(server.clone().background());
+    let mut reloads = ingress.settings.changes();
     let leaving = ingress.leaving();
     tokio::pin!(leaving);
     loop {
@@ -240,15 +239,17 @@ async fn serve<S: ServeConnection>(
             () = &mut leaving => break,
             () = cut.cancelled() => break,
             () = tasks.reap() => continue,
-            // Without a free permit, further connections stay in the kernel's queue, which slows
+            () = reloads.changed() => continue,
+            // Without room, further connections stay in the kernel's queue, which slows
             // clients down.
             accepted = async {
-                let permit = permits.clone().acquire_owned().await;
-                (permit, listeners.accept().await)
+                ingress.wait_for_room().await;
+                listeners.accept().await
             } => accepted,
         };
         match accepted {
-            (Ok(permit), (offset, Ok(socket))) => {
+            (offset, Ok(socket)) => {
+                let permit = ingress.count_connection();
                 let (ingress, server) = (ingress.clone(), server.for_port(offset));
                 let counted = GaugeGuard::new(&connections);
                 let serve = move |socket| async move {
@@ -264,15 +265,13 @@ async fn serve<S: ServeConnection>(
                     tasks.spawn(shards.serve(socket, &last_home, only_copies, cut.clone(), serve));
                 }
             }
-            (Ok(_), (_, Err(error))) => {
+            (_, Err(error)) => {
                 tracing::warn!(listen = %ingress.name, %error, "cannot accept a connection of a user; is the limit of open files (ulimit -n) reached?");
                 tokio::select! {
                     () = &mut leaving => break,
                     () = tokio::time::sleep(ACCEPT_PAUSE) => {}
                 }
             }
-            // The semaphore is never closed.
-            (Err(_), _) => break,
         }
     }
     drop(listeners);

@@ -379,7 +379,7 @@ impl ProxyMetrics {
         self.agents_missing.set(gauge_value(missing.len()));
     }
 
-    /// Registers an ingress. Returns the gauge of its connections.
+    /// Registers an ingress, or updates its limit. Returns the gauge of its connections.
     pub(super) fn ingress(&self, listen: ListenRange, connections_max: u32) -> IntGauge {
         let listen = listen.to_string();
         self.ingress_connections_max

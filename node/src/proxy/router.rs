@@ -74,6 +74,7 @@ use super::settings::ProxySettings;
 use super::stream::Stream;
 use super::streams::Streams;
 use crate::io::clock::whole_ms;
+use crate::io::slots::{ApplicationId, Slots};
 use crate::link::dial::{EarlyBytes, Resumption};
 use crate::link::hooks::DialInfo;
 use crate::link::quic::stall::StallBudget;
@@ -107,6 +108,8 @@ pub struct DialRequest {
     pub(super) protocol: IpProtocol,
     /// The address of the ingress's client, which distinguishes clients of one principal.
     pub(super) client: Option<IpAddr>,
+    /// The site or target whose streams are limited together, so that it cannot fill a connection.
+    application: Option<ApplicationId>,
     /// A probe: its result is logged, but it is not counted, and a refusal is not remembered.
     pub(super) is_probe: bool,
     /// Records the hops that the dial tries, if the caller needs them.
@@ -138,6 +141,7 @@ impl DialRequest {
             claimed: None,
             protocol: IpProtocol::Tcp,
             client: None,
+            application: None,
             is_probe: false,
             journal: None,
             resumption: None,
@@ -234,6 +238,8 @@ pub(super) struct Router {
     usage: Arc<AgentUsage>,
     pub(super) budget: Arc<StallBudget>,
     pub(super) stream_waits: Arc<StreamWaits>,
+    /// The requests of the sites with `requests_max`, at all ingresses.
+    pub(super) site_requests: Slots,
     pub(super) traces: Traces,
     pub(super) refusals: Refusals,
     pub(super) streams: Arc<Streams>,
@@ -258,6 +264,7 @@ impl Router {
             usage: Arc::default(),
             budget,
             stream_waits: Arc::default(),
+            site_requests: Slots::default(),
             traces: Traces::new(&env.random),
             refusals: Refusals::default(),
             streams: Arc::default(),

@@ -17,6 +17,11 @@ const SUGGESTED: &str = "the ACME authority suggested a time for the renewal";
 const TRUST: &[&str] = &["--cacert", "root.pem"];
 const NINETY_DAYS: u32 = 90 * 86_400;
 
+/// Returns the key `ingresses`, without which no `.localhost` name is ordered.
+fn served_at(ingresses: &[SocketAddr]) -> String {
+    format!("ingresses = {}\n", json!(ingresses))
+}
+
 struct Pebble {
     server: Daemon,
     _dns: Daemon,
@@ -108,7 +113,7 @@ impl Pebble {
     fn tables(&self, mesh: &Deployment, names: &[&str]) -> String {
         let sites: String = names
             .iter()
-            .map(|name| site(name, mesh.plain, ""))
+            .map(|name| site(name, mesh.plain, &served_at(&[mesh.secure])))
             .collect();
         ingress(mesh.secure, &format!("tls = {}", self.entry()))
             + &sites
@@ -236,6 +241,10 @@ async fn orders_follow_the_sites_and_survive_restarts() -> Result {
     let (mut mesh, target) = (Deployment::new()?, web::start().await?);
     let pebble = Pebble::start(&mesh, free_port()?, NINETY_DAYS)?;
     mesh.certificate("apps", "*.apps.example.localhost")?;
+    let second = free_port()?;
+    let both = served_at(&[mesh.secure, second]);
+    let unnamed = site("local", target.addr, "");
+    let site = |name, target, more| site(name, target, &(both.clone() + more));
     mesh.write("conf.d/more.toml", &site("old", target.addr, ""))?;
     let tls = format!(
         "tls = [{}, {{ cert = 'apps.pem', key = 'apps.key' }}]",
@@ -243,10 +252,11 @@ async fn orders_follow_the_sites_and_survive_restarts() -> Result {
     );
     let tables = [
         ingress(mesh.secure, &tls),
-        ingress(free_port()?, &tls),
+        ingress(second, &tls),
         site("shop", target.addr, ""),
         site("staff", target.addr, "auth = { client_ca = 'ca.pem' }"),
         // These need no order.
+        unnamed,
         site("*.apps", target.addr, ""),
         site("one.apps", target.addr, ""),
         site("vault", target.addr, "scheme = 'passthrough'"),

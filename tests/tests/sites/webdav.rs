@@ -4,7 +4,7 @@ use mesh_tests::Result;
 use mesh_tests::binary::free_port;
 
 use super::applications::Apache;
-use super::support::{Deployment, TLS, TOKEN_AUTH, ingress, site};
+use super::support::{Deployment, TLS, TOKEN, TOKEN_AUTH, ingress, site};
 
 #[test]
 fn files_are_moved_within_their_site() -> Result {
@@ -77,6 +77,51 @@ fn files_are_moved_within_their_site() -> Result {
             &["-XCOPY", &format!("-HDestination: {to}")],
         )?;
         assert_eq!(reply.header("x-mesh-error"), "not_allowed", "{to}");
+    }
+    Ok(())
+}
+
+#[test]
+fn a_parent_gives_no_access_to_a_protected_folder() -> Result {
+    let apache = Apache::with(
+        &["dav", "dav_fs"],
+        "DavLockDB files/locks\n<Location />\nDav On\nDavDepthInfinity On\n</Location>",
+        "",
+    )?;
+    let private = format!("path = '/files/team/private'\n{TOKEN_AUTH}");
+    let mesh = Deployment::serving(&[
+        site("dav", apache.addr, ""),
+        site("dav", apache.addr, &private),
+    ])?;
+    let token = format!("-HX-Mesh-Token: {TOKEN}");
+    for (path, args, status) in [
+        ("team/", &["-XMKCOL"][..], 201),
+        ("team/open/", &["-XMKCOL"], 201),
+        ("team/private/", &["-XMKCOL", &token], 201),
+        ("team/", &["-XPROPFIND", "-HDepth: 0"], 207),
+        ("team/", &["-XPROPFIND", "-HDepth: 1"], 207),
+        ("team/", &["-XPROPFIND"], 403),
+        ("team/", &["-XPROPFIND", "-HDepth: infinity"], 403),
+        (
+            "team/",
+            &["-XPROPFIND", "-HDepth: 1", "-HDepth: infinity"],
+            403,
+        ),
+        (
+            "team/",
+            &["-XPROPFIND", "-HDepth: 1", "-HConnection: Depth"],
+            403,
+        ),
+        ("team/", &["-XLOCK"], 403),
+        ("team/", &["-XDELETE", "-HDepth: 0"], 403),
+        ("%74eam", &["-XDELETE"], 403),
+        ("team/open/", &["-XPROPFIND"], 207),
+        ("team/open/", &["-XDELETE"], 204),
+        ("team/", &["-XPROPFIND", &token], 207),
+        ("team/", &["-XDELETE", &token], 204),
+    ] {
+        let reply = mesh.curl(&mesh.http("dav", &format!("/files/{path}")), args)?;
+        assert_eq!(reply.status, status, "{path} {args:?}: {}", reply.body);
     }
     Ok(())
 }

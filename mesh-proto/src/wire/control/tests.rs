@@ -188,6 +188,12 @@ fn host_names_are_short_and_visible() {
         ext: Vec::new(),
     };
     assert_eq!(hello.host(), None);
+    let limited = hello.clone().with_streams_max(4096);
+    assert_eq!(limited.ext, [(3, vec![0, 0, 0x10, 0])]);
+    assert_eq!(
+        (hello.streams_max(), limited.streams_max()),
+        (None, Some(4096))
+    );
     assert_eq!(hello.clone().with_host("vm-1").ext, [(2, b"vm-1".to_vec())]);
     hello
         .ext

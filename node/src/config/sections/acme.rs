@@ -38,6 +38,7 @@ impl IngressSpec {
         };
         sites
             .iter()
+            .filter(|site| self.serves(site) && (self.acme.is_none() || site.may_be_ordered()))
             .filter(|site| site.scheme != SiteScheme::Passthrough && !is_certified(&site.name))
             .map(|site| site.name.as_str())
             .collect()

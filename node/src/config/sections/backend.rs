@@ -11,6 +11,7 @@ use crate::config::errors::quoted;
 use crate::config::key::full_key;
 use crate::config::setting::Setting;
 use crate::config::values::word;
+use crate::io::slots::ApplicationId;
 
 /// The destination of a port or a site.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -21,6 +22,19 @@ pub(crate) struct Backend {
     pub(crate) sticky: bool,
     /// The PROXY header that the target receives first.
     pub(crate) send_proxy: Option<ProxyVersion>,
+}
+
+impl Backend {
+    /// Identifies the application behind it. `site` is a label: the sites of one target, such as a web server with
+    /// several names, can hang separately.
+    pub(crate) fn application(&self, site: Option<&str>) -> ApplicationId {
+        match &self.agents {
+            AgentSelector::One(agent) => ApplicationId::of((site, agent, &self.target)),
+            AgentSelector::Pattern(pattern) => {
+                ApplicationId::of((site, pattern.to_string(), &self.target))
+            }
+        }
+    }
 }
 
 /// One agent, or the agents of this cluster that match a pattern.

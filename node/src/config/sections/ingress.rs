@@ -50,7 +50,7 @@ settings! {
         ///
         /// It applies to all ports of a range together. For `udp` it counts flows, and packets that would begin
         /// further ones are dropped.
-        connections_max: u32 = 4096 => integer(1..=1_000_000),
+        connections_max: u32 = 4096 => integer(1..=1_000_000).live_for_new_connections(),
     }
     other_keys {
         /// Accept every client; required without `auth` on an address that other hosts can reach.

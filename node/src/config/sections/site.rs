@@ -1,12 +1,17 @@
 //! `[[site]]`: the keys of one site.
 
+mod ingresses;
+
+use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use http::HeaderValue;
 use http::uri::Authority;
 use mesh_proto::{HostName, NodeName, Target};
 use rustls::pki_types::ServerName;
 
+use self::ingresses::SiteIngresses;
 use super::auth::{AuthMethod, AuthSpec, IngressAuthSection};
 use super::backend::{
     AgentSelector, Backend, KnownClusters, ProxyVersion, SEND_PROXY_REMEDY, parse_agents,
@@ -15,11 +20,15 @@ use super::backend::{
 use super::clients::{ClientNetworks, allow_from};
 use super::header_edits::{HeaderEdits, header_edits, secret_header_edits};
 use super::ingress_spec::IngressSpec;
+use super::site_table::SITES_INGRESSES_MAX;
 use crate::config::checker::Checker;
 use crate::config::declare::section;
 use crate::config::errors::quoted;
 use crate::config::key::full_key;
-use crate::config::values::{boolean, flag, host_field, string, table, word};
+use crate::config::values::{
+    boolean, duration, flag, host_field, integer, listen_address, millis, seconds, string, table,
+    word,
+};
 
 /// The most sites of a proxy, and so the most certificates of an ingress.
 pub(super) const SITES_MAX: usize = 4096;
@@ -55,6 +64,9 @@ pub(crate) struct Site {
     pub(crate) auth: Option<AuthSpec>,
     pub(crate) open_preflight: bool,
     pub(crate) allow_from: ClientNetworks,
+    ingresses: SiteIngresses,
+    pub(crate) response_timeout: Option<Duration>,
+    pub(crate) requests_max: Option<u32>,
     pub(crate) is_monitored: bool,
     /// The site is not served, because it relies on settings of an ingress that need a restart.
     pub(super) awaits_restart: bool,
@@ -153,6 +165,24 @@ section! {
         ///
         /// It applies besides `auth` and the `allow_from` of the ingress. An empty list admits no client.
         allow_from: ClientNetworks => allow_from().live(),
+        /// The ingresses that serve the site, each named by its `listen`.
+        ingresses: Option<Vec<SocketAddr>> => listen_address()
+            .list()
+            .at_most(SITES_INGRESSES_MAX, "leave the key out to use all ingresses")
+            .not_empty()
+            .optional()
+            .if_absent("all; for a `.localhost` name, those on loopback if there are any")
+            .example(r#"["127.0.0.1:8126"]"#)
+            .live(),
+        /// The time in which the target must begin its response; after it, the client gets 504.
+        ///
+        /// It does not limit uploads that make progress, or the body of the response.
+        response_timeout: Option<Duration> =>
+            duration(millis(100)..=seconds(86_400)).optional().if_absent("no limit").example(r#""60s""#).live(),
+        /// The most requests that this proxy sends to the site at one time.
+        ///
+        /// Further ones wait in [a queue](SITES.md#when-an-application-hangs), or get 503.
+        requests_max: Option<u32> => integer(1..=1_000_000).optional().if_absent("no limit").example("100").live(),
         /// Lead one client address always to the same agent of a pattern.
         sticky: bool => flag().live(),
         /// Whether an outage of the site is a [problem](MONITORING.md#sites), and causes alerts.
@@ -247,6 +277,7 @@ impl SiteSection {
         check: &mut Checker<'_>,
         table: &str,
         clusters: Option<KnownClusters<'_>>,
+        serving: Option<&[SocketAddr]>,
     ) -> Option<Site> {
         self.check_scheme(check, table);
         self.check_placeholders(check, table);
@@ -282,6 +313,9 @@ impl SiteSection {
         let is_personal = agents.fixed().is_none() || is_share(&target);
         Some(Site {
             is_monitored: self.monitor?.unwrap_or(!is_personal),
+            ingresses: SiteIngresses::select(check, table, &name, self.ingresses?, serving),
+            response_timeout: self.response_timeout?,
+            requests_max: self.requests_max?,
             label: format!("{name}{path}"),
             name,
             path,
@@ -324,6 +358,8 @@ impl SiteSection {
                     "response_headers",
                     "auth",
                     "open_preflight",
+                    "response_timeout",
+                    "requests_max",
                 ],
                 "cannot be used with scheme = \"passthrough\", because TLS is not decrypted",
                 "remove it",

@@ -1,6 +1,6 @@
 //! The rules between sites and with their ingresses, at a load and at a reload.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use mesh_proto::site::SiteTable;
@@ -15,12 +15,13 @@ use crate::config::reload::Reloaded;
 use crate::config::values::is_loopback;
 
 /// The most ingresses that serve the sites, because each site is checked against each of them.
-const SITES_INGRESSES_MAX: usize = 256;
+pub(super) const SITES_INGRESSES_MAX: usize = 256;
 
 /// The most warnings about names without a certificate, because one wrong file can affect thousands.
 const UNCERTIFIED_WARNINGS_MAX: usize = 8;
 
 /// An ingress that serves the sites.
+#[derive(Clone, Copy)]
 struct SitesIngress<'a> {
     spec: &'a IngressSpec,
     /// Whether it has `open = true`.
@@ -53,18 +54,20 @@ pub(super) fn validate(
         check.error(
             "ingress",
             what,
-            "remove some: each of them serves all sites",
+            "remove some: each of them can serve all sites",
         );
         return Arc::default();
     }
     if serving.is_empty() && !sections.is_empty() {
         check.warn("site[0]", "no ingress serves the sites: add an [[ingress]] with kind = \"sites\" and without redirect");
     }
+    let addresses = ingresses.map(|_| Vec::from_iter(serving.iter().map(|it| it.spec.listen)));
     let mut sites = Vec::new();
     for (index, section) in sections.into_iter().enumerate() {
         let table = format!("site[{index}]");
-        if let Some(site) = section.validate(check, &table, clusters) {
-            check_access(check, &table, &site, &serving);
+        if let Some(site) = section.validate(check, &table, clusters, addresses.as_deref()) {
+            let own = Vec::from_iter(serving.iter().copied().filter(|it| it.spec.serves(&site)));
+            check_access(check, &table, &site, &own);
             sites.push((table, site));
         }
     }
@@ -207,15 +210,18 @@ fn warn_if_uncertified(
     if specs().any(|spec| spec.acme.is_some()) {
         return;
     }
-    let mut secure = specs().filter(|spec| spec.has_tls());
-    let Some(mut names) = secure.next().map(|spec| spec.uncertified_names(sites)) else {
-        return;
-    };
-    while !names.is_empty()
-        && let Some(spec) = secure.next()
-    {
-        names = &names & &spec.uncertified_names(sites);
+    let (mut names, mut certified) = (BTreeSet::new(), BTreeSet::new());
+    for spec in specs().filter(|spec| spec.has_tls()) {
+        let missing = spec.uncertified_names(sites);
+        let served = sites.iter().filter(|site| spec.serves(site));
+        certified.extend(
+            served
+                .map(|site| site.name.as_str())
+                .filter(|name| !missing.contains(name)),
+        );
+        names.extend(missing);
     }
+    names.retain(|name| !certified.contains(name));
     let count = names.len();
     let uncertified = tables
         .iter()
@@ -285,7 +291,10 @@ fn handshake_difference(
     if [one.scheme, other.scheme].contains(&SiteScheme::Passthrough) {
         return Some("scheme");
     }
-    let differs = ingresses.iter().any(|ingress| {
+    let mut common = ingresses
+        .iter()
+        .filter(|it| it.spec.serves(one) && it.spec.serves(other));
+    let differs = common.any(|ingress| {
         let [one, other] = [one, other].map(|site| match site.auth_at(ingress.spec) {
             AuthSpec::ClientCa(authorities) => Some(authorities),
             AuthSpec::Open | AuthSpec::Tokens(_) | AuthSpec::Login(_) | AuthSpec::Users => None,

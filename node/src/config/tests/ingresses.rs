@@ -25,18 +25,12 @@ fn address(auth: &AuthSpec) -> *const () {
 fn auth_applies_while_other_keys_wait_for_a_restart() {
     let files = Files::new();
     for auth in [TOKENS, LOGIN, &format!("{TLS}\n{CLIENT_CA}")] {
-        for (kind, listen, keys, waiting) in [
-            (
-                "http",
-                "0.0.0.0:1",
-                "connections_max = 7",
-                "connections_max",
-            ),
-            ("http", "127.0.0.1:1", "", "listen"),
-            ("sites", "0.0.0.0:1", "", "kind"),
+        for (kind, listen, waiting) in [
+            ("http", "127.0.0.1:1", "listen"),
+            ("sites", "0.0.0.0:1", "kind"),
         ] {
             let mut proxy = files.proxy(&[ingress("http", "0.0.0.0:1", "open = true")]);
-            let new = files.proxy(&[ingress(kind, listen, &format!("{keys}\n{auth}"))]);
+            let new = files.proxy(&[ingress(kind, listen, auth)]);
             let written = specs(&new).remove(0);
             let report = proxy.reload(new);
             assert_eq!(report.changed, ["ingress[0].auth"], "{auth} {waiting}");

@@ -269,15 +269,21 @@ fn ranges_that_wait_for_a_restart_do_not_decide_about_sites() {
 }
 
 #[test]
-fn a_reload_applies_the_keys_of_udp_except_its_limit() {
+fn a_reload_applies_the_keys_of_udp() {
     let files = Files::new();
     let mut proxy = files.proxy(&[port("udp", "[::]:1-2", "udp:db:1", "")]);
     let keys = "idle_timeout = '5s'\nsticky = true\nallow_from = '::1'\nconnections_max = 7";
     let report = proxy.reload(files.proxy(&[port("udp", "[::]:1-2", "udp:db:1-2", keys)]));
-    let changed = ["allow_from", "target", "sticky", "idle_timeout"];
+    let changed = [
+        "allow_from",
+        "connections_max",
+        "target",
+        "sticky",
+        "idle_timeout",
+    ];
     assert_eq!(
         report.changed,
         changed.map(|key| format!("ingress[0].{key}"))
     );
-    assert_eq!(report.needs_restart, ["ingress[0].connections_max"]);
+    assert!(report.needs_restart.is_empty());
 }

@@ -108,6 +108,47 @@ pub(super) fn site(name: &str, keys: &str) -> String {
 }
 
 #[test]
+fn a_localhost_site_stays_on_loopback_unless_it_names_its_ingresses() {
+    let files = Files::new();
+    let (local, public) = (
+        ingress("sites", "127.0.0.1:1", ""),
+        ingress("sites", "0.0.0.0:2", "open = true"),
+    );
+    let both = local.clone() + &public;
+    let not_open = local + &ingress("sites", "0.0.0.0:2", "");
+    for (ingresses, name, keys, ports) in [
+        (&both, "web.localhost", "", &[1][..]),
+        (&both, "*.localhost", "", &[1]),
+        (&both, "localhost", "", &[1]),
+        (&both, "localhost.example.com", "", &[1, 2]),
+        (&both, "web.localhost", "ingresses = ['0.0.0.0:2']", &[2]),
+        (&public, "web.localhost", "", &[2]),
+        (&not_open, "web.localhost", "", &[1]),
+        (&not_open, "a.test", "ingresses = ['127.0.0.1:1']", &[1]),
+    ] {
+        let config = files.proxy(&[ingresses.clone(), site(name, keys)]).config;
+        let site = config.sites.iter().next().unwrap();
+        let serving = config.ingresses.iter().filter(|it| it.serves(site));
+        assert_eq!(
+            Vec::from_iter(serving.map(|it| it.listen.port())),
+            ports,
+            "{name} {keys}"
+        );
+    }
+    for (list, expected) in [
+        ("['127.0.0.1:2']", "no ingress serves sites at 127.0.0.1:2"),
+        ("[]", "is empty"),
+    ] {
+        let text = both.clone() + &site("a.test", &format!("ingresses = {list}"));
+        let error = files.load("proxy", &text, &[]).err().unwrap().to_string();
+        assert!(
+            error.contains(&format!("site[0].ingresses: {expected}")),
+            "{error}"
+        );
+    }
+}
+
+#[test]
 fn placeholders_cover_one_label() {
     let proxy = Files::new().proxy(&["site = [
         { name = '*.Share.Test.', agent = '{}', target = 'service:share' },

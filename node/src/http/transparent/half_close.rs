@@ -29,8 +29,8 @@ const DELAY: Duration = Duration::from_secs(1);
 const READ_AHEAD_BYTES: usize = 8 << 10;
 
 /// An extension of a request. It is cancelled when the client has closed its sending side.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct ClientEnd(CancellationToken);
+#[derive(Debug, Clone)]
+pub(crate) struct ClientEnd(pub(super) CancellationToken);
 
 impl ClientEnd {
     #[cfg(target_os = "linux")]
@@ -44,20 +44,14 @@ impl ClientEnd {
 pub(super) struct ClientSocket {
     socket: Box<dyn Socket>,
     state: Arc<ConnectionState>,
-    end: ClientEnd,
     ahead: Bytes,
 }
 
 impl ClientSocket {
-    pub(super) fn new(
-        socket: Box<dyn Socket>,
-        state: Arc<ConnectionState>,
-        end: ClientEnd,
-    ) -> Self {
+    pub(super) fn new(socket: Box<dyn Socket>, state: Arc<ConnectionState>) -> Self {
         Self {
             socket,
             state,
-            end,
             ahead: Bytes::new(),
         }
     }
@@ -83,7 +77,7 @@ impl AsyncWrite for ClientSocket {
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let has_request = self.state.is_http1() && self.state.idle_since().is_none();
-        if has_request && self.ahead.is_empty() && !self.end.0.is_cancelled() {
+        if has_request && self.ahead.is_empty() && !self.state.half_closed.is_cancelled() {
             let mut bytes = [0; READ_AHEAD_BYTES];
             let mut read = ReadBuf::new(&mut bytes);
             if Pin::new(&mut self.socket)
@@ -92,7 +86,7 @@ impl AsyncWrite for ClientSocket {
             {
                 self.ahead = Bytes::copy_from_slice(read.filled());
                 if self.ahead.is_empty() {
-                    self.end.0.cancel();
+                    self.state.half_closed.cancel();
                 }
                 // hyper may be waiting for these bytes.
                 cx.waker().wake_by_ref();
@@ -215,10 +209,8 @@ mod tests {
 
     #[tokio::test]
     async fn writes_are_vectored() {
-        assert_writes_vectored(|socket| {
-            ClientSocket::new(socket, ConnectionState::new(true), ClientEnd::default())
-        })
-        .await;
+        assert_writes_vectored(|socket| ClientSocket::new(socket, ConnectionState::new(true)))
+            .await;
         assert_writes_vectored(|socket| TargetSocket {
             socket,
             half_close: HalfClose::default(),

@@ -19,7 +19,7 @@ const OK: &str = "HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok";
 const PATIENCE: Duration = Duration::from_secs(30);
 
 /// Passes the other end of each connection to the test. Connecting takes a while.
-struct TestHandler(mpsc::Sender<Box<dyn Socket>>);
+struct TestHandler(mpsc::Sender<Box<dyn Socket>>, Arc<HalfClosedClients>);
 
 impl Handler for TestHandler {
     async fn connect(&self) -> io::Result<Box<dyn Socket>> {
@@ -27,6 +27,10 @@ impl Handler for TestHandler {
         let (near, far) = pipe::pair();
         self.0.try_send(far).unwrap();
         Ok(near)
+    }
+
+    fn half_closed_clients(&self) -> Option<(&HalfClosedClients, ApplicationId)> {
+        Some((&self.1, ApplicationId::default()))
     }
 
     async fn exchange(
@@ -46,7 +50,12 @@ fn start(
 ) -> (Box<dyn Socket>, mpsc::Receiver<Box<dyn Socket>>) {
     let (client, accepted) = pipe::pair();
     let (connected, targets) = mpsc::channel(8);
-    tokio::spawn(serve(accepted, None, TestHandler(connected), leaving));
+    tokio::spawn(serve(
+        accepted,
+        None,
+        TestHandler(connected, Arc::default()),
+        leaving,
+    ));
     (client, targets)
 }
 
@@ -212,6 +221,23 @@ async fn a_half_closed_client_gets_its_response_while_the_relay_leaves() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_oldest_half_closed_client_of_a_hung_target_is_reset() {
+    let (connected, mut targets) = mpsc::channel(8);
+    let (half_closed, mut ends) = (Arc::default(), Vec::new());
+    for _ in 0..257 {
+        let (mut client, accepted) = pipe::pair();
+        let handler = TestHandler(connected.clone(), Arc::clone(&half_closed));
+        tokio::spawn(serve(accepted, None, handler, std::future::pending()));
+        let target = open(&mut client, &mut targets, GET).await;
+        client.shutdown().await.unwrap();
+        ends.push((client, target));
+    }
+    assert!(rest(&mut ends[0].0).await.is_err());
+    let (client, target) = &mut ends[1];
+    pass(target, client, OK).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_half_close_follows_the_whole_request_and_slow_responses_still_arrive() {
     let large = format!(
         "PUT /once HTTP/1.1\r\nContent-Length: 100000\r\n\r\n{}",
@@ -353,7 +379,7 @@ async fn a_connection_that_closed_before_its_first_use_is_replaced() {
     tokio::spawn(serve(
         accepted,
         Some(closed),
-        TestHandler(connected),
+        TestHandler(connected, Arc::default()),
         std::future::pending(),
     ));
     expect(&mut targets.recv().await.unwrap(), POST).await;

@@ -25,6 +25,7 @@ pub(super) fn urls(settings: &ProxySettings, agent: &AgentName) -> Vec<String> {
             urls.extend(
                 ingresses
                     .iter()
+                    .filter(|ingress| ingress.serves(site))
                     .filter_map(|ingress| url(ingress, site, &host)),
             );
         }

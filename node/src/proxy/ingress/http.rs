@@ -5,6 +5,7 @@
 //! |---|---|
 //! | `exchange` | one request and its response |
 //! | `route` | authenticates a request, and finds its target |
+//! | `limits` | the part of the connections that one site may take; `requests_max` and `response_timeout` |
 //! | `login`, `login_client` | `forward_auth`: its header fields, and the connections to login services |
 //! | `path` | the parser for `/client/…` |
 //! | `site_path` | paths of sites: ambiguous ones, and `target_path` |
@@ -28,6 +29,7 @@ mod exchange;
 mod forwarded;
 mod headers;
 mod hosts;
+mod limits;
 mod login;
 mod login_client;
 mod notice;
@@ -57,6 +59,7 @@ use self::upstream::Upstream;
 use super::tls::ClientTls;
 use super::{Ingress, IngressError, ServeConnection, shards};
 use crate::config::IngressProtocol;
+use crate::http::abandoned::HalfClosedClients;
 use crate::http::body::ReceivedBody;
 use crate::http::connection::{ConnectionState, HEAD_TIMEOUT, UserIo};
 use crate::http::error::HttpError;
@@ -73,6 +76,7 @@ pub(super) struct Server {
     http: HttpServer,
     login: LoginClient,
     upstream: Upstream,
+    half_closed: HalfClosedClients,
     executor: TrackedExecutor,
 }
 
@@ -137,6 +141,7 @@ impl Server {
                 biased;
                 () = user.closing.cancelled() => {}
                 () = self.ingress.leaving() => {}
+                () = self.idle_while_nearly_full(&user) => {}
                 // An idle HTTP/1 connection cannot be closed safely, because a request may be on its way.
                 () = notice::begins(&self.ingress.context.lifecycle), if is_http2 => {}
             }
@@ -144,7 +149,15 @@ impl Server {
         let served = self
             .http
             .serve(io, self.service(&user), when_woken(leaving));
-        if let Err(error) = served.await {
+        let displaced = self
+            .half_closed
+            .displaced(&user.state, || user.slots.application());
+        let served = tokio::select! {
+            biased;
+            served = served => served,
+            () = when_woken(displaced), if !is_http2 => return,
+        };
+        if let Err(error) = served {
             self.log_failure(&user, &error);
         }
         match user.take_upgrade() {
@@ -214,6 +227,7 @@ impl ServeConnection for Server {
             http: HttpServer::new(executor.clone()),
             login: LoginClient::new(ingress.clone()),
             upstream: Upstream::new(ingress.clone(), executor.clone()),
+            half_closed: HalfClosedClients::default(),
             executor,
             ingress,
         })

@@ -12,6 +12,7 @@ use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 
 use super::bandwidth::BandwidthLimit;
+use super::capacity::Capacity;
 use super::ports::{self, BindError, Binding, BoundPorts};
 use super::tls_context::{ServerContext, TargetConfigs};
 use super::{
@@ -146,6 +147,8 @@ impl Ingresses {
             match action {
                 Action::Update(settings) => {
                     ingress.bandwidth.set(settings.config.bytes_per_second);
+                    env.metrics
+                        .ingress(ingress.name, settings.config.connections_max);
                     ingress.settings.replace(*settings);
                 }
                 Action::Start(serve) => {
@@ -282,6 +285,7 @@ impl ConfigEntry<'_> {
             anonymous: Principal::Ingress(name.to_string()),
             removed: CancellationToken::new(),
             bandwidth: BandwidthLimit::default(),
+            capacity: Capacity::default(),
             header_warnings: Mutex::new(Throttle::every(proxy_protocol::WARNING_INTERVAL)),
         });
         ingress.bandwidth.set(self.config.bytes_per_second);

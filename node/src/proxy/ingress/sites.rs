@@ -90,7 +90,9 @@ impl Server {
             // Nodes have priority over wildcards.
             .filter(|found| !may_be_node || found.sites().any(|site| site.name == name));
         // All sites of one name need the same handshake.
-        let site = found.as_ref().and_then(|found| found.sites().next());
+        let site = found
+            .as_ref()
+            .and_then(|found| found.sites().find(|site| settings.config.serves(site)));
         let auth = site
             .and_then(|site| site.auth.as_ref())
             .unwrap_or(&settings.config.auth);

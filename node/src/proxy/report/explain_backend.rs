@@ -11,7 +11,7 @@ use mesh_proto::principal::Principal;
 use super::Observer;
 use super::steps::Steps;
 use crate::api::admin_api::StepState;
-use crate::config::{AuthSpec, Backend, IngressProtocol, IngressSpec, Site, SiteScheme};
+use crate::config::{AuthSpec, Backend, IngressSpec, Site, SiteScheme};
 use crate::proxy::router::{Condition, DialRequest};
 
 /// The maximum number of agent names in a step.
@@ -102,13 +102,24 @@ impl Observer {
             .iter()
             .map(|range| range.first)
             .zip(config.ingresses.iter().cloned())
-            .filter(|(_, it)| matches!(it.protocol, IngressProtocol::Sites { redirect: false }))
+            .filter(|(_, it)| it.serves(site))
             .min_by_key(|(address, it)| (has_other_scheme(it), address.port() != url.port));
         let Some((address, ingress)) = best else {
             let message = "no ingress serves sites; add an [[ingress]] with kind = \"sites\"";
             steps.add_message("ingress", StepState::Blocked, message);
             return None;
         };
+        let is_excluded = |it: &IngressSpec| {
+            it.serves_sites() && !it.serves(site) && it.listen.port() == url.port
+        };
+        if address.port() != url.port && config.ingresses.iter().any(is_excluded) {
+            let message = format!(
+                "the site is served at {address}, but not at port {}; to publish it there, name that ingress in the site's ingresses",
+                url.port
+            );
+            steps.add_message("ingress", StepState::Blocked, &message);
+            return None;
+        }
         if has_other_scheme(&ingress) {
             let scheme = if url.is_tls { "http" } else { "https" };
             let message = format!(

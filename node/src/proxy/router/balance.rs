@@ -17,6 +17,7 @@ use tokio::time::Instant;
 use super::usage::LoadGuard;
 use super::{DialError, DialRequest, DialScope, NextHop, Refusal, Router};
 use crate::config::{AgentSelector, Backend};
+use crate::io::slots::ApplicationId;
 use crate::link::dial::{DialFailure, EarlyBytes};
 use crate::link::flow::FlowEnd;
 use crate::proxy::Phase;
@@ -36,6 +37,7 @@ pub(in crate::proxy) struct Attempts<'a> {
     principal: &'a Principal,
     sticky: Option<IpAddr>,
     client: Option<IpAddr>,
+    application: Option<ApplicationId>,
     trace: Option<TraceContext>,
     is_probe: bool,
     /// The part of the deadline that earlier attempts have not used.
@@ -72,6 +74,7 @@ impl Router {
             protocol: IpProtocol::Tcp,
             sticky,
             client: None,
+            application: None,
             trace: None,
             is_probe: false,
             time_left: self.settings.config().dial_deadline,
@@ -91,6 +94,7 @@ impl Router {
         let sticky = client.filter(|_| backend.sticky);
         let mut attempts = self
             .candidates(&backend.agents, &backend.target, &principal, sticky)
+            .with_application(backend.application(None))
             .with_client(client);
         loop {
             let mut attempt = attempts.next()?;
@@ -167,6 +171,12 @@ impl Attempts<'_> {
     /// Sets the address of the client for all attempts.
     pub(in crate::proxy) fn with_client(mut self, client: Option<IpAddr>) -> Self {
         self.client = client;
+        self
+    }
+
+    /// Sets the site or target for which the streams of all attempts count.
+    pub(in crate::proxy) fn with_application(mut self, application: ApplicationId) -> Self {
+        self.application = Some(application);
         self
     }
 
@@ -261,6 +271,7 @@ impl Attempts<'_> {
                 protocol: self.protocol,
                 is_probe: self.is_probe,
                 client: self.client,
+                application: self.application,
                 ..DialRequest::new(agent, target, principal, self.time_left, trace)
             },
             started: Instant::now(),

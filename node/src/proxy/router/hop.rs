@@ -6,11 +6,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
+use mesh_proto::target::IpProtocol;
 use mesh_proto::wire::Dial;
 use tokio::time::Instant;
 
 use super::{DialRequest, Refusal, Router, log_dial};
 use crate::io::clock::whole_ms;
+use crate::io::slots::SlotLimit;
 use crate::io::tasks::or_pending;
 use crate::link::connections::TrackedConnection;
 use crate::link::dial::{DialFailure, EarlyBytes, PendingDial};
@@ -113,6 +115,12 @@ impl NextHop {
     ) -> Result<Stream, DialFailure> {
         let connection = self.connection();
         let in_use = connection.streams.token();
+        let application = request.application.unwrap_or_default();
+        let slot = connection
+            .slots
+            .take(application, self.stream_limit(router, request));
+        let slot = tokio::time::timeout_at(until, router.stream_waits.during(slot)).await;
+        let slot = slot.ok().flatten().ok_or(DialFailure::ApplicationLimit)?;
         let opening = PendingDial::open(connection, until, &router.env.node_metrics, early);
         let mut pending = router.stream_waits.during(opening).await?;
         pending.set_protocol(
@@ -136,10 +144,26 @@ impl NextHop {
         let open = router.streams.add(request, self.stream_path(), &meter);
         let path = self.path();
         meter.on_end(Box::new(move |totals| {
-            drop(in_use);
+            drop((in_use, slot));
             log_dial(&open.request, path, None, open.since, totals);
         }));
         Ok(Stream::Tunnel(stream))
+    }
+
+    fn stream_limit(&self, router: &Router, request: &DialRequest) -> SlotLimit {
+        let streams_max = match self {
+            Self::Agent(connection) => connection.streams_max,
+            Self::Peer(_) => Some(router.settings.config().common.quic.streams_max),
+        };
+        // Flows have their own limit, and a stream that resumes was admitted before.
+        let is_new_stream = request.protocol == IpProtocol::Tcp && request.resume().is_none();
+        match streams_max.filter(|_| is_new_stream && request.application.is_some()) {
+            // quinn allows new streams only when more than an eighth of its limit have ended.
+            Some(max) => SlotLimit::Shared {
+                capacity: (max - max / 8) as usize,
+            },
+            None => SlotLimit::Unlimited,
+        }
     }
 
     fn dial_frame(&self, request: &DialRequest, until: Instant) -> Dial {
@@ -160,6 +184,11 @@ impl NextHop {
         let dial = match (self, request.client) {
             (Self::Peer(_), Some(client)) => dial.with_client(client),
             _ => dial,
+        };
+        let leads_to_proxy = self.path() == Path::Peer || self.leads_to_cluster();
+        let dial = match request.application.filter(|_| leads_to_proxy) {
+            Some(application) => dial.with_application(application.0),
+            None => dial,
         };
         if request.is_probe {
             dial.as_probe()

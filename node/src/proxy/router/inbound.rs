@@ -12,6 +12,7 @@ use mesh_proto::wire::{Answer, Dial, DialKind, Open, Opened, Opening, Refused, W
 
 use super::{DialError, DialRequest, DialScope, Router};
 use crate::io::forward;
+use crate::io::slots::ApplicationId;
 use crate::link::answer::{answer, refuse};
 use crate::link::dial::Resumption;
 use crate::link::flow;
@@ -135,6 +136,12 @@ impl InboundStream<'_> {
         // Only the proxies of this cluster forward dials, and with them probes.
         let is_probe = scope == DialScope::Here && dial.is_probe();
         let client = dial.client().filter(|_| scope == DialScope::Here);
+        let is_from_proxy = scope == DialScope::Here || matches!(principal, Principal::Cluster(_));
+        let application = if is_from_proxy {
+            dial.application().map(ApplicationId)
+        } else {
+            Some(ApplicationId::of((&dial.agent, &dial.target)))
+        };
         let resumption = kind.resume_request(&dial).map(Resumption::new);
         let claimed = matches!(principal, Principal::Cluster(_)).then_some(dial.principal);
         let request = DialRequest {
@@ -143,6 +150,7 @@ impl InboundStream<'_> {
             resumption: resumption.map(Arc::new),
             is_probe,
             client,
+            application,
             ..DialRequest::new(
                 dial.agent,
                 dial.target,

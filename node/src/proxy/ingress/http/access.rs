@@ -20,6 +20,7 @@ use tokio::time::Instant;
 use crate::http::connection::ConnectionState;
 use crate::http::{executor, request_target};
 use crate::io::clock::whole_ms;
+use crate::io::slots::Slot;
 use crate::link::quic::StreamError;
 use crate::link::quic::stall::StreamClient;
 use crate::proxy::metrics::ProxyMetrics;
@@ -55,7 +56,13 @@ pub(super) struct AccessLogEntry {
     site: OnceLock<String>,
     destination: Mutex<Option<(AgentRef, Target)>>,
     load: OnceLock<LoadGuard>,
+    pub(super) ingress_slot: OnceLock<Arc<Slot>>,
+    pub(super) site_slot: OnceLock<Slot>,
+    /// `None` while the target waits for more of the request's body.
+    waits_for_target_since: Mutex<Option<Instant>>,
     reason: OnceLock<Reason>,
+    /// The text of an error that the client was not shown.
+    error: OnceLock<String>,
     /// 0 until the response has a status.
     status: AtomicU16,
     sent_bytes: AtomicU64,
@@ -79,10 +86,11 @@ impl AccessLogEntry {
         trace: TraceContext,
     ) -> Self {
         connection.request_began(bodyless);
+        let started = Instant::now();
         Self {
             metrics,
             connection,
-            started: Instant::now(),
+            started,
             trace,
             dialled_by: OnceLock::new(),
             method,
@@ -93,7 +101,11 @@ impl AccessLogEntry {
             site: OnceLock::new(),
             destination: Mutex::default(),
             load: OnceLock::new(),
+            ingress_slot: OnceLock::new(),
+            site_slot: OnceLock::new(),
+            waits_for_target_since: Mutex::new(Some(started)),
             reason: OnceLock::new(),
+            error: OnceLock::new(),
             status: AtomicU16::new(0),
             sent_bytes: AtomicU64::new(0),
             received_bytes: AtomicU64::new(0),
@@ -138,6 +150,20 @@ impl AccessLogEntry {
         if dialled_by != self.trace {
             let _ = self.dialled_by.set(dialled_by);
         }
+    }
+
+    pub(super) fn set_error(&self, text: String) {
+        let _ = self.error.set(text);
+    }
+
+    /// The target is ready for more of the request's body. `is_available`: the client has sent it.
+    pub(super) fn body_polled(&self, is_available: bool) {
+        *self.waits_for_target_since.lock() = is_available.then(Instant::now);
+    }
+
+    /// Returns when the request has last made progress, or `None` if it waits for its client.
+    pub(super) fn waits_for_target_since(&self) -> Option<Instant> {
+        *self.waits_for_target_since.lock()
     }
 
     /// Records the status of the response, and updates the metrics.
@@ -250,7 +276,11 @@ impl Drop for AccessLogEntry {
     fn drop(&mut self) {
         self.connection.request_over();
         let status = self.status.load(Ordering::Relaxed);
-        if status == 0 && self.started.elapsed() >= ABANDONED_AFTER {
+        let is_abandoned = self.connection.is_abandoned();
+        if is_abandoned {
+            self.cut("abandoned");
+        }
+        if status == 0 && (is_abandoned || self.started.elapsed() >= ABANDONED_AFTER) {
             self.count_as_unanswered();
         }
         let destination = self.destination.get_mut().as_ref();
@@ -267,6 +297,7 @@ impl Drop for AccessLogEntry {
             // None if the user disconnected before there was a response.
             status = (status > 0).then_some(status),
             reason = self.reason.get().map(|reason| reason.as_str()),
+            error = self.error.get(),
             duration_ms = whole_ms(self.started.elapsed()),
             sent_bytes = self.sent_bytes.load(Ordering::Relaxed),
             received_bytes = self.received_bytes.load(Ordering::Relaxed),

@@ -64,7 +64,9 @@ impl Body for UserBody {
         let Some(inner) = &mut this.inner else {
             return Poll::Ready(None);
         };
-        let mut frame = ready!(Pin::new(&mut *inner).poll_frame(cx));
+        let polled = Pin::new(&mut *inner).poll_frame(cx);
+        this.access.body_polled(polled.is_ready());
+        let mut frame = ready!(polled);
         if let Some(Ok(frame)) = &mut frame
             && let Some(trailers) = frame.trailers_mut()
         {

@@ -18,6 +18,7 @@ use tokio_util::sync::CancellationToken;
 use super::access::AccessLogEntry;
 use super::body::{RequestBody, ResponseBody, UserBody, UserBodyError};
 use super::headers::{self, Arrival};
+use super::limits::{self, ConnectionSlots};
 use super::respond::ErrorResponse;
 use super::route::Route;
 use super::upgrade::{AfterHttp, Upgrade};
@@ -45,6 +46,7 @@ pub(super) struct UserConnection {
     pub(super) closing: CancellationToken,
     /// Cancelled by the first request for `service:kube`.
     pub(super) uses_kube: CancellationToken,
+    pub(super) slots: ConnectionSlots,
     /// Connections to targets that the user has authenticated (NTLM, Negotiate).
     reserved: ReservedConnections,
     /// An accepted upgrade, which begins when hyper has finished with the connection.
@@ -63,6 +65,7 @@ impl UserConnection {
             tls,
             closing: CancellationToken::new(),
             uses_kube: CancellationToken::new(),
+            slots: ConnectionSlots::default(),
             reserved: ReservedConnections::default(),
             upgrade: Mutex::default(),
         }
@@ -155,6 +158,9 @@ impl Server {
         if is_kube {
             connection.uses_kube.cancel();
         }
+        let is_visitor = route
+            .as_ref()
+            .is_ok_and(|route| route.is_anonymous && !route.client.is_local(request.headers()));
         let result = match route {
             Ok(route)
                 if route.site.is_some()
@@ -164,7 +170,7 @@ impl Server {
             {
                 return Err(h2::Reason::HTTP_1_1_REQUIRED.into());
             }
-            Ok(route) => match self.check_login(&route).await {
+            Ok(route) => match self.admit(connection, &route, &access).await {
                 Ok(LoginResult::Accepted(identity, renewed)) => {
                     cookies.extend(renewed.into_iter().chain(route.cookie.clone()));
                     let exchanged = tokio::select! {
@@ -202,7 +208,10 @@ impl Server {
                 access.answered(self.kind, response.status().as_u16(), None);
                 response
             }
-            Err(refusal) => {
+            Err(mut refusal) => {
+                if is_visitor && refusal.reason.is_some() {
+                    access.set_error(refusal.conceal(trace.id()));
+                }
                 access.answered(self.kind, refusal.status.as_u16(), refusal.reason);
                 if is_grpc {
                     refusal.grpc_response(ResponseBody::text(None, access), trace.id())
@@ -220,6 +229,17 @@ impl Server {
         // Also with an error, because the login service may no longer accept the previous cookie.
         headers::add_cookies(response.headers_mut(), cookies);
         Ok(response)
+    }
+
+    /// Applies the limit of the ingress before the login, because a login service can hang too.
+    async fn admit(
+        &self,
+        connection: &UserConnection,
+        route: &Route,
+        access: &AccessLogEntry,
+    ) -> Result<LoginResult, ErrorResponse> {
+        self.admit_to_ingress(connection, route, access).await?;
+        self.check_login(route).await
     }
 
     /// Queries the login service, if the route has one.
@@ -246,6 +266,7 @@ impl Server {
         is_grpc: bool,
         access: &Arc<AccessLogEntry>,
     ) -> Result<Response<ResponseBody>, ExchangeError> {
+        self.admit_to_site(route, access).await?;
         let version = request.version();
         let fetched = request.method().is_safe().then(|| route.path.as_str());
         let upgrade = hop_by_hop::wanted_upgrade(request.headers(), version);
@@ -267,11 +288,11 @@ impl Server {
         let request = Request::from_parts(head, RequestBody::new(body));
         let reserved = (version < Version::HTTP_2).then_some(&connection.reserved);
         let target = &route.backend.target;
-        let mut response = self
-            .upstream
-            .send(route, request, reserved, access)
-            .await
-            .map_err(|error| failure(&error, target))?;
+        let mut response = tokio::select! {
+            biased;
+            sent = self.upstream.send(route, request, reserved, access) => sent.map_err(|error| failure(&error, target))?,
+            error = limits::response_timeout(route, access) => return Err(error.into()),
+        };
         route
             .mapping
             .to_user(response.headers_mut(), &route.client, fetched);

@@ -96,6 +96,14 @@ impl Client {
         }
     }
 
+    /// Whether the client is on this host. A proxy on this host, trusted or not, may serve any client.
+    pub(super) fn is_local(&self, headers: &HeaderMap) -> bool {
+        self.peer.is_some_and(|peer| peer.is_loopback())
+            && !headers
+                .keys()
+                .any(|name| is_forwarded_field(name) || name == "x-real-ip")
+    }
+
     pub(super) fn host(&self) -> Option<&str> {
         self.host.as_ref()?.to_str().ok()
     }

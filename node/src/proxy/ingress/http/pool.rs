@@ -39,6 +39,8 @@ pub(super) struct PoolKey {
     pub(super) scheme: Scheme,
     pub(super) tls_name: TargetTlsName,
     pub(super) principal: Principal,
+    /// A stream counts for the site that has dialled it, so no other site may use it.
+    pub(super) site: Option<String>,
 }
 
 #[derive(Debug)]
@@ -309,6 +311,7 @@ mod tests {
 
     fn key(agent: &str) -> PoolKey {
         PoolKey {
+            site: None,
             agent: agent.parse().unwrap(),
             target: "127.0.0.1:80".parse().unwrap(),
             scheme: Scheme::Http,

@@ -87,10 +87,20 @@ impl ErrorResponse {
     pub(super) fn misdirected(name: &str) -> Self {
         Self {
             status: StatusCode::MISDIRECTED_REQUEST,
-            // hyper omits the field in HTTP/2.
-            fields: vec![(CONNECTION, HeaderValue::from_static("close"))],
-            ..Self::bad_request(format!("{name} needs a TLS connection of its own"))
+            ..Self::bad_request(format!("{name} needs a TLS connection of its own")).closing()
         }
+    }
+
+    /// Makes this the last response of an HTTP/1 connection. The field is omitted in HTTP/2.
+    pub(super) fn closing(mut self) -> Self {
+        self.fields
+            .push((CONNECTION, HeaderValue::from_static("close")));
+        self
+    }
+
+    /// Replaces the text by that for anonymous visitors, and returns the original.
+    pub(super) fn conceal(&mut self, trace: TraceId) -> String {
+        std::mem::replace(&mut self.text, refusal::text_for_visitors(trace))
     }
 
     /// The user must repeat the request at an `https` URL.
@@ -116,6 +126,14 @@ impl ErrorResponse {
         Self::new(
             Reason::NotAllowed,
             "the Destination is ambiguous or has another target, or the request involves a path with other access rules: download and upload the files instead",
+        )
+    }
+
+    /// A request would also affect a path below its own, to which the client has no access.
+    pub(super) fn protected_below() -> Self {
+        Self::new(
+            Reason::NotAllowed,
+            "the request also affects a path below this one that has other access rules: name the entries one by one, or list them with `Depth: 1`",
         )
     }
 

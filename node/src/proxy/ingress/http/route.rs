@@ -1,12 +1,15 @@
 //! Authenticates a request, and finds its target. The result does not depend on the connected agents.
 
+mod protected;
+
 use std::sync::Arc;
+use std::time::Duration;
 
 use http::uri::{Authority, PathAndQuery};
 use http::{HeaderMap, HeaderValue, Method, Request, Version};
 use mesh_proto::principal::Principal;
 use mesh_proto::refusal::Reason;
-use mesh_proto::site::{NameMatch, SiteTable};
+use mesh_proto::site::SiteTable;
 
 use super::Server;
 use super::access::AccessLogEntry;
@@ -16,7 +19,7 @@ use super::hosts::{self, Hosts};
 use super::login::{IdentityFields, LoginQuery};
 use super::path::{self, PathError, Scheme};
 use super::respond::ErrorResponse;
-use super::site_path::{PathReadings, UrlMapping};
+use super::site_path::UrlMapping;
 use super::{headers, preflight, webdav};
 use crate::config::{
     AgentSelector, AuthSpec, Authorities, Backend, HeaderEdits, IngressProtocol, Site, SiteScheme,
@@ -25,6 +28,7 @@ use crate::config::{
 use crate::http::body::ReceivedBody;
 use crate::http::web;
 use crate::http::{hop_by_hop, request_target};
+use crate::io::slots::ApplicationId;
 use crate::proxy::ingress::{IngressSettings, auth};
 
 /// The sender and the destination of a request, which is authenticated except for `login`.
@@ -32,6 +36,8 @@ use crate::proxy::ingress::{IngressSettings, auth};
 pub(super) struct Route {
     pub(super) client: Client,
     pub(super) principal: Principal,
+    /// The request needs no credentials.
+    pub(super) is_anonymous: bool,
     pub(super) login: Option<LoginQuery>,
     /// The request is a CORS preflight that passes without credentials.
     pub(super) is_open_preflight: bool,
@@ -41,6 +47,9 @@ pub(super) struct Route {
     /// The name and path of the site, as in the config.
     pub(super) site: Option<String>,
     pub(super) backend: Backend,
+    pub(super) application: ApplicationId,
+    pub(super) requests_max: Option<u32>,
+    pub(super) response_timeout: Option<Duration>,
     /// The scheme of the request to the target.
     pub(super) scheme: Scheme,
     pub(super) tls_name: TargetTlsName,
@@ -179,24 +188,29 @@ impl Lookup<'_> {
             PathError::Malformed(why) => ErrorResponse::bad_path(&why),
         })?;
         let client = self.client;
+        let backend = Backend {
+            agents: AgentSelector::One(path.agent),
+            target: path.target,
+            sticky: false,
+            send_proxy: None,
+        };
         let route = Route {
             login: login
                 .map(|login| LoginQuery::new(login, request, &client, client.host()))
                 .transpose()?,
+            is_anonymous: settings.config.auth == AuthSpec::Open,
             is_open_preflight: false,
             cookie: None,
             identity_fields: IdentityFields::new(login, None),
             client,
             principal,
             site: None,
-            host: headers::host_of(&path.target, path.scheme),
+            host: headers::host_of(&backend.target, path.scheme),
             replaces_host: true,
-            backend: Backend {
-                agents: AgentSelector::One(path.agent),
-                target: path.target,
-                sticky: false,
-                send_proxy: None,
-            },
+            application: backend.application(None),
+            backend,
+            requests_max: None,
+            response_timeout: None,
             scheme: path.scheme,
             tls_name: TargetTlsName::Own,
             prefers_http2: false,
@@ -221,8 +235,11 @@ impl Lookup<'_> {
         name: &str,
     ) -> Result<Route, ErrorResponse> {
         let sites = &self.settings.sites;
+        // A request for a site of other ingresses must not reach a less specific one, which may have the same target.
+        let is_served = |site: &Site| self.settings.config.serves(site);
         let found = sites
             .lookup(name)
+            .filter(|found| found.sites().any(is_served))
             .ok_or_else(|| ErrorResponse::no_site(name))?;
         if self
             .server
@@ -236,9 +253,12 @@ impl Lookup<'_> {
                 .map_err(|why| ErrorResponse::new(Reason::NotAllowed, why))?;
         }
         let path = request.uri().path();
-        let site = found.for_path(path).ok_or_else(|| {
-            ErrorResponse::no_site(&format!("{name}{}", request_target::readable(path)))
-        })?;
+        let site = found
+            .for_path(path)
+            .filter(|site| is_served(site))
+            .ok_or_else(|| {
+                ErrorResponse::no_site(&format!("{name}{}", request_target::readable(path)))
+            })?;
         let backend = site
             .backend(found.covered)
             .ok_or_else(|| ErrorResponse::no_site(name))?;
@@ -265,7 +285,12 @@ impl Lookup<'_> {
         } else {
             self.auth(site)
         };
+        // Before the credentials are removed. Its refusal comes second, so that the client is challenged first.
+        let below = self.check_paths_below(request, name, site, &found);
         let (principal, cookie) = self.authenticate(request, auth, name)?;
+        let principal = below?
+            .filter(|_| matches!(principal, Principal::Ingress(_)))
+            .unwrap_or(principal);
         if is_open_preflight {
             preflight::reduce_request(request.headers_mut());
         }
@@ -290,6 +315,7 @@ impl Lookup<'_> {
             )
         });
         let route = Route {
+            is_anonymous: *auth == AuthSpec::Open,
             login: query.transpose()?,
             is_open_preflight,
             cookie,
@@ -298,6 +324,9 @@ impl Lookup<'_> {
             client: self.client.clone(),
             principal,
             site: Some(site.label.clone()),
+            application: backend.application(Some(&site.label)),
+            requests_max: site.requests_max,
+            response_timeout: site.response_timeout,
             backend,
             scheme,
             tls_name: site.target_tls_name.clone(),
@@ -311,96 +340,13 @@ impl Lookup<'_> {
             response_headers: site.response_headers.clone(),
         };
         if webdav::has_urls(request.headers()) {
-            let is_transfer = webdav::is_transfer(request.method());
-            let reaches_protected = |path: &str| {
-                let readings = PathReadings::new(path);
-                is_transfer
-                    && found.sites().any(|other| {
-                        self.is_protected(other, site) && readings.may_contain(&other.path)
-                    })
-            };
-            if reaches_protected(request.uri().path()) {
-                return Err(ErrorResponse::outside_site());
-            }
-            let map_path = |path: &str| {
-                self.second_path(path, site, &found)
-                    .filter(|_| !reaches_protected(path))
-            };
-            webdav::map_urls(request, &route, map_path)?;
+            self.map_webdav_urls(request, &route, site, &found)?;
         }
         Ok(route)
     }
 
-    /// Maps a path that a request to `own` names in a header field, if the client could also request it.
-    fn second_path(
-        &self,
-        requested: &str,
-        own: &Site,
-        found: &NameMatch<'_, Site>,
-    ) -> Option<String> {
-        let is_whole_target = !mapping_of(own).has_prefix()
-            && found.sites().all(|other| !self.is_protected(other, own));
-        let path = requested
-            .split('?')
-            .next()
-            .filter(|path| path.starts_with('/'));
-        let Some((path, site)) = path.and_then(|path| Some((path, found.for_path(path)?))) else {
-            return is_whole_target.then(|| requested.to_owned());
-        };
-        let is_same_server = site.backend(found.covered) == own.backend(found.covered)
-            && (site.scheme, &site.target_host, &site.request_headers)
-                == (own.scheme, &own.target_host, &own.request_headers);
-        if !is_same_server {
-            return is_whole_target.then(|| requested.to_owned());
-        }
-        let mapping = mapping_of(site);
-        self.check_path(path, site, &mapping, found.sites()).ok()?;
-        mapping
-            .to_target(requested)
-            .filter(|_| !self.is_protected(site, own))
-    }
-
-    /// Whether a client of `own` may lack the right to use `other`.
-    fn is_protected(&self, other: &Site, own: &Site) -> bool {
-        let has_other_auth = self.auth(other) != self.auth(own)
-            || (self.is_preflight && own.open_preflight && !other.open_preflight);
-        (*self.auth(other) != AuthSpec::Open && has_other_auth)
-            || !other.allow_from.admits(self.client.address)
-    }
-
     fn auth<'a>(&'a self, site: &'a Site) -> &'a AuthSpec {
         site.auth_at(&self.settings.config)
-    }
-
-    /// Rejects a path that the target could resolve to one outside the site, or to that of a site with other access.
-    fn check_path<'a>(
-        &self,
-        path: &str,
-        site: &Site,
-        mapping: &UrlMapping,
-        same_name: impl IntoIterator<Item = &'a Site>,
-    ) -> Result<(), ErrorResponse> {
-        let mut protected = same_name
-            .into_iter()
-            .filter(|other| self.is_protected(other, site))
-            .peekable();
-        if !mapping.has_prefix() && protected.peek().is_none() {
-            return Ok(());
-        }
-        let readings = PathReadings::new(path);
-        // URL parsers take the first segment of `//x/admin` for a host.
-        let has_authority = mapping
-            .to_target(path)
-            .is_some_and(|path| path.starts_with("//") || path.starts_with("/\\"));
-        if readings.has_parent_segment()
-            || (has_authority && protected.peek().is_some())
-            || protected.any(|other| readings.may_belong_to(&other.path, &site.path))
-        {
-            return Err(ErrorResponse::bad_request(
-                "the path is ambiguous and could lead out of its site: write it in its exact case, without `..`, `//`, `;` and needless percent-encoding",
-            ));
-        }
-        Ok(())
     }
 
     /// Returns the principal, and a `Set-Cookie` for the response.

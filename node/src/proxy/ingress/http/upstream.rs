@@ -64,7 +64,6 @@ pub(super) enum SendError {
 struct Delivery<'a> {
     key: PoolKey,
     dial: &'a DialRequest,
-    site: Option<&'a str>,
     reserved: Option<&'a ReservedConnections>,
     access: &'a Arc<AccessLogEntry>,
 }
@@ -162,6 +161,7 @@ impl Upstream {
         let mut attempts = self
             .router
             .candidates(agents, &backend.target, &route.principal, sticky)
+            .with_application(route.application)
             .with_client(route.client.address)
             .with_trace(access.trace);
         loop {
@@ -173,12 +173,12 @@ impl Upstream {
                 scheme: route.scheme,
                 tls_name: route.tls_name.clone(),
                 principal: route.principal.clone(),
+                site: route.site.clone(),
             });
             attempt.request.agent = key.agent.clone();
             let delivery = Delivery {
                 key,
                 dial: &attempt.request,
-                site: route.site.as_deref(),
                 reserved,
                 access,
             };

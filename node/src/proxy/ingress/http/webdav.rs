@@ -1,11 +1,14 @@
-//! The URLs in `Destination` and `If` (RFC 4918, section 10). A server rejects those that are not its own.
+//! The reach of WebDAV's methods, and the URLs in `Destination` and `If` (RFC 4918, section 10). A server rejects those that are not its own.
 
+use http::header::CONNECTION;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request};
 
 use super::hosts;
 use super::respond::ErrorResponse;
 use super::route::Route;
+use crate::http::hop_by_hop::list_has;
 
+const DEPTH: HeaderName = HeaderName::from_static("depth");
 const DESTINATION: HeaderName = HeaderName::from_static("destination");
 const IF: HeaderName = HeaderName::from_static("if");
 
@@ -59,6 +62,19 @@ pub(super) fn map_urls<B>(
 pub(super) fn is_transfer(method: &Method) -> bool {
     let method = method.as_str().to_ascii_uppercase();
     method.ends_with("COPY") || method.ends_with("MOVE")
+}
+
+/// Whether a request deletes, lists or locks all that is below its path. Without `Depth`, there is no limit.
+pub(super) fn is_recursive(method: &Method, headers: &HeaderMap) -> bool {
+    let is = |name: &str| method.as_str().eq_ignore_ascii_case(name);
+    // `noroot` is an extension of Microsoft's clients.
+    let is_limit = |depth: &HeaderValue| matches!(depth.as_bytes(), b"0" | b"1" | b"1,noroot");
+    let is_limited = || {
+        headers.contains_key(DEPTH) && headers.get_all(DEPTH).iter().all(is_limit)
+        // A field that `Connection` names does not reach the target.
+        && !list_has(headers, &CONNECTION, "depth")
+    };
+    is("DELETE") || ((is("PROPFIND") || is("LOCK")) && !is_limited())
 }
 
 /// Whether a request has a field with URLs.

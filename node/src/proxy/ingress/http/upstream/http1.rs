@@ -41,8 +41,6 @@ pub(super) struct Connection {
     /// The shard of its QUIC connection.
     pub(super) home: Option<usize>,
     key: PoolKey,
-    /// The site for which it was dialled. A reserved connection serves no other.
-    site: Option<String>,
     dial_version: DialVersion,
     opened: Instant,
     /// The trace of the request for which it was dialled.
@@ -96,7 +94,7 @@ impl ReservedConnections {
         };
         let connections = self.lock();
         let found = connections.iter().find(|reserved| {
-            reserved.site == route.site
+            reserved.key.site == route.site
                 && reserved.key.target == route.backend.target
                 && reserved.key.principal == route.principal
                 && is_covered(&reserved.key.agent)
@@ -105,11 +103,11 @@ impl ReservedConnections {
         found.map(|reserved| reserved.key.agent.clone())
     }
 
-    fn take(&self, key: &PoolKey, site: Option<&str>) -> Option<Connection> {
+    fn take(&self, key: &PoolKey) -> Option<Connection> {
         let mut connections = self.lock();
         let at = connections
             .iter()
-            .position(|reserved| reserved.key == *key && reserved.site.as_deref() == site)?;
+            .position(|reserved| reserved.key == *key)?;
         Some(connections.remove(at))
     }
 
@@ -198,13 +196,12 @@ impl Upstream {
         let Delivery {
             key,
             dial,
-            site,
             reserved,
             ..
         } = delivery;
         loop {
             let (mut connection, is_reserved) =
-                match reserved.and_then(|reserved| reserved.take(key, *site)) {
+                match reserved.and_then(|reserved| reserved.take(key)) {
                     Some(connection) => (connection, true),
                     // The target might close a pooled connection between two messages of the authentication.
                     None if authenticates => return None,
@@ -309,7 +306,6 @@ impl Upstream {
             meter,
             home,
             key: key.clone(),
-            site: delivery.site.map(str::to_owned),
             dial_version,
             opened,
             dialled_by: dial.trace,

@@ -1,0 +1,140 @@
+//! Keeps an application that hangs from taking the connections of others, and applies the limits of a site.
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use mesh_proto::refusal::Reason;
+use parking_lot::Mutex;
+use tokio::time::{Instant, sleep, sleep_until};
+
+use super::Server;
+use super::access::AccessLogEntry;
+use super::exchange::UserConnection;
+use super::respond::ErrorResponse;
+use super::route::Route;
+use crate::io::slots::{ApplicationId, Slot, SlotLimit};
+
+/// The most requests that wait because of a site's `requests_max`. One page can send 100 at once.
+const QUEUE_REQUESTS_MAX: usize = 256;
+
+/// How long they wait if the site has no `response_timeout`.
+const QUEUE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// How long a connection may stay idle while its ingress is nearly full.
+const NEARLY_FULL_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The applications for which a connection counts. Concurrent HTTP/2 requests to one application share a slot.
+#[derive(Debug, Default)]
+pub(super) struct ConnectionSlots(Mutex<Vec<(ApplicationId, Weak<Slot>)>>);
+
+impl ConnectionSlots {
+    /// Returns the application of the current HTTP/1 request.
+    pub(super) fn application(&self) -> ApplicationId {
+        self.0
+            .lock()
+            .last()
+            .map(|(application, _)| *application)
+            .unwrap_or_default()
+    }
+
+    fn get(&self, application: ApplicationId) -> Option<Arc<Slot>> {
+        let mut slots = self.0.lock();
+        slots.retain(|(_, slot)| slot.strong_count() > 0);
+        slots
+            .iter()
+            .find(|(other, _)| *other == application)?
+            .1
+            .upgrade()
+    }
+
+    fn insert(&self, application: ApplicationId, slot: Slot) -> Arc<Slot> {
+        let slot = Arc::new(slot);
+        self.0.lock().push((application, Arc::downgrade(&slot)));
+        slot
+    }
+}
+
+impl Server {
+    /// Counts the connection for the request's application, until the request has ended.
+    pub(super) async fn admit_to_ingress(
+        &self,
+        connection: &UserConnection,
+        route: &Route,
+        access: &AccessLogEntry,
+    ) -> Result<(), ErrorResponse> {
+        let slot = match connection.slots.get(route.application) {
+            Some(slot) => slot,
+            None => match self.ingress.take_slot(route.application).await {
+                Ok(slot) => connection.slots.insert(route.application, slot),
+                Err(full) => {
+                    connection.closing.cancel();
+                    return Err(ErrorResponse::new(Reason::Overloaded, full.to_string()).closing());
+                }
+            },
+        };
+        let _ = access.ingress_slot.set(slot);
+        Ok(())
+    }
+
+    /// Waits until the request is within the `requests_max` of its site.
+    pub(super) async fn admit_to_site(
+        &self,
+        route: &Route,
+        access: &AccessLogEntry,
+    ) -> Result<(), ErrorResponse> {
+        let Some(slots_max) = route.requests_max else {
+            return Ok(());
+        };
+        let wait = route.response_timeout.unwrap_or(QUEUE_TIMEOUT);
+        let limit = SlotLimit::Own {
+            slots_max: slots_max as usize,
+            waiting_max: QUEUE_REQUESTS_MAX,
+            wait,
+        };
+        let requests = &self.ingress.context.router.site_requests;
+        let Some(slot) = requests.take(route.application, limit).await else {
+            let why = format!(
+                "the site has reached its requests_max of {slots_max}, and its queue is full or took more than {wait:?}; check whether the target hangs, or raise the limit"
+            );
+            return Err(ErrorResponse::new(Reason::Overloaded, why));
+        };
+        let _ = access.site_slot.set(slot);
+        Ok(())
+    }
+
+    /// Completes when the connection is idle, and new clients need its room.
+    pub(super) async fn idle_while_nearly_full(&self, connection: &UserConnection) {
+        loop {
+            self.ingress.nearly_full().await;
+            let before = connection
+                .state
+                .idle_since()
+                .filter(|requests| *requests > 0);
+            // Boxed, so that other connections reserve no memory for the timer.
+            Box::pin(sleep(NEARLY_FULL_IDLE_TIMEOUT)).await;
+            if before.is_some()
+                && before == connection.state.idle_since()
+                && self.ingress.is_nearly_full()
+            {
+                return;
+            }
+        }
+    }
+}
+
+/// Completes when the target has neither responded nor read more of the request for the site's `response_timeout`.
+pub(super) async fn response_timeout(route: &Route, access: &AccessLogEntry) -> ErrorResponse {
+    let Some(timeout) = route.response_timeout else {
+        return std::future::pending().await;
+    };
+    let mut until = Instant::now() + timeout;
+    while Instant::now() < until {
+        sleep_until(until).await;
+        until = access.waits_for_target_since().unwrap_or_else(Instant::now) + timeout;
+    }
+    let why = format!(
+        "{} did not begin its response within {timeout:?}, and may still process the request; check whether it hangs, or raise the site's response_timeout",
+        route.backend.target
+    );
+    ErrorResponse::new(Reason::Timeout, why)
+}
