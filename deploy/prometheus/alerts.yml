@@ -196,7 +196,7 @@ groups:
 
       - alert: MeshProblem
         # The other kinds have alerts of their own.
-        expr: mesh_problems{kind=~"agent_certificates|generation|imbalance|slow_readers|state_dir|superseded|tunnels"} > 0
+        expr: mesh_problems{kind=~"agent_certificates|default_access|generation|imbalance|slow_readers|state_dir|superseded|tunnels"} > 0
         for: 30m
         labels:
           severity: warning

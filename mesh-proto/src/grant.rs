@@ -10,6 +10,7 @@
 //!
 //! If a grant with [`Permission::Dial`] names a kind of principal, principals of that kind lose their default
 //! permission to dial: they may dial only what grants allow. A set names its kind even if it is empty.
+//! [`Policy::with_default_dial`] removes that default from all kinds.
 //! Grants only ever add the other permissions.
 //! An agent refuses whatever its own allow list does not permit, in any case.
 
@@ -184,6 +185,7 @@ pub struct Policy {
     by_principal: BTreeMap<(Permission, &'static str), GrantIndex>,
     /// The grants with [`Permission::Dial`], by their agents.
     by_agent: GrantIndex,
+    has_default_dial: bool,
 }
 
 impl Policy {
@@ -213,7 +215,22 @@ impl Policy {
             grants,
             by_principal,
             by_agent,
+            has_default_dial: true,
         }
+    }
+
+    /// With `false`, only grants permit dials, also for the kinds of principals that no grant names.
+    #[must_use]
+    pub fn with_default_dial(mut self, has_default_dial: bool) -> Self {
+        self.has_default_dial = has_default_dial;
+        self
+    }
+
+    /// Returns the [kinds](Principal::kind) of principals that may dial everything without a grant.
+    #[must_use]
+    pub fn unrestricted_kinds(&self) -> Vec<&'static str> {
+        let kinds = ["user", "token", "ingress"].into_iter();
+        kinds.filter(|kind| self.keeps_default_dial(kind)).collect()
     }
 
     /// Checks whether the principal may dial this target of this agent.
@@ -287,8 +304,10 @@ impl Policy {
             format!("no grant for {principal} covers that{hint}")
         } else if self.has_dial_grants(kind) {
             format!("the grants for {kind} principals do not include this one")
-        } else {
+        } else if self.has_default_dial {
             format!("by default, no {kind} may dial")
+        } else {
+            "every dial needs a grant (proxy.dial_needs_grant)".to_owned()
         };
         let agents = vec![AgentPattern::from_scope(scope)];
         let missing = Grant {
@@ -359,7 +378,10 @@ impl Policy {
         of_principal().flatten().copied().find(allows)
     }
 
-    /// Whether principals of this kind have lost their default permission to dial.
+    fn keeps_default_dial(&self, kind: &'static str) -> bool {
+        self.has_default_dial && !self.has_dial_grants(kind)
+    }
+
     fn has_dial_grants(&self, kind: &'static str) -> bool {
         self.by_principal.contains_key(&(Permission::Dial, kind))
     }
@@ -370,7 +392,7 @@ impl Policy {
             (
                 Principal::User(_) | Principal::Token(_) | Principal::Ingress(_),
                 Permission::Dial,
-            ) => !self.has_dial_grants(principal.kind()),
+            ) => self.keeps_default_dial(principal.kind()),
             (Principal::Agent(_) | Principal::Cluster(_), Permission::Read | Permission::Dial)
             | (Principal::Token(_) | Principal::Ingress(_), Permission::Read)
             | (_, Permission::Tunnel | Permission::Admin) => false,

@@ -78,6 +78,14 @@ impl<T> SiteTable<T> {
             .chain(self.wildcards.values())
             .flat_map(Paths::values)
     }
+
+    /// Like [`Self::iter`], to change the sites.
+    pub fn iter_mut(&mut self) -> impl Iterator<Item = &mut T> {
+        self.exact
+            .values_mut()
+            .chain(self.wildcards.values_mut())
+            .flat_map(Paths::values_mut)
+    }
 }
 
 impl<'a, T> NameMatch<'a, T> {

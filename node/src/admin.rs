@@ -39,8 +39,8 @@ pub use self::drain::DrainAsk;
 #[deprecated(note = "use `DrainStateError`")]
 pub use self::drain::DrainStateError as NotNow;
 pub use self::drain::{DrainControl, DrainStateError};
+pub(crate) use self::guard::AdminAuth;
 use self::guard::Guard;
-pub(crate) use self::guard::Tokens;
 pub(crate) use self::page::routes as page;
 pub(crate) use self::state::{ApiState, Node};
 use crate::config::{AdminListen, CommonConfig};
@@ -236,10 +236,10 @@ impl Listeners {
         }
     }
 
-    /// Returns the valid tokens of the admin listener; `None` if it needs none.
-    pub(crate) fn tokens(&self) -> Option<Tokens> {
+    /// Returns the authentication of the admin listener, if that uses TCP.
+    pub(crate) fn auth(&self) -> Option<AdminAuth> {
         match &self.admin {
-            Some(AdminListener::Tcp(_, _, guard)) => guard.tokens(),
+            Some(AdminListener::Tcp(_, _, guard)) => Some(guard.auth.clone()),
             Some(AdminListener::Unix(..)) | None => None,
         }
     }

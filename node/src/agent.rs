@@ -63,7 +63,6 @@ mod workload;
 use std::sync::Arc;
 use std::time::Duration;
 
-use certs::Identity;
 use mesh_proto::name::InvalidName;
 use prometheus::Registry;
 use tokio::runtime::Handle;
@@ -80,7 +79,7 @@ pub(crate) use self::report::Observer;
 use self::share::ShareEvent;
 pub(crate) use self::workload::serve_pod_volume;
 use self::workload::service_listener::ServiceListeners;
-use crate::config::{AgentSpec, Reloaded, Role, RoleSpec, RoleStartError, Settings};
+use crate::config::{AgentSpec, Role, RoleSpec, RoleStartError, Settings};
 use crate::io::clock::WallClock;
 use crate::io::net::{Network, SystemNetwork};
 use crate::io::tasks::Tasks;
@@ -234,29 +233,9 @@ impl Agent {
         self.context.connections.count()
     }
 
-    /// Applies the parts of a new config of the same identity that a running agent can change. Open connections
-    /// continue, except those to proxies that the new config does not trust.
-    pub(crate) fn reload(&self, new: AgentSpec) -> Reloaded {
-        let context = &self.context;
-        let (config, reloaded) = context.config().apply_reload(new);
-        context
-            .node_metrics
-            .set_credentials(&config.common.credentials);
-        context
-            .pool
-            .configure(config.proxies.clone(), config.connection_count);
-        context.config.replace(config);
-        reloaded
-    }
-
     /// Returns the shared state.
     pub(crate) fn shared(&self) -> Arc<AgentContext> {
         self.context.clone()
-    }
-
-    /// Returns the node's identity.
-    pub(crate) fn identity(&self) -> Identity {
-        self.context.config().common.credentials.identity().clone()
     }
 
     /// Returns the source of the agent's status for the admin API.

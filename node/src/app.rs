@@ -18,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 pub(crate) use self::enrol::report_expiry;
 pub use self::enrol::{EnrolError, enrol};
 pub use self::reload::ReloadError;
-pub(crate) use self::reload::Revoker;
+pub(crate) use self::reload::ReloadHandle;
 use crate::admin::{self, AdminError, DrainControl, Readiness};
 use crate::agent::{self, Agent, AgentParts};
 #[allow(deprecated, reason = "the paths are released")]
@@ -123,7 +123,7 @@ pub struct Bound {
     admin_addr: Option<SocketAddr>,
     metrics_addr: Option<SocketAddr>,
     readiness: Readiness,
-    admin_tokens: Option<admin::Tokens>,
+    admin_auth: Option<admin::AdminAuth>,
     log: Option<Log>,
     config_text: Arc<Live<String>>,
     servers: Tasks,
@@ -198,7 +198,7 @@ pub async fn start(settings: Settings, parts: Parts) -> Result<Bound, BuildError
     let problems = problems::gauge(&registry)?;
     let admin_addr = listeners.admin_addr();
     let metrics_addr = listeners.metrics_addr();
-    let admin_tokens = listeners.tokens();
+    let admin_auth = listeners.auth();
     let stop_servers = CancellationToken::new();
     let drain = DrainControl::new();
     let config_text = Arc::new(Live::new(config_text));
@@ -247,7 +247,7 @@ pub async fn start(settings: Settings, parts: Parts) -> Result<Bound, BuildError
         admin_addr,
         metrics_addr,
         readiness,
-        admin_tokens,
+        admin_auth,
         log,
         config_text,
         servers,

@@ -25,6 +25,7 @@
 //! | `schema` | the keys as JSON Schema |
 //! | `show`, `annotate` | the effective configuration, with the origin of each value |
 //! | `reload` | the keys that a reload has changed |
+//! | `auth_files` | removals from files of tokens and authorities, which need no valid config |
 //! | [`join`] | the file that `mesh certs bundle` writes |
 //! | [`secret`] | tables of tokens |
 //! | [`units`], `filter`, `role` | `"30s"` and `"4MiB"`, log filters, roles |
@@ -33,6 +34,7 @@
 //! `docs/CONFIG.md`, the examples that `mesh config init` writes, and the expected errors of the tests.
 
 mod annotate;
+mod auth_files;
 mod checker;
 mod cores;
 mod declare;
@@ -70,6 +72,7 @@ mod values;
 #[cfg(test)]
 pub(crate) mod tests;
 
+pub(crate) use auth_files::AuthFiles;
 pub(crate) use checker::LINES_FILE_BYTES_MAX;
 pub(crate) use cores::DefaultShards;
 pub use deny_list::InvalidDenyEntry;
@@ -92,7 +95,7 @@ pub use schema::schema;
 pub use secret::TokenTable;
 pub(crate) use sections::acme::AcmeSettings;
 pub(crate) use sections::agent::NO_TARGETS_WARNING;
-pub(crate) use sections::auth::AuthSpec;
+pub(crate) use sections::auth::{AuthFile, AuthSpec};
 pub(crate) use sections::authorities::Authorities;
 pub(crate) use sections::backend::{AgentSelector, Backend, ProxyVersion};
 pub(crate) use sections::clients::ClientNetworks;

@@ -6,7 +6,7 @@
 //! | state | contents |
 //! |---|---|
 //! | `environment.rs`, `metrics.rs` | network, clock, randomness, hooks and metrics |
-//! | `settings.rs` | the current config, policy and trust |
+//! | `settings.rs` | the current config, policy and trust; `default_access.rs` reports a policy that has lost its grants |
 //! | `lifecycle.rs` | the phase: joining, serving or draining |
 //! | `directory.rs` | the locations of agents: here (`agent_connection.rs`), at peers (`routing.rs`) or nowhere (`absent.rs`) |
 //! | `mesh.rs`, `links.rs` | the members of the mesh; the open connections to them |
@@ -30,6 +30,7 @@
 //! | `deny_comparison.rs` | detects peers with another deny list |
 //! | `isolation.rs`, `imbalance.rs` | detect that no peer and no agent responds; that the shares of the proxies are uneven |
 //! | `renewal.rs`, `deny.rs` | renews the proxy's certificate; adds the entries of `mesh certs deny` |
+//! | `reload.rs` | applies a new config, also during a drain |
 //! | `report.rs` | the reports of the admin API |
 //!
 //! Helpers: `source.rs` groups addresses into clients, `spread.rs` spreads reconnects, and `disconnect.rs` has the
@@ -57,6 +58,7 @@ mod agent_dials;
 mod applicants;
 mod check;
 mod control;
+mod default_access;
 mod deny;
 mod deny_comparison;
 mod dialer;
@@ -76,6 +78,7 @@ mod mesh;
 pub mod metrics;
 mod peers;
 mod refusals;
+mod reload;
 mod renewal;
 mod report;
 pub mod router;
@@ -97,10 +100,10 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use certs::Identity;
 use mesh_proto::close::CloseCode;
 use mesh_proto::name::{Cluster, InvalidName, NodeName};
 use mesh_proto::wire::{ALPN_AGENT, ALPN_PEER, ALPN_USER};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -115,19 +118,19 @@ use self::lifecycle::Lifecycle;
 pub use self::lifecycle::Phase;
 use self::mesh::Mesh;
 pub(crate) use self::mesh::Start;
+pub(crate) use self::reload::ProxyReload;
 #[deprecated(note = "use `InvalidQuery`")]
 pub use self::report::InvalidQuery as BadAsk;
 pub(crate) use self::report::{AccessQuery, ExplainQuery, Observer, SitesReport};
 pub use self::report::{InvalidQuery, Reports};
 use self::router::Router;
 pub(crate) use self::settings::ProxySettings;
-use self::start::advertised;
 pub use self::start::{ProxyParts, StartError};
 pub use self::stream::{DirectStream, Stream};
 use self::tunnels::Tunnels;
 use self::users::UserServer;
 use self::websocket::WebSocketServer;
-use crate::config::{ProxySpec, Reloaded, TrustConfig};
+use crate::config::TrustConfig;
 use crate::io::tasks::Tasks;
 use crate::link::connect::CLOSE_GRACE;
 use crate::link::quic::keys::EndpointKeys;
@@ -162,7 +165,7 @@ pub struct Proxy {
     observer: Observer,
     quic_addr: SocketAddr,
     keys: EndpointKeys,
-    ingresses: Ingresses,
+    ingresses: Arc<Mutex<Ingresses>>,
     /// Overrides the drain deadline of the config.
     drain_deadline: Option<Duration>,
     /// The start of the drain, which begins with the notice.
@@ -204,7 +207,7 @@ impl Proxy {
     /// The bound addresses of the ingresses, in the order of the config. A range is represented by its first port.
     #[must_use]
     pub fn ingress_addrs(&self) -> Vec<SocketAddr> {
-        let ranges = self.ingresses.addresses.now();
+        let ranges = self.ingresses.lock().addresses.now();
         ranges.iter().map(|range| range.first).collect()
     }
 
@@ -252,51 +255,6 @@ impl Proxy {
         self.tunnels.clone()
     }
 
-    /// Applies those settings of another config that can change while the proxy runs. The config must have the
-    /// same identity. Open connections continue, except those to clusters and nodes that the new config does not
-    /// trust. After an error, nothing has changed.
-    ///
-    /// # Errors
-    /// When the certificates cannot be used, a new ingress cannot listen, or the profile of the proxy is too large
-    /// for gossip.
-    pub(crate) fn reload(&mut self, new: ProxySpec) -> Result<Reloaded, StartError> {
-        let before = self.settings.config();
-        let (config, reloaded) = before.apply_reload(new);
-        // Every step that can fail comes first, so that an error changes nothing.
-        let server = listen::server_config(
-            &self.env.endpoint_parts(&config.common, &self.keys),
-            &self.settings,
-            &self.directory,
-        )?;
-        let ingresses = self.ingresses.prepare(&config)?;
-        let quic = &config.common.quic;
-        let old_quic = &before.common.quic;
-        if (&quic.advertise, &quic.peer_advertise)
-            != (&old_quic.advertise, &old_quic.peer_advertise)
-        {
-            self.mesh.update_own(|own| {
-                own.addresses = advertised(&quic.advertise, self.quic_addr);
-                own.peer_addresses = quic.peer_advertise.iter().cloned().collect();
-            })?;
-        }
-        for endpoint in &self.endpoints {
-            endpoint.set_server_config(Some(server.clone()));
-        }
-        self.websocket.set_server_config(&server, quic);
-        self.router.budget.set_streams_max(quic.streams_max);
-        self.set_expected_agents(config.expected_agents.clone());
-        let notifies_agents = before.agent_connection_count != config.agent_connection_count
-            || before.reconnects_per_second != config.reconnects_per_second
-            || before.rebalance != config.rebalance;
-        // The deny list applies before a new ingress accepts a client.
-        self.settings.replace(config);
-        self.ingresses.replace(ingresses, &self.settings.config());
-        if notifies_agents {
-            self.mesh.notify_agents();
-        }
-        Ok(reloaded)
-    }
-
     /// Replaces the set of trusted clusters. Closes the connections to clusters that are no longer trusted, or
     /// whose certificates are not from the configured authority, and sends them the reason.
     pub fn set_trust(&self, trust: Vec<TrustConfig>) -> TrustChange {
@@ -311,11 +269,6 @@ impl Proxy {
     /// The settings, which can still be changed during a drain.
     pub(crate) fn settings(&self) -> Arc<ProxySettings> {
         self.settings.clone()
-    }
-
-    /// The identity of the node.
-    pub(crate) fn identity(&self) -> Identity {
-        self.settings.config().common.credentials.identity().clone()
     }
 
     /// The tunnel resources in the store, as `mesh tunnel ls` shows them; `None` without a store.
@@ -385,8 +338,11 @@ impl Proxy {
         let until = self.drain_since.unwrap_or_else(Instant::now) + deadline;
         self.lifecycle.begin_drain(until);
         self.mesh.drain();
+        // From here on, reloads start no ingress.
+        let mut ingress_tasks =
+            std::mem::replace(&mut self.ingresses.lock().tasks, Tasks::new("ingress"));
         let listeners_done = tokio::time::timeout_at(until, async {
-            self.ingresses.tasks.join_all().await;
+            ingress_tasks.join_all().await;
             // Tunnels leave the other clusters as agents do, each within its own deadline.
             self.tunnel_tasks.join_all().await;
             self.agents_have_left().await;
@@ -411,7 +367,7 @@ impl Proxy {
         // Gossip sends its last packets meanwhile.
         tokio::time::sleep(LEAVE_GRACE).await;
         self.lifecycle.cut.cancel();
-        self.ingresses.tasks.shutdown(CLOSE_GRACE).await;
+        ingress_tasks.shutdown(CLOSE_GRACE).await;
         self.tunnel_tasks.shutdown(CLOSE_GRACE * 2).await;
         self.close_connections(CloseCode::Draining, b"the proxy has left");
         self.connections.shutdown(CLOSE_GRACE).await;

@@ -12,12 +12,14 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use axum::Router;
+use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::http::{HeaderMap, Method, StatusCode, header};
 use axum::middleware::{self, Next};
 use axum::response::{AppendHeaders, IntoResponse as _, Response};
+use futures_util::StreamExt as _;
 
-use crate::config::{IngressAuth, TokenTable};
+use crate::config::IngressAuth;
 use crate::http::web;
 use crate::io::live::Live;
 use crate::proxy::Caller;
@@ -26,26 +28,18 @@ use crate::proxy::Caller;
 #[derive(Debug, Clone)]
 pub(super) struct Guard {
     loopback_names_only: bool,
-    tokens: Option<Tokens>,
+    pub(super) auth: AdminAuth,
 }
 
-/// The currently valid tokens.
-pub(crate) type Tokens = Arc<Live<Arc<TokenTable>>>;
+/// The current authentication, which reloads replace.
+pub(crate) type AdminAuth = Arc<Live<IngressAuth>>;
 
 impl Guard {
     pub(super) fn new(address: SocketAddr, auth: IngressAuth) -> Self {
         Self {
             loopback_names_only: address.ip().is_loopback(),
-            tokens: match auth {
-                IngressAuth::Tokens(tokens) => Some(Arc::new(Live::new(tokens))),
-                IngressAuth::Open | IngressAuth::ClientCa(_) => None,
-            },
+            auth: Arc::new(Live::new(auth)),
         }
-    }
-
-    /// Returns the valid tokens, which can be replaced; `None` if the listener needs none.
-    pub(super) fn tokens(&self) -> Option<Tokens> {
-        self.tokens.clone()
     }
 
     /// Adds the checks to `routes`.
@@ -58,7 +52,20 @@ impl Guard {
             Ok(caller) => request.extensions_mut().insert(caller),
             Err(response) => return *response,
         };
-        next.run(request).await
+        let (method, headers) = (request.method().clone(), request.headers().clone());
+        let response = next.run(request).await;
+        let content_type = response.headers().get(header::CONTENT_TYPE);
+        if content_type.is_none_or(|it| it != "text/event-stream") {
+            return response;
+        }
+        // A viewer of events sends no further request that could be rejected.
+        let rejected = async move {
+            let mut changes = guard.auth.changes();
+            while guard.authenticate(&method, &headers).is_ok() {
+                changes.changed().await;
+            }
+        };
+        response.map(|body| Body::from_stream(body.into_data_stream().take_until(rejected)))
     }
 
     /// Returns the caller, or the response that rejects the request.
@@ -67,7 +74,8 @@ impl Guard {
             let message = "the Host and Origin of a request to this listener must be loopback names, such as localhost\n";
             return Err(Box::new((StatusCode::FORBIDDEN, message).into_response()));
         }
-        let Some(tokens) = self.tokens.as_ref().map(|tokens| tokens.now()) else {
+        let auth = self.auth.now();
+        let IngressAuth::Tokens(tokens) = &*auth else {
             return Ok(Caller::Operator("admin listener".to_owned()));
         };
         let presented = web::presented_token(headers);
@@ -100,6 +108,7 @@ mod tests {
     use data_encoding::BASE64;
 
     use super::*;
+    use crate::config::TokenTable;
 
     #[test]
     fn pages_from_elsewhere_are_refused() {

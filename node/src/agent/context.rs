@@ -23,7 +23,7 @@ use super::signer::Signer;
 use super::workload::split::Copies;
 use super::workload::{Intercepts, VolumeMounts};
 use crate::api::expiry::Lifetime;
-use crate::config::{AgentSpec, DenyList, ServiceConfig};
+use crate::config::{AgentSpec, AuthFiles, DenyList, Reloaded, ServiceConfig};
 use crate::io::clock::WallClock;
 use crate::io::live::Live;
 use crate::io::net::Network;
@@ -186,11 +186,31 @@ impl AgentContext {
         denied::add_entry(&self.config, &self.cluster, entry, who).await
     }
 
-    /// Applies only the deny list of a new config. Returns the changed keys.
-    pub(crate) fn revoke(&self, deny: &Arc<DenyList>) -> Vec<String> {
-        let has_changed = self.config().deny.entries != deny.entries;
+    /// Applies the parts of a new config of the same identity that a running agent can change. Open connections
+    /// continue, except those to proxies that the new config does not trust.
+    pub(crate) fn reload(&self, new: AgentSpec) -> Reloaded {
+        let (config, reloaded) = self.config().apply_reload(new);
+        self.node_metrics
+            .set_credentials(&config.common.credentials);
+        self.pool
+            .configure(config.proxies.clone(), config.connection_count);
+        self.config.replace(config);
+        reloaded
+    }
+
+    /// Applies a deny list, and nothing else.
+    pub(crate) fn revoke(&self, deny: &Arc<DenyList>) {
         self.config.edit(|config| config.deny = deny.clone());
-        Vec::from_iter(has_changed.then(|| "tls.deny".to_owned()))
+    }
+
+    /// Limits the tokens in force to those that `files` contain. Returns whether that is a change.
+    pub(crate) fn limit_auth(&self, files: &AuthFiles) -> bool {
+        let mut config = AgentSpec::clone(&self.config());
+        let has_changed = config.limit_auth(files);
+        if has_changed {
+            self.config.replace(config);
+        }
+        has_changed
     }
 
     /// Stores the result of a reload of the config.

@@ -4,31 +4,22 @@ use std::sync::Arc;
 
 use certs::Credentials;
 
-use super::{Bound, ReloadError, Role};
+use super::{Bound, ReloadError, ReloadHandle};
 use crate::config::{Reloaded, ReplacedCertificates, Settings};
-use crate::link::renewal::RenewalHistory;
 
 impl Bound {
     /// Returns the credentials that new connections use.
     #[must_use]
     pub fn credentials(&self) -> Arc<Credentials> {
-        match &self.role {
-            Role::Proxy(proxy) => proxy.settings().config().common.credentials.clone(),
-            Role::Agent(agent) => agent.shared().config().common.credentials.clone(),
-        }
+        self.reload_handle().credentials()
     }
+}
 
-    pub(crate) fn renewals(&self) -> RenewalHistory {
-        match &self.role {
-            Role::Proxy(proxy) => proxy.settings().renewals.clone(),
-            Role::Agent(agent) => agent.shared().renewals.clone(),
-        }
-    }
-
+impl ReloadHandle {
     /// Applies settings. If the node has renewed its certificate, the renewed one stays, unless they no longer
     /// trust its authority.
     pub(super) fn apply_reload_keeping_renewal(
-        &mut self,
+        &self,
         mut settings: Settings,
     ) -> Result<Reloaded, ReloadError> {
         let history = self.renewals();

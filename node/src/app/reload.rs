@@ -3,14 +3,18 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use certs::Identity;
-use mesh_proto::grant::{Grant, Permission, PrincipalPattern};
+use certs::{Credentials, Identity};
 
 use super::{Bound, Role};
-use crate::agent;
-use crate::config::{ConfigErrors, DenyList, IngressAuth, Reloaded, RoleSpec, Settings};
+use crate::admin::AdminAuth;
+use crate::config::{
+    AuthFile, AuthFiles, CommonConfig, ConfigErrors, DenyList, Reloaded, RoleSpec, Settings,
+};
+use crate::io::live::Live;
+use crate::link::renewal::RenewalHistory;
+use crate::observe::log::Log;
 use crate::observe::problems::{LastReload, Rejection};
-use crate::proxy;
+use crate::{agent, proxy};
 
 /// A reload was rejected. The node keeps its config.
 #[derive(Debug, thiserror::Error)]
@@ -56,32 +60,15 @@ impl Bound {
     /// Returns a [`ReloadError`] if the settings do not fit the running node.
     pub fn apply(&mut self, settings: Settings) -> Result<Reloaded, ReloadError> {
         let credentials = settings.credentials().clone();
-        let result = self.apply_reload_keeping_renewal(settings);
-        let revoker = self.revoker();
-        if let Ok(reloaded) = &result {
-            self.supplied_credentials = credentials;
-            revoker
-                .last_reload()
-                .set_needs_restart(reloaded.needs_restart.clone());
-        }
-        revoker.reloaded(result.as_ref().map(|_| ()).map_err(ReloadError::rejection));
-        result
+        let reloaded = self.reload_handle().apply(settings)?;
+        self.supplied_credentials = credentials;
+        Ok(reloaded)
     }
 
     /// Records that new settings could not be loaded, so that the node's status and metrics show a failed reload until
     /// [`Bound::apply`] succeeds. Returns the error of that reload.
     pub fn reject(&self, errors: ConfigErrors) -> ReloadError {
-        let error = ReloadError::Config(errors);
-        self.revoker().reloaded(Err(error.rejection()));
-        error
-    }
-
-    /// Returns a handle that applies revocations while [`Bound::notice`] or [`Bound::shutdown`] runs.
-    pub(crate) fn revoker(&self) -> Revoker {
-        match &self.role {
-            Role::Proxy(proxy) => Revoker::Proxy(proxy.settings()),
-            Role::Agent(agent) => Revoker::Agent(agent.shared()),
-        }
+        self.reload_handle().reject(errors)
     }
 
     /// Replaces the text that [`Parts::config_text`](super::Parts::config_text) set.
@@ -89,45 +76,118 @@ impl Bound {
         self.config_text.replace(text);
     }
 
-    pub(super) fn apply_reload(&mut self, settings: Settings) -> Result<Reloaded, ReloadError> {
-        let common = settings.0.common();
-        let is = common.credentials.identity();
-        let was = match &self.role {
-            Role::Proxy(proxy) => proxy.identity(),
-            Role::Agent(agent) => agent.identity(),
+    pub(crate) fn reload_handle(&self) -> ReloadHandle {
+        ReloadHandle {
+            role: match &self.role {
+                Role::Proxy(proxy) => RoleHandle::Proxy(Box::new(proxy.reload_handle())),
+                Role::Agent(agent) => RoleHandle::Agent(agent.shared()),
+            },
+            admin_auth: self.admin_auth.clone(),
+            log: self.log.clone(),
+            config_text: self.config_text.clone(),
+        }
+    }
+}
+
+/// Applies settings to a node, also while [`Bound::notice`] or [`Bound::shutdown`] runs, because a drain may take hours.
+#[derive(Debug)]
+pub(crate) struct ReloadHandle {
+    role: RoleHandle,
+    admin_auth: Option<AdminAuth>,
+    log: Option<Log>,
+    pub(crate) config_text: Arc<Live<String>>,
+}
+
+#[derive(Debug)]
+enum RoleHandle {
+    Proxy(Box<proxy::ProxyReload>),
+    Agent(Arc<agent::AgentContext>),
+}
+
+impl ReloadHandle {
+    /// See [`Bound::apply`].
+    pub(crate) fn apply(&self, settings: Settings) -> Result<Reloaded, ReloadError> {
+        let result = self.apply_reload_keeping_renewal(settings);
+        if let Ok(reloaded) = &result {
+            self.last_reload()
+                .set_needs_restart(reloaded.needs_restart.clone());
+        }
+        self.reloaded(result.as_ref().map(|_| ()).map_err(ReloadError::rejection));
+        result
+    }
+
+    /// See [`Bound::reject`].
+    pub(crate) fn reject(&self, errors: ConfigErrors) -> ReloadError {
+        let error = ReloadError::Config(errors);
+        self.reloaded(Err(error.rejection()));
+        error
+    }
+
+    /// Applies a deny list, and nothing else.
+    pub(crate) fn replace_deny_list(&self, list: &Arc<DenyList>) {
+        match &self.role {
+            RoleHandle::Proxy(proxy) => proxy.settings.revoke(list),
+            RoleHandle::Agent(agent) => agent.revoke(list),
+        }
+    }
+
+    /// Returns the files of the tokens and the authorities of clients that are in force.
+    pub(crate) fn auth_files(&self) -> BTreeSet<AuthFile> {
+        match &self.role {
+            RoleHandle::Proxy(proxy) => proxy.settings.config().auth_files(),
+            RoleHandle::Agent(agent) => agent.config().auth_files(),
+        }
+    }
+
+    /// Limits these tokens and authorities to those that `files` contain. Returns whether that is a change.
+    pub(crate) fn limit_auth(&self, files: &AuthFiles) -> Result<bool, ReloadError> {
+        // A renewal must not replace the credentials meanwhile.
+        let _renewals = self.renewals().lock();
+        let has_changed = match &self.role {
+            RoleHandle::Proxy(proxy) => proxy.limit_auth(files)?,
+            RoleHandle::Agent(agent) => agent.limit_auth(files),
         };
+        self.update_admin_auth();
+        Ok(has_changed)
+    }
+
+    pub(crate) fn last_reload(&self) -> &LastReload {
+        match &self.role {
+            RoleHandle::Proxy(proxy) => &proxy.settings.last_reload,
+            RoleHandle::Agent(agent) => &agent.last_reload,
+        }
+    }
+
+    pub(crate) fn renewals(&self) -> &RenewalHistory {
+        match &self.role {
+            RoleHandle::Proxy(proxy) => &proxy.settings.renewals,
+            RoleHandle::Agent(agent) => &agent.renewals,
+        }
+    }
+
+    pub(super) fn credentials(&self) -> Arc<Credentials> {
+        self.common().credentials
+    }
+
+    pub(super) fn apply_reload(&self, settings: Settings) -> Result<Reloaded, ReloadError> {
+        let is = settings.credentials().identity();
+        let was = self.credentials().identity().clone();
         if is.kind == was.kind && *is != was {
             return Err(ReloadError::Identity {
                 was,
                 is: is.clone(),
             });
         }
-        let admin = common.admin.as_ref();
-        let tokens = admin.and_then(|admin| match &admin.auth {
-            IngressAuth::Tokens(tokens) => Some(tokens.clone()),
-            IngressAuth::Open | IngressAuth::ClientCa(_) => None,
-        });
-        let log_filter = common.log.filter.clone();
-        let mut reloaded = match (&mut self.role, settings.0.into_role()) {
-            (Role::Proxy(proxy), RoleSpec::Proxy(spec)) => {
-                let opened = unrestricted_kinds(&proxy.settings().config().grants, &spec.grants);
-                let reloaded = proxy.reload(*spec)?;
-                for kind in opened {
-                    tracing::warn!(
-                        target: "node::app",
-                        "the last grant of \"dial\" for {kind}:* was removed, so every {kind} may now dial every agent; to deny that, add a grant with who = [\"{kind}:*\"] and agents = []"
-                    );
-                }
-                reloaded
-            }
-            (Role::Agent(agent), RoleSpec::Agent(spec)) => agent.reload(*spec),
-            (Role::Proxy(_), RoleSpec::Agent(_)) | (Role::Agent(_), RoleSpec::Proxy(_)) => {
+        let log_filter = settings.log().filter.clone();
+        let mut reloaded = match (&self.role, settings.0.into_role()) {
+            (RoleHandle::Proxy(proxy), RoleSpec::Proxy(spec)) => proxy.apply(*spec)?,
+            (RoleHandle::Agent(agent), RoleSpec::Agent(spec)) => agent.reload(*spec),
+            (RoleHandle::Proxy(_), RoleSpec::Agent(_))
+            | (RoleHandle::Agent(_), RoleSpec::Proxy(_)) => {
                 return Err(ReloadError::Role);
             }
         };
-        if let (Some(current), Some(tokens)) = (&self.admin_tokens, tokens) {
-            current.replace(tokens);
-        }
+        self.update_admin_auth();
         match &self.log {
             Some(log) => {
                 if let Err(error) = log.configure(&log_filter) {
@@ -139,63 +199,25 @@ impl Bound {
         }
         Ok(reloaded)
     }
-}
 
-/// Returns the kinds of principals that regain their default right to dial everything.
-fn unrestricted_kinds(before: &[Grant], after: &[Grant]) -> Vec<&'static str> {
-    let restricted = |grants: &[Grant]| -> BTreeSet<&'static str> {
-        grants
-            .iter()
-            .filter(|grant| grant.may.contains(&Permission::Dial))
-            .flat_map(|grant| grant.who.iter().map(PrincipalPattern::kind))
-            .collect()
-    };
-    let (before, after) = (restricted(before), restricted(after));
-    ["user", "token", "ingress"]
-        .into_iter()
-        .filter(|kind| before.contains(kind) && !after.contains(kind))
-        .collect()
-}
+    fn update_admin_auth(&self) {
+        if let (Some(auth), Some(admin)) = (&self.admin_auth, self.common().admin) {
+            auth.replace(admin.auth);
+        }
+    }
 
-/// Applies revocations from a config while the node drains, because a drain may take hours.
-#[derive(Debug)]
-pub(crate) enum Revoker {
-    Proxy(Arc<proxy::ProxySettings>),
-    Agent(Arc<agent::AgentContext>),
-}
+    fn common(&self) -> CommonConfig {
+        match &self.role {
+            RoleHandle::Proxy(proxy) => proxy.settings.config().common.clone(),
+            RoleHandle::Agent(agent) => agent.config().common.clone(),
+        }
+    }
 
-impl Revoker {
     /// Stores the result of a reload of the config.
-    pub(crate) fn reloaded(&self, result: Result<(), Rejection>) {
-        match self {
-            Self::Proxy(proxy) => proxy.reloaded(result),
-            Self::Agent(agent) => agent.reloaded(result),
-        }
-    }
-
-    pub(crate) fn last_reload(&self) -> &LastReload {
-        match self {
-            Self::Proxy(proxy) => &proxy.last_reload,
-            Self::Agent(agent) => &agent.last_reload,
-        }
-    }
-
-    /// Applies a deny list, and nothing else.
-    pub(crate) fn replace_deny_list(&self, list: &Arc<DenyList>) {
-        match self {
-            Self::Proxy(proxy) => proxy.revoke(list, &proxy.config().trust),
-            Self::Agent(agent) => agent.revoke(list),
-        };
-    }
-
-    /// Applies the revocations in `new`, and returns the changed keys.
-    pub(crate) fn apply_reload(&self, new: Settings) -> Vec<String> {
-        match (self, new.0.into_role()) {
-            (Self::Proxy(proxy), RoleSpec::Proxy(new)) => proxy.revoke(&new.deny, &new.trust),
-            (Self::Agent(agent), RoleSpec::Agent(new)) => agent.revoke(&new.deny),
-            (Self::Proxy(_), RoleSpec::Agent(_)) | (Self::Agent(_), RoleSpec::Proxy(_)) => {
-                Vec::new()
-            }
+    fn reloaded(&self, result: Result<(), Rejection>) {
+        match &self.role {
+            RoleHandle::Proxy(proxy) => proxy.settings.reloaded(result),
+            RoleHandle::Agent(agent) => agent.reloaded(result),
         }
     }
 }

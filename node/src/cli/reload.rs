@@ -20,10 +20,10 @@ use tokio::time::Instant;
 use self::denials::Denials;
 use super::CliError;
 use super::watch::{FileWatch, Scan, Scanner};
-use crate::app::{Bound, ReloadError, Revoker};
+use crate::app::{ReloadError, ReloadHandle};
 use crate::config::{
-    self, ConfigErrors, ConfigFiles, ConfigTexts, ReloadTrigger, Reloaded, ReplacedCertificates,
-    Resolved, Sources,
+    self, AuthFiles, ConfigErrors, ConfigFiles, ConfigTexts, ReloadTrigger, Reloaded,
+    ReplacedCertificates, Resolved, Sources,
 };
 use crate::io::clock::WallClock;
 use crate::io::tasks::sleep_until;
@@ -55,7 +55,7 @@ pub(super) struct Reloader {
     reading: Option<Reading>,
     /// The files that the last reload did not wait for. Another reload follows when they are settled.
     unsettled: Vec<PathBuf>,
-    /// Only a part of the last config was applied, in a drain or before the start. The rest is due when the node serves.
+    /// Only a part of the last config was applied, before the start. The rest is due when the node serves.
     is_partly_applied: bool,
     /// The next attempt after a failure.
     retry: Option<Retry>,
@@ -88,7 +88,7 @@ impl RunningConfig {
 
 /// A read in progress.
 struct Reading {
-    task: JoinHandle<(Read, Scan)>,
+    task: JoinHandle<(Read, AuthFiles, Scan)>,
     unsettled: Vec<PathBuf>,
     /// It uses the previous texts of all config files, which only make sense together.
     keeps_texts: bool,
@@ -124,6 +124,13 @@ pub(super) enum Reason {
 pub(super) struct Read {
     pub(super) loaded: Result<Resolved, ConfigErrors>,
     at: i128,
+}
+
+/// The input of a reload.
+pub(super) struct Update {
+    loaded: Result<Resolved, ConfigErrors>,
+    /// The files of the `auth` tables in force. Their removals apply even if `loaded` is rejected.
+    auth_files: AuthFiles,
 }
 
 /// Reads the config.
@@ -172,18 +179,18 @@ impl Reloader {
     }
 
     /// Waits until the config is to be read. Cancel safe.
-    pub(super) async fn due(&mut self, revoker: &Revoker) -> Reason {
+    pub(super) async fn due(&mut self, node: &ReloadHandle) -> Reason {
         if std::mem::take(&mut self.is_partly_applied) {
             self.request(Reason::Files);
         }
-        self.next_reason(Some(revoker)).await
+        self.next_reason(Some(node)).await
     }
 
     /// Waits for the next valid config of a node that has not started yet. Cancel safe.
     pub(super) async fn read_before_start(&mut self) -> Resolved {
         loop {
             let reason = self.next_reason(None).await;
-            match self.read(None).await {
+            match self.read(None).await.map(|update| update.loaded) {
                 Some(Ok(loaded)) => {
                     self.is_partly_applied = true;
                     self.retry = None;
@@ -196,7 +203,7 @@ impl Reloader {
         }
     }
 
-    async fn next_reason(&mut self, revoker: Option<&Revoker>) -> Reason {
+    async fn next_reason(&mut self, node: Option<&ReloadHandle>) -> Reason {
         if let (Some((reason, _)), Some(_)) = (self.pending, &self.reading) {
             return reason;
         }
@@ -221,12 +228,12 @@ impl Reloader {
             }
             let waited = self.pending.map(|(_, since)| since.elapsed());
             let is_blocked = self.retry.is_some() && self.is_deny_list_valid;
-            if let Some(revoker) = revoker
+            if let Some(node) = node
                 && (is_blocked || waited.map_or(!follows_files, |waited| waited >= DENIAL_WAIT_MAX))
             {
                 self.running
                     .denials
-                    .apply_additions(&self.files, revoker)
+                    .apply_additions(&self.files, node)
                     .await;
             }
             // A writer that has stalled delays only one reload.
@@ -256,12 +263,9 @@ impl Reloader {
     }
 
     /// Reads the config, or continues a cancelled read. Returns `None` if there is no result to apply.
-    pub(super) async fn read(
-        &mut self,
-        revoker: Option<&Revoker>,
-    ) -> Option<Result<Resolved, ConfigErrors>> {
+    pub(super) async fn read(&mut self, node: Option<&ReloadHandle>) -> Option<Update> {
         if self.reading.is_none() {
-            self.reading = Some(self.start_reading());
+            self.reading = Some(self.start_reading(node));
         }
         let result = (&mut self.reading.as_mut()?.task).await;
         let Reading {
@@ -269,7 +273,7 @@ impl Reloader {
             keeps_texts,
             ..
         } = self.reading.take()?;
-        let (Read { mut loaded, at }, scan) = match result {
+        let (Read { mut loaded, at }, auth_files, scan) = match result {
             Ok(read) => read,
             Err(error) => {
                 tracing::error!(%error, "reading the config failed; the running config is unchanged");
@@ -301,11 +305,11 @@ impl Reloader {
         {
             denials.restore(loaded);
         }
-        self.set_unsettled(unsettled, revoker);
-        Some(loaded)
+        self.set_unsettled(unsettled, node);
+        Some(Update { loaded, auth_files })
     }
 
-    fn start_reading(&self) -> Reading {
+    fn start_reading(&self, node: Option<&ReloadHandle>) -> Reading {
         let unsettled = self.unsettled_now();
         let keeps_texts = unsettled
             .iter()
@@ -317,20 +321,25 @@ impl Reloader {
         };
         let (sources, scanner) = (self.sources.clone(), self.files.scanner());
         let replaced = self.renewals.lock().clone();
+        let in_force = node.map(ReloadHandle::auth_files).unwrap_or_default();
+        let may_return = unsettled.clone();
         #[expect(
             clippy::disallowed_methods,
             reason = "files may be on a slow disk, and this thread serves connections"
         )]
         let task = tokio::task::spawn_blocking(move || {
             let read = read(&sources, &files, replaced);
+            let mut watched = files_of(&read.loaded).to_vec();
+            watched.extend(in_force.iter().map(|file| file.path().to_owned()));
+            let auth_files = AuthFiles::read(in_force, &read.loaded, &may_return);
             let scan = if keeps_texts || read.loaded.is_err() {
                 // The files on the disk may include others than the previous texts. An invalid config may not name
                 // the deny list that is in force.
-                scanner.watch_also(files_of(&read.loaded))
+                scanner.watch_also(&watched)
             } else {
-                scanner.watch(files_of(&read.loaded))
+                scanner.watch(&watched)
             };
-            (read, scan)
+            (read, auth_files, scan)
         });
         Reading {
             task,
@@ -339,7 +348,7 @@ impl Reloader {
         }
     }
 
-    fn set_unsettled(&mut self, files: Vec<PathBuf>, revoker: Option<&Revoker>) {
+    fn set_unsettled(&mut self, files: Vec<PathBuf>, node: Option<&ReloadHandle>) {
         let names: Vec<String> = files
             .iter()
             .map(|file| file.display().to_string())
@@ -347,19 +356,21 @@ impl Reloader {
         if let Some(problem) = reload_delayed(&names).filter(|_| files != self.unsettled) {
             tracing::warn!(remedy = problem.remedy, "{}", problem.what);
         }
-        if let Some(revoker) = revoker {
-            revoker.last_reload().set_unsettled(names);
+        if let Some(node) = node {
+            node.last_reload().set_unsettled(names);
         }
         self.unsettled = files;
     }
 
-    /// Applies the changes that need no restart. After an error, the running config is unchanged.
+    /// Applies the changes that need no restart. After an error, only removed tokens and authorities apply.
     pub(super) fn reload(
         &mut self,
-        bound: &mut Bound,
-        loaded: Result<Resolved, ConfigErrors>,
+        node: &ReloadHandle,
+        update: Update,
         reason: Reason,
+        is_leaving: bool,
     ) {
+        let Update { loaded, auth_files } = update;
         let running = loaded.as_ref().ok().map(RunningConfig::of);
         let warnings = match &loaded {
             Ok(loaded) => loaded.warnings.iter().cloned().collect(),
@@ -367,12 +378,12 @@ impl Reloader {
         };
         let text = loaded.as_ref().map(text).unwrap_or_default();
         let result = match loaded {
-            Ok(loaded) => bound.apply(loaded.settings),
-            Err(errors) => Err(bound.reject(errors)),
+            Ok(loaded) => node.apply(loaded.settings),
+            Err(errors) => Err(node.reject(errors)),
         };
         match result {
             Ok(reloaded) => {
-                bound.set_config_text(match &reloaded.needs_restart[..] {
+                node.config_text.replace(match &reloaded.needs_restart[..] {
                     [] => text,
                     keys => format!("# not before a restart: {}\n{text}", keys.join(", ")),
                 });
@@ -384,35 +395,27 @@ impl Reloader {
                     self.running = running;
                 }
                 let had_failed = self.retry.take().is_some();
-                log_reload(&reloaded, reason, had_failed);
+                log_reload(&reloaded, reason, had_failed, is_leaving);
             }
             Err(error) => self.failed(&error, reason),
         }
+        match node.limit_auth(&auth_files) {
+            Ok(true) => tracing::info!(
+                "applied the removals from tokens_file and client_ca; additions wait"
+            ),
+            Ok(false) => {}
+            Err(error) => {
+                tracing::error!(%error, "cannot apply the removals from tokens_file and client_ca; restart the node")
+            }
+        }
     }
 
-    /// Runs while the node drains: reads the config when necessary, and revokes access that it no
-    /// longer permits.
-    pub(super) async fn revoke(&mut self, revoker: &Revoker) -> Infallible {
+    /// Reloads the config while the node drains.
+    pub(super) async fn run_while_leaving(&mut self, node: &ReloadHandle) -> Infallible {
         loop {
-            let reason = self.next_reason(Some(revoker)).await;
-            match self.read(Some(revoker)).await {
-                Some(Ok(loaded)) => {
-                    self.is_partly_applied = true;
-                    self.retry = None;
-                    self.running = RunningConfig::of(&loaded);
-                    revoker.reloaded(Ok(()));
-                    let changed = revoker.apply_reload(loaded.settings);
-                    if !changed.is_empty() {
-                        let changed = list_first(&changed, LOGGED_KEYS_MAX);
-                        tracing::info!("reloaded the config while leaving: changed: {changed}");
-                    }
-                }
-                Some(Err(errors)) => {
-                    let error = ReloadError::Config(errors);
-                    revoker.reloaded(Err(error.rejection()));
-                    self.failed(&error, reason);
-                }
-                None => {}
+            let reason = self.due(node).await;
+            if let Some(update) = self.read(Some(node)).await {
+                self.reload(node, update, reason, true);
             }
         }
     }
@@ -455,7 +458,7 @@ fn files_of(loaded: &Result<Resolved, ConfigErrors>) -> &[PathBuf] {
 }
 
 /// Logs the changes, and those that need a restart.
-fn log_reload(reloaded: &Reloaded, reason: Reason, had_failed: bool) {
+fn log_reload(reloaded: &Reloaded, reason: Reason, had_failed: bool, is_leaving: bool) {
     let Reloaded {
         changed,
         needs_restart,
@@ -478,5 +481,6 @@ fn log_reload(reloaded: &Reloaded, reason: Reason, had_failed: bool) {
         }
         parts.push("nothing has changed".to_owned());
     }
-    tracing::info!("reloaded the config: {}", parts.join("; "));
+    let phase = if is_leaving { " while leaving" } else { "" };
+    tracing::info!("reloaded the config{phase}: {}", parts.join("; "));
 }

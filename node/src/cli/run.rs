@@ -106,7 +106,7 @@ pub(super) fn run_node(
         let mut bound = app::start(settings, parts)
             .await
             .map_err(|error| CliError::Failed(error.to_string()))?;
-        reloader.renewals = bound.renewals();
+        reloader.renewals = bound.reload_handle().renewals().clone();
         let connected = bound.agent().map(crate::agent::Agent::connected);
         let agent = bound.agent().map(|agent| (agent.shared(), agent.connected()));
         let supervisor = Supervisor::start(bound.readiness(), &runtimes);
@@ -123,11 +123,11 @@ pub(super) fn run_node(
             }
         }
         supervisor.stopping();
-        let revoker = bound.revoker();
+        let node = bound.reload_handle();
         let ended = tokio::select! {
             biased;
             _ = bound.shutdown() => outcome,
-            never = reloader.revoke(&revoker) => match never {},
+            never = reloader.run_while_leaving(&node) => match never {},
             name = signals.next() => Err(CliError::Failed(format!(
                 "ended at once by a second signal ({name}), without waiting for streams"
             ))),
@@ -153,18 +153,18 @@ async fn report_connection(
 
 /// Applies changes of the config. Returns when a drain that was requested over the admin API has passed its notice.
 async fn reload_until_drain(bound: &mut Bound, reloader: &mut Reloader, supervisor: &Supervisor) {
-    let revoker = bound.revoker();
+    let node = bound.reload_handle();
     loop {
         tokio::select! {
             biased;
-            reason = reloader.due(&revoker) => {
+            reason = reloader.due(&node) => {
                 let _reloading = supervisor.reloading();
                 // A read can hang, for example on a network file system.
                 tokio::select! {
                     biased;
-                    read = reloader.read(Some(&revoker)) => {
-                        if let Some(loaded) = read {
-                            reloader.reload(bound, loaded, reason);
+                    read = reloader.read(Some(&node)) => {
+                        if let Some(read) = read {
+                            reloader.reload(&node, read, reason, false);
                         }
                         continue;
                     }
@@ -178,7 +178,7 @@ async fn reload_until_drain(bound: &mut Bound, reloader: &mut Reloader, supervis
             has_started = bound.notice() => if has_started {
                 return;
             },
-            never = reloader.revoke(&revoker) => match never {},
+            never = reloader.run_while_leaving(&node) => match never {},
         }
     }
 }

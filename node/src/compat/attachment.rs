@@ -23,6 +23,7 @@ pub(super) struct Attachment {
     transport: TransportSettings,
     renewal: RenewalSettings,
     rebalance: RebalanceSettings,
+    dial_needs_grant: bool,
     plain_ingresses: Arc<[IngressSpec]>,
 }
 
@@ -33,6 +34,7 @@ impl Attachment {
             transport: extensions.transport.clone(),
             renewal: extensions.renewal.clone(),
             rebalance: extensions.rest.rebalance,
+            dial_needs_grant: extensions.rest.dial_needs_grant,
             plain_ingresses: extensions.plain_ingresses.clone(),
         }));
     }
@@ -98,6 +100,11 @@ impl Extensions {
         );
         follow(&mut own.own, &old.own, &new.own);
         follow(&mut own.announced, &old.announced, &new.announced);
+        follow(
+            &mut self.rest.dial_needs_grant,
+            &before.dial_needs_grant,
+            &after.dial_needs_grant,
+        );
         follow(
             &mut self.renewal.signer,
             &before.renewal.signer,

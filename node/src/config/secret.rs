@@ -6,6 +6,7 @@ mod tests;
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::path::PathBuf;
 
 use aws_lc_rs::digest;
 use mesh_proto::name::TokenName;
@@ -39,6 +40,10 @@ pub struct TokenTable {
     by_digest: BTreeMap<Digest, TokenName>,
     /// The digest of all entries, which compares tables in constant time; `None` without entries.
     content: Option<Digest>,
+    /// The file that the table was loaded from.
+    pub(in crate::config) file: Option<PathBuf>,
+    /// The loaded tokens that the file no longer has. They are not accepted.
+    withdrawn: BTreeMap<Digest, TokenName>,
 }
 
 impl PartialEq for TokenTable {
@@ -131,14 +136,41 @@ impl TokenTable {
         let parts =
             entries.flat_map(|(digest, name)| [digest.as_slice(), name.as_str().as_bytes()]);
         let content = (!by_digest.is_empty()).then(|| digest_of_parts(parts));
-        Self { by_digest, content }
+        Self {
+            by_digest,
+            content,
+            ..Self::default()
+        }
     }
 
     /// Returns the tokens that both tables have under the same name.
     pub(in crate::config) fn intersection(&self, other: &Self) -> Self {
         let mut by_digest = self.by_digest.clone();
+        by_digest.extend(self.withdrawn.clone());
         by_digest.retain(|digest, name| other.by_digest.get(digest) == Some(&*name));
-        Self::of(by_digest)
+        Self {
+            file: other.file.clone(),
+            ..Self::of(by_digest)
+        }
+    }
+
+    /// Returns those of the loaded tokens that a valid line of `text` has under the same name.
+    pub(in crate::config) fn limited_to(&self, text: &str) -> Self {
+        let entries = text.lines().filter_map(|line| entry(line.trim()).ok());
+        let mut withdrawn = self.withdrawn.clone();
+        withdrawn.extend(self.by_digest.clone());
+        let mut kept = BTreeMap::new();
+        for (name, token) in entries {
+            let digest = digest_of(token.as_bytes());
+            if withdrawn.get(&digest) == Some(&name) {
+                kept.extend(withdrawn.remove_entry(&digest));
+            }
+        }
+        Self {
+            file: self.file.clone(),
+            withdrawn,
+            ..Self::of(kept)
+        }
     }
 
     /// Returns the name of the presented token, or `None` if the table does not have it.

@@ -295,8 +295,11 @@ fn read_proxy(
         Some(store) => store.validate(check, &proxy).map(Some),
         None => Some(None),
     };
+    spec.dial_needs_grant = proxy.dial_needs_grant.unwrap_or_default();
     let grants = RootSection::grant().read(check, "");
-    let grants = validate_each("grant", grants, |table, grant| grant.validate(check, table));
+    let grants = validate_each("grant", grants, |table, grant| {
+        grant.validate(check, table, spec.dial_needs_grant)
+    });
     spec.grant_origins = GrantOrigins::new(check, grants.as_deref().unwrap_or_default());
     let trust = RootSection::trust().read(check, "");
     let trust = trust.and_then(|entries| trust::validate(check, entries, own));

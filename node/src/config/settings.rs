@@ -83,6 +83,12 @@ impl Settings {
         Ok(self)
     }
 
+    /// Sets `proxy.dial_needs_grant`: whether only grants permit dials at this proxy.
+    pub fn set_dial_needs_grant(&mut self, needs_grant: bool) -> &mut Self {
+        self.0.dial_needs_grant = needs_grant;
+        self
+    }
+
     /// Sets `quic.transport`, the transport of outgoing connections.
     pub fn set_transport_mode(&mut self, mode: TransportMode) -> &mut Self {
         self.0.transport.mode = mode;

@@ -42,6 +42,8 @@ pub(crate) struct NodeSpec<C> {
     pub(crate) sites: Arc<SiteTable<Site>>,
     /// `[sets]`, for the report of a reload. The patterns that name a set contain its members.
     pub(crate) sets: Arc<Sets>,
+    /// `proxy.dial_needs_grant`.
+    pub(crate) dial_needs_grant: bool,
     /// The places of a proxy's grants in its config.
     pub(crate) grant_origins: GrantOrigins,
     /// What an agent offers to developer sessions.
@@ -60,17 +62,26 @@ pub(crate) enum RoleSpec {
 /// The public struct of a role.
 pub(crate) trait RoleConfig {
     fn common(&self) -> &CommonConfig;
+    fn common_mut(&mut self) -> &mut CommonConfig;
 }
 
 impl RoleConfig for ProxyConfig {
     fn common(&self) -> &CommonConfig {
         &self.common
     }
+
+    fn common_mut(&mut self) -> &mut CommonConfig {
+        &mut self.common
+    }
 }
 
 impl RoleConfig for AgentConfig {
     fn common(&self) -> &CommonConfig {
         &self.common
+    }
+
+    fn common_mut(&mut self) -> &mut CommonConfig {
+        &mut self.common
     }
 }
 
@@ -105,6 +116,7 @@ impl<C> NodeSpec<C> {
             ingresses: self.ingresses,
             sites: self.sites,
             sets: self.sets,
+            dial_needs_grant: self.dial_needs_grant,
             grant_origins: self.grant_origins,
             sessions: self.sessions,
             checks: self.checks,

@@ -9,8 +9,9 @@ use mesh_proto::grant::Policy;
 use mesh_proto::name::{Cluster, NodeName};
 use rustls_pki_types::CertificateDer;
 
+use super::default_access::DefaultAccess;
 use crate::config::secret::Digest;
-use crate::config::{DenyList, ProxyConfig, ProxySpec, TrustConfig};
+use crate::config::{DenyList, ProxySpec, TrustConfig};
 use crate::io::changes::{Changes, Watcher};
 use crate::io::clock::WallClock;
 use crate::io::live::Live;
@@ -29,6 +30,7 @@ pub(crate) struct ProxySettings {
     pub(super) cluster: Cluster,
     pub(super) trust: Arc<Trust>,
     pub(crate) last_reload: LastReload,
+    pub(super) default_access: DefaultAccess,
     pub(crate) renewals: RenewalHistory,
     /// The changes of `proxy.allow`.
     pub(super) allow_changes: Changes,
@@ -49,6 +51,7 @@ impl ProxySettings {
             cluster: config.common.cluster.clone(),
             trust: Arc::new(Trust::new(config.trust.clone(), clock.clone())),
             last_reload: LastReload::new(),
+            default_access: DefaultAccess::default(),
             renewals: RenewalHistory::default(),
             allow_changes: Changes::default(),
             policy: Live::new(policy(&config)),
@@ -91,8 +94,11 @@ impl ProxySettings {
     pub(super) fn replace(&self, config: ProxySpec) {
         self.node_metrics
             .set_credentials(&config.common.credentials);
-        if self.config().grants != config.grants {
-            self.policy.replace(policy(&config));
+        let running = self.config();
+        if (&running.grants, running.dial_needs_grant) != (&config.grants, config.dial_needs_grant)
+        {
+            let before = self.policy.replace(policy(&config));
+            self.default_access.record(&before, &self.policy());
         }
         self.set_trust(config.trust.clone());
         self.deny_digest.replace(config.deny.digest());
@@ -118,21 +124,11 @@ impl ProxySettings {
         change
     }
 
-    /// Applies only the revocations of a new config: denied identities and trusted clusters. Returns the changed
-    /// keys.
-    pub(crate) fn revoke(&self, deny: &Arc<DenyList>, trust: &[TrustConfig]) -> Vec<String> {
-        let revoke = |config: &mut ProxySpec| {
-            config.deny = deny.clone();
-            config.base.trust = trust.to_vec();
-        };
-        let now = self.config();
-        let mut wanted = ProxySpec::clone(&now);
-        revoke(&mut wanted);
-        self.set_trust(trust.to_vec());
+    /// Applies a deny list, and nothing else.
+    pub(crate) fn revoke(&self, deny: &Arc<DenyList>) {
         self.deny_digest.replace(deny.digest());
         // A renewal may replace the credentials meanwhile.
-        self.config.edit(revoke);
-        now.apply_reload(wanted).1.changed
+        self.config.edit(|config| config.deny = deny.clone());
     }
 
     /// Stores the result of a reload of the config.
@@ -187,8 +183,9 @@ impl ProxySettings {
     }
 }
 
-fn policy(config: &ProxyConfig) -> Policy {
+fn policy(config: &ProxySpec) -> Policy {
     Policy::new(config.common.cluster.clone(), config.grants.clone())
+        .with_default_dial(!config.dial_needs_grant)
 }
 
 /// Reports the expiry of other clusters' authorities in the metrics, like that of the node's own certificate.

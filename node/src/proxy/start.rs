@@ -267,7 +267,7 @@ impl Proxy {
             router,
             quic_addr,
             keys,
-            ingresses,
+            ingresses: Arc::new(ingresses.into()),
             drain_deadline: None,
             drain_since: None,
             endpoints,
@@ -285,7 +285,7 @@ impl Proxy {
         proxy.spawn_monitors(links, isolation);
         proxy.spawn_tunnels(&parts.shards)?;
         proxy.spawn_mesh(peers);
-        let orders = proxy.ingresses.order_certificates();
+        let orders = proxy.ingresses.lock().order_certificates();
         proxy.background.spawn_until(&proxy.lifecycle.cut, orders);
         proxy.spawn_renewal();
         if let Some(state_dir) = state_dir {

@@ -36,6 +36,9 @@ pub(crate) const RESTART_PENDING: &str = "restart_pending";
 /// The kind for files of the config whose writer has not finished.
 pub(crate) const RELOAD_DELAYED: &str = "reload_delayed";
 
+/// The kind for principals to which a reload has given their default right to dial everything.
+pub(crate) const DEFAULT_ACCESS: &str = "default_access";
+
 /// The kind for sites without a healthy agent.
 pub(crate) const SITES_UNAVAILABLE: &str = "sites_unavailable";
 
@@ -80,6 +83,7 @@ impl Problem {
                 RESTART_PENDING,
                 RELOAD_DELAYED,
                 DENY_LISTS_DIFFER,
+                DEFAULT_ACCESS,
             ])
             .chain([SITES_UNAVAILABLE, SITES_FAILING, HEALTH_CHECKS])
     }

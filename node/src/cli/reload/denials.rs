@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use mesh_proto::name::Cluster;
 
-use crate::app::Revoker;
+use crate::app::ReloadHandle;
 use crate::cli::watch::{FileVersion, FileWatch};
 use crate::config::{DenyEntry, DenyList, LINES_FILE_BYTES_MAX, Resolved, input};
 
@@ -36,7 +36,7 @@ impl Denials {
     }
 
     /// Adds the valid entries of the file to the list in force. Cancel safe.
-    pub(super) async fn apply_additions(&mut self, files: &FileWatch, revoker: &Revoker) {
+    pub(super) async fn apply_additions(&mut self, files: &FileWatch, node: &ReloadHandle) {
         let Some(file) = self.list.file.clone() else {
             return;
         };
@@ -62,7 +62,7 @@ impl Denials {
         });
         if let Ok((list, count @ 1..)) = extended.await {
             self.list = Arc::new(list);
-            revoker.replace_deny_list(&self.list);
+            node.replace_deny_list(&self.list);
             tracing::info!(
                 count,
                 "applied new entries of tls.deny ahead of the next reload"

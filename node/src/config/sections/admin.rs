@@ -41,9 +41,12 @@ settings! {
     }
     other_keys {
         /// The authentication; required on an address that other hosts can reach.
+        ///
+        /// Removing it needs a restart. A Unix socket ignores it.
         auth: IngressAuth => table()
             .and_then(|_, _, auth: AdminAuthSection| auth.tokens_file)
-            .or(IngressAuth::Open),
+            .or(IngressAuth::Open)
+            .live(),
     }
     other_fields {
         /// The authentication; it may be open on a loopback address or a Unix socket.
@@ -101,6 +104,9 @@ pub(super) fn validate(
         check.warn(&key, "tokens cross the network in the clear: listen on a loopback address or a Unix socket, or put a TLS proxy before it");
     }
     let auth = section.auth.clone()?;
+    if matches!(section.listen, Some(AdminListen::Unix(_))) && auth != IngressAuth::Open {
+        check.warn(&full_key(table, "auth"), "has no effect on a Unix socket, which only its owner can open: remove it, or listen on a TCP address");
+    }
     section.build(auth)
 }
 

@@ -1,6 +1,5 @@
 //! The authentication of ingresses, sites and the admin listener.
 
-use std::mem::discriminant;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -30,9 +29,9 @@ pub enum IngressAuth {
 }
 
 impl IngressAuth {
-    /// Applies new tokens of the admin listener. Adding or removing its authentication needs a restart.
+    /// Applies new tokens of the admin listener. Removing its authentication needs a restart.
     pub(super) fn reload(&self, new: &mut Self, table: &str, report: &mut Reloaded) {
-        let effect = if discriminant(self) == discriminant(new) {
+        let effect = if matches!(new, Self::Tokens(_)) {
             Effect::AtOnce
         } else {
             Effect::Restart
@@ -114,7 +113,8 @@ pub(super) enum AuthMethod {
 }
 
 /// The file that an `auth` table names.
-pub(super) enum AuthFile {
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum AuthFile {
     Tokens(PathBuf),
     ClientCa(PathBuf),
 }
@@ -167,6 +167,11 @@ impl IngressAuthSection {
 }
 
 impl AuthFile {
+    pub(crate) fn path(&self) -> &Path {
+        let (Self::Tokens(path) | Self::ClientCa(path)) = self;
+        path
+    }
+
     /// Loads the file for the ingress or site at `table`.
     pub(super) fn load(&self, check: &mut Checker<'_>, table: &str) -> Option<AuthSpec> {
         match self {
@@ -224,9 +229,10 @@ pub(super) fn load_tokens(
 fn read_tokens(check: &mut Checker<'_>, key: &str, path: &Path) -> Option<Arc<TokenTable>> {
     let text = check.read_text(key, path, TOKENS_FILE_BYTES_MAX as u64)?;
     check.warn_if_readable(key, path);
-    let path = path.display();
     match TokenTable::from_text(&text) {
-        Ok(table) => {
+        Ok(mut table) => {
+            table.file = Some(path.to_owned());
+            let path = path.display();
             if table.is_empty() {
                 check.warn(
                     key,
@@ -242,7 +248,7 @@ fn read_tokens(check: &mut Checker<'_>, key: &str, path: &Path) -> Option<Arc<To
         }
         Err(errors) => {
             for error in errors.faults() {
-                let what = format!("{path}:{}: {}", error.line, error.what);
+                let what = format!("{}:{}: {}", path.display(), error.line, error.what);
                 check.error(key, what, &error.remedy);
             }
             None

@@ -48,7 +48,12 @@ section! {
 }
 
 impl GrantSection {
-    pub(super) fn validate(self, check: &mut Checker<'_>, table: &str) -> Option<Grant> {
+    pub(super) fn validate(
+        self,
+        check: &mut Checker<'_>,
+        table: &str,
+        dial_needs_grant: bool,
+    ) -> Option<Grant> {
         let may = self.may?;
         for key in [full_key(table, "agents"), full_key(table, "targets")] {
             if check.is_set(&key) && !may.contains(&Permission::Dial) {
@@ -58,8 +63,8 @@ impl GrantSection {
         }
         let who = self.who?;
         // The kinds in `who` lose their default right to dial. Without them, removing a name would widen access.
-        if who.is_empty() && may.contains(&Permission::Dial) {
-            let remedy = "name the kind that may no longer dial, as in who = [\"user:*\"] with agents = []; or remove the grant, after which a kind that no other grant names may dial everything";
+        if who.is_empty() && may.contains(&Permission::Dial) && !dial_needs_grant {
+            let remedy = "set proxy.dial_needs_grant = true, or name the kind that may no longer dial, as in who = [\"user:*\"] with agents = []; otherwise a kind that no grant names may dial everything";
             return check.reject(
                 &full_key(table, "who"),
                 "is empty in a grant of \"dial\"",

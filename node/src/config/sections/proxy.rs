@@ -104,6 +104,10 @@ settings! {
         ///
         /// An agent stays if one of its proxies has `false`. Such a proxy does not report uneven shares.
         agent_rebalance: bool => boolean().or(true).live(),
+        /// Whether only grants permit dials.
+        ///
+        /// Otherwise users, tokens and ingresses may dial everything while no [grant](#grant) of `dial` names their kind.
+        dial_needs_grant: bool => boolean().or(false).live(),
     }
     other_fields {
         /// The settings that both roles have.
@@ -137,6 +141,12 @@ impl ProxySpec {
         let mut report = Reloaded::default();
         self.reload_common(&mut new.base.common, &new.deny, Role::Proxy, &mut report);
         self.reload_keys(&mut new.base, "proxy", &mut report);
+        ProxySection::dial_needs_grant().reload(
+            &self.dial_needs_grant,
+            &mut new.dial_needs_grant,
+            "proxy",
+            &mut report,
+        );
         let written = new.ingresses.clone();
         ingress_spec::reload(&self.ingresses, &mut new.ingresses, &mut report);
         site_table::suspend_unprotected(

@@ -55,6 +55,7 @@ impl Observer {
         let mut problems = Vec::new();
         let is_superseded = self.mesh.start().is_superseded();
         problems.extend(self.superseded());
+        problems.extend(self.settings.default_access.problems());
         problems.extend(self.settings.last_reload.problems());
         problems.extend(self.deny_comparison.problem());
         problems.extend(Option::clone(&self.state_problem.now()));

@@ -178,7 +178,7 @@ async fn a_removed_ingress_announces_the_close_in_open_requests() {
         let mut request = arrivals.recv().await.unwrap();
         let mut config = crate::config::ProxySpec::clone(&mesh.proxy.settings().config());
         config.ingresses.clear();
-        mesh.proxy.reload(config).unwrap();
+        mesh.proxy.reload_handle().apply(config).unwrap();
         idle.ends().await;
         let answer = b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n";
         request.write_all(answer).await.unwrap();
@@ -221,7 +221,7 @@ async fn a_removed_ingress_refuses_requests_of_a_client_that_ignores_goaway() {
     next_of(&mut stream, &[HEADERS]).await;
     let mut config = crate::config::ProxySpec::clone(&mesh.proxy.settings().config());
     config.ingresses.clear();
-    mesh.proxy.reload(config).unwrap();
+    mesh.proxy.reload_handle().apply(config).unwrap();
     next_of(&mut stream, &[GOAWAY]).await;
     stream.write_all(&request(3)).await.unwrap();
     let refused = u32::from(h2::Reason::REFUSED_STREAM).to_be_bytes().to_vec();
