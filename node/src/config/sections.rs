@@ -310,9 +310,6 @@ fn read_proxy(
     let ingresses = RootSection::ingress().read(check, "");
     let ingresses = validate_each("ingress", ingresses, |table, ingress| {
         let ingress = ingress.validate(check, table)?;
-        if let Some((own, grants)) = own.zip(grants.as_deref()) {
-            ingress::warn_of_node_certificates(check, table, &ingress, own, grants);
-        }
         if let IngressProtocol::Tcp(ports) | IngressProtocol::Udp(UdpSpec { ports, .. }) =
             &ingress.protocol
         {
@@ -325,6 +322,11 @@ fn read_proxy(
     });
     let sites = RootSection::site().read(check, "")?;
     spec.sites = site_table::validate(check, sites, ingresses.as_deref(), clusters);
+    if let Some((own, grants)) = own.zip(grants.as_deref())
+        && !spec.dial_needs_grant
+    {
+        auth::warn_of_node_certificates(check, own, grants);
+    }
     if let Some(ingresses) = &ingresses {
         acme::check_rules(check, &proxy, ingresses, &spec.sites);
     }

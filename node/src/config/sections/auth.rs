@@ -3,7 +3,11 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use certs::Credentials;
 use http::{HeaderName, Uri};
+use mesh_proto::grant::{Grant, Permission};
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject as _;
 
 use super::authorities::Authorities;
 use super::login::{LoginService, parse_field_name, parse_url};
@@ -25,7 +29,7 @@ pub enum IngressAuth {
     /// Clients must present a token.
     Tokens(Arc<TokenTable>),
     /// Clients must present a certificate of this authority; needs `tls`.
-    ClientCa(Vec<rustls::pki_types::CertificateDer<'static>>),
+    ClientCa(Vec<CertificateDer<'static>>),
 }
 
 impl IngressAuth {
@@ -46,7 +50,7 @@ pub(crate) enum AuthSpec {
     Open,
     Tokens(Arc<TokenTable>),
     ClientCa(Authorities),
-    /// Only certificates of this cluster's users. A listener that is not of the kind `http` must accept no client.
+    /// Only certificates of this cluster's users. A listener without TLS must accept no client.
     Users,
     /// A login service decides about each request. A listener that cannot query it must accept no client.
     Login(Arc<LoginService>),
@@ -89,9 +93,9 @@ section! {
         tokens_file: Option<PathBuf> => path().optional().live(),
         /// The authorities of client certificates; needs `tls`.
         client_ca: Option<PathBuf> => path().optional().live(),
-        /// Admit only users of this cluster, by their certificates; only for an `http` ingress.
+        /// Admit only users of this cluster, by their certificates; not for `socks5`.
         ///
-        /// `tls.ca` verifies them. Without `tls`, the ingress presents the proxy's own certificate.
+        /// `tls.ca` verifies them. Without `tls`, an ingress presents the proxy's own certificate; sites need `tls`.
         users: bool => flag().live(),
         /// The login service that decides about each request; only for `http` and `sites`.
         forward_auth: Option<Uri> => string("URL", parse_url).shown(Uri::to_string).optional().live(),
@@ -182,20 +186,35 @@ impl AuthFile {
                 let key = format!("{table}.auth.client_ca");
                 let read = |check: &mut Checker<'_>| read_client_ca(check, &key, path);
                 let authorities =
-                    check.load_once(|files| &mut files.client_authorities, path.clone(), read);
-                authorities.map(AuthSpec::ClientCa)
+                    check.load_once(|files| &mut files.client_authorities, path.clone(), read)?;
+                check.loaded.client_ca_keys.push((key, authorities.clone()));
+                Some(AuthSpec::ClientCa(authorities))
             }
         }
     }
 }
 
-/// Reports `auth.users` in a table that is not an `http` ingress.
-pub(super) fn reject_users<T>(check: &mut Checker<'_>, table: &str) -> Option<T> {
-    check.reject(
-        &format!("{table}.auth.users"),
-        "is only for an ingress of kind \"http\"",
-        "use client_ca with tls, and a [[grant]] that restricts ingresses",
-    )
+/// Warns of each `client_ca` that admits the certificates of agents, if ingresses may dial everything by default.
+pub(super) fn warn_of_node_certificates(
+    check: &mut Checker<'_>,
+    own: &Credentials,
+    grants: &[Grant],
+) {
+    let restricts_ingresses = |grant: &Grant| {
+        grant.may.contains(&Permission::Dial) && grant.who.iter().any(|who| who.kind() == "ingress")
+    };
+    if grants.iter().any(restricts_ingresses) {
+        return;
+    }
+    let pem = own.authorities_pem();
+    let own: Vec<_> = CertificateDer::pem_slice_iter(pem.as_bytes())
+        .flatten()
+        .collect();
+    for (key, accepted) in std::mem::take(&mut check.loaded.client_ca_keys) {
+        if own.iter().any(|own| accepted.certificates().contains(own)) {
+            check.warn(&key, "also admits the certificates of agents and proxies, as the principal of the ingress, which may dial everything: write auth = { users = true }, or add a [[grant]] for \"ingress:*\"");
+        }
+    }
 }
 
 /// A file without content is valid, because an error would keep the last removed authority in force.

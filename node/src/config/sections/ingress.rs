@@ -2,15 +2,9 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use certs::Credentials;
-use mesh_proto::grant::{Grant, Permission};
 use mesh_proto::target::HostName;
-use rustls_pki_types::CertificateDer;
-use rustls_pki_types::pem::PemObject as _;
 
-use super::auth::{
-    AUTH_FORMS, AuthFile, AuthMethod, AuthSpec, IngressAuth, IngressAuthSection, reject_users,
-};
+use super::auth::{AUTH_FORMS, AuthFile, AuthMethod, AuthSpec, IngressAuth, IngressAuthSection};
 use super::clients::{ClientNetworks, allow_from};
 use super::ingress_gateway::USE_CONNECT;
 use super::ingress_kind::{IngressKind, KindSection, KindSpec};
@@ -24,6 +18,9 @@ use crate::config::declare::{Section, settings};
 use crate::config::errors::quoted;
 use crate::config::key::{Key, full_key};
 use crate::config::values::{GIB, KIB, flag, integer, is_loopback, size, string, table};
+
+const NO_SOCKS_CERTIFICATES: &str =
+    "cannot work for kind \"socks5\": SOCKS clients present no certificate";
 
 settings! {
     /// A listener for users on a proxy.
@@ -159,7 +156,9 @@ impl IngressSection {
             );
         }
         Some(IngressSpec {
-            has_proxy_certificate: auth == AuthSpec::Users && certificates.is_empty(),
+            has_proxy_certificate: auth == AuthSpec::Users
+                && certificates.is_empty()
+                && acme.is_none(),
             public_url,
             listen: self.listener.listen?,
             port_count: port_count?,
@@ -217,8 +216,18 @@ impl IngressSection {
     ) -> Option<AuthSpec> {
         let key = |name: &str| format!("{table}.{name}");
         match auth.into_method(check, table, self.listener.open?)? {
-            AuthMethod::Users if self.kind?.name == "http" => Some(AuthSpec::Users),
-            AuthMethod::Users => reject_users(check, table),
+            AuthMethod::Users if self.is_socks5() => {
+                check.reject(&key("auth.users"), NO_SOCKS_CERTIFICATES, USE_CONNECT)
+            }
+            AuthMethod::Users if self.kind?.has_sites && self.is_plain() => {
+                let what = "needs tls: the proxy's own certificate covers no site";
+                check.reject(
+                    &key("auth.users"),
+                    what,
+                    "add tls = { cert = \"…\", key = \"…\" }",
+                )
+            }
+            AuthMethod::Users => Some(AuthSpec::Users),
             AuthMethod::Login(_) if self.kind?.is_gateway() => {
                 let what = format!(
                     "cannot work for kind {:?}: its clients cannot follow a login",
@@ -227,8 +236,7 @@ impl IngressSection {
                 check.reject(&key("auth.forward_auth"), what, "use tokens_file")
             }
             AuthMethod::File(AuthFile::ClientCa(_)) if self.is_socks5() => {
-                let what = "cannot work for kind \"socks5\": SOCKS clients present no certificate";
-                check.reject(&key("auth.client_ca"), what, USE_CONNECT)
+                check.reject(&key("auth.client_ca"), NO_SOCKS_CERTIFICATES, USE_CONNECT)
             }
             AuthMethod::Login(login) => {
                 let key = key("auth.forward_auth");
@@ -293,39 +301,6 @@ impl IngressSection {
 
     fn is_plain(&self) -> bool {
         self.listener.tls.as_ref().is_some_and(Vec::is_empty)
-    }
-}
-
-/// Warns if the certificates of agents open an `http` or `connect` ingress, whose principal may dial everything by default.
-pub(super) fn warn_of_node_certificates(
-    check: &mut Checker<'_>,
-    table: &str,
-    ingress: &IngressSpec,
-    own: &Credentials,
-    grants: &[Grant],
-) {
-    let (IngressProtocol::Http | IngressProtocol::Connect(_), AuthSpec::ClientCa(accepted)) =
-        (&ingress.protocol, &ingress.auth)
-    else {
-        return;
-    };
-    let restricts_ingresses = |grant: &Grant| {
-        grant.may.contains(&Permission::Dial) && grant.who.iter().any(|who| who.kind() == "ingress")
-    };
-    let pem = own.authorities_pem();
-    let mut own = CertificateDer::pem_slice_iter(pem.as_bytes()).flatten();
-    if own.any(|own| accepted.certificates().contains(&own))
-        && !grants.iter().any(restricts_ingresses)
-    {
-        let remedy = if ingress.protocol == IngressProtocol::Http {
-            "write auth = { users = true }"
-        } else {
-            "use another authority"
-        };
-        check.warn(
-            &format!("{table}.auth.client_ca"),
-            &format!("also admits the certificates of agents and proxies, as the principal of the ingress, which may dial everything: {remedy}, or add a [[grant]] for \"ingress:*\""),
-        );
     }
 }
 

@@ -19,6 +19,8 @@ pub(in crate::config) struct LoadedFiles {
     pub(super) authorities: Contents<PathBuf, Authorities>,
     /// Unlike other files of authorities, these may be empty.
     pub(super) client_authorities: Contents<PathBuf, Authorities>,
+    /// Each key that names one of `client_authorities`.
+    pub(super) client_ca_keys: Vec<(String, Authorities)>,
     /// By the paths of certificate and key.
     pub(super) certificates: Contents<(PathBuf, PathBuf), Arc<IngressCertificate>>,
 }

@@ -157,7 +157,7 @@ section! {
         response_headers: HeaderEdits => header_edits().example(r#"{ X-Frame-Options = "DENY", Server = "" }"#).live(),
         /// Accept every client, whatever the `auth` of the ingress is.
         open: bool => flag().live(),
-        /// The authentication of users: `tokens_file`, `client_ca` or `forward_auth`.
+        /// The authentication of users: `tokens_file`, `client_ca`, `users` or `forward_auth`.
         auth: Option<IngressAuthSection> => table().optional().if_absent("that of the ingress").live(),
         /// Pass CORS preflights to the target without a token or a login.
         open_preflight: bool => flag().live(),
@@ -288,7 +288,7 @@ impl SiteSection {
             Some(auth) => match auth.into_method(check, table, self.open?)? {
                 AuthMethod::File(file) => Some(file.load(check, table)?),
                 AuthMethod::Login(login) => Some(AuthSpec::Login(login)),
-                AuthMethod::Users => return super::auth::reject_users(check, table),
+                AuthMethod::Users => Some(AuthSpec::Users),
             },
             None => self.open?.then_some(AuthSpec::Open),
         };

@@ -146,16 +146,21 @@ fn check_access(check: &mut Checker<'_>, table: &str, site: &Site, ingresses: &[
                 );
             }
         }
-        Some(AuthSpec::ClientCa(_)) => {
+        Some(auth @ (AuthSpec::ClientCa(_) | AuthSpec::Users)) => {
+            let key = if *auth == AuthSpec::Users {
+                "users"
+            } else {
+                "client_ca"
+            };
             if !ingresses.is_empty() && plain.count() == ingresses.len() {
                 check.error(
-                    &format!("{table}.auth.client_ca"),
+                    &format!("{table}.auth.{key}"),
                     "needs tls: a client presents its certificate during the TLS handshake",
                     "add tls = { cert = \"…\", key = \"…\" } to the ingress",
                 );
             }
         }
-        Some(AuthSpec::Open | AuthSpec::Users) => {}
+        Some(AuthSpec::Open) => {}
     }
 }
 
@@ -296,10 +301,10 @@ fn handshake_difference(
         .filter(|it| it.spec.serves(one) && it.spec.serves(other));
     let differs = common.any(|ingress| {
         let [one, other] = [one, other].map(|site| match site.auth_at(ingress.spec) {
-            AuthSpec::ClientCa(authorities) => Some(authorities),
-            AuthSpec::Open | AuthSpec::Tokens(_) | AuthSpec::Login(_) | AuthSpec::Users => None,
+            auth @ (AuthSpec::ClientCa(_) | AuthSpec::Users) => Some(auth),
+            AuthSpec::Open | AuthSpec::Tokens(_) | AuthSpec::Login(_) => None,
         });
         one != other
     });
-    differs.then_some("client_ca")
+    differs.then_some("client_ca or users")
 }

@@ -14,12 +14,20 @@ fn the_authority_of_the_mesh_as_client_ca_causes_a_warning() {
         ("ca.pem", "ingress:127.0.0.1:80", false),
         ("other.pem", "user:alice", false),
     ] {
-        let keys = format!("{TLS}\nauth = {{ client_ca = '{authority}' }}");
+        let auth = format!("auth = {{ client_ca = '{authority}' }}");
         let grant = format!("[[grant]]\nwho = ['{granted}']\nmay = ['dial']\n");
-        let text = ingress("http", "0.0.0.0:8443", &keys) + &grant;
-        let warnings = files.load("proxy", &text, &[]).unwrap().warnings;
-        let has_warning = warnings.iter().any(|it| it.contains("users = true"));
-        assert_eq!(has_warning, warns, "{authority} {granted}");
+        let with = |kind, keys: &str| ingress(kind, "0.0.0.0:8443", &format!("{TLS}\n{keys}"));
+        for tables in [
+            with("http", &auth),
+            with("connect", &auth),
+            with("tcp", &format!("{auth}\nagent = 'a1'\ntarget = 'db:1'")),
+            with("sites", "") + &site("a.test", &auth),
+        ] {
+            let text = tables + &grant;
+            let warnings = files.load("proxy", &text, &[]).unwrap().warnings;
+            let has_warning = warnings.iter().any(|it| it.contains("users = true"));
+            assert_eq!(has_warning, warns, "{text}");
+        }
     }
 }
 
@@ -38,9 +46,14 @@ fn invalid_ingresses_for_users_are_rejected() {
     let files = Files::new();
     let with = |kind, keys: &str| ingress(kind, "127.0.0.1:1", keys);
     for (text, expected) in [
-        (with("sites", USERS), "is only for an ingress of kind"),
+        (with("sites", USERS), "needs tls"),
+        (with("socks5", USERS), "present no certificate"),
         (
-            with("sites", TLS) + &site("a.test", USERS),
+            with("sites", TLS) + &site("a.test", USERS) + &site("a.test", "path = '/open'"),
+            "the TLS handshake comes before the path",
+        ),
+        (
+            with("sites", "") + &site("a.test", USERS),
             "site[0].auth.users",
         ),
         (

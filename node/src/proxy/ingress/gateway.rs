@@ -11,7 +11,7 @@ use mesh_proto::target::Target;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::tls::ClientTls;
+use super::tls::{ClientTls, ONLY_USERS};
 use super::{Ingress, IngressError, ServeConnection, shards, tcp};
 use crate::config::{AgentSelector, AuthSpec, Backend, GatewayProtocol, IngressProtocol};
 use crate::gateway::{self, Gateway, GatewayError, ProxyCredentials, TargetStream};
@@ -139,7 +139,11 @@ impl GatewayClient {
                         "the client has presented no certificate of the current auth.client_ca",
                     ))
             }
-            AuthSpec::Users | AuthSpec::Login(_) => Err(GatewayError::NotAllowed(
+            AuthSpec::Users => {
+                let user = settings.tls.as_ref().and_then(|tls| tls.user(&self.tls));
+                user.ok_or(GatewayError::NotAllowed(ONLY_USERS))
+            }
+            AuthSpec::Login(_) => Err(GatewayError::NotAllowed(
                 "the new auth of this ingress needs its new kind: restart the proxy",
             )),
         }

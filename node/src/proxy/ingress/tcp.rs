@@ -6,7 +6,7 @@ use mesh_proto::principal::Principal;
 use mesh_proto::refusal::Reason;
 use tokio::time::Instant;
 
-use super::tls::ClientTls;
+use super::tls::{ClientTls, ONLY_USERS};
 use super::{Ingress, IngressError, ServeConnection, proxy_protocol};
 use crate::api::kube;
 use crate::config::{AuthSpec, Backend, ClientNetworks, IngressProtocol};
@@ -107,8 +107,9 @@ async fn rejected(ingress: &Ingress, client: &ClientTls, backend: &Backend) -> S
         {
             return "the client's certificate is not from the current auth.client_ca".to_owned();
         }
-        if settings.config.auth == AuthSpec::Users {
-            return "auth.users needs an ingress of kind \"http\": restart the proxy".to_owned();
+        let user = || settings.tls.as_ref()?.user(client);
+        if settings.config.auth == AuthSpec::Users && user().is_none() {
+            return ONLY_USERS.to_owned();
         }
         drop(settings);
         // Boxed, so that connections without a certificate do not pay for its state.

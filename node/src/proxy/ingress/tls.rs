@@ -21,6 +21,9 @@ use crate::io::net::Socket;
 /// The time from the accepted connection to the end of the handshake.
 pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// The reason for which `auth.users` refuses a client.
+pub(super) const ONLY_USERS: &str = "this ingress admits only users of its cluster: present a certificate of `mesh certs bundle user NAME`";
+
 /// The result of a client's handshake. The default is that of a client without a certificate, or without TLS.
 #[derive(Debug, Clone, Default)]
 pub(super) struct ClientTls {

@@ -29,6 +29,7 @@ use crate::http::body::ReceivedBody;
 use crate::http::web;
 use crate::http::{hop_by_hop, request_target};
 use crate::io::slots::ApplicationId;
+use crate::proxy::ingress::tls::ONLY_USERS;
 use crate::proxy::ingress::{IngressSettings, auth};
 
 /// The sender and the destination of a request, which is authenticated except for `login`.
@@ -368,6 +369,7 @@ impl Lookup<'_> {
                 .map_err(|error| ErrorResponse::unauthorized_at_site(error, request.uri().path()))
             }
             (AuthSpec::ClientCa(required), _) => Ok((self.by_certificate(required, name)?, None)),
+            (AuthSpec::Users, None) if tls.certificate().is_some() => Ok((self.by_user()?, None)),
             (AuthSpec::Open | AuthSpec::Tokens(_) | AuthSpec::Login(_), Some(_))
             | (AuthSpec::Users, _) => {
                 self.connection.closing.cancel();
@@ -383,10 +385,7 @@ impl Lookup<'_> {
         user.ok_or_else(|| {
             // The handshake may have preceded a reload.
             self.connection.closing.cancel();
-            ErrorResponse::new(
-                Reason::NotAllowed,
-                "this ingress admits only users of its cluster: present a certificate of `mesh certs bundle user NAME`",
-            )
+            ErrorResponse::new(Reason::NotAllowed, ONLY_USERS)
         })
     }
 
