@@ -1,5 +1,6 @@
 //! The real binary applies changes of its files at run time: config, certificates, tokens and the deny list.
 
+mod auth_files;
 mod denied;
 mod denied_certificates;
 mod embedded;
@@ -7,6 +8,7 @@ mod emptied;
 mod files;
 mod reported;
 mod restarts;
+mod revoking;
 mod rotation;
 mod staged;
 mod support;
