@@ -24,6 +24,7 @@ use super::workload::split::Copies;
 use super::workload::{Intercepts, VolumeMounts};
 use crate::api::expiry::Lifetime;
 use crate::config::{AgentSpec, AuthFiles, DenyList, Reloaded, ServiceConfig};
+use crate::http::abandoned::HalfClosedClients;
 use crate::io::clock::WallClock;
 use crate::io::live::Live;
 use crate::io::net::Network;
@@ -78,6 +79,7 @@ pub(crate) struct AgentContext {
     /// The validity of the certificate in the agent's files, while a renewed one is only in memory.
     pub(super) outdated_files: Live<Option<Lifetime>>,
     pub(super) copies: Copies,
+    pub(super) half_closed: HalfClosedClients,
     pub(super) resumable: ResumableStreams,
     /// Limits the streams to the workload API.
     pub(super) workload_streams: tokio::sync::Semaphore,
@@ -142,6 +144,7 @@ impl AgentContext {
             kubernetes: KubernetesState::new(),
             share: ShareState::default(),
             copies: Copies::new(cut.clone(), COPIES_BYTES_MAX),
+            half_closed: HalfClosedClients::default(),
             resumable: ResumableStreams::new(cut.clone()),
             workload_streams: tokio::sync::Semaphore::new(WORKLOAD_STREAMS_MAX),
             volumes: VolumeMounts::default(),

@@ -19,9 +19,11 @@ use super::client::TIMEOUT;
 use super::server;
 use crate::agent::AgentContext;
 use crate::api::kube;
+use crate::http::abandoned::HalfClosedClients;
 use crate::http::hop_by_hop;
 use crate::http::transparent::{self, Handler, RelayBody, Upstream, full};
 use crate::io::net::{Socket, pipe};
+use crate::io::slots::ApplicationId;
 use crate::link::denied;
 use crate::link::quic::TunnelStream;
 
@@ -121,6 +123,10 @@ impl Handler for ApiRelay {
                 "no connection to the API server within {TIMEOUT:?}"
             ))),
         }
+    }
+
+    fn half_closed_clients(&self) -> Option<(&HalfClosedClients, ApplicationId)> {
+        Some((&self.agent.half_closed, ApplicationId::of("service:kube")))
     }
 
     async fn exchange(

@@ -17,9 +17,11 @@ use super::redirect;
 use super::routes::Splitting;
 use crate::agent::workload::ConnectError;
 use crate::agent::workload::split::{self, CONNECT_TIMEOUT, Session as _};
+use crate::http::abandoned::HalfClosedClients;
 use crate::http::transparent::{self, Handler, RelayBody, Upstream, may_be_http};
 use crate::io::forward;
 use crate::io::net::{self, Socket};
+use crate::io::slots::ApplicationId;
 
 /// The wait for a client's first bytes on a port of unknown protocol. A silent client may expect a greeting.
 const FIRST_BYTES_TIMEOUT: Duration = Duration::from_millis(20);
@@ -123,6 +125,13 @@ impl Handler for Connection {
                 Err(io::Error::other(error))
             }
         }
+    }
+
+    fn half_closed_clients(&self) -> Option<(&HalfClosedClients, ApplicationId)> {
+        Some((
+            &self.tap.half_closed,
+            ApplicationId::of(self.destination.port()),
+        ))
     }
 
     async fn exchange(

@@ -17,6 +17,7 @@ use super::load::{self, Load};
 use super::routes::Routes;
 use super::{connection, redirect};
 use crate::agent::workload::split::Copies;
+use crate::http::abandoned::HalfClosedClients;
 use crate::http::executor::TrackedExecutor;
 use crate::io::live::Live;
 use crate::io::net::{Listener, Network as _, SystemNetwork};
@@ -43,6 +44,7 @@ pub(super) struct Tap {
     /// The ports for which an agent has a channel.
     pub(super) routes: Live<Routes<RemoteSession>>,
     pub(super) copies: Copies,
+    pub(super) half_closed: HalfClosedClients,
     /// Cancelled when the pod ends and the application has closed its ports.
     pub(super) closing: CancellationToken,
     pub(super) channels: Arc<Channels>,
@@ -76,6 +78,7 @@ pub(crate) async fn run(terminated: CancellationToken) -> io::Result<()> {
     let tap = Arc::new(Tap {
         routes: Live::new(Routes::new()),
         copies: Copies::new(cut.clone(), COPIES_BYTES_MAX),
+        half_closed: HalfClosedClients::default(),
         closing: CancellationToken::new(),
         channels: Arc::default(),
         connections: TaskTracker::new(),

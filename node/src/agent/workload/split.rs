@@ -29,9 +29,11 @@ use self::unsplit::{InterceptWatch, UnsplitSocket};
 use super::reverse_connection_pool::{ConnectError, Intercept};
 use crate::agent::AgentContext;
 use crate::agent::targets::connect_target;
+use crate::http::abandoned::HalfClosedClients;
 use crate::http::transparent::{self, Handler, RelayBody, Upstream};
 use crate::io::changes::Watcher;
 use crate::io::net::{BoxFuture, Socket, pipe};
+use crate::io::slots::ApplicationId;
 
 /// The time to connect to the original, where no dial has a deadline.
 pub(in crate::agent) const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -203,6 +205,10 @@ impl Handler for SplitService {
             );
             io::Error::new(io::ErrorKind::NotConnected, message)
         })
+    }
+
+    fn half_closed_clients(&self) -> Option<(&HalfClosedClients, ApplicationId)> {
+        Some((&self.agent.half_closed, ApplicationId::of(&self.name)))
     }
 
     async fn exchange(

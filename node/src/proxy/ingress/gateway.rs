@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use mesh_proto::name::Cluster;
 use mesh_proto::principal::Principal;
+use mesh_proto::refusal::Reason;
 use mesh_proto::target::Target;
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -15,7 +16,9 @@ use super::tls::{ClientTls, ONLY_USERS};
 use super::{Ingress, IngressError, ServeConnection, shards, tcp};
 use crate::config::{AgentSelector, AuthSpec, Backend, GatewayProtocol, IngressProtocol};
 use crate::gateway::{self, Gateway, GatewayError, ProxyCredentials, TargetStream};
+use crate::http::refusal;
 use crate::io::net::Socket;
+use crate::io::slots::Slot;
 use crate::io::tasks::when_woken;
 use crate::io::throttle::Throttle;
 use crate::link::dial::EarlyBytes;
@@ -75,6 +78,7 @@ impl ServeConnection for Server {
             peer,
             tls,
             admitted: Mutex::default(),
+            slot: Mutex::default(),
         });
         tokio::select! {
             // A denied certificate must not cause a dial.
@@ -110,6 +114,8 @@ struct GatewayClient {
     tls: ClientTls,
     /// The password of the last admitted request, which each reload checks again.
     admitted: Mutex<Option<Vec<u8>>>,
+    /// Counts the connection for the target of its last request.
+    slot: Mutex<Option<Slot>>,
 }
 
 impl GatewayClient {
@@ -263,9 +269,28 @@ impl Gateway for GatewayClient {
             send_proxy: None,
         };
         let client = peer.map(|peer| peer.ip().to_canonical());
+        let application = backend.application(None);
+        *self.slot.lock() = None;
+        let slot = ingress
+            .take_slot(application)
+            .await
+            .map_err(|full| GatewayError::Target {
+                reason: Reason::Overloaded,
+                message: format!("cannot reach {}: {full}", backend.target),
+                trace: None,
+            });
+        *self.slot.lock() = Some(slot.inspect_err(|it| self.report(it))?);
+        let is_visitor = ingress.settings().config.auth == AuthSpec::Open
+            && !client.is_some_and(|client| client.is_loopback());
         let dialled = context
             .router
-            .dial_backend(&backend, principal, client, EarlyBytes::default())
+            .dial_backend(
+                &backend,
+                application,
+                principal,
+                client,
+                EarlyBytes::default(),
+            )
             .await;
         let refused = dialled.as_ref().err().map(|error| error.reason);
         context.env.metrics.ingress_dial(self.server.kind, refused);
@@ -275,7 +300,11 @@ impl Gateway for GatewayClient {
             let (agent, target, message) = (error.agent, error.target, error.message);
             GatewayError::Target {
                 reason: error.reason,
-                message: format!("cannot reach {target} through agent {agent}: {message}"),
+                message: if is_visitor {
+                    refusal::text_for_visitors(trace)
+                } else {
+                    format!("cannot reach {target} through agent {agent}: {message}")
+                },
                 trace: Some(trace),
             }
         })?;

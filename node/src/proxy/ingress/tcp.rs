@@ -163,18 +163,29 @@ pub(super) async fn forward_to(
         peer.map(|peer| peer.ip().to_canonical()),
     );
     let started = Instant::now();
+    let count = |refused: Option<Reason>| {
+        let metrics = &context.env.metrics;
+        metrics.ingress_dial(site.map_or("tcp", |_| "sites"), refused);
+        if let Some(site) = site {
+            let status = refused.map_or(200, Reason::http_status);
+            let outcome = Outcome::of(status, refused, true, identity.is_none());
+            metrics.site_request(site, status, outcome, started.elapsed());
+        }
+    };
+    let application = backend.application(site);
+    let _slot = match ingress.take_slot(application).await {
+        Ok(slot) => slot,
+        Err(error) => {
+            count(Some(Reason::Overloaded));
+            tracing::info!(listen = %ingress.name, ?peer, target = %backend.target, %error, "refused a connection");
+            return;
+        }
+    };
     let dialled = context
         .router
-        .dial_backend(backend, principal, client, early)
+        .dial_backend(backend, application, principal, client, early)
         .await;
-    let refused = dialled.as_ref().err().map(|error| error.reason);
-    let metrics = &context.env.metrics;
-    metrics.ingress_dial(site.map_or("tcp", |_| "sites"), refused);
-    if let Some(site) = site {
-        let status = refused.map_or(200, Reason::http_status);
-        let outcome = Outcome::of(status, refused, true, identity.is_none());
-        metrics.site_request(site, status, outcome, started.elapsed());
-    }
+    count(dialled.as_ref().err().map(|error| error.reason));
     match dialled {
         Ok((tunnel, trace)) => {
             if let Err(error) = ingress.forward(socket, tunnel).await {

@@ -87,6 +87,7 @@ impl Router {
     pub(in crate::proxy) async fn dial_backend(
         &self,
         backend: &Backend,
+        application: ApplicationId,
         principal: Principal,
         client: Option<IpAddr>,
         mut early: EarlyBytes<'_>,
@@ -94,7 +95,7 @@ impl Router {
         let sticky = client.filter(|_| backend.sticky);
         let mut attempts = self
             .candidates(&backend.agents, &backend.target, &principal, sticky)
-            .with_application(backend.application(None))
+            .with_application(application)
             .with_client(client);
         loop {
             let mut attempt = attempts.next()?;
