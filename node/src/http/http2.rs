@@ -8,6 +8,7 @@
 //! | `receive`, `send` | messages in each direction |
 //! | `inbox` | received data that was not read yet |
 //! | `load`, `replay` | counts the requests of a connection; copies of their bodies |
+//! | `resets` | limits for cancelled streams |
 //! | `windows` | flow-control windows that follow the path |
 
 mod client;
@@ -15,6 +16,7 @@ mod inbox;
 mod load;
 mod receive;
 mod replay;
+mod resets;
 mod send;
 mod server;
 #[cfg(test)]
@@ -24,6 +26,7 @@ mod windows;
 pub(crate) use self::client::{Attempts, Http2Sender, REQUESTS_MAX, SendFailure};
 pub(crate) use self::receive::Http2Body;
 pub(crate) use self::replay::ReplayBody;
+pub(crate) use self::resets::{client_builder, server_builder};
 pub(super) use self::server::Http2Server;
 
 /// The maximum size of a message's head, in bytes.

@@ -18,12 +18,13 @@ use percent_encoding::percent_decode;
 use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
 
-use super::channel::{self, STREAM_WINDOW_BYTES, WINDOW_BYTES};
+use super::channel::{self, STREAM_WINDOW_BYTES, STREAMS_MAX, WINDOW_BYTES};
 use super::plan::{self, INTERCEPTS_PATH, PLAN_BYTES_MAX, PLANS_PATH, Plan, REASON_HEADER, Status};
 use crate::agent::workload::ConnectError;
 use crate::agent::workload::split::Session;
 use crate::api::workload::ReverseQuery;
 use crate::http::executor::TrackedExecutor;
+use crate::http::http2::client_builder;
 use crate::io::net::{Socket, pipe};
 
 /// How long a request waits for the agent, which waits for the session.
@@ -78,7 +79,7 @@ impl Channels {
         socket: Box<dyn Socket>,
         streams: TrackedExecutor,
     ) -> io::Result<()> {
-        let handshake = h2::client::Builder::new()
+        let handshake = client_builder(STREAMS_MAX)
             .initial_window_size(STREAM_WINDOW_BYTES)
             .initial_connection_window_size(WINDOW_BYTES)
             .handshake(socket);

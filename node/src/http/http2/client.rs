@@ -7,7 +7,7 @@ use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
-use h2::client::{Builder, Connection, SendRequest};
+use h2::client::{Connection, SendRequest};
 use http::{Request, Response};
 use http_body::Body;
 use hyper::rt::Executor as _;
@@ -16,12 +16,12 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::inbox::CollectingIo;
+use super::inbox::{CollectingIo, DATA_FRAME_BUDGET};
 use super::load::{ConnectionLoad, CountedRequest};
 use super::receive::SentRequest;
 use super::send::{BodySender, prepare_head};
 use super::windows::{STREAM_BYTES_MIN, TARGETS_BUDGET, WindowBudget, Windows};
-use super::{HEAD_BYTES_MAX, Http2Body, ReplayBody, SEND_BUFFER_BYTES_MAX};
+use super::{HEAD_BYTES_MAX, Http2Body, ReplayBody, SEND_BUFFER_BYTES_MAX, client_builder};
 use crate::http::body::ReceivedBody;
 use crate::http::error::HttpError;
 use crate::http::executor::TrackedExecutor;
@@ -101,8 +101,8 @@ impl Http2Sender {
         budget: &'static WindowBudget,
     ) -> Option<Self> {
         let windows = Windows::new(budget, CONNECTION_WINDOW_BYTES);
-        let handshake = Builder::new()
-            .enable_push(false)
+        let handshake = client_builder(REQUESTS_MAX)
+            .data_frame_budget(DATA_FRAME_BUDGET)
             // The settings of the target raise it.
             .initial_max_send_streams(0)
             .max_header_list_size(HEAD_BYTES_MAX)

@@ -1,8 +1,7 @@
 //! The unread data of a body.
 //!
-//! h2 needs about 256 bytes for each unread frame, and closes a connection on which too many small ones wait. The task
-//! of the connection therefore collects the frames of slow readers, and joins the small ones. Flow control is not
-//! affected: only the reader releases capacity.
+//! h2 needs about 256 bytes for each unread frame. The task of the connection therefore collects the frames of slow
+//! readers, and joins the small ones. Flow control is not affected: only the reader releases capacity.
 
 use std::collections::VecDeque;
 use std::io;
@@ -18,7 +17,11 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use super::windows::Windows;
 use crate::io::net::delegate;
 
-/// The bytes that a connection reads between two collections. h2 tolerates this many in the smallest gRPC messages.
+/// Turns off h2's own limit for small frames, which the collections replace. It also counts the late frames of reset
+/// streams and never releases them, so cancelled streams of small messages would close their connection.
+pub(super) const DATA_FRAME_BUDGET: usize = usize::MAX;
+
+/// The bytes that a connection reads between two collections. In frames of one byte, they take 1.6 MiB in h2.
 const COLLECTION_BYTES: usize = 64 << 10;
 
 /// Smaller frames are joined.
@@ -138,8 +141,11 @@ impl<T: AsyncRead + Unpin> AsyncRead for CollectingIo<T> {
     ) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         if this.read_bytes >= COLLECTION_BYTES {
-            this.read_bytes = 0;
-            this.windows.collect();
+            // The frames of a request cannot be collected before it is accepted.
+            if !this.windows.is_accepting() {
+                this.read_bytes = 0;
+                this.windows.collect();
+            }
             // h2 returns new streams only when it has nothing to read.
             cx.waker().wake_by_ref();
             return Poll::Pending;

@@ -3,11 +3,11 @@
 use std::convert::Infallible;
 use std::error::Error;
 use std::future::{pending, poll_fn};
-use std::task::{Poll, ready};
+use std::task::{Context, Poll, Waker, ready};
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
-use h2::server::{Builder, SendResponse};
+use h2::server::SendResponse;
 use h2::{PingPong, Reason};
 use http::header::{DATE, TE};
 use http::{HeaderValue, Request, Response};
@@ -20,15 +20,15 @@ use time::macros::format_description;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{sleep, timeout};
 
-use super::inbox::CollectingIo;
+use super::inbox::{CollectingIo, DATA_FRAME_BUDGET};
 use super::send::{BodySender, prepare_head};
 use super::windows::{STREAM_BYTES_MIN, USERS_BUDGET, WindowBudget, Windows};
-use super::{HEAD_BYTES_MAX, Http2Body, SEND_BUFFER_BYTES_MAX};
+use super::{HEAD_BYTES_MAX, Http2Body, SEND_BUFFER_BYTES_MAX, server_builder};
 use crate::http::body::ReceivedBody;
 use crate::http::executor::TrackedExecutor;
 
 /// The maximum number of concurrent requests on a connection.
-const STREAMS_MAX: u32 = 256;
+pub(super) const STREAMS_MAX: u32 = 256;
 
 /// The window of a connection before it grows, in bytes.
 const CONNECTION_WINDOW_BYTES: u32 = 4 << 20;
@@ -68,9 +68,9 @@ impl Http2Server {
         B: Body<Data = Bytes, Error: Into<Box<dyn Error + Send + Sync>>> + Send + Unpin + 'static,
     {
         let windows = Windows::new(self.budget, CONNECTION_WINDOW_BYTES);
-        let handshake = Builder::new()
+        let handshake = server_builder(STREAMS_MAX)
             .max_header_list_size(HEAD_BYTES_MAX)
-            .max_concurrent_streams(STREAMS_MAX)
+            .data_frame_budget(DATA_FRAME_BUDGET)
             .initial_window_size(STREAM_BYTES_MIN)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
             .max_send_buffer_size(SEND_BUFFER_BYTES_MAX)
@@ -90,10 +90,16 @@ impl Http2Server {
         let (connection, windows, server) = (&connection, &windows, &self);
         let accepting = poll_fn(move |cx| {
             loop {
-                let accepted = ready!(connection.lock().poll_accept(cx));
-                let Some((request, reply)) = accepted.transpose()? else {
+                let accepted = connection.lock().poll_accept(cx);
+                windows.set_accepting(accepted.is_ready());
+                let Some((request, mut reply)) = ready!(accepted).transpose()? else {
                     return Poll::Ready(Ok(()));
                 };
+                // A request that is already cancelled must not cost a dial.
+                let reset = reply.poll_reset(&mut Context::from_waker(Waker::noop()));
+                if reset.is_ready() {
+                    continue;
+                }
                 let (head, stream) = request.into_parts();
                 let mut body = Http2Body::new(stream, &head.headers, windows, None);
                 if !server.is_transparent {

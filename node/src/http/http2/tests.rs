@@ -1,5 +1,7 @@
 //! Windows on a path of 300 Mbit/s, in virtual time. Each test checks uploads and downloads.
 
+mod resets;
+
 use std::convert::Infallible;
 use std::future::pending;
 use std::sync::Arc;

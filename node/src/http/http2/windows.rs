@@ -8,7 +8,8 @@
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
-use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use h2::{FlowControl, Ping, PingPong};
@@ -98,12 +99,16 @@ pub(super) struct Windows {
     /// Wakes [`Self::tune`].
     changed: Notify,
     body_began: Notify,
+    /// Whether h2 may have further requests that the server has not accepted.
+    is_accepting: AtomicBool,
 }
 
 #[derive(Debug)]
 struct State {
     /// By stream ID.
     bodies: BTreeMap<u32, WatchedBody>,
+    /// Bodies that are collected, but too small to be watched.
+    small_bodies: Vec<Weak<Mutex<Inbox>>>,
     /// The shortest measured time.
     round_trip: Option<Duration>,
     /// The window of each stream, as it was last sent to the peer.
@@ -171,6 +176,7 @@ impl Windows {
             connection_bytes,
             state: Mutex::new(State {
                 bodies: BTreeMap::new(),
+                small_bodies: Vec::new(),
                 round_trip: None,
                 stream_bytes: BASE_BYTES,
                 reserved_bytes: 0,
@@ -181,7 +187,16 @@ impl Windows {
             }),
             changed: Notify::new(),
             body_began: Notify::new(),
+            is_accepting: AtomicBool::new(false),
         })
+    }
+
+    pub(super) fn set_accepting(&self, is_accepting: bool) {
+        self.is_accepting.store(is_accepting, Ordering::Relaxed);
+    }
+
+    pub(super) fn is_accepting(&self) -> bool {
+        self.is_accepting.load(Ordering::Relaxed)
     }
 
     /// Counts a body until the result is dropped, unless its `length` is small.
@@ -191,6 +206,11 @@ impl Windows {
         length: Option<u64>,
     ) -> Option<BodyMeter> {
         if length.is_some_and(|length| length <= SMALL_BYTES as u64) {
+            let small = &mut self.state.lock().small_bodies;
+            if small.len() == small.capacity() {
+                small.retain(|inbox| inbox.strong_count() > 0);
+            }
+            small.push(Arc::downgrade(inbox));
             return None;
         }
         let flow = inbox.lock().flow_control().clone();
@@ -221,6 +241,9 @@ impl Windows {
         let state = self.state.lock();
         for body in state.bodies.values() {
             body.inbox.lock().collect();
+        }
+        for inbox in state.small_bodies.iter().filter_map(Weak::upgrade) {
+            inbox.lock().collect();
         }
         if self.missing_bytes(&state) > state.stalls.window_bytes {
             self.changed.notify_one();

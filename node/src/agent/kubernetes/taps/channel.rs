@@ -30,6 +30,7 @@ use crate::agent::tap::plan::{
 use crate::agent::workload::ConnectError;
 use crate::agent::workload::split::Session as _;
 use crate::api::tap::TAP;
+use crate::http::http2::server_builder;
 use crate::io::net::{Socket, pipe};
 use crate::io::tasks::{Tasks, or_pending};
 
@@ -195,11 +196,8 @@ impl PodChannel {
     }
 
     async fn accept_streams(&self, socket: Box<dyn Socket>) -> io::Result<()> {
-        let handshake = h2::server::Builder::new()
-            .max_concurrent_streams(STREAMS_MAX)
+        let handshake = server_builder(STREAMS_MAX)
             .max_header_list_size(HEAD_BYTES_MAX)
-            // Callers cancel requests, and the tap passes that on.
-            .max_pending_accept_reset_streams(STREAMS_MAX as usize)
             .initial_window_size(STREAM_WINDOW_BYTES)
             .initial_connection_window_size(WINDOW_BYTES)
             .handshake::<_, Bytes>(socket);
