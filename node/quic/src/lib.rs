@@ -32,6 +32,7 @@ pub mod identity;
 pub mod keys;
 pub mod meter;
 pub mod open;
+mod padding;
 pub mod random;
 pub mod stall;
 pub mod stream;

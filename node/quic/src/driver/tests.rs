@@ -5,6 +5,7 @@ mod flows;
 mod gaps;
 mod lanes;
 mod path;
+mod paused;
 mod room;
 mod tail;
 

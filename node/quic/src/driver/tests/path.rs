@@ -113,7 +113,7 @@ impl AsyncUdpSocket for Socket {
     }
 }
 
-/// An agent and a proxy with a round trip of [`RTT`] and the smallest MTU.
+/// An agent and a proxy with a round trip of [`RTT`], and by default the smallest MTU.
 pub(super) struct Path {
     pub(super) pair: Pair,
     /// The packets of the agent, and those of the proxy.
@@ -136,17 +136,25 @@ impl Path {
         windows: u64,
         congestion: Algorithm,
     ) -> Self {
+        let limits = Limits {
+            stream_window_bytes: window_bytes,
+            mtu_max: 1200,
+            congestion,
+            ..Limits::FOR_TESTS
+        };
+        Self::with_limits(limits, windows).await
+    }
+
+    pub(super) async fn with_limits(limits: Limits, windows: u64) -> Self {
+        let window_bytes = limits.stream_window_bytes;
         let (down, up) = (Arc::<Wire>::default(), Arc::<Wire>::default());
         let socket = |ports, out: &Arc<Wire>, back: &Arc<Wire>| -> Arc<dyn AsyncUdpSocket> {
             let (out, back) = (out.clone(), back.clone());
             Arc::new(Socket { ports, out, back })
         };
         let limits = Limits {
-            stream_window_bytes: window_bytes,
-            mtu_max: 1200,
-            congestion,
             idle_timeout: Duration::from_secs(600),
-            ..Limits::FOR_TESTS
+            ..limits
         };
         let sockets = [socket((1, 2), &up, &down), socket((2, 1), &down, &up)];
         let pair = pair_over(sockets, limits).await;
