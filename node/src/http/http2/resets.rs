@@ -11,7 +11,8 @@ use h2::{client, server};
 /// its head.
 const UNACCEPTED_PER_STREAM: usize = 2;
 
-/// For each permitted stream: the streams that this side has reset, and whose late frames it still ignores.
+/// For each permitted stream: the streams that this side has reset, and whose late frames it still ignores. Beyond
+/// that, it forgets the oldest.
 const REMEMBERED_PER_STREAM: usize = 16;
 
 /// How long late frames are ignored. They can wait behind all other data of a slow path.

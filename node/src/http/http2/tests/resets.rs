@@ -164,13 +164,14 @@ async fn late_frames_of_refused_uploads_close_nothing() {
 #[tokio::test(start_paused = true)]
 async fn late_frames_of_cancelled_responses_close_nothing() {
     let (mut target, sender) = target().await;
-    for round in 0..6 {
+    // More streams than the connection remembers.
+    for round in 0..20 {
         let requests = (0..REQUESTS_MAX).map(|_| sender.send(post(full(""))));
         assert!(timeout(SECOND, join_all(requests)).await.is_err());
         sleep(SECOND).await;
         for id in ids(round, REQUESTS_MAX) {
             target.queue(HEADERS, END_HEADERS, id, STATUS_200);
-            target.queue_small_frames(id, 100);
+            target.queue_small_frames(id, 30);
         }
         assert_eq!(target.send().await, Ok(()), "round {round}");
     }

@@ -161,7 +161,7 @@ async fn http2_connections_receive_goaway() {
 
 #[tokio::test]
 async fn a_removed_ingress_announces_the_close_in_open_requests() {
-    let mut mesh = Mesh::start().await;
+    let mesh = Mesh::start().await;
     let (arrived, mut arrivals) = tokio::sync::mpsc::channel(1);
     let held = Target::start(move |mut stream, _| {
         let arrived = arrived.clone();
@@ -213,7 +213,7 @@ async fn a_removed_ingress_refuses_requests_of_a_client_that_ignores_goaway() {
         let head = [0, 0, 14, HEADERS, 5, 0, 0, 0, id, 0x82, 0x86, 0x84, 1, 9];
         [head.as_slice(), b"localhost"].concat()
     };
-    let mut mesh = Mesh::start().await;
+    let mesh = Mesh::start().await;
     let mut stream = connect(&mesh).await;
     let preface = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
     stream.write_all(preface).await.unwrap();
