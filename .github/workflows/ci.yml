@@ -7,6 +7,7 @@ on:
   # New advisories and new compilers arrive without a commit.
   schedule:
     - cron: "17 4 * * 1"
+  workflow_dispatch:
 
 permissions:
   contents: read
@@ -49,3 +50,36 @@ jobs:
         with:
           persist-credentials: false
       - uses: EmbarkStudios/cargo-deny-action@v2
+
+  macos:
+    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: dtolnay/rust-toolchain@stable
+      - run: tests/macos
+
+  # The tests' own cluster needs cgroup v1, which these runners lack.
+  kubernetes:
+    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+    runs-on: ubuntu-24.04
+    timeout-minutes: 120
+    env:
+      KUBECONFIG: /tmp/kind.yaml
+      MESH_TEST_IMAGE: mesh:test
+      MESH_BINARY: /tmp/mesh
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - run: docker build --tag "$MESH_TEST_IMAGE" --file deploy/docker/Dockerfile .
+      - run: docker cp --follow-link "$(docker create "$MESH_TEST_IMAGE"):/usr/bin/mesh" "$MESH_BINARY"
+      # The runner's image has kind, kubectl and helm.
+      - run: kind create cluster --wait 5m
+      - run: kind load docker-image "$MESH_TEST_IMAGE"
+      - uses: ./.github/actions/as-root
+        with:
+          run: tests/kubernetes

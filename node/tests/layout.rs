@@ -1,4 +1,6 @@
-//! The folders of `node/src` against their table in `docs/ARCHITECTURE.md`.
+//! The folders of `node/src` against their table in `docs/ARCHITECTURE.md`, and the log events against their list.
+
+mod log_events;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -25,15 +27,16 @@ fn rows() -> BTreeMap<&'static str, usize> {
 }
 
 struct Source {
-    /// The path below `node/src`.
+    /// The path below the root of its crate.
     path: PathBuf,
     folder: String,
     /// The text without comments, tests, and re-exports of `compat`.
     code: String,
 }
 
-fn sources() -> Vec<Source> {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
+/// Reads the crate whose root is in this directory of `node`.
+fn sources(directory: &str) -> Vec<Source> {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join(directory);
     let (mut unread, mut sources) = (vec![root.clone()], Vec::new());
     while let Some(whole) = unread.pop() {
         let path = whole.strip_prefix(&root).unwrap().to_owned();
@@ -69,7 +72,7 @@ fn sources() -> Vec<Source> {
 
 #[test]
 fn the_table_has_every_folder() {
-    let sources = sources();
+    let sources = sources("src");
     let found: BTreeSet<&str> = sources.iter().map(|source| &*source.folder).collect();
     assert_eq!(found, rows().into_keys().collect());
 }
@@ -78,7 +81,7 @@ fn the_table_has_every_folder() {
 fn no_import_runs_upwards() {
     let rows = rows();
     let mut faults = BTreeSet::new();
-    for Source { path, folder, code } in sources() {
+    for Source { path, folder, code } in sources("src") {
         let above_folder = "super::".repeat(path.iter().count());
         let imports = code.split("crate::").skip(1);
         for import in imports.chain(code.split(&above_folder).skip(1)) {
@@ -100,21 +103,17 @@ fn no_import_runs_upwards() {
 #[test]
 fn shared_modules_keep_their_log_targets() {
     let mut events = 0;
-    for Source { path, folder, code } in sources() {
+    for Source { path, folder, code } in sources("src") {
         if !FOLDERS_WITHOUT_TARGET.contains(&&*folder) {
             continue;
         }
-        for level in [
-            "trace!(", "debug!(", "info!(", "warn!(", "error!(", "_span!(",
-        ] {
-            for event in code.split(level).skip(1) {
-                assert!(
-                    event.trim_start().starts_with("target:"),
-                    "{}: give each event the target `node::MODULE`, without `{folder}`",
-                    path.display()
-                );
-                events += 1;
-            }
+        for event in log_events::calls(&code) {
+            assert!(
+                event.trim_start().starts_with("target:"),
+                "{}: give each event the target `node::MODULE`, without `{folder}`",
+                path.display()
+            );
+            events += 1;
         }
     }
     assert!(events > 10, "{events} events");

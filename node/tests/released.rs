@@ -1,5 +1,6 @@
-//! The public items of version 0.1.0 of `certs`, `mesh_proto`, `mesh_quic` and `node`, as rustdoc lists them. This
-//! module compiles only while programs written against that version compile. Nothing in it runs.
+//! The public items of version 0.1.0 of `certs`, `mesh_proto`, `mesh_quic` and `node`, as rustdoc lists them, and in
+//! `v0_2` those that 0.2.0 added. This module compiles only while programs written against these versions compile.
+//! Nothing in it runs.
 //!
 //! If it does not compile, change the library: programs of users would break in the same way.
 //!
@@ -125,6 +126,7 @@ mod node_parts;
 mod node_reports;
 #[rustfmt::skip]
 mod node_roles;
+mod v0_2;
 
 /// Types with locks inside.
 const _: () = {

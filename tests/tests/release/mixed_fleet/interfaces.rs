@@ -59,15 +59,13 @@ fn options(help: &str) -> Names {
     flags.chain(variables).chain(defaults).collect()
 }
 
-/// An operator follows a rollout by the versions.
+/// An operator follows a rollout by the versions. Between releases, the number is still that of the last one.
 #[cfg_attr(feature = "release", test)]
-fn the_version_differs_from_the_released_one() -> Result {
-    let dir = tempfile::tempdir()?;
-    let released = Released.must(dir.path(), "--version")?;
-    let current = Current.must(dir.path(), "--version")?;
-    assert_ne!(
-        released.split_whitespace().nth(1),
-        current.split_whitespace().nth(1)
+fn a_new_release_has_a_new_version() -> Result {
+    let changelog = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../CHANGELOG.md"))?;
+    ensure!(
+        changelog.contains("\n## Unreleased\n") || Released.number()? != Current.number()?,
+        "set a new version in Cargo.toml, or begin a section \"Unreleased\" in CHANGELOG.md"
     );
     Ok(())
 }

@@ -7,16 +7,21 @@ use super::Version;
 use crate::udp::chain::{Chain, Peer, ingress};
 
 #[cfg_attr(feature = "release", test)]
-fn a_released_node_refuses_flows_with_the_remedy() -> Result {
+fn a_released_node_passes_flows_or_refuses_them_with_the_remedy() -> Result {
+    let has_udp = Version::Released.number()? != "0.1.0";
     for (released, refusal) in [
         ("a1", "agent a1 is too old for UDP: update it"),
         ("proxy-2", "the proxy proxy-2 is too old for UDP: update it"),
     ] {
-        let port = free_port()?;
+        let (port, client, target) = (free_port()?, Peer::new()?, Peer::new()?);
         let configs = [
-            &ingress(port, free_port()?),
+            &ingress(port, target.address()),
             "",
-            "allow = [\"127.0.0.1:*\"]",
+            if has_udp {
+                "allow = ['udp:127.0.0.1:*']"
+            } else {
+                "allow = ['127.0.0.1:*']"
+            },
         ];
         let mut chain = Chain::start_with(configs, "", |name, dir, args| {
             let version = if name == released {
@@ -26,8 +31,12 @@ fn a_released_node_refuses_flows_with_the_remedy() -> Result {
             };
             Process::spawn(version.command(dir, &args.join(" "))?)
         })?;
-        Peer::new()?.send(b"ping", port)?;
-        chain.nodes[0].wait_for_log(refusal)?;
+        if has_udp {
+            client.exchange(b"ping", port, &target)?;
+        } else {
+            client.send(b"ping", port)?;
+            chain.nodes[0].wait_for_log(refusal)?;
+        }
     }
     Ok(())
 }
