@@ -81,6 +81,7 @@ pub(crate) use deny_list::{DenyEntry, DenyList};
 pub(crate) use errors::truncated;
 pub use errors::{ConfigError, ConfigErrors, Place};
 pub(crate) use files::{ConfigFiles, ConfigTexts, ReloadTrigger, is_same_place};
+pub(crate) use filter::log_filter_warning;
 pub use filter::{InvalidFilter, log_filter};
 pub use http_proxy::{HttpProxy, InvalidHttpProxy};
 pub(crate) use include::{files as included_files, is_included_name};

@@ -7,10 +7,10 @@ use http::Method;
 
 use super::CliError;
 use super::client::{self, AdminArgs, json};
-use super::print::{print, render};
+use super::print::{print, remark, render};
 use super::table::span;
 use crate::api::admin_api::{LogLevel, LogLevelRequest};
-use crate::config::log_filter;
+use crate::config::{log_filter, log_filter_warning};
 
 const PATH: &str = "/api/v1/log-level";
 
@@ -41,6 +41,9 @@ pub struct LogLevelArgs {
 pub fn run(args: &LogLevelArgs) -> Result<(), CliError> {
     if let Some(level) = &args.level {
         log_filter(level).map_err(|error| CliError::Usage(error.to_string()))?;
+        if let Some(warning) = log_filter_warning(level) {
+            remark(&format!("warning: {warning}\n"));
+        }
     }
     client::with_node_client(&args.admin, async |client| {
         let level = if let Some(level) = &args.level {

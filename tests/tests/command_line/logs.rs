@@ -355,3 +355,12 @@ fn failed_start_does_not_wait_for_a_reader() -> Result {
     drop(taken);
     Ok(())
 }
+
+#[test]
+fn a_mistyped_filter_starts_with_a_warning() -> Result {
+    let site = Site::new()?;
+    let config = site.proxy_config("0s", "5s", "[log]\nlevel = \"info;access=off\"\n");
+    let mut proxy = site.start("proxy", &config)?;
+    proxy.wait_for_log("log.level: \"info;access\" is read as a target")?;
+    Ok(())
+}

@@ -1,7 +1,7 @@
 //! `[log]`
 
 use crate::config::declare::settings;
-use crate::config::filter::log_filter;
+use crate::config::filter::{log_filter, log_filter_warning};
 use crate::config::setting::Setting;
 use crate::config::values::{string, word};
 
@@ -41,7 +41,12 @@ pub enum LogFormat {
 fn filter() -> Setting<String> {
     string("level or filter", |check, key, text| {
         match log_filter(text) {
-            Ok(_) => Some(text.trim().to_owned()),
+            Ok(_) => {
+                if let Some(warning) = log_filter_warning(text) {
+                    check.warn(key, &warning);
+                }
+                Some(text.trim().to_owned())
+            }
             Err(error) => check.reject(key, error.what, error.remedy),
         }
     })
