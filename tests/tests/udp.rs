@@ -5,4 +5,5 @@
 pub(crate) mod chain;
 mod flows;
 mod programs;
+mod reloads;
 mod rules;

@@ -20,14 +20,14 @@ use super::kubernetes;
 use super::leave::Leave;
 use super::resume::{self, NewStream};
 use super::signer::{self, Signer};
-use super::targets::{connect_flow, connect_target};
+use super::targets::{connect_flow, connect_target, while_allowed};
 use super::workload;
 use super::workload::split::{self, TargetConnection};
 use crate::io::forward;
 use crate::io::net::Socket;
 use crate::link::answer::{answer, refuse};
 use crate::link::denied;
-use crate::link::flow::{self, FlowEnd};
+use crate::link::flow::{self, TargetEnd};
 use crate::link::hooks::DialInfo;
 use crate::link::quic::frames::{FrameError, FrameReader};
 use crate::link::quic::stall::StreamClient;
@@ -133,7 +133,13 @@ pub(super) async fn stream(
             Box::pin(forward_split(target, TunnelStream::of(send, recv))).await;
         }
         Destination::Flow(target) => {
-            Box::pin(pass_flow(&context, TunnelStream::of(send, recv), target)).await;
+            Box::pin(pass_flow(
+                &context,
+                dial,
+                TunnelStream::of(send, recv),
+                target,
+            ))
+            .await;
         }
         Destination::Signer(signer) => {
             let (principal, stream) = (dial.principal.clone(), TunnelStream::of(send, recv));
@@ -192,14 +198,19 @@ fn admit(
     Ok(dial)
 }
 
-async fn pass_flow(context: &AgentContext, stream: TunnelStream, target: Box<dyn FlowEnd>) {
+async fn pass_flow(
+    context: &AgentContext,
+    dial: &Dial,
+    stream: TunnelStream,
+    target: Box<TargetEnd>,
+) {
     let mut leave = context.leaving.subscribe();
     let leaving = pin!(async {
         let _ = leave.wait_for(Option::is_some).await;
     });
     flow::pass(
         flow::over(stream),
-        target,
+        while_allowed(context, dial, target),
         &context.node_metrics.flows,
         leaving,
     )
@@ -220,7 +231,7 @@ enum Destination<'a> {
     Socket(Box<dyn Socket>),
     /// A target that developer sessions may intercept.
     Split(TargetConnection),
-    Flow(Box<dyn FlowEnd>),
+    Flow(Box<TargetEnd>),
     Signer(Arc<Signer>),
     Kubernetes,
     Workloads(SemaphorePermit<'a>),

@@ -6,13 +6,14 @@ use std::time::Duration;
 
 use mesh_proto::refusal::Reason;
 use mesh_proto::target::Target;
-use mesh_proto::wire::Refused;
+use mesh_proto::wire::{Dial, Refused};
 use tokio::time::{Instant, timeout_at};
 
 use super::AgentContext;
 use crate::config::{AgentSpec, ServiceConfig};
 use crate::io::net::Socket;
-use crate::link::flow::TargetEnd;
+use crate::link::denied;
+use crate::link::flow::{self, FlowEnd, TargetEnd};
 use crate::link::targets::Targets;
 
 /// Connects to a target, within `deadline` from `started`.
@@ -45,6 +46,26 @@ pub(super) async fn connect_flow(
     )
     .await
     .unwrap_or_else(|_| Err(timed_out(target, deadline)))
+}
+
+/// Makes the flow of `dial` end when the agent would refuse that dial, or connect it to another address.
+pub(super) fn while_allowed<'a>(
+    context: &'a AgentContext,
+    dial: &'a Dial,
+    end: Box<TargetEnd>,
+) -> Box<dyn FlowEnd + 'a> {
+    let addresses = end.addresses();
+    let changes = [
+        context.config.changes(),
+        context.kubernetes.services.changes(),
+    ];
+    flow::while_valid(end, changes, move || {
+        let settings = DialSettings::now(context, &dial.target);
+        denied::check_principal(&settings.config, &dial.principal).is_ok()
+            && settings
+                .targets(context)
+                .permits_flow(&dial.target, &addresses)
+    })
 }
 
 /// Checks that an open connection to `target`, which has reached `peer`, would still be allowed.

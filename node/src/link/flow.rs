@@ -5,8 +5,10 @@
 //! | `port.rs` | a client of a UDP port, where the flow begins |
 //! | `tunnel.rs` | a hop to another node |
 //! | `target.rs` | the socket to the target, whose addresses `route.rs` checks |
+//! | `revocable.rs` | one of the last two, as long as the config permits the flow |
 
 mod port;
+mod revocable;
 mod route;
 mod target;
 mod tunnel;
@@ -23,7 +25,8 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 pub(crate) use self::port::{FlowOrigin, FlowPorts, NodePorts};
-pub(crate) use self::route::RouteWatch;
+pub(crate) use self::revocable::while_valid;
+pub(crate) use self::route::{FlowAddresses, RouteWatch};
 pub(crate) use self::target::TargetEnd;
 pub(crate) use self::tunnel::{admit, early_bytes, opened, over};
 use crate::io::tasks::when_woken;
@@ -110,7 +113,7 @@ impl Activity {
 /// so that it does not delay a drain.
 pub(crate) async fn pass(
     mut client: Box<dyn FlowEnd>,
-    mut target: Box<dyn FlowEnd>,
+    mut target: Box<dyn FlowEnd + '_>,
     metrics: &FlowMetrics,
     leaving: Pin<&mut impl Future<Output = ()>>,
 ) {

@@ -19,7 +19,7 @@ use crate::api::workload::paths::{PathResolver, run_blocking};
 use crate::config::{ServiceConfig, WorkloadConfig, writable_volumes};
 use crate::io::net::race::{Addresses as _, Alternating, Race};
 use crate::io::net::{Network, Socket};
-use crate::link::flow::{RouteWatch, TargetEnd};
+use crate::link::flow::{FlowAddresses, RouteWatch, TargetEnd};
 
 /// The most addresses of one name that are tried.
 const ADDRESSES_MAX: usize = 16;
@@ -90,6 +90,23 @@ impl Targets<'_> {
         is_allowed
             .then_some(())
             .ok_or_else(|| self.not_allowed(target, ""))
+    }
+
+    /// Whether `target` still means the `addresses` of an open flow, and these are allowed. It resolves no host name.
+    pub(crate) fn permits_flow(&self, target: &Target, addresses: &FlowAddresses) -> bool {
+        let (udp, remotes) = (IpProtocol::Udp, &addresses.remotes);
+        match self.resolve_service(udp, target) {
+            Ok(target @ Target::Address(address)) => {
+                *remotes == [*address] && self.allow.permits(udp, target)
+            }
+            Ok(Target::Host { host, port }) => {
+                addresses.host.as_ref() == Some(host)
+                    && remotes.iter().all(|remote| {
+                        remote.port() == *port && self.allow.permits_resolved(udp, host, *remote)
+                    })
+            }
+            Ok(Target::Unix(_) | Target::Service(_)) | Err(_) => false,
+        }
     }
 
     /// Connects a UDP socket to a target. The caller limits the time.

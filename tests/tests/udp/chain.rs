@@ -95,6 +95,16 @@ impl Chain {
         Ok(())
     }
 
+    /// Replaces a text in the config of a node, and requests a reload.
+    pub(crate) fn edit(&self, node: usize, from: &str, to: &str) -> Result {
+        let path = self.dir.path().join(format!("{}.toml", NAMES[node]));
+        let (config, new) = (std::fs::read_to_string(&path)?, path.with_extension("new"));
+        ensure!(config.contains(from), "{config}");
+        std::fs::write(&new, config.replace(from, to))?;
+        std::fs::rename(new, path)?;
+        self.nodes[node].signal("HUP")
+    }
+
     /// Waits until a series has these values at the three nodes.
     pub(crate) async fn until(&self, series: &str, expected: [f64; 3]) -> Result {
         probe::eventually(series, || async {

@@ -40,12 +40,19 @@ enum Finding {
     OtherSource,
 }
 
+/// The addresses to which a flow sends.
+#[derive(Debug, Clone)]
+pub(crate) struct FlowAddresses {
+    /// The name that has resolved to them.
+    pub(crate) host: Option<HostName>,
+    /// At most one of each family.
+    pub(crate) remotes: Vec<SocketAddr>,
+}
+
 /// Checks the addresses of a flow while its packets get no answer. It only ends the flow: the next dial applies the rules.
 pub(crate) struct RouteWatch {
     network: Arc<dyn Network>,
-    host: Option<HostName>,
-    /// The dialled addresses, at most one of each family.
-    remotes: Vec<SocketAddr>,
+    pub(super) addresses: FlowAddresses,
     interval: Duration,
     /// When a packet causes the next check. `None` after an answer.
     due: Option<Instant>,
@@ -62,8 +69,7 @@ impl RouteWatch {
     ) -> Self {
         Self {
             network,
-            host,
-            remotes,
+            addresses: FlowAddresses { host, remotes },
             interval: INTERVAL_MIN,
             due: None,
             check: None,
@@ -79,9 +85,9 @@ impl RouteWatch {
         }
         self.interval = INTERVAL_MAX.min(self.interval * 2);
         self.due = Some(now + self.interval);
-        let mut remotes = self.remotes.iter().copied();
+        let mut remotes = self.addresses.remotes.iter().copied();
         if let Some(remote) = remotes.find(|remote| remote.is_ipv4() == local.is_ipv4()) {
-            let (network, host) = (self.network.clone(), self.host.clone());
+            let (network, host) = (self.network.clone(), self.addresses.host.clone());
             self.check = Some(Box::pin(check(network, host, local, remote)));
         }
     }
@@ -151,7 +157,7 @@ async fn with_permit<T: Send + 'static>(
 impl fmt::Debug for RouteWatch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("RouteWatch")
-            .field("remotes", &self.remotes)
+            .field("remotes", &self.addresses.remotes)
             .finish_non_exhaustive()
     }
 }

@@ -6,7 +6,7 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 
-use super::{FlowEnd, FlowError, RouteWatch};
+use super::{FlowAddresses, FlowEnd, FlowError, RouteWatch};
 use crate::io::net::FlowSocket;
 use crate::observe::metrics::StreamMeter;
 
@@ -44,6 +44,10 @@ impl TargetEnd {
             is_refused: false,
             meter: None,
         }
+    }
+
+    pub(crate) fn addresses(&self) -> FlowAddresses {
+        self.route.addresses.clone()
     }
 
     pub(crate) fn counted_by(mut self, meter: Arc<StreamMeter>) -> Self {

@@ -14,12 +14,13 @@ use tokio_util::sync::CancellationToken;
 
 use super::ports::UdpPort;
 use super::{Ingress, IngressSettings};
-use crate::config::{IngressProtocol, UdpSpec};
+use crate::config::{AgentSelector, IngressProtocol, UdpSpec};
 use crate::io::net::UdpPath;
 use crate::io::tasks::Tasks;
 use crate::io::throttle::Throttle;
-use crate::link::flow::{FlowEnd, FlowOrigin};
+use crate::link::flow::{self, FlowEnd, FlowOrigin};
 use crate::proxy::Phase;
+use crate::proxy::router::DialRequest;
 
 /// The label of this kind in the metrics.
 const KIND: &str = "udp";
@@ -72,6 +73,7 @@ enum Step {
 }
 
 /// One port of an ingress.
+#[derive(Clone)]
 struct Origin {
     ingress: Arc<Ingress>,
     /// The distance from the first port.
@@ -81,6 +83,21 @@ struct Origin {
 }
 
 impl Origin {
+    /// Whether the port still admits the client of an open flow, and leads to the agent and the target of its dial.
+    fn still_serves(&self, path: UdpPath, dial: &DialRequest) -> bool {
+        let (settings, router) = (self.ingress.settings(), &self.ingress.context.router);
+        let Some(UdpSpec { ports, .. }) = spec_of(&settings) else {
+            return false;
+        };
+        let has_agent = match &ports.agents {
+            AgentSelector::One(agent) => *agent == dial.agent,
+            AgentSelector::Pattern(pattern) => pattern.matches(&dial.agent, router.cluster()),
+        };
+        has_agent
+            && ports.targets.at(self.offset).target == dial.target
+            && settings.config.allow_from.admits(Some(path.remote.ip()))
+    }
+
     /// Counts a refusal, and logs it unless a similar one was logged recently.
     fn report(&self, step: Step, path: UdpPath, reason: Reason, error: &dyn Display) {
         let ingress = &self.ingress;
@@ -128,7 +145,14 @@ impl FlowOrigin for Origin {
             Ok(_) => context.env.metrics.ingress_dial(KIND, None),
             Err(error) => self.report(Step::Dial, path, error.reason, &error.message),
         }
-        dialled.map_err(|error| error.reason)
+        let (dialled, request) = dialled.map_err(|error| error.reason)?;
+        let (origin, [config, trust]) = (self.clone(), context.router.access_changes());
+        let changes = [config, trust, self.ingress.settings.changes()];
+        Ok(flow::while_valid(dialled.end, changes, move || {
+            let router = &origin.ingress.context.router;
+            origin.still_serves(path, &request)
+                && router.permits_flow(&request, dialled.direct.as_ref())
+        }))
     }
 
     fn refused(&self, path: UdpPath, reason: Reason, message: &str) {

@@ -14,12 +14,12 @@ use mesh_proto::target::{IpProtocol, Target};
 use mesh_proto::wire::TraceContext;
 use tokio::time::Instant;
 
+use super::flow::DialledFlow;
 use super::usage::LoadGuard;
 use super::{DialError, DialRequest, DialScope, NextHop, Refusal, Router};
 use crate::config::{AgentSelector, Backend};
 use crate::io::slots::ApplicationId;
 use crate::link::dial::{DialFailure, EarlyBytes};
-use crate::link::flow::FlowEnd;
 use crate::proxy::Phase;
 use crate::proxy::metrics::Path;
 use crate::proxy::stream::Stream;
@@ -118,14 +118,14 @@ impl Router {
         }
     }
 
-    /// Like [`Self::dial_backend`], for a UDP flow. Sends its `first` packet.
+    /// Like [`Self::dial_backend`], for a UDP flow. Sends its `first` packet. Also returns the request that has succeeded.
     pub(in crate::proxy) async fn dial_backend_flow(
         &self,
         backend: &Backend,
         principal: &Principal,
         client: IpAddr,
         first: Option<&[u8]>,
-    ) -> Result<Box<dyn FlowEnd>, DialError> {
+    ) -> Result<(DialledFlow, DialRequest), DialError> {
         let sticky = backend.sticky.then_some(client);
         let mut attempts = self
             .candidates(&backend.agents, &backend.target, principal, sticky)
@@ -138,7 +138,10 @@ impl Router {
                 .dial_flow(&attempt.request, DialScope::Mesh, first)
                 .await
             {
-                Ok(flow) => return Ok(flow.balanced(attempt.load, attempt.request.dial_target())),
+                Ok(flow) => {
+                    let flow = flow.balanced(attempt.load, attempt.request.dial_target());
+                    return Ok((flow, attempt.request));
+                }
                 Err(error) => attempts.failed(attempt, error),
             }
         }

@@ -12,7 +12,8 @@ use tokio::time::Instant;
 
 use super::flow::DialledFlow;
 use super::{DialRequest, Refusal, Router, log_dial};
-use crate::link::flow::FlowEnd as _;
+use crate::io::net::Network;
+use crate::link::flow::{FlowAddresses, FlowEnd as _};
 use crate::link::targets::Targets;
 use crate::observe::metrics::StreamMeter;
 use crate::proxy::metrics::Path;
@@ -60,7 +61,22 @@ impl Router {
             end.send(first);
         }
         self.add_direct(request, &meter);
-        Ok(DialledFlow { end, meter })
+        Ok(DialledFlow {
+            direct: Some(end.addresses()),
+            end,
+            meter,
+        })
+    }
+
+    /// Whether the allow list still permits an open flow to a target of this proxy.
+    pub(super) fn permits_direct_flow(
+        &self,
+        request: &DialRequest,
+        addresses: &FlowAddresses,
+    ) -> bool {
+        self.direct_rules(&request.principal)
+            .targets(&self.env.network)
+            .permits_flow(&request.target, addresses)
     }
 
     /// Lists a stream until it ends, and logs it then.
@@ -71,15 +87,10 @@ impl Router {
         }));
     }
 
-    /// Calls `connect` within the deadline, with the targets that `proxy.allow` permits or, for principals of another
-    /// cluster, the `allow` of its `[[trust]]`.
-    async fn with_targets<T>(
-        &self,
-        request: &DialRequest,
-        connect: impl AsyncFnOnce(&Targets<'_>) -> Result<T, Refused>,
-    ) -> Result<T, Refusal> {
+    /// Returns `proxy.allow` or, for another cluster, the `allow` of its `[[trust]]`.
+    fn direct_rules(&self, principal: &Principal) -> DirectRules {
         let config = self.settings.config();
-        let (allow, list, reveals_dns) = match &request.principal {
+        let (allow, list, reveals_dns) = match principal {
             Principal::Cluster(cluster) => (
                 // If the cluster has lost its trust since the dial was admitted, the list is empty.
                 self.settings.trust.allow(cluster).unwrap_or_default(),
@@ -96,15 +107,22 @@ impl Router {
             ),
         };
         let node = format!("the proxy {}", config.common.name);
-        let targets = Targets {
-            network: &self.env.network,
-            allow: &allow,
-            services: &[],
-            workloads: &[],
-            node: &node,
-            list: &list,
+        DirectRules {
+            allow,
+            node,
+            list,
             reveals_dns,
-        };
+        }
+    }
+
+    /// Calls `connect` within the deadline, with the targets that the principal may reach.
+    async fn with_targets<T>(
+        &self,
+        request: &DialRequest,
+        connect: impl AsyncFnOnce(&Targets<'_>) -> Result<T, Refused>,
+    ) -> Result<T, Refusal> {
+        let rules = self.direct_rules(&request.principal);
+        let (targets, node) = (rules.targets(&self.env.network), &rules.node);
         match tokio::time::timeout(request.deadline, connect(&targets)).await {
             Ok(connected) => {
                 connected.map_err(|refused| Refusal::new(refused.reason, refused.message))
@@ -117,6 +135,28 @@ impl Router {
                 );
                 Err(Refusal::new(Reason::Timeout, message))
             }
+        }
+    }
+}
+
+/// The values that the [`Targets`] of one principal borrow.
+struct DirectRules {
+    allow: AllowList,
+    node: String,
+    list: String,
+    reveals_dns: bool,
+}
+
+impl DirectRules {
+    fn targets<'a>(&'a self, network: &'a Arc<dyn Network>) -> Targets<'a> {
+        Targets {
+            network,
+            allow: &self.allow,
+            services: &[],
+            workloads: &[],
+            node: &self.node,
+            list: &self.list,
+            reveals_dns: self.reveals_dns,
         }
     }
 }

@@ -9,7 +9,8 @@ use mesh_proto::target::DialTarget;
 use tokio::time::Instant;
 
 use super::{Destination, DialError, DialRequest, DialScope, LoadGuard, Router};
-use crate::link::flow::{self, FlowEnd, FlowError};
+use crate::io::changes::Watcher;
+use crate::link::flow::{self, FlowAddresses, FlowEnd, FlowError};
 use crate::observe::metrics::StreamMeter;
 use crate::proxy::metrics::Path;
 use crate::proxy::stream::Stream;
@@ -18,20 +19,22 @@ use crate::proxy::stream::Stream;
 pub(in crate::proxy) struct DialledFlow {
     pub(in crate::proxy) end: Box<dyn FlowEnd>,
     pub(super) meter: Arc<StreamMeter>,
+    /// Set if this proxy sends to the target itself.
+    pub(in crate::proxy) direct: Option<FlowAddresses>,
 }
 
 impl DialledFlow {
-    /// Returns the end of the flow. With the `load` of an agent that a pattern has chosen, a closed port pauses that agent.
-    pub(super) fn balanced(self, load: Option<LoadGuard>, target: DialTarget) -> Box<dyn FlowEnd> {
-        match load {
-            Some(load) => Box::new(BalancedFlow {
+    /// With the `load` of an agent that a pattern has chosen, a closed port pauses that agent.
+    pub(super) fn balanced(mut self, load: Option<LoadGuard>, target: DialTarget) -> Self {
+        if let Some(load) = load {
+            self.end = Box::new(BalancedFlow {
                 end: self.end,
                 load,
                 target,
                 is_answered: false,
-            }),
-            None => self.end,
+            });
         }
+        self
     }
 }
 
@@ -78,6 +81,21 @@ impl FlowEnd for BalancedFlow {
 }
 
 impl Router {
+    /// Whether this proxy still permits an open flow. `direct` is that of its [`DialledFlow`].
+    pub(in crate::proxy) fn permits_flow(
+        &self,
+        request: &DialRequest,
+        direct: Option<&FlowAddresses>,
+    ) -> bool {
+        self.check_access(request).is_ok()
+            && direct.is_none_or(|addresses| self.permits_direct_flow(request, addresses))
+    }
+
+    /// Subscribes to the changes on which [`Self::permits_flow`] depends.
+    pub(in crate::proxy) fn access_changes(&self) -> [Watcher; 2] {
+        [self.settings.changes(), self.settings.trust.changes()]
+    }
+
     /// Like [`Self::dial`], for a request of UDP. Sends the `first` packet.
     pub(in crate::proxy) async fn dial_flow(
         &self,
@@ -103,6 +121,7 @@ impl Router {
             Stream::Tunnel(stream) => Ok(DialledFlow {
                 meter: stream.meter().clone(),
                 end: flow::over(stream),
+                direct: None,
             }),
             Stream::Direct(_) => Err(request.error(
                 Reason::Internal,

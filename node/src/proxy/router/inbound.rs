@@ -247,7 +247,10 @@ impl Router {
                 TunnelRecv::new(recv, meter, &self.budget),
             ));
             let leaving = pin!(self.lifecycle.wait_for(|phase| phase == Phase::Draining));
-            flow::pass(client, target.end, &self.env.node_metrics.flows, leaving).await;
+            let target = flow::while_valid(target.end, self.access_changes(), move || {
+                self.permits_flow(request, target.direct.as_ref())
+            });
+            flow::pass(client, target, &self.env.node_metrics.flows, leaving).await;
         }
     }
 
