@@ -10,6 +10,9 @@ use super::stream::{Dial, Opened};
 /// The tag of a [`ResumeOffer`] in a [`Dial`].
 const OFFER: u16 = 3;
 
+/// The tag in a [`Dial`] with the number of a refused attempt, as a big-endian u64.
+const REFUSED_ATTEMPT: u16 = 4;
+
 /// The tag of a [`ResumeTicket`] in an [`Opened`].
 const TICKET: u16 = 5;
 
@@ -78,6 +81,20 @@ pub enum ResumeAnswer {
 }
 
 impl Dial {
+    /// Makes a request to resume the notice that a proxy has refused this attempt. The request itself must have the
+    /// attempt 0, so that agents that do not know the notice refuse it.
+    #[must_use]
+    pub fn with_refused_attempt(mut self, attempt: u64) -> Self {
+        ext::set(&mut self.ext, REFUSED_ATTEMPT, &attempt.to_be_bytes());
+        self
+    }
+
+    /// The refused attempt, if the request is such a notice.
+    #[must_use]
+    pub fn refused_attempt(&self) -> Option<u64> {
+        ext::get_array(&self.ext, REFUSED_ATTEMPT).map(u64::from_be_bytes)
+    }
+
     /// Adds the offer.
     #[must_use]
     pub fn with_resume_offer(mut self, offer: ResumeOffer) -> Self {

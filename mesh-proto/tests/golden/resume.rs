@@ -74,3 +74,10 @@ fn the_request_to_resume_and_its_count() {
         &["0000000b 0101", "01 06 08 0000000000011170"],
     );
 }
+
+#[test]
+fn refused_attempt() {
+    let notice = dial("10.0.0.7:22", "user:alice").with_refused_attempt(258);
+    assert_eq!(notice.refused_attempt(), Some(258));
+    assert_eq!(notice.ext, [(4, vec![0, 0, 0, 0, 0, 0, 1, 2])]);
+}

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use mesh_proto::refusal::Reason;
 use mesh_proto::target::IpProtocol;
-use mesh_proto::wire::{Dial, Refused, Resume, ResumeOffer};
+use mesh_proto::wire::{Dial, Refused, Resume, ResumeId, ResumeOffer};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tokio_util::task::task_tracker::TaskTrackerToken;
@@ -70,6 +70,11 @@ pub(super) async fn serve(
     mut send: TunnelSend,
     mut recv: RecvStream,
 ) {
+    if let Some(attempt) = dial.refused_attempt() {
+        record_refusal(context, dial, request.id, attempt);
+        let answer = Refused::new(Reason::BadTarget, "a notice opens no path");
+        return refuse(&mut send, &mut recv, answer).await;
+    }
     let deadline = Duration::from_millis(dial.deadline_ms).min(DEADLINE_MAX);
     let admitted = tokio::select! {
         biased;
@@ -84,6 +89,9 @@ pub(super) async fn serve(
     let entry = match admitted {
         Ok(entry) => entry,
         Err(refused) => {
+            if matches!(refused.reason, Reason::NotAllowed | Reason::BadTarget) {
+                record_refusal(context, dial, request.id, request.attempt);
+            }
             report(None, Some(&refused));
             return refuse(&mut send, &mut recv, refused.understood()).await;
         }
@@ -105,6 +113,15 @@ pub(super) async fn serve(
         Err(_) => "a later request has replaced this one, or the stream has ended".to_owned(),
     };
     report(None, Some(&Refused::new(Reason::Lost, &why)));
+}
+
+/// Ends the stream of a request that was refused for good, unless it has a path that works.
+fn record_refusal(context: &AgentContext, dial: &Dial, id: ResumeId, attempt: u64) {
+    if let Some(entry) = context.resumable.find(id, dial) {
+        // The origin can notice the loss of a path before the agent does. A path that outlasts this time has worked.
+        let detection = 2 * context.config().common.quic.idle_timeout;
+        entry.refuse_attempt(attempt, Instant::now() + detection);
+    }
 }
 
 /// Applies the checks of a dial again, and finds the stream.

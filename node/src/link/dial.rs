@@ -15,7 +15,7 @@ use mesh_proto::close::ResetCode;
 use mesh_proto::refusal::Reason;
 use mesh_proto::target::IpProtocol;
 use mesh_proto::wire::{
-    Answer, Dial, Opened, Opening, Refused, ResumeAnswer, ResumeRequest, WireError,
+    Answer, Dial, Opened, Opening, Refused, Resume, ResumeAnswer, ResumeRequest, WireError,
 };
 use mesh_quic::flow::Datagrams;
 use parking_lot::Mutex;
@@ -33,6 +33,8 @@ use crate::observe::metrics::{NodeMetrics, StreamMeter};
 #[derive(Debug)]
 pub(crate) struct Resumption {
     pub(crate) request: ResumeRequest,
+    /// See [`Dial::with_refused_attempt`].
+    refused_attempt: Option<u64>,
     answer: Mutex<Option<ResumeAnswer>>,
 }
 
@@ -40,8 +42,28 @@ impl Resumption {
     pub(crate) fn new(request: ResumeRequest) -> Self {
         Self {
             request,
+            refused_attempt: None,
             answer: Mutex::default(),
         }
+    }
+
+    /// Creates the notice that a request to resume was refused.
+    pub(crate) fn notice(refused: Resume) -> Self {
+        Self {
+            refused_attempt: Some(refused.attempt),
+            ..Self::new(ResumeRequest::Resume(Resume {
+                attempt: 0,
+                ..refused
+            }))
+        }
+    }
+
+    fn opening(&self, dial: Dial) -> Opening {
+        let dial = match self.refused_attempt {
+            Some(attempt) => dial.with_refused_attempt(attempt),
+            None => dial,
+        };
+        Opening::resumable(self.request, dial)
     }
 
     /// Returns `None` if the stream is a plain one.
@@ -126,7 +148,7 @@ impl<'a, 's> PendingDial<'a, 's> {
         budget: &Arc<StallBudget>,
     ) -> Result<TunnelStream, DialFailure> {
         let open = frames::encode(&match self.resumption {
-            Some(resumption) => Opening::resumable(resumption.request, dial),
+            Some(resumption) => resumption.opening(dial),
             None => Opening::dial(self.protocol, dial),
         })
         .map_err(DialFailure::Encode)?;

@@ -18,6 +18,7 @@
 //! | `search.rs` | tries one hop after the other; the error if all fail |
 //! | `hop.rs` | one hop: an agent's connection, or a peer |
 //! | `inbound.rs` | streams on which users, agents and other proxies send requests |
+//! | `notice.rs` | notifies an agent that a request to resume was refused |
 //! | `find.rs` | queries all peers whether they hold an agent |
 //! | `journal.rs` | records the hops that a dial tried, for `mesh explain` |
 //! | `stream_waits.rs` | the dials that wait for a stream |
@@ -32,6 +33,7 @@ mod flow;
 mod hop;
 mod inbound;
 mod journal;
+mod notice;
 mod search;
 mod signer;
 mod stream_waits;
@@ -57,6 +59,7 @@ use self::find::PeerLookups;
 pub(super) use self::hop::NextHop;
 pub(super) use self::inbound::InboundStream;
 pub(super) use self::journal::{Journal, JournalEntry};
+use self::notice::NoticeLimits;
 use self::search::Search;
 pub(super) use self::stream_waits::StreamWaits;
 use self::trace::Traces;
@@ -234,6 +237,7 @@ pub(super) struct Router {
     mesh: Arc<Mesh>,
     links: Arc<PeerLinks>,
     lookups: PeerLookups,
+    notices: NoticeLimits,
     chooser: Chooser,
     usage: Arc<AgentUsage>,
     pub(super) budget: Arc<StallBudget>,
@@ -260,6 +264,7 @@ impl Router {
         budget.set_streams_max(quic.streams_max);
         Self {
             lookups: PeerLookups::new(),
+            notices: NoticeLimits::new(),
             chooser: Chooser::default(),
             usage: Arc::default(),
             budget,
@@ -424,18 +429,29 @@ impl Router {
             let connected = self.connect_directly(request, early.header()).await;
             return (Path::Local, connected);
         };
+        self.search(&name, request, scope, early).await
+    }
+
+    /// Sends a request to the agent or cluster `name`. It checks no permission.
+    async fn search(
+        &self,
+        name: &AgentName,
+        request: &DialRequest,
+        scope: DialScope,
+        early: &mut EarlyBytes<'_>,
+    ) -> (Path, Result<Stream, Refusal>) {
         let mut search = Search::new(self, request, scope, early);
-        search.require_instance(&name);
+        search.require_instance(name);
         match scope {
-            DialScope::Here => search.all(self.hops(&name, scope)).await,
+            DialScope::Here => search.all(self.hops(name, scope)).await,
             DialScope::Mesh => loop {
-                self.search_mesh(&mut search, &name, request).await;
+                self.search_mesh(&mut search, name, request).await;
                 if !search.next_round() {
                     break;
                 }
             },
         }
-        search.end(&name)
+        search.end(name)
     }
 
     /// Returns the known hops towards an agent, in the order in which to try them.

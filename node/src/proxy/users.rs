@@ -96,7 +96,18 @@ impl UserServer {
             return;
         };
         if let Some(message) = self.expiry_message(&user) {
-            return inbound.refuse(Reason::NotAllowed, &message).await;
+            let (principal, reason) = (Principal::User(user.name.clone()), Reason::NotAllowed);
+            let Open::Dial(dial) = open else {
+                return inbound.refuse(reason, &message).await;
+            };
+            return Box::pin(inbound.refuse_dial(
+                dial,
+                principal,
+                DialScope::Mesh,
+                reason,
+                &message,
+            ))
+            .await;
         }
         match open {
             // The certificate decides the principal; the one in the frame is ignored.

@@ -3,13 +3,11 @@
 use anyhow::{bail, ensure};
 use mesh_proto::allow::AllowList;
 use mesh_tests::Result;
-use mesh_tests::sim::run;
+use mesh_tests::sim::{NodeId, World, run};
 use node::config::NodeConfig;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-use super::support::{
-    DETECTION, Fleet, SECOND, TIMEOUT, expect_no_request_to_resume, grant, resumptions,
-};
+use super::support::{DETECTION, Fleet, SECOND, expect_no_request_to_resume, grant, resumptions};
 
 const KICK: &[u8] = b"POST /api/v1/agents/a-1/kick HTTP/1.1\r\nhost: localhost\r\n\
     content-type: application/json\r\ncontent-length: 2\r\n\r\n{}";
@@ -53,7 +51,7 @@ fn a_user_that_the_agent_denies_does_not_resume() -> Result {
         world.reload(fleet.agent)?;
         sockets.exchange().await?;
         world.kill(fleet.proxies[0]);
-        sockets.expect_resets(DETECTION + TIMEOUT).await?;
+        sockets.expect_resets(DETECTION).await?;
         ensure!(resumptions(world, fleet.agent, "not_allowed")? >= 1.0);
         ensure!(resumptions(world, fleet.agent, "ok")? == 0.0);
         Ok(())
@@ -65,14 +63,9 @@ fn a_removed_grant_refuses_the_resumption() -> Result {
     run("a_removed_grant_refuses_the_resumption", 1, async |world| {
         let fleet = Fleet::start(world).await?;
         let mut sockets = fleet.open().await?;
-        let NodeConfig::Proxy(config) = world.config(fleet.proxies[1]) else {
-            bail!("not a proxy")
-        };
-        config.grants = vec![grant("user:bob")?];
-        world.reload(fleet.proxies[1])?;
+        grant_only(world, fleet.proxies[1], "user:bob")?;
         world.kill(fleet.proxies[0]);
-        let [user, _] = sockets.expect_resets(DETECTION + TIMEOUT).await?;
-        ensure!(user < DETECTION, "the user waited {user:?}");
+        sockets.expect_resets(DETECTION).await?;
         expect_no_request_to_resume(world, fleet.agent)
     })
 }
@@ -91,10 +84,43 @@ fn a_narrowed_allow_list_refuses_the_resumption() -> Result {
         world.reload(fleet.agent)?;
         sockets.exchange().await?;
         world.kill(fleet.proxies[0]);
-        let [user, _] = sockets.expect_resets(DETECTION + TIMEOUT).await?;
-        ensure!(user < DETECTION, "the user waited {user:?}");
+        sockets.expect_resets(DETECTION).await?;
         ensure!(resumptions(world, fleet.agent, "not_allowed")? >= 1.0);
         ensure!(resumptions(world, fleet.agent, "ok")? == 0.0);
         Ok(())
     })
+}
+
+/// The user notices the loss first, and its next proxy reaches the agent only through a peer.
+#[test]
+fn a_refusal_frees_the_target_behind_a_peer() -> Result {
+    run(
+        "a_refusal_frees_the_target_behind_a_peer",
+        1,
+        async |world| {
+            let fleet = Fleet::start_with(world, 3, |plan| {
+                plan.config.connection_count = Some(1);
+                Ok(())
+            })
+            .await?;
+            let mut sockets = fleet.open().await?;
+            for proxy in &fleet.proxies {
+                grant_only(world, *proxy, "user:bob")?;
+            }
+            world.kill(fleet.proxies[0]);
+            sockets.user.write_all(b"?").await?;
+            sockets.expect_resets(DETECTION).await?;
+            ensure!(fleet.user.proxy() == world.name(fleet.proxies[1]));
+            expect_no_request_to_resume(world, fleet.agent)
+        },
+    )
+}
+
+fn grant_only(world: &mut World, proxy: NodeId, who: &str) -> Result {
+    let NodeConfig::Proxy(config) = world.config(proxy) else {
+        bail!("not a proxy")
+    };
+    config.grants = vec![grant(who)?];
+    world.reload(proxy)?;
+    Ok(())
 }

@@ -1,6 +1,7 @@
 //! A client with hand-made frames requests paths that it must not get. The stream is not disturbed.
 
 use anyhow::{Context as _, bail, ensure};
+use mesh_proto::close::ResetCode;
 use mesh_proto::refusal::Reason;
 use mesh_proto::wire::{
     Answer, Dial, Opening, Refused, Resume, ResumeAnswer, ResumeId, ResumeOffer, ResumeRequest,
@@ -9,6 +10,7 @@ use mesh_tests::quic::{self, Raw};
 use mesh_tests::{Result, probe};
 use quinn::{RecvStream, SendStream};
 
+use super::support::grant;
 use crate::grants::support::Mesh;
 
 const ECHO: &str = "service:echo";
@@ -55,7 +57,7 @@ async fn refused(user: &Raw, target: &str, resume: Resume) -> Result<Refused> {
 /// Opens a stream. Returns its first request to resume, and its path.
 async fn open(user: &Raw) -> Result<(Resume, Path)> {
     let offer = ResumeRequest::Offer(ResumeOffer {
-        timeout_ms: 60_000,
+        timeout_ms: 600_000,
         early_bytes: 0,
     });
     let (ResumeAnswer::Ticket(ticket), mut path) = accepted(user, offer).await? else {
@@ -156,4 +158,55 @@ async fn a_request_with_an_outdated_count_is_not_counted_as_accepted() -> Result
     };
     let _path = accepted(&alice, ResumeRequest::Resume(current)).await?;
     probe::until("the path is counted", || is_counted("ok")).await
+}
+
+#[tokio::test]
+async fn a_refusal_ends_only_a_detached_stream_of_its_own_principal() -> Result {
+    let mesh = Mesh::start(vec![grant("user:alice")?], &["a1"]).await?;
+    let (alice, bob) = (mesh.user("alice").await?, mesh.user("bob").await?);
+    let (resume, mut path) = open(&alice).await?;
+    let numbered = |attempt| ResumeRequest::Resume(Resume { attempt, ..resume });
+    let notify = async |user: &Raw, attempt| {
+        let Opening::Resume(resume, dial) = opening(ECHO, numbered(0))? else {
+            bail!("not a request to resume")
+        };
+        let notice = Opening::Resume(resume, dial.with_refused_attempt(attempt));
+        let (answer, ..) = quic::ask(&user.connection, &notice).await?;
+        ensure!(matches!(answer, Answer::Refused(_)), "{answer:?}");
+        // The notice follows its answer. A new dial takes the same way after it.
+        open(&alice).await
+    };
+    let until_detached = |count: f64| {
+        let detached = || mesh.agents[0].metrics()?.get("mesh_agent_detached_streams");
+        probe::until("the detached streams", move || {
+            detached().is_ok_and(|found| found.total_cmp(&count).is_eq())
+        })
+    };
+    let cancelled = ResetCode::Cancelled.code().into();
+
+    // A path that works stays, and a later attempt outdates the refusal.
+    let _first = notify(&alice, 1).await?;
+    echoes(&mut path).await?;
+    let (_, mut second) = accepted(&alice, numbered(2)).await?;
+    second.0.reset(cancelled)?;
+    until_detached(1.0).await?;
+
+    let refusal = refused(
+        &bob,
+        ECHO,
+        Resume {
+            attempt: 9,
+            ..resume
+        },
+    )
+    .await?;
+    ensure!(refusal.reason == Reason::NotAllowed, "{refusal:?}");
+    let _others = [notify(&bob, 9).await?, notify(&alice, 2).await?];
+    let (_, mut third) = accepted(&alice, numbered(3)).await?;
+    until_detached(0.0).await?;
+
+    third.0.reset(cancelled)?;
+    until_detached(1.0).await?;
+    let _last = notify(&alice, 4).await?;
+    until_detached(0.0).await
 }

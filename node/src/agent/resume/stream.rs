@@ -237,6 +237,7 @@ impl ServedStream {
                 path = entry.next_path() => if self.attach(*path) {
                     return Waited::Continue(());
                 },
+                () = entry.refused() => return give_up("the request to resume was refused".into()),
                 () = &mut unreachable => return give_up("the agent is leaving".into()),
                 () = tokio::time::sleep_until(until) => return give_up(format!("no request within {timeout:?}")),
             }

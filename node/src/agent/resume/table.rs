@@ -58,6 +58,7 @@ impl ResumableStreams {
             peer,
             next: Mutex::default(),
             arrived: Notify::new(),
+            refusals: Notify::new(),
         });
         self.by_id.lock().insert(id, entry.clone());
         entry
@@ -68,7 +69,7 @@ impl ResumableStreams {
         self.by_id.lock().remove(&entry.id);
         let ended = NextPath {
             attempt: u64::MAX,
-            path: None,
+            ..NextPath::default()
         };
         // Dropped after the lock is released.
         let _waiting = std::mem::replace(&mut *entry.next.lock(), ended);
@@ -141,6 +142,7 @@ pub(super) struct StreamEntry {
     pub(super) peer: Option<SocketAddr>,
     next: Mutex<NextPath>,
     arrived: Notify,
+    refusals: Notify,
 }
 
 #[derive(Debug, Default)]
@@ -148,6 +150,8 @@ struct NextPath {
     /// The highest one so far.
     attempt: u64,
     path: Option<Box<NewPath>>,
+    /// An attempt that was refused for good, and until when the loss of the path therefore ends the stream.
+    refused: Option<(u64, Instant)>,
 }
 
 impl StreamEntry {
@@ -157,6 +161,27 @@ impl StreamEntry {
         let is_higher = attempt > next.attempt;
         next.attempt = next.attempt.max(attempt);
         is_higher
+    }
+
+    /// Records that `attempt` was refused for good. This counts before `until`, unless that attempt or a later one is admitted.
+    pub(super) fn refuse_attempt(&self, attempt: u64, until: Instant) {
+        let mut next = self.next.lock();
+        next.refused = next.refused.max(Some((attempt, until)));
+        drop(next);
+        self.refusals.notify_one();
+    }
+
+    /// Completes when a refusal counts. Cancel safe.
+    pub(super) async fn refused(&self) {
+        while !self.is_refused() {
+            self.refusals.notified().await;
+        }
+    }
+
+    fn is_refused(&self) -> bool {
+        let next = self.next.lock();
+        next.refused
+            .is_some_and(|(attempt, until)| attempt > next.attempt && Instant::now() < until)
     }
 
     /// Passes a path to the task, unless a higher attempt was admitted meanwhile.

@@ -106,6 +106,25 @@ impl InboundStream<'_> {
         let _ = self.recv.stop(ResetCode::Refused.code().into());
     }
 
+    /// Refuses a dial for good. If it requests to resume a stream, or is the notice of such a refusal, notifies the agent.
+    pub(in crate::proxy) async fn refuse_dial(
+        self,
+        dial: Dial,
+        principal: Principal,
+        scope: DialScope,
+        reason: Reason,
+        message: &str,
+    ) {
+        let (router, kind) = (self.router, self.kind.clone());
+        self.refuse(reason, message).await;
+        if let DialKind::Resume(mut refused) = kind {
+            refused.attempt = dial.refused_attempt().unwrap_or(refused.attempt);
+            router
+                .notify_refusal(*refused, dial.agent, dial.target, principal, scope)
+                .await;
+        }
+    }
+
     /// Accepts the request. The returned halves carry its data, and a drain no longer waits for them.
     pub(in crate::proxy) async fn opened(self) -> Option<(SendStream, RecvStream)> {
         self.opened_with(Opened::default()).await
@@ -123,6 +142,11 @@ impl InboundStream<'_> {
 
     /// Dials the target, and forwards bytes until one side ends the stream.
     pub(in crate::proxy) async fn dial(self, dial: Dial, principal: Principal, scope: DialScope) {
+        if matches!(self.kind, DialKind::Resume(_)) && dial.refused_attempt().is_some() {
+            // With this reason, a peer also tries its other routes.
+            let (reason, message) = (Reason::NoAgent, "a notice opens no path");
+            return Box::pin(self.refuse_dial(dial, principal, scope, reason, message)).await;
+        }
         let Self {
             router,
             send,
@@ -205,6 +229,18 @@ impl InboundStream<'_> {
                     refused = refused.understood();
                 }
                 refuse(&mut send, &mut recv, refused).await;
+                if let (Some(&refused), Reason::NotAllowed) = (request.resume(), error.reason) {
+                    drop((send, recv, meter));
+                    let (agent, target) = (error.agent, error.target);
+                    Box::pin(router.notify_refusal(
+                        refused,
+                        agent,
+                        target,
+                        request.principal,
+                        scope,
+                    ))
+                    .await;
+                }
             }
         }
     }
