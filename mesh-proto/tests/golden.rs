@@ -688,3 +688,10 @@ fn gossip_with_all_fields() {
         ],
     );
 }
+
+#[test]
+fn previous_certificate() {
+    let dial = dial("service:renew", "user:web").with_previous_certificate(&[0x30, 0]);
+    assert_eq!(dial.previous_certificate(), Some(&[0x30, 0][..]));
+    assert_eq!(dial.ext, [(5, vec![0x30, 0])]);
+}

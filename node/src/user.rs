@@ -417,6 +417,17 @@ impl UserDialer {
             .tunnel)
     }
 
+    /// Like [`Self::dial`], for the signer. The proxy refuses an enrolment if it denies the machine's `previous` certificate.
+    pub(crate) async fn dial_signer(
+        &self,
+        request: &Request,
+        previous: Option<&[u8]>,
+    ) -> Result<crate::link::quic::TunnelStream, DialError> {
+        let purpose = previous.map_or(Purpose::Plain(IpProtocol::Tcp), Purpose::EnrolAgain);
+        let dialled = dial::dial(&self.0, request, purpose, &mut early_bytes(None)).await?;
+        Ok(dialled.tunnel)
+    }
+
     /// Like [`Self::dial`], for a stream that is resumable if all nodes on its path agree.
     pub(crate) async fn dial_resumable(
         &self,

@@ -109,10 +109,26 @@ const PROBE: u16 = 1;
 /// The extension with the address of the client.
 const CLIENT: u16 = 2;
 
+/// The tag in a [`Dial`] of the signer with the certificate that an enrolment replaces.
+const PREVIOUS_CERTIFICATE: u16 = 5;
+
 /// The tag in a [`Dial`] with the number of its site or target.
 const APPLICATION: u16 = 6;
 
 impl Dial {
+    /// Adds the certificate, in DER, that a machine had before it enrols again.
+    #[must_use]
+    pub fn with_previous_certificate(mut self, certificate: &[u8]) -> Self {
+        ext::set(&mut self.ext, PREVIOUS_CERTIFICATE, certificate);
+        self
+    }
+
+    /// The certificate that the sender claims to have had. It is not verified.
+    #[must_use]
+    pub fn previous_certificate(&self) -> Option<&[u8]> {
+        ext::get(&self.ext, PREVIOUS_CERTIFICATE)
+    }
+
     /// Adds the address of the ingress's client, so that a peer can distinguish the clients of one principal.
     #[must_use]
     pub fn with_client(mut self, address: IpAddr) -> Self {

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use certs::{Credentials, Renewed};
 use mesh_proto::name::NodeName;
+use mesh_proto::refusal::Reason;
 
 use crate::config::AgentSpec;
 use crate::io::clock::WallClock;
@@ -68,32 +69,39 @@ impl SignerClient {
         self.client.connected().await
     }
 
-    /// Requests a certificate, in an enrolment with a `temporary` name or a permanent one.
+    /// Requests a certificate, in an enrolment with a `temporary` name or a permanent one. `previous` is the
+    /// certificate that the enrolment replaces.
     pub(crate) async fn request(
         &self,
         signer: &NodeName,
         temporary: bool,
+        previous: Option<&[u8]>,
     ) -> Result<Renewed, AttemptError> {
         let request = Request {
             agent: signer.clone().into(),
             target: renewal::target(),
         };
-        let stream =
-            self.client
-                .dialer()
-                .dial(&request, None)
-                .await
-                .map_err(|error| match error {
-                    DialError::Ended(Some(gave_up)) => AttemptError::Rejected(gave_up.to_string()),
-                    DialError::NoProxy { .. } => {
-                        AttemptError::Unreachable(format!("{error}{}", self.failures.now()))
-                    }
-                    DialError::Refused { .. }
-                    | DialError::Lost { .. }
-                    | DialError::Ended(None)
-                    | DialError::Local(_) => AttemptError::Unreachable(error.to_string()),
-                })?;
-        renewal::request_certificate(stream, &self.credentials, &self.clock, temporary).await
+        let stream = self
+            .client
+            .dialer()
+            .dial_signer(&request, previous)
+            .await
+            .map_err(|error| match error {
+                DialError::Ended(Some(gave_up)) => AttemptError::Rejected(gave_up.to_string()),
+                DialError::Refused {
+                    reason: Reason::NotAllowed,
+                    ..
+                } if previous.is_some() => AttemptError::Denied(error.to_string()),
+                DialError::NoProxy { .. } => {
+                    AttemptError::Unreachable(format!("{error}{}", self.failures.now()))
+                }
+                DialError::Refused { .. }
+                | DialError::Lost { .. }
+                | DialError::Ended(None)
+                | DialError::Local(_) => AttemptError::Unreachable(error.to_string()),
+            })?;
+        renewal::request_certificate(stream, &self.credentials, &self.clock, temporary, previous)
+            .await
     }
 
     pub(crate) async fn shutdown(self) {

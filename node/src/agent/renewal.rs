@@ -56,7 +56,7 @@ impl RenewingNode for RenewingAgent {
                 agent.clock.clone(),
             );
             let client = SignerClient::start(&agent.config(), network, random, clock)?;
-            let result = client.request(signer, false).await;
+            let result = client.request(signer, false, None).await;
             client.shutdown().await;
             return result;
         }

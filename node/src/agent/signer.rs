@@ -137,7 +137,7 @@ fn sign(caller: &Caller, body: &[u8]) -> Result<Signed, RequestError> {
         signer,
         principal,
     } = caller;
-    let request = parse(body).ok_or_else(|| {
+    let (request, previous) = parse(body).ok_or_else(|| {
         let why = "expected JSON with request and certificate in PEM, and signature in base64";
         RequestError(StatusCode::BAD_REQUEST, why.into())
     })?;
@@ -154,6 +154,8 @@ fn sign(caller: &Caller, body: &[u8]) -> Result<Signed, RequestError> {
             .renew_or_enrol(&request, now, &validity, grace_secs, |applicant, leaf| {
                 check_principal(applicant, principal)?;
                 denied::check_certificate(&agent.config(), leaf)?;
+                denied::check_previous(&agent.config(), previous.as_deref())
+                    .inspect_err(|_| refused = StatusCode::CONFLICT)?;
                 if let Applicant::Identity(_) = applicant {
                     let admitted = signer
                         .limits
@@ -174,12 +176,14 @@ fn sign(caller: &Caller, body: &[u8]) -> Result<Signed, RequestError> {
     })
 }
 
-fn parse(body: &[u8]) -> Option<RenewalRequest> {
+/// Also returns the certificate that an enrolment replaces.
+fn parse(body: &[u8]) -> Option<(RenewalRequest, Option<Vec<u8>>)> {
     let body: RenewBody = serde_json::from_slice(body).ok()?;
     let signature = BASE64.decode(body.signature.as_bytes()).ok()?;
     let mut request = RenewalRequest::new(body.request, body.certificate, signature);
     request.is_temporary = body.temporary;
-    Some(request)
+    let previous = body.previous.map(|text| BASE64.decode(text.as_bytes()));
+    Some((request, previous.transpose().ok()?))
 }
 
 /// Checks that the certificate in a request is the one with which its sender has connected.

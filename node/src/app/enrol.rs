@@ -36,7 +36,7 @@ pub struct EnrolError(String);
 /// If the settings have an enrolment certificate, obtains an identity from the signer, saves it in `agent.state_dir`,
 /// and returns the settings with it. Returns other settings unchanged. Call it before [`start`](super::start).
 ///
-/// It waits for a proxy and the signer without a time limit.
+/// It waits for a proxy and the signer without a time limit, also while they deny the saved identity that it would replace.
 ///
 /// # Errors
 /// If the enrolment file is rejected, or the state directory cannot be used.
@@ -107,8 +107,14 @@ async fn request(spec: &AgentSpec, parts: &Parts) -> Result<Renewed, EnrolError>
     );
     let mut warnings = Throttle::every(WARNING_INTERVAL);
     tracing::info!(prefix = %spec.common.name, proxies = spec.proxies.join(","), "enrolling");
+    let files = spec.renewal.files.as_ref();
+    let previous = if let Some(CredentialFiles::State(state)) = files {
+        state.previous.as_deref()
+    } else {
+        None
+    };
     let result = loop {
-        let error = match client.request(signer, spec.renewal.files.is_none()).await {
+        let error = match client.request(signer, files.is_none(), previous).await {
             Ok(renewed) => break Ok(renewed),
             Err(error) => error,
         };
@@ -122,7 +128,11 @@ async fn request(spec: &AgentSpec, parts: &Parts) -> Result<Renewed, EnrolError>
             AttemptError::Refused(StatusCode::TOO_MANY_REQUESTS, _)
         );
         if !is_busy && warnings.should_report(std::mem::discriminant(&error)) {
-            tracing::warn!(%signer, %error, "cannot enrol yet; check that a proxy and the signer (`mesh certs serve`) run");
+            if let AttemptError::Denied(_) = error {
+                tracing::warn!(%error, "this machine may not enrol again; waiting until an operator permits it");
+            } else {
+                tracing::warn!(%signer, %error, "cannot enrol yet; check that a proxy and the signer (`mesh certs serve`) run");
+            }
         }
         tokio::time::sleep(backoff.next_delay().mul_f64(rng.random_range(0.5..1.0))).await;
     };

@@ -81,7 +81,7 @@ pub(super) async fn needs_restart(
             && loaded.settings.credentials().enrolment().is_some()
         {
             return CliError::Failed(format!(
-                "the certificate of {} has expired: start the agent again, and it enrols under a new name",
+                "the certificate of {} has expired: start the agent again, and it enrols under a new name unless it is denied",
                 current.identity().name
             ));
         }

@@ -46,6 +46,9 @@ pub(crate) struct RenewBody {
     pub(crate) signature: String,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) temporary: bool,
+    /// The certificate that an enrolment replaces, as base64 of its DER.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) previous: Option<String>,
 }
 
 #[derive(Serialize, Deserialize)]

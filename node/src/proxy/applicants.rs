@@ -152,6 +152,12 @@ impl QuicAcceptor {
             && inbound.kind == DialKind::New(IpProtocol::Tcp)
             && router.is_signer(&dial.agent, &dial.target)
         {
+            if let Err(why) =
+                denied::check_previous(&self.settings.config(), dial.previous_certificate())
+            {
+                tracing::info!(target: "audit", who = %principal, action = %"enrol", why, "refused");
+                return inbound.refuse(Reason::NotAllowed, &why).await;
+            }
             inbound.dial(dial, principal, DialScope::Mesh).await;
         } else {
             inbound

@@ -117,8 +117,10 @@ impl DialError {
 
 /// What a dial requests.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Purpose {
+pub(super) enum Purpose<'a> {
     Plain(IpProtocol),
+    /// A plain stream to the signer, for a machine that had this certificate.
+    EnrolAgain(&'a [u8]),
     /// A stream that may be resumable, with this timeout.
     Offer(Duration),
     /// A new path, within this deadline.
@@ -135,7 +137,7 @@ pub(super) struct DialledStream {
 pub(super) async fn dial(
     context: &ClientContext,
     request: &Request,
-    purpose: Purpose,
+    purpose: Purpose<'_>,
     early: &mut EarlyBytes<'_>,
 ) -> Result<DialledStream, DialError> {
     let config = &context.config;
@@ -220,11 +222,13 @@ pub(super) async fn attempt(
     context: &ClientContext,
     (connection, in_use): (&Arc<UserConnection>, TaskTrackerToken),
     request: &Request,
-    purpose: Purpose,
+    purpose: Purpose<'_>,
     early: &mut EarlyBytes<'_>,
 ) -> Result<DialledStream, DialFailure> {
     let deadline = match purpose {
-        Purpose::Plain(_) | Purpose::Offer(_) => context.config.dial_deadline,
+        Purpose::Plain(_) | Purpose::EnrolAgain(_) | Purpose::Offer(_) => {
+            context.config.dial_deadline
+        }
         Purpose::Resume(_, deadline) => deadline,
     };
     let until = Instant::now() + deadline;
@@ -235,6 +239,7 @@ pub(super) async fn attempt(
             pending.set_protocol(protocol, true);
             None
         }
+        Purpose::EnrolAgain(_) => None,
         Purpose::Offer(timeout) => {
             let wait = Duration::from_millis(whole_ms(connection.quic.rtt() / 4));
             Some(ResumeRequest::Offer(ResumeOffer {
@@ -246,7 +251,7 @@ pub(super) async fn attempt(
     };
     let resumption = resumption.map(Resumption::new);
     pending.set_resumption(resumption.as_ref());
-    let dial = Dial {
+    let mut dial = Dial {
         target: request.target.clone(),
         agent: request.agent.clone(),
         principal: Principal::User(context.config.credentials.identity().name.clone()),
@@ -255,6 +260,9 @@ pub(super) async fn attempt(
         trace: None,
         ext: Vec::new(),
     };
+    if let Purpose::EnrolAgain(previous) = purpose {
+        dial = dial.with_previous_certificate(previous);
+    }
     let silent = connection.quic.silent_for(SILENCE);
     let silence = async {
         let left_isolated_proxy = async {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 
-use certs::{KeyKind, Terms, Validity};
+use certs::{KeyKind, Kind, Terms, Validity};
 use mesh_tests::binary::{self, Process, free_port};
 use mesh_tests::probe::{eventually, until};
 use mesh_tests::{Result, depth, http, programs};
@@ -365,5 +365,40 @@ fn an_agent_that_expires_while_it_runs_exits_to_enrol_again() -> Result {
     fs::write(cluster.path("offset"), "+60d")?;
     agent.wait_for_log("start the agent again, and it enrols under a new name")?;
     assert_eq!(agent.wait()?.code(), Some(1));
+    Ok(())
+}
+
+#[test]
+fn a_denied_machine_does_not_enrol_again_after_its_expiry() -> Result {
+    for (list, node, by_name) in [
+        ("proxy-denied", "p1", true),
+        ("proxy-denied", "p1", false),
+        ("denied", "signer", true),
+    ] {
+        let (cluster, name) = (Cluster::new()?, "web-k7f2qa9x03mh");
+        let saved = "state/enrolled-web.join";
+        cluster.bundle_as("image.join", "enrol web")?;
+        cluster.bundle(Kind::Agent, name, -DAY)?;
+        fs::create_dir(cluster.path("state"))?;
+        fs::rename(cluster.path(&format!("{name}.join")), cluster.path(saved))?;
+        let serial = certs::inspect_file(&cluster.path(saved))?.remove(0).serial;
+        let entry = if by_name {
+            format!("agent:{name}")
+        } else {
+            format!("serial {serial}")
+        };
+        fs::write(cluster.path("proxy-denied"), "")?;
+        fs::write(cluster.path(list), entry)?;
+        let _nodes = (
+            cluster.proxy_with("tls.deny = 'proxy-denied'")?,
+            cluster.signer()?,
+        );
+
+        let mut machine = cluster.start(AGENT, "may not enrol again")?;
+        machine.wait_for_log(&format!("{name} is denied by {node}"))?;
+        fs::write(cluster.path(list), "agent:another\n")?;
+        machine.wait_for_log(CONNECTED)?;
+        assert_ne!(cluster.field(saved, "name")?, name);
+    }
     Ok(())
 }

@@ -41,6 +41,8 @@ pub(crate) struct StateFile {
     pub(crate) proxies: Vec<String>,
     /// If the file has an identity that has only expired: the end of its validity or grace, in Unix seconds.
     pub(crate) expired_at: Option<i64>,
+    /// The certificate in the file, in DER, if an enrolment is to replace it.
+    pub(crate) previous: Option<Vec<u8>>,
     /// Set if the directory is a mounted Secret, which only the API can write.
     pub(crate) secret: Option<MountedSecret>,
 }
@@ -121,6 +123,7 @@ pub(super) fn prefer_saved(
         path: directory.join(name),
         proxies: configured.proxies.clone(),
         expired_at: None,
+        previous: None,
         secret,
     };
     let path = file.path.display();
@@ -147,6 +150,8 @@ pub(super) fn prefer_saved(
         );
         if let Err(why) = fitting {
             file.expired_at = (why == EXPIRED).then(|| saved.renewable_until());
+            let leaf = saved.chain().first().filter(|_| enrolment.is_some());
+            file.previous = leaf.map(|leaf| leaf.to_vec());
             let name = &saved.identity().name;
             check.warn(
                 key,

@@ -26,6 +26,9 @@ pub(crate) enum AttemptError {
     /// No proxy accepts the certificate.
     #[error("{0}")]
     Rejected(String),
+    /// The machine may not replace its saved identity.
+    #[error("{0}")]
+    Denied(String),
     #[error("the signer answered {0}: {1}")]
     Refused(StatusCode, String),
     #[error("{0}")]
@@ -37,7 +40,7 @@ impl AttemptError {
     pub(super) fn result(&self) -> &'static str {
         match self {
             Self::Unreachable(_) => "unreachable",
-            Self::Rejected(_) | Self::Refused(..) => "refused",
+            Self::Rejected(_) | Self::Denied(_) | Self::Refused(..) => "refused",
             Self::Invalid(_) => "invalid",
         }
     }
@@ -61,15 +64,17 @@ pub(crate) async fn renew(
     current: &Credentials,
     clock: &WallClock,
 ) -> Result<Renewed, AttemptError> {
-    request_certificate(stream, current, clock, false).await
+    request_certificate(stream, current, clock, false, None).await
 }
 
-/// Like [`renew`]. With an enrolment certificate, `temporary` requests a temporary name.
+/// Like [`renew`]. With an enrolment certificate, `temporary` requests a temporary name, and `previous` is the
+/// certificate that the machine had.
 pub(crate) async fn request_certificate(
     stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
     current: &Credentials,
     clock: &WallClock,
     temporary: bool,
+    previous: Option<&[u8]>,
 ) -> Result<Renewed, AttemptError> {
     let renewal = Renewal::new(current).map_err(AttemptError::invalid)?;
     let request = renewal.request();
@@ -78,6 +83,7 @@ pub(crate) async fn request_certificate(
         certificate: request.certificate.clone(),
         signature: BASE64.encode(&request.signature),
         temporary,
+        previous: previous.map(|certificate| BASE64.encode(certificate)),
     };
     let (status, body) = post(stream, PATH, &body)
         .await
@@ -87,7 +93,11 @@ pub(crate) async fn request_certificate(
             |_| "check that this agent runs `mesh certs serve`".into(),
             |body| printable(&body.error),
         );
-        return Err(AttemptError::Refused(status, why));
+        return Err(if status == StatusCode::CONFLICT {
+            AttemptError::Denied(why)
+        } else {
+            AttemptError::Refused(status, why)
+        });
     }
     let answer: RenewedBody = serde_json::from_slice(&body).map_err(|error| {
         AttemptError::invalid(format!("the signer's answer is not valid: {error}"))
