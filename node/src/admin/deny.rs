@@ -2,19 +2,23 @@
 
 use std::collections::BTreeMap;
 
-use axum::extract::rejection::JsonRejection;
+use axum::extract::Query;
+use axum::extract::rejection::{JsonRejection, QueryRejection};
 use axum::http::StatusCode;
 use axum::{Extension, Json};
 use mesh_proto::grant::Permission;
 use utoipa_axum::routes;
 
-use super::error::{ApiResult, ErrorResponse};
+use super::error::{ApiResult, ErrorResponse, bad_request};
 use super::state::{Api, Endpoints, Node};
-use crate::api::admin_api::{DenyRequest, DenyScope};
+use crate::api::admin_api::{DenyMatches, DenyQuery, DenyRequest, DenyScope};
 use crate::proxy::Caller;
 
 pub(super) fn endpoints() -> Endpoints {
-    vec![(Permission::Admin, routes!(scope, add))]
+    vec![
+        (Permission::Admin, routes!(scope, add)),
+        (Permission::Admin, routes!(matches)),
+    ]
 }
 
 /// Lists the nodes that need a new entry of `tls.deny`.
@@ -31,6 +35,24 @@ async fn scope(api: Api) -> Json<DenyScope> {
             signer: None,
         },
     })
+}
+
+/// Reports what an entry of `tls.deny` matches at this node, without adding it.
+#[utoipa::path(
+    get, path = "/api/v1/deny/matches", tag = "node", operation_id = "deny_matches",
+    params(DenyQuery),
+    responses((status = 200, description = "The matches", body = DenyMatches))
+)]
+async fn matches(
+    api: Api,
+    query: Result<Query<DenyQuery>, QueryRejection>,
+) -> ApiResult<Json<DenyMatches>> {
+    let entry = query?.0.entry;
+    let found = match &api.node {
+        Node::Proxy(proxy) => proxy.deny_matches(&entry).await,
+        Node::Agent(agent) => agent.deny_matches(&entry).await,
+    };
+    Ok(Json(found.map_err(bad_request)?))
 }
 
 /// Adds an entry to the file of `tls.deny`, at this node or at the signer.

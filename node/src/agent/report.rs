@@ -6,9 +6,10 @@ use mesh_proto::transport_selection::PacketTransport;
 
 use super::{AgentContext, health};
 use crate::api::admin_api::{
-    AgentStatus, ConfiguredService, Problem, ProblemKind, Status, Traffic,
+    AgentStatus, ConfiguredService, DenyMatches, Problem, ProblemKind, Status, Traffic,
 };
-use crate::link::denied::AddEntryError;
+use crate::config::{DenyEntry, InvalidDenyEntry};
+use crate::link::denied::{self, AddEntryError};
 use crate::observe::problems::{expiring_certificates, slow_readers};
 
 /// The admin API's handle to a running agent.
@@ -20,6 +21,17 @@ pub(crate) struct Observer {
 impl Observer {
     pub(super) fn new(context: Arc<AgentContext>) -> Self {
         Self { context }
+    }
+
+    /// Returns what an entry of `tls.deny` matches among the agent's proxies.
+    pub(crate) async fn deny_matches(&self, entry: &str) -> Result<DenyMatches, InvalidDenyEntry> {
+        let entry = DenyEntry::parse(entry, &self.context.cluster)?;
+        let proxies = self.context.connections.all();
+        let certificates: Vec<_> = proxies
+            .iter()
+            .flat_map(|proxy| proxy.quic.certificates())
+            .collect();
+        Ok(denied::matches(&self.context.config(), &entry, &certificates).await)
     }
 
     /// Adds an entry to `tls.deny` on behalf of `who`.

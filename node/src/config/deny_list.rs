@@ -71,6 +71,14 @@ pub(crate) struct DenyList {
 }
 
 impl DenyList {
+    /// Returns a list with one entry.
+    pub(crate) fn of(entry: DenyEntry) -> Self {
+        Self {
+            file: None,
+            entries: [entry].into(),
+        }
+    }
+
     /// Returns the identities that are denied with all their certificates.
     pub(crate) fn identities(&self) -> impl Iterator<Item = &Identity> {
         self.entries.iter().filter_map(|entry| match entry {
@@ -86,13 +94,19 @@ impl DenyList {
 
     /// Whether any entry covers these credentials.
     pub(crate) fn denies(&self, credentials: &Credentials) -> bool {
-        credentials.chain().first().is_some_and(|leaf| {
-            self.covers_enrolment(leaf)
-                || Inspection::from_der(leaf).is_ok_and(|leaf| {
-                    self.covers(&leaf)
-                        || matches!(&leaf.subject, Subject::Identity(who) if self.has_identity(who))
-                })
-        })
+        credentials
+            .chain()
+            .first()
+            .is_some_and(|leaf| self.denies_certificate(leaf))
+    }
+
+    /// Whether any entry covers this certificate.
+    pub(crate) fn denies_certificate(&self, leaf: &CertificateDer<'_>) -> bool {
+        self.covers_enrolment(leaf)
+            || Inspection::from_der(leaf).is_ok_and(|leaf| {
+                self.covers(&leaf)
+                    || matches!(&leaf.subject, Subject::Identity(who) if self.has_identity(who))
+            })
     }
 
     /// Whether an `enrolled-by` entry covers the certificate.

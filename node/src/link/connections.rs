@@ -78,6 +78,13 @@ impl TrackedConnection {
         later.clone()
     }
 
+    /// The certificates whose denial ends this connection.
+    pub(crate) fn certificates(&self) -> impl Iterator<Item = CertificateDer<'static>> + use<> {
+        identity::certificate(&self.connection)
+            .into_iter()
+            .chain(self.later_certificate())
+    }
+
     /// Adds the packets since the last call to the metrics.
     pub(crate) fn count_packets(&self, metrics: &NodeMetrics) {
         self.packets.count(metrics, &self.connection);

@@ -2,12 +2,14 @@
 //! change while connections are open.
 
 mod add;
+mod matches;
 
 use certs::{Identity, Inspection, Kind, Subject};
 use mesh_proto::principal::Principal;
 use rustls_pki_types::CertificateDer;
 
 pub(crate) use self::add::{AddEntryError, add_entry};
+pub(crate) use self::matches::matches;
 use crate::config::{NodeSpec, RoleConfig};
 use crate::link::connections::TrackedConnection;
 use crate::link::quic::{Connection, identity};

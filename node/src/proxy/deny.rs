@@ -1,12 +1,14 @@
 //! The proxy's part of `mesh certs deny`.
 
 use anyhow::{Context as _, anyhow, bail};
+use certs::Kind;
 use mesh_proto::wire::MemberState;
 
 use super::Observer;
-use crate::api::admin_api::{ApiError, DenyRequest, DenyScope};
-use crate::config::DenyEntry;
+use crate::api::admin_api::{ApiError, DenyMatches, DenyRequest, DenyScope};
+use crate::config::{DenyEntry, InvalidDenyEntry};
 use crate::link::denied::{self, AddEntryError};
+use crate::link::quic::identity;
 use crate::link::renewal;
 
 impl Observer {
@@ -27,6 +29,33 @@ impl Observer {
                 .collect(),
             signer: signer.map(|name| !self.route(&(&name).into()).holders.is_empty()),
         }
+    }
+
+    /// Returns what an entry matches among this proxy, its peers, its agents and its users.
+    pub(crate) async fn deny_matches(&self, entry: &str) -> Result<DenyMatches, InvalidDenyEntry> {
+        let (config, cluster) = (self.settings.config(), &self.settings.cluster);
+        let entry = DenyEntry::parse(entry, cluster)?;
+        let mut certificates = Vec::from_iter(config.common.credentials.chain().first().cloned());
+        for agent in self.directory.connections.all() {
+            certificates.extend(agent.quic.certificates());
+        }
+        for peer in self.links.including_superfluous() {
+            certificates.extend(peer.connection.certificates());
+        }
+        let users = self.users.lock().all();
+        for user in users {
+            certificates.extend(identity::certificate(&user));
+        }
+        let mut found = denied::matches(&config, &entry, &certificates).await;
+        if let DenyEntry::Identity(who) = &entry
+            && who.kind == Kind::Agent
+            && who.cluster == *cluster
+        {
+            let absent = &self.directory.absent;
+            found.is_known_agent = absent.expected().contains(&who.name)
+                || absent.last_disconnect(&who.name).is_some();
+        }
+        Ok(found)
     }
 
     /// Adds an entry to `tls.deny` on behalf of `who`.

@@ -39,6 +39,7 @@ use super::router::Router;
 use super::settings::ProxySettings;
 use super::site_health::SiteHealth;
 use super::tunnels::Resources;
+use super::users::UserConnections;
 use crate::api::admin_api::{
     Expiry, Peer, PeerConnection, Problem, ProxyStatus, RefusedDials, Route, RouteEntry,
     SessionReport, Status, Traffic,
@@ -69,6 +70,7 @@ pub(crate) struct Observer {
     pub(super) directory: Arc<AgentDirectory>,
     pub(super) mesh: Arc<Mesh>,
     pub(super) links: Arc<PeerLinks>,
+    pub(super) users: Arc<UserConnections>,
     pub(super) router: Arc<Router>,
     /// The tunnel resources, if the node has a store.
     pub(super) tunnels: Option<Arc<Resources>>,

@@ -233,6 +233,7 @@ impl Proxy {
             connections: directory.connections.clone(),
             is_isolated: watch::Sender::new(true),
         };
+        let users = Arc::default();
         let mut proxy = Self {
             users: Arc::new(UserServer {
                 settings: settings.clone(),
@@ -242,6 +243,7 @@ impl Proxy {
                 admin_api: AdminApi::default(),
                 clock: env.clock.clone(),
                 is_isolated: isolation.is_isolated.subscribe(),
+                connections: Arc::clone(&users),
             }),
             observer: Observer {
                 env: env.clone(),
@@ -252,6 +254,7 @@ impl Proxy {
                 links: links.clone(),
                 router: router.clone(),
                 state_problem: state_problem.clone(),
+                users,
                 deny_comparison: Arc::default(),
                 imbalance: Arc::new(Live::new(None)),
                 sites: Arc::new(Live::new(Vec::new())),

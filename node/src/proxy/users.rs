@@ -8,6 +8,7 @@ use mesh_proto::name::NodeName;
 use mesh_proto::principal::Principal;
 use mesh_proto::refusal::Reason;
 use mesh_proto::wire::{Isolation, Open, Opened, UserFrame};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::lifecycle::Lifecycle;
@@ -17,6 +18,7 @@ use super::{Phase, administer, trusted};
 use crate::api::kube;
 use crate::io::clock::WallClock;
 use crate::io::tasks::Tasks;
+use crate::link::connections::ConnectionMap;
 use crate::link::quic::transport::StreamLimit;
 use crate::link::quic::{Connection, RecvStream, SendStream, frames, identity};
 use crate::observe::metrics::{NodeMetrics, Packets};
@@ -31,6 +33,35 @@ pub(super) struct UserServer {
     pub(super) admin_api: administer::AdminApi,
     pub(super) clock: WallClock,
     pub(super) is_isolated: watch::Receiver<bool>,
+    pub(super) connections: Arc<UserConnections>,
+}
+
+/// The open connections of users.
+pub(super) type UserConnections = Mutex<ConnectionMap<NodeName, Connection>>;
+
+/// Keeps a connection in [`UserConnections`] until it is dropped.
+struct ListedUser<'a> {
+    connections: &'a UserConnections,
+    name: &'a NodeName,
+    connection: Arc<Connection>,
+}
+
+impl<'a> ListedUser<'a> {
+    fn new(connections: &'a UserConnections, name: &'a NodeName, connection: &Connection) -> Self {
+        let connection = Arc::new(connection.clone());
+        connections.lock().insert(name.clone(), connection.clone());
+        Self {
+            connections,
+            name,
+            connection,
+        }
+    }
+}
+
+impl Drop for ListedUser<'_> {
+    fn drop(&mut self) {
+        self.connections.lock().remove(self.name, &self.connection);
+    }
 }
 
 /// A user's connection.
@@ -61,6 +92,7 @@ impl UserServer {
             has_control_stream: AtomicBool::new(false),
             admin_requests: administer::AdminRequests::default(),
         });
+        let _listed = ListedUser::new(&self.connections, &user.name, &connection);
         let mut tasks = Tasks::new("stream of a user");
         let packets = Packets::default();
         let mut config_changes = self.settings.changes();

@@ -77,6 +77,7 @@ const REQUESTS: &[(&str, &str, &str, Option<&str>, u16)] = &[
         200,
     ),
     ("get", "/api/v1/deny", "", None, 200),
+    ("get", "/api/v1/deny/matches", "?entry=agent:a1", None, 200),
     ("post", "/api/v1/deny", "", Some(r#"{"entry":"a1"}"#), 400),
     (
         "post",

@@ -402,3 +402,45 @@ fn a_denied_machine_does_not_enrol_again_after_its_expiry() -> Result {
     }
     Ok(())
 }
+
+#[test]
+fn deny_reports_what_an_entry_matches() -> Result {
+    let cluster = Cluster::new()?;
+    cluster.bundle_as("image.join", "enrol web")?;
+    cluster.bundle_as("alice.join", "user alice")?;
+    fs::write(cluster.path("proxy-denied"), "")?;
+    let _proxy = cluster.proxy_with("tls.deny = 'proxy-denied'\nproxy.expected_agents = ['db']")?;
+    let _nodes = (cluster.signer()?, cluster.start(AGENT, CONNECTED)?);
+    let _user = cluster.start(
+        "forward --identity alice.join 0:signer/service:renew",
+        "ready:",
+    )?;
+    let name = cluster.field("state/enrolled-web.join", "name")?;
+    let file = cluster.field("image.join", "serial")?.replace(':', "");
+    let (nothing, returns) = (
+        "warning: the entry matches nothing",
+        "note: a holder of its enrolment file can return",
+    );
+    for (entry, expected) in [
+        ("agent:web", nothing),
+        ("agent:web", "in force already"),
+        ("enrolled-by 4f", nothing),
+        ("agent:db", "matches a known agent"),
+        ("user:alice", "matches user:alice"),
+        (
+            &format!("serial {file}"),
+            "an enrolment file, but not its agents",
+        ),
+        (
+            &format!("agent:{name}"),
+            &format!("matches agent:{name}\n{returns}"),
+        ),
+    ] {
+        cluster.run(
+            &format!("certs deny {entry} --admin http://{}", cluster.admin),
+            0,
+            expected,
+        )?;
+    }
+    Ok(())
+}

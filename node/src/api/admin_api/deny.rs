@@ -1,9 +1,9 @@
 //! The types of `/api/v1/deny`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
+use utoipa::{IntoParams, ToSchema};
 
 /// `GET /api/v1/deny`: the nodes that need a new entry of `tls.deny`.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
@@ -24,4 +24,32 @@ pub(crate) struct DenyRequest {
     /// Changes the list of the signer instead of this proxy's.
     #[serde(default)]
     pub(crate) signer: bool,
+}
+
+/// The query of `GET /api/v1/deny/matches`.
+#[derive(Debug, Serialize, Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+pub(crate) struct DenyQuery {
+    /// A line of the file, without a comment.
+    pub(crate) entry: String,
+}
+
+/// `GET /api/v1/deny/matches`: what an entry matches at one node.
+#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+pub(crate) struct DenyMatches {
+    /// The agents, users and proxies with a QUIC connection, as in `agent:a1`. At most 1,000.
+    pub(crate) connected: BTreeSet<String>,
+    /// The serial numbers of the enrolment files from which these came.
+    pub(crate) enrolled_by: BTreeSet<String>,
+    /// The entry has the name of an agent that is expected or was connected.
+    pub(crate) is_known_agent: bool,
+    /// The entry is `serial` with the number of the enrolment file of a connected agent.
+    pub(crate) is_enrolment_file: bool,
+    /// The node has the entry already.
+    pub(crate) is_listed: bool,
+}
+
+impl DenyMatches {
+    pub(crate) const CONNECTED_MAX: usize = 1000;
 }

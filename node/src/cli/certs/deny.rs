@@ -3,6 +3,8 @@
 //! The command connects to each proxy itself. If proxies forwarded entries to each other, the key of one proxy
 //! would suffice to lock the operators out of all of them.
 
+mod matches;
+
 use std::collections::BTreeMap;
 
 use certs::format_utc;
@@ -10,7 +12,7 @@ use clap::Args;
 use futures_util::{StreamExt as _, stream};
 use http::Method;
 
-use crate::api::admin_api::{DenyRequest, DenyScope};
+use crate::api::admin_api::{DenyMatches, DenyQuery, DenyRequest, DenyScope};
 use crate::cli::CliError;
 use crate::cli::client::{self, AdminArgs, AdminClient, ClientError, json};
 use crate::cli::print::{print, remark};
@@ -19,6 +21,7 @@ use crate::io::clock::WallClock;
 use crate::user::UserConfig;
 
 const PATH: &str = "/api/v1/deny";
+const MATCHES_PATH: &str = "/api/v1/deny/matches";
 
 /// The most proxies that are contacted at one time.
 const CONCURRENT_PROXIES_MAX: usize = 32;
@@ -41,7 +44,8 @@ pub(super) struct DenyArgs {
 
 /// The result at one node.
 enum Delivery {
-    Denied,
+    /// With what the entry has matched, if the node has reported it.
+    Denied(Option<DenyMatches>),
     Refused(String),
     Unreachable(String),
 }
@@ -85,6 +89,13 @@ pub(super) fn run(args: &DenyArgs) -> Result<(), CliError> {
             send_through_balancer(user, text, &mut results).await;
         }
         let outcome = report(&results);
+        let reports = Vec::from_iter(results.values().filter_map(|delivery| match delivery {
+            Delivery::Denied(matches) => Some(matches.as_ref()),
+            Delivery::Refused(_) | Delivery::Unreachable(_) => None,
+        }));
+        for line in matches::describe(&entry, &reports, scope.signer.is_some()) {
+            remark(&format!("{line}\n"));
+        }
         // The clock is read last, because a thief can renew until every proxy has the entry.
         if let Some(note) = next_step(
             &entry,
@@ -106,10 +117,7 @@ fn check_entry(text: &str, user: Option<&UserConfig>) -> Result<DenyEntry, CliEr
     let entry = DenyEntry::parse(text, &cluster).map_err(|remedy| {
         CliError::Usage(format!("{text:?} is not an entry of tls.deny: {remedy}"))
     })?;
-    let list = DenyList {
-        file: None,
-        entries: [entry.clone()].into(),
-    };
+    let list = DenyList::of(entry.clone());
     if user.is_some_and(|user| list.denies(&user.credentials)) {
         return Err(CliError::Usage(
             "the entry denies the certificate of --identity, so no proxy could confirm it: use another certificate with the right `admin`".into(),
@@ -121,7 +129,7 @@ fn check_entry(text: &str, user: Option<&UserConfig>) -> Result<DenyEntry, CliEr
 /// A failure is only a warning, because clients reach the signer through the proxies.
 async fn deny_at_signer(client: &AdminClient, text: &str) -> Result<(), CliError> {
     match send(client, text, true).await {
-        Delivery::Denied => print("denied at the signer\n")?,
+        Delivery::Denied(_) => print("denied at the signer\n")?,
         Delivery::Refused(why) | Delivery::Unreachable(why) => {
             remark(&format!("warning: not denied at the signer: {why}\n"));
         }
@@ -155,14 +163,26 @@ async fn send(client: &AdminClient, entry: &str, signer: bool) -> Delivery {
         signer,
     };
     match client.request(Method::POST, PATH, json(&request)).await {
-        Ok(_) => Delivery::Denied,
+        Ok(_) => Delivery::Denied(None),
         Err(error) => error.into(),
     }
 }
 
 /// Sends the entry, and checks that the response is from the proxy `name`.
 async fn send_to(client: &AdminClient, name: &str, entry: &str) -> Delivery {
-    let delivery = send(client, entry, false).await;
+    // The query comes first, because the entry closes the connections that it matches.
+    let query = DenyQuery {
+        entry: entry.to_owned(),
+    };
+    let found = match client.get(&client::with_query(MATCHES_PATH, &query)).await {
+        Err(error @ ClientError::Unreachable { .. }) => return error.into(),
+        // Earlier versions lack the route.
+        found => found.ok(),
+    };
+    let mut delivery = send(client, entry, false).await;
+    if let Delivery::Denied(matches) = &mut delivery {
+        *matches = found;
+    }
     match client.last_proxy() {
         Some(other) if other.as_str() != name => Delivery::Unreachable(format!(
             "its address leads to {other}: run the command with its own address in --proxy"
@@ -238,7 +258,7 @@ fn report(results: &BTreeMap<String, Delivery>) -> Result<(), CliError> {
     let (mut denied, mut errors) = (Vec::new(), Vec::new());
     for (name, delivery) in results {
         match delivery {
-            Delivery::Denied => denied.push(name.as_str()),
+            Delivery::Denied(_) => denied.push(name.as_str()),
             Delivery::Refused(why) | Delivery::Unreachable(why) => {
                 errors.push(format!("not denied at {name}: {why}"));
             }
