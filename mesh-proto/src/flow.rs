@@ -243,6 +243,17 @@ impl<K: Ord + Copy, V> FlowTable<K, V> {
         }
     }
 
+    /// The most flows that the table accepts.
+    #[must_use]
+    pub const fn flows_max(&self) -> usize {
+        self.flows_max
+    }
+
+    /// Changes the limit. A lower one removes no flow.
+    pub const fn set_flows_max(&mut self, flows_max: usize) {
+        self.flows_max = flows_max;
+    }
+
     /// The flow of a client.
     pub fn get(&self, key: &K) -> Option<&V> {
         self.flows.get(key).map(|(_, flow)| flow)

@@ -104,6 +104,7 @@ impl DialError {
             DialFailure::Refused(_)
             | DialFailure::TooOld(_)
             | DialFailure::StreamLimit
+            | DialFailure::ApplicationLimit
             | DialFailure::Timeout
             | DialFailure::Encode(_)
             | DialFailure::Malformed(_) => Self::Refused {

@@ -78,3 +78,23 @@ async fn a_reload_ends_only_the_flows_that_it_affects() -> Result {
     client.exchange(b"moved", by_service, &other)?;
     Ok(())
 }
+
+#[test]
+fn connections_max_applies_on_a_reload() -> Result {
+    let (client, target, port) = (Peer::new()?, Peer::new()?, free_port()?);
+    let first = ingress(port, target.address()) + IDLE + "connections_max = 100";
+    let mut chain = Chain::start([&first, "", "allow = ['udp:127.0.0.1:*']"])?;
+    let source = client.exchange(b"first", port, &target)?;
+    // A flow that continues 1 s after its first answer is never replaced.
+    std::thread::sleep(std::time::Duration::from_secs(1));
+    client.exchange(b"established", port, &target)?;
+
+    chain.edit(0, "connections_max = 100", "connections_max = 1")?;
+    chain.nodes[0].wait_for_log("changed: ingress[0].connections_max")?;
+    assert_eq!(client.exchange(b"kept", port, &target)?, source);
+    Peer::new()?.send(b"refused", port)?;
+    chain.nodes[0].wait_for_log("1 UDP flows are open")?;
+
+    chain.edit(0, "connections_max = 1", "connections_max = 2")?;
+    Peer::new()?.until_delivered(port, &target)
+}

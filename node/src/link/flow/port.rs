@@ -83,8 +83,8 @@ pub(crate) struct FlowPorts {
     start: Instant,
     /// Counts the flows in the table.
     gauge: Option<IntGauge>,
-    /// The message for a flow beyond the limit.
-    overloaded: String,
+    /// The name of the setting that limits the flows.
+    limit: String,
 }
 
 /// The state that a port shares with the task of a flow.
@@ -126,7 +126,7 @@ impl NodePorts {
             bursts: BurstBudget::default(),
             start: Instant::now(),
             gauge,
-            overloaded: format!("{flows_max} UDP flows are open, which is the limit of {limit}"),
+            limit: limit.to_owned(),
         });
         let mut all = self.all.lock();
         if all.len() == all.capacity() {
@@ -151,6 +151,11 @@ impl NodePorts {
 }
 
 impl FlowPorts {
+    /// Changes the limit for new flows.
+    pub(crate) fn set_flows_max(&self, flows_max: usize) {
+        self.table.lock().set_flows_max(flows_max);
+    }
+
     fn now(&self) -> Time {
         Time::since_start(self.start.elapsed())
     }
@@ -226,11 +231,12 @@ impl<O: FlowOrigin> Port<O> {
         let mut table = ports.table.lock();
         replace_flows(&mut table, now, REPLACED_BY_FLOW);
         let client = table.insert_with(now, path, || Client::new(ports));
-        let client = client.cloned();
+        let (client, flows_max) = (client.cloned(), table.flows_max());
         drop(table);
         let Some(client) = client else {
-            self.origin
-                .refused(path, Reason::Overloaded, &ports.overloaded);
+            let limit = &ports.limit;
+            let message = format!("{flows_max} UDP flows are open, which is the limit of {limit}");
+            self.origin.refused(path, Reason::Overloaded, &message);
             return None;
         };
         let end = ClientEnd {

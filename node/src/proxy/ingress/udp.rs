@@ -31,11 +31,12 @@ const LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// Serves the ports until a drain has ended their flows. Unlike a connection, a flow needs its port, so it ends at once
 /// when the ingress is removed.
 pub(super) async fn serve(ports: Vec<Arc<UdpPort>>, ingress: Arc<Ingress>, gauge: IntGauge) {
-    let flows_max = ingress.settings().config.connections_max as usize;
+    let mut reloads = ingress.settings.changes();
+    let flows_max = || ingress.settings().config.connections_max as usize;
     let flows = ingress
         .context
         .udp_ports
-        .add(flows_max, "ingress.connections_max", Some(gauge));
+        .add(flows_max(), "ingress.connections_max", Some(gauge));
     let (leaving, logs) = (CancellationToken::new(), Arc::default());
     let mut tasks = Tasks::new("UDP port of an ingress");
     for (offset, port) in (0..).zip(ports) {
@@ -56,11 +57,18 @@ pub(super) async fn serve(ports: Vec<Arc<UdpPort>>, ingress: Arc<Ingress>, gauge
         leaving.cancel();
         tasks.join_all().await;
     };
+    let follow_limit = async {
+        loop {
+            reloads.changed().await;
+            flows.set_flows_max(flows_max());
+        }
+    };
     tokio::select! {
         biased;
         () = ingress.removed.cancelled() => {}
         () = lifecycle.cut.cancelled() => {}
         () = drain => {}
+        () = follow_limit => {}
     }
     tasks.shutdown(Duration::ZERO).await;
 }
