@@ -405,7 +405,7 @@ impl Reloader {
             ),
             Ok(false) => {}
             Err(error) => {
-                tracing::error!(%error, "cannot apply the removals from tokens_file and client_ca; restart the node")
+                tracing::error!(%error, "cannot apply the removals from tokens_file and client_ca; restart the node");
             }
         }
     }

@@ -14,7 +14,7 @@ fn a_released_node_passes_flows_or_refuses_them_with_the_remedy() -> Result {
         ("proxy-2", "the proxy proxy-2 is too old for UDP: update it"),
     ] {
         let (port, client, target) = (free_port()?, Peer::new()?, Peer::new()?);
-        let configs = [
+        let configs: [&str; 3] = [
             &ingress(port, target.address()),
             "",
             if has_udp {
