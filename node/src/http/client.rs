@@ -10,6 +10,7 @@ use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 
 use super::executor::TrackedExecutor;
 use super::target_io::{RequestLine, TargetIo};
@@ -24,9 +25,11 @@ const HEADERS_MAX: usize = 256;
 pub(crate) type Ended = oneshot::Receiver<Instant>;
 
 /// Starts an HTTP/1.1 connection, which ends when the sender and its last response are dropped.
+/// hyper first writes what it has buffered, which a target can delay for ever; `cut` drops the stream at once.
 pub(crate) async fn http1<T, B>(
     stream: T,
     executor: &TrackedExecutor,
+    cut: CancellationToken,
 ) -> hyper::Result<(http1::SendRequest<B>, RequestLine, Ended)>
 where
     T: AsyncRead + AsyncWrite + Send + Unpin + 'static,
@@ -46,7 +49,12 @@ where
         .await?;
     let (running, ended) = oneshot::channel();
     executor.execute(async move {
-        if let Err(error) = connection.with_upgrades().await {
+        let served = tokio::select! {
+            biased;
+            served = connection.with_upgrades() => served,
+            () = cut.cancelled() => return,
+        };
+        if let Err(error) = served {
             tracing::debug!(%error, "a connection to a target failed");
         }
         let _ = running.send(Instant::now());

@@ -5,24 +5,25 @@
 //! connections and slow request heads. [`UserIo`] corrects this. It gets the progress of requests
 //! and responses from [`ConnectionState`].
 
+mod state;
+
 use std::fmt;
 use std::future::Future as _;
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::{Buf as _, Bytes};
-use hyper::upgrade::OnUpgrade;
-use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Sleep;
-use tokio_util::sync::CancellationToken;
 
+pub(crate) use self::state::ConnectionState;
 use super::request_target::RequestReader;
-use crate::io::net::{BoxFuture, Socket, delegate};
+use crate::io::forward::FailureWatch;
+use crate::io::net::{Socket, delegate};
 
 /// The time from the first byte of a request to the end of its head.
 pub(crate) const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
@@ -35,128 +36,6 @@ const BODY_END_GRACE: Duration = Duration::from_secs(1);
 /// to data for a closed socket with a reset, which could discard the response.
 pub(super) const LINGER: Duration = Duration::from_secs(2);
 
-/// The progress of requests and responses on a connection. For HTTP/2 only the number of requests
-/// is used, because its frames distinguish complete from incomplete responses.
-#[derive(Debug)]
-pub(crate) struct ConnectionState {
-    http1: bool,
-    /// The number of received requests.
-    begun: AtomicU64,
-    /// The number of requests that have ended, including their bodies and upgrades.
-    completed: AtomicU64,
-    /// hyper has a request whose future it may not have polled yet, so the other fields may be those of the previous one.
-    has_new_request: AtomicBool,
-    request_ended: AtomicBool,
-    response_ended: AtomicBool,
-    /// A response is expected, or not completely written to the socket yet.
-    unflushed: AtomicBool,
-    /// The connection was upgraded, and no longer carries HTTP.
-    upgraded: AtomicBool,
-    /// Receives the socket at the end if the last upgrade that the user requested was declined.
-    pub(super) declined_upgrade: Mutex<Option<OnUpgrade>>,
-    /// Cancelled when an HTTP/1 client closes its sending side during a request.
-    pub(super) half_closed: CancellationToken,
-    abandoned: AtomicBool,
-    /// The socket was dropped.
-    closed: AtomicBool,
-    read_bytes: AtomicU64,
-    written_bytes: AtomicU64,
-}
-
-impl ConnectionState {
-    pub(crate) fn new(http1: bool) -> Arc<Self> {
-        Arc::new(Self {
-            http1,
-            begun: AtomicU64::new(0),
-            completed: AtomicU64::new(0),
-            has_new_request: AtomicBool::new(false),
-            request_ended: AtomicBool::new(true),
-            response_ended: AtomicBool::new(true),
-            unflushed: AtomicBool::new(false),
-            upgraded: AtomicBool::new(false),
-            declined_upgrade: Mutex::default(),
-            half_closed: CancellationToken::new(),
-            abandoned: AtomicBool::new(false),
-            closed: AtomicBool::new(false),
-            read_bytes: AtomicU64::new(0),
-            written_bytes: AtomicU64::new(0),
-        })
-    }
-
-    /// hyper has passed an HTTP/1 request to its service. It reads again before it polls the service's future.
-    pub(super) fn request_dispatched(&self) {
-        self.has_new_request.store(true, Ordering::Release);
-    }
-
-    /// The head of a request was received; with `bodyless`, that is the whole request.
-    pub(crate) fn request_began(&self, bodyless: bool) {
-        self.request_ended.store(bodyless, Ordering::Release);
-        self.response_ended.store(false, Ordering::Release);
-        self.unflushed.store(true, Ordering::Release);
-        self.begun.fetch_add(1, Ordering::AcqRel);
-    }
-
-    /// The body of a request is complete.
-    pub(crate) fn request_ended(&self) {
-        self.request_ended.store(true, Ordering::Release);
-    }
-
-    /// hyper has received the complete response.
-    pub(crate) fn response_ended(&self) {
-        self.response_ended.store(true, Ordering::Release);
-    }
-
-    /// A request has ended, including its bodies and any upgrade.
-    pub(crate) fn request_over(&self) {
-        self.completed.fetch_add(1, Ordering::AcqRel);
-    }
-
-    /// Returns the number of requests so far if none is active, otherwise `None`. The number
-    /// changes with each request.
-    pub(crate) fn idle_since(&self) -> Option<u64> {
-        let begun = self.begun.load(Ordering::Acquire);
-        (begun == self.completed.load(Ordering::Acquire)).then_some(begun)
-    }
-
-    /// The connection now carries raw bytes instead of HTTP.
-    pub(crate) fn upgraded(&self) {
-        self.upgraded.store(true, Ordering::Release);
-    }
-
-    pub(super) fn set_abandoned(&self) {
-        self.abandoned.store(true, Ordering::Release);
-    }
-
-    /// Whether the connection ends because its client has probably given up; see [`super::abandoned`].
-    pub(crate) fn is_abandoned(&self) -> bool {
-        self.abandoned.load(Ordering::Acquire)
-    }
-
-    /// Returns the number of bytes written to and read from the user.
-    pub(crate) fn totals(&self) -> (u64, u64) {
-        (
-            self.written_bytes.load(Ordering::Relaxed),
-            self.read_bytes.load(Ordering::Relaxed),
-        )
-    }
-
-    /// Whether a request's body that ends now may be incomplete: if hyper panics during a read, the
-    /// body ends as if it were complete. On a closed connection the user cannot receive a response anyway.
-    pub(crate) fn may_cut_body(&self) -> bool {
-        self.is_http1() && self.closed.load(Ordering::Acquire)
-    }
-
-    /// Whether the connection carries HTTP/1 messages.
-    pub(crate) fn is_http1(&self) -> bool {
-        self.http1 && !self.upgraded.load(Ordering::Acquire)
-    }
-
-    /// Whether a response is expected or being written.
-    pub(super) fn is_answering(&self) -> bool {
-        self.unflushed.load(Ordering::Acquire)
-    }
-}
-
 /// A user's socket.
 pub(crate) struct UserIo {
     socket: Box<dyn Socket>,
@@ -168,8 +47,10 @@ pub(crate) struct UserIo {
     write_first: Bytes,
     wait: Option<Wait>,
     ended: bool,
-    /// Completes when the connection breaks. Set after the user has closed its sending side.
-    broken: Option<BoxFuture<'static, ()>>,
+    /// Whether a read waits for the socket, and so would report a reset.
+    is_reading: bool,
+    /// Reports it otherwise. `None` if the caller watches for a reset.
+    failure: Option<FailureWatch>,
     lingering: Option<Pin<Box<Sleep>>>,
 }
 
@@ -184,8 +65,9 @@ struct Wait {
 enum Awaited {
     /// The rest of a request's head. The number is that of the requests before it.
     Head(u64),
-    /// The end of the request's body, after the user has closed its sending side.
-    BodyEnd,
+    /// The end of the request's body, after the user has closed its sending side. It can only be known once the
+    /// body `is_read`.
+    BodyEnd { is_read: bool },
 }
 
 impl UserIo {
@@ -203,7 +85,8 @@ impl UserIo {
             write_first: Bytes::new(),
             wait: None,
             ended: false,
-            broken: None,
+            is_reading: false,
+            failure: Some(FailureWatch::default()),
             lingering: None,
         };
         if !io.read_first.is_empty() {
@@ -215,6 +98,12 @@ impl UserIo {
             io.read_first = changed.into();
         }
         io
+    }
+
+    /// For a caller that watches the socket for a reset itself.
+    pub(super) fn unwatched(mut self) -> Self {
+        self.failure = None;
+        self
     }
 
     pub(super) fn state(&self) -> Arc<ConnectionState> {
@@ -290,24 +179,36 @@ impl UserIo {
             }
             return Poll::Ready(Ok(()));
         }
-        if !self.state.request_ended.load(Ordering::Acquire) {
+        self.state.half_closed.cancel();
+        while !self.state.request_ended.load(Ordering::Acquire) {
+            let is_read = !self.state.is_body_unread.load(Ordering::Acquire);
+            let what = Awaited::BodyEnd { is_read };
             let wait = match &mut self.wait {
-                Some(wait) if wait.what == Awaited::BodyEnd => wait,
+                Some(wait) if wait.what == what => wait,
                 wait => wait.insert(Wait {
                     until: Box::pin(tokio::time::sleep(BODY_END_GRACE)),
-                    what: Awaited::BodyEnd,
+                    what,
                 }),
             };
-            ready!(wait.until.as_mut().poll(cx));
-            if !self.state.request_ended.load(Ordering::Acquire) {
+            if wait.until.as_mut().poll(cx).is_pending() {
+                break;
+            }
+            if is_read {
                 return Poll::Ready(Ok(()));
             }
+            self.wait = None;
         }
-        self.state.half_closed.cancel();
-        let socket = &self.socket;
-        let broken = self.broken.get_or_insert_with(|| socket.broken());
-        ready!(broken.as_mut().poll(cx));
-        Poll::Ready(Err(io::ErrorKind::ConnectionReset.into()))
+        self.poll_failure(cx)
+    }
+
+    /// Fails when the socket is reset, and is pending until then.
+    fn poll_failure(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let Some(failure) = &mut self.failure else {
+            return Poll::Pending;
+        };
+        let error = ready!(failure.poll(cx, || self.socket.broken()));
+        *failure = FailureWatch::default();
+        Poll::Ready(Err(error))
     }
 
     /// Returns whether the user has sent more than hyper has read, such as bytes behind a refused `CONNECT`.
@@ -380,7 +281,9 @@ impl AsyncRead for UserIo {
         }
         if !this.ended {
             let before = buf.filled().len();
-            match Pin::new(&mut *this.socket).poll_read(cx, buf) {
+            let polled = Pin::new(&mut *this.socket).poll_read(cx, buf);
+            this.is_reading = polled.is_pending();
+            match polled {
                 Poll::Pending => return this.poll_head(cx),
                 Poll::Ready(Err(error)) => return Poll::Ready(Err(error)),
                 Poll::Ready(Ok(())) => {
@@ -439,6 +342,12 @@ impl AsyncWrite for UserIo {
         ready!(Pin::new(&mut *this.socket).poll_flush(cx))?;
         if ended {
             this.state.unflushed.store(false, Ordering::Release);
+            if let Some(failure) = &mut this.failure {
+                *failure = FailureWatch::default();
+            }
+        } else if this.state.is_http1() && !this.is_reading {
+            // hyper does not read while the target accepts no more of the body, or while it has the next request.
+            let _ = this.poll_failure(cx)?;
         }
         Poll::Ready(Ok(()))
     }

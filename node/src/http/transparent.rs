@@ -153,7 +153,7 @@ impl<H: Handler> RelayedConnection<H> {
     ) -> io::Result<()> {
         let broken = client.broken();
         let client = ClientSocket::new(client, self.state.clone());
-        let io = UserIo::new(Box::new(client), read, self.state.clone());
+        let io = UserIo::new(Box::new(client), read, self.state.clone()).unwatched();
         let relay = self.clone();
         let service = service_fn(move |request| relay.clone().exchange(request));
         let closing = async {

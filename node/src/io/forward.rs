@@ -26,7 +26,8 @@ use mesh_quic::{StreamError, TunnelRecv, TunnelSend, TunnelStream};
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use self::direction::{Chunks, End, Side, SocketToSocket, SocketToTunnel, TunnelToSocket};
-use self::ending::{DELIVERY_GRACE, Discard, FailureWatch, deliver_written, while_moving};
+pub(crate) use self::ending::FailureWatch;
+use self::ending::{DELIVERY_GRACE, Discard, deliver_written, while_moving};
 use crate::io::net::{BoxFuture, Socket};
 
 /// A failure that ended forwarding before both directions had ended in order.

@@ -285,6 +285,47 @@ fn requests_max_has_a_bounded_queue() -> Result {
 }
 
 #[test]
+fn a_blocked_upload_frees_its_place_after_a_timeout_or_a_reset() -> Result {
+    for keys in ["response_timeout = '5s'", ""] {
+        run("a_blocked_upload_frees_its_place", 1, async |world| {
+            let config = config(world, &SITES, "", &format!("requests_max = 1\n{keys}"))?;
+            let fleet = Fleet::start(world, config, 4096).await?;
+            let head = "PUT / HTTP/1.1\r\nHost: hung\r\nContent-Length: 999999999\r\n\r\n";
+            let (mut upload, piece) = (fleet.send(world, head).await?, vec![0; 1 << 16]);
+            while let Ok(written) = timeout(SECOND, upload.write_all(&piece)).await {
+                written?;
+            }
+            if keys.is_empty() {
+                upload.set_reset_on_close(true);
+                drop(upload);
+            }
+            sleep(6 * SECOND).await;
+            assert_eq!(fleet.ask(world, SITES.hung).await?, "waits");
+            assert_eq!(fleet.hung.stats.accepted(), 2, "{keys}");
+            Ok(())
+        })?;
+    }
+    Ok(())
+}
+
+#[test]
+fn a_half_closed_post_waits_in_the_queue() -> Result {
+    run("a_half_closed_post_waits_in_the_queue", 1, async |world| {
+        let config = config(world, &SITES, "", "requests_max = 1")?;
+        let fleet = Fleet::start(world, config, 4096).await?;
+        let head = "POST / HTTP/1.1\r\nHost: healthy\r\nContent-Length: 1\r\n\r\n";
+        let mut first = fleet.send(world, head).await?;
+        let mut second = fleet.send(world, &format!("{head}b")).await?;
+        second.shutdown().await?;
+        sleep(5 * SECOND).await;
+        assert_eq!(status(&mut second).await, "waits");
+        first.write_all(b"a").await?;
+        assert_eq!(status(&mut second).await, "200");
+        Ok(())
+    })
+}
+
+#[test]
 fn connections_max_follows_a_reload() -> Result {
     run("connections_max_follows_a_reload", 1, async |world| {
         let limited =

@@ -10,6 +10,7 @@ use hyper::client::conn::{TrySendError, http1};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::OnceCell;
 use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 
 use super::Handler;
 use super::body::{RelayBody, full, received};
@@ -231,9 +232,10 @@ impl Http1Sender {
             socket,
             half_close: half_close.clone(),
         });
-        let (sender, request_line, ended) = client::http1(socket, executor)
-            .await
-            .map_err(io::Error::other)?;
+        let (sender, request_line, ended) =
+            client::http1(socket, executor, CancellationToken::new())
+                .await
+                .map_err(io::Error::other)?;
         Ok(Self {
             sender,
             request_line,

@@ -29,14 +29,14 @@ const UNWATCHED: Duration = Duration::from_millis(100);
 
 /// Notices the failure of a socket that is not read.
 #[derive(Default)]
-pub(super) struct FailureWatch {
+pub(crate) struct FailureWatch {
     unread: Option<Pin<Box<Sleep>>>,
     broken: Option<BoxFuture<'static, ()>>,
 }
 
 impl FailureWatch {
     /// `watch` returns [`Socket::broken`]. Do not poll again after the failure.
-    pub(super) fn poll(
+    pub(crate) fn poll(
         &mut self,
         cx: &mut Context<'_>,
         watch: impl FnOnce() -> BoxFuture<'static, ()>,

@@ -72,7 +72,8 @@ impl Ingress {
 
     /// Counts a connection as used by `application` until the slot is dropped.
     pub(super) async fn take_slot(&self, application: ApplicationId) -> Result<Slot, IngressFull> {
-        let limit = if self.settings().has_several_applications() {
+        // The slots alone could overstate the use, because an HTTP/2 connection can count for several applications.
+        let limit = if self.is_nearly_full() && self.settings().has_several_applications() {
             let capacity = self.connections_max();
             SlotLimit::Shared { capacity }
         } else {
@@ -98,7 +99,7 @@ impl IngressSettings {
             }
             IngressProtocol::Tcp(_) | IngressProtocol::Udp(_) => self.config.port_count > 1,
             IngressProtocol::Sites { .. } => {
-                let mut sites = self.sites.iter();
+                let mut sites = self.sites.iter().filter(|site| self.config.serves(site));
                 sites.next().is_some_and(|site| site.is_templated()) || sites.next().is_some()
             }
         }

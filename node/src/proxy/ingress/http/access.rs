@@ -86,6 +86,7 @@ impl AccessLogEntry {
         trace: TraceContext,
     ) -> Self {
         connection.request_began(bodyless);
+        connection.set_body_unread(true);
         let started = Instant::now();
         Self {
             metrics,
@@ -158,6 +159,7 @@ impl AccessLogEntry {
 
     /// The target is ready for more of the request's body. `is_available`: the client has sent it.
     pub(super) fn body_polled(&self, is_available: bool) {
+        self.connection.set_body_unread(false);
         *self.waits_for_target_since.lock() = is_available.then(Instant::now);
     }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use http::uri::PathAndQuery;
 use http::{Request, Response, StatusCode};
-use hyper::body::Incoming;
+use hyper::body::{Body as _, Incoming};
 use hyper::client::conn::TrySendError;
 use hyper::client::conn::http1::SendRequest;
 use hyper::rt::Executor as _;
@@ -16,6 +16,7 @@ use mesh_proto::refusal::Reason;
 use mesh_proto::wire::TraceContext;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 
 use super::{
     Delivery, DeliveryError, IdleConnections, PoolKey, RequestBody, Route, Upstream, is_repeatable,
@@ -37,6 +38,7 @@ pub(super) struct Connection {
     sender: SendRequest<RequestBody>,
     request_line: RequestLine,
     ended: client::Ended,
+    cut: CancellationToken,
     meter: Weak<StreamMeter>,
     /// The shard of its QUIC connection.
     pub(super) home: Option<usize>,
@@ -239,6 +241,8 @@ impl Upstream {
         if let Some(meter) = connection.meter.upgrade() {
             meter.set_client(delivery.access);
         }
+        // An upload that is given up must free its stream although the target does not read.
+        let upload = (!request.body().is_end_stream()).then(|| connection.cut.clone().drop_guard());
         let sent_at = Instant::now();
         let mut sent = pin!(connection.sender.try_send_request(request));
         let response = tokio::select! {
@@ -253,6 +257,9 @@ impl Upstream {
                        return sent.await;
                    }
                };
+        if let Some(upload) = upload {
+            upload.disarm();
+        }
         if response.status() == StatusCode::SWITCHING_PROTOCOLS {
             return Ok(response);
         }
@@ -292,7 +299,8 @@ impl Upstream {
         let is_single_use = stream_of(&transport).is_single_use();
         let meter = Arc::downgrade(stream_of(&transport).meter());
         let home = self.idle.shards.home_of(stream_of(&transport));
-        let handshake = client::http1(transport, &self.executor);
+        let cut = CancellationToken::new();
+        let handshake = client::http1(transport, &self.executor, cut.clone());
         let (sender, request_line, ended) = self
             .idle
             .shards
@@ -303,6 +311,7 @@ impl Upstream {
             sender,
             request_line,
             ended,
+            cut,
             meter,
             home,
             key: key.clone(),
