@@ -180,7 +180,7 @@ groups:
           severity: critical
         annotations:
           summary: '{{ $labels.instance }} cannot read its list of denied identities.'
-          description: The previous list stays in force. Identities that were added since are not denied.
+          description: The previous list stays in force. Identities that were added since may not be denied.
           remedy: Find the reason with `mesh status`, and correct the file; docs/ALERTS.md#meshdenylistrejected
 
       - alert: MeshDenyListsDiffer

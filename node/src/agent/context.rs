@@ -206,14 +206,12 @@ impl AgentContext {
         self.config.edit(|config| config.deny = deny.clone());
     }
 
-    /// Limits the tokens in force to those that `files` contain. Returns whether that is a change.
-    pub(crate) fn limit_auth(&self, files: &AuthFiles) -> bool {
+    /// Limits the tokens in force to those that `files` contain.
+    pub(crate) fn limit_auth(&self, files: &AuthFiles) {
         let mut config = AgentSpec::clone(&self.config());
-        let has_changed = config.limit_auth(files);
-        if has_changed {
+        if config.limit_auth(files) {
             self.config.replace(config);
         }
-        has_changed
     }
 
     /// Stores the result of a reload of the config.

@@ -7,6 +7,7 @@ use certs::{Credentials, Identity};
 
 use super::{Bound, Role};
 use crate::admin::AdminAuth;
+use crate::agent;
 use crate::config::{
     AuthFile, AuthFiles, CommonConfig, ConfigErrors, DenyList, Reloaded, RoleSpec, Settings,
 };
@@ -14,7 +15,7 @@ use crate::io::live::Live;
 use crate::link::renewal::RenewalHistory;
 use crate::observe::log::Log;
 use crate::observe::problems::{LastReload, Rejection};
-use crate::{agent, proxy};
+use crate::proxy;
 
 /// A reload was rejected. The node keeps its config.
 #[derive(Debug, thiserror::Error)]
@@ -139,16 +140,16 @@ impl ReloadHandle {
         }
     }
 
-    /// Limits these tokens and authorities to those that `files` contain. Returns whether that is a change.
-    pub(crate) fn limit_auth(&self, files: &AuthFiles) -> Result<bool, ReloadError> {
+    /// Limits these tokens and authorities to those that `files` contain.
+    pub(crate) fn limit_auth(&self, files: &AuthFiles) -> Result<(), ReloadError> {
         // A renewal must not replace the credentials meanwhile.
         let _renewals = self.renewals().lock();
-        let has_changed = match &self.role {
+        match &self.role {
             RoleHandle::Proxy(proxy) => proxy.limit_auth(files)?,
             RoleHandle::Agent(agent) => agent.limit_auth(files),
-        };
+        }
         self.update_admin_auth();
-        Ok(has_changed)
+        Ok(())
     }
 
     pub(crate) fn last_reload(&self) -> &LastReload {

@@ -59,8 +59,6 @@ pub(super) struct Reloader {
     is_partly_applied: bool,
     /// The next attempt after a failure.
     retry: Option<Retry>,
-    /// The last rejection of the config was for other files than the deny list.
-    is_deny_list_valid: bool,
     /// The warnings of the last valid config; they are not logged again.
     warnings: BTreeSet<String>,
 }
@@ -173,7 +171,6 @@ impl Reloader {
             unsettled: Vec::new(),
             is_partly_applied: false,
             retry: None,
-            is_deny_list_valid: true,
             warnings: loaded.warnings.into_iter().collect(),
         })
     }
@@ -227,7 +224,7 @@ impl Reloader {
                 self.request(Reason::Files);
             }
             let waited = self.pending.map(|(_, since)| since.elapsed());
-            let is_blocked = self.retry.is_some() && self.is_deny_list_valid;
+            let is_blocked = self.retry.is_some();
             if let Some(node) = node
                 && (is_blocked || waited.map_or(!follows_files, |waited| waited >= DENIAL_WAIT_MAX))
             {
@@ -399,14 +396,8 @@ impl Reloader {
             }
             Err(error) => self.failed(&error, reason),
         }
-        match node.limit_auth(&auth_files) {
-            Ok(true) => tracing::info!(
-                "applied the removals from tokens_file and client_ca; additions wait"
-            ),
-            Ok(false) => {}
-            Err(error) => {
-                tracing::error!(%error, "cannot apply the removals from tokens_file and client_ca; restart the node");
-            }
+        if let Err(error) = node.limit_auth(&auth_files) {
+            tracing::error!(%error, "cannot apply the removals from tokens_file and client_ca; restart the node");
         }
     }
 
@@ -422,7 +413,6 @@ impl Reloader {
 
     fn failed(&mut self, error: &ReloadError, reason: Reason) {
         let concerns_deny_list = error.rejection().concerns_deny_list();
-        self.is_deny_list_valid = !concerns_deny_list;
         let error = error.to_string().replace('\n', "; ");
         let before = self.retry.take();
         let is_known = before.as_ref().is_some_and(|before| before.error == error);
@@ -433,11 +423,11 @@ impl Reloader {
             };
             tracing::error!(
                 %error,
-                "the config was not reloaded, and nothing has changed; {next}"
+                "the config was not reloaded, and nothing has changed; only denials and removals from tokens_file and client_ca apply; {next}"
             );
             if concerns_deny_list {
                 tracing::error!(
-                    "tls.deny could not be read: the previous list stays in force, and identities that were added since are not denied"
+                    "tls.deny could not be read: the previous list stays in force, and only valid new lines are added to it"
                 );
             }
         }

@@ -24,16 +24,20 @@ impl AuthFiles {
     ) -> Self {
         let texts = files.into_iter().filter_map(|file| {
             let path = file.path();
-            let text = match file {
-                AuthFile::Tokens(_) => input::read_text(path, TOKENS_FILE_BYTES_MAX as u64),
-                AuthFile::ClientCa(_) => input::read_pem(path, PEM_BYTES_MAX)
-                    .map(|pem| String::from_utf8_lossy(&pem).into_owned()),
+            let bytes_max = match file {
+                AuthFile::Tokens(_) => TOKENS_FILE_BYTES_MAX as u64,
+                AuthFile::ClientCa(_) => PEM_BYTES_MAX,
             };
+            // Both kinds have entries in ASCII, so a comment in another encoding must not hide a removal.
+            let text = input::read_pem(path, bytes_max).map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
             let is_deleted = || {
                 matches!(path.try_exists(), Ok(false))
                     && !may_return.iter().any(|file| file == path)
                     && new.as_ref().is_err_and(|errors| may_name(errors, path))
             };
+            if let (Err(error), true) = (&text, path.exists()) {
+                tracing::error!(file = %path.display(), error = error.what, "cannot read a file of auth, so entries that were removed from it are still accepted");
+            }
             let text = text.ok().or_else(|| is_deleted().then(String::new))?;
             Some((file, text))
         });
@@ -60,6 +64,7 @@ impl<C: RoleConfig> NodeSpec<C> {
         ingresses
             .chain(sites)
             .chain(&admin)
+            .chain(&self.unbound_auth)
             .filter_map(file_of)
             .collect()
     }
@@ -70,11 +75,15 @@ impl<C: RoleConfig> NodeSpec<C> {
         let mut results: BTreeMap<AuthFile, Vec<(AuthSpec, AuthSpec)>> = BTreeMap::new();
         let mut limit = |auth: &mut AuthSpec| {
             let Some(file) = file_of(auth) else { return };
-            let results = results.entry(file).or_default();
+            let results = results.entry(file.clone()).or_default();
             if let Some((_, limited)) = results.iter().find(|(known, _)| is_same_list(known, auth))
             {
                 auth.clone_from(limited);
             } else if let Some(limited) = files.limit(auth) {
+                if limited != *auth {
+                    let (file, accepted) = (file.path().display(), entry_count(&limited));
+                    tracing::warn!(%file, accepted, "applied a file of auth in part: entries that it lacks are refused, and new ones wait");
+                }
                 results.push((std::mem::replace(auth, limited.clone()), limited));
             }
         };
@@ -82,6 +91,7 @@ impl<C: RoleConfig> NodeSpec<C> {
         let sites = Arc::make_mut(&mut self.sites).iter_mut();
         ingresses
             .chain(sites.filter_map(|site| site.auth.as_mut()))
+            .chain(&mut self.unbound_auth)
             .for_each(&mut limit);
         if let Some(admin) = &mut self.base.common_mut().admin {
             let mut auth = admin.auth.clone().into();
@@ -99,6 +109,14 @@ fn file_of(auth: &AuthSpec) -> Option<AuthFile> {
         AuthSpec::Tokens(tokens) => tokens.file.clone().map(AuthFile::Tokens),
         AuthSpec::ClientCa(list) => Some(AuthFile::ClientCa(list.file()?.to_owned())),
         AuthSpec::Open | AuthSpec::Users | AuthSpec::Login(_) => None,
+    }
+}
+
+fn entry_count(auth: &AuthSpec) -> usize {
+    match auth {
+        AuthSpec::Tokens(tokens) => tokens.len(),
+        AuthSpec::ClientCa(list) => list.certificates().len(),
+        AuthSpec::Open | AuthSpec::Users | AuthSpec::Login(_) => 0,
     }
 }
 

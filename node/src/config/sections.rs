@@ -322,10 +322,8 @@ fn read_proxy(
     });
     let sites = RootSection::site().read(check, "")?;
     spec.sites = site_table::validate(check, sites, ingresses.as_deref(), clusters);
-    if let Some((own, grants)) = own.zip(grants.as_deref())
-        && !spec.dial_needs_grant
-    {
-        auth::warn_of_node_certificates(check, own, grants);
+    if let Some((own, grants)) = own.zip(grants.as_deref()) {
+        auth::warn_of_node_certificates(check, own, grants, spec.dial_needs_grant);
     }
     if let Some(ingresses) = &ingresses {
         acme::check_rules(check, &proxy, ingresses, &spec.sites);

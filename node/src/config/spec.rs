@@ -12,8 +12,9 @@ use super::sections::grant::GrantOrigins;
 use super::sections::rebalance::RebalanceSettings;
 use super::sections::sets::Sets;
 use super::{
-    AgentConfig, CommonConfig, DenyList, HealthCheck, IngressSpec, NodeConfig, ProxyConfig,
-    ReloadTrigger, Reloaded, RenewalSettings, Role, SessionsConfig, Site, TransportSettings,
+    AgentConfig, AuthSpec, CommonConfig, DenyList, HealthCheck, IngressSpec, NodeConfig,
+    ProxyConfig, ReloadTrigger, Reloaded, RenewalSettings, Role, SessionsConfig, Site,
+    TransportSettings,
 };
 
 /// The settings of a proxy.
@@ -38,6 +39,8 @@ pub(crate) struct NodeSpec<C> {
     pub(crate) reload_on: ReloadTrigger,
     /// The ingresses of a proxy, in the order of the config.
     pub(crate) ingresses: Vec<IngressSpec>,
+    /// The `auth` of the ingresses that were added too late in a drain to listen.
+    pub(crate) unbound_auth: Vec<AuthSpec>,
     /// The sites of a proxy.
     pub(crate) sites: Arc<SiteTable<Site>>,
     /// `[sets]`, for the report of a reload. The patterns that name a set contain its members.
@@ -114,6 +117,7 @@ impl<C> NodeSpec<C> {
             resume_timeout: self.resume_timeout,
             reload_on: self.reload_on,
             ingresses: self.ingresses,
+            unbound_auth: self.unbound_auth,
             sites: self.sites,
             sets: self.sets,
             dial_needs_grant: self.dial_needs_grant,

@@ -97,7 +97,7 @@ impl Rejection {
                 format!(
                     "the list of denied identities was rejected at {since}, and the previous one stays in force: {reason}"
                 ),
-                "correct the file that tls.deny names: until then, identities that were added to it are not denied",
+                "correct the file that tls.deny names: until then, identities that were added to it are not denied unless their lines can be read",
             )
         } else {
             (

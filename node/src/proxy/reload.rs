@@ -71,9 +71,12 @@ impl ProxyReload {
             for ingress in &before.ingresses {
                 running.entry(ingress.range()).or_default().push(ingress);
             }
-            config
-                .ingresses
-                .retain(|new| running.get_mut(&new.range()).and_then(Vec::pop).is_some());
+            for new in std::mem::take(&mut config.ingresses) {
+                match running.get_mut(&new.range()).and_then(Vec::pop) {
+                    Some(_) => config.ingresses.push(new),
+                    None => config.unbound_auth.push(new.auth),
+                }
+            }
         }
         // Every step that can fail comes first, so that an error changes nothing.
         let server = listen::server_config(
@@ -112,19 +115,19 @@ impl ProxyReload {
         Ok(reloaded)
     }
 
-    /// Limits the tokens and authorities in force to those that `files` contain. Returns whether that is a change.
+    /// Limits the tokens and authorities in force to those that `files` contain.
     ///
     /// # Errors
     /// When the TLS settings of an ingress cannot be created.
-    pub(crate) fn limit_auth(&self, files: &AuthFiles) -> Result<bool, StartError> {
+    pub(crate) fn limit_auth(&self, files: &AuthFiles) -> Result<(), StartError> {
         let mut config = ProxySpec::clone(&self.settings.config());
         if !config.limit_auth(files) {
-            return Ok(false);
+            return Ok(());
         }
         let mut ingresses = self.ingresses.lock();
         let prepared = ingresses.prepare(&config)?;
         self.settings.config.replace(config);
         ingresses.replace(prepared, &self.settings.config());
-        Ok(true)
+        Ok(())
     }
 }

@@ -75,8 +75,8 @@ async fn removals_apply_beside_an_invalid_line_and_additions_wait() -> Result {
     it.node
         .replace_file("tokens", &(lines(&["ann", "eve"]) + "typo"))?;
     it.accepts(&["ann"]).await?;
-    it.node
-        .replace_file("tokens", &(lines(&["bob", "eve"]) + "typo"))?;
+    let latin1 = [lines(&["bob", "eve"]).as_bytes(), b"# M\xfcller"].concat();
+    fs::write(it.node.path("tokens"), latin1)?;
     it.accepts(&["bob"]).await?;
     it.node.replace_file("tokens", &lines(&["bob", "eve"]))?;
     it.accepts(&["bob", "eve"]).await

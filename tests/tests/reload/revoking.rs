@@ -253,6 +253,9 @@ async fn take_access_away(removal: Removal, state: State) -> Result {
             node.replace_file("clients.pem", Pki::new("other.test")?.authority().ca_pem())?
         }
         Removal::AuthorityFile => fs::remove_file(node.path("clients.pem"))?,
+        Removal::DenyAtProxy if state == State::BrokenConfig => {
+            node.replace_file("denied", "typo\nuser:bob\n")?
+        }
         Removal::DenyAtProxy | Removal::DenyAtAgent => node.replace_file("denied", "user:bob\n")?,
         _ if waits => {
             node.configure(&(fleet.config(kind, Some(removal)) + "[log]\nsecond_typo = 1"))?
@@ -325,6 +328,36 @@ async fn access_is_taken_away_during_a_drain() -> Result {
 #[tokio::test]
 async fn access_is_taken_away_beside_a_broken_config() -> Result {
     check_all_removals(State::BrokenConfig).await
+}
+
+#[tokio::test]
+async fn a_drain_keeps_the_tunnels_of_a_moved_ingress_and_ends_those_of_agents() -> Result {
+    let mut fleet = Fleet::new(Auth::Open, "0s").await?;
+    fleet.ways.retain(|way| {
+        matches!(
+            (way.listener, way.auth),
+            (Listener::Connect, Auth::Token) | (Listener::Tcp, Auth::ClientCa)
+        )
+    });
+    let proxy = fleet.start(Kind::Proxy, "p1").await?;
+    let _agent = fleet.start(Kind::Agent, "a1").await?;
+    let mut bystander = EchoConnection::connect(fleet.bystander).await?;
+    let machine = fleet.pki.issue(Kind::Agent, "kiosk-1")?;
+    let mut tunnel = fleet.ways[0].enter(&fleet.target, &machine).await?;
+    let mut of_agent = fleet.ways[1].enter(&fleet.target, &machine).await?;
+    proxy.process.signal("TERM")?;
+    proxy.wait_for_metric("mesh_draining", 1.0).await?;
+
+    fleet.ways[0].address = free_port()?;
+    fleet.ways[1].auth = Auth::Users;
+    let _next_process = tokio::net::TcpListener::bind(fleet.ways[0].address).await?;
+    proxy.configure(&fleet.config(Kind::Proxy, None))?;
+    logged(&proxy, "while leaving: changed").await?;
+    ensure!(of_agent.check().await.is_err());
+    tunnel.check().await?;
+    proxy.replace_file("tokens", "typo")?;
+    logged(&proxy, "no other one accepts the token").await?;
+    bystander.check().await
 }
 
 #[tokio::test]

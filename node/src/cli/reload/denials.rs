@@ -52,7 +52,8 @@ impl Denials {
         )]
         let extended = tokio::task::spawn_blocking(move || {
             // The next reload reports the errors of the file.
-            let text = input::read_text(&file, LINES_FILE_BYTES_MAX).unwrap_or_default();
+            let bytes = input::read_pem(&file, LINES_FILE_BYTES_MAX).unwrap_or_default();
+            let text = String::from_utf8_lossy(&bytes);
             let added: Vec<_> = entries(&text, is_settled, &cluster)
                 .filter(|entry| !list.entries.contains(entry))
                 .collect();

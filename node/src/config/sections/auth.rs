@@ -194,16 +194,23 @@ impl AuthFile {
     }
 }
 
-/// Warns of each `client_ca` that admits the certificates of agents, if ingresses may dial everything by default.
+/// Warns of each `client_ca` that admits the certificates of agents, if ingresses may dial everything.
 pub(super) fn warn_of_node_certificates(
     check: &mut Checker<'_>,
     own: &Credentials,
     grants: &[Grant],
+    dial_needs_grant: bool,
 ) {
-    let restricts_ingresses = |grant: &Grant| {
+    let names_ingresses = |grant: &&Grant| {
         grant.may.contains(&Permission::Dial) && grant.who.iter().any(|who| who.kind() == "ingress")
     };
-    if grants.iter().any(restricts_ingresses) {
+    let is_unlimited = |grant: &Grant| {
+        grant.agents.is_none()
+            && grant.targets.is_none()
+            && grant.who.iter().any(|who| who.to_string() == "ingress:*")
+    };
+    let mut grants = grants.iter().filter(names_ingresses).peekable();
+    if (dial_needs_grant || grants.peek().is_some()) && !grants.any(is_unlimited) {
         return;
     }
     let pem = own.authorities_pem();
@@ -212,7 +219,7 @@ pub(super) fn warn_of_node_certificates(
         .collect();
     for (key, accepted) in std::mem::take(&mut check.loaded.client_ca_keys) {
         if own.iter().any(|own| accepted.certificates().contains(own)) {
-            check.warn(&key, "also admits the certificates of agents and proxies, as the principal of the ingress, which may dial everything: write auth = { users = true }, or add a [[grant]] for \"ingress:*\"");
+            check.warn(&key, "also admits the certificates of agents and proxies, as the principal of the ingress, which may dial everything: write auth = { users = true }, or limit the agents in a [[grant]] for \"ingress:*\"");
         }
     }
 }

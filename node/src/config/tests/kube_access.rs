@@ -12,6 +12,7 @@ fn the_authority_of_the_mesh_as_client_ca_causes_a_warning() {
     for (authority, granted, warns) in [
         ("ca.pem", "user:alice", true),
         ("ca.pem", "ingress:127.0.0.1:80", false),
+        ("ca.pem", "ingress:*", true),
         ("other.pem", "user:alice", false),
     ] {
         let auth = format!("auth = {{ client_ca = '{authority}' }}");

@@ -146,7 +146,7 @@ impl GatewayClient {
                     ))
             }
             AuthSpec::Users => {
-                let user = settings.tls.as_ref().and_then(|tls| tls.user(&self.tls));
+                let user = self.tls.identity.clone();
                 user.ok_or(GatewayError::NotAllowed(ONLY_USERS))
             }
             AuthSpec::Login(_) => Err(GatewayError::NotAllowed(
@@ -189,11 +189,9 @@ impl GatewayClient {
             let password = self.admitted.lock().clone().filter(|_| had_tokens);
             let is_known = |password: Vec<u8>| {
                 let accepts = |auth: &AuthSpec| matches!(auth, AuthSpec::Tokens(tokens) if tokens.matches(&password).is_some());
-                proxy
-                    .config()
-                    .ingresses
-                    .iter()
-                    .any(|other| accepts(&other.auth))
+                let config = proxy.config();
+                let bound = config.ingresses.iter().map(|other| &other.auth);
+                bound.chain(&config.unbound_auth).any(accepts)
             };
             if !password.is_none_or(is_known) {
                 return "the ingress was removed, and no other one accepts the token";

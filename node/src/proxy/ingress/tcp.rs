@@ -93,7 +93,7 @@ pub(super) fn admits(
 }
 
 /// Completes with the reason when the client's certificate is denied, past its final end or of a former authority,
-/// or when it has none and the ingress has `auth`.
+/// when it is no user's and the ingress has `auth.users`, or when it has none and the ingress has `auth`.
 async fn rejected(ingress: &Ingress, client: &ClientTls, backend: &Backend) -> String {
     if client.certificate().is_some() {
         // The handshake may have begun before a reload.
@@ -106,10 +106,6 @@ async fn rejected(ingress: &Ingress, client: &ClientTls, backend: &Backend) -> S
                 .is_some_and(|tls| tls.verifies(client, required))
         {
             return "the client's certificate is not from the current auth.client_ca".to_owned();
-        }
-        let user = || settings.tls.as_ref()?.user(client);
-        if settings.config.auth == AuthSpec::Users && user().is_none() {
-            return ONLY_USERS.to_owned();
         }
         drop(settings);
         // Boxed, so that connections without a certificate do not pay for its state.
@@ -127,8 +123,15 @@ async fn revoked(ingress: &Ingress, client: &ClientTls, backend: &Backend) -> St
     let end = client
         .not_after
         .filter(|_| kube::is_target(&backend.target));
+    let needs_user = async {
+        let mut changes = ingress.settings.changes();
+        while ingress.settings().config.auth != AuthSpec::Users {
+            changes.changed().await;
+        }
+    };
     tokio::select! {
         biased;
+        () = needs_user, if client.identity.is_none() => ONLY_USERS.to_owned(),
         why = proxy.denied(client.certificate()) => why,
         why = proxy.kube_access_expired(end) => why,
     }
