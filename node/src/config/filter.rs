@@ -33,13 +33,14 @@ pub fn log_filter(text: &str) -> Result<EnvFilter, InvalidFilter> {
         .iter()
         .any(|level| level.eq_ignore_ascii_case(filter));
     let is_word = filter.chars().all(|c| c.is_ascii_alphabetic());
+    let directives = without_stray_off(filter);
     // A later directive replaces an earlier one for the same target.
-    let defaults = if default_level(filter) == Some(LevelFilter::OFF) {
+    let defaults = if default_level(&directives) == Some(LevelFilter::OFF) {
         ""
     } else {
         "warn,audit=info"
     };
-    let remedy = match EnvFilter::builder().parse(format!("{defaults},{filter}")) {
+    let remedy = match EnvFilter::builder().parse(format!("{defaults},{directives}")) {
         Ok(_) if is_word && !is_level => match nearest(filter, LEVELS) {
             Some(meant) => format!("did you mean {meant:?}?"),
             None => format!(
@@ -62,10 +63,26 @@ pub fn log_filter(text: &str) -> Result<EnvFilter, InvalidFilter> {
 pub(crate) fn log_filter_warning(text: &str) -> Option<String> {
     let filter = text.trim();
     let mut faults = Vec::from_iter(filter.split(',').find_map(mistyped_target));
-    if default_level(filter).is_none() {
+    let directives = without_stray_off(filter);
+    if directives != filter {
+        faults
+            .push("\"off\" after a comma is ignored, because it would turn off all targets".into());
+    }
+    if default_level(&directives).is_none() {
         faults.push("the filter has no level for other targets, so they log only warnings, errors and audit lines".into());
     }
     (!faults.is_empty()).then(|| format!("{}: write a level and then targets, with commas and without spaces, as in \"info,access=off\"", faults.join("; ")))
+}
+
+/// Removes each `off` that follows a level or a target without one, as in `info,access,off`: its comma should be `=`.
+fn without_stray_off(filter: &str) -> String {
+    let mut follows_word = false;
+    let kept = filter.split(',').filter(|directive| {
+        let is_stray = follows_word && default_level(directive) == Some(LevelFilter::OFF);
+        follows_word |= !directive.is_empty() && !directive.contains('=');
+        !is_stray
+    });
+    Vec::from_iter(kept).join(",")
 }
 
 /// Returns the level for the targets that a filter does not name.
@@ -119,6 +136,9 @@ mod tests {
             ("inof,access=off", true, true, true),
             ("info,acess=off", true, true, true),
             ("info,node:quic=debug", true, true, true),
+            ("info,access,off", true, true, true),
+            ("access,off", true, true, true),
+            ("audit=info,off", false, true, false),
             ("debug.", true, true, true),
             ("info,audit=off", true, false, false),
             ("info,node=off", false, true, false),
