@@ -129,7 +129,7 @@ async fn request(spec: &AgentSpec, parts: &Parts) -> Result<Renewed, EnrolError>
         );
         if !is_busy && warnings.should_report(std::mem::discriminant(&error)) {
             if let AttemptError::Denied(_) = error {
-                tracing::warn!(%error, "this machine may not enrol again; waiting until an operator permits it");
+                tracing::warn!(%error, "the enrolment was refused; trying again");
             } else {
                 tracing::warn!(%signer, %error, "cannot enrol yet; check that a proxy and the signer (`mesh certs serve`) run");
             }

@@ -394,7 +394,7 @@ fn a_denied_machine_does_not_enrol_again_after_its_expiry() -> Result {
             cluster.signer()?,
         );
 
-        let mut machine = cluster.start(AGENT, "may not enrol again")?;
+        let mut machine = cluster.start(AGENT, "the enrolment was refused")?;
         machine.wait_for_log(&format!("{name} is denied by {node}"))?;
         fs::write(cluster.path(list), "agent:another\n")?;
         machine.wait_for_log(CONNECTED)?;

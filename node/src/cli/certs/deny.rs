@@ -6,6 +6,7 @@
 mod matches;
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use certs::format_utc;
 use clap::Args;
@@ -22,6 +23,9 @@ use crate::user::UserConfig;
 
 const PATH: &str = "/api/v1/deny";
 const MATCHES_PATH: &str = "/api/v1/deny/matches";
+
+/// The longest that the query for matches delays an entry. The entry is sent whatever its result.
+const MATCHES_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The most proxies that are contacted at one time.
 const CONCURRENT_PROXIES_MAX: usize = 32;
@@ -174,14 +178,11 @@ async fn send_to(client: &AdminClient, name: &str, entry: &str) -> Delivery {
     let query = DenyQuery {
         entry: entry.to_owned(),
     };
-    let found = match client.get(&client::with_query(MATCHES_PATH, &query)).await {
-        Err(error @ ClientError::Unreachable { .. }) => return error.into(),
-        // Earlier versions lack the route.
-        found => found.ok(),
-    };
+    let path = client::with_query(MATCHES_PATH, &query);
+    let found = tokio::time::timeout(MATCHES_TIMEOUT, client.get(&path)).await;
     let mut delivery = send(client, entry, false).await;
     if let Delivery::Denied(matches) = &mut delivery {
-        *matches = found;
+        *matches = found.ok().and_then(Result::ok);
     }
     match client.last_proxy() {
         Some(other) if other.as_str() != name => Delivery::Unreachable(format!(

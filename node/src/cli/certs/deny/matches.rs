@@ -29,7 +29,7 @@ pub(super) fn describe(
         lines.push(summary(entry, &all));
     }
     if reported < reports.len() {
-        lines.push(format!("note: {} of {} nodes did not report what the entry matches there; they may be older than this command", reports.len() - reported, reports.len()));
+        lines.push(format!("note: {} of {} nodes did not report what the entry matches there; they may be busy, or older than this command", reports.len() - reported, reports.len()));
     }
     lines.extend(enrolment_note(entry, &all, has_signer));
     lines
@@ -43,18 +43,26 @@ fn summary(entry: &DenyEntry, all: &DenyMatches) -> String {
     } else if all.is_known_agent {
         "note: the entry matches a known agent that is not connected".into()
     } else if all.is_listed {
-        "note: the entry was in force already, and matches nothing that is connected".into()
+        "note: the entry was in force already, and matches nothing that is connected over QUIC"
+            .into()
     } else {
         let remedy = match entry {
+            DenyEntry::Identity(who) | DenyEntry::IssuedBefore(who, _)
+                if who.kind == Kind::User =>
+            {
+                "check the entry; it also applies to clients of ingresses, which this command does not see"
+            }
             DenyEntry::Identity(_) => "check the whole name, because a prefix does not match",
             DenyEntry::IssuedBefore(..) => "check the name and the time",
-            DenyEntry::Serial(_) => "check the number, which changes with each renewal",
+            DenyEntry::Serial(_) => {
+                "check the number; this command sees neither clients of ingresses nor an enrolment file without a connected agent"
+            }
             DenyEntry::EnrolledBy(_) => {
                 "compare the number with `enrolled by` in `mesh certs show` of an agent's saved file"
             }
         };
         format!(
-            "warning: the entry matches nothing that is connected now, and stays in force: if you expected a match, {remedy}"
+            "warning: the entry matches nothing that is connected over QUIC now, and stays in force: if you expected a match, {remedy}"
         )
     }
 }
