@@ -116,6 +116,28 @@ fn a_refusal_frees_the_target_behind_a_peer() -> Result {
     )
 }
 
+/// The grant reaches the second proxy late, but before the first one ends the path.
+#[test]
+fn a_stream_survives_a_refused_move() -> Result {
+    run("a_stream_survives_a_refused_move", 1, async |world| {
+        let fleet = Fleet::start(world).await?;
+        let (first, second) = (fleet.proxies[0], fleet.proxies[1]);
+        let mut sockets = fleet.open().await?;
+        world.config(first).common_mut().drain_deadline = 20 * SECOND;
+        world.reload(first)?;
+        grant_only(world, second, "user:bob")?;
+        let drain = world.leave(first)?;
+        let (cut, granted) = tokio::join!(drain, async {
+            world.run_for(15 * SECOND).await;
+            sockets.exchange().await?;
+            grant_only(world, second, "user:alice")
+        });
+        granted?;
+        ensure!(cut > 0, "the stream has moved without a grant");
+        sockets.exchange().await
+    })
+}
+
 fn grant_only(world: &mut World, proxy: NodeId, who: &str) -> Result {
     let NodeConfig::Proxy(config) = world.config(proxy) else {
         bail!("not a proxy")

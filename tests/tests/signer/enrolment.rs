@@ -409,7 +409,9 @@ fn deny_reports_what_an_entry_matches() -> Result {
     cluster.bundle_as("image.join", "enrol web")?;
     cluster.bundle_as("alice.join", "user alice")?;
     fs::write(cluster.path("proxy-denied"), "")?;
-    let _proxy = cluster.proxy_with("tls.deny = 'proxy-denied'\nproxy.expected_agents = ['db']")?;
+    fs::write(cluster.path("expected"), "db\n")?;
+    let _proxy =
+        cluster.proxy_with("tls.deny = 'proxy-denied'\nproxy.expected_agents_file = 'expected'")?;
     let _nodes = (cluster.signer()?, cluster.start(AGENT, CONNECTED)?);
     let _user = cluster.start(
         "forward --identity alice.join 0:signer/service:renew",

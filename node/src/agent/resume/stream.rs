@@ -227,6 +227,7 @@ impl ServedStream {
         let _detached = GaugeGuard::new(&context.metrics.detached_streams);
         let timeout = self.timeout.min(timeout);
         let until = Instant::now() + timeout;
+        let mut refused = pin!(entry.refused());
         let mut unreachable = pin!(becomes_unreachable(&context));
         loop {
             tokio::select! {
@@ -237,7 +238,7 @@ impl ServedStream {
                 path = entry.next_path() => if self.attach(*path) {
                     return Waited::Continue(());
                 },
-                () = entry.refused() => return give_up("the request to resume was refused".into()),
+                () = &mut refused => return give_up("the request to resume was refused".into()),
                 () = &mut unreachable => return give_up("the agent is leaving".into()),
                 () = tokio::time::sleep_until(until) => return give_up(format!("no request within {timeout:?}")),
             }

@@ -23,6 +23,10 @@ use crate::link::quic::TunnelStream;
 /// The least time between two warnings about the limit of detached streams.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
+/// How long a stream waits after the loss of its path if a request was refused before. An origin that only tried to
+/// move makes another request then, which may be allowed.
+const REFUSED_GRACE: Duration = Duration::from_secs(3);
+
 #[derive(Debug)]
 pub(in crate::agent) struct ResumableStreams {
     by_id: Mutex<BTreeMap<ResumeId, Arc<StreamEntry>>>,
@@ -171,8 +175,11 @@ impl StreamEntry {
         self.refusals.notify_one();
     }
 
-    /// Completes when a refusal counts. Cancel safe.
+    /// Completes when a refusal ends a stream that has just lost its path.
     pub(super) async fn refused(&self) {
+        if self.is_refused() {
+            return tokio::time::sleep(REFUSED_GRACE).await;
+        }
         while !self.is_refused() {
             self.refusals.notified().await;
         }
