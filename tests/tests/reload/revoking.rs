@@ -219,7 +219,7 @@ async fn take_access_away(removal: Removal, state: State) -> Result {
     let fleet = Fleet::new(admin, if is_closed { "0s" } else { "1h" }).await?;
     let proxy = fleet.start(Kind::Proxy, "p1").await?;
     let agent = fleet.start(Kind::Agent, "a1").await?;
-    let _forward = fleet.forward(&proxy)?;
+    let forward = fleet.forward(&proxy)?;
     let mut bystander = EchoConnection::connect(fleet.bystander).await?;
     let bob = fleet.pki.issue(Kind::User, "bob")?;
     let mut open = Vec::new();
@@ -250,23 +250,29 @@ async fn take_access_away(removal: Removal, state: State) -> Result {
         Removal::Token => node.replace_file("tokens", "ann:the-token-of-ann-0123456789\n")?,
         Removal::TokensFile => fs::remove_file(node.path("tokens"))?,
         Removal::Authority => {
-            node.replace_file("clients.pem", Pki::new("other.test")?.authority().ca_pem())?
+            node.replace_file("clients.pem", Pki::new("other.test")?.authority().ca_pem())?;
         }
         Removal::AuthorityFile => fs::remove_file(node.path("clients.pem"))?,
         Removal::DenyAtProxy if state == State::BrokenConfig => {
-            node.replace_file("denied", "typo\nuser:bob\n")?
+            node.replace_file("denied", "typo\nuser:bob\n")?;
         }
         Removal::DenyAtProxy | Removal::DenyAtAgent => node.replace_file("denied", "user:bob\n")?,
-        _ if waits => {
-            node.configure(&(fleet.config(kind, Some(removal)) + "[log]\nsecond_typo = 1"))?
+        Removal::Grant
+        | Removal::AddAuth
+        | Removal::AllowFrom
+        | Removal::IngressOrSite
+        | Removal::AgentAllow => {
+            let typo = if waits { "[log]\nsecond_typo = 1" } else { "" };
+            node.configure(&(fleet.config(kind, Some(removal)) + typo))?;
         }
-        _ => node.configure(&fleet.config(kind, Some(removal)))?,
     }
     let is_deleted = matches!(removal, Removal::TokensFile | Removal::AuthorityFile);
-    let line = match state {
-        _ if waits => "second_typo",
-        State::Serving | State::Notice | State::Draining if !is_deleted => ": changed: ",
-        _ => ": applied ",
+    let line = if waits {
+        "second_typo"
+    } else if is_deleted || state == State::BrokenConfig {
+        ": applied "
+    } else {
+        ": changed: "
     };
     logged(node, line).await?;
 
@@ -277,7 +283,15 @@ async fn take_access_away(removal: Removal, state: State) -> Result {
             removal.effect(*way)
         };
         let check = || async {
-            if !is_closed || way.listener == Listener::Admin {
+            if !is_closed && (removal, way.listener) == (Removal::DenyAtProxy, Listener::Forward) {
+                // A new connection would wait for another proxy until its deadline.
+                let log = forward.log();
+                let attempts = log.split_once("could not connect to any proxy");
+                ensure!(
+                    attempts.is_some_and(|(_, why)| why.contains("is denied")),
+                    "{log}"
+                );
+            } else if !is_closed || way.listener == Listener::Admin {
                 let entered = way.enter(&fleet.target, &bob).await.map(drop);
                 ensure!(
                     entered.is_ok() == (effect == Effect::None),

@@ -155,7 +155,14 @@ async fn only_denials_apply_without_the_signal() -> Result {
     p1.node.process.signal("HUP")?;
     p1.wait_until_permitted("private").await?;
     p1.node.process.wait_for_log(WIDENED)?;
-    ensure!(p1.node.process.log().matches("may now dial").count() == 1);
+    ensure!(
+        p1.node
+            .process
+            .log()
+            .matches("node::app: the last grant")
+            .count()
+            == 1
+    );
     p1.node.stop()
 }
 

@@ -123,9 +123,10 @@ impl Way {
     }
 
     fn host(self) -> String {
-        match self.listener {
-            Listener::Http | Listener::Admin => "localhost".to_owned(),
-            _ => format!("s{}.localhost", self.address.port()),
+        if matches!(self.listener, Listener::Http | Listener::Admin) {
+            "localhost".to_owned()
+        } else {
+            format!("s{}.localhost", self.address.port())
         }
     }
 
@@ -220,7 +221,7 @@ impl Connection {
     pub(super) async fn check(&mut self) -> Result {
         match self {
             Self::Echo(stream) => {
-                timeout(probe::PATIENCE, exchange(stream, b"ping", b"ping")).await??
+                timeout(probe::PATIENCE, exchange(stream, b"ping", b"ping")).await??;
             }
             Self::Events(stream) => ensure!(
                 timeout(SILENCE / 10, stream.read_to_end(&mut Vec::new()))
@@ -274,6 +275,7 @@ impl Target {
 
 async fn exchange(stream: &mut impl Stream, sent: &[u8], expected: &[u8]) -> Result {
     stream.write_all(sent).await?;
+    stream.flush().await?;
     let mut received = vec![0; expected.len()];
     stream.read_exact(&mut received).await?;
     ensure!(received == expected, "{received:?}");
@@ -282,6 +284,7 @@ async fn exchange(stream: &mut impl Stream, sent: &[u8], expected: &[u8]) -> Res
 
 async fn request(stream: &mut impl Stream, head: &str, status: &str) -> Result {
     stream.write_all(format!("{head}\r\n").as_bytes()).await?;
+    stream.flush().await?;
     let head = read_head(stream).await?;
     ensure!(head.split(' ').nth(1) == Some(status), "{head}");
     Ok(())
