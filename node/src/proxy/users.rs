@@ -92,7 +92,7 @@ impl UserServer {
             has_control_stream: AtomicBool::new(false),
             admin_requests: administer::AdminRequests::default(),
         });
-        let _listed = ListedUser::new(&self.connections, &user.name, &connection);
+        let listed = ListedUser::new(&self.connections, &user.name, &connection);
         let mut tasks = Tasks::new("stream of a user");
         let packets = Packets::default();
         let mut config_changes = self.settings.changes();
@@ -118,7 +118,8 @@ impl UserServer {
             }
         }
         packets.count(&self.node_metrics, &connection);
-        // Their streams have ended with the connection.
+        drop(listed);
+        // Their streams have ended with the connection. Notices of refusals can take a minute longer.
         tasks.join_all().await;
     }
 
@@ -128,18 +129,11 @@ impl UserServer {
             return;
         };
         if let Some(message) = self.expiry_message(&user) {
-            let (principal, reason) = (Principal::User(user.name.clone()), Reason::NotAllowed);
+            let principal = Principal::User(user.name.clone());
             let Open::Dial(dial) = open else {
-                return inbound.refuse(reason, &message).await;
+                return inbound.refuse(Reason::NotAllowed, &message).await;
             };
-            return Box::pin(inbound.refuse_dial(
-                dial,
-                principal,
-                DialScope::Mesh,
-                reason,
-                &message,
-            ))
-            .await;
+            return Box::pin(inbound.refuse_dial(dial, principal, &message)).await;
         }
         match open {
             // The certificate decides the principal; the one in the frame is ignored.

@@ -7,6 +7,7 @@ use mesh_tests::sim::{NodeId, World, run};
 use node::config::NodeConfig;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
+use super::sockets::expect_reset;
 use super::support::{DETECTION, Fleet, SECOND, expect_no_request_to_resume, grant, resumptions};
 
 const KICK: &[u8] = b"POST /api/v1/agents/a-1/kick HTTP/1.1\r\nhost: localhost\r\n\
@@ -114,6 +115,23 @@ fn a_refusal_frees_the_target_behind_a_peer() -> Result {
             expect_no_request_to_resume(world, fleet.agent)
         },
     )
+}
+
+#[test]
+fn a_refusal_reaches_an_agent_that_returns_later() -> Result {
+    let name = "a_refusal_reaches_an_agent_that_returns_later";
+    run(name, 1, async |world| {
+        let fleet = Fleet::start_with(world, 1, |_| Ok(())).await?;
+        let (proxy, mut sockets) = (fleet.proxies[0], fleet.open().await?);
+        grant_only(world, proxy, "user:bob")?;
+        world.cut(proxy, fleet.agent);
+        world.restart(proxy).await?;
+        expect_reset(&mut sockets.user, DETECTION).await?;
+        world.run_for(2 * SECOND).await;
+        world.heal(proxy, fleet.agent);
+        expect_reset(&mut sockets.target, 3 * DETECTION).await?;
+        Ok(())
+    })
 }
 
 /// The grant reaches the second proxy late, but before the first one ends the path.

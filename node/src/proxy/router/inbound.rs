@@ -8,7 +8,7 @@ use mesh_proto::close::ResetCode;
 use mesh_proto::principal::Principal;
 use mesh_proto::refusal::Reason;
 use mesh_proto::target::IpProtocol;
-use mesh_proto::wire::{Answer, Dial, DialKind, Open, Opened, Opening, Refused, WireError};
+use mesh_proto::wire::{Answer, Dial, DialKind, Open, Opened, Opening, Refused, Resume, WireError};
 
 use super::{DialError, DialRequest, DialScope, Router};
 use crate::io::forward;
@@ -106,22 +106,46 @@ impl InboundStream<'_> {
         let _ = self.recv.stop(ResetCode::Refused.code().into());
     }
 
-    /// Refuses a dial for good. If it requests to resume a stream, or is the notice of such a refusal, notifies the agent.
+    /// Refuses a dial of a user as `not_allowed`. If it requests to resume a stream, notifies the agent.
     pub(in crate::proxy) async fn refuse_dial(
         self,
         dial: Dial,
         principal: Principal,
-        scope: DialScope,
-        reason: Reason,
         message: &str,
     ) {
         let (router, kind) = (self.router, self.kind.clone());
-        self.refuse(reason, message).await;
-        if let DialKind::Resume(mut refused) = kind {
-            refused.attempt = dial.refused_attempt().unwrap_or(refused.attempt);
+        self.refuse(Reason::NotAllowed, message).await;
+        if let DialKind::Resume(refused) = kind {
             router
-                .notify_refusal(*refused, dial.agent, dial.target, principal, scope)
+                .notify_refusal(
+                    *refused,
+                    dial.agent,
+                    dial.target,
+                    principal,
+                    DialScope::Mesh,
+                )
                 .await;
+        }
+    }
+
+    /// Passes on the notice of a refusal. Only within this cluster does a peer learn whether it has arrived.
+    async fn pass_notice(
+        self,
+        refused: Resume,
+        dial: Dial,
+        principal: Principal,
+        scope: DialScope,
+    ) {
+        let (router, message) = (self.router, "a notice opens no path");
+        let reveals_result =
+            scope == DialScope::Here && !matches!(principal, Principal::Cluster(_));
+        let notice = router.notify_refusal(refused, dial.agent, dial.target, principal, scope);
+        if reveals_result {
+            let reason = notice.await;
+            self.refuse(reason, message).await;
+        } else {
+            self.refuse(Reason::NoAgent, message).await;
+            notice.await;
         }
     }
 
@@ -142,10 +166,14 @@ impl InboundStream<'_> {
 
     /// Dials the target, and forwards bytes until one side ends the stream.
     pub(in crate::proxy) async fn dial(self, dial: Dial, principal: Principal, scope: DialScope) {
-        if matches!(self.kind, DialKind::Resume(_)) && dial.refused_attempt().is_some() {
-            // With this reason, a peer also tries its other routes.
-            let (reason, message) = (Reason::NoAgent, "a notice opens no path");
-            return Box::pin(self.refuse_dial(dial, principal, scope, reason, message)).await;
+        if let DialKind::Resume(resume) = &self.kind
+            && let Some(attempt) = dial.refused_attempt()
+        {
+            let refused = Resume {
+                attempt,
+                ..**resume
+            };
+            return Box::pin(self.pass_notice(refused, dial, principal, scope)).await;
         }
         let Self {
             router,
