@@ -125,6 +125,8 @@ fn a_refusal_reaches_an_agent_that_returns_later() -> Result {
         let (proxy, mut sockets) = (fleet.proxies[0], fleet.open().await?);
         grant_only(world, proxy, "user:bob")?;
         world.cut(proxy, fleet.agent);
+        world.kill(proxy);
+        world.run_for(SECOND).await;
         world.restart(proxy).await?;
         expect_reset(&mut sockets.user, DETECTION).await?;
         world.run_for(2 * SECOND).await;

@@ -124,6 +124,7 @@ fn released_config_files_yield_the_same_values() -> Result {
     ] {
         let text = released_example(file)?
             .replace("/etc/mesh/tokens/", "")
+            .replace("denied.txt", "denied")
             .replace("/var/lib/mesh", "state");
         let copy = format!("{}.toml", file.replace('/', "-"));
         fs::write(dir.join(&copy), text)?;
@@ -151,7 +152,8 @@ fn released_example(file: &str) -> Result<String> {
         return Ok(text);
     }
     let lines = text.lines().skip_while(|line| !line.ends_with(".toml: |"));
-    let lines: Vec<_> = lines.skip(1).take_while(|line| *line != "---").collect();
+    let is_inside = |line: &&str| line.is_empty() || line.starts_with("    ");
+    let lines: Vec<_> = lines.skip(1).take_while(is_inside).collect();
     Ok(lines.join("\n"))
 }
 
