@@ -1,4 +1,4 @@
-//! An application that hangs affects only its own clients. In virtual time.
+//! An application that hangs affects only its own clients.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -8,12 +8,19 @@ use mesh_tests::Result;
 use mesh_tests::sim::{HostId, NodeId, Running, Service, World, run};
 use node::config::Settings;
 use node::net::Socket;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::io::{AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
+use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{sleep, timeout};
 
 use super::balance::simulated::settings;
+use super::support::{Deployment, site};
 
 const SECOND: Duration = Duration::from_secs(1);
+
+/// Without `allow_from`, the simulator's own config would replace an `http` or `tcp` ingress.
+pub(super) const OPEN: &str = "open = true\nallow_from = ['10.0.0.0/8']";
+
+const LARGE_PUT: &str = "PUT / HTTP/1.1\r\nContent-Length: 999999999\r\nHost: hung";
 
 /// The keys of an ingress, a request to the target that hangs, and one to the other target.
 struct WayIn {
@@ -52,8 +59,8 @@ struct Fleet {
 /// `ingress` and `sites` are further keys.
 fn config(world: &World, way: &WayIn, ingress: &str, sites: &str) -> Result<Settings> {
     let mut text = format!(
-        "role = 'proxy'\n[[ingress]]\nlisten = '0.0.0.0:80'\nopen = true\n{}\n{ingress}\n\
-         [[ingress]]\nkind = 'tcp'\nlisten = '0.0.0.0:81'\nopen = true\nagent = 'a-1'\ntarget = '127.0.0.1:1'\n",
+        "role = 'proxy'\n[[ingress]]\nlisten = '0.0.0.0:80'\n{OPEN}\n{}\n{ingress}\n\
+         [[ingress]]\nkind = 'tcp'\nlisten = '0.0.0.0:81'\n{OPEN}\nagent = 'a-1'\ntarget = '127.0.0.1:1'\n",
         way.keys
     );
     for (name, port) in [("hung", 1), ("healthy", 2), ("neighbour", 2)] {
@@ -284,27 +291,41 @@ fn requests_max_has_a_bounded_queue() -> Result {
     })
 }
 
-#[test]
-fn a_blocked_upload_frees_its_place_after_a_timeout_or_a_reset() -> Result {
-    for keys in ["response_timeout = '5s'", ""] {
-        run("a_blocked_upload_frees_its_place", 1, async |world| {
-            let config = config(world, &SITES, "", &format!("requests_max = 1\n{keys}"))?;
-            let fleet = Fleet::start(world, config, 4096).await?;
-            let head = "PUT / HTTP/1.1\r\nHost: hung\r\nContent-Length: 999999999\r\n\r\n";
-            let (mut upload, piece) = (fleet.send(world, head).await?, vec![0; 1 << 16]);
-            while let Ok(written) = timeout(SECOND, upload.write_all(&piece)).await {
-                written?;
-            }
-            if keys.is_empty() {
-                upload.set_reset_on_close(true);
-                drop(upload);
-            }
-            sleep(6 * SECOND).await;
-            assert_eq!(fleet.ask(world, SITES.hung).await?, "waits");
-            assert_eq!(fleet.hung.stats.accepted(), 2, "{keys}");
-            Ok(())
-        })?;
+async fn write_until_blocked(socket: &mut (impl AsyncWrite + Unpin)) -> Result {
+    let piece = vec![0; 1 << 16];
+    while let Ok(written) = timeout(SECOND, socket.write_all(&piece)).await {
+        written?;
     }
+    Ok(())
+}
+
+#[test]
+fn a_timeout_ends_a_blocked_upload() -> Result {
+    run("a_timeout_ends_a_blocked_upload", 1, async |world| {
+        let keys = "requests_max = 1\nresponse_timeout = '5s'";
+        let fleet = Fleet::start(world, config(world, &SITES, "", keys)?, 4096).await?;
+        let mut upload = fleet.send(world, &format!("{LARGE_PUT}\r\n\r\n")).await?;
+        write_until_blocked(&mut upload).await?;
+        sleep(6 * SECOND).await;
+        assert_eq!(fleet.ask(world, SITES.hung).await?, "waits");
+        assert_eq!(fleet.hung.stats.accepted(), 2);
+        Ok(())
+    })
+}
+
+/// With real sockets, because simulated ones report a reset only to a read or a write.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_reset_ends_a_blocked_upload() -> Result {
+    let target = TcpListener::bind("127.0.0.1:0").await?;
+    let mut mesh = Deployment::serving(&[site("hung", target.local_addr()?, "")])?;
+    let mut upload = TcpStream::connect(mesh.plain).await?;
+    let head = format!("{LARGE_PUT}.example.localhost\r\n\r\n");
+    upload.write_all(head.as_bytes()).await?;
+    let _unread = target.accept().await?;
+    write_until_blocked(&mut upload).await?;
+    upload.set_zero_linger()?;
+    drop(upload);
+    mesh.nodes[0].wait_for_log("method=PUT")?;
     Ok(())
 }
 

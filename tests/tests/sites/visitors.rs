@@ -8,6 +8,7 @@ use mesh_tests::{Result, sim, web};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use super::balance::simulated::settings;
+use super::hung::OPEN;
 use super::support::{Deployment, TLS, TOKEN, TOKEN_AUTH, ingress, site};
 
 #[tokio::test(flavor = "multi_thread")]
@@ -74,7 +75,7 @@ fn errors_for_other_hosts_name_no_node() -> Result {
     ] {
         sim::run("errors_for_other_hosts_name_no_node", 1, async |world| {
             let config = format!(
-                "role = 'proxy'\n[[ingress]]\n{keys}\nlisten = '0.0.0.0:80'\nopen = true\n\
+                "role = 'proxy'\n[[ingress]]\n{keys}\nlisten = '0.0.0.0:80'\n{OPEN}\n\
                  [[site]]\nname = 'web'\nagent = 'hidden'\ntarget = 'hidden:80'"
             );
             let config = settings(world, Kind::Proxy, &config)?;
