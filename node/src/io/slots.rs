@@ -14,11 +14,8 @@ use tokio::time::{Instant, timeout};
 /// An application may hold this many slots for each free one, that is, nine tenths of what the others leave.
 const HELD_PER_FREE: usize = 9;
 
-/// How long a request beyond that waits, so that a burst to a working application is served.
-const SHARED_WAIT: Duration = Duration::from_secs(1);
-
-/// After such a wait has failed, further requests are refused at once for this time, because waiting ones occupy the
-/// connections that are kept for other applications.
+/// After a wait for a shared slot has failed, further requests are refused at once for this time, because waiting ones
+/// occupy the connections that are kept for other applications.
 const REFUSAL_PERIOD: Duration = Duration::from_secs(10);
 
 /// Identifies something that can hang by itself, such as a site or a target.
@@ -38,7 +35,7 @@ pub(crate) enum SlotLimit {
     /// Always. The slot only leaves less for the others.
     Unlimited,
     /// While it leaves a tenth of the free part of `capacity`. The caller's own limits bound the queue.
-    Shared { capacity: usize },
+    Shared { capacity: usize, wait: Duration },
     /// While it holds fewer than `slots_max`, whatever the others hold.
     Own {
         slots_max: usize,
@@ -134,7 +131,7 @@ impl SlotTable {
         let allowed = match limit {
             SlotLimit::Unlimited => usize::MAX,
             // An application with few slots is not the cause of a shortage.
-            SlotLimit::Shared { capacity } => capacity
+            SlotLimit::Shared { capacity, .. } => capacity
                 .saturating_sub(self.total)
                 .max(1)
                 .saturating_mul(HELD_PER_FREE),
@@ -166,10 +163,12 @@ impl QueueEntry<'_> {
                 self.queue.freed.notified().await;
             }
         };
-        if let SlotLimit::Own { wait, .. } = limit {
-            return timeout(wait, added).await.is_ok();
-        }
-        let is_added = timeout(SHARED_WAIT, added).await.is_ok();
+        let wait = match limit {
+            SlotLimit::Own { wait, .. } => return timeout(wait, added).await.is_ok(),
+            SlotLimit::Shared { wait, .. } => wait,
+            SlotLimit::Unlimited => Duration::ZERO,
+        };
+        let is_added = timeout(wait, added).await.is_ok();
         if !is_added && let Some(held) = self.table.lock().held.get_mut(&self.application) {
             held.refuses_until = Some(Instant::now() + REFUSAL_PERIOD);
         }
@@ -212,7 +211,10 @@ mod tests {
     use super::*;
 
     const WEB: ApplicationId = ApplicationId(1);
-    const SHARED: SlotLimit = SlotLimit::Shared { capacity: 1000 };
+    const SHARED: SlotLimit = SlotLimit::Shared {
+        capacity: 1000,
+        wait: Duration::from_secs(1),
+    };
 
     /// Takes all slots that need no wait.
     fn fill(slots: &Slots, application: ApplicationId, limit: SlotLimit) -> Vec<Slot> {

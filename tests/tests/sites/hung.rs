@@ -156,7 +156,7 @@ fn abandoned_requests_are_bounded() -> Result {
                 client.shutdown().await?;
                 sleep(SECOND / 100).await;
             }
-            sleep(8 * SECOND).await;
+            sleep(9 * SECOND).await;
             assert_eq!(fleet.streams(world)?, kept + 1.0, "{}", way.keys);
             assert_eq!(status(&mut clients[0]).await, "ended");
             assert_eq!(status(&mut clients[269]).await, newest);
@@ -225,6 +225,8 @@ fn patient_clients_leave_streams_of_an_agent() -> Result {
                 fleet.address = SocketAddr::new(world.net().ip(fleet.proxies[proxy]), port);
                 let mut clients = fleet.crowd(world, request, 90).await?;
                 assert_eq!(fleet.streams(world)?, 63.0);
+                assert_eq!(status(&mut clients[89]).await, "waits");
+                sleep(15 * SECOND).await;
                 let refusal = if port == 80 { "503" } else { "ended" };
                 assert_eq!(status(&mut clients[89]).await, refusal);
                 fleet.address.set_port(80);

@@ -2,11 +2,16 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::time::Duration;
 
 use super::{Ingress, IngressSettings};
 use crate::config::IngressProtocol;
 use crate::io::changes::Changes;
 use crate::io::slots::{ApplicationId, Slot, SlotLimit, Slots};
+
+/// How long a request waits when its application has its share. This serves a burst. A longer wait would occupy the
+/// connections that are kept for other applications.
+const SLOT_WAIT: Duration = Duration::from_secs(1);
 
 /// An application may not take another connection of the ingress.
 #[derive(Debug, thiserror::Error)]
@@ -75,7 +80,10 @@ impl Ingress {
         // The slots alone could overstate the use, because an HTTP/2 connection can count for several applications.
         let limit = if self.is_nearly_full() && self.settings().has_several_applications() {
             let capacity = self.connections_max();
-            SlotLimit::Shared { capacity }
+            SlotLimit::Shared {
+                capacity,
+                wait: SLOT_WAIT,
+            }
         } else {
             SlotLimit::Unlimited
         };

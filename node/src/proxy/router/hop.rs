@@ -118,9 +118,9 @@ impl NextHop {
         let application = request.application.unwrap_or_default();
         let slot = connection
             .slots
-            .take(application, self.stream_limit(router, request));
-        let slot = tokio::time::timeout_at(until, router.stream_waits.during(slot)).await;
-        let slot = slot.ok().flatten().ok_or(DialFailure::ApplicationLimit)?;
+            .take(application, self.stream_limit(router, request, until));
+        let slot = router.stream_waits.during(slot).await;
+        let slot = slot.ok_or(DialFailure::ApplicationLimit)?;
         let opening = PendingDial::open(connection, until, &router.env.node_metrics, early);
         let mut pending = router.stream_waits.during(opening).await?;
         pending.set_protocol(
@@ -150,7 +150,7 @@ impl NextHop {
         Ok(Stream::Tunnel(stream))
     }
 
-    fn stream_limit(&self, router: &Router, request: &DialRequest) -> SlotLimit {
+    fn stream_limit(&self, router: &Router, request: &DialRequest, until: Instant) -> SlotLimit {
         let streams_max = match self {
             Self::Agent(connection) => connection.streams_max,
             Self::Peer(_) => Some(router.settings.config().common.quic.streams_max),
@@ -161,6 +161,7 @@ impl NextHop {
             // quinn allows new streams only when more than an eighth of its limit have ended.
             Some(max) => SlotLimit::Shared {
                 capacity: (max - max / 8) as usize,
+                wait: until.saturating_duration_since(Instant::now()),
             },
             None => SlotLimit::Unlimited,
         }
