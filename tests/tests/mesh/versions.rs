@@ -45,14 +45,21 @@ fn with_later_additions(frame: Vec<u8>, sent: &Mutex<BTreeSet<u16>>) -> Vec<u8> 
     let Some((header, body)) = frame.split_first_chunk::<FRAME_HEADER_BYTES>() else {
         return frame;
     };
-    // Every body ends with its `ext`, which is empty, or has the hash of a certificate and maybe that of a deny list.
+    // Every body ends with its `ext`. That is empty, or has an agent's limit of streams, or the hash of a certificate
+    // and maybe that of a deny list.
     // A frame with another end is sent unchanged, and the check at the end of the test reports its type as missing.
-    let (two, one) = (body.split_last_chunk::<69>(), body.split_last_chunk::<35>());
-    let (rest, count, entries) = match (two, one, body.split_last()) {
-        (Some((rest, ext @ [2, 2, 32, ..])), _, _) => (rest, 2, &ext[1..]),
-        (_, Some((rest, ext @ [1, 2, 32, ..])), _) => (rest, 1, &ext[1..]),
-        (_, _, Some((0, rest))) => (rest, 0, &[][..]),
-        _ => return frame,
+    let starts: [(usize, &[u8]); 4] = [
+        (69, &[2, 2, 32]),
+        (35, &[1, 2, 32]),
+        (7, &[1, 3, 4]),
+        (1, &[0]),
+    ];
+    let parts = starts.into_iter().find_map(|(ext_bytes, start)| {
+        let (rest, ext) = body.split_at(body.len().checked_sub(ext_bytes)?);
+        ext.starts_with(start).then(|| (rest, ext[0], &ext[1..]))
+    });
+    let Some((rest, count, entries)) = parts else {
+        return frame;
     };
     let Ok(header) = FrameHeader::decode(*header, body.len()) else {
         return frame;

@@ -200,7 +200,7 @@ async fn a_changed_range_keeps_its_remaining_ports_open() -> Result {
 }
 
 #[tokio::test]
-async fn a_reload_changes_new_flows_and_frees_a_removed_port() -> Result {
+async fn a_reload_moves_flows_and_frees_a_removed_port() -> Result {
     let (targets, port) = (Targets::bind(2).await?, free_ports(1)?);
     let listen = local(port).to_string();
     let to = |index| ingress("udp", &listen, &local(targets.first + index).to_string());
@@ -212,10 +212,10 @@ async fn a_reload_changes_new_flows_and_frees_a_removed_port() -> Result {
     targets.reach("udp", port, 1).await?;
     mesh.wait_for(
         &format!(r#"mesh_ingress_connections{{listen="udp:{listen}"}}"#),
-        1,
+        0,
     )
     .await?;
-    targets.exchange(&client, port, 0).await?;
+    targets.exchange(&client, port, 1).await?;
 
     mesh.reload("", &format!("ingress (without udp:{listen})"))?;
     closed("udp", port).await?;
