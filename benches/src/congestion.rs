@@ -1,89 +1,104 @@
-//! `congestion`: compares congestion controllers on several kinds of links, alone and competing with another one.
+//! `congestion`: compares congestion controllers on the links that agents have: alone, after a pause, and competing.
 //!
 //! The kernel's TCP is measured with a plain relay over the same link.
 
-use std::time::Duration;
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
-use clap::Args;
+use clap::builder::PossibleValuesParser;
+use clap::{Args, ValueEnum};
 use comfy_table::{Table, presets};
+use mesh_tests::sim::Profile;
+use tokio::io::AsyncReadExt as _;
+use tokio::time::{sleep, timeout};
 
-use crate::compare::phases::LINK;
-use crate::compare::times::Times;
-use crate::link::LinkConfig;
 use crate::link::tun::TunLink;
 use crate::loads::bulk::{Bulk, Direction};
-use crate::loads::over_link::{Over, between};
+use crate::loads::latency::{Requests, Schedule};
+use crate::loads::open;
+use crate::loads::over_link::between;
 use crate::machine::Machine;
-use crate::service::Service;
-use crate::subjects::node::{self, Node};
+use crate::service::{Mode, Service};
+use crate::subjects::node::Node;
 use crate::subjects::relay::Relay;
 use crate::subjects::{Running, Subject};
 
-/// The durations for two downloads that share a link. They are long, because a controller may take ten seconds between
-/// two probes.
-const SHARED_HEAD_START: Duration = Duration::from_secs(1);
-const SHARED_WARM_UP: Duration = Duration::from_secs(4);
-const SHARED: Duration = Duration::from_secs(12);
+/// A transfer is measured after this time, for the time of [`REQUESTS`].
+const WARM_UP: Duration = Duration::from_secs(5);
+
+/// Five small requests a second, on so many connections that none waits for its previous response.
+const REQUESTS: Schedule = Schedule {
+    connections: 10,
+    interval: Duration::from_secs(2),
+    time: Duration::from_secs(10),
+};
+
+/// Two downloads that share a link are measured for longer, because CUBIC's cycle can take many seconds.
+const SHARED: Duration = Duration::from_secs(30);
+
+/// The time without traffic before each of the downloads of [`PAUSE_BYTES`].
+const PAUSE: Duration = Duration::from_secs(60);
+const PAUSE_BYTES: [usize; 2] = [100_000, 2_000_000];
+
+/// The timeout for each of these downloads.
+const PATIENCE: Duration = Duration::from_secs(120);
 
 /// Options of `congestion`.
 #[derive(Debug, Args)]
 pub(crate) struct CongestionArgs {
-    /// Measures only links whose names contain this text.
-    #[arg(long, value_name = "TEXT")]
-    link: Option<String>,
+    /// Measures only these links.
+    #[arg(long, value_delimiter = ',', value_name = "LINK,…", value_parser = link_names())]
+    link: Vec<String>,
+    /// The loads to measure. `pause` takes two minutes for each link and subject.
+    #[arg(long, value_enum, value_delimiter = ',', default_value = "down,cubic")]
+    loads: Vec<Load>,
+    /// Measures only this subject, by its name in the tables, such as "node, bbr". Can be repeated.
+    #[arg(long, value_name = "NAME")]
+    subject: Vec<String>,
+    /// Also measures another build of `node`, with its default controller.
+    #[arg(long, value_name = "PATH")]
+    other: Option<PathBuf>,
     /// A setting for both the proxy and the agent, as for --set of `node`.
     #[arg(long, value_name = "KEY=VALUE")]
     set: Vec<String>,
-    /// The number of downloads during the small requests.
+    /// The number of transfers during the small requests.
     #[arg(long, value_name = "N", default_value_t = 1)]
     streams: usize,
-    /// Skips the measurement of two competing downloads.
+    /// Skips the loads with two competing downloads.
     #[arg(long)]
     alone: bool,
 }
 
-/// The links to measure, by name.
-fn links() -> Vec<(&'static str, LinkConfig)> {
-    let megabit = 1_000_000;
-    vec![
-        ("no loss", LINK),
-        ("1 % loss", LinkConfig { loss: 0.01, ..LINK }),
-        ("3 % loss", LinkConfig { loss: 0.03, ..LINK }),
-        ("2 % arrive 10 ms late", LinkConfig { late: 0.02, ..LINK }),
-        (
-            "queue of 50 kB",
-            LinkConfig {
-                queue_bytes: 50_000,
-                ..LINK
-            },
-        ),
-        (
-            "queue of 10 kB",
-            LinkConfig {
-                queue_bytes: 10_000,
-                ..LINK
-            },
-        ),
-        (
-            "5 Mbit/s, 80 ms, queue of 64 kB",
-            LinkConfig {
-                delay: Duration::from_millis(40),
-                bits_per_s: 5 * megabit,
-                queue_bytes: 64_000,
-                ..LINK
-            },
-        ),
-        (
-            "500 Mbit/s, 4 ms, queue of 250 kB",
-            LinkConfig {
-                delay: Duration::from_millis(2),
-                bits_per_s: 500 * megabit,
-                queue_bytes: 250_000,
-                ..LINK
-            },
-        ),
-    ]
+/// A kind of load.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum Load {
+    /// A download from the agent, beside small requests.
+    Down,
+    /// An upload to the agent, beside small requests.
+    Up,
+    /// 100 kB and 2 MB, each after a minute's pause.
+    Pause,
+    /// A download beside one with the kernel's CUBIC.
+    Cubic,
+    /// Two downloads, each through a tunnel of its own.
+    Twin,
+}
+
+impl Load {
+    const fn heading(self) -> &'static str {
+        match self {
+            Self::Down => "down: Mbit/s, p50/p99 of small requests in ms, bytes sent for each",
+            Self::Up => "up: Mbit/s, p50/p99 of small requests in ms, bytes sent for each",
+            Self::Pause => "ms for 100 kB and 2 MB after a pause",
+            Self::Cubic => "Mbit/s of each, beside kernel CUBIC",
+            Self::Twin => "Mbit/s of each, beside the same",
+        }
+    }
+}
+
+fn link_names() -> PossibleValuesParser {
+    PossibleValuesParser::new(Profile::all().into_iter().map(|profile| profile.name))
 }
 
 /// Runs all measurements, and prints the tables.
@@ -92,14 +107,7 @@ pub(crate) fn run(args: &CongestionArgs) -> anyhow::Result<()> {
         Machine::is_root(),
         "this measurement needs TUN devices and network namespaces: run it as root"
     );
-    node::build()?;
-    // Call this before starting any thread, because existing threads would stay outside the namespace.
-    Machine::prepare(true)?;
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(2)
-        .enable_all()
-        .build()?;
-    runtime.block_on(measure(args))
+    Machine::measure(measure(args))
 }
 
 /// A subject, its name in the tables, and the kernel's congestion controller while it runs.
@@ -109,113 +117,153 @@ struct Candidate {
     kernel: &'static str,
 }
 
-fn candidates(args: &CongestionArgs) -> Vec<Candidate> {
+fn candidates(args: &CongestionArgs) -> anyhow::Result<Vec<Candidate>> {
     let candidate = |name, subject, kernel| Candidate {
         name,
         subject,
         kernel,
     };
     let node = |congestion| Box::new(Node::mtu_1500(&args.set).congestion(congestion));
-    vec![
+    let mut all = vec![
         candidate("kernel CUBIC", Box::new(Relay::Plain), "cubic"),
         candidate("kernel BBR", Box::new(Relay::Plain), "bbr"),
         candidate("node, tolerant", node("tolerant"), "cubic"),
         candidate("node, cubic", node("cubic"), "cubic"),
         candidate("node, bbr", node("bbr"), "cubic"),
-    ]
+    ];
+    if let Some(binary) = &args.other {
+        let other = Node::other(std::path::absolute(binary)?, &args.set);
+        all.push(candidate("other node", Box::new(other), "cubic"));
+    }
+    let names = Vec::from_iter(all.iter().map(|candidate| candidate.name));
+    for name in &args.subject {
+        let is_known = names.contains(&name.as_str());
+        ensure!(is_known, "--subject {name:?}: write one of {names:?}");
+    }
+    all.retain(|candidate| is_selected(&args.subject, candidate.name));
+    Ok(all)
+}
+
+fn is_selected(names: &[String], name: &str) -> bool {
+    names.is_empty() || names.iter().any(|wanted| wanted == name)
 }
 
 async fn measure(args: &CongestionArgs) -> anyhow::Result<()> {
     let service = Service::start(tokio::runtime::Handle::current())?;
-    let times = Times::new(false);
-    let candidates = candidates(args);
-    let wanted = |name: &str| args.link.as_ref().is_none_or(|text| name.contains(text));
-    let links: Vec<_> = links()
-        .into_iter()
-        .filter(|(name, _)| wanted(name))
-        .collect();
-    let mut alone = table("bulk Mbit/s, p50/p99 of small requests in ms", &candidates);
-    let mut shared = table("Mbit/s of each, beside kernel CUBIC", &candidates);
-    for (name, config) in &links {
-        let mut row = vec![(*name).to_owned()];
-        for candidate in &candidates {
-            let over = Over {
-                config: *config,
-                congestion: candidate.kernel,
-                streams: args.streams,
-                udp: None,
-            };
-            let measured = over.measure(&*candidate.subject, &service, &times).await;
-            row.push(match measured {
-                Ok([(_, bulk), (_, p50), (_, p99)]) => format!("{bulk:.1}, {p50:.0}/{p99:.0}"),
-                Err(error) => failed(&error),
-            });
-            eprintln!("  {name:<36} {:<14} {}", candidate.name, row[row.len() - 1]);
-        }
-        alone.add_row(row);
-        if args.alone {
+    let candidates = candidates(args)?;
+    let mut profiles = Profile::all();
+    profiles.retain(|profile| is_selected(&args.link, profile.name));
+    for load in args.loads.iter().copied() {
+        if args.alone && matches!(load, Load::Cubic | Load::Twin) {
             continue;
         }
-        let mut row = vec![(*name).to_owned()];
-        for candidate in &candidates {
-            let measured = beside_cubic(&*candidate.subject, candidate.kernel, *config, &service);
-            row.push(match measured.await {
-                Ok([own, cubic]) => format!("{own:.1} : {cubic:.1}"),
-                Err(error) => failed(&error),
-            });
-            eprintln!(
-                "  {name:<36} {:<14} beside CUBIC {}",
-                candidate.name,
-                row[row.len() - 1]
-            );
+        let mut table = Table::new();
+        table.load_style(presets::ASCII_MARKDOWN);
+        let names = candidates.iter().map(|candidate| candidate.name);
+        table.set_header(std::iter::once(load.heading()).chain(names));
+        for profile in &profiles {
+            let mut row = vec![profile.name.to_owned()];
+            for candidate in &candidates {
+                let measured = cell(load, profile, candidate, &service, args.streams).await;
+                let text = measured.unwrap_or_else(|error| {
+                    eprintln!("  {error:#}");
+                    "failed".into()
+                });
+                eprintln!(
+                    "  {load:?} {:<12} {:<14} {text}",
+                    profile.name, candidate.name
+                );
+                row.push(text);
+            }
+            table.add_row(row);
         }
-        shared.add_row(row);
-    }
-    println!("{alone}\n");
-    if !args.alone {
-        println!("{shared}");
+        println!("{table}\n");
     }
     Ok(())
 }
 
-/// Runs two downloads on one link: that of `subject`, and that of a relay over the kernel's CUBIC. Returns both rates
-/// in Mbit/s.
-async fn beside_cubic(
-    subject: &dyn Subject,
-    kernel: &str,
-    config: LinkConfig,
+/// Measures one load with a new link and a new tunnel, and returns the text for the table.
+async fn cell(
+    load: Load,
+    profile: &Profile,
+    candidate: &Candidate,
     service: &Service,
-) -> anyhow::Result<[f64; 2]> {
-    let link = TunLink::new(config, kernel)?;
+    streams: usize,
+) -> anyhow::Result<String> {
+    let link = TunLink::new(profile.first.clone(), candidate.kernel)?;
     let place = between(&link, service)?;
-    let own = Running::start(subject, &place).await?;
-    let mut own_bulk = Bulk::start(own.entry(), Direction::Down, 1, service.counters()).await?;
-    // A connection keeps the controller that it was opened with, and this one is open by now.
-    tokio::time::sleep(SHARED_HEAD_START).await;
-    link.set_congestion("cubic")?;
-    let cubic = Running::start(&Relay::Plain, &place).await?;
-    let mut cubic_bulk = Bulk::start(cubic.entry(), Direction::Down, 1, service.counters()).await?;
-    tokio::time::sleep(SHARED_WARM_UP).await;
-    let (own_pids, cubic_pids) = (own.pids(), cubic.pids());
-    let (own_moved, cubic_moved) = tokio::try_join!(
-        own_bulk.during(&own_pids, tokio::time::sleep(SHARED)),
-        cubic_bulk.during(&cubic_pids, tokio::time::sleep(SHARED)),
-    )
-    .context("two downloads")?;
-    own_bulk.end().await;
-    cubic_bulk.end().await;
-    Ok([own_moved.0, cubic_moved.0].map(|moved| moved.gbit_per_s() * 1e3))
+    let own = Running::start(&*candidate.subject, &place).await?;
+    let (counters, pids) = (service.counters(), own.pids());
+    let warm_up = async || {
+        sleep(Profile::CHANGES_AFTER).await;
+        link.set(profile.then.clone());
+        sleep(WARM_UP - Profile::CHANGES_AFTER).await;
+    };
+    match load {
+        Load::Down | Load::Up => {
+            let direction = if load == Load::Up {
+                Direction::Up
+            } else {
+                Direction::Down
+            };
+            let requests = Requests::open(own.entry(), REQUESTS).await?;
+            let mut bulk = Bulk::start(own.entry(), direction, streams, counters).await?;
+            warm_up().await;
+            let before = link.sent_bytes();
+            // Late responses must not extend the time for which the rate is measured.
+            let window = async {
+                sleep(REQUESTS.time).await;
+                link.sent_bytes() - before
+            };
+            let ((moved, sent), latencies) =
+                tokio::try_join!(bulk.during(&pids, window), requests.run())?;
+            drop(own);
+            bulk.end().await;
+            let [p50, p99] = [0.5, 0.99].map(|quantile| latencies.micros(quantile) / 1e3);
+            let (rate, cost) = (moved.gbit_per_s() * 1e3, sent as f64 / moved.bytes as f64);
+            Ok(format!("{rate:.1}, {p50:.0}/{p99:.0}, {cost:.2}"))
+        }
+        Load::Pause => {
+            download(&own, PAUSE_BYTES[1]).await?;
+            link.set(profile.then.clone());
+            let mut times = Vec::new();
+            for bytes in PAUSE_BYTES {
+                sleep(PAUSE).await;
+                times.push(download(&own, bytes).await?.as_millis().to_string());
+            }
+            Ok(times.join(", "))
+        }
+        Load::Cubic | Load::Twin => {
+            let mut first = Bulk::start(own.entry(), Direction::Down, 1, counters).await?;
+            warm_up().await;
+            let other = if load == Load::Cubic {
+                // A connection keeps the controller that it was opened with.
+                link.set_congestion("cubic")?;
+                Running::start(&Relay::Plain, &place).await?
+            } else {
+                Running::start(&*candidate.subject, &place).await?
+            };
+            let mut second = Bulk::start(other.entry(), Direction::Down, 1, counters).await?;
+            sleep(WARM_UP).await;
+            let (own_moved, other_moved) = tokio::try_join!(
+                first.during(&pids, sleep(SHARED)),
+                second.during(&pids, sleep(SHARED)),
+            )?;
+            drop((own, other));
+            tokio::join!(first.end(), second.end());
+            let rates = [own_moved.0, other_moved.0].map(|moved| moved.gbit_per_s() * 1e3);
+            Ok(format!("{:.1} : {:.1}", rates[0], rates[1]))
+        }
+    }
 }
 
-fn table(heading: &str, candidates: &[Candidate]) -> Table {
-    let mut table = Table::new();
-    table.load_style(presets::ASCII_MARKDOWN);
-    let names = candidates.iter().map(|candidate| candidate.name);
-    table.set_header(std::iter::once(heading).chain(names));
-    table
-}
-
-fn failed(error: &anyhow::Error) -> String {
-    eprintln!("  {error:#}");
-    "failed".into()
+/// Returns the time for the first `bytes` of a new download.
+async fn download(tunnel: &Running, bytes: usize) -> anyhow::Result<Duration> {
+    let began = Instant::now();
+    let mut socket = open(tunnel.entry(), Mode::Download).await?;
+    socket.set_zero_linger()?;
+    timeout(PATIENCE, socket.read_exact(&mut vec![0; bytes]))
+        .await
+        .context("a download has stalled")??;
+    Ok(began.elapsed())
 }

@@ -1,7 +1,7 @@
-//! A simulated link with delay, limited rate, a queue of limited size, and packet loss.
+//! A link of the simulator, applied to real packets.
 //!
-//! [`Wire`] calculates one direction. [`tun`] applies two of them to the packets between two network namespaces, and
-//! [`udp`] to the datagrams between two sockets.
+//! [`Wire`] holds the packets of one direction. [`tun`] has two of them between two network namespaces, and [`udp`]
+//! between two sockets.
 
 pub(crate) mod tun;
 pub(crate) mod udp;
@@ -9,10 +9,9 @@ pub(crate) mod udp;
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use mesh_tests::sim::{HEADER_BYTES, Link, LinkState};
 
-/// The properties of a link, for each direction.
+/// A link with a constant delay and rate, and random loss.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct LinkConfig {
     /// The one-way delay.
@@ -21,51 +20,43 @@ pub(crate) struct LinkConfig {
     pub(crate) queue_bytes: u64,
     /// The probability that a packet is lost.
     pub(crate) loss: f64,
-    /// The probability that a packet arrives later by [`LATE`], and so is overtaken by others.
-    pub(crate) late: f64,
 }
 
-/// The additional delay of late packets.
-pub(crate) const LATE: Duration = Duration::from_millis(10);
+impl From<LinkConfig> for Link {
+    fn from(config: LinkConfig) -> Self {
+        Self::latency(config.delay)
+            .limited(config.bits_per_s, config.queue_bytes as usize)
+            .lossy(config.loss)
+    }
+}
 
 /// One direction of a link. It does not read the clock; times are passed as arguments.
 #[derive(Debug)]
 pub(crate) struct Wire {
-    config: LinkConfig,
-    random: StdRng,
-    /// When the last accepted packet leaves the queue.
-    free_at: Option<Instant>,
+    state: LinkState,
+    /// When the first packet was sent.
+    began: Option<Instant>,
     in_transit: VecDeque<(Instant, Vec<u8>)>,
 }
 
 impl Wire {
-    pub(crate) fn new(config: LinkConfig, seed: u64) -> Self {
+    pub(crate) fn new(seed: u64) -> Self {
         Self {
-            config,
-            random: StdRng::seed_from_u64(seed),
-            free_at: None,
+            state: LinkState::new(seed, 0, 1),
+            began: None,
             in_transit: VecDeque::new(),
         }
     }
 
-    /// Sends a packet. It is lost if the queue is full, or at random.
-    pub(crate) fn push(&mut self, now: Instant, packet: &[u8]) {
-        let bytes = packet.len() as u64;
-        let free_at = self.free_at.map_or(now, |free_at| free_at.max(now));
-        let waiting = self.bytes_in(free_at - now);
-        if waiting + bytes > self.config.queue_bytes {
+    /// Sends a packet over `link`, which may lose it. Its length counts as that of a whole IP packet.
+    pub(crate) fn push(&mut self, link: &Link, now: Instant, packet: &[u8]) {
+        let began = *self.began.get_or_insert(now);
+        let nanos = (now - began).as_nanos() as u64;
+        let bytes = packet.len().saturating_sub(HEADER_BYTES);
+        let Ok((arrival, _)) = self.state.datagram(link, nanos, bytes) else {
             return;
-        }
-        let left_at = free_at + self.time_for(bytes);
-        self.free_at = Some(left_at);
-        // A lost packet also uses capacity of the link.
-        if self.random.random_bool(self.config.loss) {
-            return;
-        }
-        let mut arrives_at = left_at + self.config.delay;
-        if self.random.random_bool(self.config.late) {
-            arrives_at += LATE;
-        }
+        };
+        let arrives_at = began + Duration::from_nanos(arrival);
         // Packets are usually appended. Late ones are inserted where they arrive.
         let ahead = self.in_transit.iter().rev();
         let passed = ahead.take_while(|(at, _)| *at > arrives_at).count();
@@ -85,33 +76,21 @@ impl Wire {
         }
         self.in_transit.pop_front().map(|(_, packet)| packet)
     }
-
-    fn time_for(&self, bytes: u64) -> Duration {
-        Duration::from_nanos(bytes * 8 * 1_000_000_000 / self.config.bits_per_s)
-    }
-
-    fn bytes_in(&self, time: Duration) -> u64 {
-        (time.as_secs_f64() * self.config.bits_per_s as f64 / 8.0) as u64
-    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const CONFIG: LinkConfig = LinkConfig {
-        delay: Duration::from_millis(25),
-        bits_per_s: 8_000_000,
-        queue_bytes: 10_000,
-        loss: 0.0,
-        late: 0.0,
-    };
+    fn link() -> Link {
+        Link::latency(Duration::from_millis(25)).limited(8_000_000, 100_000)
+    }
 
     #[test]
     fn packets_are_delayed_and_sent_one_after_the_other() {
-        let (mut wire, now) = (Wire::new(CONFIG, 1), Instant::now());
-        wire.push(now, &[1; 1000]);
-        wire.push(now, &[2; 1000]);
+        let (mut wire, now) = (Wire::new(1), Instant::now());
+        wire.push(&link(), now, &[1; 1000]);
+        wire.push(&link(), now, &[2; 1000]);
         // At one megabyte per second, a thousand bytes take one millisecond.
         let first = now + Duration::from_millis(26);
         assert_eq!(wire.next_at(), Some(first));
@@ -122,43 +101,11 @@ mod tests {
     }
 
     #[test]
-    fn a_full_queue_drops_packets() {
-        let (mut wire, now) = (Wire::new(CONFIG, 1), Instant::now());
-        for _ in 0..20 {
-            wire.push(now, &[0; 1000]);
-        }
-        assert_eq!(wire.in_transit.len(), 10);
-        // Half of them have left the queue, but have not arrived yet.
-        wire.push(now + Duration::from_millis(5), &[0; 5000]);
-        wire.push(now + Duration::from_millis(5), &[0; 1]);
-        assert_eq!(wire.in_transit.len(), 11);
-    }
-
-    #[test]
-    fn packets_are_lost_at_the_configured_rate() {
-        let config = LinkConfig {
-            loss: 0.03,
-            queue_bytes: u64::MAX,
-            ..CONFIG
-        };
-        let (mut wire, now) = (Wire::new(config, 1), Instant::now());
-        for _ in 0..10_000 {
-            wire.push(now, &[0; 100]);
-        }
-        let lost = 10_000 - wire.in_transit.len();
-        assert!((250..350).contains(&lost), "{lost}");
-    }
-
-    #[test]
     fn late_packets_are_overtaken() {
-        let config = LinkConfig {
-            late: 0.5,
-            queue_bytes: u64::MAX,
-            ..CONFIG
-        };
-        let (mut wire, now) = (Wire::new(config, 1), Instant::now());
+        let link = link().reordering(0.5);
+        let (mut wire, now) = (Wire::new(1), Instant::now());
         for number in 0..200 {
-            wire.push(now, &[number; 100]);
+            wire.push(&link, now, &[number; 100]);
         }
         let end = now + Duration::from_secs(1);
         let arrived: Vec<u8> = std::iter::from_fn(|| wire.pop(end))

@@ -21,7 +21,7 @@ use crate::service::Mode;
 const CONNECT_PATIENCE: Duration = Duration::from_secs(20);
 
 /// Opens a connection through the tunnel, with this mode of the service.
-async fn open(entry: SocketAddr, mode: Mode) -> anyhow::Result<TcpStream> {
+pub(crate) async fn open(entry: SocketAddr, mode: Mode) -> anyhow::Result<TcpStream> {
     let opened = tokio::time::timeout(CONNECT_PATIENCE, async {
         let mut socket = TcpStream::connect(entry).await?;
         socket.set_nodelay(true)?;

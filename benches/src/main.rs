@@ -93,7 +93,7 @@ enum Command {
         svg: PathBuf,
     },
     /// Compares congestion controllers on several kinds of links, alone and competing with each other. Needs root, and
-    /// takes less than ten minutes.
+    /// takes about five minutes for each link.
     Congestion(congestion::CongestionArgs),
     /// Measures the CPU time of an idle agent with three connections. Exits with 1 if it is more than 0.1 % of a core.
     #[command(name = "cpu_when_idle")]

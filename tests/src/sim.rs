@@ -27,7 +27,8 @@
 //! | `control.rs` | the methods with which a scenario controls the network |
 //! | `network.rs` | the network interface for nodes |
 //! | `state.rs` | hosts, routes, and packets in transit |
-//! | `link.rs` | latency, loss, reordering, bandwidth |
+//! | `link.rs` | latency, jitter, loss, reordering, bandwidth |
+//! | `profile.rs` | links as agents have them, such as a radio link or a home line |
 //! | `datagram.rs`, `tcp.rs`, `tcp/` | UDP and TCP |
 //! | `nat.rs`, `balancer.rs`, `dns.rs` | NATs, load balancers, DNS |
 //! | `clock.rs` | wall clocks, which may be wrong |
@@ -40,7 +41,6 @@
 //! - A frozen host neither sends nor receives packets, but its own timers continue. Only its log shows the difference.
 //! - Keys and certificates come from the system's randomness, and wall clocks start at the machine's time. Traces repeat
 //!   nevertheless, because handshakes always have the same length and payloads are not hashed.
-//! - `quic.congestion = "bbr"` does not repeat, because quinn's BBR uses the randomness of the thread.
 //! - Admin and metrics listeners would be real sockets. Leave `admin` and `metrics` out of simulated configs, and use
 //!   [`World::metrics`].
 
@@ -52,6 +52,7 @@ mod dns;
 mod link;
 mod nat;
 mod network;
+mod profile;
 mod run;
 mod services;
 mod state;
@@ -62,9 +63,10 @@ mod world;
 pub use anyhow::Error;
 pub use balancer::Balancing;
 pub use dns::Answer;
-pub use link::{Bandwidth, Link};
+pub use link::{Arrivals, Bandwidth, HEADER_BYTES, Link, LinkState};
 pub use nat::{Mapping, NatConfig};
 pub use network::{Datagrams, HostNetwork, SimNet};
+pub use profile::Profile;
 pub use run::{run, run_seeded};
 pub use services::{Running, Service, Stats, echoes};
 pub use state::{BalancerId, HostId, NatId};

@@ -87,7 +87,6 @@ impl Case {
             bits_per_s,
             queue_bytes: bits_per_s / 8 * u64::from(self.rtt_ms) / 1_000,
             loss: f64::from(self.loss_percent) / 100.0,
-            late: 0.0,
         }
     }
 }

@@ -40,7 +40,6 @@ pub(crate) const LINK: LinkConfig = LinkConfig {
     bits_per_s: 200_000_000,
     queue_bytes: 1_250_000,
     loss: 0.0,
-    late: 0.0,
 };
 
 /// The state of a comparison.

@@ -6,15 +6,18 @@
 
 use std::net::Ipv4Addr;
 use std::process::Command;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
+use mesh_tests::sim::Link;
+use parking_lot::Mutex;
 use tokio::runtime::Runtime;
 use tokio_tun::Tun;
 
-use super::{LinkConfig, Wire};
+use super::Wire;
 use crate::machine::Machine;
 use crate::process::run;
 
@@ -34,11 +37,24 @@ pub(crate) const SERVICE: Ipv4Addr = Ipv4Addr::new(10, 98, 2, 1);
 pub(crate) struct TunLink {
     namespaces: [Namespace; 2],
     runtime: Option<Runtime>,
+    shared: Arc<Shared>,
+}
+
+/// What both directions of a link have in common.
+#[derive(Debug)]
+struct Shared {
+    link: Mutex<Link>,
+    /// The bytes of all packets that were sent, whether they arrived or not.
+    sent_bytes: AtomicU64,
 }
 
 impl TunLink {
     /// Creates the link. `congestion` is the congestion control of TCP connections over it.
-    pub(crate) fn new(config: LinkConfig, congestion: &str) -> anyhow::Result<Self> {
+    pub(crate) fn new(link: impl Into<Link>, congestion: &str) -> anyhow::Result<Self> {
+        let shared = Arc::new(Shared {
+            link: Mutex::new(link.into()),
+            sent_bytes: AtomicU64::new(0),
+        });
         let mut namespaces = [Namespace::new("near")?, Namespace::new("far")?];
         let [near, far] = &mut namespaces;
         near.join(Ipv4Addr::new(10, 98, 1, 1), ENTRY)?;
@@ -54,14 +70,25 @@ impl TunLink {
                 near.tun(NEAR, FAR, congestion)?,
                 far.tun(FAR, NEAR, congestion)?,
             ];
-            let (a, b) = (std::sync::Arc::new(a), std::sync::Arc::new(b));
-            runtime.spawn(forward(a.clone(), b.clone(), Wire::new(config, 1)));
-            runtime.spawn(forward(b, a, Wire::new(config, 2)));
+            let (a, b) = (Arc::new(a), Arc::new(b));
+            runtime.spawn(forward(a.clone(), b.clone(), Wire::new(1), shared.clone()));
+            runtime.spawn(forward(b, a, Wire::new(2), shared.clone()));
         }
         Ok(Self {
             namespaces,
             runtime: Some(runtime),
+            shared,
         })
+    }
+
+    /// Changes the link for all further packets.
+    pub(crate) fn set(&self, link: Link) {
+        *self.shared.link.lock() = link;
+    }
+
+    /// The bytes that both ends have sent so far, with headers.
+    pub(crate) fn sent_bytes(&self) -> u64 {
+        self.shared.sent_bytes.load(Ordering::Relaxed)
     }
 
     /// Sets the congestion control of new TCP connections over the link.
@@ -99,7 +126,7 @@ impl Drop for TunLink {
     }
 }
 
-async fn forward(from: std::sync::Arc<Tun>, to: std::sync::Arc<Tun>, mut wire: Wire) {
+async fn forward(from: Arc<Tun>, to: Arc<Tun>, mut wire: Wire, shared: Arc<Shared>) {
     let mut packet = [0; MTU];
     loop {
         let next_at = wire.next_at();
@@ -118,7 +145,10 @@ async fn forward(from: std::sync::Arc<Tun>, to: std::sync::Arc<Tun>, mut wire: W
                 }
             }
             received = from.recv(&mut packet) => match received {
-                Ok(bytes) => wire.push(Instant::now(), &packet[..bytes]),
+                Ok(bytes) => {
+                    shared.sent_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
+                    wire.push(&shared.link.lock(), Instant::now(), &packet[..bytes]);
+                }
                 Err(error) => {
                     eprintln!("the link has failed: {error}");
                     return;

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Instant;
 
+use mesh_tests::sim::Link;
 use tokio::net::UdpSocket;
 use tokio::runtime::Runtime;
 use tokio::sync::mpsc;
@@ -81,7 +82,7 @@ async fn forward(
                 onward.connect(to).await?;
                 let (client, packets) = mpsc::channel(WAITING_MAX);
                 let seed = 2 * clients.len() as u64;
-                let wires = [Wire::new(config, seed), Wire::new(config, seed + 1)];
+                let wires = (config.into(), [Wire::new(seed), Wire::new(seed + 1)]);
                 tokio::spawn(forward_client(packets, wires, onward, socket.clone(), from));
                 clients.entry(from).or_insert(client)
             }
@@ -93,7 +94,7 @@ async fn forward(
 
 async fn forward_client(
     mut packets: mpsc::Receiver<Vec<u8>>,
-    [mut there, mut back]: [Wire; 2],
+    (link, [mut there, mut back]): (Link, [Wire; 2]),
     onward: UdpSocket,
     socket: Arc<UdpSocket>,
     client: SocketAddr,
@@ -120,12 +121,12 @@ async fn forward_client(
                 }
             }
             received = packets.recv() => match received {
-                Some(packet) => there.push(Instant::now(), &packet),
+                Some(packet) => there.push(&link, Instant::now(), &packet),
                 None => return,
             },
             received = onward.recv(&mut packet) => {
                 if let Ok(bytes) = received && bytes <= PAYLOAD_BYTES_MAX {
-                    back.push(Instant::now(), &packet[..bytes]);
+                    back.push(&link, Instant::now(), &packet[..bytes]);
                 }
             }
         }

@@ -102,6 +102,11 @@ impl SimNet {
         self.set_link(b, a, link);
     }
 
+    /// Lets the packets of `host` wait in the same queues as those of `owner`.
+    pub fn share_lines(&self, host: impl Into<HostId>, owner: impl Into<HostId>) {
+        self.with(|state| state.line_owners.insert(host.into(), owner.into()));
+    }
+
     /// Cuts both directions. Datagrams in transit are lost.
     pub fn cut(&self, a: impl Into<HostId>, b: impl Into<HostId>) {
         let (a, b) = (a.into(), b.into());

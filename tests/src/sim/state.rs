@@ -158,6 +158,8 @@ pub(super) struct State {
     pub(super) default_link: Link,
     pub(super) links: BTreeMap<(HostId, HostId), Link>,
     link_states: BTreeMap<(HostId, HostId), LinkState>,
+    /// For hosts that use the lines of another host: that host.
+    pub(super) line_owners: BTreeMap<HostId, HostId>,
     pub(super) cuts: BTreeSet<(HostId, HostId)>,
     /// The links that drop UDP and deliver TCP.
     pub(super) udp_drops: BTreeSet<(HostId, HostId)>,
@@ -187,6 +189,7 @@ impl State {
             default_link: Link::default(),
             links: BTreeMap::new(),
             link_states: BTreeMap::new(),
+            line_owners: BTreeMap::new(),
             cuts: BTreeSet::new(),
             udp_drops: BTreeSet::new(),
             events: BinaryHeap::new(),
@@ -286,9 +289,15 @@ impl State {
 
     pub(super) fn link_state(&mut self, link: (HostId, HostId)) -> &mut LinkState {
         let seed = self.seed;
+        let owner = |host| self.line_owners.get(&host).copied().unwrap_or(host);
+        let (from, to) = if link.0 == link.1 {
+            link
+        } else {
+            (owner(link.0), owner(link.1))
+        };
         self.link_states
-            .entry(link)
-            .or_insert_with(|| LinkState::new(seed, link.0, link.1))
+            .entry((from, to))
+            .or_insert_with(|| LinkState::new(seed, from.number(), to.number()))
     }
 
     pub(super) fn link(&self, (from, to): (HostId, HostId)) -> Link {
