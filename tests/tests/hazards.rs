@@ -11,6 +11,7 @@
 //! | [`fast_paths`] | downloads at 1 Gbit/s do not stall other streams, also when the rate collapses |
 //! | [`distance`] | one download fills a long path, without a queue for small requests |
 //! | [`congestion`] | both controllers get through loss, reordering and tiny queues |
+//! | [`links`] | `bbr` fills the links that agents have, keeps their queues short, and shares them |
 //!
 //! Stalled streams are in `streams/pressure.rs`, the memory of an idle stream is in `cost`.
 
@@ -19,5 +20,6 @@ mod distance;
 mod fast_paths;
 mod gaps;
 mod limits;
+mod links;
 mod packets;
 mod sharing;

@@ -1,4 +1,4 @@
-//! quinn's congestion controllers, adapted to a mesh.
+//! The congestion controllers: quinn's CUBIC, adapted to a mesh, and our own [`bbr`].
 //!
 //! - Random losses do not reduce the rate, unless configured otherwise ([`loss`]).
 //! - If packets are large, the window holds at least a few of them.
@@ -7,6 +7,7 @@
 //! - While streams use lanes, the window fits the path and keeps its queue short, unless configured otherwise ([`queue`]).
 //! - The close of a connection and probes of a silent peer are sent immediately, even if the window is full.
 
+mod bbr;
 mod loss;
 mod queue;
 mod rate;
@@ -16,9 +17,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use quinn::congestion::{BbrConfig, Controller, ControllerFactory, ControllerMetrics, CubicConfig};
+use quinn::congestion::{Controller, ControllerFactory, ControllerMetrics, CubicConfig};
 use quinn_proto::RttEstimator;
 
+use self::bbr::BbrFactory;
 use self::loss::LossClassifier;
 use self::queue::QueueControl;
 use self::rate::DeliveryRate;
@@ -63,7 +65,7 @@ pub enum Algorithm {
     Tolerant,
     /// CUBIC, RFC 9438.
     Cubic,
-    /// BBR, which the authors of quinn call experimental.
+    /// A controller after the design of BBR, which follows the rate and the round-trip time of the path.
     Bbr,
 }
 
@@ -71,7 +73,7 @@ pub enum Algorithm {
 pub(super) fn factory(congestion: Algorithm) -> Arc<dyn ControllerFactory + Send + Sync> {
     let inner: Arc<dyn ControllerFactory + Send + Sync> = match congestion {
         Algorithm::Tolerant | Algorithm::Cubic => Arc::new(CubicConfig::default()),
-        Algorithm::Bbr => Arc::new(BbrConfig::default()),
+        Algorithm::Bbr => Arc::new(BbrFactory),
     };
     Arc::new(GovernorConfig {
         inner,
@@ -205,7 +207,7 @@ impl ControllerFactory for GovernorConfig {
     }
 }
 
-/// Wraps a controller of quinn, and filters its input and its window.
+/// Wraps a controller, and filters its input and its window.
 struct Governor {
     inner: Box<dyn Controller>,
     /// Packet size in bytes.
@@ -280,7 +282,7 @@ impl Controller for Governor {
         let is_pause = app_limited && self.queue.windows(0).is_some();
         self.rate.acknowledged(now, bytes, rtt.min(), is_pause);
         // CUBIC's window must not grow while it is not used, because it would then take many losses to reduce the
-        // rate. BBR's window follows its measurements, which stop while the application limits the rate.
+        // rate. BBR's window follows its measurements, which must continue at the maximum.
         let is_unused = self.is_cubic && self.inner.window() >= self.window_max();
         self.inner
             .on_ack(now, sent, bytes, app_limited || is_unused, rtt);

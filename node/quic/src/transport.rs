@@ -91,8 +91,8 @@ pub fn admit(connection: &Connection, limits: &Limits, streams: u32) {
     let window = stream_window_bytes(limits);
     connection.set_stream_window(usize::try_from(window).unwrap_or(usize::MAX));
     connection.set_send_room(window * SEND_WINDOWS, window);
-    // TCP and quinn's BBR would fill the queue of the path with the larger window, and small requests would wait in it.
-    if connection.transport() == PacketTransport::Udp && limits.congestion != Algorithm::Bbr {
+    // TCP would fill the queue of the path with the larger window, and small requests would wait in it.
+    if connection.transport() == PacketTransport::Udp {
         connection.accept_permits();
     }
     // A silent WebSocket is replaced instead, which needs the time that QUIC's own timer leaves.

@@ -82,7 +82,6 @@ fn cubic_gets_through_bad_lines() -> Result {
     })
 }
 
-/// BBR uses the thread's random number generator, so runs are not reproducible.
 #[test]
 fn bbr_gets_through_bad_lines() -> Result {
     run("bbr_gets_through_bad_lines", 1, async |world| {

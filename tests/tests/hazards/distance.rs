@@ -8,6 +8,7 @@ use std::time::Duration;
 use anyhow::ensure;
 use mesh_tests::Result;
 use mesh_tests::sim::{Link, NodeId, Service, World, run};
+use node::config::Congestion;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::task::JoinSet;
 
@@ -23,18 +24,38 @@ fn link(rtt_millis: u32, mbit_per_second: u64) -> Link {
 }
 
 /// An agent, and a proxy at the other end of a link.
-struct Path {
-    proxy: NodeId,
-    agent: NodeId,
+pub(super) struct Path {
+    pub(super) proxy: NodeId,
+    pub(super) agent: NodeId,
     tasks: JoinSet<()>,
 }
 
 impl Path {
     async fn start(world: &mut World, link: Link) -> Result<Self> {
+        Self::start_with(world, link, Congestion::Tolerant).await
+    }
+
+    /// Starts a proxy, and an agent that sends with `congestion`.
+    pub(super) async fn start_with(
+        world: &mut World,
+        link: Link,
+        congestion: Congestion,
+    ) -> Result<Self> {
         world.net().set_default_link(link);
         let proxy = world.start_proxies(1).await?[0];
+        Self::add_agent(world, proxy, congestion).await
+    }
+
+    pub(super) async fn add_agent(
+        world: &mut World,
+        proxy: NodeId,
+        congestion: Congestion,
+    ) -> Result<Self> {
         let agent = world
-            .start_agents_with(1, |_, plan| plan.allow(&["127.0.0.1:*".into()]))
+            .start_agents_with(1, |_, plan| {
+                plan.config.common.quic.congestion = congestion;
+                plan.allow(&["127.0.0.1:*".into()])
+            })
             .await?[0];
         world.serve_loopback(agent, 7, Service::Echo)?;
         world.serve_loopback(agent, 9, Service::Source(u64::MAX))?;
@@ -50,7 +71,7 @@ impl Path {
     }
 
     /// Starts a download, and returns the counter of its bytes.
-    async fn download(&mut self, world: &World) -> Result<Arc<AtomicU64>> {
+    pub(super) async fn download(&mut self, world: &World) -> Result<Arc<AtomicU64>> {
         let stream = world.dial(self.proxy, self.agent, "127.0.0.1:9").await?;
         let arrived = Arc::new(AtomicU64::new(0));
         self.tasks.spawn(count(stream, arrived.clone()));
@@ -58,7 +79,11 @@ impl Path {
     }
 
     /// Sends small requests for `time`, and returns their latencies in ascending order.
-    async fn latencies(&self, world: &mut World, time: Duration) -> Result<Vec<Duration>> {
+    pub(super) async fn latencies(
+        &self,
+        world: &mut World,
+        time: Duration,
+    ) -> Result<Vec<Duration>> {
         let until = world.elapsed() + time;
         let mut stream = world.dial(self.proxy, self.agent, "127.0.0.1:7").await?;
         let mut latencies = Vec::new();

@@ -1,8 +1,7 @@
 //! Distinguishes losses caused by a full queue from random ones.
 //!
 //! quinn's CUBIC (RFC 9438) treats each lost packet as congestion. On a path with 1 % random loss, such as a radio
-//! link, it keeps about one hundredth of the rate. quinn's BBR ignores random losses, but floods slow links
-//! (docs/PERFORMANCE.md has the figures of both).
+//! link, it keeps about one hundredth of the rate.
 
 use std::time::{Duration, Instant};
 

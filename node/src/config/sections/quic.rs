@@ -94,7 +94,8 @@ settings! {
         /// The congestion controller for the data that this node sends.
         ///
         /// `tolerant` is CUBIC that does not slow down after random packet loss, and keeps the queue of a long and
-        /// fast path short; `cubic` does neither. `bbr` is quinn's, which displaces other traffic on a slow link.
+        /// fast path short; `cubic` does neither. `bbr` follows the rate and the round trip of the path: choose it
+        /// for radio links and home lines.
         congestion: Congestion = Congestion::Tolerant =>
             word([("tolerant", Congestion::Tolerant), ("cubic", Congestion::Cubic), ("bbr", Congestion::Bbr)])
                 .live_for_new_connections(),
@@ -145,7 +146,7 @@ pub enum Congestion {
     Tolerant,
     /// CUBIC, RFC 9438.
     Cubic,
-    /// BBR, which keeps its rate on lossy links; the authors of quinn call it experimental.
+    /// A controller after the design of BBR, which keeps its rate with jitter and loss, and its queue short.
     Bbr,
 }
 

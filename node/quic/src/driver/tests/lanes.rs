@@ -93,10 +93,20 @@ async fn a_fast_stream_has_several_windows_in_flight() {
     assert!((50..=80).contains(&windows), "{windows}");
 }
 
-/// Like earlier versions, such a sender allows no unidirectional streams.
 #[tokio::test(start_paused = true)]
-async fn a_sender_with_bbr_gets_no_permit() {
+async fn a_sender_with_bbr_uses_lanes() {
     let path = Path::with_congestion(WINDOW as u32, 512, Algorithm::Bbr).await;
+    let windows = rate(&path).await;
+    assert!(windows > 30, "{windows}");
+}
+
+/// Earlier versions allow no unidirectional streams.
+#[tokio::test(start_paused = true)]
+async fn a_sender_without_unidirectional_streams_gets_no_permit() {
+    let path = path(512).await;
+    let proxy = path.pair.proxy.shared();
+    let only_stream = proxy.lock().proto.streams().open(Dir::Uni);
+    assert!(only_stream.is_some());
     let windows = rate(&path).await;
     assert!(windows <= 11, "{windows}");
     assert!(path.pair.agent.shared().lock().lanes.is_none());
