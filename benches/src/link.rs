@@ -11,25 +11,6 @@ use std::time::{Duration, Instant};
 
 use mesh_tests::sim::{HEADER_BYTES, Link, LinkState};
 
-/// A link with a constant delay and rate, and random loss.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct LinkConfig {
-    /// The one-way delay.
-    pub(crate) delay: Duration,
-    pub(crate) bits_per_s: u64,
-    pub(crate) queue_bytes: u64,
-    /// The probability that a packet is lost.
-    pub(crate) loss: f64,
-}
-
-impl From<LinkConfig> for Link {
-    fn from(config: LinkConfig) -> Self {
-        Self::latency(config.delay)
-            .limited(config.bits_per_s, config.queue_bytes as usize)
-            .lossy(config.loss)
-    }
-}
-
 /// One direction of a link. It does not read the clock; times are passed as arguments.
 #[derive(Debug)]
 pub(crate) struct Wire {

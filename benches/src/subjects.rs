@@ -18,11 +18,11 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail};
+use mesh_tests::sim::Link;
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-use crate::link::LinkConfig;
 use crate::link::udp::UdpLink;
 use crate::loads::udp::Flow;
 use crate::process::Process;
@@ -59,7 +59,7 @@ pub(crate) struct Place {
     /// The network namespaces of both processes, if any.
     pub(crate) namespaces: Option<[String; 2]>,
     /// A simulated link between the processes, for subjects that support one.
-    pub(crate) udp_link: Option<LinkConfig>,
+    pub(crate) udp_link: Option<Link>,
     /// The next port to use in a namespace, where all are free.
     next_port: Cell<u16>,
 }
@@ -81,7 +81,7 @@ impl Place {
     }
 
     /// Adds a simulated link, for subjects that support one.
-    pub(crate) fn over(mut self, link: LinkConfig) -> Self {
+    pub(crate) fn over(mut self, link: Link) -> Self {
         self.udp_link = Some(link);
         self
     }

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use anyhow::ensure;
+use mesh_tests::sim::Link;
 
 use super::CompareArgs;
 use super::phases::Bench;
-use crate::link::LinkConfig;
 use crate::link::tun::TunLink;
 use crate::loads::bulk::{Bulk, Direction};
 use crate::loads::latency::{Requests, Schedule};
@@ -80,14 +80,12 @@ impl Case {
     }
 
     /// The link. Its queue holds the data of one round trip, so that a sender can halve its window and keep it full.
-    pub(crate) fn link(&self) -> LinkConfig {
+    pub(crate) fn link(&self) -> Link {
         let bits_per_s = u64::from(self.mbit_per_s) * 1_000_000;
-        LinkConfig {
-            delay: self.rtt() / 2,
-            bits_per_s,
-            queue_bytes: bits_per_s / 8 * u64::from(self.rtt_ms) / 1_000,
-            loss: f64::from(self.loss_percent) / 100.0,
-        }
+        let queue_bytes = bits_per_s / 8 * u64::from(self.rtt_ms) / 1_000;
+        Link::latency(self.rtt() / 2)
+            .limited(bits_per_s, queue_bytes as usize)
+            .lossy(f64::from(self.loss_percent) / 100.0)
     }
 }
 
@@ -164,12 +162,8 @@ mod tests {
 
     #[test]
     fn the_queue_holds_one_round_trip() {
-        let link = CASES[0].link();
-        assert_eq!(link.delay, Duration::from_millis(75));
-        assert_eq!(
-            (link.bits_per_s, link.queue_bytes),
-            (300_000_000, 5_625_000)
-        );
+        let link = Link::latency(Duration::from_millis(75)).limited(300_000_000, 5_625_000);
+        assert_eq!(CASES[0].link(), link);
         assert_eq!(CASES[5].link().loss, 0.01);
         assert_eq!(CASES[5].title(), "Upload, 50 ms, 200 Mbit/s, 1 % loss");
     }

@@ -4,10 +4,10 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
+use mesh_tests::sim::Link;
 
 use super::times::Times;
 use super::{CompareArgs, Load};
-use crate::link::LinkConfig;
 use crate::link::tun::TunLink;
 use crate::loads::bulk::{Bulk, Direction};
 use crate::loads::over_link::Over;
@@ -35,12 +35,12 @@ const STALL_PATIENCE: Duration = Duration::from_secs(5);
 /// File descriptors of this process that are not for streams.
 const OTHER_DESCRIPTORS: u64 = 1_000;
 
-pub(crate) const LINK: LinkConfig = LinkConfig {
-    delay: Duration::from_millis(25),
-    bits_per_s: 200_000_000,
-    queue_bytes: 1_250_000,
-    loss: 0.0,
-};
+/// The link of the loads `link` and `udp`.
+pub(super) fn lossy_link(loss: f64) -> Link {
+    Link::latency(Duration::from_millis(25))
+        .limited(200_000_000, 1_250_000)
+        .lossy(loss)
+}
 
 /// The state of a comparison.
 pub(crate) struct Bench {
@@ -309,14 +309,11 @@ impl Bench {
         }
         subjects.retain(|(_, name, _)| args.wants_subject(name));
         for percent in self.times.loss_percents.iter().copied() {
-            let config = LinkConfig {
-                loss: f64::from(percent) / 100.0,
-                ..LINK
-            };
+            let link = lossy_link(f64::from(percent) / 100.0);
             for (subject, name, congestion) in &subjects {
                 let load = format!("link {percent}");
                 let over = Over {
-                    config,
+                    link: &link,
                     congestion,
                     streams: 1,
                     udp: service,

@@ -5,8 +5,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 
 use super::CompareArgs;
-use super::phases::{Bench, LINK};
-use crate::link::LinkConfig;
+use super::phases::{Bench, lossy_link};
 use crate::link::tun::TunLink;
 use crate::link::udp::UdpLink;
 use crate::loads::over_link::between;
@@ -28,7 +27,7 @@ const NO_TUNNEL: &str = "no tunnel";
 
 const IDLE_FLOWS: usize = 2_000;
 
-const LOSSY: LinkConfig = LinkConfig { loss: 0.01, ..LINK };
+const LOSS: f64 = 0.01;
 
 /// 500 packets per second.
 const PERIOD: Duration = Duration::from_millis(2);
@@ -122,20 +121,21 @@ impl Bench {
         &self,
         subject: Option<&dyn Subject>,
     ) -> anyhow::Result<[(&'static str, f64); 3]> {
+        let link = lossy_link(LOSS);
         // Declared in this order, so that the links are dropped after the processes that use them.
         let (tun_link, udp_link, running);
         let entry = match subject {
             None => {
-                udp_link = UdpLink::new(LOSSY, self.loopback().udp(&self.service)?.target)?;
+                udp_link = UdpLink::new(link, self.loopback().udp(&self.service)?.target)?;
                 udp_link.addr()
             }
             Some(subject) => {
                 let place = if TunLink::is_possible() {
-                    tun_link = TunLink::new(LOSSY, "bbr")?;
+                    tun_link = TunLink::new(link, "bbr")?;
                     between(&tun_link, &self.service)?
                 } else {
                     (subject.name() != RATHOLE)
-                        .then(|| self.loopback().over(LOSSY))
+                        .then(|| self.loopback().over(link))
                         .context("a link for TCP needs network namespaces: run it as root")?
                 };
                 running = Running::start(subject, &place.udp(&self.service)?).await?;

@@ -50,9 +50,9 @@ struct Shared {
 
 impl TunLink {
     /// Creates the link. `congestion` is the congestion control of TCP connections over it.
-    pub(crate) fn new(link: impl Into<Link>, congestion: &str) -> anyhow::Result<Self> {
+    pub(crate) fn new(link: Link, congestion: &str) -> anyhow::Result<Self> {
         let shared = Arc::new(Shared {
-            link: Mutex::new(link.into()),
+            link: Mutex::new(link),
             sent_bytes: AtomicU64::new(0),
         });
         let mut namespaces = [Namespace::new("near")?, Namespace::new("far")?];

@@ -11,7 +11,7 @@ use tokio::net::UdpSocket;
 use tokio::runtime::Runtime;
 use tokio::sync::mpsc;
 
-use super::{LinkConfig, Wire};
+use super::Wire;
 
 /// The maximum UDP payload, for IP packets of 1500 bytes. Larger datagrams are dropped.
 const PAYLOAD_BYTES_MAX: usize = 1500 - 28;
@@ -28,7 +28,7 @@ pub(crate) struct UdpLink {
 
 impl UdpLink {
     /// Creates a link on loopback that forwards to `to`.
-    pub(crate) fn new(config: LinkConfig, to: SocketAddr) -> anyhow::Result<Self> {
+    pub(crate) fn new(link: Link, to: SocketAddr) -> anyhow::Result<Self> {
         let socket = std::net::UdpSocket::bind((to.ip(), 0))?;
         socket.set_nonblocking(true)?;
         let addr = socket.local_addr()?;
@@ -37,7 +37,7 @@ impl UdpLink {
             .enable_all()
             .build()?;
         runtime.spawn(async move {
-            if let Err(error) = forward(socket, config, to).await {
+            if let Err(error) = forward(socket, link, to).await {
                 eprintln!("the link has failed: {error}");
             }
         });
@@ -62,11 +62,7 @@ impl Drop for UdpLink {
     }
 }
 
-async fn forward(
-    socket: std::net::UdpSocket,
-    config: LinkConfig,
-    to: SocketAddr,
-) -> std::io::Result<()> {
+async fn forward(socket: std::net::UdpSocket, link: Link, to: SocketAddr) -> std::io::Result<()> {
     let socket = Arc::new(UdpSocket::from_std(socket)?);
     let mut clients = HashMap::new();
     let mut packet = vec![0; 1 << 16];
@@ -82,7 +78,7 @@ async fn forward(
                 onward.connect(to).await?;
                 let (client, packets) = mpsc::channel(WAITING_MAX);
                 let seed = 2 * clients.len() as u64;
-                let wires = (config.into(), [Wire::new(seed), Wire::new(seed + 1)]);
+                let wires = (link.clone(), [Wire::new(seed), Wire::new(seed + 1)]);
                 tokio::spawn(forward_client(packets, wires, onward, socket.clone(), from));
                 clients.entry(from).or_insert(client)
             }

@@ -2,10 +2,11 @@
 
 use std::net::SocketAddr;
 
+use mesh_tests::sim::Link;
+
 use super::bulk::{Bulk, Direction};
 use super::latency;
 use crate::compare::times::Times;
-use crate::link::LinkConfig;
 use crate::link::tun::{self, TunLink};
 use crate::service::Service;
 use crate::subjects::{Place, Running, Subject};
@@ -13,7 +14,7 @@ use crate::subjects::{Place, Running, Subject};
 /// A load over a link between the two processes of a subject.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Over<'a> {
-    pub(crate) config: LinkConfig,
+    pub(crate) link: &'a Link,
     /// The congestion control of the kernel's TCP.
     pub(crate) congestion: &'a str,
     /// The number of concurrent downloads.
@@ -33,9 +34,9 @@ impl Over<'_> {
         // Declared first, so that it is dropped after the processes that use it.
         let mut link = None;
         let place = match self.udp {
-            Some(service) => Place::loopback(service).over(self.config),
+            Some(service) => Place::loopback(service).over(self.link.clone()),
             None => between(
-                link.insert(TunLink::new(self.config, self.congestion)?),
+                link.insert(TunLink::new(self.link.clone(), self.congestion)?),
                 service,
             )?,
         };

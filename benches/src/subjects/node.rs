@@ -132,7 +132,8 @@ impl Node {
         let quic = SocketAddr::new(place.near, quic_port);
         let link = place
             .udp_link
-            .map(|config| UdpLink::new(config, quic))
+            .clone()
+            .map(|link| UdpLink::new(link, quic))
             .transpose()?;
         // The agent uses this address, and the proxy must also advertise it.
         let dialled = link.as_ref().map_or(quic, UdpLink::addr);
