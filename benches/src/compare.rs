@@ -94,7 +94,7 @@ enum Load {
     Agents,
     /// A link with delay and packet loss.
     Link,
-    /// One download or upload over long, fast links. Needs root.
+    /// Downloads and uploads over long, fast links. Needs root.
     Distance,
     /// HTTPS requests through a site. Needs nginx and h2load.
     Https,

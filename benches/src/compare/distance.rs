@@ -1,4 +1,4 @@
-//! One download or upload over a long, fast link.
+//! Downloads or uploads over a long, fast link.
 
 use std::time::Duration;
 
@@ -15,13 +15,17 @@ use crate::subjects::{Running, Subject};
 
 pub(crate) const FAR_DOWN: Case = Case::new("far-down", Direction::Down, 150, 300, 0);
 
-pub(crate) const CASES: [Case; 6] = [
+pub(crate) const CASES: [Case; 7] = [
     FAR_DOWN,
     Case::new("far-up", Direction::Up, 150, 300, 0),
     Case::new("fast-down", Direction::Down, 50, 500, 0),
     Case::new("fast-up", Direction::Up, 50, 500, 0),
     Case::new("lossy-down", Direction::Down, 50, 200, 1),
     Case::new("lossy-up", Direction::Up, 50, 200, 1),
+    Case {
+        streams: 4,
+        ..Case::new("four-down", Direction::Down, 110, 400, 0)
+    },
 ];
 
 /// The number of connections for small requests.
@@ -33,7 +37,7 @@ const ROUND_TRIPS: u32 = 3;
 /// If the link's thread is busy for more than this part of the time, it may limit the rate.
 const EMULATOR_BUSY_MAX: f64 = 0.9;
 
-/// A link and a direction.
+/// A link and the transfers over it.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Case {
     pub(crate) name: &'static str,
@@ -41,6 +45,7 @@ pub(crate) struct Case {
     rtt_ms: u32,
     mbit_per_s: u32,
     loss_percent: u32,
+    streams: usize,
 }
 
 impl Case {
@@ -57,16 +62,19 @@ impl Case {
             rtt_ms,
             mbit_per_s,
             loss_percent,
+            streams: 1,
         }
     }
 
     pub(crate) fn title(&self) -> String {
-        let direction = match self.direction {
-            Direction::Down => "Download",
-            Direction::Up => "Upload",
+        let transfers = match (self.direction, self.streams) {
+            (Direction::Down, 1) => "Download".into(),
+            (Direction::Up, 1) => "Upload".into(),
+            (Direction::Down, streams) => format!("{streams} downloads"),
+            (Direction::Up, streams) => format!("{streams} uploads"),
         };
         let title = format!(
-            "{direction}, {} ms, {} Mbit/s",
+            "{transfers}, {} ms, {} Mbit/s",
             self.rtt_ms, self.mbit_per_s
         );
         match self.loss_percent {
@@ -123,8 +131,8 @@ impl Bench {
             time: self.times.distance,
         };
         let requests = Requests::open(running.entry(), schedule).await?;
-        let mut bulk =
-            Bulk::start(running.entry(), case.direction, 1, self.service.counters()).await?;
+        let counters = self.service.counters();
+        let mut bulk = Bulk::start(running.entry(), case.direction, case.streams, counters).await?;
         tokio::time::sleep(self.times.distance_warm_up).await;
         let (busy, pids) = (link.busy(), running.pids());
         // Late responses must not extend the time for which the rate is measured.
@@ -166,5 +174,6 @@ mod tests {
         assert_eq!(CASES[0].link(), link);
         assert_eq!(CASES[5].link().loss, 0.01);
         assert_eq!(CASES[5].title(), "Upload, 50 ms, 200 Mbit/s, 1 % loss");
+        assert_eq!(CASES[6].title(), "4 downloads, 110 ms, 400 Mbit/s");
     }
 }

@@ -112,7 +112,7 @@ fn panels() -> [Panel; 3] {
     let requests = https::CASES.iter().filter(|case| case.is_h2load);
     [
         Panel {
-            title: "One stream over a distance, as a part of the link",
+            title: "Transfers over a distance, as a part of the link",
             series: TUNNELS,
             rows: distance::CASES.map(|case| (case.title(), case.name)).into(),
             metric: "percent",
