@@ -53,7 +53,7 @@ pub(crate) struct CongestionArgs {
     /// The loads to measure. `pause` takes two minutes for each link and subject.
     #[arg(long, value_enum, value_delimiter = ',', default_value = "down,cubic")]
     loads: Vec<Load>,
-    /// Measures only this subject, by its name in the tables, such as "node, bbr". Can be repeated.
+    /// Measures only this subject, by its name in the tables, such as "node, cubic". Can be repeated.
     #[arg(long, value_name = "NAME")]
     subject: Vec<String>,
     /// Also measures another build of `node`, with its default controller.
@@ -123,13 +123,12 @@ fn candidates(args: &CongestionArgs) -> anyhow::Result<Vec<Candidate>> {
         subject,
         kernel,
     };
-    let node = |congestion| Box::new(Node::mtu_1500(&args.set).congestion(congestion));
+    let node = Node::mtu_1500(&args.set);
     let mut all = vec![
         candidate("kernel CUBIC", Box::new(Relay::Plain), "cubic"),
         candidate("kernel BBR", Box::new(Relay::Plain), "bbr"),
-        candidate("node, tolerant", node("tolerant"), "cubic"),
-        candidate("node, cubic", node("cubic"), "cubic"),
-        candidate("node, bbr", node("bbr"), "cubic"),
+        candidate("node", Box::new(node.clone()), "cubic"),
+        candidate("node, cubic", Box::new(node.congestion("cubic")), "cubic"),
     ];
     if let Some(binary) = &args.other {
         let other = Node::other(std::path::absolute(binary)?, &args.set);
