@@ -53,7 +53,7 @@ pub(crate) struct FloodArgs {
 
 /// Runs both measurements, and prints a table for each.
 pub(crate) fn run(args: &FloodArgs) -> anyhow::Result<()> {
-    Machine::measure(measure(args))
+    Machine::measure(|_| measure(args))
 }
 
 async fn measure(args: &FloodArgs) -> anyhow::Result<()> {

@@ -73,17 +73,17 @@ impl Machine {
     }
 
     /// Runs a measurement of the real binary, in a private network namespace if permitted.
-    pub(crate) fn measure<T>(
-        measurement: impl Future<Output = anyhow::Result<T>>,
+    pub(crate) fn measure<T, F: Future<Output = anyhow::Result<T>>>(
+        measurement: impl FnOnce(Self) -> F,
     ) -> anyhow::Result<T> {
         crate::subjects::node::build()?;
         // Call this before starting any thread, because existing threads would stay outside the namespace.
-        Self::prepare(true)?;
+        let machine = Self::prepare(true)?;
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(2)
             .enable_all()
             .build()?;
-        let outcome = runtime.block_on(measurement);
+        let outcome = runtime.block_on(measurement(machine));
         runtime.shutdown_background();
         outcome
     }

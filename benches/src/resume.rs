@@ -58,7 +58,7 @@ pub(crate) fn run() -> anyhow::Result<()> {
         TunLink::is_possible(),
         "this measurement needs network namespaces and /dev/net/tun: run it as root"
     );
-    Machine::measure(compare())
+    Machine::measure(|_| compare())
 }
 
 async fn compare() -> anyhow::Result<()> {

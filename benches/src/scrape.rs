@@ -54,7 +54,7 @@ struct Scrapes {
 
 /// Runs the measurement, and prints a table. Returns whether the effect of scrapes is within the noise.
 pub(crate) fn run(args: &ScrapeArgs) -> anyhow::Result<bool> {
-    Machine::measure(measure(args))
+    Machine::measure(|_| measure(args))
 }
 
 async fn measure(args: &ScrapeArgs) -> anyhow::Result<bool> {
