@@ -45,6 +45,8 @@ pub(crate) enum Load {
     Down,
     /// An upload to the agent, beside small requests.
     Up,
+    /// A download and an upload through one tunnel, beside small requests.
+    Both,
     /// 100 kB and 2 MB, each after a minute's pause.
     Pause,
     /// A download beside one with the kernel's CUBIC.
@@ -63,6 +65,7 @@ impl Load {
         match self {
             Self::Down => "down: Mbit/s, p50/p99 of small requests in ms, bytes sent for each",
             Self::Up => "up: Mbit/s, p50/p99 of small requests in ms, bytes sent for each",
+            Self::Both => "both: Mbit/s down and up, p50 of small requests in ms",
             Self::Pause => "ms for 100 kB and 2 MB after a pause",
             Self::Cubic => "Mbit/s of each, beside kernel CUBIC",
             Self::Twin => "Mbit/s of each, beside the same",
@@ -125,6 +128,29 @@ pub(super) async fn measure(
                     ("p50_ms", p50),
                     ("p99_ms", p99),
                     ("sent_per_byte", cost),
+                ],
+            })
+        }
+        Load::Both => {
+            let requests = Requests::open(own.entry(), REQUESTS).await?;
+            let mut down = Bulk::start(own.entry(), Direction::Down, streams, counters).await?;
+            let mut up = Bulk::start(own.entry(), Direction::Up, streams, counters).await?;
+            warm_up().await;
+            let (down_moved, up_moved, latencies) = tokio::try_join!(
+                down.during(&pids, sleep(REQUESTS.time)),
+                up.during(&pids, sleep(REQUESTS.time)),
+                requests.run(),
+            )?;
+            drop(own);
+            tokio::join!(down.end(), up.end());
+            let rates = [down_moved.0, up_moved.0].map(|moved| moved.gbit_per_s() * 1e3);
+            let p50 = latencies.micros(0.5) / 1e3;
+            Ok(Measurement {
+                text: format!("{:.1} : {:.1}, {p50:.0}", rates[0], rates[1]),
+                values: vec![
+                    ("down_mbit_per_s", rates[0]),
+                    ("up_mbit_per_s", rates[1]),
+                    ("p50_ms", p50),
                 ],
             })
         }
