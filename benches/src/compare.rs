@@ -178,7 +178,7 @@ pub(crate) fn run(args: &CompareArgs) -> anyhow::Result<()> {
     }
     println!("{}", report.markdown());
     if let Some(file) = &args.chart {
-        chart::write(&report.json()?, file)?;
+        chart::write(&chart::Saved::parse(&report.json()?)?, file)?;
     }
     Ok(())
 }

@@ -22,6 +22,11 @@ use crate::subjects::Subject;
 use crate::subjects::node::Node;
 use crate::subjects::relay::Relay;
 
+/// The names of the subjects that the chart shows.
+pub(crate) const KERNEL_CUBIC: &str = "kernel CUBIC";
+pub(crate) const KERNEL_BBR: &str = "kernel BBR";
+pub(crate) const NODE: &str = "node";
+
 /// Options of `congestion`.
 #[derive(Debug, Args)]
 pub(crate) struct CongestionArgs {
@@ -79,9 +84,9 @@ fn candidates(args: &CongestionArgs) -> anyhow::Result<Vec<Candidate>> {
     };
     let node = Node::mtu_1500(&args.set);
     let mut all = vec![
-        candidate("kernel CUBIC", Box::new(Relay::Plain), "cubic"),
-        candidate("kernel BBR", Box::new(Relay::Plain), "bbr"),
-        candidate("node", Box::new(node.clone()), "cubic"),
+        candidate(KERNEL_CUBIC, Box::new(Relay::Plain), "cubic"),
+        candidate(KERNEL_BBR, Box::new(Relay::Plain), "bbr"),
+        candidate(NODE, Box::new(node.clone()), "cubic"),
         candidate("node, cubic", Box::new(node.congestion("cubic")), "cubic"),
     ];
     if let Some(binary) = &args.other {
@@ -103,7 +108,7 @@ fn is_selected(names: &[String], name: &str) -> bool {
 
 async fn measure(args: &CongestionArgs, machine: Machine) -> anyhow::Result<()> {
     let started = Instant::now();
-    let mut report = Report::new(machine, "kernel BBR", false, &args.set);
+    let mut report = Report::new(machine, KERNEL_BBR, false, &args.set);
     report.rounds = 1;
     let service = Service::start(tokio::runtime::Handle::current())?;
     let candidates = candidates(args)?;

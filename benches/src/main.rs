@@ -67,7 +67,6 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use anyhow::Context as _;
 use clap::{Parser, Subcommand};
 
 /// Benchmarks tunnels.
@@ -85,10 +84,12 @@ struct Cli {
 enum Command {
     /// Compares `node` with a plain relay, a TLS relay, a QUIC relay and other tunnels.
     Compare(compare::CompareArgs),
-    /// Draws the chart of a comparison from its JSON.
+    /// Draws the chart from the JSON of one or more runs.
     Chart {
-        /// The file that `compare --json` has written.
-        json: PathBuf,
+        /// The files that `compare --json` and `congestion --json` have written. If several have the same measurement,
+        /// the first is used.
+        #[arg(required = true)]
+        json: Vec<PathBuf>,
         /// The SVG file to write.
         svg: PathBuf,
     },
@@ -126,9 +127,7 @@ fn main() -> anyhow::Result<ExitCode> {
     }
     let within = match cli.command {
         Command::Chart { json, svg } => {
-            let text =
-                std::fs::read_to_string(&json).with_context(|| json.display().to_string())?;
-            report::chart::write(&text, &svg)?;
+            report::chart::write(&report::chart::Saved::read(&json)?, &svg)?;
             true
         }
         Command::Compare(args) => {

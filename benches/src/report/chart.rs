@@ -1,14 +1,17 @@
-//! The chart of a comparison: `node` beside rathole and nginx, over a distance, with HTTPS, and beside small requests.
+//! The chart of `congestion` and `compare`: `node` beside the kernel's TCP, rathole and nginx.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
+use mesh_tests::sim::Profile;
 use serde::Deserialize;
 use svg::node::element::{Group, Rectangle, Text, Title};
 use svg::{Document, Node as _};
 
 use super::ABORTED;
 use crate::compare::{distance, interactive};
+use crate::congestion::load::{Load, link_mbit_per_s};
+use crate::congestion::{KERNEL_BBR, KERNEL_CUBIC, NODE};
 use crate::loads::https;
 use crate::subjects::fronts::{NGINX_RATHOLE, TWO_NGINX};
 use crate::subjects::node::NODE_1500;
@@ -33,6 +36,22 @@ const MESH: Series = Series {
     label: "mesh",
     colour: "#0b62c4",
 };
+const CONTROLLERS: &[Series] = &[
+    Series {
+        subject: NODE,
+        ..MESH
+    },
+    Series {
+        subject: KERNEL_BBR,
+        label: KERNEL_BBR,
+        colour: "#e69f00",
+    },
+    Series {
+        subject: KERNEL_CUBIC,
+        label: KERNEL_CUBIC,
+        colour: "#8c959f",
+    },
+];
 const TUNNELS: &[Series] = &[
     MESH,
     Series {
@@ -55,9 +74,15 @@ const FRONTS: &[Series] = &[
     },
 ];
 
-/// Draws the results in the JSON of a report into a file.
-pub(crate) fn write(json: &str, file: &Path) -> anyhow::Result<()> {
-    let chart = draw(json)?;
+/// Draws the results into a file.
+pub(crate) fn write(saved: &Saved, file: &Path) -> anyhow::Result<()> {
+    // `chart *.json` would otherwise overwrite the last report.
+    ensure!(
+        file.extension().is_none_or(|suffix| suffix != "json"),
+        "cannot write the chart to {}: name an SVG file",
+        file.display()
+    );
+    let chart = draw(saved)?;
     std::fs::write(file, format!("{chart}\n")).with_context(|| file.display().to_string())
 }
 
@@ -74,7 +99,7 @@ struct Panel {
     title: &'static str,
     series: &'static [Series],
     /// The title and the load of each row.
-    rows: Vec<(String, &'static str)>,
+    rows: Vec<(String, String)>,
     /// The metric for the length of the bars.
     metric: &'static str,
     /// The value of a full bar, unless one of its row is larger.
@@ -87,7 +112,7 @@ type Label = fn(&dyn Fn(&str) -> f64) -> String;
 
 /// The part of a report's JSON that the chart needs.
 #[derive(Debug, Deserialize)]
-struct Saved {
+pub(crate) struct Saved {
     results: Vec<SavedMedian>,
 }
 
@@ -100,6 +125,22 @@ struct SavedMedian {
 }
 
 impl Saved {
+    pub(crate) fn parse(json: &str) -> anyhow::Result<Self> {
+        serde_json::from_str(json)
+            .context("expected the JSON that `compare --json` or `congestion --json` writes")
+    }
+
+    /// Reads and merges the results of several reports.
+    pub(crate) fn read(files: &[PathBuf]) -> anyhow::Result<Self> {
+        let mut results = Vec::new();
+        for file in files {
+            let name = || file.display().to_string();
+            let json = std::fs::read_to_string(file).with_context(name)?;
+            results.extend(Self::parse(&json).with_context(name)?.results);
+        }
+        Ok(Self { results })
+    }
+
     fn median(&self, series: &Series, load: &str, metric: &str) -> Option<f64> {
         let mut results = self.results.iter();
         let found = results
@@ -108,27 +149,61 @@ impl Saved {
     }
 }
 
-fn panels() -> [Panel; 3] {
+fn panels() -> [Panel; 5] {
     let requests = https::CASES.iter().filter(|case| case.is_h2load);
+    let rate: Label = |value| {
+        format!(
+            "{:.0} %, {:.0} Mbit/s",
+            value("percent"),
+            value("mbit_per_s")
+        )
+    };
     [
         Panel {
-            title: "Transfers over a distance, as a part of the link",
-            series: TUNNELS,
-            rows: distance::CASES.map(|case| (case.title(), case.name)).into(),
+            title: "A download over the links that agents have, as a part of the link",
+            series: CONTROLLERS,
+            rows: link_rows(&[
+                "radio",
+                "wifi",
+                "rerouted",
+                "shallow",
+                "policer",
+                "satellite",
+            ]),
             metric: "percent",
             full: 100.0,
+            label: rate,
+        },
+        Panel {
+            title: "Median time of small requests beside a download, scaled for each row; shorter is better",
+            series: CONTROLLERS,
+            rows: link_rows(&["home", "thin", "radio"]),
+            metric: "p50_ms",
+            full: 0.0,
             label: |value| {
                 format!(
-                    "{:.0} %, {:.0} Mbit/s",
-                    value("percent"),
+                    "{:.0} ms, at {:.1} Mbit/s",
+                    value("p50_ms"),
                     value("mbit_per_s")
                 )
             },
         },
         Panel {
+            title: "Transfers over a distance, as a part of the link",
+            series: TUNNELS,
+            rows: distance::CASES
+                .map(|case| (case.title(), case.name.to_owned()))
+                .into(),
+            metric: "percent",
+            full: 100.0,
+            label: rate,
+        },
+        Panel {
             title: "HTTPS requests per second through a site, scaled to the fastest of each row",
             series: FRONTS,
-            rows: requests.map(|case| (case.title(), case.name)).collect(),
+            rows: requests
+                .map(|case| (case.title(), case.name.to_owned()))
+                .collect(),
             metric: "per_s",
             full: 0.0,
             label: |value| format!("{:.0}", value("per_s")),
@@ -138,7 +213,7 @@ fn panels() -> [Panel; 3] {
             series: TUNNELS,
             rows: vec![(
                 "25 requests a second, on loopback".into(),
-                interactive::LOAD,
+                interactive::LOAD.into(),
             )],
             metric: "percent",
             full: 100.0,
@@ -147,9 +222,27 @@ fn panels() -> [Panel; 3] {
     ]
 }
 
-fn draw(json: &str) -> anyhow::Result<Document> {
-    let saved: Saved =
-        serde_json::from_str(json).context("expected the JSON that `compare --json` writes")?;
+/// The rows for the load `down` of `congestion` on these links.
+fn link_rows(names: &[&str]) -> Vec<(String, String)> {
+    let row = |profile: Profile| {
+        let [first, then] =
+            [&profile.first, &profile.then].map(|link| (2 * link.latency).as_millis());
+        let rtt = if first == then {
+            first.to_string()
+        } else {
+            format!("{first} then {then}")
+        };
+        let (name, rate) = (profile.name, link_mbit_per_s(&profile));
+        (
+            format!("{name}, {rtt} ms, {rate} Mbit/s"),
+            Load::Down.name_on(name),
+        )
+    };
+    let profiles = names.iter().copied().filter_map(Profile::named);
+    profiles.map(row).collect()
+}
+
+fn draw(saved: &Saved) -> anyhow::Result<Document> {
     let mut canvas = Canvas {
         group: Group::new(),
         top: 0.0,
@@ -159,12 +252,12 @@ fn draw(json: &str) -> anyhow::Result<Document> {
             .rows
             .retain(|(_, load)| saved.results.iter().any(|of| of.load == *load));
         if !panel.rows.is_empty() {
-            canvas.panel(&panel, &saved);
+            canvas.panel(&panel, saved);
         }
     }
     ensure!(
         canvas.top > 0.0,
-        "the chart would be empty: measure with --loads distance,https,interactive"
+        "the chart would be empty: run `compare --loads distance,https,interactive` or `congestion --loads down`"
     );
     let height = canvas.top + ROW_GAP;
     Ok(Document::new()
@@ -174,7 +267,7 @@ fn draw(json: &str) -> anyhow::Result<Document> {
         .set("font-size", 13)
         .set("fill", INK)
         .add(Title::new(
-            "mesh beside rathole and nginx; longer bars are better",
+            "mesh beside kernel TCP, rathole and nginx; longer bars are better for rates, shorter ones for times",
         ))
         .add(rectangle(0.0, 0.0, WIDTH, height, BACKGROUND).set("rx", 8))
         .add(canvas.group))
@@ -271,7 +364,9 @@ mod tests {
         report.add(0, NODE_1500, "h1-64", &[("per_s", 2_000.0)]);
         report.add(0, TWO_NGINX, "h1-64", &[("per_s", 10_000.0)]);
         report.abort(NGINX_RATHOLE, "h1-64", anyhow::anyhow!("502"));
-        let chart = draw(&report.json().unwrap()).unwrap().to_string();
+        let chart = draw(&Saved::parse(&report.json().unwrap()).unwrap())
+            .unwrap()
+            .to_string();
         for part in [
             "50 %, 150 Mbit/s",
             "width=\"185\"",
@@ -285,9 +380,45 @@ mod tests {
     }
 
     #[test]
+    fn links_of_several_files_are_drawn() {
+        let dir = tempfile::tempdir().unwrap();
+        let files = ["rerouted", "home"].map(|link| {
+            let (mut report, load) = (report(), Load::Down.name_on(link));
+            for (subject, rate, p50) in [(NODE, 50.0, 40.0), (KERNEL_CUBIC, 10.0, 200.0)] {
+                let values = [("percent", rate), ("mbit_per_s", rate), ("p50_ms", p50)];
+                report.add(0, subject, &load, &values);
+            }
+            let file = dir.path().join(format!("{link}.json"));
+            std::fs::write(&file, report.json().unwrap()).unwrap();
+            file
+        });
+        let saved = Saved::read(&files).unwrap();
+        let chart = draw(&saved).unwrap().to_string();
+        for part in [
+            "rerouted, 20 then 80 ms, 100 Mbit/s",
+            "50 %, 50 Mbit/s",
+            "width=\"185\"",
+            "shorter is better",
+            "home, 20 ms, 20 Mbit/s",
+            "40 ms, at 50.0 Mbit/s",
+            "width=\"74\"",
+        ] {
+            assert_eq!(chart.matches(part).count(), 1, "{part} in {chart}");
+        }
+        assert!(write(&saved, &files[1]).is_err());
+    }
+
+    #[test]
+    fn all_links_of_the_chart_exist() {
+        let [rates, times, ..] = panels();
+        assert_eq!((rates.rows.len(), times.rows.len()), (6, 3));
+    }
+
+    #[test]
     fn other_loads_and_other_files_are_errors() {
-        let error = draw(&report().json().unwrap()).unwrap_err();
+        let error = draw(&Saved::parse(&report().json().unwrap()).unwrap()).unwrap_err();
         assert!(error.to_string().contains("--loads"));
-        assert!(draw("{}").unwrap_err().to_string().contains("--json"));
+        let error = Saved::parse("{}").unwrap_err();
+        assert!(error.to_string().contains("--json"));
     }
 }
