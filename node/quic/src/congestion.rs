@@ -55,6 +55,9 @@ const YIELDING_SLACK_BYTES_MIN: u64 = 32_000;
 /// thread serves it on each side.
 const BYTES_PER_MICRO: u64 = 1_500;
 
+/// The longest wait between two paced packets. With those of Ethernet, it is a rate of 46 kbit/s.
+pub(super) const PACING_WAIT_MAX: Duration = Duration::from_millis(250);
+
 /// A window that never blocks. Above 4 GiB, quinn does not pace either.
 const UNLIMITED_WINDOW: u64 = 1 << 40;
 
@@ -102,6 +105,12 @@ pub(super) fn lanes_used(controller: &dyn Controller) {
     if let Some(signals) = signals(controller) {
         signals.uses_lanes.store(true, Ordering::Relaxed);
     }
+}
+
+/// Returns the bytes per second at which the driver must send, if the controller has such a limit.
+pub(super) fn pacing_rate(controller: &dyn Controller) -> Option<f64> {
+    let bits_per_second = controller.metrics().pacing_rate?;
+    Some(bits_per_second as f64 / 8.0)
 }
 
 /// Shows why `poll_transmit` returned no packet. quinn-proto asks for the window only if it has something to send.

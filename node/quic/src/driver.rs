@@ -16,6 +16,7 @@
 //!   fewer connections per second.
 //! - **Small writes do not wait behind bulk data** for space in the connection (`room`), and are sent before it
 //!   on a fast path (`schedule`).
+//! - **Packets leave at the rate of the congestion controller** (`pacer`).
 //! - **A fast stream on a long path gets several windows** (`lanes`).
 //! - **Datagrams of UDP flows do not starve streams** (`flows`).
 //!
@@ -26,6 +27,7 @@ mod drive;
 mod endpoint;
 mod flows;
 mod lanes;
+mod pacer;
 mod queue;
 mod recv;
 mod room;

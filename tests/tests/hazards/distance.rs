@@ -35,14 +35,19 @@ impl Path {
         Self::start_with(world, link, Congestion::Tolerant).await
     }
 
-    /// Starts a proxy, and an agent that sends with `congestion`.
+    /// Starts a proxy and an agent that send with `congestion`.
     pub(super) async fn start_with(
         world: &mut World,
         link: Link,
         congestion: Congestion,
     ) -> Result<Self> {
         world.net().set_default_link(link);
-        let proxy = world.start_proxies(1).await?[0];
+        let proxy = world
+            .start_proxies_with(1, |_, plan| {
+                plan.config.common.quic.congestion = congestion;
+                Ok(())
+            })
+            .await?[0];
         Self::add_agent(world, proxy, congestion).await
     }
 
@@ -58,6 +63,7 @@ impl Path {
             })
             .await?[0];
         world.serve_loopback(agent, 7, Service::Echo)?;
+        world.serve_loopback(agent, 8, Service::Sink)?;
         world.serve_loopback(agent, 9, Service::Source(u64::MAX))?;
         world
             .until("the agent is connected", |w| w.all_hold(&[agent], 1))
@@ -76,6 +82,21 @@ impl Path {
         let arrived = Arc::new(AtomicU64::new(0));
         self.tasks.spawn(count(stream, arrived.clone()));
         Ok(arrived)
+    }
+
+    /// Starts an upload, and returns the counter of its bytes. It is ahead of their arrival by the buffers, and moves in
+    /// steps of up to 500 kB.
+    pub(super) async fn upload(&mut self, world: &World) -> Result<Arc<AtomicU64>> {
+        let mut stream = world.dial(self.proxy, self.agent, "127.0.0.1:8").await?;
+        let written = Arc::new(AtomicU64::new(0));
+        let counter = written.clone();
+        self.tasks.spawn(async move {
+            let block = vec![7; 128 << 10];
+            while let Ok(bytes) = stream.write(&block).await {
+                counter.fetch_add(bytes as u64, Ordering::Relaxed);
+            }
+        });
+        Ok(written)
     }
 
     /// Sends small requests for `time`, and returns their latencies in ascending order.
@@ -162,6 +183,23 @@ fn a_later_download_gets_its_share() -> Result {
             .map(|arrived| mbit_per_second(arrived.load(Ordering::Relaxed), 2 * SECOND));
         // Without lanes, each has 98.
         ensure!(rates.iter().all(|rate| *rate > 110), "{rates:?}");
+        Ok(())
+    })
+}
+
+#[test]
+fn a_route_that_becomes_long_gets_lanes() -> Result {
+    run("a_route_that_becomes_long_gets_lanes", 1, async |world| {
+        let mut path = Path::start_with(world, link(2, 100), Congestion::Bbr).await?;
+        world.net().set_default_link(link(300, 100));
+        world.run_for(120 * SECOND).await;
+        let arrived = path.download(world).await?;
+        world.run_for(7 * SECOND).await;
+        arrived.store(0, Ordering::Relaxed);
+        world.run_for(3 * SECOND).await;
+        let rate = mbit_per_second(arrived.load(Ordering::Relaxed), 3 * SECOND);
+        // One window carries 49.
+        ensure!(rate >= 80, "{rate} Mbit/s");
         Ok(())
     })
 }

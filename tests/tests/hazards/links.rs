@@ -29,6 +29,11 @@ fn share(link: &Link, bytes: u64, time: Duration) -> f64 {
     bytes as f64 * 8.0 / time.as_secs_f64() / bits_per_second as f64
 }
 
+/// Returns the packets that queues and policers have dropped.
+fn dropped(world: &World) -> u64 {
+    world.net().count(Transport::Udp, Action::QueueFull)
+}
+
 /// Checks the part of the link that a download takes, the median of small requests beside it, and its dropped packets.
 async fn fills(
     world: &mut World,
@@ -42,7 +47,6 @@ async fn fills(
     world.run_for(Profile::CHANGES_AFTER).await;
     world.net().set_default_link(profile.then.clone());
     world.run_for((3 * SECOND).max(20 * rtt)).await;
-    let dropped = |world: &World| world.net().count(Transport::Udp, Action::QueueFull);
     let (began, dropped_before) = (world.elapsed(), dropped(world));
     arrived.store(0, Ordering::Relaxed);
     let latencies = path.latencies(world, (4 * SECOND).max(30 * rtt)).await?;
@@ -51,7 +55,7 @@ async fn fills(
     let median = latencies[latencies.len() / 2];
     let dropped = (dropped(world) - dropped_before) as f64 * PACKET_BYTES / bytes as f64;
     ensure!(
-        share >= share_min && median <= median_max && dropped <= 0.15,
+        share >= share_min && median <= median_max && dropped <= 0.13,
         "{share:.2} of the link, {median:?}, {dropped:.2} dropped: {profile:?}"
     );
     Ok(())
@@ -78,7 +82,7 @@ fn jitter_and_loss_cost_little_rate() -> Result {
 fn the_queue_of_a_slow_line_stays_short() -> Result {
     fills_each(
         "the_queue_of_a_slow_line_stays_short",
-        &[("home", 0.9, 45), ("thin", 0.85, 280)],
+        &[("home", 0.9, 40), ("thin", 0.85, 220)],
     )
 }
 
@@ -86,7 +90,7 @@ fn the_queue_of_a_slow_line_stays_short() -> Result {
 fn a_link_without_a_queue_is_not_flooded() -> Result {
     fills_each(
         "a_link_without_a_queue_is_not_flooded",
-        &[("policer", 0.85, 50), ("shallow", 0.35, 60)],
+        &[("policer", 0.85, 50), ("shallow", 0.6, 60)],
     )
 }
 
@@ -94,8 +98,105 @@ fn a_link_without_a_queue_is_not_flooded() -> Result {
 fn the_model_follows_a_longer_route_and_a_lower_rate() -> Result {
     fills_each(
         "the_model_follows_a_longer_route_and_a_lower_rate",
-        &[("rerouted", 0.75, 160), ("slowed", 0.85, 70)],
+        &[("rerouted", 0.8, 120), ("slowed", 0.85, 70)],
     )
+}
+
+#[test]
+fn a_small_policer_is_not_flooded() -> Result {
+    let profile = Profile::steady("policer", Link::latency(20 * MS).policed(5_000_000, 30_000));
+    run("a_small_policer_is_not_flooded", 1, async |world| {
+        fills(world, &profile, 0.85, 50 * MS).await
+    })
+}
+
+/// A mobile line whose data allowance is used up, a small contract, and a virtual machine with a limit.
+#[test]
+fn a_policer_that_passes_few_packets_in_a_round_trip_is_not_flooded() -> Result {
+    for (latency, bits_per_second) in [
+        (20 * MS, 128_000),
+        (5 * MS, 1_000_000),
+        (Duration::ZERO, 10_000_000),
+    ] {
+        let link = Link::latency(latency).policed(bits_per_second, 16_000);
+        run(
+            "a_policer_that_passes_few_packets_in_a_round_trip_is_not_flooded",
+            1,
+            async |world| {
+                let mut path = Path::start_with(world, link.clone(), Congestion::Bbr).await?;
+                let arrived = path.download(world).await?;
+                let time = 15 * SECOND;
+                world.run_for(time).await;
+                let dropped_before = dropped(world);
+                arrived.store(0, Ordering::Relaxed);
+                world.run_for(time).await;
+                let bytes = arrived.load(Ordering::Relaxed);
+                let share = share(&link, bytes, time);
+                let dropped =
+                    (dropped(world) - dropped_before) as f64 * PACKET_BYTES / bytes as f64;
+                ensure!(
+                    share >= 0.85 && dropped <= 0.25,
+                    "{share:.2} of the link, {dropped:.2} dropped: {link:?}"
+                );
+                Ok(())
+            },
+        )?;
+    }
+    Ok(())
+}
+
+/// The times cover the controller's cycle, because a fall just before a drain can make the queue look like a long route.
+#[test]
+fn a_deep_queue_drains_whenever_the_rate_falls() -> Result {
+    let line = |bits_per_second| Link::latency(40 * MS).limited(bits_per_second, 2_000_000);
+    for seconds in 2..=5 {
+        run(
+            "a_deep_queue_drains_whenever_the_rate_falls",
+            1,
+            async |world| {
+                let mut path = Path::start_with(world, line(20_000_000), Congestion::Bbr).await?;
+                path.download(world).await?;
+                world.run_for(seconds * SECOND).await;
+                world.net().set_default_link(line(2_000_000));
+                world.run_for(5 * SECOND).await;
+                let slowest = path.latencies(world, 10 * SECOND).await?.pop();
+                ensure!(
+                    slowest.is_some_and(|time| time <= 300 * MS),
+                    "after {seconds} s: {slowest:?}"
+                );
+                Ok(())
+            },
+        )?;
+    }
+    Ok(())
+}
+
+#[test]
+fn both_directions_of_an_asymmetric_line_fill_at_once() -> Result {
+    let line = |bits_per_second| Link::latency(10 * MS).limited(bits_per_second, 400_000);
+    for (bits_per_second, share_min) in [(2_000_000, 0.75), (500_000, 0.4)] {
+        let (wide, narrow) = (line(20_000_000), line(bits_per_second));
+        run(
+            "both_directions_of_an_asymmetric_line_fill_at_once",
+            1,
+            async |world| {
+                let mut path = Path::start_with(world, wide.clone(), Congestion::Bbr).await?;
+                world.net().set_link(path.agent, path.proxy, narrow.clone());
+                let counters = [path.download(world).await?, path.upload(world).await?];
+                world.run_for(5 * SECOND).await;
+                for counter in &counters {
+                    counter.store(0, Ordering::Relaxed);
+                }
+                let time = 10 * SECOND;
+                world.run_for(time).await;
+                let [down, up] = counters.map(|bytes| bytes.load(Ordering::Relaxed));
+                let (down, up) = (share(&narrow, down, time), share(&wide, up, time));
+                ensure!(down.min(up) >= share_min, "{down:.2} down, {up:.2} up");
+                Ok(())
+            },
+        )?;
+    }
+    Ok(())
 }
 
 /// Draws a link whose queue holds between half a round trip and eight.
@@ -134,7 +235,9 @@ fn random_links_are_filled_with_a_bounded_delay() -> Result {
 fn two_downloads_keep_a_quarter_each() -> Result {
     let deep = profile("home")?.then;
     let short = Link::latency(10 * MS).limited(20_000_000, 20_000);
-    for link in [deep, short] {
+    let one_round_trip = Link::latency(20 * MS).limited(20_000_000, 100_000);
+    let with_jitter = profile("short-queue")?.then.batching(2 * MS);
+    for link in [deep, one_round_trip, short, with_jitter] {
         for neighbour in [Congestion::Cubic, Congestion::Bbr] {
             run("two_downloads_keep_a_quarter_each", 1, async |world| {
                 let mut first = Path::start_with(world, link.clone(), Congestion::Bbr).await?;

@@ -1,18 +1,17 @@
 //! A congestion controller that follows a model of the path, after the design of BBR (draft-ietf-ccwg-bbr).
 //!
-//! quinn takes a window from a controller, and no pacing rate. So where BBR cycles its pacing rate, this window is
+//! The model is the path's rate, its lowest round trip and its jitter ([`path`]), measured in rounds ([`round`]). Rate
+//! times delay is the *capacity*: the data that the path holds without a queue. Two limits follow from it:
 //!
-//! ```text
-//! rate × (lowest round trip + jitter) + surplus
-//! ```
+//! - **The pace** is the rate. It is lower while more than the capacity is in flight, which keeps the queue short. It is
+//!   higher in every few rounds, and while the path shows no congestion, which finds a higher rate if there is one.
+//! - **The window** is the capacity and a *surplus* of one more round trip, so that late acknowledgements and the queues
+//!   of others do not stop the sender.
 //!
-//! The first term fills the path ([`path`]). The surplus waits in its queue, and finds more capacity if there is any:
+//! A loss behind a queue shrinks the surplus, which leaves room for other senders. A loss without a queue is random, and
+//! shrinks nothing. Heavy loss and ECN marks also lower the rate, because a policer or a tiny buffer shows no queue.
 //!
-//! - It is a few milliseconds of data, or as much as matches the queue of other senders.
-//! - A loss behind a queue shrinks it, and it returns slowly. A loss without a queue is random, and shrinks nothing.
-//! - Heavy loss and ECN marks also lower the rate, because a policer or a tiny buffer shows no queue.
-//!
-//! At the start, and whenever the surplus finds no queue, the window grows exponentially until the rate stops rising.
+//! At the start, and when the path has changed, a *search* grows the window exponentially until the rate stops rising.
 
 mod path;
 mod round;
@@ -21,11 +20,11 @@ use std::any::Any;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use quinn::congestion::{Controller, ControllerFactory};
+use quinn::congestion::{Controller, ControllerFactory, ControllerMetrics};
 use quinn_proto::RttEstimator;
 
 use self::path::PathModel;
-use self::round::Round;
+use self::round::{Ack, Round};
 
 /// RFC 9002, section 7.2.
 const INITIAL_WINDOW_BYTES: u64 = 14_720;
@@ -33,31 +32,55 @@ const INITIAL_WINDOW_BYTES: u64 = 14_720;
 /// Minimum window. quinn leaves its last packet unused, and receivers acknowledge each second one.
 const WINDOW_PACKETS_MIN: f64 = 5.0;
 
-/// The window of a search for the rate, in capacities of the path: while the rate rises, and after it has stalled.
+/// The window of a search, in round trips at the known rate: while that rises, and after it has stalled.
 const RISING_GAIN: f64 = 3.0;
 const STALLED_GAIN: f64 = 1.5;
 
-/// A search ends after this many rounds in which the rate has not risen by the factor [`RISE`].
+/// The rate has risen if it has grown by this factor. A search ends after [`STALLED_ROUNDS`] without that.
+const RISE: f64 = 1.15;
 const STALLED_ROUNDS: u8 = 3;
-const RISE: f64 = 1.25;
 
-/// A search begins after this many rounds without a queue.
-const EMPTY_ROUNDS: u8 = 4;
+/// The pace, as a multiple of the rate: to probe for a higher one, to hold it despite random loss, and to shorten a queue.
+const PROBING_GAIN: f64 = 1.25;
+const HOLDING_GAIN: f64 = 1.01;
+const SHORTENING_GAIN: f64 = 0.85;
 
-/// The surplus has this part of the path's capacity, which replaces the packets that are lost at random.
-const SURPLUS_SHARE: f64 = 1.0 / 16.0;
+/// The pace of short transfers, which may never have reached the path's rate.
+const BURST_GAIN: f64 = 2.25;
 
-/// It also has this many packets for the square root of the packets that the path holds. The slower of two connections
-/// thus has the larger surplus for its rate, and catches up.
-const SURPLUS_ROOTS: f64 = 1.5;
+/// The factor by which a probe of a calm path widens the window.
+const PROBING_WINDOW_GAIN: f64 = 1.5;
+
+/// One of so many rounds is a probe. The model keeps its result for longer than that.
+const CYCLE_ROUNDS: u8 = 6;
+
+/// A path is calm after so many rounds without congestion. They include two probes.
+const CALM_ROUNDS: u8 = 2 * CYCLE_ROUNDS + 2;
+
+/// It also needs this part of its surplus, because a CUBIC neighbour causes a loss only every few seconds.
+const CALM_SURPLUS_MIN: f64 = 0.6;
+
+/// Timers are coarse, so a path with a shorter round trip is paced only after congestion.
+const PACED_RTT_MIN: Duration = Duration::from_millis(3);
+
+/// The window covers this multiple of the jitter, because the model has a low estimate of it.
+const JITTER_GAIN: f64 = 1.25;
+
+/// Congestion takes up to this part of a round trip from that, but leaves half of the jitter. The data for jitter
+/// would otherwise fill a short queue, and displace other senders.
+const JITTER_YIELD: f64 = 0.125;
 
 /// The surplus holds at least the data of this time, for which a busy thread may not run.
-const SURPLUS_TIME_MIN: Duration = Duration::from_millis(3);
+const SURPLUS_TIME_MIN: Duration = Duration::from_millis(10);
 
-/// The factor by which congestion shrinks the surplus or the rate, as in CUBIC.
-const BACKOFF: f64 = 0.7;
+/// The part of the surplus that congestion always leaves. With none, any queue would lower the rate in each round.
+const SURPLUS_LEFT_MIN: f64 = 0.02;
 
-/// The factor by which lasting ECN marks lower the rate in each round. A router marks while its queue is still short.
+/// The factors by which congestion shrinks the surplus, and at most the rate.
+const SURPLUS_BACKOFF: f64 = 0.55;
+const RATE_BACKOFF: f64 = 0.7;
+
+/// The factor by which ECN marks lower the rate. Marked packets arrive, so their rate does not show that it is too high.
 const MARKED_BACKOFF: f64 = 0.85;
 
 /// The time in which the whole surplus returns. Each return may cost a CUBIC neighbour a packet, from which that needs
@@ -67,13 +90,18 @@ const RECOVERY_TIME: Duration = Duration::from_secs(20);
 /// The part of the surplus that returns with each round of random loss.
 const RANDOM_LOSS_RECOVERY: f64 = 0.05;
 
-/// Loss is heavy above this share of the last [`TALLY_PACKETS`], and [`HEAVY_PACKETS_MIN`] more.
-const HEAVY_SHARE: f64 = 0.05;
-const HEAVY_PACKETS_MIN: f64 = 5.0;
-const TALLY_PACKETS: f64 = 400.0;
+/// Loss is heavy above this share of the delivered bytes, and [`HEAVY_PACKETS_MIN`] more. Above half of the
+/// share, it is not taken for random.
+const HEAVY_SHARE: f64 = 0.1;
+const HEAVY_PACKETS_MIN: f64 = 3.0;
 
-/// The model is outdated if even the quickest packet of a round takes this many times as long as the window explains.
-const OUTDATED_FACTOR: f64 = 1.4;
+/// A packet is late if it takes this many times as long as the window explains.
+const LATE_FACTOR: f64 = 1.25;
+
+/// The model is outdated if all packets are late for this time, and for so many round trips. Less may be a fade of a
+/// radio link, or a thread that did not run.
+const OUTDATED_AFTER: Duration = Duration::from_millis(800);
+const OUTDATED_AFTER_RTTS: u32 = 3;
 
 /// Creates a [`Bbr`] for each path.
 pub(super) struct BbrFactory;
@@ -88,22 +116,31 @@ impl ControllerFactory for BbrFactory {
 #[derive(Debug, Clone, Copy)]
 struct Bbr {
     mtu: f64,
-    window: f64,
-    /// `None` until the first acknowledgement.
-    path: Option<PathModel>,
+    /// The window, and what it would be without a drain.
+    window: u64,
+    full_window: f64,
+    /// Bytes per second. Without it, only quinn paces.
+    pace: Option<f64>,
+    path: PathModel,
+    /// The ACK frame that quinn is reporting, packet by packet.
+    ack: Option<Ack>,
     round: Round,
     /// Whether the path has limited the last round, and not the application.
     is_busy: bool,
+    /// Since when all packets have been late, and their bytes.
+    late: Option<(Instant, u64)>,
     search: Option<Search>,
-    empty_rounds: u8,
-    /// The part of the surplus that congestion has left, from 0 to 1.
+    /// The rounds since the last probe began, and since the last congestion.
+    cycle_rounds: u8,
+    calm_rounds: u8,
+    /// The part of the surplus that congestion has left, up to 1.
     surplus_left: f64,
+    /// The recently lost bytes above [`HEAVY_SHARE`].
+    excess_loss: f64,
+    /// Whether there was heavy loss since the last search.
+    has_overflowed: bool,
     /// Losses of packets that were sent before the last backoff cause no further one.
     backed_off_at: Instant,
-    /// The recently lost bytes, and all that were acknowledged or lost.
-    tally: (f64, f64),
-    /// Whether the last tally has ended with heavy loss.
-    had_heavy_loss: bool,
 }
 
 /// The search for the rate of a path.
@@ -113,198 +150,241 @@ struct Search {
     stalled_rounds: u8,
 }
 
+impl Search {
+    /// Returns the search after a round, unless it has ended. Only a round that `has_tested` the path can stall it.
+    fn after_round(mut self, rate: f64, has_tested: bool) -> Option<Self> {
+        if rate >= RISE * self.rate {
+            (self.rate, self.stalled_rounds) = (rate, 0);
+        } else if has_tested {
+            self.stalled_rounds += 1;
+        }
+        (self.stalled_rounds < STALLED_ROUNDS).then_some(self)
+    }
+}
+
 impl Bbr {
     fn new(now: Instant, mtu: f64) -> Self {
         Self {
             mtu,
-            window: INITIAL_WINDOW_BYTES as f64,
-            path: None,
+            window: INITIAL_WINDOW_BYTES,
+            full_window: INITIAL_WINDOW_BYTES as f64,
+            pace: None,
+            path: PathModel::new(now),
+            ack: None,
             round: Round::new(now),
             is_busy: false,
+            late: None,
             search: Some(Search::default()),
-            empty_rounds: 0,
+            cycle_rounds: 0,
+            calm_rounds: CALM_ROUNDS,
             surplus_left: 1.0,
+            excess_loss: 0.0,
+            has_overflowed: false,
             backed_off_at: now,
-            tally: (0.0, 0.0),
-            had_heavy_loss: false,
         }
     }
 
-    fn acknowledged(&mut self, now: Instant, sent: Instant, bytes: u64, is_app_limited: bool) {
-        let rtt = now.saturating_duration_since(sent);
-        let mut path = self.path.unwrap_or_else(|| PathModel::new(now, rtt));
-        if let Some(round) = self.round.end(now, sent) {
-            self.round_ended(now, &round, &mut path);
+    /// Updates the model and both limits for an ACK frame, which leaves `in_flight` bytes unacknowledged.
+    fn acknowledged(&mut self, now: Instant, ack: Ack, in_flight: f64, is_app_limited: bool) {
+        let was_alone = in_flight + (ack.bytes as f64) < 2.0 * self.mtu;
+        self.path.acknowledged(now, ack.last_sent, was_alone);
+        self.round.add(now, ack, is_app_limited);
+        if let Some(round) = self.round.end() {
+            self.round_ended(now, &round);
         }
-        self.round.acknowledged(bytes, rtt, is_app_limited);
-        path.acknowledged(now, sent);
-        // An idle connection has no queue to drain, and its first packets after a pause measure the path anyway.
-        if self.is_busy && self.search.is_none() && path.is_base_expired(now) {
-            path.begin_drain(now);
-        }
+        self.renew_model(now, ack, was_alone);
+        // A pause may follow, which must not count as time of delivery.
+        self.late
+            .take_if(|_| is_app_limited && in_flight < self.mtu);
+        let target = match self.search {
+            _ if self.path.is_emptying() => self.full_window,
+            Some(search) => self.search_window(search),
+            // Behind a queue in the other direction, the window is the limit, and a higher pace alone would find nothing.
+            None if self.cycle_rounds == 0 && self.is_calm() && self.late.is_none() => {
+                PROBING_WINDOW_GAIN * self.steady_window()
+            }
+            None => self.steady_window(),
+        };
         // The window at most doubles in a round trip, and shrinks at once.
-        let window = (self.window + bytes as f64).min(self.target(now, &path));
-        self.window = window.max(WINDOW_PACKETS_MIN * self.mtu);
-        self.path = Some(path);
+        let least = WINDOW_PACKETS_MIN * self.mtu;
+        self.full_window = target.min(self.full_window + ack.bytes as f64).max(least);
+        let window = self.path.drain_window().unwrap_or(f64::MAX);
+        self.window = window.min(self.full_window).max(least) as u64;
+        let is_paced =
+            self.search.is_none() && (self.path.base() >= PACED_RTT_MIN || !self.is_calm());
+        self.pace = is_paced.then(|| self.pacing_gain(in_flight) * self.path.rate());
     }
 
-    /// Returns the window that the model calls for.
-    fn target(&self, now: Instant, path: &PathModel) -> f64 {
-        if let Some(window) = path.drain_window() {
-            return window;
-        }
-        let Some(search) = self.search else {
-            return self.steady_window(path);
-        };
-        let gain = match search.stalled_rounds {
-            0 => RISING_GAIN,
-            _ => STALLED_GAIN,
-        };
-        let (base, jitter) = (path.base(), path.jitter());
-        let rate = path.rate().max(self.round.rate(now, base + jitter));
-        let time = base.mul_f64(gain) + jitter + SURPLUS_TIME_MIN;
-        rate * time.as_secs_f64() + INITIAL_WINDOW_BYTES as f64
-    }
-
-    fn steady_window(&self, path: &PathModel) -> f64 {
-        // A receiver holds back its acknowledgement until the second packet, which is jitter too.
-        let for_jitter = path.bytes_in(path.jitter()).max(2.0 * self.mtu);
-        path.bytes_in(path.base()) + for_jitter + self.surplus(path)
-    }
-
-    fn surplus(&self, path: &PathModel) -> f64 {
-        let capacity = path.bytes_in(path.base());
-        let alone = SURPLUS_SHARE * capacity + SURPLUS_ROOTS * (capacity * self.mtu).sqrt();
-        let alone = alone.max(path.bytes_in(SURPLUS_TIME_MIN));
-        alone.max(path.competing_bytes()) * self.surplus_left
-    }
-
-    fn round_ended(&mut self, now: Instant, round: &Round, path: &mut PathModel) {
-        let rate = round.rate(now, path.base());
-        let has_drained = path.has_drained_since(round.began);
-        let is_outdated = !has_drained && self.contradicts(round, path);
-        let is_heavy = self.count_losses(round);
-        // Flow control also looks like a pause of the application, even if it has let the queue fill.
-        let has_filled = self.search.is_some()
-            && self.is_large(round)
-            && round.slowest > path.base().mul_f64(RISE) + path.jitter() + path.noise();
-        self.is_busy = !round.is_app_limited || is_outdated || is_heavy;
-        if (self.is_busy && !has_drained) || rate > path.rate() {
-            path.add_rate(rate);
-        }
-        if !round.is_app_limited && !has_drained {
-            path.add_spread(round.slowest - round.quickest);
-        }
-        if is_heavy {
-            // Once may be a burst of interference.
-            if std::mem::replace(&mut self.had_heavy_loss, true) {
-                // Marked packets arrive, so their rate does not show that it is too high.
-                let carried = if round.is_marked {
-                    MARKED_BACKOFF * rate
-                } else {
-                    rate
-                };
-                path.set_rate(carried.max(BACKOFF * path.rate()));
+    /// Begins a drain if the lowest round trip has expired, or if the whole model is outdated.
+    fn renew_model(&mut self, now: Instant, ack: Ack, was_alone: bool) {
+        let rtt = now.saturating_duration_since(ack.last_sent);
+        let window = self.steady_window().max(self.full_window);
+        if was_alone || self.path.is_emptying() || self.path.bytes_in(rtt) <= LATE_FACTOR * window {
+            self.late = None;
+            if self.is_busy && self.search.is_none() && self.path.is_base_expired(now) {
+                self.path.begin_drain(now);
             }
-            // A few packets, such as those of the handshake, have not found the rate yet.
-            if self.is_large(round) {
-                self.search = None;
-            }
-            self.tally = (0.0, 0.0);
-            self.back_off(now, BACKOFF * BACKOFF);
-        } else if round.lost > 0 && self.is_large(round) && path.has_queue(round.quickest) {
-            self.back_off(now, BACKOFF);
-        } else {
-            self.recover(now, round);
-        }
-        if is_outdated {
-            // The path is slower, longer, or shared. Only a drain shows which.
-            self.search = None;
-            path.set_rate(round.rate_without_pause(now, path.base()).min(path.rate()));
-            path.begin_drain(now);
-        } else if (self.is_busy || has_filled) && !has_drained {
-            self.continue_search(round, path);
-        }
-    }
-
-    /// Returns whether the round has enough data that its delay cannot be that of an acknowledgement alone.
-    fn is_large(&self, round: &Round) -> bool {
-        let delivered = round.delivered as f64;
-        delivered >= 4.0 * self.mtu && (!round.is_app_limited || delivered > self.window / 4.0)
-    }
-
-    /// Returns whether the round took much longer than the model predicts.
-    fn contradicts(&self, round: &Round, path: &PathModel) -> bool {
-        let window = self.steady_window(path).max(self.window);
-        let delivered = path.bytes_in(round.quickest);
-        self.is_large(round) && delivered > OUTDATED_FACTOR * window
-    }
-
-    /// Adds the round to the tally. Returns whether the path is congested, whatever its delay shows.
-    fn count_losses(&mut self, round: &Round) -> bool {
-        let bytes = (round.delivered + round.lost) as f64;
-        let kept = (1.0 - bytes / (TALLY_PACKETS * self.mtu)).max(0.0);
-        let lost = self.tally.0 * kept + round.lost as f64;
-        let all = self.tally.1 * kept + bytes;
-        self.tally = (lost, all);
-        let is_heavy = round.lost > 0 && lost > HEAVY_SHARE * all + HEAVY_PACKETS_MIN * self.mtu;
-        if !round.is_marked && lost < HEAVY_SHARE * all && all > TALLY_PACKETS / 2.0 * self.mtu {
-            self.had_heavy_loss = false;
-        }
-        is_heavy || round.is_marked
-    }
-
-    fn back_off(&mut self, now: Instant, factor: f64) {
-        self.surplus_left *= factor;
-        self.backed_off_at = now;
-    }
-
-    fn recover(&mut self, now: Instant, round: &Round) {
-        let time = now.saturating_duration_since(round.began);
-        let mut part = time.div_duration_f64(RECOVERY_TIME);
-        if round.lost > 0 {
-            part += RANDOM_LOSS_RECOVERY;
-        }
-        self.surplus_left = (self.surplus_left + part).min(1.0);
-    }
-
-    /// Ends a search that has stalled, or begins one if the path has room.
-    fn continue_search(&mut self, round: &Round, path: &PathModel) {
-        let rate = path.rate();
-        if let Some(search) = &mut self.search {
-            if rate >= RISE * search.rate {
-                (search.rate, search.stalled_rounds) = (rate, 0);
-            } else {
-                search.stalled_rounds += 1;
-            }
-            self.search
-                .take_if(|search| search.stalled_rounds >= STALLED_ROUNDS);
             return;
         }
-        let queue = round.quickest.saturating_sub(path.base());
-        let is_empty = queue <= path.noise() && path.bytes_in(queue) <= self.surplus(path) / 4.0;
-        let has_room = is_empty && self.surplus_left >= 1.0;
-        self.empty_rounds = if has_room { self.empty_rounds + 1 } else { 0 };
-        if self.empty_rounds >= EMPTY_ROUNDS {
-            self.empty_rounds = 0;
+        let (since, bytes) = self.late.get_or_insert((now, 0));
+        *bytes += ack.bytes;
+        let time = now.saturating_duration_since(*since);
+        if time >= OUTDATED_AFTER.max(OUTDATED_AFTER_RTTS * self.path.base()) {
+            // The path is slower, longer, or shared. Only a round trip without our queue shows which.
+            let rate = *bytes as f64 / time.as_secs_f64();
+            self.path.set_rate(rate);
+            self.path.begin_emptying(now);
+            // With the smaller window, because this may already be the rate of the path.
             self.search = Some(Search {
                 rate,
                 stalled_rounds: 1,
             });
         }
     }
+
+    fn pacing_gain(&self, in_flight: f64) -> f64 {
+        let is_full = in_flight > self.path.bytes_in(self.path.base() + self.path.jitter());
+        if !is_full && self.round.is_app_limited && !self.has_overflowed {
+            BURST_GAIN
+        } else if self.cycle_rounds == 0 || (!is_full && self.is_calm()) {
+            PROBING_GAIN
+        } else if is_full {
+            SHORTENING_GAIN
+        } else {
+            HOLDING_GAIN
+        }
+    }
+
+    fn search_window(&self, search: Search) -> f64 {
+        let gain = match search.stalled_rounds {
+            0 => RISING_GAIN,
+            _ => STALLED_GAIN,
+        };
+        let (base, jitter) = (self.path.base(), self.path.jitter());
+        let rate = self.path.rate().max(self.round.rate(base + jitter));
+        let time = base.mul_f64(gain) + jitter + SURPLUS_TIME_MIN;
+        rate * time.as_secs_f64() + INITIAL_WINDOW_BYTES as f64
+    }
+
+    fn steady_window(&self) -> f64 {
+        let path = &self.path;
+        let jitter = path.bytes_in(path.jitter());
+        let yielded = (1.0 - self.surplus_left) * JITTER_YIELD * path.bytes_in(path.base());
+        // A receiver holds back its acknowledgement until the second packet, which is jitter too.
+        let for_jitter = (JITTER_GAIN * jitter - yielded).max(jitter / 2.0) + 2.0 * self.mtu;
+        let surplus = self.surplus_left * path.bytes_in(path.base().max(SURPLUS_TIME_MIN));
+        path.bytes_in(path.base()) + for_jitter + surplus
+    }
+
+    fn round_ended(&mut self, now: Instant, round: &Round) {
+        let (rate, former_rate) = (round.rate(self.path.base()), self.path.rate());
+        // A drain lowers the rate on purpose, so its rounds show little.
+        let has_drained = self.path.has_drained_since(round.began);
+        self.is_busy = !round.is_app_limited;
+        if self.is_busy && !has_drained {
+            self.path.add_rate(rate);
+            if self.late.is_none() {
+                self.path.add_spread(round.slowest - round.quickest);
+            }
+        } else if rate > former_rate {
+            self.path.add_rate(rate);
+        }
+        if !has_drained {
+            let has_risen = rate > RISE * former_rate;
+            // A probe that has found a higher rate is repeated at once.
+            self.cycle_rounds = if has_risen {
+                0
+            } else {
+                (self.cycle_rounds + 1) % CYCLE_ROUNDS
+            };
+            self.search = self.next_search(round, has_risen);
+        }
+        self.respond_to_loss(now, round, rate);
+    }
+
+    /// Continues a search, or begins one if a probe has found a higher rate on a calm path.
+    fn next_search(&self, round: &Round, has_risen: bool) -> Option<Search> {
+        let rate = self.path.rate();
+        let Some(search) = self.search else {
+            return (has_risen && self.is_calm()).then_some(Search {
+                rate,
+                stalled_rounds: 0,
+            });
+        };
+        // Flow control also looks like a pause of the application, even if it has let the queue fill.
+        let has_filled =
+            self.is_large(round) && self.path.has_queue(round.slowest.div_f64(PROBING_GAIN));
+        search.after_round(rate, self.is_busy || has_filled)
+    }
+
+    fn respond_to_loss(&mut self, now: Instant, round: &Round, rate: f64) {
+        let (lost, tolerated) = (round.lost as f64, HEAVY_SHARE * round.delivered as f64);
+        let is_marked = round.is_marked && self.is_large(round);
+        // The rounds of a slow path have too few packets to be judged alone.
+        let earlier = if self.is_busy { self.excess_loss } else { 0.0 };
+        self.excess_loss = (earlier + lost - tolerated).max(0.0);
+        self.has_overflowed &= self.search.is_none();
+        if is_marked || self.excess_loss > HEAVY_PACKETS_MIN * self.mtu {
+            (self.excess_loss, self.has_overflowed) = (0.0, true);
+            let carried = if is_marked {
+                MARKED_BACKOFF * rate
+            } else {
+                rate
+            };
+            self.path
+                .set_rate(carried.max(RATE_BACKOFF * self.path.rate()));
+            self.search = None;
+            self.back_off(now);
+        } else if lost > 0.0 && self.is_large(round) && self.path.has_queue(round.quickest) {
+            self.back_off(now);
+        } else {
+            let time = now.saturating_duration_since(round.began);
+            let mut part = time.div_duration_f64(RECOVERY_TIME);
+            if lost > 0.0 && lost < tolerated / 2.0 {
+                part += RANDOM_LOSS_RECOVERY;
+            }
+            self.surplus_left = (self.surplus_left + part).min(1.0);
+            self.calm_rounds = self.calm_rounds.saturating_add(1);
+        }
+    }
+
+    fn back_off(&mut self, now: Instant) {
+        self.surplus_left = (SURPLUS_BACKOFF * self.surplus_left).max(SURPLUS_LEFT_MIN);
+        (self.backed_off_at, self.calm_rounds) = (now, 0);
+    }
+
+    const fn is_calm(&self) -> bool {
+        self.calm_rounds >= CALM_ROUNDS && self.surplus_left >= CALM_SURPLUS_MIN
+    }
+
+    /// Returns whether the round has enough data that its delay cannot be that of an acknowledgement alone.
+    fn is_large(&self, round: &Round) -> bool {
+        let delivered = round.delivered as f64;
+        delivered >= 4.0 * self.mtu && (!round.is_app_limited || delivered > self.full_window / 4.0)
+    }
 }
 
 impl Controller for Bbr {
-    fn on_ack(
-        &mut self,
-        now: Instant,
-        sent: Instant,
-        bytes: u64,
-        app_limited: bool,
-        _: &RttEstimator,
-    ) {
-        self.acknowledged(now, sent, bytes, app_limited);
+    fn on_ack(&mut self, _: Instant, sent: Instant, bytes: u64, _: bool, _: &RttEstimator) {
+        let ack = self.ack.get_or_insert(Ack {
+            bytes: 0,
+            first_sent: sent,
+            last_sent: sent,
+        });
+        (ack.bytes, ack.last_sent) = (ack.bytes + bytes, sent);
+    }
+
+    fn on_end_acks(&mut self, now: Instant, in_flight: u64, app_limited: bool, _: Option<u64>) {
+        if let Some(ack) = self.ack.take() {
+            self.acknowledged(now, ack, in_flight as f64, app_limited);
+        }
+    }
+
+    fn metrics(&self) -> ControllerMetrics {
+        let mut metrics = ControllerMetrics::default();
+        metrics.congestion_window = self.window();
+        metrics.pacing_rate = self.pace.map(|bytes| (8.0 * bytes) as u64);
+        metrics
     }
 
     fn on_congestion_event(
@@ -328,7 +408,7 @@ impl Controller for Bbr {
     }
 
     fn window(&self) -> u64 {
-        self.window as u64
+        self.window
     }
 
     fn initial_window(&self) -> u64 {
@@ -345,95 +425,4 @@ impl Controller for Bbr {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    const MTU: u64 = 1_000;
-    const RTT: Duration = Duration::from_millis(50);
-
-    /// The packets that the path holds.
-    const CAPACITY: u64 = 500;
-
-    /// Sends `packets` through a path with an unlimited queue, and returns the next window in packets.
-    fn send(bbr: &mut Bbr, now: &mut Instant, packets: u64, is_app_limited: bool) -> u64 {
-        let rtt = RTT.mul_f64((packets as f64 / CAPACITY as f64).max(1.0));
-        for _ in 0..packets {
-            *now += rtt / packets as u32;
-            bbr.acknowledged(*now, *now - rtt, MTU, is_app_limited);
-        }
-        bbr.window() / MTU
-    }
-
-    /// Returns a controller that has found the path's rate, and the time.
-    fn settled() -> (Bbr, Instant) {
-        let mut now = tokio::time::Instant::now().into_std();
-        let (mut bbr, mut window) = (Bbr::new(now, MTU as f64), 10);
-        for _ in 0..30 {
-            window = send(&mut bbr, &mut now, window, false);
-        }
-        assert!((CAPACITY..CAPACITY * 5 / 4).contains(&window), "{window}");
-        (bbr, now)
-    }
-
-    #[test]
-    fn keepalives_keep_the_window() {
-        let (mut bbr, mut now) = settled();
-        for _ in 0..100 {
-            now += Duration::from_secs(5);
-            let window = send(&mut bbr, &mut now, 1, true);
-            assert!((CAPACITY..CAPACITY * 5 / 4).contains(&window), "{window}");
-        }
-    }
-
-    #[test]
-    fn marks_take_the_window_below_the_capacity() {
-        let (mut bbr, mut now) = settled();
-        let mut window = bbr.window() / MTU;
-        for _ in 0..12 {
-            bbr.on_congestion_event(now, now, false, 0);
-            window = send(&mut bbr, &mut now, window, false);
-        }
-        assert!(window < CAPACITY * 9 / 10, "{window}");
-    }
-
-    #[test]
-    fn a_pause_after_a_delayed_burst_is_no_rate() {
-        let (mut bbr, mut now) = settled();
-        now += Duration::from_secs(1);
-        for _ in 0..CAPACITY {
-            bbr.acknowledged(now, now - 4 * RTT, MTU, true);
-        }
-        now += Duration::from_secs(60);
-        let window = send(&mut bbr, &mut now, 1, true);
-        assert!(window > CAPACITY / 8, "{window}");
-    }
-
-    #[test]
-    fn lost_keepalives_leave_the_surplus() {
-        let (mut bbr, mut now) = settled();
-        for _ in 0..100 {
-            now += Duration::from_secs(5);
-            bbr.on_congestion_event(now, now, false, 50);
-            bbr.acknowledged(now, now - 2 * RTT, 50, true);
-        }
-        assert!(bbr.surplus_left >= 1.0, "{}", bbr.surplus_left);
-    }
-
-    #[test]
-    fn a_mark_in_the_handshake_does_not_end_the_search() {
-        let mut now = tokio::time::Instant::now().into_std();
-        let mut bbr = Bbr::new(now, MTU as f64);
-        bbr.on_congestion_event(now, now, false, 0);
-        for _ in 0..3 {
-            send(&mut bbr, &mut now, 1, true);
-        }
-        assert!(bbr.search.is_some());
-    }
-
-    #[test]
-    fn an_outage_starts_anew() {
-        let (mut bbr, now) = settled();
-        bbr.on_congestion_event(now, now, true, MTU);
-        assert_eq!(bbr.window(), INITIAL_WINDOW_BYTES);
-    }
-}
+mod tests;

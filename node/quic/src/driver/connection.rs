@@ -20,6 +20,7 @@ use tokio::sync::Notify;
 
 use super::flows::Flows;
 use super::lanes::Lanes;
+use super::pacer::Pacer;
 use super::queue::{Queue, Queued};
 use super::recv::RecvStream;
 use super::room::{BlockedWriter, SendRoom};
@@ -78,6 +79,7 @@ pub(super) struct State {
     /// Limits for unacknowledged data. Until they are set, quinn's own limit applies.
     pub(super) room: Option<SendRoom>,
     pub(super) schedule: SendSchedule,
+    pub(super) pacer: Pacer,
     /// When the last packet arrived.
     pub(super) last_received: Instant,
     /// Until it is set, only QUIC's own idle timer applies.
@@ -118,6 +120,7 @@ impl ConnectionInner {
                 stopped: HashMap::default(),
                 room: None,
                 schedule: SendSchedule::new(runtime.now()),
+                pacer: Pacer::new(runtime.now()),
                 last_received: runtime.now(),
                 silence: None,
                 scheduled: None,

@@ -252,9 +252,10 @@ impl Driver {
         let rtt = state.proto.rtt();
         let silence = state.silence.as_ref().map(|timer| timer.due(rtt));
         // A blocked connection continues when the socket has space.
-        let collected = state.schedule.collects_until.filter(|_| !state.is_blocked);
+        let held = state.schedule.collects_until.max(state.pacer.due());
+        let held = held.filter(|_| !state.is_blocked);
         let due = state.proto.poll_timeout().into_iter();
-        let due = due.chain(silence).chain(collected).min();
+        let due = due.chain(silence).chain(held).min();
         if let (Some(noted), Some(due)) = (state.scheduled, due)
             && noted <= due
         {

@@ -155,7 +155,9 @@ impl RecvStream {
         let shared = self.connection.shared();
         let mut locked = shared.lock();
         let state = &mut *locked;
-        let (now, rtt) = (shared.now(), state.proto.min_rtt());
+        // The lowest round-trip time never expires, but the route can become longer.
+        let rtt = state.proto.min_rtt().max(state.proto.rtt() / 2);
+        let now = shared.now();
         let wanted = self.tuner.lanes(now, self.offset, budget.window_bytes, rtt);
         let has_ended = self.is_over || self.reset.is_some() || state.tails.contains_key(&self.id);
         if wanted == 0 || has_ended || !budget.has_room() {

@@ -57,12 +57,19 @@ pub(super) fn send(
     let has_requests = lanes.is_some_and(|lanes| lanes.outgoing.has_requests());
     let demand = (has_requests || state.flows.is_some())
         .then(|| congestion::Demand::of(state.proto.congestion_state()));
+    let rate = congestion::pacing_rate(state.proto.congestion_state());
+    let rate = rate.filter(|_| !state.proto.is_closed());
     let mut sent = 0;
     while sent < BYTES_PER_TURN {
-        let segments = DATAGRAM_BYTES_MAX / usize::from(state.proto.current_mtu()).max(1);
-        let segments = segments
+        let mtu = state.proto.current_mtu();
+        let paced = state.pacer.packets(now, rate, mtu);
+        if paced == 0 {
+            return Sent::All;
+        }
+        let segments = (DATAGRAM_BYTES_MAX / usize::from(mtu).max(1))
             .min(PACKETS_MAX)
-            .min(socket.max_transmit_segments());
+            .min(socket.max_transmit_segments())
+            .min(paced);
         packets.clear();
         if let Some(flows) = &mut state.flows {
             flows.feed(&mut state.proto);
@@ -71,6 +78,7 @@ pub(super) fn send(
             demand.clear();
         }
         let Some(transmit) = state.proto.poll_transmit(now, segments.max(1), packets) else {
+            state.pacer.sent(0, rate);
             let is_idle = demand.is_some_and(|demand| !demand.exists());
             return if is_idle && use_idle_path(state, now) {
                 Sent::More
@@ -81,6 +89,7 @@ pub(super) fn send(
         if let Some(flows) = &mut state.flows {
             flows.sent(transmit.size);
         }
+        state.pacer.sent(transmit.size, rate);
         state.schedule.sent(transmit.size as u64);
         if !try_send(socket, &transmit, packets) {
             state.unsent = Some(Unsent {

@@ -1,13 +1,21 @@
-//! The model of a path: its rate, its lowest round-trip time, and its jitter. All of them expire.
+//! The model of a path: its rate, its lowest round-trip time, and its jitter.
+//!
+//! The round-trip time expires by the clock. The others expire only while the path is in use, so that a transfer after a
+//! pause begins at the last known rate.
 
 use std::time::{Duration, Instant};
 
-/// The number of rounds for which a rate or a jitter counts.
-const ROUNDS: usize = 4;
+/// The number of rounds for which a rate counts, and for which a jitter does.
+const RATE_ROUNDS: usize = 8;
+const JITTER_ROUNDS: usize = 4;
 
-/// The lowest round-trip time expires after this time, or after [`BASE_LIFETIME_RTTS`] if that is longer.
-const BASE_LIFETIME: Duration = Duration::from_secs(4);
+/// The lowest round-trip time expires after so many round trips, within these bounds.
+const BASE_LIFETIME_MIN: Duration = Duration::from_secs(4);
+const BASE_LIFETIME_MAX: Duration = Duration::from_secs(10);
 const BASE_LIFETIME_RTTS: u32 = 20;
+
+/// Longer than any round trip, so that the first one replaces it.
+const BASE_UNKNOWN: Duration = Duration::from_secs(3600);
 
 /// The part of the path's capacity that stays in flight during a drain.
 const DRAIN_SHARE: f64 = 0.75;
@@ -18,36 +26,26 @@ const DRAIN_TIME_MIN: Duration = Duration::from_millis(10);
 /// Delays below this are the noise of timers, and no queue.
 const NOISE: Duration = Duration::from_millis(2);
 
-/// A delay that so many drains in a row have confirmed belongs to the route, because the queues of others vary.
-const STEADY_DRAINS: u8 = 2;
-
-/// This connection queues so many bytes for each that it delivers behind the queue of others. It is more than 1, because
-/// a drain also shortens their queue.
-const COMPETING_GAIN: f64 = 1.5;
-
 /// What is known about a path.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct PathModel {
     /// Bytes per second of the last rounds.
-    rates: [f64; ROUNDS],
+    rates: [f64; RATE_ROUNDS],
     /// The differences between the slowest and the quickest packet of the last rounds.
-    spreads: [Duration; ROUNDS],
+    spreads: [Duration; JITTER_ROUNDS],
     /// The round-trip time without a queue of this connection, and when it was measured.
     base: Duration,
     base_at: Instant,
-    /// The round-trip time without any queue.
-    empty: Duration,
-    steady_drains: u8,
     drain: Option<Drain>,
-    /// When the last drain ended, and the rate before it.
-    drained: (Instant, f64),
+    /// When the last drain ended.
+    drained_at: Instant,
 }
 
 /// A short time with little data in flight, which empties this connection's queue and measures `base` anew.
 #[derive(Debug, Clone, Copy)]
 struct Drain {
-    rate: f64,
-    window: f64,
+    /// The part of the capacity that stays in flight.
+    share: f64,
     /// The window is small until a packet that was sent after this time is acknowledged.
     holds_past: Instant,
     /// When that happened. The drain ends with the packets that were in flight then.
@@ -57,17 +55,15 @@ struct Drain {
 }
 
 impl PathModel {
-    /// Returns the model of a path whose first round trip took `rtt`.
-    pub(super) const fn new(now: Instant, rtt: Duration) -> Self {
+    /// Returns the model of a path before its first round trip.
+    pub(super) const fn new(now: Instant) -> Self {
         Self {
-            rates: [0.0; ROUNDS],
-            spreads: [Duration::ZERO; ROUNDS],
-            base: rtt,
+            rates: [0.0; RATE_ROUNDS],
+            spreads: [Duration::ZERO; JITTER_ROUNDS],
+            base: BASE_UNKNOWN,
             base_at: now,
-            empty: rtt,
-            steady_drains: 0,
             drain: None,
-            drained: (now, 0.0),
+            drained_at: now,
         }
     }
 
@@ -93,20 +89,9 @@ impl PathModel {
         self.rate() * time.as_secs_f64()
     }
 
-    /// Returns the bytes that match the queue of others. The share of a bottleneck is the share of its queue, and the
-    /// queue of others is long when they have most of it, so each drain moves the shares towards each other.
-    pub(super) fn competing_bytes(&self) -> f64 {
-        COMPETING_GAIN * self.drained.1 * self.base.saturating_sub(self.empty).as_secs_f64()
-    }
-
-    /// Returns the highest delay that is no queue.
-    pub(super) fn noise(&self) -> Duration {
-        NOISE.max(self.base / 64)
-    }
-
-    /// Returns whether a round with this quickest packet has met a queue of any sender.
+    /// Returns whether a round with this quickest packet has met a queue.
     pub(super) fn has_queue(&self, quickest: Duration) -> bool {
-        quickest > self.empty + self.noise() + self.jitter() / 2
+        quickest > self.base + NOISE.max(self.base / 64) + self.jitter() / 3
     }
 
     pub(super) fn add_rate(&mut self, rate: f64) {
@@ -116,7 +101,7 @@ impl PathModel {
 
     /// Replaces all recent rates.
     pub(super) const fn set_rate(&mut self, rate: f64) {
-        self.rates = [rate; ROUNDS];
+        self.rates = [rate; RATE_ROUNDS];
     }
 
     pub(super) fn add_spread(&mut self, spread: Duration) {
@@ -124,64 +109,62 @@ impl PathModel {
         self.spreads[0] = spread;
     }
 
-    /// Records the round trip of a packet.
-    pub(super) fn acknowledged(&mut self, now: Instant, sent: Instant) {
+    /// Records the round trip of a packet. One that `was_alone` in flight needs no drain.
+    pub(super) fn acknowledged(&mut self, now: Instant, sent: Instant, was_alone: bool) {
         let rtt = now.saturating_duration_since(sent);
-        if rtt <= self.base {
+        if rtt < self.base || (was_alone && self.is_base_expired(now)) {
             (self.base, self.base_at) = (rtt, now);
-            self.empty = self.empty.min(rtt);
         }
         let Some(drain) = &mut self.drain else {
             return;
         };
         drain.quickest = drain.quickest.min((rtt, now));
         if sent > drain.holds_past && sent >= *drain.released_at.get_or_insert(now) {
-            let drain = *drain;
-            self.end_drain(now, &drain);
+            // Connections with one bottleneck see the lowest time together, so they also drain together the next time.
+            (self.base, self.base_at) = drain.quickest;
+            (self.drain, self.drained_at) = (None, now);
         }
     }
 
     pub(super) fn is_base_expired(&self, now: Instant) -> bool {
-        now >= self.base_at + BASE_LIFETIME.max(self.base * BASE_LIFETIME_RTTS)
+        now >= self.base_at
+            + (self.base * BASE_LIFETIME_RTTS).clamp(BASE_LIFETIME_MIN, BASE_LIFETIME_MAX)
     }
 
     /// Begins a drain, unless one is in progress.
     pub(super) fn begin_drain(&mut self, now: Instant) {
         if self.drain.is_none() {
-            self.drain = Some(Drain {
-                rate: self.rate(),
-                window: DRAIN_SHARE * self.bytes_in(self.base),
-                holds_past: now + DRAIN_TIME_MIN + 2 * self.jitter(),
-                released_at: None,
-                quickest: (Duration::MAX, now),
-            });
+            self.drain_to(now, DRAIN_SHARE);
         }
+    }
+
+    /// Begins a drain that leaves nothing in flight, because the capacity is unknown.
+    pub(super) fn begin_emptying(&mut self, now: Instant) {
+        self.drain_to(now, 0.0);
+    }
+
+    pub(super) fn is_emptying(&self) -> bool {
+        self.drain.is_some_and(|drain| drain.share <= 0.0)
+    }
+
+    fn drain_to(&mut self, now: Instant, share: f64) {
+        self.drain = Some(Drain {
+            share,
+            holds_past: now + DRAIN_TIME_MIN + 2 * self.jitter(),
+            released_at: None,
+            quickest: (Duration::MAX, now),
+        });
     }
 
     /// Returns the window in bytes, while a drain limits it.
     pub(super) fn drain_window(&self) -> Option<f64> {
         let drain = self.drain.filter(|drain| drain.released_at.is_none())?;
-        Some(drain.window)
+        Some(drain.share * self.bytes_in(self.base))
     }
 
     /// Returns whether a drain has lowered the rate at any time after `since`.
     pub(super) fn has_drained_since(&self, since: Instant) -> bool {
-        self.drain.is_some() || since < self.drained.0
-    }
-
-    fn end_drain(&mut self, now: Instant, drain: &Drain) {
-        let margin = NOISE + self.jitter() / 2 + self.base / 50;
-        self.steady_drains = if drain.quickest.0.abs_diff(self.base) <= margin {
-            self.steady_drains.saturating_add(1)
-        } else {
-            0
-        };
-        // Connections with one bottleneck see the lowest time together, so they also drain together the next time.
-        (self.base, self.base_at) = drain.quickest;
-        if self.steady_drains >= STEADY_DRAINS {
-            self.empty = self.base;
-        }
-        (self.drain, self.drained) = (None, (now, drain.rate));
+        self.drain.is_some() || since < self.drained_at
     }
 }
 
@@ -194,7 +177,8 @@ mod tests {
     /// Returns a path of 1 MB/s and 20 ms, and the time.
     fn path() -> (PathModel, Instant) {
         let now = tokio::time::Instant::now().into_std();
-        let mut path = PathModel::new(now, 20 * MS);
+        let mut path = PathModel::new(now);
+        path.acknowledged(now, now - 20 * MS, true);
         path.add_rate(1e6);
         (path, now)
     }
@@ -204,38 +188,38 @@ mod tests {
         path.begin_drain(*now);
         while path.has_drained_since(*now) {
             *now += MS;
-            path.acknowledged(*now, *now - rtt);
+            path.acknowledged(*now, *now - rtt, false);
         }
     }
 
     #[test]
     fn a_rate_expires() {
         let (mut path, _) = path();
-        let rates = [(); ROUNDS].map(|()| {
+        let rates = [(); RATE_ROUNDS].map(|()| {
             path.add_rate(1e5);
             path.rate()
         });
-        assert_eq!(rates, [1e6, 1e6, 1e6, 1e5]);
+        assert_eq!(rates[RATE_ROUNDS - 2..], [1e6, 1e5]);
     }
 
     #[test]
     fn a_longer_round_trip_counts_only_after_a_drain() {
         let (mut path, mut now) = path();
-        assert!(!path.is_base_expired(now + BASE_LIFETIME - MS));
-        now += BASE_LIFETIME;
-        path.acknowledged(now, now - 80 * MS);
+        assert!(!path.is_base_expired(now + BASE_LIFETIME_MIN - MS));
+        now += BASE_LIFETIME_MIN;
+        path.acknowledged(now, now - 80 * MS, false);
         assert_eq!((path.base(), path.is_base_expired(now)), (20 * MS, true));
         drain(&mut path, &mut now, 80 * MS);
         assert_eq!((path.base(), path.is_base_expired(now)), (80 * MS, false));
     }
 
     #[test]
-    fn a_delay_that_varies_is_the_queue_of_others_and_a_steady_one_is_the_route() {
-        let (mut path, mut now) = path();
-        let competing = [120, 100, 140, 140, 140, 20].map(|millis| {
-            drain(&mut path, &mut now, millis * MS);
-            path.competing_bytes().round()
+    fn a_keepalive_replaces_an_expired_round_trip() {
+        let (mut path, start) = path();
+        let bases = [BASE_LIFETIME_MIN - MS, BASE_LIFETIME_MIN].map(|time| {
+            path.acknowledged(start + time, start + time - 80 * MS, true);
+            path.base()
         });
-        assert_eq!(competing, [15e4, 12e4, 18e4, 18e4, 0.0, 0.0]);
+        assert_eq!(bases, [20 * MS, 80 * MS]);
     }
 }

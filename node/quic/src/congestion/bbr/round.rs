@@ -2,8 +2,21 @@
 
 use std::time::{Duration, Instant};
 
+use crate::congestion::PACING_WAIT_MAX;
+
 /// Minimum duration of a round. Acknowledgements arrive in bursts, a few milliseconds apart if a thread is busy.
 const DURATION_MIN: Duration = Duration::from_millis(10);
+
+/// Minimum size of a round while the sender has data. The rate of fewer packets varies too much.
+const BYTES_MIN: u64 = 12_000;
+
+/// The packets that one ACK frame acknowledges.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Ack {
+    pub(super) bytes: u64,
+    pub(super) first_sent: Instant,
+    pub(super) last_sent: Instant,
+}
 
 /// What the path did in one round: from its start until a packet that was sent after it is acknowledged.
 #[derive(Debug, Clone, Copy)]
@@ -21,6 +34,13 @@ pub(super) struct Round {
     pub(super) is_app_limited: bool,
     /// Whether it did while they were acknowledged, which is when those of the next round were sent.
     ran_out: bool,
+    /// When its last packet was sent and acknowledged.
+    last_sent: Instant,
+    last_acknowledged: Instant,
+    /// When the last packet of the previous round was sent.
+    sent_after: Instant,
+    /// The time for which the sender had no data.
+    paused: Duration,
 }
 
 impl Round {
@@ -34,41 +54,61 @@ impl Round {
             is_marked: false,
             is_app_limited: false,
             ran_out: false,
+            last_sent: began,
+            last_acknowledged: began,
+            sent_after: began,
+            paused: Duration::ZERO,
         }
     }
 
-    /// If the acknowledgement of a packet that was `sent` ends the round, returns it, and begins the next one.
-    pub(super) fn end(&mut self, now: Instant, sent: Instant) -> Option<Self> {
-        if sent < self.began || self.delivered == 0 || now < self.began + DURATION_MIN {
+    /// Adds the packets of an ACK frame.
+    pub(super) fn add(&mut self, now: Instant, ack: Ack, is_app_limited: bool) {
+        self.delivered += ack.bytes;
+        self.quickest = self
+            .quickest
+            .min(now.saturating_duration_since(ack.last_sent));
+        self.slowest = self
+            .slowest
+            .max(now.saturating_duration_since(ack.first_sent));
+        self.ran_out |= is_app_limited;
+        self.is_app_limited |= is_app_limited;
+        let gap = ack
+            .first_sent
+            .saturating_duration_since(self.last_acknowledged);
+        // Other gaps are those of pacing and loss, which belong to the rate.
+        if self.is_app_limited || gap > 2 * PACING_WAIT_MAX {
+            self.paused += gap;
+        }
+        (self.last_sent, self.last_acknowledged) = (ack.last_sent, now);
+    }
+
+    /// If the round is complete, returns it, and begins the next one.
+    pub(super) fn end(&mut self) -> Option<Self> {
+        if self.last_sent < self.began || self.last_acknowledged < self.began + DURATION_MIN {
+            return None;
+        }
+        if !self.is_app_limited && self.delivered + self.lost < BYTES_MIN {
             return None;
         }
         let next = Self {
             is_app_limited: self.ran_out,
-            ..Self::new(now)
+            sent_after: self.last_sent,
+            ..Self::new(self.last_acknowledged)
         };
         Some(std::mem::replace(self, next))
     }
 
-    pub(super) fn acknowledged(&mut self, bytes: u64, rtt: Duration, is_app_limited: bool) {
-        self.delivered += bytes;
-        self.quickest = self.quickest.min(rtt);
-        self.slowest = self.slowest.max(rtt);
-        self.ran_out |= is_app_limited;
-        self.is_app_limited |= is_app_limited;
-    }
-
-    /// Returns the bytes per second that were delivered until `now`, in a time of at least `time_min`.
-    pub(super) fn rate(&self, now: Instant, time_min: Duration) -> f64 {
-        let time = now.saturating_duration_since(self.began).max(time_min);
-        self.delivered as f64 / time.max(Duration::from_micros(1)).as_secs_f64()
-    }
-
-    /// Like [`Self::rate`], but without the pause that may follow the last packet of an application.
-    pub(super) fn rate_without_pause(&self, now: Instant, time_min: Duration) -> f64 {
-        if self.is_app_limited {
-            return self.rate(self.began, self.slowest.max(DURATION_MIN));
-        }
-        self.rate(now, time_min)
+    /// Returns the bytes per second that were delivered, in a time of at least `time_min`. It is at most the rate at
+    /// which they were sent, because acknowledgements can arrive in bursts.
+    pub(super) fn rate(&self, time_min: Duration) -> f64 {
+        let sending = self.last_sent.saturating_duration_since(self.sent_after);
+        let arriving = self.last_acknowledged.saturating_duration_since(self.began);
+        let time = sending.max(arriving).saturating_sub(self.paused);
+        self.delivered as f64
+            / time
+                .max(time_min)
+                .max(Duration::from_micros(1))
+                .as_secs_f64()
     }
 }
 
@@ -78,16 +118,46 @@ mod tests {
 
     const MS: Duration = Duration::from_millis(1);
 
+    fn ack(bytes: u64, sent: Instant) -> Ack {
+        Ack {
+            bytes,
+            first_sent: sent,
+            last_sent: sent,
+        }
+    }
+
     #[test]
     fn a_round_lasts_a_round_trip_and_a_minimum_time() {
         let start = tokio::time::Instant::now().into_std();
+        for (sent, millis, ends) in [
+            (start, 9, false),
+            (start - MS, 49, false),
+            (start, 50, true),
+        ] {
+            let mut round = Round::new(start);
+            round.add(start + millis * MS, ack(50_000, sent), false);
+            assert_eq!(round.end().is_some(), ends, "{millis} ms");
+        }
+    }
+
+    #[test]
+    fn the_rate_excludes_pauses() {
+        let start = tokio::time::Instant::now().into_std();
+        for pause in [Duration::ZERO, 60_000 * MS] {
+            let mut round = Round::new(start);
+            round.add(start + pause + 50 * MS, ack(50_000, start + pause), true);
+            assert_eq!(round.rate(MS).round(), 1e6);
+        }
+    }
+
+    #[test]
+    fn the_rate_is_at_most_that_of_the_sender() {
+        let start = tokio::time::Instant::now().into_std();
         let mut round = Round::new(start);
-        round.acknowledged(5_000, 50 * MS, false);
-        assert!(round.end(start + 9 * MS, start).is_none(), "too short");
-        assert!(round.end(start + 49 * MS, start - MS).is_none(), "older");
-        let ended = round.end(start + 50 * MS, start).expect("the end");
-        assert_eq!(ended.rate(start + 50 * MS, MS).round(), 100_000.0);
-        assert_eq!((round.began, round.delivered), (start + 50 * MS, 0));
+        round.add(start + 100 * MS, ack(BYTES_MIN, start), false);
+        round.end().expect("the end");
+        round.add(start + 120 * MS, ack(50_000, start + 100 * MS), false);
+        assert_eq!(round.rate(MS).round(), 5e5);
     }
 
     #[test]
@@ -95,9 +165,9 @@ mod tests {
         let mut now = tokio::time::Instant::now().into_std();
         let mut round = Round::new(now);
         let marks = [false, true, false, false].map(|ran_out| {
-            round.acknowledged(1_000, 50 * MS, ran_out);
+            round.add(now + 50 * MS, ack(BYTES_MIN, now), ran_out);
             now += 50 * MS;
-            round.end(now, now).expect("the end").is_app_limited
+            round.end().expect("the end").is_app_limited
         });
         assert_eq!(marks, [false, true, true, false]);
     }

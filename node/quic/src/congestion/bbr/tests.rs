@@ -1,0 +1,135 @@
+//! Single rules of the controller. `tests/tests/hazards/links.rs` tests it on whole links.
+
+use super::*;
+
+const MTU: u64 = 1_000;
+const RTT: Duration = Duration::from_millis(50);
+
+/// The packets that the path holds.
+const CAPACITY: u64 = 500;
+
+fn ack(bytes: u64, sent: Instant) -> Ack {
+    Ack {
+        bytes,
+        first_sent: sent,
+        last_sent: sent,
+    }
+}
+
+/// Returns the packets that the path holds according to the model.
+fn capacity(bbr: &Bbr) -> u64 {
+    (bbr.path.bytes_in(RTT) / MTU as f64).round() as u64
+}
+
+/// Sends `packets` through a path with an unlimited queue, and returns how many may leave in the next round trip.
+fn send(bbr: &mut Bbr, now: &mut Instant, packets: u64, is_app_limited: bool) -> u64 {
+    let rtt = RTT.mul_f64((packets as f64 / CAPACITY as f64).max(1.0));
+    for _ in 0..packets {
+        *now += rtt / packets as u32;
+        bbr.acknowledged(
+            *now,
+            ack(MTU, *now - rtt),
+            ((packets - 1) * MTU) as f64,
+            is_app_limited,
+        );
+    }
+    let paced = bbr
+        .pace
+        .map_or(u64::MAX, |pace| (pace * RTT.as_secs_f64()) as u64);
+    bbr.window().min(paced) / MTU
+}
+
+/// Returns a controller that has found the path's rate, and the time.
+fn settled() -> (Bbr, Instant) {
+    let mut now = tokio::time::Instant::now().into_std();
+    let (mut bbr, mut window) = (Bbr::new(now, MTU as f64), 10);
+    for _ in 0..30 {
+        window = send(&mut bbr, &mut now, window, false);
+    }
+    assert_eq!((capacity(&bbr), bbr.search.is_some()), (CAPACITY, false));
+    (bbr, now)
+}
+
+#[test]
+fn keepalives_keep_the_window() {
+    let (mut bbr, mut now) = settled();
+    for _ in 0..100 {
+        now += Duration::from_secs(5);
+        let window = send(&mut bbr, &mut now, 1, true);
+        assert!(window >= CAPACITY, "{window}");
+    }
+}
+
+#[test]
+fn marks_take_the_sender_below_the_capacity() {
+    let (mut bbr, mut now) = settled();
+    let mut window = bbr.window() / MTU;
+    for _ in 0..12 {
+        bbr.on_congestion_event(now, now, false, 0);
+        window = send(&mut bbr, &mut now, window, false);
+    }
+    assert!(window < CAPACITY * 9 / 10, "{window}");
+}
+
+#[test]
+fn a_pause_after_a_delayed_burst_is_no_rate() {
+    let (mut bbr, mut now) = settled();
+    for _ in 0..2 {
+        now += Duration::from_secs(60);
+        bbr.acknowledged(now, ack(4 * MTU, now - 8 * RTT), 0.0, true);
+    }
+    assert_eq!(capacity(&bbr), CAPACITY);
+}
+
+#[test]
+fn lost_keepalives_leave_the_surplus() {
+    let (mut bbr, mut now) = settled();
+    for _ in 0..100 {
+        now += Duration::from_secs(5);
+        bbr.on_congestion_event(now, now, false, 50);
+        bbr.acknowledged(now, ack(50, now - 2 * RTT), 0.0, true);
+    }
+    assert!(bbr.surplus_left >= 1.0, "{}", bbr.surplus_left);
+}
+
+#[test]
+fn a_mark_in_the_handshake_does_not_end_the_search() {
+    let mut now = tokio::time::Instant::now().into_std();
+    let mut bbr = Bbr::new(now, MTU as f64);
+    bbr.on_congestion_event(now, now, false, 0);
+    for _ in 0..3 {
+        send(&mut bbr, &mut now, 1, true);
+    }
+    assert!(bbr.search.is_some());
+}
+
+#[test]
+fn an_outage_starts_anew() {
+    let (mut bbr, now) = settled();
+    bbr.on_congestion_event(now, now, true, MTU);
+    assert_eq!(bbr.window(), INITIAL_WINDOW_BYTES);
+}
+
+#[test]
+fn a_path_that_drops_almost_everything_lowers_the_rate() {
+    let (mut bbr, mut now) = settled();
+    for _ in 0..4 {
+        bbr.on_congestion_event(now, now, false, 100 * MTU);
+        send(&mut bbr, &mut now, 1, true);
+    }
+    assert!(capacity(&bbr) < CAPACITY / 2, "{bbr:?}");
+}
+
+#[test]
+fn short_transfers_do_not_burst_into_a_queue_that_has_overflowed() {
+    let gains = [1, CAPACITY / 2].map(|lost| {
+        let (mut bbr, mut now) = settled();
+        bbr.on_congestion_event(now, now, false, lost * MTU);
+        for _ in 0..CALM_ROUNDS + 2 {
+            now += Duration::from_secs(5);
+            send(&mut bbr, &mut now, 1, true);
+        }
+        bbr.pacing_gain(0.0)
+    });
+    assert_eq!(gains, [BURST_GAIN, PROBING_GAIN]);
+}

@@ -1,0 +1,132 @@
+//! Spreads the packets of a connection over time, at the rate of its congestion controller.
+//!
+//! quinn-proto derives its own pace from the window, and sends ten packets or more at once. That overflows short queues.
+//! It also sends no acknowledgement while the window holds data back, so a full window slows the other direction down.
+
+use std::time::{Duration, Instant};
+
+use crate::congestion::PACING_WAIT_MAX;
+
+/// After a pause, the data of this time may leave at once. Timers have a resolution of a millisecond.
+const BURST_TIME: Duration = Duration::from_millis(1);
+
+/// A late turn makes up for at most this time.
+const CATCH_UP_MAX: Duration = Duration::from_millis(25);
+
+/// Shorter packets cause no wait, because most are acknowledgements for the other direction. Only the window limits
+/// those with data.
+const PACED_BYTES_MIN: usize = 400;
+
+/// Decides how many packets may leave. Rates are in bytes per second, and `None` is no limit.
+#[derive(Debug)]
+pub(super) struct Pacer {
+    /// When the next packet may leave.
+    next: Instant,
+    /// Whether quinn-proto may have further packets. A turn that comes late then makes up for the lost time.
+    has_backlog: bool,
+    is_waiting: bool,
+}
+
+impl Pacer {
+    pub(super) const fn new(now: Instant) -> Self {
+        Self {
+            next: now,
+            has_backlog: false,
+            is_waiting: false,
+        }
+    }
+
+    /// Returns how many packets of `mtu` bytes may leave now.
+    pub(super) fn packets(&mut self, now: Instant, rate: Option<f64>, mtu: u16) -> usize {
+        self.is_waiting = rate.is_some() && now < self.next;
+        let Some(rate) = rate else {
+            self.next = now;
+            return usize::MAX;
+        };
+        if self.is_waiting {
+            return 0;
+        }
+        let credit_max = if self.has_backlog {
+            CATCH_UP_MAX
+        } else {
+            BURST_TIME
+        };
+        let credit = (now - self.next).min(credit_max);
+        self.next = now - credit;
+        (1.0 + rate * credit.as_secs_f64() / f64::from(mtu)) as usize
+    }
+
+    /// Records what quinn-proto has sent of them: 0 bytes if it has no data, or its window is full.
+    pub(super) fn sent(&mut self, bytes: usize, rate: Option<f64>) {
+        self.has_backlog = bytes > 0;
+        if let Some(rate) = rate.filter(|_| bytes >= PACED_BYTES_MIN) {
+            self.next +=
+                Duration::from_secs_f64((bytes as f64 / rate).min(PACING_WAIT_MAX.as_secs_f64()));
+        }
+    }
+
+    /// Returns when the connection must continue, if it waits.
+    pub(super) fn due(&self) -> Option<Instant> {
+        self.is_waiting.then_some(self.next)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MS: Duration = Duration::from_millis(1);
+    const MTU: u16 = 1_000;
+
+    /// Ten packets in a millisecond.
+    const RATE: Option<f64> = Some(1e7);
+
+    fn pacer() -> (Pacer, Instant) {
+        let now = tokio::time::Instant::now().into_std();
+        (Pacer::new(now), now)
+    }
+
+    /// Sends all packets that may leave, and returns their number.
+    fn turn(pacer: &mut Pacer, now: Instant, rate: Option<f64>) -> usize {
+        let mut sent = 0;
+        while let packets @ 1.. = pacer.packets(now, rate, MTU) {
+            pacer.sent(packets * usize::from(MTU), rate);
+            sent += packets;
+        }
+        sent
+    }
+
+    #[test]
+    fn late_turns_keep_the_rate() {
+        for millis in [1, 2, 20] {
+            let (mut pacer, start) = pacer();
+            let times = (0..=100).step_by(millis).map(|millis| start + millis * MS);
+            let sent: usize = times.map(|now| turn(&mut pacer, now, RATE)).sum();
+            assert_eq!(sent, 1_001, "every {millis} ms");
+        }
+    }
+
+    #[test]
+    fn a_pause_permits_only_a_short_burst() {
+        let (mut pacer, now) = pacer();
+        turn(&mut pacer, now, RATE);
+        pacer.sent(0, RATE);
+        assert_eq!(turn(&mut pacer, now + 1_000 * MS, RATE), 11);
+    }
+
+    #[test]
+    fn the_wait_is_bounded_and_ends_with_the_limit() {
+        let (mut pacer, now) = pacer();
+        assert_eq!(turn(&mut pacer, now, Some(0.0)), 1);
+        assert_eq!(pacer.due(), Some(now + PACING_WAIT_MAX));
+        assert_eq!(pacer.packets(now, None, MTU), usize::MAX);
+        assert_eq!(pacer.due(), None);
+    }
+
+    #[test]
+    fn acknowledgements_cause_no_wait() {
+        let (mut pacer, now) = pacer();
+        pacer.sent(50, Some(100.0));
+        assert_eq!(pacer.packets(now, Some(100.0), MTU), 1);
+    }
+}
