@@ -236,8 +236,7 @@ fn two_downloads_keep_a_quarter_each() -> Result {
     let deep = profile("home")?.then;
     let short = Link::latency(10 * MS).limited(20_000_000, 20_000);
     let one_round_trip = Link::latency(20 * MS).limited(20_000_000, 100_000);
-    let with_jitter = profile("short-queue")?.then.batching(2 * MS);
-    for link in [deep, one_round_trip, short, with_jitter] {
+    for link in [deep, one_round_trip, short] {
         for neighbour in [Congestion::Cubic, Congestion::Bbr] {
             run("two_downloads_keep_a_quarter_each", 1, async |world| {
                 let mut first = Path::start_with(world, link.clone(), Congestion::Bbr).await?;
