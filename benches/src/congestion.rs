@@ -87,11 +87,6 @@ fn candidates(args: &CongestionArgs) -> anyhow::Result<Vec<Candidate>> {
         candidate(KERNEL_CUBIC, Box::new(Relay::Plain), "cubic"),
         candidate(KERNEL_BBR, Box::new(Relay::Plain), "bbr"),
         candidate(NODE, Box::new(node.clone()), "cubic"),
-        candidate(
-            "node, bbr",
-            Box::new(node.clone().congestion("bbr")),
-            "cubic",
-        ),
         candidate("node, cubic", Box::new(node.congestion("cubic")), "cubic"),
     ];
     if let Some(binary) = &args.other {

@@ -289,11 +289,9 @@ impl Bench {
             }
         }
         subjects.push((Box::new(node.clone()), "node".into(), "cubic"));
-        for congestion in ["cubic", "bbr"] {
-            let other = node.clone().congestion(congestion);
-            let name = other.name().to_owned();
-            subjects.push((Box::new(other), name, "cubic"));
-        }
+        let cubic = node.congestion("cubic");
+        let name = cubic.name().to_owned();
+        subjects.push((Box::new(cubic), name, "cubic"));
         if is_whole {
             // The nodes select BBR for their sockets themselves.
             subjects.push((

@@ -1,15 +1,11 @@
-//! The congestion controllers: quinn's CUBIC, adapted to a mesh, and our own [`bbr`].
+//! The congestion controllers: our own [`bbr`], and quinn's CUBIC. A few rules apply to both:
 //!
-//! - Random losses do not reduce the rate, unless configured otherwise ([`loss`]).
 //! - If packets are large, the window holds at least a few of them.
 //! - The window is limited to what the path can carry and a small surplus. More data would wait in the peer's socket
 //!   buffer and delay everything behind it.
-//! - While streams use lanes, the window fits the path and keeps its queue short, unless configured otherwise ([`queue`]).
 //! - The close of a connection and probes of a silent peer are sent immediately, even if the window is full.
 
 mod bbr;
-mod loss;
-mod queue;
 mod rate;
 
 use std::any::Any;
@@ -21,8 +17,6 @@ use quinn::congestion::{Controller, ControllerFactory, ControllerMetrics, CubicC
 use quinn_proto::RttEstimator;
 
 use self::bbr::BbrFactory;
-use self::loss::LossClassifier;
-use self::queue::QueueControl;
 use self::rate::DeliveryRate;
 
 /// Minimum window in packets, for packets larger than those of Ethernet. RFC 9002, section 7.2 recommends two, but
@@ -64,24 +58,23 @@ const UNLIMITED_WINDOW: u64 = 1 << 40;
 /// A congestion control algorithm.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Algorithm {
-    /// CUBIC that does not slow down after random packet loss.
+    /// A controller after the design of BBR, which follows the rate and the round-trip time of the path.
     Tolerant,
     /// CUBIC, RFC 9438.
     Cubic,
-    /// A controller after the design of BBR, which follows the rate and the round-trip time of the path.
+    /// Another name for [`Self::Tolerant`].
     Bbr,
 }
 
 /// Returns the factory for the controllers of connections.
 pub(super) fn factory(congestion: Algorithm) -> Arc<dyn ControllerFactory + Send + Sync> {
     let inner: Arc<dyn ControllerFactory + Send + Sync> = match congestion {
-        Algorithm::Tolerant | Algorithm::Cubic => Arc::new(CubicConfig::default()),
-        Algorithm::Bbr => Arc::new(BbrFactory),
+        Algorithm::Cubic => Arc::new(CubicConfig::default()),
+        Algorithm::Tolerant | Algorithm::Bbr => Arc::new(BbrFactory),
     };
     Arc::new(GovernorConfig {
         inner,
-        is_tolerant: congestion == Algorithm::Tolerant,
-        is_cubic: congestion != Algorithm::Bbr,
+        is_cubic: congestion == Algorithm::Cubic,
     })
 }
 
@@ -97,13 +90,6 @@ pub(super) fn lift_window(controller: &dyn Controller, is_lifted: bool) {
 pub(super) fn set_yielding(controller: &dyn Controller, small_writes: u8) {
     if let Some(signals) = signals(controller) {
         signals.small_writes.store(small_writes, Ordering::Relaxed);
-    }
-}
-
-/// Reports that streams use lanes.
-pub(super) fn lanes_used(controller: &dyn Controller) {
-    if let Some(signals) = signals(controller) {
-        signals.uses_lanes.store(true, Ordering::Relaxed);
     }
 }
 
@@ -148,8 +134,6 @@ struct Signals {
     acknowledgements: AtomicU64,
     /// See [`Demand`].
     was_asked: AtomicBool,
-    /// Set by [`lanes_used`], and cleared by the controller.
-    uses_lanes: AtomicBool,
 }
 
 fn signals(controller: &dyn Controller) -> Option<Arc<Signals>> {
@@ -197,7 +181,6 @@ impl Controller for Unlimited {
 
 struct GovernorConfig {
     inner: Arc<dyn ControllerFactory + Send + Sync>,
-    is_tolerant: bool,
     is_cubic: bool,
 }
 
@@ -208,15 +191,13 @@ impl ControllerFactory for GovernorConfig {
             mtu: current_mtu.into(),
             min_rtt: None,
             is_cubic: self.is_cubic,
-            losses: self.is_tolerant.then(|| LossClassifier::new(now)),
-            queue: QueueControl::default(),
             rate: DeliveryRate::new(now),
             signals: Arc::default(),
         })
     }
 }
 
-/// Wraps a controller, and filters its input and its window.
+/// Wraps a controller, and bounds its window.
 struct Governor {
     inner: Box<dyn Controller>,
     /// Packet size in bytes.
@@ -225,23 +206,11 @@ struct Governor {
     /// still at least [`SLACK_BYTES_MIN`] per round trip there.
     min_rtt: Option<Duration>,
     is_cubic: bool,
-    /// Distinguishes random losses. `None` if each loss counts as congestion.
-    losses: Option<LossClassifier>,
-    queue: QueueControl,
     rate: DeliveryRate,
     signals: Arc<Signals>,
 }
 
 impl Governor {
-    /// Returns the least window in bytes while streams use lanes. After a burst of losses, CUBIC would take many seconds
-    /// to return to the rate that the path has just carried.
-    fn window_min(&self) -> u64 {
-        match (self.queue.windows(self.rate.per_milli()), &self.losses) {
-            (Some([least, _]), Some(losses)) if !losses.has_heavy_loss(self.mtu) => least,
-            _ => 0,
-        }
-    }
-
     /// Returns the maximum window in bytes. On a short path, flow control allows far more than the path holds: with
     /// eight parallel downloads, 8 MB waited in a socket, and a small request behind them took 200 ms.
     fn window_max(&self) -> u64 {
@@ -257,9 +226,7 @@ impl Governor {
                         .clamp(YIELDING_SLACK_BYTES_MIN, SLACK_BYTES_MAX)
                 }
             };
-            let window = micros.saturating_mul(BYTES_PER_MICRO).saturating_add(slack);
-            let fitted = self.queue.windows(self.rate.per_milli());
-            fitted.map_or(window, |[_, most]| window.min(most.max(SLACK_BYTES_MIN)))
+            micros.saturating_mul(BYTES_PER_MICRO).saturating_add(slack)
         })
     }
 }
@@ -277,19 +244,8 @@ impl Controller for Governor {
         app_limited: bool,
         rtt: &RttEstimator,
     ) {
-        if let Some(losses) = &mut self.losses
-            && let Some(times) = losses.acknowledged(now, sent, bytes, rtt.min(), self.mtu)
-        {
-            if self.signals.uses_lanes.swap(false, Ordering::Relaxed) {
-                self.queue.lanes_used(now);
-            }
-            self.queue
-                .round_ended(now, times, rtt.min(), self.rate.per_milli());
-        }
         self.min_rtt = Some(rtt.min());
-        // A pause of the streams shows nothing about the path.
-        let is_pause = app_limited && self.queue.windows(0).is_some();
-        self.rate.acknowledged(now, bytes, rtt.min(), is_pause);
+        self.rate.acknowledged(now, bytes, rtt.min());
         // CUBIC's window must not grow while it is not used, because it would then take many losses to reduce the
         // rate. BBR's window follows its measurements, which must continue at the maximum.
         let is_unused = self.is_cubic && self.inner.window() >= self.window_max();
@@ -318,17 +274,6 @@ impl Controller for Governor {
         is_persistent_congestion: bool,
         lost_bytes: u64,
     ) {
-        let is_random = self
-            .losses
-            .as_mut()
-            .is_some_and(|losses| losses.lost(lost_bytes, self.mtu));
-        // With ECN (RFC 3168), routers mark packets instead of dropping them: no bytes are lost.
-        let is_loss = lost_bytes > 0 && !is_persistent_congestion;
-        if !is_loss {
-            self.queue.congested(now);
-        } else if is_random {
-            return;
-        }
         self.inner
             .on_congestion_event(now, sent, is_persistent_congestion, lost_bytes);
     }
@@ -348,8 +293,7 @@ impl Controller for Governor {
         } else {
             0
         };
-        let window = self.inner.window().max(self.window_min());
-        window.min(self.window_max()).max(least)
+        self.inner.window().min(self.window_max()).max(least)
     }
 
     fn metrics(&self) -> ControllerMetrics {
@@ -416,8 +360,6 @@ mod tests {
             mtu: MTU,
             min_rtt: None,
             is_cubic: true,
-            losses: Some(LossClassifier::new(now)),
-            queue: QueueControl::default(),
             rate: DeliveryRate::new(now),
             signals: Arc::default(),
         }
@@ -460,7 +402,7 @@ mod tests {
             governor.rate = DeliveryRate::new(now - time);
             governor
                 .rate
-                .acknowledged(now, mbit_per_second * 125_000, Duration::ZERO, false);
+                .acknowledged(now, mbit_per_second * 125_000, Duration::ZERO);
             for (micros, travelling) in [(100, 150_000), (1_000, 1_500_000), (50_000, 75_000_000)] {
                 governor.min_rtt = Some(Duration::from_micros(micros));
                 let max = governor.window_max();
@@ -477,7 +419,7 @@ mod tests {
         let second = Duration::from_secs(1);
         governor
             .rate
-            .acknowledged(now + second, 500_000_000, Duration::ZERO, false);
+            .acknowledged(now + second, 500_000_000, Duration::ZERO);
         governor.min_rtt = Some(Duration::ZERO);
         for (writes, slack) in [(1, 350_000), (2, 175_000), (32, 32_000), (0, 1_500_000)] {
             set_yielding(&governor, writes);

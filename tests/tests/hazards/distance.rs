@@ -31,24 +31,11 @@ pub(super) struct Path {
 }
 
 impl Path {
-    async fn start(world: &mut World, link: Link) -> Result<Self> {
-        Self::start_with(world, link, Congestion::Tolerant).await
-    }
-
-    /// Starts a proxy and an agent that send with `congestion`.
-    pub(super) async fn start_with(
-        world: &mut World,
-        link: Link,
-        congestion: Congestion,
-    ) -> Result<Self> {
+    /// Starts a proxy and an agent with default settings.
+    pub(super) async fn start(world: &mut World, link: Link) -> Result<Self> {
         world.net().set_default_link(link);
-        let proxy = world
-            .start_proxies_with(1, |_, plan| {
-                plan.config.common.quic.congestion = congestion;
-                Ok(())
-            })
-            .await?[0];
-        Self::add_agent(world, proxy, congestion).await
+        let proxy = world.start_proxies(1).await?[0];
+        Self::add_agent(world, proxy, Congestion::Tolerant).await
     }
 
     pub(super) async fn add_agent(
@@ -190,7 +177,7 @@ fn a_later_download_gets_its_share() -> Result {
 #[test]
 fn a_route_that_becomes_long_gets_lanes() -> Result {
     run("a_route_that_becomes_long_gets_lanes", 1, async |world| {
-        let mut path = Path::start_with(world, link(2, 100), Congestion::Bbr).await?;
+        let mut path = Path::start(world, link(2, 100)).await?;
         world.net().set_default_link(link(300, 100));
         world.run_for(120 * SECOND).await;
         let arrived = path.download(world).await?;

@@ -1,4 +1,4 @@
-//! `quic.congestion = "bbr"` on the links that agents have. All rates and times are those of the simulator.
+//! The default congestion controller on the links that agents have. All rates and times are those of the simulator.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -42,7 +42,7 @@ async fn fills(
     median_max: Duration,
 ) -> Result {
     let rtt = 2 * profile.then.latency;
-    let mut path = Path::start_with(world, profile.first.clone(), Congestion::Bbr).await?;
+    let mut path = Path::start(world, profile.first.clone()).await?;
     let arrived = path.download(world).await?;
     world.run_for(Profile::CHANGES_AFTER).await;
     world.net().set_default_link(profile.then.clone());
@@ -82,7 +82,11 @@ fn jitter_and_loss_cost_little_rate() -> Result {
 fn the_queue_of_a_slow_line_stays_short() -> Result {
     fills_each(
         "the_queue_of_a_slow_line_stays_short",
-        &[("home", 0.9, 40), ("thin", 0.85, 220)],
+        &[
+            ("home", 0.9, 40),
+            ("thin", 0.85, 220),
+            ("short-queue", 0.85, 50),
+        ],
     )
 }
 
@@ -123,7 +127,7 @@ fn a_policer_that_passes_few_packets_in_a_round_trip_is_not_flooded() -> Result 
             "a_policer_that_passes_few_packets_in_a_round_trip_is_not_flooded",
             1,
             async |world| {
-                let mut path = Path::start_with(world, link.clone(), Congestion::Bbr).await?;
+                let mut path = Path::start(world, link.clone()).await?;
                 let arrived = path.download(world).await?;
                 let time = 15 * SECOND;
                 world.run_for(time).await;
@@ -154,7 +158,7 @@ fn a_deep_queue_drains_whenever_the_rate_falls() -> Result {
             "a_deep_queue_drains_whenever_the_rate_falls",
             1,
             async |world| {
-                let mut path = Path::start_with(world, line(20_000_000), Congestion::Bbr).await?;
+                let mut path = Path::start(world, line(20_000_000)).await?;
                 path.download(world).await?;
                 world.run_for(seconds * SECOND).await;
                 world.net().set_default_link(line(2_000_000));
@@ -180,7 +184,7 @@ fn both_directions_of_an_asymmetric_line_fill_at_once() -> Result {
             "both_directions_of_an_asymmetric_line_fill_at_once",
             1,
             async |world| {
-                let mut path = Path::start_with(world, wide.clone(), Congestion::Bbr).await?;
+                let mut path = Path::start(world, wide.clone()).await?;
                 world.net().set_link(path.agent, path.proxy, narrow.clone());
                 let counters = [path.download(world).await?, path.upload(world).await?];
                 world.run_for(5 * SECOND).await;
@@ -236,10 +240,11 @@ fn two_downloads_keep_a_quarter_each() -> Result {
     let deep = profile("home")?.then;
     let short = Link::latency(10 * MS).limited(20_000_000, 20_000);
     let one_round_trip = Link::latency(20 * MS).limited(20_000_000, 100_000);
-    for link in [deep, one_round_trip, short] {
-        for neighbour in [Congestion::Cubic, Congestion::Bbr] {
+    let with_jitter = profile("short-queue")?.then.batching(2 * MS);
+    for link in [deep, one_round_trip, short, with_jitter] {
+        for neighbour in [Congestion::Cubic, Congestion::Tolerant] {
             run("two_downloads_keep_a_quarter_each", 1, async |world| {
-                let mut first = Path::start_with(world, link.clone(), Congestion::Bbr).await?;
+                let mut first = Path::start(world, link.clone()).await?;
                 let mut second = Path::add_agent(world, first.proxy, neighbour).await?;
                 world.net().share_lines(second.agent, first.agent);
                 let own = first.download(world).await?;
@@ -267,7 +272,7 @@ fn two_downloads_keep_a_quarter_each() -> Result {
 #[test]
 fn a_pause_keeps_the_rate() -> Result {
     run("a_pause_keeps_the_rate", 1, async |world| {
-        let path = Path::start_with(world, profile("radio")?.then, Congestion::Bbr).await?;
+        let path = Path::start(world, profile("radio")?.then).await?;
         // The link takes 17 and 340 ms for these, and a dial about 70. A new connection needs four round trips more.
         for (bytes, millis_max) in [(10_000_000, 5_000), (100_000, 220), (2_000_000, 620)] {
             let began = world.elapsed();

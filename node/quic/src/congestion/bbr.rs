@@ -8,11 +8,15 @@
 //! - **The window** is the capacity and a *surplus* of one more round trip, so that late acknowledgements and the queues
 //!   of others do not stop the sender.
 //!
-//! A loss behind a queue shrinks the surplus, which leaves room for other senders. A loss without a queue is random, and
-//! shrinks nothing. Heavy loss and ECN marks also lower the rate, because a policer or a tiny buffer shows no queue.
+//! A loss means one of three things:
+//!
+//! - Without a queue, it is random, and lowers nothing.
+//! - Behind a queue, it is an overflow. The window gets a [`ceiling`], which leaves room for other senders.
+//! - Heavy loss lowers the rate, because a policer or a tiny buffer shows no queue. So do ECN marks.
 //!
 //! At the start, and when the path has changed, a *search* grows the window exponentially until the rate stops rising.
 
+mod ceiling;
 mod path;
 mod round;
 
@@ -23,6 +27,7 @@ use std::time::{Duration, Instant};
 use quinn::congestion::{Controller, ControllerFactory, ControllerMetrics};
 use quinn_proto::RttEstimator;
 
+use self::ceiling::Ceiling;
 use self::path::PathModel;
 use self::round::{Ack, Round};
 
@@ -57,8 +62,8 @@ const CYCLE_ROUNDS: u8 = 6;
 /// A path is calm after so many rounds without congestion. They include two probes.
 const CALM_ROUNDS: u8 = 2 * CYCLE_ROUNDS + 2;
 
-/// It also needs this part of its surplus, because a CUBIC neighbour causes a loss only every few seconds.
-const CALM_SURPLUS_MIN: f64 = 0.6;
+/// A ceiling is low below this part of the window.
+const LOW_CEILING: f64 = 0.8;
 
 /// Timers are coarse, so a path with a shorter round trip is paced only after congestion.
 const PACED_RTT_MIN: Duration = Duration::from_millis(3);
@@ -66,32 +71,16 @@ const PACED_RTT_MIN: Duration = Duration::from_millis(3);
 /// The window covers this multiple of the jitter, because the model has a low estimate of it.
 const JITTER_GAIN: f64 = 1.25;
 
-/// Congestion takes up to this part of a round trip from that, but leaves half of the jitter. The data for jitter
-/// would otherwise fill a short queue, and displace other senders.
-const JITTER_YIELD: f64 = 0.125;
-
 /// The surplus holds at least the data of this time, for which a busy thread may not run.
 const SURPLUS_TIME_MIN: Duration = Duration::from_millis(10);
 
-/// The part of the surplus that congestion always leaves. With none, any queue would lower the rate in each round.
-const SURPLUS_LEFT_MIN: f64 = 0.02;
-
-/// The factors by which congestion shrinks the surplus, and at most the rate.
-const SURPLUS_BACKOFF: f64 = 0.55;
+/// The part of the rate that heavy loss always leaves.
 const RATE_BACKOFF: f64 = 0.7;
 
 /// The factor by which ECN marks lower the rate. Marked packets arrive, so their rate does not show that it is too high.
 const MARKED_BACKOFF: f64 = 0.85;
 
-/// The time in which the whole surplus returns. Each return may cost a CUBIC neighbour a packet, from which that needs
-/// many seconds to recover.
-const RECOVERY_TIME: Duration = Duration::from_secs(20);
-
-/// The part of the surplus that returns with each round of random loss.
-const RANDOM_LOSS_RECOVERY: f64 = 0.05;
-
-/// Loss is heavy above this share of the delivered bytes, and [`HEAVY_PACKETS_MIN`] more. Above half of the
-/// share, it is not taken for random.
+/// Loss is heavy above this share of the delivered bytes, and [`HEAVY_PACKETS_MIN`] more.
 const HEAVY_SHARE: f64 = 0.1;
 const HEAVY_PACKETS_MIN: f64 = 3.0;
 
@@ -133,12 +122,11 @@ struct Bbr {
     /// The rounds since the last probe began, and since the last congestion.
     cycle_rounds: u8,
     calm_rounds: u8,
-    /// The part of the surplus that congestion has left, up to 1.
-    surplus_left: f64,
+    ceiling: Ceiling,
     /// The recently lost bytes above [`HEAVY_SHARE`].
     excess_loss: f64,
     /// Whether there was heavy loss since the last search.
-    has_overflowed: bool,
+    had_heavy_loss: bool,
     /// Losses of packets that were sent before the last backoff cause no further one.
     backed_off_at: Instant,
 }
@@ -177,9 +165,9 @@ impl Bbr {
             search: Some(Search::default()),
             cycle_rounds: 0,
             calm_rounds: CALM_ROUNDS,
-            surplus_left: 1.0,
+            ceiling: Ceiling::new(now),
             excess_loss: 0.0,
-            has_overflowed: false,
+            had_heavy_loss: false,
             backed_off_at: now,
         }
     }
@@ -201,18 +189,25 @@ impl Bbr {
             Some(search) => self.search_window(search),
             // Behind a queue in the other direction, the window is the limit, and a higher pace alone would find nothing.
             None if self.cycle_rounds == 0 && self.is_calm() && self.late.is_none() => {
-                PROBING_WINDOW_GAIN * self.steady_window()
+                (PROBING_WINDOW_GAIN * self.steady_window()).min(self.ceiling.bytes())
             }
-            None => self.steady_window(),
+            None => self.steady_window().min(self.ceiling.bytes()),
         };
         // The window at most doubles in a round trip, and shrinks at once.
         let least = WINDOW_PACKETS_MIN * self.mtu;
         self.full_window = target.min(self.full_window + ack.bytes as f64).max(least);
         let window = self.path.drain_window().unwrap_or(f64::MAX);
         self.window = window.min(self.full_window).max(least) as u64;
-        let is_paced =
-            self.search.is_none() && (self.path.base() >= PACED_RTT_MIN || !self.is_calm());
-        self.pace = is_paced.then(|| self.pacing_gain(in_flight) * self.path.rate());
+        self.pace = self
+            .is_paced()
+            .then(|| self.pacing_gain(in_flight) * self.path.rate());
+    }
+
+    fn is_paced(&self) -> bool {
+        // In a full queue, paced packets leave most losses to the bursts of other senders, and only those would yield.
+        let competes = self.has_low_ceiling() && !self.ceiling.is_lossy();
+        let is_short = self.path.base() < PACED_RTT_MIN && self.is_calm();
+        self.search.is_none() && !competes && !is_short
     }
 
     /// Begins a drain if the lowest round trip has expired, or if the whole model is outdated.
@@ -234,6 +229,7 @@ impl Bbr {
             let rate = *bytes as f64 / time.as_secs_f64();
             self.path.set_rate(rate);
             self.path.begin_emptying(now);
+            self.backed_off_at = now;
             // With the smaller window, because this may already be the rate of the path.
             self.search = Some(Search {
                 rate,
@@ -244,7 +240,7 @@ impl Bbr {
 
     fn pacing_gain(&self, in_flight: f64) -> f64 {
         let is_full = in_flight > self.path.bytes_in(self.path.base() + self.path.jitter());
-        if !is_full && self.round.is_app_limited && !self.has_overflowed {
+        if !is_full && self.round.is_app_limited && !self.had_heavy_loss {
             BURST_GAIN
         } else if self.cycle_rounds == 0 || (!is_full && self.is_calm()) {
             PROBING_GAIN
@@ -266,14 +262,15 @@ impl Bbr {
         rate * time.as_secs_f64() + INITIAL_WINDOW_BYTES as f64
     }
 
-    fn steady_window(&self) -> f64 {
-        let path = &self.path;
-        let jitter = path.bytes_in(path.jitter());
-        let yielded = (1.0 - self.surplus_left) * JITTER_YIELD * path.bytes_in(path.base());
+    /// Returns the least window that keeps the rate.
+    fn capacity(&self) -> f64 {
+        let time = self.path.base() + self.path.jitter().mul_f64(JITTER_GAIN);
         // A receiver holds back its acknowledgement until the second packet, which is jitter too.
-        let for_jitter = (JITTER_GAIN * jitter - yielded).max(jitter / 2.0) + 2.0 * self.mtu;
-        let surplus = self.surplus_left * path.bytes_in(path.base().max(SURPLUS_TIME_MIN));
-        path.bytes_in(path.base()) + for_jitter + surplus
+        self.path.bytes_in(time) + 2.0 * self.mtu
+    }
+
+    fn steady_window(&self) -> f64 {
+        self.capacity() + self.path.bytes_in(self.path.base().max(SURPLUS_TIME_MIN))
     }
 
     fn round_ended(&mut self, now: Instant, round: &Round) {
@@ -290,6 +287,7 @@ impl Bbr {
             self.path.add_rate(rate);
         }
         if !has_drained {
+            self.path.add_quickest(round.quickest);
             let has_risen = rate > RISE * former_rate;
             // A probe that has found a higher rate is repeated at once.
             self.cycle_rounds = if has_risen {
@@ -297,6 +295,10 @@ impl Bbr {
             } else {
                 (self.cycle_rounds + 1) % CYCLE_ROUNDS
             };
+            if self.search.is_some() {
+                // The path has changed, and the ceiling with it.
+                self.ceiling.raise_to(self.steady_window());
+            }
             self.search = self.next_search(round, has_risen);
         }
         self.respond_to_loss(now, round, rate);
@@ -323,38 +325,40 @@ impl Bbr {
         // The rounds of a slow path have too few packets to be judged alone.
         let earlier = if self.is_busy { self.excess_loss } else { 0.0 };
         self.excess_loss = (earlier + lost - tolerated).max(0.0);
-        self.has_overflowed &= self.search.is_none();
-        if is_marked || self.excess_loss > HEAVY_PACKETS_MIN * self.mtu {
-            (self.excess_loss, self.has_overflowed) = (0.0, true);
-            let carried = if is_marked {
-                MARKED_BACKOFF * rate
-            } else {
-                rate
-            };
-            self.path
-                .set_rate(carried.max(RATE_BACKOFF * self.path.rate()));
-            self.search = None;
-            self.back_off(now);
-        } else if lost > 0.0 && self.is_large(round) && self.path.has_queue(round.quickest) {
-            self.back_off(now);
+        let is_heavy = self.excess_loss > HEAVY_PACKETS_MIN * self.mtu;
+        let has_overflowed = lost > 0.0 && self.is_large(round) && self.path.has_standing_queue();
+
+        self.had_heavy_loss &= self.search.is_none();
+        if is_heavy || is_marked {
+            let gain = if is_marked { MARKED_BACKOFF } else { 1.0 };
+            let least = RATE_BACKOFF * self.path.rate();
+            self.path.set_rate((gain * rate).max(least));
+            (self.excess_loss, self.had_heavy_loss, self.search) = (0.0, true, None);
+        }
+        // In a queue that is deeper than the surplus, the window already leaves room.
+        let window = self.steady_window();
+        if has_overflowed && self.path.bytes_in(round.quickest) < LOW_CEILING * window {
+            self.ceiling.lower(now, window.min(self.full_window));
         } else {
-            let time = now.saturating_duration_since(round.began);
-            let mut part = time.div_duration_f64(RECOVERY_TIME);
-            if lost > 0.0 && lost < tolerated / 2.0 {
-                part += RANDOM_LOSS_RECOVERY;
-            }
-            self.surplus_left = (self.surplus_left + part).min(1.0);
+            let is_random = lost > 0.0 && !is_heavy && !self.path.has_queue(round.quickest);
+            self.ceiling.grow(now, self.mtu, is_random);
+        }
+        if self.ceiling.is_lossy() {
+            self.ceiling.raise_to(self.capacity());
+        }
+        if is_heavy || is_marked || has_overflowed {
+            (self.backed_off_at, self.calm_rounds) = (now, 0);
+        } else {
             self.calm_rounds = self.calm_rounds.saturating_add(1);
         }
     }
 
-    fn back_off(&mut self, now: Instant) {
-        self.surplus_left = (SURPLUS_BACKOFF * self.surplus_left).max(SURPLUS_LEFT_MIN);
-        (self.backed_off_at, self.calm_rounds) = (now, 0);
+    fn has_low_ceiling(&self) -> bool {
+        self.ceiling.bytes() < LOW_CEILING * self.steady_window()
     }
 
-    const fn is_calm(&self) -> bool {
-        self.calm_rounds >= CALM_ROUNDS && self.surplus_left >= CALM_SURPLUS_MIN
+    fn is_calm(&self) -> bool {
+        self.calm_rounds >= CALM_ROUNDS && !self.has_low_ceiling()
     }
 
     /// Returns whether the round has enough data that its delay cannot be that of an acknowledgement alone.

@@ -33,20 +33,14 @@ impl DeliveryRate {
         }
     }
 
-    /// Records that `bytes` were acknowledged. With `keeps_maximum`, no maximum expires.
-    pub(super) fn acknowledged(
-        &mut self,
-        now: Instant,
-        bytes: u64,
-        min_rtt: Duration,
-        keeps_maximum: bool,
-    ) {
+    /// Records that `bytes` were acknowledged.
+    pub(super) fn acknowledged(&mut self, now: Instant, bytes: u64, min_rtt: Duration) {
         self.bytes = self.bytes.saturating_add(bytes);
         let time = now.saturating_duration_since(self.since);
         if time < (2 * min_rtt).clamp(SAMPLE_TIME, SAMPLE_TIME_MAX) {
             return;
         }
-        if now.saturating_duration_since(self.period_since) >= PERIOD && !keeps_maximum {
+        if now.saturating_duration_since(self.period_since) >= PERIOD {
             self.fastest = [0, self.fastest[0]];
             self.period_since = now;
         }
@@ -74,7 +68,7 @@ mod tests {
         let mut run = |millis: u32, bytes: u64| {
             for _ in 0..millis {
                 now += Duration::from_millis(1);
-                rate.acknowledged(now, bytes, Duration::ZERO, false);
+                rate.acknowledged(now, bytes, Duration::ZERO);
             }
             rate.per_milli()
         };
@@ -87,30 +81,10 @@ mod tests {
     }
 
     #[test]
-    fn a_maximum_can_outlast_a_pause() {
-        let begin = tokio::time::Instant::now().into_std();
-        let mut rate = DeliveryRate::new(begin);
-        for (seconds, bytes) in [(1, 700_000), (2, 100), (3, 100), (4, 100)] {
-            rate.acknowledged(
-                begin + Duration::from_secs(seconds),
-                bytes,
-                Duration::ZERO,
-                true,
-            );
-        }
-        assert_eq!(rate.per_milli(), 700);
-    }
-
-    #[test]
     fn burst_after_a_pause_is_not_fast() {
         let begin = tokio::time::Instant::now().into_std();
         let mut rate = DeliveryRate::new(begin);
-        rate.acknowledged(
-            begin + Duration::from_secs(10),
-            1_000_000,
-            Duration::ZERO,
-            false,
-        );
+        rate.acknowledged(begin + Duration::from_secs(10), 1_000_000, Duration::ZERO);
         assert_eq!(rate.per_milli(), 100);
     }
 }

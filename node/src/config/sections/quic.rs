@@ -93,9 +93,9 @@ settings! {
         mtu_max: u16 = 32_000 => integer(1200..=65_000),
         /// The congestion controller for the data that this node sends.
         ///
-        /// `tolerant` is CUBIC that does not slow down after random packet loss, and keeps the queue of a long and
-        /// fast path short; `cubic` does neither. `bbr` follows the rate and the round trip of the path: choose it
-        /// for radio links and home lines.
+        /// `tolerant` follows the rate and the round trip of the path, after the design of BBR. It keeps its rate despite
+        /// jitter and random loss, and keeps queues short. `bbr` is another name for it. `cubic` slows down for each
+        /// lost packet, and fills queues.
         congestion: Congestion = Congestion::Tolerant =>
             word([("tolerant", Congestion::Tolerant), ("cubic", Congestion::Cubic), ("bbr", Congestion::Bbr)])
                 .live_for_new_connections(),
@@ -142,11 +142,11 @@ impl Default for QuicConfig {
 /// A congestion controller.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Congestion {
-    /// CUBIC that does not slow down after random packet loss.
+    /// A controller after the design of BBR, which keeps its rate with jitter and loss, and its queue short.
     Tolerant,
     /// CUBIC, RFC 9438.
     Cubic,
-    /// A controller after the design of BBR, which keeps its rate with jitter and loss, and its queue short.
+    /// Another name for [`Self::Tolerant`].
     Bbr,
 }
 

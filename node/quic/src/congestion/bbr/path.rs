@@ -36,6 +36,8 @@ pub(super) struct PathModel {
     /// The round-trip time without a queue of this connection, and when it was measured.
     base: Duration,
     base_at: Instant,
+    /// The rounds since the last one without a queue.
+    queued_rounds: u8,
     drain: Option<Drain>,
     /// When the last drain ended.
     drained_at: Instant,
@@ -62,6 +64,7 @@ impl PathModel {
             spreads: [Duration::ZERO; JITTER_ROUNDS],
             base: BASE_UNKNOWN,
             base_at: now,
+            queued_rounds: 0,
             drain: None,
             drained_at: now,
         }
@@ -91,7 +94,20 @@ impl PathModel {
 
     /// Returns whether a round with this quickest packet has met a queue.
     pub(super) fn has_queue(&self, quickest: Duration) -> bool {
-        quickest > self.base + NOISE.max(self.base / 64) + self.jitter() / 3
+        quickest > self.base + NOISE.max(self.base / 64).max(self.jitter() / 2)
+    }
+
+    /// Returns whether the last two rounds have met a queue. With jitter, a single one often seems to.
+    pub(super) fn has_standing_queue(&self) -> bool {
+        self.queued_rounds >= 2
+    }
+
+    pub(super) fn add_quickest(&mut self, quickest: Duration) {
+        self.queued_rounds = if self.has_queue(quickest) {
+            self.queued_rounds.saturating_add(1)
+        } else {
+            0
+        };
     }
 
     pub(super) fn add_rate(&mut self, rate: f64) {

@@ -82,14 +82,14 @@ fn a_pause_after_a_delayed_burst_is_no_rate() {
 }
 
 #[test]
-fn lost_keepalives_leave_the_surplus() {
+fn lost_keepalives_set_no_ceiling() {
     let (mut bbr, mut now) = settled();
     for _ in 0..100 {
         now += Duration::from_secs(5);
         bbr.on_congestion_event(now, now, false, 50);
         bbr.acknowledged(now, ack(50, now - 2 * RTT), 0.0, true);
     }
-    assert!(bbr.surplus_left >= 1.0, "{}", bbr.surplus_left);
+    assert!(bbr.ceiling.bytes().is_infinite(), "{bbr:?}");
 }
 
 #[test]
@@ -132,4 +132,24 @@ fn short_transfers_do_not_burst_into_a_queue_that_has_overflowed() {
         bbr.pacing_gain(0.0)
     });
     assert_eq!(gains, [BURST_GAIN, PROBING_GAIN]);
+}
+
+#[test]
+fn only_a_loss_behind_a_short_queue_sets_a_ceiling() {
+    for (what, percent, lost, expected) in [
+        ("random", 100, 1, false),
+        ("a fade", 100, CAPACITY / 2, false),
+        ("a short queue", 120, 1, true),
+        ("a deep queue", 190, 1, false),
+    ] {
+        let (mut bbr, mut now) = settled();
+        for round in 0..7 {
+            if round == 4 {
+                bbr.on_congestion_event(now, now, false, lost * MTU);
+            }
+            send(&mut bbr, &mut now, CAPACITY * percent / 100, false);
+        }
+        let found = (bbr.has_low_ceiling(), bbr.pace.is_none());
+        assert_eq!(found, (expected, expected), "{what}");
+    }
 }

@@ -6,7 +6,6 @@ use quinn::{ClosedStream, StreamId, VarInt};
 use quinn_proto::{FinishError, StreamEvent, WriteError};
 
 use super::State;
-use crate::congestion;
 use crate::driver::lanes::Wake;
 use crate::driver::room::{BlockedWriter, SendRoom};
 use crate::driver::source::Source;
@@ -94,7 +93,6 @@ impl State {
                 Wake::Reader(id) => self.wake_reader(id),
                 Wake::Writer(id) => {
                     self.room = self.room.map(SendRoom::with_lanes);
-                    congestion::lanes_used(self.proto.congestion_state());
                     writers.extend(self.writers.remove(&id));
                 }
             }

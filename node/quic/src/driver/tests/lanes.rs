@@ -94,8 +94,8 @@ async fn a_fast_stream_has_several_windows_in_flight() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_sender_with_bbr_uses_lanes() {
-    let path = Path::with_congestion(WINDOW as u32, 512, Algorithm::Bbr).await;
+async fn a_sender_with_cubic_uses_lanes() {
+    let path = Path::with_congestion(WINDOW as u32, 512, Algorithm::Cubic).await;
     let windows = rate(&path).await;
     assert!(windows > 30, "{windows}");
 }

@@ -1,0 +1,120 @@
+//! The limit of the window on a path whose queue overflows.
+//!
+//! A sender that follows only its own rate keeps any share of a link that it has once had. So this limit falls and rises
+//! much as the window of CUBIC does (RFC 9438), which most other senders use. It yields a little more, because the
+//! kernel's TCP sends larger bursts, and so loses packets more often.
+
+use std::time::Instant;
+
+/// An overflow takes this part of the window.
+const WINDOW_CUT: f64 = 0.35;
+
+/// The factor of the cubic curve, in packets per cubed second.
+const CUBIC_PACKETS: f64 = 0.4;
+
+/// The least growth in a round, in packets.
+const ROUND_PACKETS: f64 = 0.3;
+
+/// A path is lossy if it has more than one random loss in so many rounds. It stays so for a bounded number of rounds.
+const LOSSY_ROUNDS: u8 = 12;
+const LOSSY_ROUNDS_MAX: u8 = 5 * LOSSY_ROUNDS;
+
+/// The limit. All sizes are in bytes.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Ceiling {
+    bytes: f64,
+    /// The curve begins at `lowered_at`, and rises by `rise` to a `plateau`. After that, it rises ever faster.
+    lowered_at: Instant,
+    rise: f64,
+    plateau: f64,
+    /// Each random loss adds [`LOSSY_ROUNDS`], and each round takes one.
+    lossy_rounds: u8,
+}
+
+impl Ceiling {
+    /// Returns a ceiling that limits nothing.
+    pub(super) const fn new(now: Instant) -> Self {
+        Self {
+            bytes: f64::INFINITY,
+            lowered_at: now,
+            rise: 0.0,
+            plateau: 0.0,
+            lossy_rounds: 0,
+        }
+    }
+
+    pub(super) const fn bytes(&self) -> f64 {
+        self.bytes
+    }
+
+    /// Returns whether random losses are so frequent that some of them look like an overflow.
+    pub(super) const fn is_lossy(&self) -> bool {
+        self.lossy_rounds > LOSSY_ROUNDS
+    }
+
+    /// Records a round in which `window` has overflowed the queue.
+    pub(super) fn lower(&mut self, now: Instant, window: f64) {
+        let cut = WINDOW_CUT * window;
+        *self = Self {
+            bytes: window - cut,
+            lowered_at: now,
+            rise: cut / 2.0,
+            plateau: window - cut / 2.0,
+            lossy_rounds: self.lossy_rounds.saturating_sub(1),
+        };
+    }
+
+    /// Records any other round.
+    pub(super) fn grow(&mut self, now: Instant, mtu: f64, has_random_loss: bool) {
+        let factor = CUBIC_PACKETS * mtu;
+        let seconds = now.saturating_duration_since(self.lowered_at).as_secs_f64();
+        let past_plateau = seconds - (self.rise / factor).cbrt();
+        let curve = self.plateau + factor * past_plateau.powi(3);
+        self.bytes = curve.max(self.bytes + ROUND_PACKETS * mtu);
+        if has_random_loss {
+            self.lossy_rounds = LOSSY_ROUNDS_MAX.min(self.lossy_rounds + LOSSY_ROUNDS);
+        }
+        self.lossy_rounds = self.lossy_rounds.saturating_sub(1);
+    }
+
+    pub(super) const fn raise_to(&mut self, bytes: f64) {
+        self.bytes = self.bytes.max(bytes);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    const MTU: f64 = 1_000.0;
+
+    #[test]
+    fn half_of_a_cut_returns_soon_and_the_rest_after_a_plateau() {
+        let start = tokio::time::Instant::now().into_std();
+        let mut ceiling = Ceiling::new(start);
+        ceiling.lower(start, 500.0 * MTU);
+        let packets = [0, 3, 5, 7, 12, 20].map(|seconds| {
+            ceiling.grow(start + Duration::from_secs(seconds), MTU, false);
+            (ceiling.bytes() / MTU) as u32
+        });
+        assert_eq!(packets, [325, 401, 412, 412, 497, 1_504]);
+    }
+
+    #[test]
+    fn only_frequent_random_losses_make_a_path_lossy() {
+        let now = tokio::time::Instant::now().into_std();
+        for (period, expected) in [(1, true), (10, true), (12, false), (50, false)] {
+            let mut ceiling = Ceiling::new(now);
+            for round in 0..=300 {
+                ceiling.grow(now, MTU, round % period == 0);
+            }
+            assert_eq!(ceiling.is_lossy(), expected, "every {period} rounds");
+            for _ in 0..LOSSY_ROUNDS_MAX {
+                ceiling.grow(now, MTU, false);
+            }
+            assert!(!ceiling.is_lossy());
+        }
+    }
+}
