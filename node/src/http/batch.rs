@@ -9,17 +9,22 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
+use bytes::{Buf as _, BufMut as _, BytesMut};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// The maximum size of a batch, in bytes: four full TLS records, which rustls accepts in one write.
-const BATCH_BYTES_MAX: usize = 64 << 10;
+/// The maximum size of a batch, in bytes: four TLS records, which rustls accepts in one write.
+const BATCH_BYTES_MAX: usize = (64 << 10) - LEAD_BYTES;
+
+/// The unused bytes before a batch. Large allocations begin at a page, and rustls copies each record to the sixth byte
+/// of one. AMD's processors copy up to 25 times more slowly to an offset in a page that is just above the source's.
+const LEAD_BYTES: usize = 64;
 
 /// Returns the socket for a connection, and the flusher that must run that connection.
 pub(super) fn batched<T>(io: T) -> (BatchedIo<T>, Flusher<T>) {
     let batch = Arc::new(Mutex::new(Batch {
         io,
-        bytes: Vec::new(),
+        bytes: BytesMut::new(),
         is_unflushed: false,
         is_writer_blocked: false,
         failure: None,
@@ -57,7 +62,7 @@ impl<T: AsyncWrite + Unpin> Flusher<T> {
 struct Batch<T> {
     io: T,
     /// Holds no memory while it is empty.
-    bytes: Vec<u8>,
+    bytes: BytesMut,
     is_unflushed: bool,
     /// A write of the connection in this poll waits for `io`.
     is_writer_blocked: bool,
@@ -76,10 +81,10 @@ impl<T: AsyncWrite + Unpin> Batch<T> {
         while !self.bytes.is_empty() {
             match ready!(Pin::new(&mut self.io).poll_write(cx, &self.bytes))? {
                 0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
-                written => drop(self.bytes.drain(..written)),
+                written => self.bytes.advance(written),
             }
         }
-        self.bytes = Vec::new();
+        self.bytes = BytesMut::new();
         Poll::Ready(Ok(()))
     }
 
@@ -125,15 +130,17 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for BatchedIo<T> {
     ) -> Poll<io::Result<usize>> {
         let batch = &mut *self.0.lock();
         batch.check()?;
-        if batch.bytes.len() == BATCH_BYTES_MAX {
+        if batch.bytes.len() == batch.bytes.capacity() {
             let sent = batch.poll_send(cx)?;
             batch.is_writer_blocked = sent.is_pending();
             ready!(sent);
+            batch.bytes = BytesMut::with_capacity(LEAD_BYTES + BATCH_BYTES_MAX);
+            batch.bytes.put_bytes(0, LEAD_BYTES);
+            batch.bytes.advance(LEAD_BYTES);
         }
         let before = batch.bytes.len();
-        batch.bytes.reserve_exact(BATCH_BYTES_MAX - before);
         for buf in bufs {
-            let taken = buf.len().min(BATCH_BYTES_MAX - batch.bytes.len());
+            let taken = buf.len().min(batch.bytes.capacity() - batch.bytes.len());
             batch.bytes.extend_from_slice(&buf[..taken]);
         }
         batch.is_unflushed = true;
@@ -243,8 +250,7 @@ mod tests {
             }
         });
         let _ = tokio::time::timeout(std::time::Duration::from_secs(1), writing).await;
-        // The socket has taken one byte.
-        assert_eq!(accepted, BATCH_BYTES_MAX + 1);
+        assert_eq!(accepted, BATCH_BYTES_MAX);
     }
 
     #[tokio::test]
