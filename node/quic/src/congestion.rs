@@ -245,7 +245,7 @@ impl Controller for Governor {
         rtt: &RttEstimator,
     ) {
         self.min_rtt = Some(rtt.min());
-        self.rate.acknowledged(now, bytes, rtt.min());
+        self.rate.acknowledged(now, bytes);
         // CUBIC's window must not grow while it is not used, because it would then take many losses to reduce the
         // rate. BBR's window follows its measurements, which must continue at the maximum.
         let is_unused = self.is_cubic && self.inner.window() >= self.window_max();
@@ -400,9 +400,7 @@ mod tests {
             let time = Duration::from_secs(1);
             now += time;
             governor.rate = DeliveryRate::new(now - time);
-            governor
-                .rate
-                .acknowledged(now, mbit_per_second * 125_000, Duration::ZERO);
+            governor.rate.acknowledged(now, mbit_per_second * 125_000);
             for (micros, travelling) in [(100, 150_000), (1_000, 1_500_000), (50_000, 75_000_000)] {
                 governor.min_rtt = Some(Duration::from_micros(micros));
                 let max = governor.window_max();
@@ -417,9 +415,7 @@ mod tests {
         let now = tokio::time::Instant::now().into_std();
         governor.rate = DeliveryRate::new(now);
         let second = Duration::from_secs(1);
-        governor
-            .rate
-            .acknowledged(now + second, 500_000_000, Duration::ZERO);
+        governor.rate.acknowledged(now + second, 500_000_000);
         governor.min_rtt = Some(Duration::ZERO);
         for (writes, slack) in [(1, 350_000), (2, 175_000), (32, 32_000), (0, 1_500_000)] {
             set_yielding(&governor, writes);

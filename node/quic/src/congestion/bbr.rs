@@ -11,10 +11,12 @@
 //! A loss means one of three things:
 //!
 //! - Without a queue, it is random, and lowers nothing.
-//! - Behind a queue, it is an overflow. The window gets a [`ceiling`], which leaves room for other senders.
+//! - Behind a queue, it is an overflow. The window gets a [`ceiling`], which leaves room for other senders. While
+//!   that is low, it is the only limit.
 //! - Heavy loss lowers the rate, because a policer or a tiny buffer shows no queue. So do ECN marks.
 //!
-//! At the start, and when the path has changed, a *search* grows the window exponentially until the rate stops rising.
+//! At the start, and when the path has changed, a *search* grows the window exponentially, without a pace. It ends when
+//! the rate stops rising, or with heavy loss.
 
 mod ceiling;
 mod path;
@@ -125,7 +127,7 @@ struct Bbr {
     ceiling: Ceiling,
     /// The recently lost bytes above [`HEAVY_SHARE`].
     excess_loss: f64,
-    /// Whether there was heavy loss since the last search.
+    /// Whether heavy loss or a mark has lowered the rate. A search clears it, and so does a long calm.
     had_heavy_loss: bool,
     /// Losses of packets that were sent before the last backoff cause no further one.
     backed_off_at: Instant,
@@ -296,7 +298,7 @@ impl Bbr {
                 (self.cycle_rounds + 1) % CYCLE_ROUNDS
             };
             if self.search.is_some() {
-                // The path has changed, and the ceiling with it.
+                // A search causes a queue itself, so its random losses look like overflows.
                 self.ceiling.raise_to(self.steady_window());
             }
             self.search = self.next_search(round, has_risen);
@@ -325,10 +327,12 @@ impl Bbr {
         // The rounds of a slow path have too few packets to be judged alone.
         let earlier = if self.is_busy { self.excess_loss } else { 0.0 };
         self.excess_loss = (earlier + lost - tolerated).max(0.0);
-        let is_heavy = self.excess_loss > HEAVY_PACKETS_MIN * self.mtu;
+        // A short response that meets a burst of losses has not tested the rate.
+        let has_tested = self.is_busy || lost + round.delivered as f64 > self.capacity() / 8.0;
+        let is_heavy = has_tested && self.excess_loss > HEAVY_PACKETS_MIN * self.mtu;
         let has_overflowed = lost > 0.0 && self.is_large(round) && self.path.has_standing_queue();
 
-        self.had_heavy_loss &= self.search.is_none();
+        self.had_heavy_loss &= self.search.is_none() && self.calm_rounds < u8::MAX;
         if is_heavy || is_marked {
             let gain = if is_marked { MARKED_BACKOFF } else { 1.0 };
             let least = RATE_BACKOFF * self.path.rate();

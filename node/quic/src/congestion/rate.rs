@@ -6,9 +6,6 @@ use std::time::{Duration, Instant};
 /// busy.
 const SAMPLE_TIME: Duration = Duration::from_millis(10);
 
-/// On a longer path, a measurement takes two round trips, up to this time, because its error becomes a queue.
-const SAMPLE_TIME_MAX: Duration = Duration::from_millis(50);
-
 /// The fastest measurement counts for one to two periods of this length, so that a short pause of the sender does not
 /// reduce the rate.
 const PERIOD: Duration = Duration::from_millis(500);
@@ -34,10 +31,10 @@ impl DeliveryRate {
     }
 
     /// Records that `bytes` were acknowledged.
-    pub(super) fn acknowledged(&mut self, now: Instant, bytes: u64, min_rtt: Duration) {
+    pub(super) fn acknowledged(&mut self, now: Instant, bytes: u64) {
         self.bytes = self.bytes.saturating_add(bytes);
         let time = now.saturating_duration_since(self.since);
-        if time < (2 * min_rtt).clamp(SAMPLE_TIME, SAMPLE_TIME_MAX) {
+        if time < SAMPLE_TIME {
             return;
         }
         if now.saturating_duration_since(self.period_since) >= PERIOD {
@@ -68,7 +65,7 @@ mod tests {
         let mut run = |millis: u32, bytes: u64| {
             for _ in 0..millis {
                 now += Duration::from_millis(1);
-                rate.acknowledged(now, bytes, Duration::ZERO);
+                rate.acknowledged(now, bytes);
             }
             rate.per_milli()
         };
@@ -84,7 +81,7 @@ mod tests {
     fn burst_after_a_pause_is_not_fast() {
         let begin = tokio::time::Instant::now().into_std();
         let mut rate = DeliveryRate::new(begin);
-        rate.acknowledged(begin + Duration::from_secs(10), 1_000_000, Duration::ZERO);
+        rate.acknowledged(begin + Duration::from_secs(10), 1_000_000);
         assert_eq!(rate.per_milli(), 100);
     }
 }

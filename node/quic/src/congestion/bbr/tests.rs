@@ -122,16 +122,16 @@ fn a_path_that_drops_almost_everything_lowers_the_rate() {
 
 #[test]
 fn short_transfers_do_not_burst_into_a_queue_that_has_overflowed() {
-    let gains = [1, CAPACITY / 2].map(|lost| {
+    let gains = [(1, 20), (CAPACITY / 2, 20), (CAPACITY / 2, 300)].map(|(lost, keepalives)| {
         let (mut bbr, mut now) = settled();
         bbr.on_congestion_event(now, now, false, lost * MTU);
-        for _ in 0..CALM_ROUNDS + 2 {
+        for _ in 0..keepalives {
             now += Duration::from_secs(5);
             send(&mut bbr, &mut now, 1, true);
         }
         bbr.pacing_gain(0.0)
     });
-    assert_eq!(gains, [BURST_GAIN, PROBING_GAIN]);
+    assert_eq!(gains, [BURST_GAIN, PROBING_GAIN, BURST_GAIN]);
 }
 
 #[test]
@@ -152,4 +152,15 @@ fn only_a_loss_behind_a_short_queue_sets_a_ceiling() {
         let found = (bbr.has_low_ceiling(), bbr.pace.is_none());
         assert_eq!(found, (expected, expected), "{what}");
     }
+}
+
+#[test]
+fn a_burst_of_losses_in_a_short_response_keeps_the_rate() {
+    let (mut bbr, mut now) = settled();
+    for lost in [1, 1, 6, 6, 6] {
+        now += Duration::from_secs(1);
+        bbr.on_congestion_event(now, now, false, lost * MTU);
+        send(&mut bbr, &mut now, 10, true);
+    }
+    assert_eq!(capacity(&bbr), CAPACITY);
 }
