@@ -64,11 +64,14 @@ fn keepalives_keep_the_window() {
 fn marks_take_the_sender_below_the_capacity() {
     let (mut bbr, mut now) = settled();
     let mut window = bbr.window() / MTU;
-    for _ in 0..12 {
+    let windows = [(); 2 * CYCLE_ROUNDS as usize].map(|()| {
         bbr.on_congestion_event(now, now, false, 0);
         window = send(&mut bbr, &mut now, window, false);
-    }
-    assert!(window < CAPACITY * 9 / 10, "{window}");
+        window
+    });
+    // The mean of a cycle, because one of its rounds is a probe.
+    let mean = windows[CYCLE_ROUNDS.into()..].iter().sum::<u64>() / u64::from(CYCLE_ROUNDS);
+    assert!(mean < CAPACITY * 9 / 10, "{windows:?}");
 }
 
 #[test]
