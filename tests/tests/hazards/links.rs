@@ -176,29 +176,29 @@ fn a_deep_queue_drains_whenever_the_rate_falls() -> Result {
 }
 
 #[test]
-fn both_directions_of_an_asymmetric_line_fill_at_once() -> Result {
+fn both_directions_fill_at_once() -> Result {
     let line = |bits_per_second| Link::latency(10 * MS).limited(bits_per_second, 400_000);
-    for (bits_per_second, share_min) in [(2_000_000, 0.75), (500_000, 0.4)] {
-        let (wide, narrow) = (line(20_000_000), line(bits_per_second));
-        run(
-            "both_directions_of_an_asymmetric_line_fill_at_once",
-            1,
-            async |world| {
-                let mut path = Path::start(world, wide.clone()).await?;
-                world.net().set_link(path.agent, path.proxy, narrow.clone());
-                let counters = [path.download(world).await?, path.upload(world).await?];
-                world.run_for(5 * SECOND).await;
-                for counter in &counters {
-                    counter.store(0, Ordering::Relaxed);
-                }
-                let time = 10 * SECOND;
-                world.run_for(time).await;
-                let [down, up] = counters.map(|bytes| bytes.load(Ordering::Relaxed));
-                let (down, up) = (share(&narrow, down, time), share(&wide, up, time));
-                ensure!(down.min(up) >= share_min, "{down:.2} down, {up:.2} up");
-                Ok(())
-            },
-        )?;
+    let radio = profile("radio")?.then;
+    for (wide, narrow, share_min) in [
+        (line(20_000_000), line(2_000_000), 0.75),
+        (line(20_000_000), line(500_000), 0.4),
+        (radio.clone(), radio, 0.5),
+    ] {
+        run("both_directions_fill_at_once", 1, async |world| {
+            let mut path = Path::start(world, wide.clone()).await?;
+            world.net().set_link(path.agent, path.proxy, narrow.clone());
+            let counters = [path.download(world).await?, path.upload(world).await?];
+            world.run_for(5 * SECOND).await;
+            for counter in &counters {
+                counter.store(0, Ordering::Relaxed);
+            }
+            let time = 10 * SECOND;
+            world.run_for(time).await;
+            let [down, up] = counters.map(|bytes| bytes.load(Ordering::Relaxed));
+            let (down, up) = (share(&narrow, down, time), share(&wide, up, time));
+            ensure!(down.min(up) >= share_min, "{down:.2} down, {up:.2} up");
+            Ok(())
+        })?;
     }
     Ok(())
 }

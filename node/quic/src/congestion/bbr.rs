@@ -207,7 +207,7 @@ impl Bbr {
 
     fn is_paced(&self) -> bool {
         // In a full queue, paced packets leave most losses to the bursts of other senders, and only those would yield.
-        let competes = self.has_low_ceiling() && !self.ceiling.is_lossy();
+        let competes = self.has_low_ceiling() && !self.is_noisy();
         let is_short = self.path.base() < PACED_RTT_MIN && self.is_calm();
         self.search.is_none() && !competes && !is_short
     }
@@ -231,7 +231,7 @@ impl Bbr {
             let rate = *bytes as f64 / time.as_secs_f64();
             self.path.set_rate(rate);
             self.path.begin_emptying(now);
-            self.backed_off_at = now;
+            (self.ceiling, self.backed_off_at) = (Ceiling::new(now), now);
             // With the smaller window, because this may already be the rate of the path.
             self.search = Some(Search {
                 rate,
@@ -347,14 +347,20 @@ impl Bbr {
             let is_random = lost > 0.0 && !is_heavy && !self.path.has_queue(round.quickest);
             self.ceiling.grow(now, self.mtu, is_random);
         }
-        if self.ceiling.is_lossy() {
-            self.ceiling.raise_to(self.capacity());
+        if self.is_noisy() {
+            // With room for a probe, or the rate could not rise.
+            self.ceiling.raise_to(PROBING_GAIN * self.capacity());
         }
         if is_heavy || is_marked || has_overflowed {
             (self.backed_off_at, self.calm_rounds) = (now, 0);
         } else {
             self.calm_rounds = self.calm_rounds.saturating_add(1);
         }
+    }
+
+    /// Returns whether random losses often look like overflows.
+    fn is_noisy(&self) -> bool {
+        self.ceiling.is_lossy() || self.path.has_high_jitter()
     }
 
     fn has_low_ceiling(&self) -> bool {

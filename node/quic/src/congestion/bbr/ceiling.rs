@@ -47,7 +47,6 @@ impl Ceiling {
         self.bytes
     }
 
-    /// Returns whether random losses are so frequent that some of them look like an overflow.
     pub(super) const fn is_lossy(&self) -> bool {
         self.lossy_rounds > LOSSY_ROUNDS
     }

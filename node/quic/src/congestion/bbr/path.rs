@@ -26,6 +26,9 @@ const DRAIN_TIME_MIN: Duration = Duration::from_millis(10);
 /// Delays below this are the noise of timers, and no queue.
 const NOISE: Duration = Duration::from_millis(2);
 
+/// Jitter is high above this time, and above a third of the round trip.
+const HIGH_JITTER_MIN: Duration = Duration::from_millis(10);
+
 /// What is known about a path.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct PathModel {
@@ -87,6 +90,10 @@ impl PathModel {
         spreads[1]
     }
 
+    pub(super) fn has_high_jitter(&self) -> bool {
+        self.jitter() > HIGH_JITTER_MIN.max(self.base / 3)
+    }
+
     /// Returns the bytes that the path delivers in `time`.
     pub(super) fn bytes_in(&self, time: Duration) -> f64 {
         self.rate() * time.as_secs_f64()
@@ -94,7 +101,9 @@ impl PathModel {
 
     /// Returns whether a round with this quickest packet has met a queue.
     pub(super) fn has_queue(&self, quickest: Duration) -> bool {
-        quickest > self.base + NOISE.max(self.base / 64).max(self.jitter() / 2)
+        // With high jitter, a round has few batches, and even its quickest one is often late.
+        let jitter = self.jitter() / if self.has_high_jitter() { 2 } else { 4 };
+        quickest > self.base + NOISE.max(self.base / 64).max(jitter)
     }
 
     /// Returns whether the last two rounds have met a queue. With jitter, a single one often seems to.
