@@ -30,6 +30,7 @@
 //! | [`close`] | codes for resetting streams and closing connections |
 //! | [`epoch`] | epochs, which order the starts of a proxy |
 //! | [`routes`] | which proxy holds which agent: a proxy's own rows, and copies of its peers' rows |
+//! | [`silence`] | when the path of a connection counts as silent |
 //! | [`site`] | the table that finds a site by host name and path |
 //! | [`time`] | points in time, which all state machines take as arguments |
 //! | [`tracker`] | leases: whether an agent should dial one more proxy |
@@ -55,6 +56,7 @@ pub mod renewal;
 pub mod resume;
 mod rng;
 pub mod routes;
+pub mod silence;
 pub mod site;
 pub mod target;
 mod text;

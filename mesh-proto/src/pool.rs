@@ -21,6 +21,7 @@
 //!   agent's name for a new proxy. The bound of the wait after a failure is at least twice the spread. While
 //!   a connection is open, dials to configured addresses are at least one spread apart. This limits the
 //!   rate of connections at each proxy to the one that it chose.
+//! - A [silent](Pool::silent) connection is replaced like a lost one, by another proxy if one is left.
 //! - Surplus connections are closed one by one, the slowest first, after the view has been stable for a
 //!   while.
 //! - With [`Pool::set_rebalancing`], connections move to the agent's highest-ranked proxies, and the
@@ -46,6 +47,7 @@ mod member;
 mod rebalance;
 mod release;
 mod rendezvous;
+mod silent;
 #[cfg(test)]
 mod tests;
 
@@ -85,6 +87,8 @@ struct PooledConnection {
     settled: bool,
     /// Whether the driver was asked to release it.
     released: bool,
+    /// Whether another connection has claimed its proxy while it was silent.
+    is_replaced: bool,
     /// The spread announced by its proxy.
     spread: Duration,
     /// Whether its proxy is draining, as reported by the proxy itself or by another one.
@@ -104,6 +108,11 @@ pub struct Pool {
     /// Dials in progress: to this proxy, or, through a configured address, to any.
     dials: BTreeMap<LeaseId, Option<NodeName>>,
     connections: BTreeMap<LeaseId, PooledConnection>,
+    /// Connections that are open, but do not count.
+    silent: BTreeMap<LeaseId, PooledConnection>,
+    is_urgent: bool,
+    /// The last dial that got a [fallback](Pool::take_fallback).
+    fallback: Option<LeaseId>,
     addresses: Vec<String>,
     next_address: usize,
     configured_failures: Cooldown,
@@ -144,6 +153,9 @@ impl Pool {
             members: BTreeMap::new(),
             dials: BTreeMap::new(),
             connections: BTreeMap::new(),
+            silent: BTreeMap::new(),
+            is_urgent: false,
+            fallback: None,
             addresses,
             next_address,
             configured_failures: Cooldown::default(),
@@ -250,6 +262,7 @@ impl Pool {
             via_configured_address: directed.is_none(),
             settled: false,
             released: false,
+            is_replaced: false,
             spread: Duration::ZERO,
         };
         let is_claimed = is_accepted && self.tracker.claim(lease, &[proxy.as_str()]);
@@ -327,6 +340,9 @@ impl Pool {
         if self.is_move(lease) {
             self.move_failed(now);
         }
+        if let Some(PooledConnection { reached, .. }) = self.silent.remove(&lease) {
+            self.record_setback(now, &reached.proxy, reached.generation);
+        }
         // A connection without a claim was released, or replaced by a newer start: its end is not a loss.
         if let Some(connection) = self.connections.remove(&lease)
             && was_claimed
@@ -400,7 +416,7 @@ impl Pool {
                 0 => self.in_use().count().min(1),
                 _ => self.tracker.claimed_desired(),
             },
-            held: self.connections.len(),
+            held: self.connections.len() + self.silent.len(),
             dialling: self.dials.len(),
             cooling: self
                 .members
@@ -416,6 +432,12 @@ impl Pool {
     #[must_use]
     pub fn backoff_until(&self) -> Time {
         self.configured_failures.until()
+    }
+
+    /// The duration over which the agents of its proxies spread their dials.
+    #[must_use]
+    pub fn spread(&self) -> Duration {
+        self.spread
     }
 
     /// Read access to the tracker.

@@ -144,6 +144,15 @@ impl Tracker {
         }
     }
 
+    /// Undoes the release of a lease that had claimed `name`. Returns `false` if another one has claimed it since.
+    pub(crate) fn reclaim(&mut self, lease: LeaseId, name: &str) -> bool {
+        let is_free = self.claimed.insert(name.into());
+        if is_free {
+            self.leases.insert(lease, Some(name.into()));
+        }
+        is_free
+    }
+
     /// Stops tracking a proxy at once. The claim of its connection remains.
     pub fn retire(&mut self, name: &str) {
         self.tracked.remove(name);

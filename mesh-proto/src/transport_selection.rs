@@ -14,6 +14,10 @@ use crate::time::Time;
 /// How long the preferred transport is tried alone, unless UDP is known to work or to be blocked.
 const HEAD_START: Duration = Duration::from_secs(2);
 
+/// The least such time after a connection over UDP has fallen silent, and how long that applies.
+const HEAD_START_AFTER_SILENCE: Duration = Duration::from_millis(250);
+const SILENCE_COUNTS_FOR: Duration = Duration::from_secs(10);
+
 /// How long UDP counts as working after its last connection has ended in order.
 const WORKING_FOR: Duration = Duration::from_mins(10);
 
@@ -80,6 +84,8 @@ pub struct TransportSelector {
     udp_connections: usize,
     udp_closed_at: Time,
     is_udp_stalled: bool,
+    /// Until when the last silence counts, and the head start meanwhile.
+    silence: (Time, Duration),
     schedules: BTreeMap<NodeName, Schedule>,
 }
 
@@ -116,11 +122,25 @@ impl TransportSelector {
         let short = HEAD_START.min(timeout / 2);
         let (first, head_start) = match self.state(now) {
             _ if is_held || self.is_udp_stalled => (PacketTransport::WebSocket, short),
+            UdpState::Working if now < self.silence.0 => {
+                (PacketTransport::Udp, self.silence.1.min(timeout / 2))
+            }
             UdpState::Unknown => (PacketTransport::Udp, short),
             UdpState::Working => (PacketTransport::Udp, timeout / 2),
             UdpState::Blocked => (PacketTransport::Udp, Duration::ZERO),
         };
         AttemptPlan { first, head_start }
+    }
+
+    /// A connection over UDP has fallen [silent](crate::silence).
+    ///
+    /// A fleet that spreads its dials over `spread` gives UDP half of that. Its proxies may only be busy, and a WebSocket
+    /// beside each handshake would double their work.
+    pub fn udp_silent(&mut self, now: Time, spread: Duration) {
+        self.silence = (
+            now + SILENCE_COUNTS_FOR,
+            HEAD_START_AFTER_SILENCE.max(spread / 2),
+        );
     }
 
     /// A handshake over UDP was not followed by a hello. Some firewalls drop a flow once they have classified it.

@@ -85,6 +85,7 @@ use crate::io::net::{Network, SystemNetwork};
 use crate::io::tasks::Tasks;
 use crate::link::connect::CLOSE_GRACE;
 use crate::link::hooks::Hooks;
+use crate::link::instance;
 use crate::link::quic::keys::EndpointKeys;
 use crate::link::quic::stall::StallBudget;
 use crate::observe::metrics::{MetricsError, NodeMetrics, shards};
@@ -181,7 +182,7 @@ impl Agent {
         let pool_parts = PoolParts {
             network: parts.network,
             hooks: parts.hooks,
-            instance: parts.random.bytes(),
+            instance: instance::of_this_process(parts.random.bytes()),
             keys: EndpointKeys::random(&mut parts.random.generator()),
             random: parts.random,
             clock: parts.clock,

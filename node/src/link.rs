@@ -10,6 +10,7 @@
 //! | `trust.rs`, `denied.rs` | trusted clusters, and denied identities and certificates, which can change while connections are open |
 //! | `final_end.rs` | ends connections at the `--until` of a certificate |
 //! | `renewal.rs` | renews the node's certificate |
+//! | `instance.rs` | the id of an agent's process, and whether a former one has ended |
 //! | `hooks.rs` | callbacks of an embedding application |
 
 pub(crate) mod answer;
@@ -20,6 +21,7 @@ pub(crate) mod dial;
 pub(crate) mod final_end;
 pub(crate) mod flow;
 pub mod hooks;
+pub(crate) mod instance;
 pub mod quic;
 pub(crate) mod renewal;
 pub(crate) mod targets;

@@ -84,6 +84,7 @@ mod report;
 pub mod router;
 mod routing;
 mod settings;
+mod silent_agents;
 mod site_health;
 mod source;
 mod spread;

@@ -445,7 +445,9 @@ impl UserDialer {
     ) -> Result<Box<dyn FlowEnd>, DialError> {
         let (purpose, mut early) = (Purpose::Plain(IpProtocol::Udp), flow::early_bytes(first));
         let dialled = dial::dial(&self.0, request, purpose, &mut early).await?;
-        Ok(flow::over(dialled.tunnel))
+        let (context, connection) = (self.0.clone(), dialled.connection);
+        let superseded = async move { dial::superseded(&context, &connection).await };
+        Ok(flow::until(flow::over(dialled.tunnel), superseded))
     }
 
     /// Creates the table for the UDP ports of this client. `limit` names the setting behind `flows_max`.

@@ -25,7 +25,7 @@
 //! | `world/plans.rs` | the settings of a node before it starts |
 //! | `world/traffic.rs` | services, connections, dials |
 //! | `control.rs` | the methods with which a scenario controls the network |
-//! | `network.rs` | the network interface for nodes |
+//! | `network.rs`, `network/` | the network interface for nodes |
 //! | `state.rs` | hosts, routes, and packets in transit |
 //! | `link.rs` | latency, jitter, loss, reordering, bandwidth |
 //! | `profile.rs` | links as agents have them, such as a radio link or a home line |

@@ -12,6 +12,7 @@ mod command_line;
 mod cost;
 mod develop;
 mod explore;
+mod failover;
 mod grants;
 mod hazards;
 mod http_bad_input;

@@ -4,7 +4,7 @@ mod access;
 mod acme;
 mod addresses;
 mod applications;
-mod balance;
+pub(crate) mod balance;
 mod bandwidth;
 mod browsers;
 mod connections;

@@ -29,6 +29,32 @@ impl Pool {
         Some(self.begin_dial(lease, whom))
     }
 
+    /// Returns a configured address that a directed dial should try beside the advertised ones, for any proxy. Only one
+    /// dial has one, while no connection works: the advertised addresses may all be out of reach.
+    pub fn take_fallback(&mut self, lease: LeaseId) -> Option<String> {
+        let is_taken = self.fallback.is_some_and(|it| self.dials.contains_key(&it));
+        if is_taken || self.dials.get(&lease)?.is_none() || self.in_use().next().is_some() {
+            return None;
+        }
+        let address = self.addresses.get(self.next_address)?.clone();
+        self.next_address = (self.next_address + 1) % self.addresses.len();
+        // Such an address gets dials of its own.
+        if self
+            .members
+            .values()
+            .any(|known| known.addresses.contains(&address))
+        {
+            return None;
+        }
+        self.fallback = Some(lease);
+        Some(address)
+    }
+
+    /// Sets whether streams wait for a connection, and would end without one. The waits after failures then do not grow.
+    pub fn set_urgent(&mut self, is_urgent: bool) {
+        self.is_urgent = is_urgent;
+    }
+
     /// Requests a lease as though the connection count were one higher.
     pub(super) fn acquire_one_more(&mut self, now: Time) -> Option<LeaseId> {
         if self.count() > 0 {
@@ -153,7 +179,13 @@ impl Pool {
                     && known.cooldown.until() <= now
                     && !is_dialled(*name)
             })
-            .max_by_key(|(name, _)| (rendezvous::rank(&self.agent, name), *name))
+            .max_by_key(|(name, _)| {
+                (
+                    !self.is_silent(name),
+                    rendezvous::rank(&self.agent, name),
+                    *name,
+                )
+            })
             .map(|(name, known)| DialDestination::Directed {
                 proxy: (*name).clone(),
                 addresses: known.addresses.clone(),
@@ -226,7 +258,11 @@ impl Pool {
     fn failure_delays(&self) -> DelayBounds {
         DelayBounds {
             first: self.limits.backoff_first,
-            max: self.limits.backoff_max,
+            max: if self.is_urgent && self.in_use().next().is_none() {
+                self.limits.backoff_first
+            } else {
+                self.limits.backoff_max
+            },
         }
     }
 }

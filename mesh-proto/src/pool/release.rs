@@ -61,7 +61,13 @@ impl Pool {
     fn find_stale(&self) -> Option<(LeaseId, ReleaseReason)> {
         self.in_use()
             .find(|(lease, _)| self.tracker.claimed_by(*lease).is_none())
-            .map(|(lease, _)| (lease, ReleaseReason::Stale))
+            .map(|(lease, connection)| {
+                if connection.is_replaced {
+                    (lease, ReleaseReason::Surplus)
+                } else {
+                    (lease, ReleaseReason::Stale)
+                }
+            })
     }
 
     fn find_drained(&self) -> Option<(LeaseId, ReleaseReason)> {

@@ -8,6 +8,7 @@ use crate::name::Generation;
 
 mod members;
 mod release;
+mod silent;
 
 /// Always draws the bound.
 struct Longest;

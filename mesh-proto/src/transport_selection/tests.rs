@@ -114,3 +114,15 @@ fn schedules_are_bounded() {
     assert_eq!(selector.schedules.len(), SCHEDULES_MAX);
     assert!(!selector.schedules.contains_key(&proxy(4)));
 }
+
+#[test]
+fn silence_shortens_the_head_start_of_small_fleets() {
+    let second = Duration::from_secs(1);
+    for (spread, after, millis) in [(0, 0, 250), (4, 0, 2_000), (76, 0, 5_000), (0, 10, 5_000)] {
+        let mut selector = TransportSelector::default();
+        selector.udp_opened(Time::ZERO, &"proxy".parse().unwrap());
+        selector.udp_silent(Time::ZERO, spread * second);
+        let plan = selector.plan(Time::ZERO + after * second, None, 10 * second);
+        assert_eq!(plan.head_start.as_millis(), millis);
+    }
+}

@@ -70,6 +70,9 @@ const CERTIFICATE: u16 = 2;
 /// The tag in a [`PeerHello`] or [`PeerChanged`] of the digest of the sender's deny list.
 const DENY_LIST: u16 = 3;
 
+/// The tag in a [`PeerChanged`] of an agent's silence: a byte that is 1 at its start and 0 at its end, and the name.
+const SILENCE: u16 = 4;
+
 impl PeerHello {
     /// Adds the SHA-256 hash of the sender's current certificate, which may be newer than that of the connection.
     #[must_use]
@@ -99,6 +102,23 @@ impl PeerHello {
 }
 
 impl PeerChanged {
+    /// Reports whether all connections of an agent to the sender are [silent](crate::silence).
+    #[must_use]
+    pub fn of_silence(profile: Profile, agent: &AgentName, is_silent: bool) -> Self {
+        let value = [&[u8::from(is_silent)], agent.as_str().as_bytes()].concat();
+        Self {
+            profile,
+            ext: vec![(SILENCE, value)],
+        }
+    }
+
+    /// An agent and whether it is silent, if the frame reports that.
+    #[must_use]
+    pub fn silence(&self) -> Option<(AgentName, bool)> {
+        let (state, name) = ext::get(&self.ext, SILENCE)?.split_first()?;
+        Some((std::str::from_utf8(name).ok()?.parse().ok()?, *state == 1))
+    }
+
     /// Adds the SHA-256 hash of the sender's current certificate, which may be newer than that of the connection.
     #[must_use]
     pub fn with_certificate(mut self, hash: [u8; 32]) -> Self {

@@ -68,6 +68,34 @@ pub struct OpenFind {
     pub ext: Ext,
 }
 
+/// The tag in an [`OpenFind`] that asks for a check of the agent's path.
+const CHECK_PATH: u16 = 1;
+
+impl OpenFind {
+    /// Asks the proxy to count only a connection on which the agent answers a probe now, and only one of `instance`.
+    #[must_use]
+    pub fn checking_path(mut self, instance: Option<[u8; 16]>) -> Self {
+        ext::set(
+            &mut self.ext,
+            CHECK_PATH,
+            instance.as_slice().as_flattened(),
+        );
+        self
+    }
+
+    /// The process that must answer, if it matters.
+    #[must_use]
+    pub fn instance(&self) -> Option<[u8; 16]> {
+        ext::get_array(&self.ext, CHECK_PATH)
+    }
+
+    /// Whether the agent must answer a probe.
+    #[must_use]
+    pub fn checks_path(&self) -> bool {
+        ext::get(&self.ext, CHECK_PATH).is_some()
+    }
+}
+
 /// A frame from the owner of the rows to a reader.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RoutesFrame {

@@ -230,7 +230,23 @@ const ISOLATED: u16 = 3;
 /// The tag in the [`Opened`] of a flow with its number, as a big-endian u32.
 const FLOW: u16 = 4;
 
+/// The tag in an [`Opened`] of a proxy that has probed the agent of an [`OpenFind`].
+const CHECKED_PATH: u16 = 7;
+
 impl Opened {
+    /// Confirms [`OpenFind::checking_path`], which earlier versions ignore.
+    #[must_use]
+    pub fn with_checked_path(mut self) -> Self {
+        ext::set(&mut self.ext, CHECKED_PATH, &[]);
+        self
+    }
+
+    /// Whether the agent has answered a probe.
+    #[must_use]
+    pub fn has_checked_path(&self) -> bool {
+        ext::get(&self.ext, CHECKED_PATH).is_some()
+    }
+
     /// Permits datagrams with this number for the flow.
     #[must_use]
     pub fn with_flow(mut self, number: u32) -> Self {

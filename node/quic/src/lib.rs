@@ -36,6 +36,7 @@ mod padding;
 pub mod random;
 pub mod stall;
 pub mod stream;
+pub mod timers;
 pub mod transport;
 pub mod udp;
 pub mod websocket;

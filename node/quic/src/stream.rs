@@ -15,7 +15,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::runtime::Handle;
 use tokio::time::timeout;
 
-use super::driver::{RecvStream, SendStream};
+use super::driver::{Connection, RecvStream, SendStream};
 use super::stall::{RecvSlot, StallBudget};
 use crate::meter::StreamMeter;
 
@@ -176,6 +176,12 @@ impl TunnelStream {
     #[must_use]
     pub fn meter(&self) -> &Arc<StreamMeter> {
         &self.send.meter
+    }
+
+    /// Returns whether `connection` carries the stream.
+    #[must_use]
+    pub fn is_on(&self, connection: &Connection) -> bool {
+        self.send.stream.is_on(connection)
     }
 
     /// Returns whether the connection was closed in a way that also ends resumable streams.

@@ -8,6 +8,7 @@ use quinn::{IdleTimeout, MtuDiscoveryConfig, TransportConfig, VarInt};
 use super::congestion;
 pub use super::congestion::Algorithm;
 use super::driver::Connection;
+use crate::timers::Timers;
 
 /// Streams that a side accepts before the hello, and permanently if the peer opens few. quinn allocates memory for
 /// each: 1,000 would cost 116 KiB per idle connection.
@@ -47,8 +48,15 @@ pub struct Limits {
     pub congestion: Algorithm,
 }
 
-#[cfg(test)]
 impl Limits {
+    pub(crate) const fn timers(&self) -> Timers {
+        Timers {
+            keepalive: self.keepalive,
+            idle_timeout: self.idle_timeout,
+        }
+    }
+
+    #[cfg(test)]
     pub(crate) const FOR_TESTS: Self = Self {
         stream_window_bytes: 2 << 20,
         stalled_streams_max: 128,
@@ -95,10 +103,7 @@ pub fn admit(connection: &Connection, limits: &Limits, streams: u32) {
     if connection.transport() == PacketTransport::Udp {
         connection.accept_permits();
     }
-    // A silent WebSocket is replaced instead, which needs the time that QUIC's own timer leaves.
-    if connection.transport() == PacketTransport::Udp {
-        connection.watch_silence(limits.keepalive, limits.idle_timeout);
-    }
+    connection.watch_silence(limits.timers());
 }
 
 /// The limit on streams that the peer of one connection may open. It grows with their use, because quinn allocates

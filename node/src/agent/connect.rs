@@ -97,12 +97,12 @@ impl FailedAttempt {
     }
 }
 
-/// Connects to the first address that responds and accepts this agent. If `proxy` is set, any other proxy fails the
+/// Connects to the first address that responds and accepts this agent. Where a proxy is `expected`, any other fails the
 /// handshake. A proxy for which `accepts` is false is left before it registers the agent.
-pub(super) async fn connect(
+pub(super) async fn connect<'a>(
     context: &AgentContext,
     addresses: &[(String, AddressUse)],
-    proxy: Option<&NodeName>,
+    expected: &(dyn Fn(&Remote) -> Option<&'a NodeName> + Sync),
     accepts: &(dyn Fn(&NodeName) -> bool + Sync),
 ) -> Result<NewProxyConnection, FailedAttempt> {
     let config = context.config();
@@ -133,6 +133,7 @@ pub(super) async fn connect(
         .map(|(address, usage)| resolve(context, address, *usage, timeout))
         .collect();
     let handshake = |remote| {
+        let proxy = expected(&remote);
         let mut connector = Connector::new(&context.transports, parts, role, remote);
         connector.proxy = proxy;
         let until = end.min(Instant::now() + timeout);

@@ -106,7 +106,12 @@ impl ProxyConnections {
         // The keys are cached, because other threads may change them during the sort.
         connections.sort_by_cached_key(|connection| {
             let timed_out = connection.timed_out.load(Ordering::Relaxed);
-            (connection.is_draining(), timed_out, connection.quic.rtt())
+            (
+                connection.quic.is_silent(),
+                connection.is_draining(),
+                timed_out,
+                connection.quic.rtt(),
+            )
         });
         connections
     }

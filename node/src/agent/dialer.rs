@@ -6,6 +6,7 @@ use std::time::Duration;
 use mesh_proto::name::AgentRef;
 use mesh_proto::principal::Principal;
 use mesh_proto::refusal::Reason;
+use mesh_proto::silence::LOOK_INTERVAL;
 use mesh_proto::target::{InvalidTarget, Target};
 use mesh_proto::wire::Dial;
 use tokio::time::Instant;
@@ -121,7 +122,7 @@ impl Dialer {
                 continue;
             };
             let tokens = (in_use, self.context.earlier_streams.token());
-            let failure = match self.attempt(&connection, &target, until).await {
+            let failure = match self.attempt(&connection, &tried, &target, until).await {
                 Ok(stream) => {
                     stream.meter().on_end(Box::new(move |_| drop(tokens)));
                     return Ok(stream);
@@ -158,6 +159,7 @@ impl Dialer {
     async fn attempt(
         &self,
         connection: &ProxyConnectionHandle,
+        tried: &[Arc<ProxyConnectionHandle>],
         target: &Target,
         until: Instant,
     ) -> Result<TunnelStream, DialFailure> {
@@ -175,8 +177,21 @@ impl Dialer {
             trace: None,
             ext: Vec::new(),
         };
-        let never = std::future::pending();
-        let result = pending.request(dial, until, never, &context.budget).await;
+        let superseded = async {
+            loop {
+                quic.until_silence_is(true).await;
+                if self
+                    .next_connection(tried)
+                    .is_some_and(|best| !best.quic.is_silent())
+                {
+                    return;
+                }
+                tokio::time::sleep(LOOK_INTERVAL).await;
+            }
+        };
+        let result = pending
+            .request(dial, until, superseded, &context.budget)
+            .await;
         connection.set_timed_out(matches!(result, Err(DialFailure::Timeout)));
         result
     }

@@ -111,6 +111,11 @@ impl PoolState {
         self.step(|pool, _, _| pool.configure(addresses, connection_count));
     }
 
+    /// See [`Pool::set_urgent`].
+    pub(super) fn set_urgent(&self, is_urgent: bool) {
+        self.lock().pool.set_urgent(is_urgent);
+    }
+
     /// Returns the actions that are due, and when to poll again at the latest. `rebalance` is the agent's own setting.
     pub(super) fn poll(&self, rebalance: Option<bool>) -> (Vec<Action>, Option<Instant>) {
         let mut inner = self.lock();
@@ -148,6 +153,10 @@ impl PoolState {
         if let Some(sender) = self.lock().releases.get(&id) {
             sender.send_replace(Some(reason));
         }
+    }
+
+    pub(super) fn spread(&self) -> Duration {
+        self.lock().pool.spread()
     }
 
     pub(super) fn counts(&self) -> Counts {
@@ -303,6 +312,22 @@ impl Lease {
                 );
             }
         }
+    }
+
+    /// See [`Pool::take_fallback`].
+    pub(super) fn take_fallback(&self) -> Option<String> {
+        self.state.lock().pool.take_fallback(self.id)
+    }
+
+    /// Reports to the pool whether the connection is silent.
+    pub(super) fn set_silent(&self, is_silent: bool) {
+        self.state.step(|pool, now, draw| {
+            if is_silent {
+                pool.silent(now, self.id, draw);
+            } else {
+                pool.answered(now, self.id);
+            }
+        });
     }
 
     /// Reports to the pool that the proxy is about to leave.

@@ -14,7 +14,7 @@ use super::lease::Lease;
 use super::metrics::ConnectResult;
 use super::{AgentContext, proxy_connection};
 use crate::io::tasks::{Tasks, sleep_until};
-use crate::link::connect::{AddressUse, close};
+use crate::link::connect::{AddressUse, Remote, close};
 use crate::link::hooks::Connected;
 
 /// Maintains the connections, distributed over the shards, until the agent has left.
@@ -70,19 +70,23 @@ async fn connect_and_serve(
     } else {
         AddressUse::Configured
     };
+    let fallback = lease.take_fallback();
     let addresses: Vec<_> = addresses
         .into_iter()
         .map(|address| (address, usage))
+        .chain(fallback.map(|it| (it, AddressUse::Configured)))
         .collect();
     let mut leaving = context.leaving.subscribe();
+    let expected = |remote: &Remote| proxy.as_ref().filter(|_| !remote.is_configured());
     let accepts = |proxy: &NodeName| lease.accepts(proxy);
     let attempt = tokio::select! {
         biased;
         // A leaving agent opens no connections.
         _ = leaving.wait_for(Option::is_some) => return,
         () = context.cut.cancelled() => return,
-        attempt = connect(&context, &addresses, proxy.as_ref(), &accepts) => attempt,
+        attempt = connect(&context, &addresses, &expected, &accepts) => attempt,
     };
+    context.pool.set_urgent(context.transports.is_urgent());
     match attempt {
         Ok(connected) => match lease.connected(&connected.hello) {
             Verdict::Keep => {

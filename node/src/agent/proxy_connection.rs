@@ -162,6 +162,7 @@ impl ProxyConnection<'_> {
         let mut leaving = context.leaving.subscribe();
         let mut settled_at = Some(Instant::now() + SETTLED_AFTER);
         let mut released = false;
+        let mut is_silent = false;
         let mut grace_until = None;
         // Trust and config may have changed between the handshake and the start of the watches.
         self.enforce_trust();
@@ -176,6 +177,10 @@ impl ProxyConnection<'_> {
                 biased;
                 () = quic.streams.wait(), if released && streams.len() == 0 && grace_until.is_none() => return Ok(()),
                 () = context.cut.cancelled() => return Ok(()),
+                () = quic.until_silence_is(!is_silent) => {
+                    is_silent = !is_silent;
+                    self.set_silent(is_silent);
+                }
                 frame = self.control.next() => match frame? {
                     ProxyFrame::Released(_) => {
                         released = true;
@@ -238,6 +243,7 @@ impl ProxyConnection<'_> {
                 _ = leaving.changed(), if self.sent_leave.is_none_or(|leave| leave.accepts_dials) => {}
                 new = or_pending(self.replacement.as_mut().map(|next| &mut next.connected)) => {
                     if let Some((replacement, lease)) = self.replacement.take().zip(self.lease.take()) {
+                        lease.set_silent(false);
                         replacement.hand_over(new, lease).await;
                     }
                 }
@@ -246,6 +252,27 @@ impl ProxyConnection<'_> {
                 () = sleep_until(self.sent_leave.and_then(|leave| leave.until)) => return Ok(()),
             }
         }
+    }
+
+    /// Lets the pool replace a silent connection, or take it back.
+    fn set_silent(&self, is_silent: bool) {
+        let (context, proxy) = (self.context, &self.handle.proxy);
+        let Some(lease) = self.lease.as_ref().filter(|_| self.sent_leave.is_none()) else {
+            return;
+        };
+        if is_silent {
+            tracing::info!(target: LOG_TARGET, %proxy, "the proxy does not answer; looking for another path");
+            context
+                .transports
+                .silent(&self.handle.quic, context.pool.spread());
+            // The cause may be near this host, and idle connections would notice it only at their keepalive.
+            for other in context.connections.all() {
+                other.quic.probe();
+            }
+        } else {
+            tracing::info!(target: LOG_TARGET, %proxy, "the proxy answers again");
+        }
+        lease.set_silent(is_silent);
     }
 
     /// Sends `Leaving` if the agent shuts down, or the connection was released or replaced, once for each step. Returns

@@ -66,7 +66,7 @@ impl Replacement {
                 let (context, proxy) = (&context, &proxy);
                 async move {
                     check_room(context.connections.of(proxy).len())?;
-                    let connected = connect(context, &addresses, Some(proxy), &|_| true).await;
+                    let connected = connect(context, &addresses, &|_| Some(proxy), &|_| true).await;
                     let new = connected.map_err(|failed| failed.message)?;
                     if new.hello.epoch < epoch {
                         return Err("an earlier start of the proxy has answered".to_owned());

@@ -25,6 +25,7 @@ use super::targets::{check_connected, timed_out};
 use super::workload::split::TargetConnection;
 use super::{AgentContext, access};
 use crate::link::answer::refuse;
+use crate::link::instance;
 use crate::link::quic::{RecvStream, TunnelRecv, TunnelSend, TunnelStream};
 
 const LOG_TARGET: &str = "node::agent::session";
@@ -131,6 +132,10 @@ async fn admit(
     request: &Resume,
 ) -> Result<Arc<StreamEntry>, Refused> {
     authorize(context, dial, IpProtocol::Tcp).await?;
+    if instance::has_ended(&context.instance, &request.instance) {
+        let message = "the process of the agent that held the stream has ended";
+        return Err(Refused::new(Reason::BadTarget, message));
+    }
     if request.instance != context.instance {
         let message = format!("this is another process of the agent {}", context.name);
         return Err(Refused::new(Reason::NoAgent, &message));

@@ -333,6 +333,7 @@ fn read_proxy(
         ..common?
     };
     spec.rebalance.announced = proxy.agent_rebalance?;
+    spec.agent_idle_timeout_max.0 = proxy.agent_idle_timeout_max?;
     spec.ingresses = ingresses?;
     proxy.build(common, Vec::new(), grants?, store?, trust?)
 }

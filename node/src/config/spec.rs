@@ -9,6 +9,7 @@ use mesh_proto::site::SiteTable;
 
 use super::sections::agent::ResumeTimeout;
 use super::sections::grant::GrantOrigins;
+use super::sections::proxy::AgentIdleTimeoutMax;
 use super::sections::rebalance::RebalanceSettings;
 use super::sections::sets::Sets;
 use super::{
@@ -35,6 +36,7 @@ pub(crate) struct NodeSpec<C> {
     pub(crate) renewal: RenewalSettings,
     pub(crate) rebalance: RebalanceSettings,
     pub(crate) resume_timeout: ResumeTimeout,
+    pub(crate) agent_idle_timeout_max: AgentIdleTimeoutMax,
     /// When the binary reads its config again.
     pub(crate) reload_on: ReloadTrigger,
     /// The ingresses of a proxy, in the order of the config.
@@ -115,6 +117,7 @@ impl<C> NodeSpec<C> {
             renewal: self.renewal,
             rebalance: self.rebalance,
             resume_timeout: self.resume_timeout,
+            agent_idle_timeout_max: self.agent_idle_timeout_max,
             reload_on: self.reload_on,
             ingresses: self.ingresses,
             unbound_auth: self.unbound_auth,

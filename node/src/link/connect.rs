@@ -11,6 +11,7 @@
 
 mod error;
 mod handshake;
+mod last_addresses;
 mod rejection;
 mod remote;
 mod replacement;
@@ -25,6 +26,7 @@ use futures_util::Stream;
 use mesh_proto::close::CloseCode;
 use mesh_proto::name::NodeName;
 use mesh_proto::wire::{Answer, Frame};
+use mesh_quic::timers::Timers;
 use rustls::AlertDescription;
 use tokio::sync::Notify;
 
@@ -48,6 +50,9 @@ use crate::link::quic::{
 
 /// How long closing connections may notify their peers before the sockets close.
 pub(crate) const CLOSE_GRACE: Duration = Duration::from_secs(1);
+
+/// From this `quic.keepalive` on, an agent asks its proxies to follow its timers.
+const SLOW_KEEPALIVE_MIN: Duration = Duration::from_secs(15);
 
 /// The role in which a client connects. It selects the ALPN protocol and the trusted authority.
 #[derive(Debug, Clone, Copy)]
@@ -103,7 +108,22 @@ impl<'a> Connector<'a> {
     fn client_config(&self) -> Result<ClientConfig, EndpointError> {
         let (parts, proxy) = (self.parts(), self.proxy);
         match self.role {
-            ClientRole::Agent => endpoint::agent_client_config(&parts, proxy),
+            ClientRole::Agent => {
+                let mut client = endpoint::agent_client_config(&parts, proxy)?;
+                let QuicConfig {
+                    keepalive,
+                    idle_timeout,
+                    ..
+                } = self.config;
+                if keepalive >= SLOW_KEEPALIVE_MIN {
+                    Timers {
+                        keepalive,
+                        idle_timeout,
+                    }
+                    .request(&mut client, parts.random);
+                }
+                Ok(client)
+            }
             ClientRole::Tunnel(authority) => {
                 endpoint::tunnel_client_config(&parts, authority, proxy)
             }

@@ -4,8 +4,6 @@ use std::borrow::Borrow;
 use std::collections::BTreeMap;
 use std::ops::{Bound, Deref};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
 
 use certs::Inspection;
 use parking_lot::Mutex;
@@ -16,9 +14,6 @@ use tokio_util::task::TaskTracker;
 use crate::io::slots::Slots;
 use crate::link::quic::{Connection, identity};
 use crate::observe::metrics::{NodeMetrics, Packets};
-
-/// The value of `silent_at` for a connection that is not marked.
-const NOT_SILENT: u64 = u64::MAX;
 
 /// An established connection that carries dials.
 #[derive(Debug)]
@@ -31,8 +26,6 @@ pub(crate) struct TrackedConnection {
     /// The streams that a proxy has opened, by application.
     pub(crate) slots: Slots,
     packets: Packets,
-    /// The number of received datagrams when the connection was marked as silent.
-    silent_at: AtomicU64,
     /// The newest certificate that the remote node has used in a later handshake.
     later_certificate: Mutex<Option<CertificateDer<'static>>>,
 }
@@ -46,7 +39,6 @@ impl TrackedConnection {
             streams: TaskTracker::new(),
             slots: Slots::default(),
             packets: Packets::default(),
-            silent_at: AtomicU64::new(NOT_SILENT),
             later_certificate: Mutex::default(),
         }
     }
@@ -88,29 +80,6 @@ impl TrackedConnection {
     /// Adds the packets since the last call to the metrics.
     pub(crate) fn count_packets(&self, metrics: &NodeMetrics) {
         self.packets.count(metrics, &self.connection);
-    }
-
-    /// Completes, and marks the connection as silent, if no datagram arrives within `timeout` from this call.
-    /// Otherwise it never completes. A slow target does not cause this, because its agent still acknowledges packets.
-    pub(crate) fn silent_for(&self, timeout: Duration) -> impl Future<Output = ()> + '_ {
-        let received = self.datagrams_received();
-        async move {
-            tokio::time::sleep(timeout).await;
-            if self.datagrams_received() != received {
-                return std::future::pending().await;
-            }
-            self.silent_at.store(received, Ordering::Release);
-        }
-    }
-
-    /// Returns whether [`Self::silent_for`] has completed and no datagram has arrived since.
-    pub(crate) fn is_silent(&self) -> bool {
-        let silent_at = self.silent_at.load(Ordering::Acquire);
-        silent_at != NOT_SILENT && silent_at == self.datagrams_received()
-    }
-
-    fn datagrams_received(&self) -> u64 {
-        self.stats().udp_rx.datagrams
     }
 }
 

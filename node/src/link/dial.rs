@@ -66,6 +66,15 @@ impl Resumption {
         Opening::resumable(self.request, dial)
     }
 
+    /// Returns the process of the agent that holds the stream, once there is one.
+    pub(crate) fn instance(&self) -> Option<[u8; 16]> {
+        match (&self.request, self.answer()) {
+            (ResumeRequest::Resume(resume), _) => Some(resume.instance),
+            (_, Some(ResumeAnswer::Ticket(ticket))) => Some(ticket.instance),
+            (ResumeRequest::Offer(_), _) => None,
+        }
+    }
+
     /// Returns `None` if the stream is a plain one.
     pub(crate) fn answer(&self) -> Option<ResumeAnswer> {
         *self.answer.lock()

@@ -25,7 +25,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 pub(crate) use self::port::{FlowOrigin, FlowPorts, NodePorts};
-pub(crate) use self::revocable::while_valid;
+pub(crate) use self::revocable::{until, while_valid};
 pub(crate) use self::route::{FlowAddresses, RouteWatch};
 pub(crate) use self::target::TargetEnd;
 pub(crate) use self::tunnel::{admit, early_bytes, opened, over};

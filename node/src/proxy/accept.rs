@@ -86,7 +86,13 @@ impl QuicAcceptor {
             // Not awaited here, because one slow handshake would delay the others.
             let acceptor = self.clone();
             let served = async move {
-                if let Some(client) = acceptor.authenticate(incoming.accept(), remote).await {
+                let config = acceptor.settings.config();
+                let accepted = incoming.accept_within(
+                    &(&config.common.quic).into(),
+                    config.agent_idle_timeout_max.0,
+                );
+                drop(config);
+                if let Some(client) = acceptor.authenticate(accepted, remote).await {
                     acceptor.serve(client).await;
                 }
                 drop(slot);

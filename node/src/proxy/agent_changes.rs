@@ -24,6 +24,8 @@ pub(super) struct AgentChanges {
     changed: broadcast::Sender<Option<AgentName>>,
     /// Agents at this proxy that have another config. Peers are notified of them.
     reconfigured: broadcast::Sender<AgentName>,
+    /// Agents at this proxy that are in use, and may be silent. Peers are notified of them too.
+    silent: broadcast::Sender<AgentName>,
 }
 
 impl AgentChanges {
@@ -33,6 +35,7 @@ impl AgentChanges {
             version: AtomicU64::new(0),
             changed: broadcast::Sender::new(CHANGES_MAX),
             reconfigured: broadcast::Sender::new(CHANGES_MAX),
+            silent: broadcast::Sender::new(CHANGES_MAX),
         }
     }
 
@@ -74,6 +77,17 @@ impl AgentChanges {
         self.notify(agent);
         // Fails when there are no peers.
         let _ = self.reconfigured.send(agent.clone());
+    }
+
+    /// Records that streams or dials wait on a silent connection of an agent at this proxy.
+    pub(super) fn notify_silent(&self, agent: &AgentName) {
+        // Fails when there are no peers.
+        let _ = self.silent.send(agent.clone());
+    }
+
+    /// Receives the agents of [`Self::notify_silent`].
+    pub(super) fn subscribe_silent(&self) -> broadcast::Receiver<AgentName> {
+        self.silent.subscribe()
     }
 
     /// Receives each agent that changes; `None` means any agent.

@@ -308,6 +308,12 @@ impl AgentConnections {
         live
     }
 
+    /// Whether the agent can be dialled here, but only through silent connections.
+    pub(super) fn is_silent(&self, agent: &AgentName) -> bool {
+        let connections = self.reachable(agent);
+        !connections.is_empty() && connections.iter().all(|it| it.quic.is_silent())
+    }
+
     /// Whether the agent is connected and about to leave.
     pub(super) fn is_leaving(&self, agent: &AgentName) -> bool {
         let connections = self.of(agent);

@@ -196,6 +196,10 @@ impl AgentServer {
         self.directory.absent.connected(agent);
         // Dials go to the newest connection first.
         self.directory.changes.notify(agent);
+        if connections.of(agent).iter().any(|it| it.quic.is_silent()) {
+            // The routes do not change, but peers must give up their idle streams on the silent connection.
+            self.directory.changes.notify_reconfigured(agent);
+        }
         let route = self
             .directory
             .routes_of(agent)
@@ -219,7 +223,7 @@ impl AgentServer {
             ext: Vec::new(),
         }))?);
         let sent_certificate = self.settings.fingerprint();
-        let members = self.members(sent_members.clone(), share.as_ref(), sent_certificate);
+        let members = self.members(quic, sent_members.clone(), share.as_ref(), sent_certificate);
         answer.extend(self.env.hooks.encode(&members)?);
         send.write_all(&answer).await?;
         reader.skip_without_limit();
@@ -278,17 +282,22 @@ impl AgentServer {
         let connection = &registration.connection;
         let mut phase = self.lifecycle.phases();
         let mut is_drain_sent = false;
+        let mut is_silent = false;
         let mut changes = self.mesh.changes();
         let mut config_changes = self.settings.changes();
         // A random fraction, so that agents that connected together are not all notified together.
         let fraction = self.env.random.generator().random_range(0.5..1.0);
-        let mut refresh = Instant::now() + REFRESH_INTERVAL.mul_f64(fraction);
+        let refresh_interval = REFRESH_INTERVAL * slowness(quic);
+        let mut refresh = Instant::now() + refresh_interval.mul_f64(fraction);
         let mut notify_at: Option<Instant> = None;
         // After this time, the connection of an earlier process of the same name has ended.
         let clone_check = {
             let config = self.settings.config();
-            let quic = &config.common.quic;
-            tokio::time::sleep(quic.idle_timeout + quic.keepalive)
+            let own = &config.common.quic;
+            let idle_timeout = quic
+                .granted_timers()
+                .map_or(own.idle_timeout, |it| it.idle_timeout);
+            tokio::time::sleep(idle_timeout + own.keepalive)
         };
         tokio::pin!(clone_check);
         let mut clones_checked = false;
@@ -355,6 +364,12 @@ impl AgentServer {
                     Err(error) => return DisconnectReason::of(&error),
                 },
                 () = dials.reap() => {}
+                () = quic.until_silence_is(!is_silent) => {
+                    is_silent = !is_silent;
+                    if is_silent && connection.streams() > 0 {
+                        self.directory.changes.notify_silent(&connection.agent);
+                    }
+                }
                 () = changes.changed(), if notify_at.is_none() => {
                     // A rollout of proxies causes many changes, which are sent together.
                     notify_at = Some(Instant::now() + COALESCE_INTERVAL);
@@ -369,7 +384,7 @@ impl AgentServer {
                     let updates: Vec<Member> = match notify_at.take() {
                         Some(_) => changed_members(&control.sent_members, &all),
                         None => {
-                            refresh = Instant::now() + REFRESH_INTERVAL;
+                            refresh = Instant::now() + refresh_interval;
                             all.clone()
                         }
                     };
@@ -380,7 +395,7 @@ impl AgentServer {
                         cloned = None;
                     }
                     control.sent_certificate = self.settings.fingerprint();
-                    let members = self.members(updates, control.share.as_ref(), control.sent_certificate);
+                    let members = self.members(quic, updates, control.share.as_ref(), control.sent_certificate);
                     if self.send(&mut control.send, &members).await.is_err() {
                         return write_failure(quic);
                     }
@@ -411,13 +426,18 @@ impl AgentServer {
     /// Encodes `members` for agents, with the settings that agents receive beside them.
     fn members(
         &self,
-        members: Vec<Member>,
+        quic: &Connection,
+        mut members: Vec<Member>,
         share: Option<&AgentName>,
         certificate: Fingerprint,
     ) -> ProxyFrame {
         let config = self.settings.config();
         let agents = u64::try_from(self.env.metrics.agents.get()).unwrap_or(0);
         let urls = share.map(|agent| share::urls(&self.settings, agent));
+        let slowness = u64::from(slowness(quic));
+        for member in &mut members {
+            member.ttl_ms *= slowness;
+        }
         let members = Members {
             members,
             agent_connection_count: config.agent_connection_count,
@@ -434,6 +454,16 @@ impl AgentServer {
     async fn send(&self, stream: &mut SendStream, frame: &ProxyFrame) -> Result<(), HelloError> {
         stream.write_all(&self.env.hooks.encode(frame)?).await?;
         Ok(())
+    }
+}
+
+/// Returns the factor for the interval and the lifetime of the list of members. With slow timers, that list would
+/// otherwise be most of the traffic.
+fn slowness(quic: &Connection) -> u32 {
+    if quic.granted_timers().is_some() {
+        10
+    } else {
+        1
     }
 }
 

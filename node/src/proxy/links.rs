@@ -5,12 +5,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
-use mesh_proto::name::NodeName;
+use mesh_proto::name::{AgentName, NodeName};
 use mesh_proto::transport_selection::PacketTransport;
 use parking_lot::{Mutex, MutexGuard};
 use prometheus::IntGauge;
 use tokio::time::Instant;
 
+use super::silent_agents::SilentAgents;
 use crate::api::admin_api::PeerFailure;
 use crate::config::secret::Digest;
 use crate::io::changes::{Changes, Watcher};
@@ -33,6 +34,7 @@ pub(super) struct PeerLink {
     pub(super) epoch: u64,
     pub(super) connection: TrackedConnection,
     pub(super) since: Instant,
+    pub(super) silent_agents: SilentAgents,
     /// Set if this proxy has dialled it.
     pub(super) dialled: Option<HandshakeCertificates>,
     /// The digest of the peer's deny list. Earlier versions report none.
@@ -56,6 +58,11 @@ impl PeerLink {
         *self.deny_digest.lock()
     }
 
+    /// Whether the peer is silent, or reports that `agent` is.
+    pub(super) fn is_silent_for(&self, agent: &AgentName) -> bool {
+        self.connection.is_silent() || self.silent_agents.contains(agent)
+    }
+
     pub(super) fn is_udp(&self) -> bool {
         self.connection.transport() == PacketTransport::Udp
     }
@@ -69,7 +76,7 @@ pub(super) struct PeerLinks {
     next_number: AtomicU64,
     /// The last failure by peer name or by configured address.
     failures: Mutex<BTreeMap<String, (String, Instant)>>,
-    /// Changes when a connection joins or ends, or its peer reports another deny list.
+    /// Changes when a connection joins, ends, falls silent or answers again, or its peer reports another deny list.
     version: Changes,
     /// Peers with a connection.
     connected: IntGauge,
@@ -114,6 +121,7 @@ impl PeerLinks {
             epoch,
             connection: TrackedConnection::new(connection),
             since: Instant::now(),
+            silent_agents: SilentAgents::new(),
             number: self.next_number.fetch_add(1, Ordering::Relaxed),
         });
         let mut by_name = self.lock();
@@ -165,6 +173,16 @@ impl PeerLinks {
     /// The connection to use for a peer.
     pub(super) fn best(&self, name: &NodeName) -> Option<Arc<PeerLink>> {
         best(self.lock().get(name))
+    }
+
+    /// Like [`Self::best`], unless that connection is silent.
+    pub(super) fn answering(&self, name: &NodeName) -> Option<Arc<PeerLink>> {
+        self.best(name).filter(|link| !link.connection.is_silent())
+    }
+
+    /// Records that a connection has fallen silent, or answers again.
+    pub(super) fn silence_changed(&self) {
+        self.version.notify();
     }
 
     /// The connection to use for each peer, in the order of their names.
@@ -226,7 +244,15 @@ fn best(links: &[Arc<PeerLink>]) -> Option<Arc<PeerLink>> {
     links
         .iter()
         .filter(|link| link.connection.is_open())
-        .max_by_key(|link| (link.epoch, link.is_udp(), link.by_lower_name, link.number))
+        .max_by_key(|link| {
+            (
+                link.epoch,
+                !link.connection.is_silent(),
+                link.is_udp(),
+                link.by_lower_name,
+                link.number,
+            )
+        })
         .cloned()
 }
 

@@ -2,7 +2,8 @@
 //!
 //! The router tries the agent's live connections at this proxy, newest first; then each peer that claims the agent,
 //! once; then the connections here of processes that are about to leave. If none of these exist, it queries all peers
-//! whether they hold the agent. If a hop was silent, it starts again. A dial that a peer has forwarded goes only to a connection here: with one hop at
+//! whether they hold the agent. If a hop was silent, it waits for one that is not, and starts again.
+//! A dial that a peer has forwarded goes only to a connection here: with one hop at
 //! most, no dial can loop. A dial for another cluster goes to a connection of that cluster in the same way, and may
 //! take one more hop there; that cluster does not forward it to a third one.
 //!
@@ -17,6 +18,8 @@
 //! | `flow.rs` | dials of UDP flows |
 //! | `search.rs` | tries one hop after the other; the error if all fail |
 //! | `hop.rs` | one hop: an agent's connection, or a peer |
+//! | `failover.rs` | when an open stream leaves a silent hop |
+//! | `successor.rs` | whether the process that held a resumable stream has ended |
 //! | `inbound.rs` | streams on which users, agents and other proxies send requests |
 //! | `notice.rs` | notifies an agent that a request to resume was refused |
 //! | `find.rs` | queries all peers whether they hold an agent |
@@ -28,6 +31,7 @@ mod balance;
 mod candidates;
 mod destination;
 mod direct;
+mod failover;
 mod find;
 mod flow;
 mod hop;
@@ -37,6 +41,7 @@ mod notice;
 mod search;
 mod signer;
 mod stream_waits;
+mod successor;
 mod trace;
 mod usage;
 
@@ -55,6 +60,7 @@ use tokio::time::Instant;
 use self::candidates::Chooser;
 pub(super) use self::candidates::Condition;
 pub(super) use self::destination::{AllowedBy, Destination};
+pub(super) use self::failover::StreamRoute;
 use self::find::PeerLookups;
 pub(super) use self::hop::NextHop;
 pub(super) use self::inbound::InboundStream;
@@ -151,6 +157,10 @@ impl DialRequest {
             has_alternatives: false,
             load: None,
         }
+    }
+
+    pub(super) const fn has_alternatives(&self) -> bool {
+        self.has_alternatives
     }
 
     /// The target with its protocol, as users write it.
@@ -429,7 +439,19 @@ impl Router {
             let connected = self.connect_directly(request, early.header()).await;
             return (Path::Local, connected);
         };
-        self.search(&name, request, scope, early).await
+        match self.search(&name, request, scope, early).await {
+            (path, Err(refusal))
+                if request.resume().is_some()
+                    && matches!(
+                        refusal.reason,
+                        Reason::NoAgent | Reason::Lost | Reason::Timeout
+                    ) =>
+            {
+                let ended = Box::pin(self.ask_successor(&name, request)).await;
+                (path, Err(ended.unwrap_or(refusal)))
+            }
+            searched => searched,
+        }
     }
 
     /// Sends a request to the agent or cluster `name`. It checks no permission.
@@ -440,18 +462,16 @@ impl Router {
         scope: DialScope,
         early: &mut EarlyBytes<'_>,
     ) -> (Path, Result<Stream, Refusal>) {
-        let mut search = Search::new(self, request, scope, early);
-        search.require_instance(name);
-        match scope {
-            DialScope::Here => search.all(self.hops(name, scope)).await,
-            DialScope::Mesh => loop {
-                self.search_mesh(&mut search, name, request).await;
-                if !search.next_round() {
-                    break;
-                }
-            },
+        let mut search = Search::new(self, name, request, scope, early);
+        loop {
+            match scope {
+                DialScope::Here => search.all(self.hops(name, scope)).await,
+                DialScope::Mesh => self.search_mesh(&mut search, name, request).await,
+            }
+            if !search.next_round().await {
+                return search.end();
+            }
         }
-        search.end(name)
     }
 
     /// Returns the known hops towards an agent, in the order in which to try them.

@@ -105,6 +105,7 @@ impl UserConnection {
     pub(super) fn is_fresh(&self) -> bool {
         self.leave.borrow().is_none()
             && !self.is_isolated()
+            && !self.quic.is_silent()
             && self.answered_at.lock().elapsed() < FRESH_FOR
     }
 

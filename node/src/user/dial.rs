@@ -13,7 +13,6 @@ use tokio::time::Instant;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::connection::{ProxyReach, UserConnection};
-use super::event::MoveReason;
 use super::{ClientContext, ClientState, GaveUp};
 use crate::io::clock::whole_ms;
 use crate::link::dial::{DialFailure, EarlyBytes, PendingDial, Resumption};
@@ -21,10 +20,6 @@ use crate::link::quic::TunnelStream;
 
 /// The most connections on which one dial is tried.
 const ATTEMPTS_MAX: usize = 4;
-
-/// A connection counts as silent if no packet arrives for this long after a dial was sent. The proxy acknowledges the
-/// dial immediately, even if the answer takes longer.
-pub(super) const SILENCE: Duration = Duration::from_secs(3);
 
 /// The longest that a dial waits for another proxy after an isolated one has refused it.
 const REPLACEMENT_WAIT: Duration = Duration::from_secs(3);
@@ -170,10 +165,15 @@ pub(super) async fn dial(
             );
             proxy_leaves || (found_no_path && is_replaced_soon(context, &connection).await)
         } else {
-            failure.reason() == Reason::Lost && !early.were_sent()
+            let is_lost = failure.reason() == Reason::Lost || connection.quic.is_silent();
+            is_lost && !early.were_sent() && !matches!(failure, DialFailure::Local(_))
         };
+        if matches!(failure, DialFailure::Timeout) {
+            // The same connection may answer again.
+            tried = Weak::new();
+        }
         error = DialError::of(failure, connection.proxy.clone(), config.dial_deadline);
-        if !may_retry {
+        if !may_retry || (connection.quic.is_silent() && Instant::now() >= wait_until) {
             break;
         }
     }
@@ -192,6 +192,13 @@ async fn is_replaced_soon(context: &ClientContext, connection: &Arc<UserConnecti
         () = connection.wait_for_reach(|reach| reach != ProxyReach::Isolated) => false,
         () = tokio::time::sleep(REPLACEMENT_WAIT) => false,
     }
+}
+
+/// Completes when `connection` is silent, and the client has another one.
+pub(super) async fn superseded(context: &ClientContext, connection: &Arc<UserConnection>) {
+    connection.quic.until_silence_is(true).await;
+    let _ = Box::pin(acquire(context, &Arc::downgrade(connection))).await;
+    connection.quic.until_silence_is(true).await;
 }
 
 /// Waits for an open connection other than `except`. The token keeps it open if it is replaced.
@@ -264,7 +271,6 @@ pub(super) async fn attempt(
     if let Purpose::EnrolAgain(previous) = purpose {
         dial = dial.with_previous_certificate(previous);
     }
-    let silent = connection.quic.silent_for(SILENCE);
     let silence = async {
         let left_isolated_proxy = async {
             connection.wait_for_reach(ProxyReach::is_isolated).await;
@@ -272,7 +278,7 @@ pub(super) async fn attempt(
         };
         tokio::select! {
             biased;
-            () = silent => connection.leave(MoveReason::Silent),
+            () = superseded(context, connection) => {}
             () = left_isolated_proxy => {}
         }
     };

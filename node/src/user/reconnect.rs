@@ -31,6 +31,9 @@ pub(super) const BACKOFF_FIRST: Duration = Duration::from_millis(250);
 /// The largest upper bound. It is less than the time that a local connection waits for a proxy.
 pub(super) const BACKOFF_MAX: Duration = Duration::from_secs(10);
 
+/// The longest wait while streams would end without a connection.
+const URGENT_BACKOFF_MAX: Duration = Duration::from_secs(1);
+
 /// A connection that was open this long resets the backoff.
 const SETTLED_AFTER: Duration = Duration::from_secs(30);
 
@@ -109,6 +112,7 @@ impl Reconnector {
                 }
             ));
             let mut replacement = pin!(replace::find(&context, &connection));
+            let mut answering = pin!(replace::away_from_silence(&context, &connection));
             let since = Instant::now();
             let left = loop {
                 tokio::select! {
@@ -118,6 +122,11 @@ impl Reconnector {
                     () = receive_notice(&mut control, &connection) => {}
                     (accepted, why) = &mut replacement => {
                         replacing = Some((accepted, Some(why)));
+                        continue 'connections;
+                    }
+                    accepted = &mut answering => {
+                        self.current = Some((connection.clone(), Some(MoveReason::Silent)));
+                        replacing = Some((accepted, None));
                         continue 'connections;
                     }
                     accepted = &mut over_udp, if is_websocket => {
@@ -175,7 +184,13 @@ impl Reconnector {
             if !self.was_connected && !failures.is_empty() && failures.iter().all(is_untrusted) {
                 return Err(GaveUp::Untrusted(list(&failures)));
             }
-            let retry_in = retry_delay(&mut self.backoff, &mut self.rng);
+            let mut retry_in = retry_delay(&mut self.backoff, &mut self.rng);
+            if self.context.transports.is_urgent() {
+                retry_in = self
+                    .rng
+                    .random_range(Duration::ZERO..=URGENT_BACKOFF_MAX)
+                    .min(retry_in);
+            }
             self.report_unreachable(failures, retry_in);
             self.sleep(retry_in).await;
         }

@@ -1,5 +1,5 @@
-//! Looks for a replacement of a connection that still works: after the credentials have changed, while its proxy
-//! is isolated, and when a stream cannot resume through it. The connection stays in use until there is a better one.
+//! Looks for a replacement of a connection that is still open: after the credentials have changed, while its proxy
+//! is isolated or silent, and when a stream cannot resume through it. The connection stays in use until there is a better one.
 
 use std::time::Duration;
 
@@ -57,12 +57,29 @@ async fn away_from_isolation(context: &ClientContext, current: &UserConnection) 
     if context.config.takes_leaving {
         return std::future::pending().await;
     }
+    let other = Acceptable::OtherThan(std::slice::from_ref(&current.proxy));
     loop {
         current.wait_for_reach(ProxyReach::is_isolated).await;
         tokio::select! {
             biased;
             () = current.wait_for_reach(|reach| !reach.is_isolated()) => {}
-            accepted = other_proxy(context, current) => return accepted,
+            accepted = search(context, current, other) => return accepted,
+        }
+    }
+}
+
+/// Completes with any new connection while `current` is silent.
+pub(super) async fn away_from_silence(
+    context: &ClientContext,
+    current: &UserConnection,
+) -> Accepted {
+    loop {
+        current.quic.until_silence_is(true).await;
+        context.transports.silent(&current.quic, Duration::ZERO);
+        tokio::select! {
+            biased;
+            () = current.quic.until_silence_is(false) => {}
+            accepted = search(context, current, Acceptable::Any) => return accepted,
         }
     }
 }
@@ -87,12 +104,15 @@ async fn able_to_resume(context: &ClientContext, current: &UserConnection) -> Ac
 }
 
 /// Also tries the current address, because a load balancer may select another proxy there.
-async fn other_proxy(context: &ClientContext, current: &UserConnection) -> Accepted {
+async fn search(
+    context: &ClientContext,
+    current: &UserConnection,
+    acceptable: Acceptable<'_>,
+) -> Accepted {
     let mut backoff = Backoff::new(BACKOFF_FIRST, BACKOFF_MAX);
     let mut candidates = Candidates::default();
     loop {
         candidates.mark_used(current.candidate.clone());
-        let acceptable = Acceptable::OtherThan(std::slice::from_ref(&current.proxy));
         let round = connect::round(context, &mut candidates, AddressUse::Configured, acceptable);
         if let Ok(accepted) = Box::pin(round).await {
             return accepted;

@@ -3,14 +3,12 @@
 //! | file | contents |
 //! |---|---|
 //! | `search.rs` | finds the next path, after a loss or while the former one still works |
-//! | `silence.rs` | notices a dead proxy before the idle timeout |
 //! | `pauses.rs` | reports the pauses of all streams together |
 
 mod pauses;
 mod search;
-mod silence;
 
-use std::future::{pending, poll_fn};
+use std::future::pending;
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
@@ -22,7 +20,6 @@ use tokio::time::Instant;
 
 pub(super) use self::pauses::Pauses;
 use self::search::PathSearch;
-use self::silence::SilenceWatch;
 use super::ClientContext;
 use super::connection::UserConnection;
 use super::dial::{self, DialError, Purpose, Request, acquire};
@@ -95,7 +92,6 @@ pub(super) async fn dial(
         request: request.clone(),
         ticket,
         attempts: 0,
-        connection: Arc::downgrade(&dialled.connection),
         tried: Arc::downgrade(&dialled.connection),
         attempted_at: None,
     };
@@ -114,9 +110,7 @@ struct Origin {
     /// The number of the last request to resume.
     attempts: u64,
     attempted_at: Option<Instant>,
-    /// That of the current path.
-    connection: Weak<UserConnection>,
-    /// That of the last request.
+    /// The connection of the last request.
     tried: Weak<UserConnection>,
 }
 
@@ -138,15 +132,9 @@ impl Origin {
 
     /// Forwards until the relay has an event. A new connection of the client counts as a request to move.
     async fn forward(&self, relay: &mut Relay) -> RelayEvent {
-        let mut silence = SilenceWatch::default();
-        let event = poll_fn(|cx| {
-            let polled = relay.poll(cx);
-            silence.poll(cx, relay.take_has_transmitted(), &self.connection);
-            polled
-        });
         tokio::select! {
             biased;
-            event = event => event,
+            event = relay.next() => event,
             () = when_woken(self.has_untried_connection()) => RelayEvent::MoveRequested,
         }
     }

@@ -280,6 +280,12 @@ impl SimNet {
         self.with(|state| state.trace.counts())
     }
 
+    /// Returns the size of all datagrams that links have carried from and to a host, including headers.
+    #[must_use]
+    pub fn udp_bytes(&self, host: impl Into<HostId>) -> usize {
+        self.with(|state| state.host(host.into()).udp_bytes)
+    }
+
     /// Returns the records of the last packets.
     #[must_use]
     pub fn recent(&self) -> Vec<Record> {

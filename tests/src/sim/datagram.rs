@@ -8,6 +8,7 @@ use bytes::Bytes;
 use quinn::udp::EcnCodepoint;
 
 use super::balancer::mix;
+use super::link::HEADER_BYTES;
 use super::state::{EventKind, HostId, SocketId, State};
 use super::trace::{Action, Transport};
 
@@ -143,6 +144,8 @@ impl State {
             Err(action) => return self.record(Transport::Udp, sent, bytes, action),
         };
         self.record(Transport::Udp, sent, bytes, Action::Sent);
+        self.host(host).udp_bytes += bytes + HEADER_BYTES;
+        self.host(route.to_host).udp_bytes += bytes + HEADER_BYTES;
         let payload = Bytes::copy_from_slice(payload);
         for due in [Some(arrival), duplicate].into_iter().flatten() {
             let datagram = Datagram {

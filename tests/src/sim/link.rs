@@ -13,6 +13,9 @@ pub const HEADER_BYTES: usize = 28;
 /// The delay until a lost TCP segment is sent again.
 const RETRANSMISSION: Duration = Duration::from_millis(200);
 
+/// A burst of losses ends after this time without a datagram. Otherwise it would last many seconds on a quiet link.
+const BURST_GAP: Duration = Duration::from_millis(100);
+
 /// The properties of the link between two hosts, in one direction.
 ///
 /// Only [`Link::reorder`] changes the order of packets. Jitter also delays the packets behind a late one.
@@ -176,6 +179,8 @@ pub struct LinkState {
     batch_until: u64,
     /// Whether the last datagram was lost at random.
     is_losing: bool,
+    /// The time at which the last datagram was sent.
+    last_sent: u64,
 }
 
 impl LinkState {
@@ -193,6 +198,7 @@ impl LinkState {
             busy_until: 0,
             batch_until: 0,
             is_losing: false,
+            last_sent: 0,
         }
     }
 
@@ -210,7 +216,7 @@ impl LinkState {
         if bytes > link.datagram_bytes_max {
             return Err(Action::TooBig);
         }
-        if self.loses(link) {
+        if self.loses(link, now) {
             return Err(Action::Lost);
         }
         let left = self.queue(link, now, bytes).ok_or(Action::QueueFull)?;
@@ -278,7 +284,9 @@ impl LinkState {
     }
 
     /// Decides whether a datagram is lost, by Gilbert's model of two states.
-    fn loses(&mut self, link: &Link) -> bool {
+    fn loses(&mut self, link: &Link, now: u64) -> bool {
+        self.is_losing &= now < self.last_sent + nanos(BURST_GAP);
+        self.last_sent = now;
         let burst = f64::from(link.loss_burst);
         self.is_losing = self.chance(if link.loss_burst <= 1 {
             link.loss
@@ -342,6 +350,14 @@ mod tests {
             assert!((3_400..4_600).contains(&lost), "{burst}: {lost}");
             assert_eq!((lost + runs / 2) / runs, burst as usize);
         }
+    }
+
+    #[test]
+    fn a_pause_ends_a_burst() {
+        let link = Link::default().lossy(0.02).in_bursts(10);
+        let arrivals = arrivals(&link, 20_000, 100_000);
+        let longest = arrivals.split(Option::is_some).map(<[_]>::len).max();
+        assert!(matches!(longest, Some(1..=2)), "{longest:?}");
     }
 
     #[test]

@@ -1,5 +1,7 @@
 //! Implements `node::net::Network` for simulated hosts.
 
+mod flow;
+
 use std::fmt;
 use std::io::{self, IoSliceMut};
 use std::net::{IpAddr, SocketAddr};
@@ -8,7 +10,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use node::net::{BoxFuture, Listener, Network, Socket, UdpBinding};
+use node::net::{BoxFuture, FlowSocket, Listener, Network, Socket, UdpBinding};
 use parking_lot::Mutex;
 use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, UdpPoller};
@@ -212,6 +214,14 @@ impl Network for HostNetwork {
 
     fn connect_unix<'a>(&'a self, path: &'a Path) -> BoxFuture<'a, io::Result<Box<dyn Socket>>> {
         Box::pin(self.connect_to(ListenAddress::Unix(path.to_owned())))
+    }
+
+    fn listen_flows(&self, address: SocketAddr) -> io::Result<Arc<dyn FlowSocket>> {
+        Ok(Arc::new(flow::SimFlowSocket::listen(self, address)?))
+    }
+
+    fn connect_flow(&self, address: SocketAddr) -> io::Result<Box<dyn FlowSocket>> {
+        Ok(Box::new(flow::SimFlowSocket::connect(self, address)?))
     }
 
     fn resolve<'a>(

@@ -53,6 +53,8 @@ pub(super) struct Host {
     pub(super) ports: BTreeMap<u16, Vec<SocketId>>,
     pub(super) pending: VecDeque<Datagram>,
     pub(super) pending_bytes: usize,
+    /// The size of all datagrams from and to this host, including headers.
+    pub(super) udp_bytes: usize,
 }
 
 impl Host {
@@ -239,6 +241,7 @@ impl State {
             ports: BTreeMap::new(),
             pending: VecDeque::new(),
             pending_bytes: 0,
+            udp_bytes: 0,
         });
         host
     }

@@ -272,7 +272,8 @@ fn two_downloads_keep_a_quarter_each() -> Result {
 #[test]
 fn a_pause_keeps_the_rate() -> Result {
     run("a_pause_keeps_the_rate", 1, async |world| {
-        let path = Path::start(world, profile("radio")?.then).await?;
+        // Without loss, because one lost packet can double the time of a short transfer.
+        let path = Path::start(world, profile("radio")?.then.lossy(0.0)).await?;
         // The link takes 17 and 340 ms for these, and a dial about 70. A new connection needs four round trips more.
         for (bytes, millis_max) in [(10_000_000, 5_000), (100_000, 220), (2_000_000, 620)] {
             let began = world.elapsed();

@@ -81,9 +81,9 @@ fn ghost_route_ends() -> Result {
             let metrics = world.metrics(proxies[index])?;
             Ok(metrics.sum("mesh_dials_total"))
         };
-        // One peer forwarded the dial once in each of five rounds, so there is no loop.
+        // One peer forwarded the dial once, and cancelled it at the report of the silence, so there is no loop.
         let before = [dials(0)?, dials(1)?, dials(2)?];
-        ensure!(before[0] == 6.0 && before[1] == 2.0, "{before:?}");
+        ensure!(before[0] <= 2.0 && before[1] == 2.0, "{before:?}");
         ensure!(before[2] == 0.0, "{before:?}");
 
         // Without the route, every proxy refuses the dial at once, for the same reason.
@@ -124,7 +124,12 @@ fn removed_peer_is_gone() -> Result {
             agents
                 .iter()
                 .filter(|agent| {
-                    route(w, proxies[1], **agent).is_ok_and(|route| !route.holders.is_empty())
+                    route(w, proxies[1], **agent).is_ok_and(|route| {
+                        route
+                            .holders
+                            .iter()
+                            .any(|holder| holder.proxy == w.name(proxies[0]))
+                    })
                 })
                 .count()
         };

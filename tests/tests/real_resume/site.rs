@@ -100,6 +100,17 @@ impl<'a> Site<'a> {
         self.nodes[index].wait_for_log("agent connected")
     }
 
+    pub(super) fn signal_agent(&self, name: &str) -> Result {
+        self.nodes[self.proxies.len()].signal(name)
+    }
+
+    /// Starts another process of the agent, as `mesh-upgrade` does.
+    pub(super) fn second_agent(&self) -> Result<Process> {
+        let mut agent = Process::spawn(self.private_command(&["--config", "a1.toml"])?)?;
+        agent.wait_for_log("connected to a proxy")?;
+        Ok(agent)
+    }
+
     pub(super) fn kill_proxies(&mut self) -> Result {
         let proxies = &mut self.nodes[..self.proxies.len()];
         proxies.iter().try_for_each(|proxy| proxy.signal("KILL"))?;

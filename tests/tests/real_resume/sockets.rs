@@ -63,6 +63,22 @@ fn both_sockets_are_reset_after_the_timeout() -> Result {
 }
 
 #[test]
+fn a_second_agent_ends_a_stream_only_when_the_first_has_gone() -> Result {
+    let (site, target) = (Site::start(None, 1, SHORT_TIMERS)?, Target::new()?);
+    let (mut forward, mut ends) = target.open(&site, "alice", "10m")?;
+    let mut second = site.second_agent()?;
+    site.signal_agent("STOP")?;
+    forward.wait_for("paused")?;
+    second.wait_for_log("no_agent")?;
+    site.signal_agent("CONT")?;
+    ends.exchange()?;
+
+    site.signal_agent("KILL")?;
+    let [client, _] = ends.0;
+    expect_reset(client).with_context(|| forward.0.log())
+}
+
+#[test]
 fn stdio_fails_after_the_timeout() -> Result {
     let (mut site, target) = (Site::start(None, 1, SHORT_TIMERS)?, Target::new()?);
     let options = format!("--resume 1s --stdio a1/{}", target.address);

@@ -125,17 +125,16 @@ fn dials_use_the_nearest_proxy() -> Result {
     })
 }
 
-/// A silent proxy costs one deadline. After that, the dialer tries the next proxy first.
+/// A silent proxy costs a second. After that, the dialer tries the next proxy first.
 #[test]
-fn a_silent_proxy_costs_one_deadline() -> Result {
-    run("a_silent_proxy_costs_one_deadline", 1, async |world| {
+fn a_silent_proxy_costs_a_second() -> Result {
+    run("a_silent_proxy_costs_a_second", 1, async |world| {
         let fleet = Fleet::start(world, 2).await?;
         let dialer = fleet.dialer(world)?;
         world.freeze(fleet.proxies[0]);
         let started = world.elapsed();
-        let error = dialer.dial("service:echo").await.err().context("refused")?;
-        ensure!(reason(&error) == Some(Reason::Timeout), "{error}");
-        ensure!(world.elapsed() - started <= DEADLINE + 10 * MS);
+        echoes(dialer.dial("service:echo").await?, b"x").await?;
+        ensure!(world.elapsed() - started < DEADLINE.min(2_000 * MS));
         ensure!(
             world.connections(fleet.agents[0]) == 2,
             "the agent has already disconnected"
@@ -143,7 +142,7 @@ fn a_silent_proxy_costs_one_deadline() -> Result {
         let started = world.elapsed();
         echoes(dialer.dial("service:echo").await?, &pattern(1, 50_000)).await?;
         ensure!(world.elapsed() - started < Duration::from_secs(2));
-        ensure!(fleet.received_dials(world)? == [0, 1]);
+        ensure!(fleet.received_dials(world)? == [0, 2]);
 
         // Once the proxy is back and has answered a dial, it is the nearest again.
         world.thaw(fleet.proxies[0]);
@@ -165,7 +164,7 @@ fn a_dial_lost_before_the_answer_is_retried_elsewhere() -> Result {
             let fleet = Fleet::start(world, 2).await?;
             let dialer = fleet.dialer(world)?.deadline(Duration::from_secs(60));
             world.kill(fleet.proxies[0]);
-            // No close arrives: the connection ends by its idle timeout while the dial waits for an answer.
+            // No close arrives: the connection falls silent while the dial waits for an answer.
             let stream = dialer.dial("service:echo").await?;
             echoes(stream, &pattern(1, 50_000)).await?;
             let own = world.metrics(fleet.agents[0])?;

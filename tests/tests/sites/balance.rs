@@ -1,6 +1,6 @@
 //! Several agents behind one name, with the real binary and curl.
 
-pub(super) mod simulated;
+pub(crate) mod simulated;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

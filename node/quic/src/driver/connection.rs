@@ -11,6 +11,7 @@ use std::task::Waker;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use futures_util::{Stream, StreamExt as _, stream};
 use mesh_proto::transport_selection::PacketTransport;
 use mesh_proto::wire::clean_message;
 use quinn::{ConnectionError, ConnectionStats, Dir, Runtime, SendDatagramError, StreamId, VarInt};
@@ -26,7 +27,7 @@ use super::recv::RecvStream;
 use super::room::{BlockedWriter, SendRoom};
 use super::schedule::SendSchedule;
 use super::send::SendStream;
-use super::silence::SilenceTimer;
+use super::silence::{Silence, carries_traffic};
 use super::tail::{Tail, reason};
 use super::transmit::Unsent;
 use crate::congestion;
@@ -48,6 +49,8 @@ pub(super) struct ConnectionInner {
     datagrams: Notify,
     /// Notified when the handshake completes, and when the connection ends.
     settled: Notify,
+    /// Notified when the path falls silent or answers.
+    pub(super) path_changed: Notify,
 }
 
 pub(super) struct State {
@@ -82,8 +85,7 @@ pub(super) struct State {
     pub(super) pacer: Pacer,
     /// When the last packet arrived.
     pub(super) last_received: Instant,
-    /// Until it is set, only QUIC's own idle timer applies.
-    pub(super) silence: Option<SilenceTimer>,
+    pub(super) silence: Silence,
     /// When the endpoint's task will next check the timers of this connection.
     pub(super) scheduled: Option<Instant>,
     /// Packets that did not fit into the kernel's send buffer.
@@ -122,7 +124,7 @@ impl ConnectionInner {
                 schedule: SendSchedule::new(runtime.now()),
                 pacer: Pacer::new(runtime.now()),
                 last_received: runtime.now(),
-                silence: None,
+                silence: Silence::new(runtime.now()),
                 scheduled: None,
                 unsent: None,
                 is_blocked: false,
@@ -136,6 +138,7 @@ impl ConnectionInner {
             allowed: Notify::new(),
             datagrams: Notify::new(),
             settled: Notify::new(),
+            path_changed: Notify::new(),
         })
     }
 
@@ -163,7 +166,10 @@ impl ConnectionInner {
             room.before_wakes(&mut state.proto, state.schedule.is_yielding());
         }
         let mut writers = Vec::new();
+        let mut has_traffic = false;
         while let Some(event) = state.proto.poll() {
+            has_traffic |= matches!(event, Event::Stream(StreamEvent::Readable { id }) if carries_traffic(id))
+                || (matches!(event, Event::DatagramReceived) && state.flows.is_some());
             match event {
                 Event::HandshakeDataReady | Event::DatagramsUnblocked => {}
                 Event::Connected => {
@@ -204,6 +210,9 @@ impl ConnectionInner {
                 }
             }
         }
+        if has_traffic {
+            state.silence.used(state.last_received);
+        }
         // Sorted by their last write, because the first ones may use all the space.
         writers.sort_by_key(|writer| writer.last);
         for writer in writers {
@@ -214,7 +223,7 @@ impl ConnectionInner {
     /// Marks the connection as ended, and wakes all tasks that wait for it.
     pub(super) fn end(&self, state: &mut State, why: ConnectionError) {
         state.ended.get_or_insert(why);
-        state.silence = None;
+        state.silence.stop();
         let writers = state.writers.drain().map(|(_, writer)| writer.waker);
         for waker in state.readers.drain().map(|(_, waker)| waker).chain(writers) {
             waker.wake();
@@ -227,6 +236,7 @@ impl ConnectionInner {
             &self.allowed,
             &self.datagrams,
             &self.settled,
+            &self.path_changed,
         ] {
             waiting.notify_waiters();
         }
@@ -531,15 +541,6 @@ impl Connection {
         self.shared().wake_driver();
     }
 
-    /// Ends the connection after `idle_timeout` without a packet, and probes the path once a keepalive is overdue.
-    pub(crate) fn watch_silence(&self, keepalive: Duration, idle_timeout: Duration) {
-        let timer = SilenceTimer::new(keepalive, idle_timeout, self.shared().now());
-        let mut state = self.state();
-        state.silence = state.ended.is_none().then_some(timer);
-        drop(state);
-        self.shared().wake_driver();
-    }
-
     /// Sets how many bytes of all streams together may wait to be read.
     pub fn set_receive_window(&self, bytes: VarInt) {
         self.state().proto.set_receive_window(bytes);
@@ -549,7 +550,7 @@ impl Connection {
 
 /// A connection whose handshake is in progress. Dropping it aborts the handshake.
 #[derive(Debug)]
-pub struct Connecting(Connection);
+pub struct Connecting(pub(super) Connection);
 
 impl Connecting {
     pub(super) fn new(shared: Arc<ConnectionInner>) -> Self {
@@ -581,14 +582,19 @@ impl Connecting {
         self,
         trigger: impl Future<Output = ()>,
     ) -> Result<Connection, ConnectionError> {
-        tokio::select! {
-            biased;
-            _ = self.settled() => {}
-            () = trigger => {
-                self.0.state().proto.ping();
-                self.0.shared().wake_driver();
-            }
-        }
+        self.established_with_probes(stream::once(trigger)).await
+    }
+
+    /// Like [`Self::established_with_probe`], with a packet for each of the `triggers`.
+    ///
+    /// # Errors
+    /// As [`Self::established`].
+    pub async fn established_with_probes(
+        self,
+        triggers: impl Stream<Item = ()>,
+    ) -> Result<Connection, ConnectionError> {
+        let triggers = triggers.take_until(self.settled());
+        triggers.for_each(|()| async { self.0.probe() }).await;
         self.established().await
     }
 

@@ -13,13 +13,13 @@ use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
+use mesh_proto::silence::SilenceAction;
 use quinn::udp::RecvMeta;
 use quinn::{AsyncTimer, ConnectionError, TransportErrorCode, UdpPoller};
 use quinn_proto::{DatagramEvent, EcnCodepoint, EndpointEvent, TransportError};
 
 use super::connection::{ConnectionInner, State};
 use super::endpoint::{EndpointGuard, EndpointInner};
-use super::silence::SilenceAction;
 use super::transmit::{Sent, respond, send, send_probe};
 use super::{PATH_ENDED, PATH_REPLACED};
 use crate::congestion;
@@ -194,11 +194,7 @@ impl Driver {
             connection.wake_driver();
         }
         let rtt = state.proto.rtt();
-        match state
-            .silence
-            .as_mut()
-            .and_then(|timer| timer.poll(now, rtt))
-        {
+        match state.silence.poll(now, rtt, &connection.path_changed) {
             Some(SilenceAction::Probe) => {
                 send_probe(&mut state, &*self.shared.socket, now, packets);
             }
@@ -250,7 +246,7 @@ impl Driver {
     /// deadlines are postponed repeatedly and rarely expire.
     fn schedule(&mut self, connection: &Arc<ConnectionInner>, state: &mut State) {
         let rtt = state.proto.rtt();
-        let silence = state.silence.as_ref().map(|timer| timer.due(rtt));
+        let silence = state.silence.due(rtt);
         // A blocked connection continues when the socket has space.
         let held = state.schedule.collects_until.max(state.pacer.due());
         let held = held.filter(|_| !state.is_blocked);
@@ -356,7 +352,9 @@ impl Driver {
                             finish_events(current.take());
                             current = endpoint.connections.get(handle).map(|connection| {
                                 connection.wake_driver();
-                                (handle.0, &**connection, connection.lock())
+                                let mut state = connection.lock();
+                                state.silence.received(now, &connection.path_changed);
+                                (handle.0, &**connection, state)
                             });
                         }
                         if let Some((.., state)) = &mut current
@@ -368,10 +366,6 @@ impl Driver {
                             let State { flows, proto, .. } = &mut **state;
                             if let Some(flows) = flows {
                                 flows.receive(proto);
-                            }
-                            // A forged packet postpones only this timer, and not that of QUIC.
-                            if let Some(timer) = &mut state.silence {
-                                timer.received(now);
                             }
                         }
                     }

@@ -5,6 +5,7 @@ use std::fmt;
 use std::io;
 use std::net::{SocketAddr, SocketAddrV6};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::Duration;
 
 use bytes::Bytes;
 use mesh_proto::transport_selection::PacketTransport;
@@ -19,6 +20,8 @@ use super::connection::{Connecting, ConnectionInner};
 use super::drive::Driver;
 use super::queue::Queue;
 use super::transmit::respond;
+use crate::endpoint::mtu_max;
+use crate::transport::{Limits, transport};
 
 /// State shared by the handles of an endpoint and its task.
 pub(super) struct EndpointInner {
@@ -349,7 +352,37 @@ impl Incoming {
     ///
     /// # Errors
     /// Returns an error if the first packet is invalid.
-    pub fn accept(mut self) -> Result<Connecting, ConnectionError> {
+    pub fn accept(self) -> Result<Connecting, ConnectionError> {
+        self.accept_with(None)
+    }
+
+    /// Like [`Self::accept`]. A client that [requests](crate::timers::Timers::request) slower timers than those of the
+    /// endpoint's `limits` gets them, up to `idle_timeout_max`.
+    ///
+    /// # Errors
+    /// As [`Self::accept`].
+    pub fn accept_within(
+        self,
+        limits: &Limits,
+        idle_timeout_max: Duration,
+    ) -> Result<Connecting, ConnectionError> {
+        let granted = self.proto.as_ref().and_then(|proto| {
+            limits
+                .timers()
+                .grant(&proto.orig_dst_cid()[..], idle_timeout_max)
+        });
+        let limits = granted.map(|timers| Limits {
+            keepalive: timers.keepalive,
+            idle_timeout: timers.idle_timeout,
+            mtu_max: mtu_max(limits.mtu_max, self.remote_address(), None),
+            ..*limits
+        });
+        let connecting = self.accept_with(limits)?;
+        connecting.0.shared().lock().silence.granted = granted;
+        Ok(connecting)
+    }
+
+    fn accept_with(mut self, limits: Option<Limits>) -> Result<Connecting, ConnectionError> {
         let Some(proto) = self.proto.take() else {
             return Err(ConnectionError::LocallyClosed);
         };
@@ -362,7 +395,13 @@ impl Incoming {
         let mut answer = Vec::new();
         let now = shared.runtime.now();
         let is_loopback = proto.remote_address().ip().to_canonical().is_loopback();
-        let config = state.loopback.clone().filter(|_| is_loopback);
+        let mut config = state
+            .loopback
+            .clone()
+            .filter(|_| is_loopback || limits.is_some());
+        if let Some((config, limits)) = config.as_mut().zip(limits) {
+            Arc::make_mut(config).transport_config(Arc::new(transport(&limits)));
+        }
         match state.proto.accept(*proto, now, &mut answer, config) {
             Ok((handle, proto)) => Ok(shared.adopt(&mut state, handle, proto)),
             Err(error) => {

@@ -46,6 +46,10 @@ impl SendStream {
         }
     }
 
+    pub(crate) fn is_on(&self, connection: &Connection) -> bool {
+        Arc::ptr_eq(self.connection.shared(), connection.shared())
+    }
+
     /// Returns the number of bytes written.
     pub(crate) fn offset(&self) -> u64 {
         self.offset
@@ -91,7 +95,9 @@ impl SendStream {
         let mut state = shared.lock();
         let bytes_max = state.proto.datagrams().max_size().unwrap_or(0);
         let flows = state.flows.get_or_insert_default();
-        let queued = flows.send(self.id, payload, bytes_max, for_stream, || shared.now());
+        let now = shared.now();
+        let queued = flows.send(self.id, payload, bytes_max, for_stream, || now);
+        state.silence.written(now, self.id);
         drop(state);
         if queued.is_datagram {
             shared.wake_driver();
@@ -179,6 +185,7 @@ impl SendStream {
         match written {
             Ok((bytes, written)) => {
                 state.schedule.written(now, bytes as u64, is_small);
+                state.silence.written(now, self.id);
                 if let Some(lanes) = &mut state.lanes {
                     lanes.outgoing.withdraw(self.id);
                 }

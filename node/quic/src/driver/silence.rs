@@ -1,98 +1,167 @@
-//! Ends a connection when no packet has arrived for the idle timeout, and probes the path before that.
-//!
-//! QUIC's own idle timer restarts with the first packet sent after one was received (RFC 9000, section 10.1). On an
-//! idle connection that is a keepalive, so that the timer alone is late by one keepalive interval. Also, QUIC doubles
-//! the time between retransmissions, and may send none in the last seconds, when the path may work again.
+//! Drives the [`SilenceWatch`] of a connection, and reports its state to the tasks that use the connection.
 
 use std::time::{Duration, Instant};
 
-/// Number of probe intervals in the idle timeout.
-const PROBE_INTERVALS: u32 = 15;
+use mesh_proto::silence::{SilenceAction, SilenceWatch};
+use mesh_proto::time::Time;
+use mesh_proto::transport_selection::PacketTransport;
+use quinn_proto::StreamId;
+use tokio::sync::Notify;
 
-/// Minimum idle timeout, in round-trip times.
-const TIMEOUT_RTTS_MIN: u32 = 3;
+use super::connection::Connection;
+use crate::timers::Timers;
 
-/// What the silence of a peer requires.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum SilenceAction {
-    /// Send a packet that the peer must acknowledge.
-    Probe,
-    /// End the connection.
-    TimeOut,
-}
-
-/// Measures the time since the last packet of the peer.
+/// The state of a connection's path.
 #[derive(Debug)]
-pub(super) struct SilenceTimer {
-    keepalive: Duration,
-    idle_timeout: Duration,
-    last_received: Instant,
-    next_probe: Instant,
+pub(super) struct Silence {
+    start: Instant,
+    /// `None` before the hello, and after the end.
+    watch: Option<SilenceWatch>,
+    is_silent: bool,
+    /// Whether a task waits for the next packet.
+    awaits_answer: bool,
+    must_probe: bool,
+    /// The timers that the client has requested and got.
+    pub(super) granted: Option<Timers>,
 }
 
-impl SilenceTimer {
-    pub(super) fn new(keepalive: Duration, idle_timeout: Duration, now: Instant) -> Self {
-        let mut timer = Self {
-            keepalive,
-            idle_timeout,
-            last_received: now,
-            next_probe: now,
-        };
-        timer.received(now);
-        timer
-    }
-
-    pub(super) fn received(&mut self, now: Instant) {
-        self.last_received = now;
-        // Late enough for the acknowledgement of a keepalive, so that a healthy connection sends no probe.
-        self.next_probe = now + self.keepalive + self.probe_interval() * 3 / 2;
-    }
-
-    /// Returns when [`Self::poll`] has the next action.
-    pub(super) fn due(&self, rtt: Duration) -> Instant {
-        self.next_probe.min(self.deadline(rtt))
-    }
-
-    pub(super) fn poll(&mut self, now: Instant, rtt: Duration) -> Option<SilenceAction> {
-        if now >= self.deadline(rtt) {
-            return Some(SilenceAction::TimeOut);
+impl Silence {
+    pub(super) const fn new(start: Instant) -> Self {
+        Self {
+            start,
+            watch: None,
+            is_silent: false,
+            awaits_answer: false,
+            must_probe: false,
+            granted: None,
         }
-        (now >= self.next_probe).then(|| {
-            self.next_probe = now + self.probe_interval();
-            SilenceAction::Probe
-        })
     }
 
-    fn deadline(&self, rtt: Duration) -> Instant {
-        self.last_received + self.idle_timeout.max(rtt * TIMEOUT_RTTS_MIN)
+    fn watch_at(&mut self, now: Instant) -> Option<(&mut SilenceWatch, Time)> {
+        let now = Time::since_start(now.saturating_duration_since(self.start));
+        Some((self.watch.as_mut()?, now))
     }
 
-    fn probe_interval(&self) -> Duration {
-        self.idle_timeout / PROBE_INTERVALS
+    /// Records packets of the peer. A forged one postpones only this timeout, and not that of QUIC.
+    pub(super) fn received(&mut self, now: Instant, changed: &Notify) {
+        if let Some((watch, now)) = self.watch_at(now) {
+            watch.received(now);
+        }
+        if self.is_silent || self.awaits_answer {
+            (self.is_silent, self.awaits_answer) = (false, false);
+            changed.notify_waiters();
+        }
+    }
+
+    /// Records traffic that has arrived.
+    pub(super) fn used(&mut self, now: Instant) {
+        if let Some((watch, now)) = self.watch_at(now) {
+            watch.used(now);
+        }
+    }
+
+    /// Records data that a stream sends.
+    pub(super) fn written(&mut self, now: Instant, id: StreamId) {
+        if carries_traffic(id)
+            && let Some((watch, now)) = self.watch_at(now)
+        {
+            watch.used(now);
+            watch.asked(now);
+        }
+    }
+
+    pub(super) const fn stop(&mut self) {
+        self.watch = None;
+    }
+
+    pub(super) fn due(&self, rtt: Duration) -> Option<Instant> {
+        self.start
+            .checked_add(self.watch.as_ref()?.due(rtt).elapsed())
+    }
+
+    pub(super) fn poll(
+        &mut self,
+        now: Instant,
+        rtt: Duration,
+        changed: &Notify,
+    ) -> Option<SilenceAction> {
+        let requested = std::mem::take(&mut self.must_probe).then_some(SilenceAction::Probe);
+        let Some((watch, now)) = self.watch_at(now) else {
+            return requested;
+        };
+        if requested.is_some() {
+            watch.asked(now);
+        }
+        let action = watch.poll(now, rtt);
+        if watch.is_silent() && !std::mem::replace(&mut self.is_silent, true) {
+            changed.notify_waiters();
+        }
+        action.or(requested)
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+/// The first stream is the control stream, on which idle nodes talk too.
+pub(super) fn carries_traffic(id: StreamId) -> bool {
+    u64::from(id) != 0
+}
 
-    #[test]
-    fn probes_continue_until_the_timeout() {
-        let start = tokio::time::Instant::now().into_std();
-        let (second, rtt) = (Duration::from_secs(1), Duration::from_millis(50));
-        let mut timer = SilenceTimer::new(5 * second, 15 * second, start);
-        timer.received(start + 5 * second);
-        assert_eq!(timer.poll(start + 11 * second, rtt), None);
-        let mut probes = Vec::new();
-        let end = loop {
-            let now = timer.due(rtt);
-            let silence = (now - start - 5 * second).as_millis();
-            match timer.poll(now, rtt).expect("an action is due") {
-                SilenceAction::Probe => probes.push(silence),
-                SilenceAction::TimeOut => break silence,
-            }
+impl Connection {
+    /// Begins to watch the path, with `timers` unless others were granted.
+    pub(crate) fn watch_silence(&self, timers: Timers) {
+        let mut state = self.shared().lock();
+        let timers = state.silence.granted.unwrap_or(timers);
+        let idle_timeout = match self.transport() {
+            PacketTransport::Udp => timers.idle_timeout,
+            // Its TCP connection is replaced, which needs the time that QUIC's own timer leaves.
+            PacketTransport::WebSocket => Duration::MAX,
         };
-        assert_eq!(probes, Vec::from_iter((6_500..15_000).step_by(1_000)));
-        assert_eq!(end, 15_000);
+        let watch = SilenceWatch::new(Time::ZERO, timers.keepalive, idle_timeout);
+        state.silence.start = self.shared().now();
+        state.silence.watch = state.ended.is_none().then_some(watch);
+        drop(state);
+        self.shared().wake_driver();
+    }
+
+    /// Returns the timers of [`super::Incoming::accept_within`], if they differ from those of the endpoint.
+    #[must_use]
+    pub fn granted_timers(&self) -> Option<Timers> {
+        self.shared().lock().silence.granted
+    }
+
+    /// Returns whether the path is [silent](mesh_proto::silence).
+    #[must_use]
+    pub fn is_silent(&self) -> bool {
+        self.shared().lock().silence.is_silent
+    }
+
+    /// Completes when [`Self::is_silent`] has this value. Cancel safe.
+    pub async fn until_silence_is(&self, is_silent: bool) {
+        loop {
+            let changed = self.shared().path_changed.notified();
+            if self.is_silent() == is_silent {
+                return;
+            }
+            changed.await;
+        }
+    }
+
+    /// Sends a packet even if the congestion window is full. Without an answer, the path soon counts as silent.
+    pub fn probe(&self) {
+        self.shared().lock().silence.must_probe = true;
+        self.shared().wake_driver();
+    }
+
+    /// Probes the path, and returns whether a packet arrives before the path is silent or the connection ends.
+    pub async fn answers(&self) -> bool {
+        let may_answer = || !self.is_silent() && self.close_reason().is_none();
+        let changed = self.shared().path_changed.notified();
+        if may_answer() {
+            let is_asked = std::mem::replace(&mut self.shared().lock().silence.awaits_answer, true);
+            if !is_asked {
+                self.probe();
+            }
+            changed.await;
+        }
+        may_answer()
     }
 }

@@ -21,7 +21,7 @@ use super::{LOG_TARGET, NewStream};
 use crate::agent::AgentContext;
 use crate::agent::access::AccessEntry;
 use crate::agent::connections::ProxyConnectionHandle;
-use crate::io::forward::resumable::{Relay, RelayError, RelayEvent};
+use crate::io::forward::resumable::{RECONNECT_GRACE, Relay, RelayError, RelayEvent};
 use crate::io::tasks::{or_pending, when_woken};
 use crate::link::quic::stall::{KeptBytes, StreamClient};
 use crate::link::quic::{StreamError, TunnelStream, frames};
@@ -226,7 +226,8 @@ impl ServedStream {
         };
         let _detached = GaugeGuard::new(&context.metrics.detached_streams);
         let timeout = self.timeout.min(timeout);
-        let until = Instant::now() + timeout;
+        let until = Instant::now() + timeout + RECONNECT_GRACE;
+        let _waiting = context.transports.waiting_streams.token();
         let mut refused = pin!(entry.refused());
         let mut unreachable = pin!(becomes_unreachable(&context));
         loop {

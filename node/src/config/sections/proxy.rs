@@ -104,6 +104,11 @@ settings! {
         ///
         /// An agent stays if one of its proxies has `false`. Such a proxy does not report uneven shares.
         agent_rebalance: bool => boolean().or(true).live(),
+        /// The longest `quic.idle_timeout` that an agent with slow timers gets.
+        ///
+        /// An agent has slow timers if its `quic.keepalive` is at least 15 s. With 0, all have those of the proxy.
+        agent_idle_timeout_max: Duration =>
+            duration(Duration::ZERO..=seconds(3600)).or(AgentIdleTimeoutMax::default().0).live_for_new_connections(),
         /// Whether only grants permit dials.
         ///
         /// Otherwise users, tokens and ingresses may dial everything while no [grant](#grant) of `dial` names their kind.
@@ -124,6 +129,16 @@ settings! {
     }
 }
 
+/// `proxy.agent_idle_timeout_max`
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct AgentIdleTimeoutMax(pub(crate) Duration);
+
+impl Default for AgentIdleTimeoutMax {
+    fn default() -> Self {
+        Self(seconds(600))
+    }
+}
+
 impl ProxyConfig {
     /// Configures a proxy with the identity in `credentials`, no ingress, and defaults for all other
     /// settings.
@@ -141,6 +156,12 @@ impl ProxySpec {
         let mut report = Reloaded::default();
         self.reload_common(&mut new.base.common, &new.deny, Role::Proxy, &mut report);
         self.reload_keys(&mut new.base, "proxy", &mut report);
+        ProxySection::agent_idle_timeout_max().reload(
+            &self.agent_idle_timeout_max.0,
+            &mut new.agent_idle_timeout_max.0,
+            "proxy",
+            &mut report,
+        );
         ProxySection::dial_needs_grant().reload(
             &self.dial_needs_grant,
             &mut new.dial_needs_grant,

@@ -9,6 +9,7 @@ mod path;
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::try_join;
@@ -27,6 +28,9 @@ use crate::io::net::Socket;
 
 /// Received bytes count this many times less towards a turn than sent ones, because they take no room from others.
 const RECEIVED_DISCOUNT: usize = 8;
+
+/// The time that both ends wait beyond the timeout of a stream, in which nodes can connect again after an outage.
+pub(crate) const RECONNECT_GRACE: Duration = Duration::from_secs(2);
 
 /// Why a stream has ended before both directions had ended in order.
 #[derive(Debug, thiserror::Error)]
@@ -79,7 +83,6 @@ pub(crate) struct Relay {
     path: Option<Path>,
     /// The path is neither read nor written, because a request to replace it is under way.
     is_suspended: bool,
-    has_transmitted: bool,
     kept: KeptBytes,
     tick: Option<Pin<Box<Sleep>>>,
     /// After a failure of the socket: the end of the wait for the other end, and its count at the start.
@@ -99,7 +102,6 @@ impl Relay {
             local: LocalEnd::new(socket),
             path: Some(Path::new(tunnel, answer)),
             is_suspended: false,
-            has_transmitted: false,
             kept,
             tick: None,
             patience: None,
@@ -137,17 +139,12 @@ impl Relay {
         self.stream.request_move();
     }
 
-    /// Returns whether bytes were written to the path since the last call.
-    pub(crate) fn take_has_transmitted(&mut self) -> bool {
-        std::mem::take(&mut self.has_transmitted)
-    }
-
     /// Forwards until the next event. Cancel safe.
     pub(crate) fn next(&mut self) -> impl Future<Output = RelayEvent> {
         poll_fn(|cx| self.poll(cx))
     }
 
-    pub(crate) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<RelayEvent> {
+    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<RelayEvent> {
         if self.kept.poll_cut(cx).is_ready() {
             return Poll::Ready(RelayEvent::Ended(Err(StreamError::Stalled.into())));
         }
@@ -192,7 +189,6 @@ impl Relay {
                 local.watch(cx, stream)
             };
             let sent = path.transmit(cx, stream)?;
-            self.has_transmitted |= sent > 0;
             if received + sent == 0 && !has_changed && reads_path == stream.wants_path_bytes() {
                 break;
             }
@@ -297,13 +293,22 @@ impl Drop for Relay {
 }
 
 /// Forwards between two tunnels of a resumable stream. Unlike [`super::tunnels`], it passes a failure on at once: the
-/// ends keep the bytes, and their timeouts run.
-pub(crate) async fn pass(mut a: TunnelStream, mut b: TunnelStream) -> Result<(), ForwardError> {
+/// ends keep the bytes, and their timeouts run. When `superseded` completes, it ends the path, so that they find a better one.
+pub(crate) async fn pass(
+    mut a: TunnelStream,
+    mut b: TunnelStream,
+    superseded: impl Future<Output = ()>,
+) -> Result<(), ForwardError> {
     let both = try_join(
         relay(&mut a.recv, &mut b.send),
         relay(&mut b.recv, &mut a.send),
     );
-    let Err((error, _)) = both.await else {
+    let relayed = tokio::select! {
+        biased;
+        relayed = both => relayed.map_err(|(error, _)| error),
+        () = superseded => Err(StreamError::Closed),
+    };
+    let Err(error) = relayed else {
         tokio::join!(a.send.stopped(), b.send.stopped());
         return Ok(());
     };

@@ -8,6 +8,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::{StreamExt as _, stream};
 use mesh_proto::close::CloseCode;
 use mesh_proto::transport_selection::PacketTransport::{Udp, WebSocket};
 use mesh_proto::transport_selection::UdpState;
@@ -31,6 +32,9 @@ const AFTER_REJECTION: Duration = Duration::from_secs(3);
 
 /// The first wait after a refused TCP connection. It doubles, as the waits between QUIC's first packets do.
 const AFTER_REFUSAL: Duration = Duration::from_secs(1);
+
+/// The interval of both while streams wait for a connection.
+const URGENT_INTERVAL: Duration = Duration::from_millis(500);
 
 type Handshake = Result<Dialled, HandshakeError>;
 
@@ -190,7 +194,11 @@ impl Connector<'_> {
                 result => return result,
             }
             tokio::time::sleep(wait).await;
-            wait *= 2;
+            wait = if self.transports.is_urgent() {
+                URGENT_INTERVAL
+            } else {
+                wait * 2
+            };
         }
     }
 
@@ -234,9 +242,12 @@ impl Connector<'_> {
         let connecting = endpoint
             .connect_with(config, remote, &self.server_name())
             .map_err(ConnectError::protocol)?;
+        let ticks = stream::repeat(URGENT_INTERVAL).then(tokio::time::sleep);
+        let urgent = ticks.filter(|()| std::future::ready(self.transports.is_urgent()));
+        let triggers = stream::select(stream::once(self.proxy_runs.notified()), urgent);
         Ok(Dialled {
             connection: connecting
-                .established_with_probe(self.proxy_runs.notified())
+                .established_with_probes(triggers)
                 .await
                 .map_err(HandshakeError::Closed)?,
             endpoint: endpoint.clone(),

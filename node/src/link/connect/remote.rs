@@ -35,6 +35,10 @@ impl Remote {
         self.address.filter(|_| self.url.is_none())
     }
 
+    pub(crate) fn is_configured(&self) -> bool {
+        self.usage == AddressUse::Configured
+    }
+
     pub(crate) fn port(&self) -> u16 {
         let port = self.authority.rsplit(':').next();
         port.and_then(|port| port.parse().ok()).unwrap_or(0)

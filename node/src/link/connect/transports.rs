@@ -16,7 +16,9 @@ use mesh_proto::tunnel::DialAddress;
 use parking_lot::{Mutex, MutexGuard};
 use rand::Rng as _;
 use tokio::time::Instant;
+use tokio_util::task::TaskTracker;
 
+use super::last_addresses::LastAddresses;
 use super::{AddressUse, ConnectError, Dialled, Remote};
 use crate::config::{HttpProxy, NodeSpec, TransportMode, TransportSettings};
 use crate::io::changes::Changes;
@@ -60,6 +62,9 @@ pub(crate) struct Transports {
     evidence: Changes,
     /// The short wait for the resolver has expired, and the HTTP proxy has led to no connection since.
     needs_resolver: AtomicBool,
+    last_addresses: LastAddresses,
+    /// Has a token for each resumable stream without a path.
+    pub(crate) waiting_streams: TaskTracker,
     start: Instant,
 }
 
@@ -78,6 +83,8 @@ impl Transports {
             selector: Mutex::default(),
             evidence: Changes::default(),
             needs_resolver: AtomicBool::new(false),
+            last_addresses: LastAddresses::default(),
+            waiting_streams: TaskTracker::new(),
             start: Instant::now(),
         })
     }
@@ -115,11 +122,13 @@ impl Transports {
         } else {
             timeout
         };
-        let resolved =
-            tokio::time::timeout(timeout, resolve_address(&*self.network, &remote.authority)).await;
-        self.needs_resolver
-            .fetch_or(resolved.is_err(), Ordering::Relaxed);
-        match resolved.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {
+        let (name, last) = (&remote.authority, &self.last_addresses);
+        let resolved = last
+            .resolve(name, timeout, resolve_address(&*self.network, name))
+            .await;
+        let is_late = matches!(&resolved, Err(error) if error.kind() == io::ErrorKind::TimedOut);
+        self.needs_resolver.fetch_or(is_late, Ordering::Relaxed);
+        match resolved {
             Ok(addresses) => {
                 let at = |address| Remote {
                     address: Some(address),
@@ -169,6 +178,18 @@ impl Transports {
         }
     }
 
+    /// Records that `connection` has fallen silent: see [`TransportSelector::udp_silent`].
+    pub(crate) fn silent(&self, connection: &Connection, spread: Duration) {
+        if connection.transport() == PacketTransport::Udp {
+            self.selector().udp_silent(self.now(), spread);
+        }
+    }
+
+    /// Returns whether streams would end if a connection took long.
+    pub(crate) fn is_urgent(&self) -> bool {
+        !self.waiting_streams.is_empty()
+    }
+
     pub(super) fn tcp_replaced(&self, proxy: &NodeName) {
         self.metrics.websocket_reconnects.inc();
         self.selector().tcp_replaced(self.now(), proxy);
@@ -182,6 +203,7 @@ impl Transports {
         dialled: &Dialled,
     ) -> TransportGuard {
         let (connection, now) = (dialled.connection.clone(), self.now());
+        self.last_addresses.connected();
         let mut selector = self.selector();
         let has_changed = match connection.transport() {
             PacketTransport::Udp => selector.udp_opened(now, proxy),

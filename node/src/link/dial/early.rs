@@ -81,7 +81,7 @@ impl<'a> EarlyBytes<'a> {
         (sent, later)
     }
 
-    pub(super) fn begin_attempt(&mut self) {
+    pub(crate) fn begin_attempt(&mut self) {
         (self.sent, self.sealed_at) = (0, None);
     }
 

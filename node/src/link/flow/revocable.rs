@@ -1,4 +1,4 @@
-//! Ends a flow when a reload has removed its permission or changed its target.
+//! Ends a flow when a reload has removed its permission or changed its target, or when it has a better path.
 //!
 //! A device that keeps sending from one port never begins a new flow, so the checks of a dial alone would not reach it.
 
@@ -19,7 +19,7 @@ pub(crate) fn while_valid<'a, const N: usize>(
     mut changes: [Watcher; N],
     is_valid: impl Fn() -> bool + Send + 'a,
 ) -> Box<dyn FlowEnd + 'a> {
-    let revoked = Box::pin(async move {
+    until(end, async move {
         while is_valid() {
             select_all(
                 changes
@@ -28,15 +28,22 @@ pub(crate) fn while_valid<'a, const N: usize>(
             )
             .await;
         }
-    });
+    })
+}
+
+/// Returns an end that closes in order when `revoked` completes.
+pub(crate) fn until<'a>(
+    end: Box<dyn FlowEnd + 'a>,
+    revoked: impl Future<Output = ()> + Send + 'a,
+) -> Box<dyn FlowEnd + 'a> {
     Box::new(RevocableEnd {
         end,
-        revoked: Box::pin(when_woken(revoked)),
+        revoked: Box::pin(when_woken(Box::pin(revoked))),
     })
 }
 
 struct RevocableEnd<'a> {
-    end: Box<dyn FlowEnd>,
+    end: Box<dyn FlowEnd + 'a>,
     revoked: BoxFuture<'a, ()>,
 }
 

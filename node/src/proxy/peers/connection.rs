@@ -17,6 +17,7 @@ use crate::link::connect::{FrameStream, HandshakeCertificates};
 use crate::link::quic::frames::FrameReader;
 use crate::link::quic::{RecvStream, SendStream, WriteError};
 use crate::proxy::links::{LinkGuard, PeerLink};
+use crate::proxy::silent_agents::SilenceReporter;
 use crate::proxy::{Start, routing, trusted};
 
 const LOG_TARGET: &str = "node::proxy::peers::converse";
@@ -169,6 +170,7 @@ impl Peers {
         let mut config_changes = self.settings.changes();
         let mut reconfigured = self.directory.changes.subscribe_reconfigured();
         let mut agents: Option<Vec<AgentName>> = None;
+        let (mut reporter, mut silences) = (SilenceReporter::new(&self.directory), Vec::new());
         loop {
             changes.mark_unchanged();
             let own = self.mesh.own();
@@ -180,6 +182,11 @@ impl Peers {
             if let Some(agents) = agents.take() {
                 sent_profile = own.clone();
                 let changed = PeerFrame::Changed(PeerChanged::reconfigured(own.clone(), &agents));
+                bytes.extend(self.env.hooks.encode(&changed).unwrap_or_default());
+            }
+            for (agent, is_silent) in std::mem::take(&mut silences) {
+                let changed =
+                    PeerFrame::Changed(PeerChanged::of_silence(own.clone(), &agent, is_silent));
                 bytes.extend(self.env.hooks.encode(&changed).unwrap_or_default());
             }
             let digests = self.own_digests();
@@ -220,6 +227,7 @@ impl Peers {
                 () = changes.changed() => {}
                 () = config_changes.changed() => {}
                 changed = dead.changed() => if changed.is_err() { break },
+                changed = reporter.next() => silences = changed,
                 agent = reconfigured.recv() => agents = Some(match agent {
                     Ok(agent) => vec![agent],
                     // Too many changes: an empty list means any agent.
@@ -244,6 +252,7 @@ impl Peers {
         let mut starts = self.mesh.starts();
         let mut links = self.links.changes();
         let mut superfluous_since: Option<Instant> = None;
+        let mut is_silent = false;
         loop {
             links.mark_unchanged();
             let best = self.links.best(&link.name);
@@ -279,6 +288,9 @@ impl Peers {
                         if let Some(digest) = changed.deny_list() {
                             self.links.set_deny_digest(link, digest);
                         }
+                        if let Some((agent, is_silent)) = changed.silence() {
+                            link.silent_agents.set(&agent, is_silent);
+                        }
                         match changed.reconfigured_agents() {
                             Some(agents) if agents.is_empty() => self.directory.changes.notify_all(),
                             Some(agents) => {
@@ -311,6 +323,10 @@ impl Peers {
                     Ok((send, recv)) => tasks.spawn_until(&self.lifecycle.cut, self.clone().serve_stream(link.clone(), send, recv)),
                     Err(error) => return error.into(),
                 },
+                () = connection.until_silence_is(!is_silent) => {
+                    is_silent = !is_silent;
+                    self.links.silence_changed();
+                }
                 () = links.changed() => {}
                 () = tasks.reap() => {}
                 () = tokio::time::sleep(SUPERFLUOUS_GRACE), if superfluous_since.is_some() => {}

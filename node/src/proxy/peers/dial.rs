@@ -24,6 +24,9 @@ use crate::link::quic::keys::EndpointKeys;
 use crate::link::quic::{Connection, Endpoint, identity};
 use crate::proxy::Phase;
 
+/// The wait between attempts to replace a silent connection.
+const SILENT_RETRY: Duration = Duration::from_secs(1);
+
 /// The endpoints from which peers are dialled.
 pub(super) struct DialEndpoints {
     /// The endpoint on which the proxy also listens.
@@ -175,13 +178,40 @@ impl Peers {
             }
         };
         let transport = connection.transport();
-        let attempt = |reason| self.dial_again(source, address, name, transport, reason);
-        let (peer, reason) = self
-            .transports
-            .replace(name, transport, outdated, || Duration::ZERO, attempt)
-            .await;
-        log_replacement(name, &peer.hellos.connection, reason);
-        peer
+        let attempt = |reason| self.dial_again(source, address, name, transport, Some(reason));
+        let replaced =
+            self.transports
+                .replace(name, transport, outdated, || Duration::ZERO, attempt);
+        tokio::select! {
+            biased;
+            (peer, reason) = replaced => {
+                log_replacement(name, &peer.hellos.connection, reason);
+                peer
+            }
+            peer = self.dial_while_silent(source, address, name, connection) => peer,
+        }
+    }
+
+    /// Completes with a new connection to a peer while all others are silent.
+    async fn dial_while_silent(
+        &self,
+        source: &DialEndpoints,
+        address: &str,
+        name: &NodeName,
+        connection: &Connection,
+    ) -> DialledPeer {
+        loop {
+            connection.until_silence_is(true).await;
+            self.transports.silent(connection, Duration::ZERO);
+            if self.links.answering(name).is_none()
+                && let Ok(peer) =
+                    Box::pin(self.dial_again(source, address, name, connection.transport(), None))
+                        .await
+            {
+                return peer;
+            }
+            tokio::time::sleep(SILENT_RETRY).await;
+        }
     }
 
     /// Each log line has the peer's address and name.
@@ -205,14 +235,14 @@ impl Peers {
     }
 
     /// Dials a peer that is connected over `transport`: at the addresses that it advertises, and at the one that was
-    /// `dialled`.
+    /// `dialled`. Without a `reason`, that connection is silent.
     async fn dial_again(
         &self,
         source: &DialEndpoints,
         dialled: &str,
         name: &NodeName,
         transport: PacketTransport,
-        reason: ReplaceReason,
+        reason: Option<ReplaceReason>,
     ) -> Result<DialledPeer, String> {
         check_room(self.links.of(name).len())?;
         let mut members = self.mesh.members().into_iter();
@@ -222,9 +252,10 @@ impl Peers {
         addresses.retain(|address| address != dialled);
         addresses.push(dialled.to_owned());
         let with_usage = |address| {
-            // Both proxies prefer UDP, so that a WebSocket cannot replace it.
-            let usage = if reason == ReplaceReason::ReturnToUdp || transport == PacketTransport::Udp
-            {
+            // Both proxies prefer UDP, so that a WebSocket cannot replace it while it answers.
+            let usage = if reason.is_some_and(|it| {
+                it == ReplaceReason::ReturnToUdp || transport == PacketTransport::Udp
+            }) {
                 AddressUse::ReturnToUdp
             } else if self.settings.config().peers.contains(&address) {
                 AddressUse::Configured
@@ -234,7 +265,7 @@ impl Peers {
             (address, usage)
         };
         let addresses: Vec<_> = addresses.into_iter().map(with_usage).collect();
-        self.dial_for(Some(reason), source, &addresses, Some(name))
+        self.dial_for(reason, source, &addresses, Some(name))
             .await
             .map_err(|error| format!("{}: {error}", list(&addresses)))
     }
@@ -280,7 +311,7 @@ impl Peers {
         // Before the peer is notified of this connection.
         if self
             .links
-            .best(&certified)
+            .answering(&certified)
             .is_some_and(|best| match reason {
                 None => true,
                 Some(ReplaceReason::ReturnToUdp) => best.is_udp(),

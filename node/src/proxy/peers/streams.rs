@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use mesh_proto::refusal::Reason;
-use mesh_proto::wire::Open;
+use mesh_proto::wire::{Open, Opened};
 
 use super::Peers;
 use crate::link::quic::{RecvStream, SendStream};
@@ -45,13 +45,23 @@ impl Peers {
                 }
             }
             Open::Find(find) => {
-                if self.directory.connections.reachable(&find.agent).is_empty() {
+                let mut connections = self.directory.connections.reachable(&find.agent);
+                connections.retain(|it| find.instance().is_none_or(|wanted| it.instance == wanted));
+                let mut opened = Opened::default();
+                if find.checks_path() {
+                    opened = opened.with_checked_path();
+                }
+                let is_held = match connections.first() {
+                    Some(connection) => !find.checks_path() || connection.quic.answers().await,
+                    None => false,
+                };
+                if !is_held {
                     let message = format!(
                         "no agent `{0}` is connected to the proxy {1}",
                         find.agent, self.settings.name
                     );
                     inbound.refuse(Reason::NoAgent, &message).await;
-                } else if let Some((mut send, _)) = inbound.opened().await {
+                } else if let Some((mut send, _)) = inbound.opened_with(opened).await {
                     let _ = send.finish();
                 }
             }

@@ -4,10 +4,11 @@
 //! reports the result. After a failure, `next` returns another agent or the error.
 
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use mesh_proto::grant::AgentPattern;
-use mesh_proto::name::{AgentName, AgentRef, NodeName};
+use mesh_proto::name::{AgentRef, NodeName};
 use mesh_proto::principal::Principal;
 use mesh_proto::refusal::Reason;
 use mesh_proto::target::{IpProtocol, Target};
@@ -16,10 +17,10 @@ use tokio::time::Instant;
 
 use super::flow::DialledFlow;
 use super::usage::LoadGuard;
-use super::{DialError, DialRequest, DialScope, NextHop, Refusal, Router};
+use super::{DialError, DialRequest, DialScope, Refusal, Router};
 use crate::config::{AgentSelector, Backend};
 use crate::io::slots::ApplicationId;
-use crate::link::dial::{DialFailure, EarlyBytes};
+use crate::link::dial::EarlyBytes;
 use crate::proxy::Phase;
 use crate::proxy::metrics::Path;
 use crate::proxy::stream::Stream;
@@ -120,7 +121,7 @@ impl Router {
 
     /// Like [`Self::dial_backend`], for a UDP flow. Sends its `first` packet. Also returns the request that has succeeded.
     pub(in crate::proxy) async fn dial_backend_flow(
-        &self,
+        self: &Arc<Self>,
         backend: &Backend,
         principal: &Principal,
         client: IpAddr,
@@ -140,28 +141,18 @@ impl Router {
             {
                 Ok(flow) => {
                     let flow = flow.balanced(attempt.load, attempt.request.dial_target());
-                    return Ok((flow, attempt.request));
+                    return Ok((
+                        flow.movable(
+                            self.clone(),
+                            attempt.request.clone(),
+                            backend.agents.clone(),
+                        ),
+                        attempt.request,
+                    ));
                 }
                 Err(error) => attempts.failed(attempt, error),
             }
         }
-    }
-
-    /// Completes if the agent of `request` does not acknowledge what is now sent on a reused connection. Never
-    /// completes if no other agent could take over, or if the agent has no connection at this proxy.
-    pub(in crate::proxy) async fn silence(&self, request: &DialRequest) -> DialError {
-        if request.has_alternatives
-            && let Some(name) = request.agent.local_name(self.cluster())
-            && let name = AgentName::from(name)
-            && let Some(connection) = self.directory.connections.live(&name).first()
-        {
-            let hop = NextHop::Agent(connection.clone());
-            hop.silent_for(Duration::ZERO).await;
-            self.directory.changes.notify(&name);
-            let refusal = hop.refusal(&DialFailure::Silent, request.deadline);
-            return request.error(refusal.reason, refusal.message);
-        }
-        std::future::pending().await
     }
 }
 

@@ -169,7 +169,7 @@ impl Router {
         let is_at_peer = || {
             let holders = self.directory.agent_routes.holders(&name);
             let mut links = holders.iter().filter_map(|peer| self.links.best(peer));
-            links.any(|link| !link.connection.is_silent())
+            links.any(|link| !link.is_silent_for(&name))
         };
         let connections = self.directory.connections.reachable(&name);
         match (connections.first(), target) {

@@ -10,6 +10,7 @@ use mesh_proto::wire::Refused;
 use tokio::io::AsyncWriteExt as _;
 use tokio::time::Instant;
 
+use super::failover::StreamRoute;
 use super::flow::DialledFlow;
 use super::{DialRequest, Refusal, Router, log_dial};
 use crate::io::net::Network;
@@ -62,6 +63,7 @@ impl Router {
         }
         self.add_direct(request, &meter);
         Ok(DialledFlow {
+            route: StreamRoute::default(),
             direct: Some(end.addresses()),
             end,
             meter,

@@ -30,6 +30,9 @@ const RESULTS_MAX: usize = 1024;
 /// The maximum number of concurrent searches.
 const LOOKUPS_MAX: usize = 64;
 
+/// The maximum number of concurrent checks of paths. All streams of a dead peer need one at the same time.
+const CHECKS_MAX: usize = 256;
+
 /// Round-trip times within one step count as the same distance, so that peers at one location share the load.
 const DISTANCE_STEP: Duration = Duration::from_millis(10);
 
@@ -39,6 +42,7 @@ pub(super) struct PeerLookups {
     /// The cached results: the peer that holds the agent, or `None`.
     results: Mutex<BTreeMap<AgentName, (Instant, Option<NodeName>)>>,
     running: Semaphore,
+    checking: Semaphore,
     turn: AtomicUsize,
 }
 
@@ -47,6 +51,7 @@ impl PeerLookups {
         Self {
             results: Mutex::default(),
             running: Semaphore::new(LOOKUPS_MAX),
+            checking: Semaphore::new(CHECKS_MAX),
             turn: AtomicUsize::new(0),
         }
     }
@@ -82,10 +87,7 @@ impl Router {
                 let distance = link.connection.rtt().as_nanos() / DISTANCE_STEP.as_nanos();
                 let leaves = self.mesh.state(name) == Some(MemberState::Draining);
                 let in_turn = (index + turn) % holders.len().max(1);
-                Some((
-                    (link.connection.is_silent(), leaves, distance, in_turn),
-                    link,
-                ))
+                Some(((link.is_silent_for(agent), leaves, distance, in_turn), link))
             })
             .collect();
         claimants.sort_by_key(|(key, _)| *key);
@@ -120,9 +122,9 @@ impl Router {
                 .links
                 .all()
                 .into_iter()
-                .filter(|link| !tried.contains(&link.name))
+                .filter(|link| !tried.contains(&link.name) && !link.connection.is_silent())
                 .map(|link| async move {
-                    let holds = self.holds(&link, agent).await;
+                    let holds = self.holds(&link, find(agent)).await;
                     holds.then_some(link)
                 })
                 .collect();
@@ -139,18 +141,34 @@ impl Router {
         found
     }
 
+    /// Returns whether an agent answers a probe of a peer.
+    pub(super) async fn answers_at(
+        &self,
+        link: &PeerLink,
+        agent: &AgentName,
+        instance: Option<[u8; 16]>,
+    ) -> bool {
+        let _running = self.lookups.checking.acquire().await;
+        self.holds(link, find(agent).checking_path(instance)).await
+    }
+
     /// Asks a peer whether it holds an agent. Returns `false` if the peer does not answer.
-    async fn holds(&self, link: &PeerLink, agent: &AgentName) -> bool {
+    async fn holds(&self, link: &PeerLink, find: OpenFind) -> bool {
+        let checks_path = find.checks_path();
         let request = async {
             let (mut send, mut recv) = link.connection.open_bi().await.ok()?;
-            let open = self.env.hooks.encode(&Open::Find(OpenFind {
-                agent: agent.clone(),
-                ext: Vec::new(),
-            }));
+            let open = self.env.hooks.encode(&Open::Find(find));
             send.write_all(&open.ok()?).await.ok()?;
             let _ = send.finish();
             FrameReader::default().next::<Answer>(&mut recv).await.ok()
         };
-        matches!(request.await, Some(Answer::Opened(_)))
+        matches!(request.await, Some(Answer::Opened(opened)) if !checks_path || opened.has_checked_path())
+    }
+}
+
+fn find(agent: &AgentName) -> OpenFind {
+    OpenFind {
+        agent: agent.clone(),
+        ext: Vec::new(),
     }
 }

@@ -8,7 +8,9 @@ use mesh_proto::refusal::Reason;
 use mesh_proto::target::DialTarget;
 use tokio::time::Instant;
 
+use super::failover::StreamRoute;
 use super::{Destination, DialError, DialRequest, DialScope, LoadGuard, Router};
+use crate::config::AgentSelector;
 use crate::io::changes::Watcher;
 use crate::link::flow::{self, FlowAddresses, FlowEnd, FlowError};
 use crate::observe::metrics::StreamMeter;
@@ -19,11 +21,28 @@ use crate::proxy::stream::Stream;
 pub(in crate::proxy) struct DialledFlow {
     pub(in crate::proxy) end: Box<dyn FlowEnd>,
     pub(super) meter: Arc<StreamMeter>,
+    pub(super) route: StreamRoute,
     /// Set if this proxy sends to the target itself.
     pub(in crate::proxy) direct: Option<FlowAddresses>,
 }
 
 impl DialledFlow {
+    /// Ends the flow when it has a better path, which its next packet then takes.
+    pub(super) fn movable(
+        mut self,
+        router: Arc<Router>,
+        request: DialRequest,
+        agents: AgentSelector,
+    ) -> Self {
+        let route = std::mem::take(&mut self.route);
+        self.end = flow::until(self.end, async move {
+            router
+                .superseded(&route, &request, DialScope::Mesh, Some(&agents))
+                .await;
+        });
+        self
+    }
+
     /// With the `load` of an agent that a pattern has chosen, a closed port pauses that agent.
     pub(super) fn balanced(mut self, load: Option<LoadGuard>, target: DialTarget) -> Self {
         if let Some(load) = load {
@@ -114,14 +133,16 @@ impl Router {
             };
             return self.record(request, path, started, result);
         }
-        match self
+        let stream = self
             .dial(request, scope, Some(flow::early_bytes(first)))
-            .await?
-        {
+            .await?;
+        let route = self.route_of(request, &stream);
+        match stream {
             Stream::Tunnel(stream) => Ok(DialledFlow {
                 meter: stream.meter().clone(),
                 end: flow::over(stream),
                 direct: None,
+                route,
             }),
             Stream::Direct(_) => Err(request.error(
                 Reason::Internal,

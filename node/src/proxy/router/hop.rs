@@ -5,7 +5,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::FutureExt as _;
+use mesh_proto::name::AgentName;
 use mesh_proto::target::IpProtocol;
 use mesh_proto::wire::Dial;
 use tokio::time::Instant;
@@ -13,7 +13,6 @@ use tokio::time::Instant;
 use super::{DialRequest, Refusal, Router, log_dial};
 use crate::io::clock::whole_ms;
 use crate::io::slots::SlotLimit;
-use crate::io::tasks::or_pending;
 use crate::link::connections::TrackedConnection;
 use crate::link::dial::{DialFailure, EarlyBytes, PendingDial};
 use crate::proxy::agent_connection::AgentConnection;
@@ -21,13 +20,6 @@ use crate::proxy::links::PeerLink;
 use crate::proxy::metrics::Path;
 use crate::proxy::stream::Stream;
 use crate::proxy::streams;
-
-/// The minimum time without any received packet after which a connection counts as frozen. A slow target does not
-/// cause this, because the process that dials it still acknowledges packets.
-const SILENCE_MIN: Duration = Duration::from_secs(1);
-
-/// The same minimum, in round-trip times.
-const SILENCE_RTTS: u32 = 4;
 
 /// The time without a packet after which the first bytes of a dial wait for the answer, if there are other hops.
 const QUIET_MAX: Duration = Duration::from_secs(2);
@@ -58,7 +50,7 @@ impl fmt::Display for NextHop {
 }
 
 impl NextHop {
-    fn connection(&self) -> &TrackedConnection {
+    pub(super) fn connection(&self) -> &TrackedConnection {
         match self {
             Self::Agent(connection) => &connection.quic,
             Self::Peer(link) => &link.connection,
@@ -92,27 +84,45 @@ impl NextHop {
         }
     }
 
-    /// Completes if no packet arrives within `timeout`, which is raised to the minimum for this connection.
-    pub(super) fn silent_for(&self, timeout: Duration) -> impl Future<Output = ()> + '_ {
-        let timeout = timeout.max(SILENCE_MIN).max(self.rtt() * SILENCE_RTTS);
-        self.connection().silent_for(timeout)
+    /// Whether the connection is silent, or those of `agent` at the peer are.
+    pub(super) fn is_silent(&self, agent: &AgentName) -> bool {
+        match self {
+            Self::Agent(connection) => connection.quic.is_silent(),
+            Self::Peer(link) => link.is_silent_for(agent),
+        }
+    }
+
+    /// Completes when [`Self::is_silent`] is true.
+    pub(super) async fn silence(&self, agent: &AgentName) {
+        let own = self.connection().until_silence_is(true);
+        let Self::Peer(link) = self else {
+            return own.await;
+        };
+        tokio::select! {
+            biased;
+            () = own => {}
+            () = link.silent_agents.until_listed(agent) => {}
+        }
     }
 
     /// Whether the connection may be dead, although it is still open.
     pub(super) fn is_doubtful(&self) -> bool {
-        let connection = self.connection();
-        connection.is_silent() || connection.quiet_time() > QUIET_MAX
+        self.connection().quiet_time() > QUIET_MAX
     }
 
-    /// Tries this hop once. Gives up after `silence_timeout` without a received packet, if another hop can be tried.
+    /// Tries this hop once. Gives up when it is silent, unless the target may have received bytes.
     pub(super) async fn open(
         &self,
         router: &Router,
         request: &DialRequest,
         until: Instant,
-        silence_timeout: Option<Duration>,
+        agent: &AgentName,
         early: &mut EarlyBytes<'_>,
     ) -> Result<Stream, DialFailure> {
+        if self.is_silent(agent) {
+            early.begin_attempt();
+            return Err(DialFailure::Silent);
+        }
         let connection = self.connection();
         let in_use = connection.streams.token();
         let application = request.application.unwrap_or_default();
@@ -129,14 +139,8 @@ impl NextHop {
         );
         pending.set_resumption(request.resumption.as_deref());
         let meter = pending.meter().clone();
-        let silent = or_pending(silence_timeout.map(|timeout| self.silent_for(timeout)));
         // Pinned here, because each function that takes the future itself would reserve memory for it.
-        let silence = pin!(silent.map(|()| {
-            let destination = router.resolve(&request.agent);
-            if let Some(agent) = destination.and_then(|destination| destination.name()) {
-                router.directory.changes.notify(&agent);
-            }
-        }));
+        let silence = pin!(self.silence(agent));
         let dial = self.dial_frame(request, until);
         let stream = pending
             .request(dial, until, silence, &router.budget)
@@ -205,6 +209,11 @@ impl NextHop {
             && !self.leads_to_cluster()
         {
             refusal.message = failure.message(format_args!("agent {}", connection.agent), deadline);
+        }
+        if let (DialFailure::Silent, Self::Peer(link)) = (failure, self)
+            && !link.connection.is_silent()
+        {
+            refusal.message = failure.message(format_args!("the agent at {self}"), deadline);
         }
         if let DialFailure::Refused(refused) = failure {
             refusal.by_other_side = true;

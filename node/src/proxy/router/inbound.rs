@@ -4,6 +4,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use mesh_proto::close::ResetCode;
 use mesh_proto::principal::Principal;
 use mesh_proto::refusal::Reason;
@@ -13,6 +14,7 @@ use mesh_proto::wire::{Answer, Dial, DialKind, Open, Opened, Opening, Refused, R
 use super::{DialError, DialRequest, DialScope, Router};
 use crate::io::forward;
 use crate::io::slots::ApplicationId;
+use crate::io::tasks::when_woken;
 use crate::link::answer::{answer, refuse};
 use crate::link::dial::Resumption;
 use crate::link::flow;
@@ -240,12 +242,15 @@ impl InboundStream<'_> {
                 meter.share_client_of(tunnel.meter());
                 let recv = TunnelRecv::new(recv, meter, &router.budget);
                 let client = TunnelStream::of(send, recv);
-                let forwarded = match tunnel {
-                    Stream::Tunnel(tunnel) if is_resumable => {
-                        forward::resumable::pass(client, tunnel).await
+                let route = is_resumable.then(|| router.route_of(&request, &tunnel));
+                let forwarded = match (tunnel, route) {
+                    (Stream::Tunnel(tunnel), Some(route)) => {
+                        let superseded =
+                            Box::pin(router.superseded(&route, &request, scope, None).map(drop));
+                        forward::resumable::pass(client, tunnel, when_woken(superseded)).await
                     }
-                    Stream::Tunnel(tunnel) => forward::tunnels(client, tunnel).await,
-                    Stream::Direct(socket) => forward::socket(Box::new(socket), client).await,
+                    (Stream::Tunnel(tunnel), None) => forward::tunnels(client, tunnel).await,
+                    (Stream::Direct(socket), _) => forward::socket(Box::new(socket), client).await,
                 };
                 if let Err(error) = forwarded {
                     tracing::debug!(target: LOG_TARGET, who, trace = %request.trace.id(), %error, "a stream failed");
@@ -311,9 +316,14 @@ impl Router {
                 TunnelRecv::new(recv, meter, &self.budget),
             ));
             let leaving = pin!(self.lifecycle.wait_for(|phase| phase == Phase::Draining));
+            let route = target.route;
             let target = flow::while_valid(target.end, self.access_changes(), move || {
                 self.permits_flow(request, target.direct.as_ref())
             });
+            let target = flow::until(
+                target,
+                self.superseded(&route, request, scope, None).map(drop),
+            );
             flow::pass(client, target, &self.env.node_metrics.flows, leaving).await;
         }
     }

@@ -7,24 +7,30 @@ use std::time::Duration;
 
 use mesh_proto::name::{AgentName, NodeName};
 use mesh_proto::refusal::Reason;
+use mesh_proto::silence::LOOK_INTERVAL;
 use tokio::time::Instant;
 
 use super::hop::NextHop;
 use super::{DialRequest, DialScope, Refusal, Router};
 use crate::link::dial::{DialFailure, EarlyBytes};
+use crate::proxy::absent::DisconnectCause;
 use crate::proxy::links::PeerLink;
 use crate::proxy::metrics::Path;
 use crate::proxy::stream::Stream;
 
-/// The most times that one dial tries the same hops. The last hop of a round takes half of the time that is left.
+/// The most times that one dial tries the same hops.
 const ROUNDS_MAX: u32 = 8;
 
 /// An agent closes a connection that it does not need within this time: the wait for the peers, and a round trip.
 const DUPLICATE_LIFETIME_MAX: Duration = Duration::from_secs(2);
 
+/// How long an agent whose last proxy has gone is expected at another one.
+const MOVE_TIME_MAX: Duration = Duration::from_secs(15);
+
 /// The search of one dial.
 pub(super) struct Search<'a, 'e> {
     router: &'a Router,
+    agent: &'a AgentName,
     request: &'a DialRequest,
     scope: DialScope,
     pub(super) until: Instant,
@@ -36,7 +42,7 @@ pub(super) struct Search<'a, 'e> {
     /// The refusals of the hops that failed.
     refusals: Vec<(Path, Refusal)>,
     rounds: u32,
-    /// In this round, a hop was silent, or the agent behind it.
+    /// A hop was silent, or the agent behind it.
     has_silent_hop: bool,
     /// The deadline passed before all hops were tried.
     is_timed_out: bool,
@@ -47,31 +53,29 @@ pub(super) struct Search<'a, 'e> {
 impl<'a, 'e> Search<'a, 'e> {
     pub(super) fn new(
         router: &'a Router,
+        agent: &'a AgentName,
         request: &'a DialRequest,
         scope: DialScope,
         early: &'a mut EarlyBytes<'e>,
     ) -> Self {
+        // Only the last cluster knows the processes. Peers choose for themselves, because their routes lack a process
+        // that is about to leave.
+        let resume = request.resume().filter(|_| !agent.is_cluster());
         Self {
             router,
+            agent,
             request,
             scope,
             until: Instant::now() + request.deadline,
             early,
             tried: BTreeSet::new(),
-            instance: None,
+            instance: resume.map(|resume| &resume.instance),
             refusals: Vec::new(),
             rounds: 1,
             has_silent_hop: false,
             is_timed_out: false,
             end: None,
         }
-    }
-
-    /// Restricts a request to resume to the process that holds its stream. Only the last cluster knows the processes.
-    /// Peers choose for themselves, because their routes lack a process that is about to leave.
-    pub(super) fn require_instance(&mut self, agent: &AgentName) {
-        let resume = self.request.resume().filter(|_| !agent.is_cluster());
-        self.instance = resume.map(|resume| &resume.instance);
     }
 
     /// Whether no connection of the agent was found so far, and there is time to query other peers.
@@ -83,17 +87,54 @@ impl<'a, 'e> Search<'a, 'e> {
             })
     }
 
-    /// Begins another round if the agent may only be paused, so that a dial with several hops waits as long as a dial
-    /// with one. Returns whether it did.
-    pub(super) fn next_round(&mut self) -> bool {
-        let may_recover = std::mem::take(&mut self.has_silent_hop) && self.end.is_none();
-        let is_patient = !self.request.has_alternatives && !self.request.is_probe;
-        if !(may_recover && is_patient && self.has_time_left() && self.rounds < ROUNDS_MAX) {
+    /// Waits for a hop if the agent may only be paused or moving, and begins another round. Returns whether it did.
+    pub(super) async fn next_round(&mut self) -> bool {
+        let (router, agent, request) = (self.router, self.agent, self.request);
+        let is_patient = !request.has_alternatives && !request.is_probe && self.rounds < ROUNDS_MAX;
+        if self.end.is_some() || !is_patient || !(self.has_silent_hop || self.has_lost_its_proxy())
+        {
             return false;
+        }
+        let until = match self.scope {
+            DialScope::Mesh => self.until,
+            DialScope::Here => {
+                router.directory.changes.notify_silent(agent);
+                // The peer that has forwarded the dial may know other hops.
+                self.until - request.deadline / 2
+            }
+        };
+        loop {
+            tokio::time::sleep_until(until.min(Instant::now() + LOOK_INTERVAL)).await;
+            if Instant::now() >= until {
+                return false;
+            }
+            if !router.usable_hops(agent, request, self.scope).is_empty() {
+                break;
+            }
+            if self.scope == DialScope::Here
+                && !router
+                    .usable_hops(agent, request, DialScope::Mesh)
+                    .is_empty()
+            {
+                return false;
+            }
         }
         self.rounds += 1;
         self.tried.clear();
         true
+    }
+
+    fn has_lost_its_proxy(&self) -> bool {
+        let directory = &self.router.directory;
+        let last = self
+            .agent
+            .node()
+            .and_then(|name| directory.absent.last_disconnect(&name));
+        self.scope == DialScope::Mesh
+            && !directory.is_connected(self.agent)
+            && last.is_some_and(|last| {
+                last.cause == DisconnectCause::WithPeer && last.at.elapsed() < MOVE_TIME_MAX
+            })
     }
 
     fn has_time_left(&self) -> bool {
@@ -129,16 +170,18 @@ impl<'a, 'e> Search<'a, 'e> {
             }
             let others = count - index - 1;
             // Bytes that went to a dead hop could not be sent to another one.
-            if (others > 0 && hop.is_doubtful()) || self.may_be_duplicate(&hop) {
+            if self.has_silent_hop
+                || (others > 0 && hop.is_doubtful())
+                || self.may_be_duplicate(&hop)
+            {
                 self.early.defer(true);
             }
-            let silence_timeout = self.silence_timeout(&hop, others);
             let result = hop
                 .open(
                     self.router,
                     self.request,
                     self.until,
-                    silence_timeout,
+                    self.agent,
                     self.early,
                 )
                 .await;
@@ -190,19 +233,6 @@ impl<'a, 'e> Search<'a, 'e> {
             .any(|instance| instance == connection.instance)
     }
 
-    /// How long a hop may be silent, which is short if there are other hops or agents. After the last peer, this proxy queries
-    /// all others; and if a peer has forwarded the dial, that peer may know other hops. `None`: until the
-    /// deadline.
-    fn silence_timeout(&self, hop: &NextHop, others: usize) -> Option<Duration> {
-        let left = self.until.saturating_duration_since(Instant::now());
-        match (others, self.scope, hop) {
-            _ if self.request.has_alternatives => Some(Duration::ZERO),
-            (0, DialScope::Mesh, NextHop::Agent(_)) => None,
-            (0, DialScope::Mesh, NextHop::Peer(_)) | (0, DialScope::Here, _) => Some(left / 2),
-            _ => Some(Duration::ZERO),
-        }
-    }
-
     /// Whether the search ends with this refusal, because other hops would give the same answer or another attempt
     /// could do harm.
     fn is_final(&self, path: Path, refusal: &Refusal) -> bool {
@@ -229,7 +259,8 @@ impl<'a, 'e> Search<'a, 'e> {
     }
 
     /// Returns the result of the dial.
-    pub(super) fn end(self, agent: &AgentName) -> (Path, Result<Stream, Refusal>) {
+    pub(super) fn end(self) -> (Path, Result<Stream, Refusal>) {
+        let (agent, has_time_left) = (self.agent, self.has_time_left());
         if let Some(end) = self.end {
             return end;
         }
@@ -258,6 +289,15 @@ impl<'a, 'e> Search<'a, 'e> {
             );
         };
         let mut message = last.message.clone();
+        if self.has_silent_hop
+            && !has_time_left
+            && refusals
+                .iter()
+                .all(|(path, refusal)| *path == Path::Local && !refusal.by_other_side)
+        {
+            let message = format!("no answer within {:?}: {message}", self.request.deadline);
+            return (*path, Err(Refusal::new(Reason::Timeout, message)));
+        }
         let mut seen = BTreeSet::from([last.message.as_str()]);
         for (_, refusal) in &refusals {
             if refusal.reason != Reason::NoAgent && seen.insert(&refusal.message) {

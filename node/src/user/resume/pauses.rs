@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::time::Instant;
+use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use crate::link::quic::StreamError;
 use crate::user::{ClientContext, TransportEvent};
@@ -24,6 +25,7 @@ struct Pause {
 pub(super) struct PauseGuard<'a> {
     context: &'a ClientContext,
     outcome: Result<(), Option<String>>,
+    _waiting: TaskTrackerToken,
 }
 
 impl<'a> PauseGuard<'a> {
@@ -53,6 +55,7 @@ impl<'a> PauseGuard<'a> {
         Self {
             context,
             outcome: Err(None),
+            _waiting: context.transports.waiting_streams.token(),
         }
     }
 

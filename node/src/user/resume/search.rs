@@ -13,7 +13,7 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::Origin;
 use super::pauses::PauseGuard;
-use crate::io::forward::resumable::{Relay, RelayError, RelayEvent};
+use crate::io::forward::resumable::{RECONNECT_GRACE, Relay, RelayError, RelayEvent};
 use crate::link::dial::{DialFailure, EarlyBytes};
 use crate::link::quic::StreamError;
 use crate::user::connection::UserConnection;
@@ -22,7 +22,7 @@ use crate::user::dial::{self, DialError, DialledStream, Purpose, acquire};
 /// The least time between two requests of a stream on one connection.
 const RETRY_MIN: Duration = Duration::from_millis(50);
 
-/// The longest such time. Between both, it is up to a quarter of the search so far.
+/// The longest such time. Between both, it is up to a quarter of the search so far, and of the time that is left.
 const RETRY_MAX: Duration = Duration::from_secs(5);
 
 /// The deadline of a request while the former path works, because that path rests meanwhile.
@@ -97,7 +97,10 @@ impl<'a> PathSearch<'a> {
             if let Some(loss) = loss.as_ref().filter(|_| !relay.stream().is_complete()) {
                 pause.get_or_insert_with(|| PauseGuard::new(&context, loss, timeout));
             }
-            let until = self.since + loss.as_ref().map_or(MOVE_TIMEOUT, |_| timeout);
+            let until = self.since
+                + loss
+                    .as_ref()
+                    .map_or(MOVE_TIMEOUT, |_| timeout + RECONNECT_GRACE);
             let step = tokio::time::timeout_at(until, self.step(relay, loss.is_some())).await;
             relay.set_suspended(false);
             let why = match step.unwrap_or_else(|_| Step::GaveUp(self.timed_out(timeout))) {
@@ -168,7 +171,7 @@ impl<'a> PathSearch<'a> {
         };
         origin.attempted_at = Some(Instant::now());
         match dialled {
-            Ok(dialled) => self.attach(relay, dialled),
+            Ok(dialled) => Self::attach(relay, dialled),
             Err(failure) => self.handle_failure(&connection, failure, deadline),
         }
     }
@@ -185,11 +188,10 @@ impl<'a> PathSearch<'a> {
         acquire(&origin.context, &Weak::new()).await
     }
 
-    fn attach(&mut self, relay: &mut Relay, dialled: DialledStream) -> Step {
+    fn attach(relay: &mut Relay, dialled: DialledStream) -> Step {
         let Some(ResumeAnswer::Received(count)) = dialled.answer else {
             return Step::GaveUp("the answer has no count of bytes".into());
         };
-        self.origin.connection = Arc::downgrade(&dialled.connection);
         match relay.attach((dialled.tunnel, Bytes::new()), count) {
             Ok(()) => Step::Attached,
             Err(violation) => Step::Ended(Err(RelayError::Violation(violation))),
@@ -224,7 +226,12 @@ impl<'a> PathSearch<'a> {
                 .unable_to_resume
                 .send_replace(self.unable.clone());
         }
-        let longest = (self.since.elapsed() / 4).clamp(RETRY_MIN, RETRY_MAX);
+        let (waited, timeout) = (
+            self.since.elapsed(),
+            Duration::from_millis(self.origin.ticket.timeout_ms),
+        );
+        let left = timeout.saturating_sub(waited) + RECONNECT_GRACE;
+        let longest = (waited.min(left) / 4).clamp(RETRY_MIN, RETRY_MAX);
         let mut random = self.origin.context.random.generator();
         self.retry_after = random.random_range(longest / 2..=longest).max(RETRY_MIN);
         self.last_failure = Some(message);

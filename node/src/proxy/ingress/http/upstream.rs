@@ -41,10 +41,13 @@ use crate::http::hop_by_hop::is_repeatable;
 use crate::proxy::Stream;
 use crate::proxy::ingress::Ingress;
 use crate::proxy::ingress::shards::{self, PerShard, Shards};
-use crate::proxy::router::{DialError, DialRequest, DialScope, Router, StreamWaits};
+use crate::proxy::router::{DialError, DialRequest, DialScope, Router, StreamRoute, StreamWaits};
 
 /// The interval at which idle connections are checked, if there are any.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A request that is younger than this is repeated as soon as it has a better path.
+const SHORT_REQUEST_MAX: Duration = Duration::from_secs(3);
 
 /// A stream to a target, without or with TLS.
 pub(super) type Transport = Either<Stream, Box<TlsStream<Stream>>>;
@@ -64,6 +67,8 @@ pub(super) enum SendError {
 struct Delivery<'a> {
     key: PoolKey,
     dial: &'a DialRequest,
+    /// The agents that could take over.
+    others: Option<&'a AgentSelector>,
     reserved: Option<&'a ReservedConnections>,
     access: &'a Arc<AccessLogEntry>,
 }
@@ -179,6 +184,7 @@ impl Upstream {
             let delivery = Delivery {
                 key,
                 dial: &attempt.request,
+                others: attempt.request.has_alternatives().then_some(agents),
                 reserved,
                 access,
             };
@@ -215,6 +221,40 @@ impl Upstream {
                 }
             }
         }
+    }
+
+    /// Completes with the `repeated` request when `route` is silent and there is a better one. Only for a safe method, because
+    /// a silent agent may still deliver its copy, even after later requests.
+    async fn rerouted(
+        &self,
+        delivery: &Delivery<'_>,
+        route: &StreamRoute,
+        repeated: &mut Option<Request<RequestBody>>,
+    ) -> Result<Request<RequestBody>, DeliveryError> {
+        if repeated.as_ref().is_some_and(|it| it.method().is_safe()) {
+            let long_from = Instant::now() + SHORT_REQUEST_MAX;
+            let superseded = || {
+                self.router
+                    .superseded(route, delivery.dial, DialScope::Mesh, delivery.others)
+            };
+            let mut has_waited = false;
+            let error = loop {
+                let error = superseded().await;
+                // A repetition loses the target's work so far, so the path gets as much time to return.
+                let patience = long_from.elapsed();
+                if has_waited || patience.is_zero() {
+                    break error;
+                }
+                has_waited = Box::pin(route.stays_silent_for(patience)).await;
+            };
+            if let Some(request) = repeated.take() {
+                return match error {
+                    Some(error) => Err(DeliveryError::Unreached(error, Box::new(request))),
+                    None => Ok(request),
+                };
+            }
+        }
+        std::future::pending().await
     }
 
     /// Replaces the agent by its canonical name, so that all its names share connections.

@@ -27,7 +27,7 @@ use crate::http::idle::IdleTimer;
 use crate::http::target_io::RequestLine;
 use crate::http::{client, hop_by_hop, request_target};
 use crate::observe::metrics::StreamMeter;
-use crate::proxy::router::{DialError, DialRequest, DialVersion, Router};
+use crate::proxy::router::{DialError, DialRequest, DialVersion, Router, StreamRoute};
 
 /// The maximum number of authenticated connections for one connection of a user.
 const RESERVED_CONNECTIONS_MAX: usize = 16;
@@ -44,6 +44,7 @@ pub(super) struct Connection {
     pub(super) home: Option<usize>,
     key: PoolKey,
     dial_version: DialVersion,
+    route: StreamRoute,
     opened: Instant,
     /// The trace of the request for which it was dialled.
     dialled_by: TraceContext,
@@ -56,6 +57,7 @@ impl Connection {
     /// Only for a connection from the pool.
     pub(super) fn is_usable(&mut self, router: &Router) -> bool {
         self.idle.check(&mut self.ended)
+            && !self.route.is_silent()
             && !self.sender.is_closed()
             && router.dial_version(&self.key.agent) == self.dial_version
     }
@@ -153,16 +155,15 @@ impl Upstream {
         {
             is_reserved |= was_reserved;
             delivery.access.set_dial_trace(connection.dialled_by);
-            let repeated = repetition(&request, delivery.access);
-            let sending = self.send_over(connection, request, is_reserved, delivery);
-            let (sent, repeated) = match repeated {
-                // A silent agent may still deliver its copy, even after later requests.
-                Some(repeated) if repeated.method().is_safe() => tokio::select! {
-                    biased;
-                    sent = sending => (sent, Some(repeated)),
-                    error = self.router.silence(delivery.dial) => return Err(DeliveryError::Unreached(error, Box::new(repeated))),
-                },
-                repeated => (sending.await, repeated),
+            let mut repeated = repetition(&request, delivery.access);
+            let route = connection.route.clone();
+            let sent = tokio::select! {
+                biased;
+                sent = self.send_over(connection, request, is_reserved, delivery) => sent,
+                again = self.rerouted(delivery, &route, &mut repeated) => {
+                    request = again?;
+                    break;
+                }
             };
             match sent {
                 Ok(response) => return Ok(response),
@@ -178,13 +179,23 @@ impl Upstream {
                 },
             }
         }
-        let connection = match Box::pin(self.connect_http1(delivery)).await {
-            Ok(connection) => connection,
-            Err(error) => return Err(DeliveryError::Unreached(error, Box::new(request))),
-        };
-        self.send_over(connection, request, is_reserved || authenticates, delivery)
-            .await
-            .map_err(|failed| DeliveryError::NewConnection(failed.into_error()))
+        loop {
+            let connection = match Box::pin(self.connect_http1(delivery)).await {
+                Ok(connection) => connection,
+                Err(error) => return Err(DeliveryError::Unreached(error, Box::new(request))),
+            };
+            let (route, mut repeated) = (
+                connection.route.clone(),
+                repetition(&request, delivery.access),
+            );
+            request = tokio::select! {
+                biased;
+                sent = self.send_over(connection, request, is_reserved || authenticates, delivery) => {
+                    return sent.map_err(|failed| DeliveryError::NewConnection(failed.into_error()));
+                }
+                again = self.rerouted(delivery, &route, &mut repeated) => again?,
+            };
+        }
     }
 
     /// Returns an existing connection that can serve this request, and whether it is reserved for
@@ -296,6 +307,7 @@ impl Upstream {
         let transport = self
             .dial(key, &[b"http/1.1"], dial, opened + dial.deadline)
             .await?;
+        let route = self.router.route_of(dial, stream_of(&transport));
         let is_single_use = stream_of(&transport).is_single_use();
         let meter = Arc::downgrade(stream_of(&transport).meter());
         let home = self.idle.shards.home_of(stream_of(&transport));
@@ -316,6 +328,7 @@ impl Upstream {
             home,
             key: key.clone(),
             dial_version,
+            route,
             opened,
             dialled_by: dial.trace,
             is_single_use,

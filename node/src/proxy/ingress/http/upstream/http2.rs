@@ -17,7 +17,7 @@ use crate::http::body::ReceivedBody;
 use crate::http::hop_by_hop;
 use crate::http::http2::{Attempts, Http2Sender, REQUESTS_MAX, SendFailure};
 use crate::http::idle::IdleTimer;
-use crate::proxy::router::{DialError, DialVersion, Router};
+use crate::proxy::router::{DialError, DialVersion, Router, StreamRoute};
 
 /// A connection, or its dial. The pool has one lease, and each request has one until the head of its response.
 #[derive(Debug, Clone)]
@@ -36,14 +36,16 @@ struct Http2Connection {
 #[derive(Debug)]
 struct DialledSender {
     requests: Http2Sender,
+    route: StreamRoute,
     dialled_by: TraceContext,
     is_single_use: bool,
 }
 
 impl Http2Lease {
     pub(super) fn is_usable(&self, router: &Router) -> bool {
-        let is_open =
-            |sender: &DialledSender| !sender.is_single_use && !sender.requests.is_closed();
+        let is_open = |sender: &DialledSender| {
+            !sender.is_single_use && !sender.route.is_silent() && !sender.requests.is_closed()
+        };
         self.0
             .dialled
             .get()
@@ -112,25 +114,20 @@ impl Upstream {
                 continue;
             }
             delivery.access.set_dial_trace(sender.dialled_by);
-            let mut repeated = repetition(&request, delivery.access).filter(|_| is_reused);
-            let silence = async {
-                // Even if this request cannot be repeated, later ones avoid the connection once the silence is detected.
-                let error = self.router.silence(delivery.dial).await;
-                match repeated.take_if(|repeated| repeated.method().is_safe()) {
-                    Some(repeated) => DeliveryError::Unreached(error, Box::new(repeated)),
-                    None => std::future::pending().await,
-                }
-            };
+            let mut repeated = repetition(&request, delivery.access);
             let SendFailure { error, unprocessed } = tokio::select! {
                 biased;
                 sent = slot.send(request) => match sent {
                     Ok(response) => return Ok(response),
                     Err(failure) => failure,
                 },
-                error = silence => return Err(error),
+                again = self.rerouted(delivery, &sender.route, &mut repeated) => {
+                    request = again?;
+                    continue;
+                }
             };
             // A target that resets only this stream would reset a repetition too.
-            let repeated = repeated.filter(|_| sender.requests.is_closed());
+            let repeated = repeated.filter(|_| is_reused && sender.requests.is_closed());
             match unprocessed
                 .map(|request| *request)
                 .or(repeated)
@@ -190,10 +187,11 @@ impl Upstream {
         {
             return Err(unsupported());
         }
+        let route = self.router.route_of(dial, stream_of(&transport));
         let is_single_use = stream_of(&transport).is_single_use();
         let idle = IdleTimer::new(self.notes.idle_limit(key), began.elapsed());
         match tokio::time::timeout_at(until, Http2Sender::start(transport, idle, &self.executor)).await {
-            Ok(Some(requests)) => Ok(DialledSender { requests, dialled_by: dial.trace, is_single_use }),
+            Ok(Some(requests)) => Ok(DialledSender { requests, route, dialled_by: dial.trace, is_single_use }),
             Ok(None) => Err(unsupported()),
             Err(_) => Err(dial.error(Reason::Timeout, format!("the target did not begin HTTP/2 within {:?}; check that a server for HTTP/2 or gRPC listens there", dial.deadline))),
         }

@@ -1,0 +1,49 @@
+//! Connections whose paths are [silent](crate::silence). The pool replaces one as though it were lost, and takes it back
+//! if it answers again.
+
+use super::{JitterSource, Pool};
+use crate::name::NodeName;
+use crate::time::Time;
+use crate::tracker::LeaseId;
+
+impl Pool {
+    /// Handles a connection that has become silent.
+    pub fn silent(&mut self, now: Time, lease: LeaseId, jitter: &mut dyn JitterSource) {
+        self.mark_settled(now);
+        if self.tracker.claimed_by(lease).is_none() {
+            return;
+        }
+        let Some(connection) = self.connections.remove(&lease) else {
+            return;
+        };
+        self.tracker.release(lease);
+        if !connection.settled {
+            // Each new connection may fall silent, so the waits must grow.
+            self.connection_lost(now, &connection, jitter);
+        } else if self.in_use().next().is_none() {
+            self.paced_until = now + jitter.up_to(self.spread);
+        } else if self.tracker.want() < self.tracker.desired().count() {
+            self.pace(now, jitter.up_to(self.spread));
+        } else {
+            // Only the same proxy is left. Dials to it repeat their packets, and arrive together when it returns.
+            self.pace(now, jitter.up_to(self.spread.saturating_mul(2)));
+        }
+        self.silent.insert(lease, connection);
+    }
+
+    /// Handles a connection that is no longer silent.
+    pub fn answered(&mut self, now: Time, lease: LeaseId) {
+        if let Some(mut connection) = self.silent.remove(&lease) {
+            let proxy = connection.reached.proxy.as_str();
+            connection.is_replaced = !self.tracker.reclaim(lease, proxy);
+            self.connections.insert(lease, connection);
+            // Its stand-in stays for a while, because the path may fail again.
+            self.view_changed = now;
+        }
+    }
+
+    pub(super) fn is_silent(&self, proxy: &NodeName) -> bool {
+        let mut silent = self.silent.values();
+        silent.any(|connection| connection.reached.proxy == *proxy)
+    }
+}

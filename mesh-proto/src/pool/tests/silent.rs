@@ -1,0 +1,50 @@
+//! Connections that fall silent.
+
+use super::*;
+
+/// Returns a pool that knows so many proxies, and whose one connection to the first has fallen silent after 10 s.
+fn fallen_silent(proxies: usize, spread: Duration) -> (Pool, LeaseId) {
+    let mut pool = pool(Some(1));
+    let lease = dials(&mut pool, at(0))[0].0;
+    pool.connected(at(0), lease, reached(0), &mut Longest);
+    pool.members(at(0), Some(lease), (0..proxies).map(member).collect());
+    pool.announced(Some(lease), None, spread);
+    pool.silent(at(10), lease, &mut Longest);
+    (pool, lease)
+}
+
+#[test]
+fn another_proxy_is_preferred_and_the_connection_stays() {
+    let (mut pool, _) = fallen_silent(2, Duration::ZERO);
+    let (next, proxy) = dials(&mut pool, at(10))[0];
+    assert_eq!(proxy, Some(1));
+    assert_eq!(pool.take_fallback(next).as_deref(), Some("balancer:7443"));
+    pool.connected(at(10), next, reached(1), &mut Longest);
+    assert_eq!(poll(&mut pool, at(60)), []);
+    let counts = pool.counts(at(60));
+    assert_eq!((counts.connected, counts.held), (1, 2));
+}
+
+#[test]
+fn an_answer_within_the_spread_causes_no_dial() {
+    let (mut pool, lease) = fallen_silent(2, 5 * SECOND);
+    assert_eq!(poll(&mut pool, at(14)), []);
+    pool.answered(at(14), lease);
+    assert_eq!(poll(&mut pool, at(60)), []);
+    assert_eq!(pool.counts(at(60)).connected, 1);
+}
+
+#[test]
+fn a_replaced_connection_that_answers_may_finish_its_streams() {
+    let (mut pool, lease) = fallen_silent(1, Duration::ZERO);
+    let next = dials(&mut pool, at(10))[0].0;
+    assert_eq!(
+        pool.connected(at(10), next, reached(0), &mut Longest),
+        Verdict::Keep
+    );
+    pool.answered(at(11), lease);
+    let why = ReleaseReason::Surplus;
+    assert_eq!(poll(&mut pool, at(11)), [Action::LetGo { lease, why }]);
+    pool.closed(at(12), lease, &mut Longest);
+    assert_eq!(pool.counts(at(12)).connected, 1);
+}

@@ -1,0 +1,184 @@
+//! When the path of a connection counts as silent, for all roles.
+//!
+//! A path is *silent* when a few probes in a row have had no answer. That is only a suspicion: nodes then look for
+//! another path, but the connection stays open until its idle timeout, and the next packet ends the silence.
+//!
+//! Probes begin soon after data or a keepalive has had no answer. They also begin after a quiet second while traffic is
+//! recent, so that the side that waits for data notices too, and a NAT learns its new mapping. A healthy idle
+//! connection sends none.
+
+use std::time::Duration;
+
+use crate::time::Time;
+
+/// How often a stream or a dial looks for another path while its own is silent.
+pub const LOOK_INTERVAL: Duration = Duration::from_millis(200);
+
+/// How long traffic counts as recent.
+const RECENT_FOR: Duration = Duration::from_secs(5);
+
+/// The time without a packet after which a connection with recent traffic is probed.
+const QUIET_MAX: Duration = Duration::from_secs(1);
+
+/// The least time that each probe has for its answer. On a long path, it has one and a half round trips.
+const ANSWER_TIME_MIN: Duration = Duration::from_millis(250);
+
+/// The number of unanswered probes that make a path silent. They are counted, and not timed, so that a pause of this
+/// process does not look like one of its peers.
+const UNANSWERED_MAX: u8 = 3;
+
+/// The interval of probes on a silent path. QUIC doubles its own, and may send none in the last seconds.
+const SILENT_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The least idle timeout, in round trips.
+const TIMEOUT_RTTS_MIN: u32 = 3;
+
+/// What the owner of a [`SilenceWatch`] must do.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum SilenceAction {
+    /// Send a packet that the peer must acknowledge.
+    Probe,
+    /// End the connection. QUIC's own timer is later by a keepalive interval (RFC 9000, section 10.1).
+    TimeOut,
+}
+
+/// Follows the packets of one connection.
+#[derive(Debug)]
+pub struct SilenceWatch {
+    keepalive: Duration,
+    idle_timeout: Duration,
+    received_at: Time,
+    recent_until: Time,
+    /// The last probe since `received_at`, or else the first data since then.
+    asked_at: Option<Time>,
+    probes: u8,
+}
+
+impl SilenceWatch {
+    /// Begins to watch a connection that sends its own keepalives.
+    #[must_use]
+    pub const fn new(now: Time, keepalive: Duration, idle_timeout: Duration) -> Self {
+        Self {
+            keepalive,
+            idle_timeout,
+            received_at: now,
+            recent_until: now,
+            asked_at: None,
+            probes: 0,
+        }
+    }
+
+    /// Records a packet of the peer.
+    pub const fn received(&mut self, now: Time) {
+        (self.received_at, self.asked_at, self.probes) = (now, None, 0);
+    }
+
+    /// Records traffic of users, in either direction.
+    pub fn used(&mut self, now: Time) {
+        self.recent_until = now + RECENT_FOR;
+    }
+
+    /// Records that this side sends something that the peer must acknowledge.
+    pub fn asked(&mut self, now: Time) {
+        self.asked_at.get_or_insert(now);
+    }
+
+    /// Returns whether the path is silent.
+    #[must_use]
+    pub const fn is_silent(&self) -> bool {
+        self.probes > UNANSWERED_MAX
+    }
+
+    /// Returns when [`Self::poll`] has the next action.
+    #[must_use]
+    pub fn due(&self, rtt: Duration) -> Time {
+        self.next_probe(rtt).min(self.deadline(rtt))
+    }
+
+    /// Returns the action that is due. The path can become silent with it.
+    pub fn poll(&mut self, now: Time, rtt: Duration) -> Option<SilenceAction> {
+        if now >= self.deadline(rtt) {
+            return Some(SilenceAction::TimeOut);
+        }
+        (now >= self.next_probe(rtt)).then(|| {
+            (self.asked_at, self.probes) = (Some(now), self.probes.saturating_add(1));
+            SilenceAction::Probe
+        })
+    }
+
+    fn next_probe(&self, rtt: Duration) -> Time {
+        let answer_time = ANSWER_TIME_MIN.max(rtt.saturating_mul(3) / 2);
+        let quiet_at = self.received_at + QUIET_MAX.max(answer_time);
+        match self.asked_at {
+            Some(at) if self.is_silent() => at + SILENT_INTERVAL.min(self.keepalive),
+            Some(at) => at + answer_time,
+            None if quiet_at <= self.recent_until => quiet_at,
+            None => self.received_at + self.keepalive + answer_time,
+        }
+    }
+
+    fn deadline(&self, rtt: Duration) -> Time {
+        self.received_at + self.idle_timeout.max(rtt.saturating_mul(TIMEOUT_RTTS_MIN))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MS: Duration = Duration::from_millis(1);
+
+    fn watch() -> SilenceWatch {
+        SilenceWatch::new(Time::ZERO, 5_000 * MS, 15_000 * MS)
+    }
+
+    #[test]
+    fn silence_follows_the_traffic_and_the_round_trip() {
+        let idle: fn(&mut SilenceWatch, Time) = |_, _| {};
+        for (input, rtt, expected) in [
+            (idle, 50, 6_000),
+            (SilenceWatch::used, 50, 1_750),
+            (SilenceWatch::asked, 50, 1_000),
+            (SilenceWatch::asked, 600, 3_600),
+        ] {
+            let (mut watch, rtt) = (watch(), rtt * MS);
+            input(&mut watch, Time::ZERO);
+            let mut silent_probes = Vec::new();
+            let end = loop {
+                let now = watch.due(rtt);
+                if watch.poll(now, rtt).expect("an action") == SilenceAction::TimeOut {
+                    break now.elapsed();
+                }
+                silent_probes.extend(watch.is_silent().then_some(now.elapsed().as_millis()));
+            };
+            assert_eq!(
+                silent_probes,
+                Vec::from_iter((expected..15_000).step_by(500))
+            );
+            assert_eq!(end, 15_000 * MS);
+            watch.received(Time::ZERO + end);
+            assert!(!watch.is_silent());
+        }
+    }
+
+    #[test]
+    fn answered_probes_end_with_the_recent_traffic() {
+        let mut watch = watch();
+        watch.used(Time::ZERO);
+        let probes = [(); 6].map(|()| {
+            let now = watch.due(MS);
+            watch.received(now);
+            now.elapsed().as_millis()
+        });
+        assert_eq!(probes, [1_000, 2_000, 3_000, 4_000, 5_000, 10_250]);
+    }
+
+    #[test]
+    fn a_pause_of_this_process_is_no_silence() {
+        let mut watch = watch();
+        watch.asked(Time::ZERO);
+        let actions = [(); 2].map(|()| watch.poll(Time::ZERO + 10_000 * MS, MS));
+        assert_eq!(actions, [Some(SilenceAction::Probe), None]);
+        assert!(!watch.is_silent());
+    }
+}

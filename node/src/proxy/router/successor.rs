@@ -1,0 +1,50 @@
+//! Asks another process of an agent whether the one that held a resumable stream has ended.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use mesh_proto::name::AgentName;
+use mesh_proto::refusal::Reason;
+use mesh_proto::wire::{Resume, ResumeId, ResumeRequest};
+use tokio::time::Instant;
+
+use super::hop::NextHop;
+use super::{DialRequest, DialScope, Refusal, Router};
+use crate::link::dial::{EarlyBytes, Resumption};
+use crate::link::instance;
+
+/// The longest wait for the answer. The origin repeats its request.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+
+impl Router {
+    /// Returns the final refusal of a request to resume, if its process is known to have ended.
+    pub(super) async fn ask_successor(
+        &self,
+        agent: &AgentName,
+        request: &DialRequest,
+    ) -> Option<Refusal> {
+        let resume = request.resume().filter(|_| !agent.is_cluster())?;
+        if !self.usable_hops(agent, request, DialScope::Mesh).is_empty() {
+            return None;
+        }
+        let mut connections = self.directory.connections.live(agent).into_iter();
+        let successor =
+            connections.find(|it| instance::is_neighbour(&it.instance, &resume.instance))?;
+        // Only the process that holds a stream learns its id.
+        let question = ResumeRequest::Resume(Resume {
+            id: ResumeId([0; 16]),
+            ..*resume
+        });
+        let question = DialRequest {
+            resumption: Some(Arc::new(Resumption::new(question))),
+            ..request.clone()
+        };
+        let (hop, mut early) = (NextHop::Agent(successor), EarlyBytes::default());
+        let until = Instant::now() + ANSWER_TIMEOUT;
+        let failure = hop
+            .open(self, &question, until, agent, &mut early)
+            .await
+            .err()?;
+        (failure.reason() == Reason::BadTarget).then(|| hop.refusal(&failure, ANSWER_TIMEOUT))
+    }
+}
