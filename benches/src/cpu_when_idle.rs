@@ -30,7 +30,8 @@ const SETTLE: Duration = Duration::from_secs(10);
 
 const PROXIES: usize = 3;
 
-fn certs(dir: &Path, args: &[&str]) -> anyhow::Result<()> {
+/// Runs `mesh certs` in `dir`.
+pub(crate) fn certs(dir: &Path, args: &[&str]) -> anyhow::Result<()> {
     let mut command = Command::new(subjects::node::binary()?);
     process::run(
         command
@@ -42,12 +43,17 @@ fn certs(dir: &Path, args: &[&str]) -> anyhow::Result<()> {
 }
 
 fn start(dir: &Path, name: &str, config: &str) -> anyhow::Result<Process> {
+    Process::start(node_command(dir, name, config)?, dir, name)
+}
+
+/// Writes the config of a node with its section `[tls]`, and returns the command that runs it in `dir`.
+pub(crate) fn node_command(dir: &Path, name: &str, config: &str) -> anyhow::Result<Command> {
     let file = format!("{name}.toml");
     let tls = format!("[tls]\nca = \"ca.pem\"\ncert = \"{name}.pem\"\nkey = \"{name}.key\"\n");
     fs::write(dir.join(&file), format!("{config}{tls}"))?;
     let mut command = Command::new(subjects::node::binary()?);
     command.args(["--config", &file]);
-    Process::start(command, dir, name)
+    Ok(command)
 }
 
 /// Returns whether the agent stayed within the limit.

@@ -8,6 +8,7 @@
 //! cargo run --release -p mesh-benches -- scrape
 //! cargo run --release -p mesh-benches -- flood
 //! cargo run --release -p mesh-benches -- resume
+//! cargo run --release -p mesh-benches -- failover
 //! ```
 //!
 //! `docs/PERFORMANCE.md` describes the method of `compare`, and its results.
@@ -28,6 +29,7 @@
 //! | [`scrape`] | the effect of scrapes by Prometheus on requests, with many agents |
 //! | [`flood`] | the effect of overload by other clients on requests |
 //! | [`resume`] | the cost of resumption for streams of `mesh forward` |
+//! | [`failover`] | waits and failures after a host or a path has failed silently |
 //! | [`beside`] | the comparison of requests with and without another load |
 //!
 //! `cargo bench -p mesh-benches` runs the benchmarks of single functions:
@@ -51,6 +53,7 @@ mod beside;
 mod compare;
 mod congestion;
 mod cpu_when_idle;
+mod failover;
 mod flood;
 mod link;
 mod loads;
@@ -112,6 +115,9 @@ enum Command {
     Flood(flood::FloodArgs),
     /// Compares streams of `mesh forward` with and without resumption. Needs root, and takes less than three minutes.
     Resume,
+    /// Measures waits and failures after a host or a path has failed silently. Needs root, nft and conntrack, and
+    /// takes about 30 seconds for each case.
+    Failover(failover::FailoverArgs),
     /// Runs one hop of a relay.
     #[command(hide = true)]
     Relay(subjects::relay::HopArgs),
@@ -150,6 +156,10 @@ fn main() -> anyhow::Result<ExitCode> {
         }
         Command::Resume => {
             resume::run()?;
+            true
+        }
+        Command::Failover(args) => {
+            failover::run(&args)?;
             true
         }
         Command::Relay(args) => {
