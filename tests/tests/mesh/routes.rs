@@ -81,9 +81,9 @@ fn ghost_route_ends() -> Result {
             let metrics = world.metrics(proxies[index])?;
             Ok(metrics.sum("mesh_dials_total"))
         };
-        // One peer forwarded the dial once, and cancelled it at the report of the silence, so there is no loop.
+        // There is no loop: one peer forwarded the dial, and cancelled it before the holder could count a result.
         let before = [dials(0)?, dials(1)?, dials(2)?];
-        ensure!(before[0] <= 2.0 && before[1] == 2.0, "{before:?}");
+        ensure!(before[0] == 1.0 && before[1] == 2.0, "{before:?}");
         ensure!(before[2] == 0.0, "{before:?}");
 
         // Without the route, every proxy refuses the dial at once, for the same reason.

@@ -141,7 +141,7 @@ fn a_silent_proxy_costs_a_second() -> Result {
         );
         let started = world.elapsed();
         echoes(dialer.dial("service:echo").await?, &pattern(1, 50_000)).await?;
-        ensure!(world.elapsed() - started < Duration::from_secs(2));
+        ensure!(world.elapsed() - started < Duration::from_secs(1));
         ensure!(fleet.received_dials(world)? == [0, 2]);
 
         // Once the proxy is back and has answered a dial, it is the nearest again.

@@ -59,8 +59,7 @@ fn a_silent_tcp_connection_is_replaced() -> Result {
             world.run_for(2 * IDLE_TIMEOUT).await;
         }
         // From the second time on, the connection that has taken over the new streams is replaced too.
-        let reconnects = gauge(world, agent, RECONNECTS)?;
-        ensure!((10..20).contains(&reconnects), "{reconnects}");
+        assert_eq!(gauge(world, agent, RECONNECTS)?, 10 + 9);
         stream.finish().await
     })
 }
