@@ -1,4 +1,4 @@
-//! Tells a peer which agents are silent here, so that its dials and streams need not wait for them.
+//! Reports to a peer which agents are silent here, so that its dials and streams need not wait for them.
 
 use std::collections::BTreeSet;
 use std::hash::BuildHasher as _;
