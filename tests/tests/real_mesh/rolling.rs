@@ -6,6 +6,8 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
+use http_body_util::{BodyExt as _, Full};
+use hyper::Request;
 use mesh_tests::{Result, http, probe, web};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::task::JoinSet;
@@ -203,7 +205,7 @@ struct Download {
     what: &'static str,
     /// Whether the download must complete.
     survives: bool,
-    outcome: Option<String>,
+    outcome: hyper::Result<usize>,
 }
 
 /// A killed proxy breaks only the streams through it. The other proxies continue to serve their own agents, and reach
@@ -237,16 +239,26 @@ async fn killed_proxy_breaks_only_its_own_streams() -> Result {
             false,
         ),
     ] {
-        let (backend, target) = (backends[through], target.addr);
+        // Waits for the head of the response. Before that, a surviving proxy would repeat the request.
+        let path = format!(
+            "/client/a{agent}/http/{}/slow/{DOWNLOAD_BYTES}",
+            target.addr
+        );
+        let mut client = http::Client::connect(backends[through].http).await?;
+        let response = client
+            .send(Request::get(path).body(Full::default())?)
+            .await?;
+        ensure!(response.status() == 200, "{what}: {response:?}");
         downloads.spawn(async move {
+            let body = response.into_body().collect().await;
+            drop(client);
             Download {
                 what,
                 survives,
-                outcome: backend.get(agent, target, "slow", DOWNLOAD_BYTES).await,
+                outcome: body.map(|body| body.to_bytes().len()),
             }
         });
     }
-    probe::until("the downloads run", || target.open() == 5).await?;
     let mut killed = site.proxies[0]
         .process
         .take()
@@ -279,10 +291,10 @@ async fn killed_proxy_breaks_only_its_own_streams() -> Result {
             survives,
             outcome,
         } = download?;
-        ensure!(outcome.is_none() == survives, "{what}: {outcome:?}");
+        let expected = survives.then_some(&DOWNLOAD_BYTES);
+        ensure!(outcome.as_ref().ok() == expected, "{what}: {outcome:?}");
     }
-    // The client got a broken connection, or a response with the reason if none had begun. The access log of the proxy
-    // that served it contains the reason.
+    // The client got a broken connection. The access log of the proxy that served it contains the reason.
     let log = site.proxies[1]
         .process
         .as_ref()
