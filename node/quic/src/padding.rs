@@ -21,7 +21,7 @@ use std::collections::HashMap;
 use bytes::BytesMut;
 use rustc_hash::FxBuildHasher;
 
-use self::packet::{StreamFrame, next_stream_frame};
+use self::packet::{StreamFrame, next_stream_frame, probe_bytes};
 pub(crate) use self::session::WithPadding;
 use crate::transport::STREAM_WINDOW_BYTES_MAX;
 
@@ -68,6 +68,11 @@ struct Series {
 impl Padder {
     /// Pads the decrypted `payload` of a packet if it needs that.
     fn pad(&mut self, payload: &mut BytesMut) {
+        // quinn-proto would parse each byte of a probe's padding as a frame. With large packets, the probes of a new
+        // connection would cost more than its handshake.
+        if let Some(bytes) = probe_bytes(payload) {
+            return payload.truncate(bytes);
+        }
         let (mut rest, mut wanted_bytes) = (&payload[..], 0);
         while let Some(frame) = next_stream_frame(&mut rest) {
             if !self.is_inside_series(frame) && (KEPT_BYTES_MIN..LARGE_BYTES).contains(&frame.bytes)
@@ -162,6 +167,22 @@ mod tests {
                 .filter(|packet| is_padded(&mut padder, packet))
                 .count();
             assert!(padded <= 100 * percent_max, "{bytes}: {padded}");
+        }
+    }
+
+    #[test]
+    fn only_probes_lose_their_padding() {
+        for (frames, last, expected) in [
+            (&[0x01][..], 0, 1),
+            (&[0x01, 0x1f], 0, 2),
+            (&[0x01], 0x1e, 9000),
+            (&[0x01, 0x30], 0, 9000),
+        ] {
+            let mut payload = BytesMut::from(frames);
+            payload.resize(9000, 0);
+            payload[8999] = last;
+            Padder::default().pad(&mut payload);
+            assert_eq!(payload.len(), expected, "{frames:?}");
         }
     }
 

@@ -15,6 +15,17 @@ pub(super) struct StreamFrame {
     pub(super) bytes: u64,
 }
 
+/// Returns the length of an MTU probe without its padding, or `None` for another packet.
+pub(super) fn probe_bytes(payload: &[u8]) -> Option<usize> {
+    // PING, with or without IMMEDIATE_ACK
+    let ([0x01, 0x1f, padding @ ..] | [0x01, padding @ ..]) = payload else {
+        return None;
+    };
+    // Unlike `all`, a fold is vectorized.
+    let is_padding = padding.iter().fold(0, |any, byte| any | byte) == 0;
+    is_padding.then_some(payload.len() - padding.len())
+}
+
 /// Advances `rest` past its next STREAM frame. Returns `None` at its end, at an invalid frame, and at one that data
 /// rarely follows, such as PADDING or NEW_CONNECTION_ID.
 pub(super) fn next_stream_frame(rest: &mut &[u8]) -> Option<StreamFrame> {
