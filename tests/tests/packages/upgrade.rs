@@ -38,10 +38,10 @@ pub(crate) fn machine(checkout: &std::path::Path) -> Result<Machine> {
             "install -m 640 -g mesh certs/ca.pem certs/{name}.* {name}.toml /etc/mesh"
         ))?;
     }
-    // The drop-in that `systemctl edit` would write. It allows the target of the requests.
+    // The drop-in that `systemctl edit` would write. It allows the target of the requests, and an echo.
     machine.must(
         "mkdir /etc/systemd/system/mesh@a1.service.d && cd /etc/systemd/system/mesh@a1.service.d \
-         && printf '[Service]\nEnvironment=MESH__AGENT__ALLOW=127.0.0.1:7481\n' >override.conf \
+         && printf '[Service]\nEnvironment=MESH__AGENT__ALLOW=127.0.0.1:7481,127.0.0.1:7007\n' >override.conf \
          && systemctl daemon-reload",
     )?;
     machine.must("systemctl start mesh@proxy-1 mesh@a1")?;
@@ -125,5 +125,40 @@ fn agents_upgrade_without_failed_requests() -> Result {
         "{codes}"
     );
     machine.must("systemctl stop mesh@a1 mesh@proxy-1")?;
+    Ok(())
+}
+
+/// While only the new process is connected, a stream waits for the old one, because that still runs.
+#[test]
+fn a_waiting_stream_outlives_the_start_of_the_new_process() -> Result {
+    let checkout = checkout()?;
+    let machine = machine(checkout.path())?;
+    machine.must("systemctl stop requests")?;
+    machine
+        .must("systemd-run systemd-socket-activate --listen 127.0.0.1:7007 --accept --inetd cat")?;
+    machine.until("ss -ltn | grep :7007")?;
+    machine.must(
+        "mesh certs bundle user alice --dir certs --proxy 127.0.0.1:7443 --output /tmp/alice.join",
+    )?;
+    machine.must(
+        "echo before >/tmp/in && systemd-run sh -c 'tail -f /tmp/in \
+         | mesh forward --join /tmp/alice.join --resume 10m --stdio a1/127.0.0.1:7007 >/tmp/out'",
+    )?;
+    machine.until("grep before /tmp/out")?;
+
+    // Without a proxy, the upgrade waits for its new process. It is held there.
+    machine.must("systemctl kill --signal STOP mesh@a1")?;
+    machine.must(
+        "systemctl stop --no-block mesh@proxy-1 && systemctl kill --signal KILL mesh@proxy-1",
+    )?;
+    machine.must("systemd-run mesh-upgrade $PWD/target/release/mesh")?;
+    machine.until("systemctl is-active mesh-upgrade@a1")?;
+    machine.must("systemctl kill --signal STOP mesh-upgrade && systemctl start mesh@proxy-1")?;
+    machine.until("systemctl status mesh-upgrade@a1 | grep 'Status: \"ready\"'")?;
+    // The user asks for its stream several times.
+    machine.must("echo after >>/tmp/in && sleep 5 && ! grep after /tmp/out")?;
+
+    machine.must("systemctl kill --signal CONT mesh@a1")?;
+    machine.until("grep after /tmp/out")?;
     Ok(())
 }
