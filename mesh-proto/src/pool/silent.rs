@@ -42,6 +42,39 @@ impl Pool {
         }
     }
 
+    /// Handles the reset of a silent connection, which shows that its proxy has started again. Returns dials that the
+    /// driver must abandon.
+    ///
+    /// The whole fleet learns this at once. Its dials from the outage would all repeat their packets in the next
+    /// seconds, so each agent begins anew, within one spread.
+    pub fn reset_by_proxy(
+        &mut self,
+        now: Time,
+        lease: LeaseId,
+        jitter: &mut dyn JitterSource,
+    ) -> Vec<LeaseId> {
+        let Some(connection) = self.silent.get(&lease) else {
+            return Vec::new();
+        };
+        // The replacement of a draining proxy has a deadline.
+        if self.in_use().any(|(_, other)| other.draining) {
+            return Vec::new();
+        }
+        let proxy = &connection.reached.proxy;
+        let abandoned: Vec<LeaseId> = self
+            .dials
+            .iter()
+            .filter(|(dial, to)| !self.is_move(**dial) && to.as_ref().is_none_or(|to| to == proxy))
+            .map(|(dial, _)| *dial)
+            .collect();
+        for dial in &abandoned {
+            self.dials.remove(dial);
+            self.tracker.release(*dial);
+        }
+        self.paced_until = now + jitter.up_to(self.spread);
+        abandoned
+    }
+
     pub(super) fn is_silent(&self, proxy: &NodeName) -> bool {
         let mut silent = self.silent.values();
         silent.any(|connection| connection.reached.proxy == *proxy)

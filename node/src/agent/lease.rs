@@ -330,6 +330,14 @@ impl Lease {
         });
     }
 
+    /// Reports to the pool that the proxy has reset the silent connection.
+    pub(super) fn reset_by_proxy(&self) {
+        let state = &self.state;
+        for dial in state.step(|pool, now, draw| pool.reset_by_proxy(now, self.id, draw)) {
+            state.release(dial, ReleaseReason::Surplus);
+        }
+    }
+
     /// Reports to the pool that the proxy is about to leave.
     pub(super) fn draining(&self, within: Duration) {
         self.state

@@ -77,6 +77,7 @@ async fn connect_and_serve(
         .chain(fallback.map(|it| (it, AddressUse::Configured)))
         .collect();
     let mut leaving = context.leaving.subscribe();
+    let mut release = lease.release.clone();
     let expected = |remote: &Remote| proxy.as_ref().filter(|_| !remote.is_configured());
     let accepts = |proxy: &NodeName| lease.accepts(proxy);
     let attempt = tokio::select! {
@@ -84,6 +85,7 @@ async fn connect_and_serve(
         // A leaving agent opens no connections.
         _ = leaving.wait_for(Option::is_some) => return,
         () = context.cut.cancelled() => return,
+        _ = release.wait_for(Option::is_some) => return,
         attempt = connect(&context, &addresses, &expected, &accepts) => attempt,
     };
     context.pool.set_urgent(context.transports.is_urgent());

@@ -26,6 +26,7 @@ use crate::io::changes::Watcher;
 use crate::io::tasks::{Tasks, or_pending, sleep_until};
 use crate::link::connect::{AddressUse, CLOSE_GRACE, FrameStream, fingerprint};
 use crate::link::final_end;
+use crate::link::quic::ConnectionError;
 use crate::link::quic::frames::FrameError;
 use crate::link::quic::transport::StreamLimit;
 
@@ -269,6 +270,8 @@ impl ProxyConnection<'_> {
             for other in context.connections.all() {
                 other.quic.probe();
             }
+        } else if self.handle.quic.close_reason() == Some(ConnectionError::Reset) {
+            return lease.reset_by_proxy();
         } else {
             tracing::info!(target: LOG_TARGET, %proxy, "the proxy answers again");
         }

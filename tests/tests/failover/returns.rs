@@ -1,13 +1,15 @@
 //! Agents and streams return when their only address works again.
 
 use anyhow::{Context as _, ensure};
-use mesh_tests::Result;
-use mesh_tests::sim::{Answer, Balancing, World, echoes};
+use mesh_tests::sim::{Answer, Balancing, World, echoes, run};
+use mesh_tests::{Result, depth};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::support::start_user;
-use crate::agents::support::{SECOND, advertise_nowhere, seeds};
+use crate::agents::support::{
+    Arrivals, SECOND, advertise_nowhere, seeds, wait_until_proxies_know_each_other,
+};
 use crate::clusters::support::ping;
 use crate::websocket::simulated::support::{ECHO, EchoStream, start_agent};
 
@@ -118,4 +120,39 @@ fn streams_survive_an_outage_just_below_their_timeout() -> Result {
         .with_context(|| format!("outage of {outage} s; orderly: {is_orderly}"))?;
     }
     Ok(())
+}
+
+#[test]
+fn a_fleet_returns_within_one_spread_after_all_proxies_were_down() -> Result {
+    run("a_fleet_returns_within_one_spread", 1, async |world| {
+        // Both give a spread of 7.6 s.
+        let (size, budget): (usize, usize) = depth((100, 35), (1000, 200));
+        let arrivals: [Arrivals; 2] = Default::default();
+        let proxies = world.start_proxies_with(2, |index, plan| {
+            arrivals[index].watch(plan);
+            plan.config.reconnects_per_second = u32::try_from(budget)?;
+            Ok(())
+        });
+        let proxies = proxies.await?;
+        wait_until_proxies_know_each_other(world).await;
+        let agents = world.start_agents_with(size, |_, _| Ok(())).await?;
+        // By then the proxies have announced the current spread.
+        world.run_for(70 * SECOND).await;
+
+        for proxy in &proxies {
+            world.kill(*proxy);
+        }
+        world.run_for(8 * SECOND).await;
+        let since = Instant::now();
+        for proxy in &proxies {
+            world.restart(*proxy).await?;
+        }
+        world.run_for(10 * SECOND).await;
+        ensure!(world.all_hold(&agents, 2));
+        for at_proxy in &arrivals {
+            let most = at_proxy.most_in_a_second(since);
+            ensure!(most <= budget, "{most} connections in a second");
+        }
+        Ok(())
+    })
 }

@@ -48,3 +48,22 @@ fn a_replaced_connection_that_answers_may_finish_its_streams() {
     pool.closed(at(12), lease, &mut Longest);
     assert_eq!(pool.counts(at(12)).connected, 1);
 }
+
+#[test]
+fn dials_from_an_outage_begin_anew_when_their_proxy_returns() {
+    let (mut pool, lease) = fallen_silent(1, 3 * SECOND);
+    let during = dials(&mut pool, at(13))[0].0;
+    assert_eq!(pool.reset_by_proxy(at(15), lease, &mut Longest), [during]);
+    pool.closed(at(15), lease, &mut Longest);
+    pool.failed(at(15), during, &mut Longest);
+    assert_eq!(poll(&mut pool, at(17)), []);
+    assert_eq!(whom(&mut pool, at(18)), [Some(0)]);
+}
+
+#[test]
+fn a_dial_to_another_proxy_continues_after_a_reset() {
+    let (mut pool, lease) = fallen_silent(2, 3 * SECOND);
+    let other = dials(&mut pool, at(13))[0].0;
+    assert_eq!(pool.reset_by_proxy(at(13), lease, &mut Longest), []);
+    keep(&mut pool, at(13), other, reached(1));
+}
