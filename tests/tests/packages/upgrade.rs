@@ -41,7 +41,7 @@ pub(crate) fn machine(checkout: &std::path::Path) -> Result<Machine> {
     // The drop-in that `systemctl edit` would write. It allows the target of the requests, and an echo.
     machine.must(
         "mkdir /etc/systemd/system/mesh@a1.service.d && cd /etc/systemd/system/mesh@a1.service.d \
-         && printf '[Service]\nEnvironment=MESH__AGENT__ALLOW=127.0.0.1:7481,127.0.0.1:7007\n' >override.conf \
+         && printf '[Service]\nEnvironment=MESH__AGENT__ALLOW=127.0.0.1:*\n' >override.conf \
          && systemctl daemon-reload",
     )?;
     machine.must("systemctl start mesh@proxy-1 mesh@a1")?;
