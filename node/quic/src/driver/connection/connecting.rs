@@ -1,0 +1,76 @@
+//! The handle of a connection during its handshake.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use futures_util::{Stream, StreamExt as _, stream};
+use quinn::ConnectionError;
+
+use super::{Connection, ConnectionInner};
+
+/// A connection whose handshake is in progress. Dropping it aborts the handshake.
+#[derive(Debug)]
+pub struct Connecting(pub(in crate::driver) Connection);
+
+impl Connecting {
+    pub(in crate::driver) fn new(shared: Arc<ConnectionInner>) -> Self {
+        shared.wake_driver();
+        Self(Connection::new(shared))
+    }
+
+    /// Returns the peer's address.
+    #[must_use]
+    pub fn remote_address(&self) -> SocketAddr {
+        self.0.remote_address()
+    }
+
+    /// Completes when the handshake is complete.
+    ///
+    /// # Errors
+    /// Returns an error if the handshake fails.
+    pub async fn established(self) -> Result<Connection, ConnectionError> {
+        self.settled().await?;
+        Ok(self.0)
+    }
+
+    /// Like [`Self::established`], and sends a packet when `trigger` completes. Its acknowledgement makes QUIC repeat the
+    /// lost packets of the handshake, without waiting for the probe timer.
+    ///
+    /// # Errors
+    /// As [`Self::established`].
+    pub async fn established_with_probe(
+        self,
+        trigger: impl Future<Output = ()>,
+    ) -> Result<Connection, ConnectionError> {
+        self.established_with_probes(stream::once(trigger)).await
+    }
+
+    /// Like [`Self::established_with_probe`], with a packet for each of the `triggers`.
+    ///
+    /// # Errors
+    /// As [`Self::established`].
+    pub async fn established_with_probes(
+        self,
+        triggers: impl Stream<Item = ()>,
+    ) -> Result<Connection, ConnectionError> {
+        let triggers = triggers.take_until(self.settled());
+        triggers.for_each(|()| async { self.0.probe() }).await;
+        self.established().await
+    }
+
+    async fn settled(&self) -> Result<(), ConnectionError> {
+        loop {
+            let settled = self.0.shared().settled.notified();
+            {
+                let state = self.0.state();
+                if state.is_connected {
+                    return Ok(());
+                }
+                if let Some(error) = &state.ended {
+                    return Err(error.clone());
+                }
+            }
+            settled.await;
+        }
+    }
+}
