@@ -9,6 +9,7 @@
 //!
 //! | file | contents |
 //! |---|---|
+//! | `request.rs` | a request to dial, and its errors |
 //! | `balance.rs` | tries the agents of a backend one after the other |
 //! | `candidates.rs` | the agents that match a pattern, and the choice among them |
 //! | `usage.rs` | the load and the pauses of those agents |
@@ -23,6 +24,7 @@
 //! | `inbound.rs` | streams on which users, agents and other proxies send requests |
 //! | `notice.rs` | notifies an agent that a request to resume was refused |
 //! | `find.rs` | queries all peers whether they hold an agent |
+//! | `record.rs` | the metrics and the access log of dials |
 //! | `journal.rs` | records the hops that a dial tried, for `mesh explain` |
 //! | `stream_waits.rs` | the dials that wait for a stream |
 //! | `trace.rs` | trace ids, which all nodes on the path of a dial log |
@@ -38,6 +40,8 @@ mod hop;
 mod inbound;
 mod journal;
 mod notice;
+mod record;
+mod request;
 mod search;
 mod signer;
 mod stream_waits;
@@ -45,15 +49,10 @@ mod successor;
 mod trace;
 mod usage;
 
-use std::net::IpAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
 use mesh_proto::name::{AgentName, AgentRef, Cluster};
-use mesh_proto::principal::Principal;
 use mesh_proto::refusal::Reason;
-use mesh_proto::target::{DialTarget, IpProtocol, Target};
-use mesh_proto::wire::{Resume, ResumeRequest, TraceContext};
 use tokio::sync::broadcast;
 use tokio::time::Instant;
 
@@ -66,6 +65,8 @@ pub(super) use self::hop::NextHop;
 pub(super) use self::inbound::InboundStream;
 pub(super) use self::journal::{Journal, JournalEntry};
 use self::notice::NoticeLimits;
+pub use self::request::{DialError, DialRequest};
+pub(super) use self::request::{DialScope, Refusal};
 use self::search::Search;
 pub(super) use self::stream_waits::StreamWaits;
 use self::trace::Traces;
@@ -82,152 +83,10 @@ use super::refusals::Refusals;
 use super::settings::ProxySettings;
 use super::stream::Stream;
 use super::streams::Streams;
-use crate::io::clock::whole_ms;
-use crate::io::slots::{ApplicationId, Slots};
-use crate::link::dial::{EarlyBytes, Resumption};
+use crate::io::slots::Slots;
+use crate::link::dial::EarlyBytes;
 use crate::link::hooks::DialInfo;
 use crate::link::quic::stall::StallBudget;
-use crate::observe::metrics::StreamTotals;
-
-/// Through which connections a dial may go.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum DialScope {
-    /// Connections of agents here, and peers.
-    Mesh,
-    /// Connections of agents here only, because a peer has forwarded the dial.
-    Here,
-}
-
-/// A request to dial a target through this proxy.
-#[derive(Debug, Clone)]
-pub struct DialRequest {
-    /// The agent whose target is dialled.
-    pub agent: AgentRef,
-    /// The target to connect to.
-    pub target: Target,
-    /// The principal that dials.
-    pub principal: Principal,
-    /// The limit for the whole dial.
-    pub deadline: Duration,
-    /// The trace of the dial: all nodes on the path log its id.
-    pub trace: TraceContext,
-    /// For a dial from another cluster: the principal there, as that cluster claims. Only for the log.
-    pub claimed: Option<Principal>,
-    /// For UDP, dial with `Router::dial_flow`.
-    pub(super) protocol: IpProtocol,
-    /// The address of the ingress's client, which distinguishes clients of one principal.
-    pub(super) client: Option<IpAddr>,
-    /// The site or target whose streams are limited together, so that it cannot fill a connection.
-    application: Option<ApplicationId>,
-    /// A probe: its result is logged, but it is not counted, and a refusal is not remembered.
-    pub(super) is_probe: bool,
-    /// Records the hops that the dial tries, if the caller needs them.
-    pub(super) journal: Option<Arc<Journal>>,
-    /// An origin's offer of a resumable stream, or its request to resume one.
-    pub(super) resumption: Option<Arc<Resumption>>,
-    /// Whether another agent is tried if this dial fails.
-    has_alternatives: bool,
-    /// Held for the life of the stream.
-    load: Option<LoadGuard>,
-}
-
-impl DialRequest {
-    /// Creates a request to dial `target` through `agent`.
-    #[must_use]
-    pub fn new(
-        agent: AgentRef,
-        target: Target,
-        principal: Principal,
-        deadline: Duration,
-        trace: TraceContext,
-    ) -> Self {
-        Self {
-            agent,
-            target,
-            principal,
-            deadline,
-            trace,
-            claimed: None,
-            protocol: IpProtocol::Tcp,
-            client: None,
-            application: None,
-            is_probe: false,
-            journal: None,
-            resumption: None,
-            has_alternatives: false,
-            load: None,
-        }
-    }
-
-    pub(super) const fn has_alternatives(&self) -> bool {
-        self.has_alternatives
-    }
-
-    /// The target with its protocol, as users write it.
-    pub(super) fn dial_target(&self) -> DialTarget {
-        self.protocol.to(&self.target)
-    }
-
-    /// The request, if this dial is for a new path of an open stream.
-    pub(super) fn resume(&self) -> Option<&Resume> {
-        match &self.resumption.as_ref()?.request {
-            ResumeRequest::Resume(resume) => Some(resume),
-            ResumeRequest::Offer(_) => None,
-        }
-    }
-
-    /// Returns the error for a failure of this dial within this cluster.
-    pub(super) fn error(&self, reason: Reason, message: String) -> DialError {
-        DialError {
-            agent: self.agent.clone(),
-            target: self.target.clone(),
-            reason,
-            message,
-            by_other_cluster: false,
-            trace: self.trace,
-        }
-    }
-}
-
-/// A failed dial. It has changed nothing at the target, unless the reason is `lost`.
-#[derive(Debug, Clone, thiserror::Error)]
-#[error("cannot reach {target} through agent {agent}: {reason}: {message}")]
-pub struct DialError {
-    /// The agent whose target is dialled.
-    pub agent: AgentRef,
-    /// The target that was dialled.
-    pub target: Target,
-    /// The reason of the failure.
-    pub reason: Reason,
-    /// The reason as a sentence for users, with the remedy.
-    pub message: String,
-    /// Whether the other cluster refused the dial, and not this one.
-    pub by_other_cluster: bool,
-    /// The trace of the dial: its id is in the log of every node that the dial reached.
-    pub trace: TraceContext,
-}
-
-/// Why one hop did not connect the stream.
-#[derive(Debug)]
-pub(super) struct Refusal {
-    reason: Reason,
-    pub(super) message: String,
-    /// The other cluster refused the dial, and not a node of this one.
-    by_other_cluster: bool,
-    /// The other end of the hop refused the dial. `false` if this proxy gave up without an answer.
-    by_other_side: bool,
-}
-
-impl Refusal {
-    fn new(reason: Reason, message: impl Into<String>) -> Self {
-        Self {
-            reason,
-            message: message.into(),
-            by_other_cluster: false,
-            by_other_side: false,
-        }
-    }
-}
 
 /// The versions of everything that decides whether a dial is allowed and which path it takes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -346,53 +205,6 @@ impl Router {
         // stream.
         let (path, result) = Box::pin(self.route(request, scope, early)).await;
         self.record(request, path, started, result)
-    }
-
-    /// Counts a dial unless it is a probe, and logs it if it was refused.
-    fn record<T>(
-        &self,
-        request: &DialRequest,
-        path: Path,
-        started: Instant,
-        result: Result<T, Refusal>,
-    ) -> Result<T, DialError> {
-        let stream = result.map_err(|refusal| self.refuse(request, path, started, refusal))?;
-        self.count(request, path, started, None);
-        Ok(stream)
-    }
-
-    /// Requests to resume are counted apart, because origins repeat them, and dashboards watch failed dials.
-    fn count(&self, request: &DialRequest, path: Path, started: Instant, refused: Option<Reason>) {
-        if request.resume().is_some() {
-            self.env.metrics.resumed(refused);
-        } else if !request.is_probe {
-            self.env.metrics.dialled(path, started.elapsed(), refused);
-        }
-    }
-
-    /// Logs a refused dial, and counts it unless it is a probe.
-    fn refuse(
-        &self,
-        request: &DialRequest,
-        path: Path,
-        started: Instant,
-        refusal: Refusal,
-    ) -> DialError {
-        let (reason, message) = (refusal.reason, refusal.message);
-        // Otherwise each node of a cluster without a signer would cause a refusal every hour.
-        if self.lacks_signer(request, reason) {
-            return request.error(reason, message);
-        }
-        self.count(request, path, started, Some(reason));
-        if !request.is_probe && (request.resume().is_none() || reason == Reason::NotAllowed) {
-            self.refusals.record(request, reason, &message);
-        }
-        let totals = StreamTotals::default();
-        log_dial(request, path, Some(reason), started, &totals);
-        DialError {
-            by_other_cluster: refusal.by_other_cluster,
-            ..request.error(reason, message)
-        }
     }
 
     /// Lets the hooks of the embedding application authorize a dial.
@@ -515,30 +327,4 @@ impl Router {
             search.found(found).await;
         }
     }
-}
-
-fn log_dial(
-    request: &DialRequest,
-    path: Path,
-    refused: Option<Reason>,
-    started: Instant,
-    totals: &StreamTotals,
-) {
-    tracing::info!(
-        target: "access",
-        kind = "dial",
-        agent = %request.agent,
-        target = %request.dial_target(),
-        principal = %request.principal,
-        claimed = request.claimed.as_ref().map(ToString::to_string),
-        resumed = request.resume().map(|_| true),
-        path = path.as_str(),
-        result = refused.map_or("ok", Reason::as_str),
-        duration_ms = whole_ms(started.elapsed()),
-        sent_bytes = totals.sent_bytes,
-        received_bytes = totals.received_bytes,
-        cut = totals.cut,
-        trace = %request.trace.id(),
-        "dial"
-    );
 }

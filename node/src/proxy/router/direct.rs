@@ -12,7 +12,8 @@ use tokio::time::Instant;
 
 use super::failover::StreamRoute;
 use super::flow::DialledFlow;
-use super::{DialRequest, Refusal, Router, log_dial};
+use super::record::log_dial;
+use super::{DialRequest, Refusal, Router};
 use crate::io::net::Network;
 use crate::link::flow::{FlowAddresses, FlowEnd as _};
 use crate::link::targets::Targets;

@@ -10,7 +10,8 @@ use mesh_proto::target::IpProtocol;
 use mesh_proto::wire::Dial;
 use tokio::time::Instant;
 
-use super::{DialRequest, Refusal, Router, log_dial};
+use super::record::log_dial;
+use super::{DialRequest, Refusal, Router};
 use crate::io::clock::whole_ms;
 use crate::io::slots::SlotLimit;
 use crate::link::connections::TrackedConnection;
