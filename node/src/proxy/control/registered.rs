@@ -1,0 +1,192 @@
+//! Serves a registered connection: the frames and dials of the agent, and the notices for it.
+
+use std::time::Duration;
+
+use mesh_proto::wire::{AgentFrame, Member, ProxyFrame, Released};
+use rand::Rng as _;
+use tokio::time::Instant;
+
+use super::error::HelloError;
+use super::members::{changed_members, slowness};
+use super::{AgentServer, ControlStream};
+use crate::io::tasks::Tasks;
+use crate::link::quic::frames::FrameError;
+use crate::link::quic::{Connection, ReadError, SendStream};
+use crate::observe::metrics::GaugeGuard;
+use crate::proxy::agent_connection::Registration;
+use crate::proxy::disconnect::DisconnectReason;
+use crate::proxy::mesh::REFRESH_INTERVAL;
+use crate::proxy::{Phase, agent_dials};
+
+/// The target that operators name in `log.level`.
+const LOG_TARGET: &str = "node::proxy::control";
+
+/// How long changes of the members are collected before agents are notified.
+const COALESCE_INTERVAL: Duration = Duration::from_millis(200);
+
+impl AgentServer {
+    pub(super) async fn serve_control_stream(
+        &self,
+        quic: &Connection,
+        mut control: ControlStream,
+        registration: &Registration,
+        dials: &mut Tasks,
+    ) -> DisconnectReason {
+        let connection = &registration.connection;
+        let mut phase = self.lifecycle.phases();
+        let mut is_drain_sent = false;
+        let mut is_silent = false;
+        let mut changes = self.mesh.changes();
+        let mut config_changes = self.settings.changes();
+        // A random fraction, so that agents that connected together are not all notified together.
+        let fraction = self.env.random.generator().random_range(0.5..1.0);
+        let refresh_interval = REFRESH_INTERVAL * slowness(quic);
+        let mut refresh = Instant::now() + refresh_interval.mul_f64(fraction);
+        let mut notify_at: Option<Instant> = None;
+        // After this time, the connection of an earlier process of the same name has ended.
+        let clone_check = {
+            let config = self.settings.config();
+            let own = &config.common.quic;
+            let idle_timeout = quic
+                .granted_timers()
+                .map_or(own.idle_timeout, |it| it.idle_timeout);
+            tokio::time::sleep(idle_timeout + own.keepalive)
+        };
+        tokio::pin!(clone_check);
+        let mut clones_checked = false;
+        let mut cloned = None;
+        loop {
+            if !is_drain_sent && matches!(*phase.borrow_and_update(), Phase::Draining) {
+                is_drain_sent = true;
+                let notice = self.lifecycle.draining_frame(Duration::ZERO);
+                if self.send(&mut control.send, &notice).await.is_err() {
+                    return write_failure(quic);
+                }
+            }
+            tokio::select! {
+                biased;
+                frame = control.reader.next::<AgentFrame>(&mut control.recv) => match frame {
+                    Ok(AgentFrame::Services(services)) => {
+                        if let Some(end) = services.certificate_end() {
+                            connection.set_certificate_lifetime(services.certificate_start(), end);
+                        }
+                        connection.set_failing(services.failing(), &self.env.metrics.checks_failing);
+                        connection.set_services(services.services);
+                        // An agent sends its services after each change of its config or of their health.
+                        self.directory.changes.notify_reconfigured(&connection.agent);
+                    }
+                    Ok(AgentFrame::Connections(connections)) => {
+                        connection.set_connections(connections.desired, connections.connected);
+                    }
+                    Ok(AgentFrame::Leaving(leaving)) => {
+                        // Reports omit a replaced connection, so that one in use must not count as such.
+                        let is_replaced = leaving.deadline_ms == u64::MAX && !leaving.accepts_dials();
+                        if is_replaced && !connection.is_leaving() {
+                            connection.set_replaced(true);
+                            tracing::info!(target: LOG_TARGET, agent = %connection.agent, session = connection.id, "the agent has replaced a connection; its streams continue");
+                        } else if !connection.is_leaving() {
+                            tracing::info!(target: LOG_TARGET, agent = %connection.agent, session = connection.id, deadline_ms = leaving.deadline_ms, "agent leaves");
+                        }
+                        let accepts_dials = leaving.accepts_dials();
+                        connection.set_leaving(accepts_dials);
+                        control.route = None;
+                        self.directory.changes.notify(&connection.agent);
+                        if !accepts_dials && self.send(&mut control.send, &ProxyFrame::Released(Released::default())).await.is_err() {
+                            return write_failure(quic);
+                        }
+                    }
+                    Ok(AgentFrame::Hello(_)) => {
+                        tracing::warn!(target: LOG_TARGET, agent = %connection.agent, session = connection.id, "the agent sent a second hello");
+                        return DisconnectReason::ProtocolError;
+                    }
+                    Err(FrameError::Read(ReadError::ConnectionLost(error))) => return DisconnectReason::of(&error),
+                    Err(error) => {
+                        // A closing connection ends its streams first.
+                        if let Some(reason) = quic.close_reason() {
+                            return DisconnectReason::of(&reason);
+                        }
+                        tracing::warn!(target: LOG_TARGET, agent = %connection.agent, session = connection.id, %error, "the agent violated the protocol on its control stream");
+                        return DisconnectReason::ProtocolError;
+                    }
+                },
+                stream = quic.accept_bi() => match stream {
+                    Ok((send, recv)) => {
+                        connection.set_replaced(false);
+                        dials.spawn_until(&self.lifecycle.cut, agent_dials::serve(self.router.clone(), connection.agent.clone(), send, recv));
+                    }
+                    Err(error) => return DisconnectReason::of(&error),
+                },
+                () = dials.reap() => {}
+                () = quic.until_silence_is(!is_silent) => {
+                    is_silent = !is_silent;
+                    if is_silent && connection.streams() > 0 {
+                        self.directory.changes.notify_silent(&connection.agent);
+                    }
+                }
+                () = changes.changed(), if notify_at.is_none() => {
+                    // A rollout of proxies causes many changes, which are sent together.
+                    notify_at = Some(Instant::now() + COALESCE_INTERVAL);
+                }
+                () = config_changes.changed() => {
+                    if control.share.is_some() || control.sent_certificate != self.settings.fingerprint() {
+                        notify_at = Some(Instant::now());
+                    }
+                }
+                () = tokio::time::sleep_until(notify_at.unwrap_or(refresh)) => {
+                    let all = self.mesh.view();
+                    let updates: Vec<Member> = match notify_at.take() {
+                        Some(_) => changed_members(&control.sent_members, &all),
+                        None => {
+                            refresh = Instant::now() + refresh_interval;
+                            all.clone()
+                        }
+                    };
+                    control.sent_members = all;
+                    connection.quic.count_packets(&self.env.node_metrics);
+                    if cloned.is_some() && self.directory.instances(&connection.agent).len() < 2 {
+                        connection.set_cloned(false);
+                        cloned = None;
+                    }
+                    control.sent_certificate = self.settings.fingerprint();
+                    let members = self.members(quic, updates, control.share.as_ref(), control.sent_certificate);
+                    if self.send(&mut control.send, &members).await.is_err() {
+                        return write_failure(quic);
+                    }
+                }
+                () = &mut clone_check, if !clones_checked && connection.proxy.is_none() => {
+                    clones_checked = true;
+                    let instances = self.directory.instances(&connection.agent).len();
+                    if instances > 1 {
+                        connection.set_cloned(true);
+                        self.env.metrics.clones.inc();
+                        cloned = Some(GaugeGuard::new(&self.env.metrics.cloned));
+                        tracing::warn!(
+                            target: LOG_TARGET, agent = %connection.agent, session = connection.id, remote = %connection.remote, instances,
+                            "several live processes have one agent's identity: issue each its own certificate, or stop the wrong one; the newest session is dialled"
+                        );
+                    }
+                }
+                changed = phase.changed(), if !is_drain_sent => {
+                    // The sender lives as long as the proxy, which then closes the connection.
+                    if changed.is_err() {
+                        return DisconnectReason::of(&quic.closed().await);
+                    }
+                }
+            }
+        }
+    }
+
+    async fn send(&self, stream: &mut SendStream, frame: &ProxyFrame) -> Result<(), HelloError> {
+        stream.write_all(&self.env.hooks.encode(frame)?).await?;
+        Ok(())
+    }
+}
+
+/// The disconnect reason after a failed write to the control stream: that of the connection, or a protocol error if only the
+/// stream was closed.
+fn write_failure(quic: &Connection) -> DisconnectReason {
+    quic.close_reason()
+        .map_or(DisconnectReason::ProtocolError, |reason| {
+            DisconnectReason::of(&reason)
+        })
+}
