@@ -1,15 +1,16 @@
 //! Authenticates a request, and finds its target. The result does not depend on the connected agents.
 
+mod principal;
 mod protected;
+mod site;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use http::uri::{Authority, PathAndQuery};
-use http::{HeaderMap, HeaderValue, Method, Request, Version};
+use http::uri::PathAndQuery;
+use http::{HeaderValue, Method, Request, Version};
 use mesh_proto::principal::Principal;
 use mesh_proto::refusal::Reason;
-use mesh_proto::site::SiteTable;
 
 use super::Server;
 use super::access::AccessLogEntry;
@@ -22,14 +23,11 @@ use super::respond::ErrorResponse;
 use super::site_path::UrlMapping;
 use super::{headers, preflight, webdav};
 use crate::config::{
-    AgentSelector, AuthSpec, Authorities, Backend, HeaderEdits, IngressProtocol, Site, SiteScheme,
-    TargetTlsName,
+    AgentSelector, AuthSpec, Backend, HeaderEdits, IngressProtocol, Site, TargetTlsName,
 };
 use crate::http::body::ReceivedBody;
-use crate::http::web;
 use crate::http::{hop_by_hop, request_target};
 use crate::io::slots::ApplicationId;
-use crate::proxy::ingress::tls::ONLY_USERS;
 use crate::proxy::ingress::{IngressSettings, auth};
 
 /// The sender and the destination of a request, which is authenticated except for `login`.
@@ -229,184 +227,8 @@ impl Lookup<'_> {
         Ok(route)
     }
 
-    fn by_site(
-        self,
-        request: &mut Request<ReceivedBody>,
-        host: HeaderValue,
-        name: &str,
-    ) -> Result<Route, ErrorResponse> {
-        let sites = &self.settings.sites;
-        // A request for a site of other ingresses must not reach a less specific one, which may have the same target.
-        let is_served = |site: &Site| self.settings.config.serves(site);
-        let found = sites
-            .lookup(name)
-            .filter(|found| found.sites().any(is_served))
-            .ok_or_else(|| ErrorResponse::no_site(name))?;
-        if self
-            .server
-            .ingress
-            .address
-            .ip()
-            .to_canonical()
-            .is_loopback()
-        {
-            check_loopback(sites, name, request.headers())
-                .map_err(|why| ErrorResponse::new(Reason::NotAllowed, why))?;
-        }
-        let path = request.uri().path();
-        let site = found
-            .for_path(path)
-            .filter(|site| is_served(site))
-            .ok_or_else(|| {
-                ErrorResponse::no_site(&format!("{name}{}", request_target::readable(path)))
-            })?;
-        let backend = site
-            .backend(found.covered)
-            .ok_or_else(|| ErrorResponse::no_site(name))?;
-        self.access.set_site(&site.label);
-        if !site.allow_from.admits(self.client.address) {
-            return Err(ErrorResponse::not_admitted(self.client.address, "site"));
-        }
-        let scheme = match site.scheme {
-            SiteScheme::Http => Scheme::Http,
-            SiteScheme::Https => Scheme::Https,
-            SiteScheme::Passthrough => return Err(ErrorResponse::misdirected(name)),
-        };
-        let mapping = mapping_of(site).with_listener(scheme, backend.target.port());
-        self.check_path(path, site, &mapping, found.sites())?;
-        let path = mapping
-            .to_target(requested(request))
-            .and_then(|path| path.try_into().ok());
-        let path =
-            path.ok_or_else(|| ErrorResponse::bad_request("the path cannot be forwarded"))?;
-        let needs_credentials = matches!(self.auth(site), AuthSpec::Tokens(_) | AuthSpec::Login(_));
-        let is_open_preflight = site.open_preflight && needs_credentials && self.is_preflight;
-        let auth = if is_open_preflight {
-            &AuthSpec::Open
-        } else {
-            self.auth(site)
-        };
-        // Before the credentials are removed. Its refusal comes second, so that the client is challenged first.
-        let below = self.check_paths_below(request, name, site, &found);
-        let (principal, cookie) = self.authenticate(request, auth, name)?;
-        let principal = below?
-            .filter(|_| matches!(principal, Principal::Ingress(_)))
-            .unwrap_or(principal);
-        if is_open_preflight {
-            preflight::reduce_request(request.headers_mut());
-        }
-        self.access.set_principal(&principal);
-        let config = &self.settings.config;
-        let auths = || {
-            let of_sites = found.sites().filter_map(|site| site.auth.as_ref());
-            of_sites.chain([&config.auth])
-        };
-        auth::remove_tokens(auths(), request.headers_mut());
-        let login = auth.login();
-        let query = login.map(|login| {
-            LoginQuery::new(
-                login,
-                request,
-                &self.client,
-                Some(&canonical_host(
-                    &host,
-                    name,
-                    self.server.ingress.address.port(),
-                )),
-            )
-        });
-        let route = Route {
-            is_anonymous: *auth == AuthSpec::Open,
-            login: query.transpose()?,
-            is_open_preflight,
-            cookie,
-            identity_fields: IdentityFields::new(login, auths().filter_map(AuthSpec::login))
-                .with_edits(site.request_headers.as_deref()),
-            client: self.client.clone(),
-            principal,
-            site: Some(site.label.clone()),
-            application: backend.application(Some(&site.label)),
-            requests_max: site.requests_max,
-            response_timeout: site.response_timeout,
-            backend,
-            scheme,
-            tls_name: site.target_tls_name.clone(),
-            prefers_http2: site.target_http2,
-            host: site.target_host.clone().unwrap_or(host),
-            replaces_host: site.target_host.is_some(),
-            path,
-            prefix: mapping.removed_prefix().to_owned(),
-            mapping,
-            request_headers: site.request_headers.clone(),
-            response_headers: site.response_headers.clone(),
-        };
-        if webdav::has_urls(request.headers()) {
-            self.map_webdav_urls(request, &route, site, &found)?;
-        }
-        Ok(route)
-    }
-
     fn auth<'a>(&'a self, site: &'a Site) -> &'a AuthSpec {
         site.auth_at(&self.settings.config)
-    }
-
-    /// Returns the principal, and a `Set-Cookie` for the response.
-    fn authenticate(
-        &self,
-        request: &mut Request<ReceivedBody>,
-        auth: &AuthSpec,
-        name: &str,
-    ) -> Result<(Principal, Option<HeaderValue>), ErrorResponse> {
-        let (ingress, tls) = (&self.server.ingress, &self.connection.tls);
-        match (auth, &tls.client_ca) {
-            // The login service is queried later, with `Route::login`.
-            (AuthSpec::Open | AuthSpec::Login(_), None) => Ok((ingress.principal(None), None)),
-            (AuthSpec::Tokens(tokens), None) => {
-                let method = request.method().clone();
-                auth::at_site(tokens, name, &method, request.headers_mut(), |origin| {
-                    self.client.is_own_origin(origin)
-                })
-                .map_err(|error| ErrorResponse::unauthorized_at_site(error, request.uri().path()))
-            }
-            (AuthSpec::ClientCa(required), _) => Ok((self.by_certificate(required, name)?, None)),
-            (AuthSpec::Users, None) if tls.certificate().is_some() => Ok((self.by_user()?, None)),
-            (AuthSpec::Open | AuthSpec::Tokens(_) | AuthSpec::Login(_), Some(_))
-            | (AuthSpec::Users, _) => {
-                self.connection.closing.cancel();
-                Err(ErrorResponse::misdirected(name))
-            }
-        }
-    }
-
-    /// Returns the principal of a client with the certificate of a user of this cluster.
-    fn by_user(&self) -> Result<Principal, ErrorResponse> {
-        let tls = self.settings.tls.as_ref();
-        let user = tls.and_then(|tls| tls.user(&self.connection.tls));
-        user.ok_or_else(|| {
-            // The handshake may have preceded a reload.
-            self.connection.closing.cancel();
-            ErrorResponse::new(Reason::NotAllowed, ONLY_USERS)
-        })
-    }
-
-    /// Returns the principal of a client whose certificate is from one of the `required` authorities. `subject` names
-    /// the reason for another handshake.
-    fn by_certificate(
-        &self,
-        required: &Authorities,
-        subject: &str,
-    ) -> Result<Principal, ErrorResponse> {
-        let client = &self.connection.tls;
-        if client.client_ca.as_ref() != Some(required) {
-            // The handshake was for another site, or before a reload. Clients other than browsers would keep using
-            // this connection.
-            self.connection.closing.cancel();
-            let tls = self.settings.tls.as_ref();
-            if !tls.is_some_and(|tls| tls.verifies(client, required)) {
-                return Err(ErrorResponse::misdirected(subject));
-            }
-        }
-        Ok(self.server.ingress.principal(client.identity.as_ref()))
     }
 }
 
@@ -423,41 +245,6 @@ pub(super) fn requested(request: &Request<ReceivedBody>) -> &str {
         .uri()
         .path_and_query()
         .map_or("", PathAndQuery::as_str)
-}
-
-/// Returns `name`, with the port of `host` only if it is the ingress's, so that a client cannot invent spellings that
-/// avoid a rule of the login service.
-fn canonical_host(host: &HeaderValue, name: &str, own_port: u16) -> String {
-    let port = Authority::try_from(host.as_bytes())
-        .ok()
-        .and_then(|host| host.port_u16())
-        .filter(|port| *port == own_port && ![80, 443].contains(port));
-    let port = port.map(|port| format!(":{port}")).unwrap_or_default();
-    if name.contains(':') {
-        format!("[{name}]{port}")
-    } else {
-        format!("{name}{port}")
-    }
-}
-
-/// Applies the checks of [`Hosts`], with the names of the sites as `hosts`.
-fn check_loopback(sites: &SiteTable<Site>, name: &str, headers: &HeaderMap) -> Result<(), String> {
-    let serves = |name: &str| {
-        web::is_loopback_name(name) || sites.lookup(name).is_some_and(|found| !found.is_catch_all)
-    };
-    if !serves(name) {
-        return Err(format!(
-            "on a loopback address, the site `*` covers only names such as localhost; add a site for {name}"
-        ));
-    }
-    match hosts::foreign_origin(headers, |authority| {
-        hosts::name_of(authority).is_some_and(|name| serves(&name))
-    }) {
-        Some(origin) => Err(format!(
-            "the request comes from a page of {origin:?}, another site, and this ingress listens on a loopback address; to allow it, add a site of that name"
-        )),
-        None => Ok(()),
-    }
 }
 
 /// The requested port is dropped, because it does not serve TLS.
