@@ -44,6 +44,7 @@ mod dial;
 mod ignored;
 mod limits;
 mod member;
+mod outcome;
 mod rebalance;
 mod release;
 mod rendezvous;
@@ -239,120 +240,6 @@ impl Pool {
         }
     }
 
-    /// Handles the answer of the proxy `reached` to a dial.
-    pub fn connected(
-        &mut self,
-        now: Time,
-        lease: LeaseId,
-        reached: ReachedProxy,
-        jitter: &mut dyn JitterSource,
-    ) -> Verdict {
-        let Some(directed) = self.dials.remove(&lease) else {
-            return Verdict::Duplicate;
-        };
-        let has_others = self.in_use().next().is_some();
-        let proxy = reached.proxy.clone();
-        self.supersede(&reached);
-        let (is_move, is_accepted) = (self.is_move(lease), self.accepts(lease, &proxy));
-        let connection = PooledConnection {
-            draining: self.record_reached(now, &reached),
-            reached,
-            since: now,
-            rtt: Duration::ZERO,
-            via_configured_address: directed.is_none(),
-            settled: false,
-            released: false,
-            is_replaced: false,
-            spread: Duration::ZERO,
-        };
-        let is_claimed = is_accepted && self.tracker.claim(lease, &[proxy.as_str()]);
-        if is_claimed {
-            self.connections.insert(lease, connection);
-        }
-        if !is_claimed || self.is_superfluous(lease) {
-            self.tracker.release(lease);
-            self.connections.remove(&lease);
-            match directed {
-                Some(directed) if !self.is_connected(&directed) => {
-                    self.cool_down(now, &directed, jitter);
-                }
-                None if !is_move => self.configured_duplicate(now, jitter),
-                Some(_) | None => {}
-            }
-            if is_move {
-                self.move_failed(now);
-            }
-            return Verdict::Duplicate;
-        }
-        if is_move {
-            self.move_connected();
-        }
-        if let Some(known) = self.members.get_mut(&proxy) {
-            known.cooldown.lift();
-            known.is_unreachable &= directed.is_none();
-        }
-        match directed {
-            Some(directed) if directed != proxy => self.cool_down(now, &directed, jitter),
-            Some(_) => {}
-            None => {
-                self.configured_failures.lift();
-                if self.is_desired(&proxy) {
-                    self.duplicates.reset();
-                    if has_others {
-                        self.duplicates.wait_until(now + self.spread);
-                    }
-                } else if has_others {
-                    // The connection is kept, but its proxy is not a desired one.
-                    self.configured_duplicate(now, jitter);
-                }
-            }
-        }
-        Verdict::Keep
-    }
-
-    /// Handles a failed dial.
-    pub fn failed(&mut self, now: Time, lease: LeaseId, jitter: &mut dyn JitterSource) {
-        self.ended(now, lease, jitter);
-    }
-
-    /// Handles the end of a connection, whatever the cause.
-    pub fn closed(&mut self, now: Time, lease: LeaseId, jitter: &mut dyn JitterSource) {
-        self.ended(now, lease, jitter);
-    }
-
-    /// Distinguishes a failed dial from a closed connection by the state of the lease, so that a driver that
-    /// confuses them because of a race neither leaks a lease nor skips a wait.
-    fn ended(&mut self, now: Time, lease: LeaseId, jitter: &mut dyn JitterSource) {
-        self.mark_settled(now);
-        let was_claimed = self.tracker.claimed_by(lease).is_some();
-        self.tracker.release(lease);
-        match self.dials.remove(&lease) {
-            Some(Some(proxy)) => {
-                if let Some(known) = self.members.get_mut(&proxy) {
-                    known.is_unreachable = true;
-                }
-                self.cool_down(now, &proxy, jitter);
-            }
-            // A search must not delay the dials after a loss.
-            Some(None) if !self.is_move(lease) => self.configured_failed(now, jitter),
-            Some(None) | None => {}
-        }
-        if self.is_move(lease) {
-            self.move_failed(now);
-        }
-        if let Some(PooledConnection { reached, .. }) = self.silent.remove(&lease) {
-            self.record_setback(now, &reached.proxy, reached.generation);
-        }
-        // A connection without a claim was released, or replaced by a newer start: its end is not a loss.
-        if let Some(connection) = self.connections.remove(&lease)
-            && was_claimed
-        {
-            self.connection_lost(now, &connection, jitter);
-            let reached = &connection.reached;
-            self.record_setback(now, &reached.proxy, reached.generation);
-        }
-    }
-
     /// Sets the last measured round-trip time of a connection.
     pub fn rtt(&mut self, lease: LeaseId, rtt: Duration) {
         if let Some(connection) = self.connections.get_mut(&lease) {
@@ -485,16 +372,6 @@ impl Pool {
             .max_by_key(|connection| (connection.reached.epoch, !connection.released))
     }
 
-    /// Releases the claims of connections to earlier starts of the same proxy, which must be dead.
-    fn supersede(&mut self, reached: &ReachedProxy) {
-        for (lease, connection) in &self.connections {
-            if connection.reached.proxy == reached.proxy && connection.reached.epoch < reached.epoch
-            {
-                self.tracker.release(*lease);
-            }
-        }
-    }
-
     /// Marks the connections that have been open long enough to reset the waits for their proxies.
     fn mark_settled(&mut self, now: Time) {
         for connection in self.connections.values_mut() {
@@ -508,23 +385,5 @@ impl Pool {
                 }
             }
         }
-    }
-
-    fn poll_release(&mut self, now: Time) -> Option<Action> {
-        let (lease, why) = self.find_release(now)?;
-        let connection = self.connections.get_mut(&lease)?;
-        connection.released = true;
-        if matches!(why, ReleaseReason::Stale | ReleaseReason::Drained) {
-            let reached = connection.reached.clone();
-            self.record_setback(now, &reached.proxy, reached.generation);
-        }
-        // Only connections in use claim a proxy. If this proxy is wanted again while the last streams end,
-        // the pool dials it again.
-        self.tracker.release(lease);
-        if why == ReleaseReason::Surplus && !self.has_moved() {
-            // Close them one by one: the remaining ones may become necessary meanwhile.
-            self.view_changed = now;
-        }
-        Some(Action::LetGo { lease, why })
     }
 }

@@ -6,7 +6,7 @@ use crate::name::{Generation, Group};
 use crate::time::Time;
 use crate::tracker::LeaseId;
 
-use super::{Pool, PooledConnection, rendezvous};
+use super::{Action, Pool, PooledConnection, rendezvous};
 
 /// Why a connection is released: the proxy is notified, and the connection closed after its last stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -36,8 +36,26 @@ impl ReleaseReason {
 }
 
 impl Pool {
+    pub(super) fn poll_release(&mut self, now: Time) -> Option<Action> {
+        let (lease, why) = self.find_release(now)?;
+        let connection = self.connections.get_mut(&lease)?;
+        connection.released = true;
+        if matches!(why, ReleaseReason::Stale | ReleaseReason::Drained) {
+            let reached = connection.reached.clone();
+            self.record_setback(now, &reached.proxy, reached.generation);
+        }
+        // Only connections in use claim a proxy. If this proxy is wanted again while the last streams end,
+        // the pool dials it again.
+        self.tracker.release(lease);
+        if why == ReleaseReason::Surplus && !self.has_moved() {
+            // Close them one by one: the remaining ones may become necessary meanwhile.
+            self.view_changed = now;
+        }
+        Some(Action::LetGo { lease, why })
+    }
+
     /// The next connection to release, if any.
-    pub(super) fn find_release(&self, now: Time) -> Option<(LeaseId, ReleaseReason)> {
+    fn find_release(&self, now: Time) -> Option<(LeaseId, ReleaseReason)> {
         self.find_stale()
             .or_else(|| self.find_drained())
             .or_else(|| self.find_old())
