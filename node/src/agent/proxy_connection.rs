@@ -8,7 +8,7 @@ use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use mesh_proto::close::{CloseCode, EXITED};
 use mesh_proto::pool::ReleaseReason;
-use mesh_proto::wire::{AgentFrame, Connections, ProxyFrame, Service, Services};
+use mesh_proto::wire::{AgentFrame, Connections, Draining, Members, ProxyFrame, Service, Services};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
@@ -26,9 +26,9 @@ use crate::io::changes::Watcher;
 use crate::io::tasks::{Tasks, or_pending, sleep_until};
 use crate::link::connect::{AddressUse, CLOSE_GRACE, FrameStream, fingerprint};
 use crate::link::final_end;
-use crate::link::quic::ConnectionError;
 use crate::link::quic::frames::FrameError;
 use crate::link::quic::transport::StreamLimit;
+use crate::link::quic::{ConnectionError, RecvStream, SendStream};
 
 /// The target that operators name in `log.level`.
 const LOG_TARGET: &str = "node::agent::session";
@@ -187,38 +187,13 @@ impl ProxyConnection<'_> {
                         released = true;
                         quic.streams.close();
                     }
-                    ProxyFrame::Members(members) => {
-                        quic.count_packets(&context.node_metrics);
-                        context.share.members(&members);
-                        if let Some(replacement) = &self.replacement {
-                            replacement.members(&members);
-                        }
-                        if let Some(lease) = self.lease {
-                            lease.members(&context.metrics, proxy, members, quic.rtt());
-                        }
-                    }
-                    ProxyFrame::Draining(draining) => {
-                        handle.set_draining();
-                        self.replacement = None;
-                        if let Some(lease) = self.lease {
-                            lease.draining(Duration::from_millis(draining.deadline_ms));
-                        }
-                        tracing::info!(target: LOG_TARGET, %proxy, deadline_ms = draining.deadline_ms, "the proxy is about to leave");
-                    }
+                    ProxyFrame::Members(members) => self.receive_members(members),
+                    ProxyFrame::Draining(draining) => self.receive_draining(&draining),
                     ProxyFrame::Hello(_) => return Err(ControlError::SecondHello),
                 },
                 stream = quic.accept_bi() => {
                     let (send, recv) = stream.map_err(|_| ControlError::Broken)?;
-                    quic.count_packets(&context.node_metrics);
-                    if let Some(foreign) = foreign {
-                        // A replaced connection still serves the dials that were in flight.
-                        let is_leaving = self.sent_leave.is_some_and(|leave| leave != Leave::REPLACED);
-                        let task = foreign.handler.serve(proxy, is_leaving, send, recv);
-                        streams.spawn_until(&context.cut, task);
-                    } else {
-                        let task = serve::stream(context.clone(), handle.clone(), send, recv);
-                        streams.spawn_until(&context.cut, task);
-                    }
+                    self.spawn_stream(streams, send, recv);
                     stream_limit.in_use(quic, streams.len() + quic.streams.len());
                 }
                 () = streams.reap() => {}
@@ -252,6 +227,45 @@ impl ProxyConnection<'_> {
                 Ok(()) = or_pending(self.lease.as_mut().map(|lease| lease.release.changed())), if self.sent_leave.is_none() => {}
                 () = sleep_until(self.sent_leave.and_then(|leave| leave.until)) => return Ok(()),
             }
+        }
+    }
+
+    fn receive_members(&mut self, members: Members) {
+        let (context, proxy, quic) = (self.context, &self.handle.proxy, &self.handle.quic);
+        quic.count_packets(&context.node_metrics);
+        context.share.members(&members);
+        if let Some(replacement) = &self.replacement {
+            replacement.members(&members);
+        }
+        if let Some(lease) = self.lease {
+            lease.members(&context.metrics, proxy, members, quic.rtt());
+        }
+    }
+
+    fn receive_draining(&mut self, draining: &Draining) {
+        let proxy = &self.handle.proxy;
+        self.handle.set_draining();
+        self.replacement = None;
+        if let Some(lease) = self.lease {
+            lease.draining(Duration::from_millis(draining.deadline_ms));
+        }
+        tracing::info!(target: LOG_TARGET, %proxy, deadline_ms = draining.deadline_ms, "the proxy is about to leave");
+    }
+
+    /// Serves a stream that the proxy has opened.
+    fn spawn_stream(&self, streams: &mut Tasks, send: SendStream, recv: RecvStream) {
+        let (context, handle) = (self.context, &self.handle);
+        handle.quic.count_packets(&context.node_metrics);
+        if let Some(foreign) = &context.foreign {
+            // A replaced connection still serves the dials that were in flight.
+            let is_leaving = self
+                .sent_leave
+                .is_some_and(|leave| leave != Leave::REPLACED);
+            let task = foreign.handler.serve(&handle.proxy, is_leaving, send, recv);
+            streams.spawn_until(&context.cut, task);
+        } else {
+            let task = serve::stream(context.clone(), handle.clone(), send, recv);
+            streams.spawn_until(&context.cut, task);
         }
     }
 

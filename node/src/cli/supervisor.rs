@@ -144,32 +144,42 @@ impl Notifier {
             tokio::select! {
                 biased;
                 change = self.changes.recv() => match change {
-                    Some(StateChange::Reloading) if self.is_ready => self.reloading().await,
-                    Some(StateChange::Reloaded) if self.is_ready => self.notify(&[NotifyState::Ready]).await,
-                    // A node that is not ready yet has no reload to report: it becomes ready with its
-                    // current config.
-                    Some(StateChange::Reloading | StateChange::Reloaded) => {}
-                    Some(StateChange::Stopping) => {
-                        self.stopping = true;
-                        self.notify(&[NotifyState::Stopping]).await;
-                    }
+                    Some(change) => self.notify_change(change).await,
                     None => return,
                 },
                 () = self.readiness.changed() => self.notify_state().await,
-                _ = ticks.tick(), if self.watchdog.is_some() || !self.is_ready || self.stopping => {
-                    // A stuck shard never completes this, so the watchdog pings stop.
-                    run_on_each(&self.shards).await;
-                    if self.watchdog.is_some() {
-                        self.notify(&[NotifyState::Watchdog]).await;
-                    }
-                    if !self.is_ready || self.stopping {
-                        self.notify(&[NotifyState::ExtendTimeoutUsec(EXTENSION_USEC)]).await;
-                    }
-                    if !self.is_ready {
-                        self.notify_state().await;
-                    }
-                }
+                _ = ticks.tick(), if self.watchdog.is_some() || !self.is_ready || self.stopping => self.tick().await,
             }
+        }
+    }
+
+    async fn notify_change(&mut self, change: StateChange) {
+        match change {
+            StateChange::Reloading if self.is_ready => self.reloading().await,
+            StateChange::Reloaded if self.is_ready => self.notify(&[NotifyState::Ready]).await,
+            // A node that is not ready yet has no reload to report: it becomes ready with its
+            // current config.
+            StateChange::Reloading | StateChange::Reloaded => {}
+            StateChange::Stopping => {
+                self.stopping = true;
+                self.notify(&[NotifyState::Stopping]).await;
+            }
+        }
+    }
+
+    /// Pings the watchdog, and extends the time for starting or stopping.
+    async fn tick(&mut self) {
+        // A stuck shard never completes this, so the watchdog pings stop.
+        run_on_each(&self.shards).await;
+        if self.watchdog.is_some() {
+            self.notify(&[NotifyState::Watchdog]).await;
+        }
+        if !self.is_ready || self.stopping {
+            self.notify(&[NotifyState::ExtendTimeoutUsec(EXTENSION_USEC)])
+                .await;
+        }
+        if !self.is_ready {
+            self.notify_state().await;
         }
     }
 

@@ -235,27 +235,28 @@ impl Forward {
         let mut connections = Tasks::new("forwarded connection");
         let mut failures = Throttle::once();
         loop {
-            tokio::select! {
+            let accepted = tokio::select! {
                 biased;
                 () = self.context.stop.cancelled() => break,
                 () = self.context.cut.cancelled() => break,
-                () = connections.reap() => {}
-                accepted = listener.accept() => match accepted {
-                    Ok(socket) => {
-                        failures.reset();
-                        self.accepted(socket, &mut connections);
+                () = connections.reap() => continue,
+                accepted = listener.accept() => accepted,
+            };
+            match accepted {
+                Ok(socket) => {
+                    failures.reset();
+                    self.accepted(socket, &mut connections);
+                }
+                // The connection ended while it waited to be accepted.
+                Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
+                Err(error) => {
+                    if failures.should_report(()) {
+                        self.context.dialer.report(&Event::AcceptFailed {
+                            local: self.local.clone(),
+                            error: error.to_string(),
+                        });
                     }
-                    // The connection ended while it waited to be accepted.
-                    Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
-                    Err(error) => {
-                        if failures.should_report(()) {
-                            self.context.dialer.report(&Event::AcceptFailed {
-                                local: self.local.clone(),
-                                error: error.to_string(),
-                            });
-                        }
-                        tokio::time::sleep(ACCEPT_PAUSE).await;
-                    }
+                    tokio::time::sleep(ACCEPT_PAUSE).await;
                 }
             }
         }

@@ -144,22 +144,9 @@ impl ServedStream {
             let event = tokio::select! {
                 biased;
                 event = self.relay.next() => event,
-                change = when_woken(change) => match change {
-                    PathChange::Offered(path) => {
-                        self.attach(*path);
-                        continue;
-                    }
-                    PathChange::ConnectionLeft => {
-                        self.leave_connection();
-                        continue;
-                    }
-                    PathChange::MoveOverdue { bytes_before } => {
-                        self.pending_move = None;
-                        if self.relay.stream().acknowledged_count() >= bytes_before {
-                            continue;
-                        }
-                        self.relay.detach()
-                    }
+                change = when_woken(change) => match self.apply_change(change) {
+                    Some(event) => event,
+                    None => continue,
                 },
             };
             match event {
@@ -181,6 +168,25 @@ impl ServedStream {
                 .unresumed_streams
                 .inc_by(is_unresumed.into());
             tracing::debug!(target: LOG_TARGET, %error, "a stream failed");
+        }
+    }
+
+    /// Returns an event if the change has detached the relay from its path.
+    fn apply_change(&mut self, change: PathChange) -> Option<RelayEvent> {
+        match change {
+            PathChange::Offered(path) => {
+                self.attach(*path);
+                None
+            }
+            PathChange::ConnectionLeft => {
+                self.leave_connection();
+                None
+            }
+            PathChange::MoveOverdue { bytes_before } => {
+                self.pending_move = None;
+                let is_blocked = self.relay.stream().acknowledged_count() < bytes_before;
+                is_blocked.then(|| self.relay.detach())
+            }
         }
     }
 

@@ -3,12 +3,35 @@
 use mesh_proto::name::AgentName;
 use mesh_proto::wire::{Member, Members, ProxyFrame};
 
-use super::{AgentServer, share};
+use super::{AgentServer, ControlStream, share};
 use crate::link::connect::Fingerprint;
 use crate::link::quic::Connection;
 use crate::proxy::spread::spread_ms;
 
 impl AgentServer {
+    /// Returns the frame with the changed members, or with all for a refresh, and records it as sent.
+    pub(super) fn next_members(
+        &self,
+        quic: &Connection,
+        control: &mut ControlStream,
+        is_refresh: bool,
+    ) -> ProxyFrame {
+        let all = self.mesh.view();
+        let updates = if is_refresh {
+            all.clone()
+        } else {
+            changed_members(&control.sent_members, &all)
+        };
+        control.sent_members = all;
+        control.sent_certificate = self.settings.fingerprint();
+        self.members(
+            quic,
+            updates,
+            control.share.as_ref(),
+            control.sent_certificate,
+        )
+    }
+
     /// Encodes `members` for agents, with the settings that agents receive beside them.
     pub(super) fn members(
         &self,
@@ -50,7 +73,7 @@ pub(super) fn slowness(quic: &Connection) -> u32 {
 
 /// The members of `all` that are missing in `sent_members` or differ from it. Both are ordered by name. Not
 /// quadratic, because each agent of each proxy receives each change.
-pub(super) fn changed_members(sent_members: &[Member], all: &[Member]) -> Vec<Member> {
+fn changed_members(sent_members: &[Member], all: &[Member]) -> Vec<Member> {
     let is_sent = |member: &&Member| {
         let at = sent_members.binary_search_by(|sent| sent.name.cmp(&member.name));
         at.is_ok_and(|at| sent_members[at] == **member)

@@ -2,18 +2,18 @@
 
 use std::time::Duration;
 
-use mesh_proto::wire::{AgentFrame, Member, ProxyFrame, Released};
+use mesh_proto::wire::{AgentFrame, Leaving, ProxyFrame, Released};
 use rand::Rng as _;
 use tokio::time::Instant;
 
 use super::error::HelloError;
-use super::members::{changed_members, slowness};
+use super::members::slowness;
 use super::{AgentServer, ControlStream};
 use crate::io::tasks::Tasks;
 use crate::link::quic::frames::FrameError;
 use crate::link::quic::{Connection, ReadError, SendStream};
 use crate::observe::metrics::GaugeGuard;
-use crate::proxy::agent_connection::Registration;
+use crate::proxy::agent_connection::{AgentConnection, Registration};
 use crate::proxy::disconnect::DisconnectReason;
 use crate::proxy::mesh::REFRESH_INTERVAL;
 use crate::proxy::{Phase, agent_dials};
@@ -65,49 +65,14 @@ impl AgentServer {
             }
             tokio::select! {
                 biased;
-                frame = control.reader.next::<AgentFrame>(&mut control.recv) => match frame {
-                    Ok(AgentFrame::Services(services)) => {
-                        if let Some(end) = services.certificate_end() {
-                            connection.set_certificate_lifetime(services.certificate_start(), end);
-                        }
-                        connection.set_failing(services.failing(), &self.env.metrics.checks_failing);
-                        connection.set_services(services.services);
-                        // An agent sends its services after each change of its config or of their health.
-                        self.directory.changes.notify_reconfigured(&connection.agent);
-                    }
-                    Ok(AgentFrame::Connections(connections)) => {
-                        connection.set_connections(connections.desired, connections.connected);
-                    }
-                    Ok(AgentFrame::Leaving(leaving)) => {
-                        // Reports omit a replaced connection, so that one in use must not count as such.
-                        let is_replaced = leaving.deadline_ms == u64::MAX && !leaving.accepts_dials();
-                        if is_replaced && !connection.is_leaving() {
-                            connection.set_replaced(true);
-                            tracing::info!(target: LOG_TARGET, agent = %connection.agent, session = connection.id, "the agent has replaced a connection; its streams continue");
-                        } else if !connection.is_leaving() {
-                            tracing::info!(target: LOG_TARGET, agent = %connection.agent, session = connection.id, deadline_ms = leaving.deadline_ms, "agent leaves");
-                        }
-                        let accepts_dials = leaving.accepts_dials();
-                        connection.set_leaving(accepts_dials);
-                        control.route = None;
-                        self.directory.changes.notify(&connection.agent);
-                        if !accepts_dials && self.send(&mut control.send, &ProxyFrame::Released(Released::default())).await.is_err() {
+                frame = control.reader.next::<AgentFrame>(&mut control.recv) => match self.receive(quic, connection, &mut control, frame) {
+                    Ok(None) => {}
+                    Ok(Some(answer)) => {
+                        if self.send(&mut control.send, &answer).await.is_err() {
                             return write_failure(quic);
                         }
                     }
-                    Ok(AgentFrame::Hello(_)) => {
-                        tracing::warn!(target: LOG_TARGET, agent = %connection.agent, session = connection.id, "the agent sent a second hello");
-                        return DisconnectReason::ProtocolError;
-                    }
-                    Err(FrameError::Read(ReadError::ConnectionLost(error))) => return DisconnectReason::of(&error),
-                    Err(error) => {
-                        // A closing connection ends its streams first.
-                        if let Some(reason) = quic.close_reason() {
-                            return DisconnectReason::of(&reason);
-                        }
-                        tracing::warn!(target: LOG_TARGET, agent = %connection.agent, session = connection.id, %error, "the agent violated the protocol on its control stream");
-                        return DisconnectReason::ProtocolError;
-                    }
+                    Err(reason) => return reason,
                 },
                 stream = quic.accept_bi() => match stream {
                     Ok((send, recv)) => {
@@ -133,38 +98,20 @@ impl AgentServer {
                     }
                 }
                 () = tokio::time::sleep_until(notify_at.unwrap_or(refresh)) => {
-                    let all = self.mesh.view();
-                    let updates: Vec<Member> = match notify_at.take() {
-                        Some(_) => changed_members(&control.sent_members, &all),
-                        None => {
-                            refresh = Instant::now() + refresh_interval;
-                            all.clone()
-                        }
-                    };
-                    control.sent_members = all;
-                    connection.quic.count_packets(&self.env.node_metrics);
-                    if cloned.is_some() && self.directory.instances(&connection.agent).len() < 2 {
-                        connection.set_cloned(false);
-                        cloned = None;
+                    let is_refresh = notify_at.take().is_none();
+                    if is_refresh {
+                        refresh = Instant::now() + refresh_interval;
                     }
-                    control.sent_certificate = self.settings.fingerprint();
-                    let members = self.members(quic, updates, control.share.as_ref(), control.sent_certificate);
+                    connection.quic.count_packets(&self.env.node_metrics);
+                    self.recheck_clones(connection, &mut cloned);
+                    let members = self.next_members(quic, &mut control, is_refresh);
                     if self.send(&mut control.send, &members).await.is_err() {
                         return write_failure(quic);
                     }
                 }
                 () = &mut clone_check, if !clones_checked && connection.proxy.is_none() => {
                     clones_checked = true;
-                    let instances = self.directory.instances(&connection.agent).len();
-                    if instances > 1 {
-                        connection.set_cloned(true);
-                        self.env.metrics.clones.inc();
-                        cloned = Some(GaugeGuard::new(&self.env.metrics.cloned));
-                        tracing::warn!(
-                            target: LOG_TARGET, agent = %connection.agent, session = connection.id, remote = %connection.remote, instances,
-                            "several live processes have one agent's identity: issue each its own certificate, or stop the wrong one; the newest session is dialled"
-                        );
-                    }
+                    cloned = self.check_clones(connection);
                 }
                 changed = phase.changed(), if !is_drain_sent => {
                     // The sender lives as long as the proxy, which then closes the connection.
@@ -173,6 +120,97 @@ impl AgentServer {
                     }
                 }
             }
+        }
+    }
+
+    /// Applies a frame of the agent. Returns the answer, if it has one, or why the connection must end.
+    fn receive(
+        &self,
+        quic: &Connection,
+        connection: &AgentConnection,
+        control: &mut ControlStream,
+        frame: Result<AgentFrame, FrameError>,
+    ) -> Result<Option<ProxyFrame>, DisconnectReason> {
+        match frame {
+            Ok(AgentFrame::Services(services)) => {
+                if let Some(end) = services.certificate_end() {
+                    connection.set_certificate_lifetime(services.certificate_start(), end);
+                }
+                connection.set_failing(services.failing(), &self.env.metrics.checks_failing);
+                connection.set_services(services.services);
+                // An agent sends its services after each change of its config or of their health.
+                self.directory
+                    .changes
+                    .notify_reconfigured(&connection.agent);
+            }
+            Ok(AgentFrame::Connections(connections)) => {
+                connection.set_connections(connections.desired, connections.connected);
+            }
+            Ok(AgentFrame::Leaving(leaving)) => {
+                return Ok(self.receive_leaving(connection, control, &leaving));
+            }
+            Ok(AgentFrame::Hello(_)) => {
+                tracing::warn!(target: LOG_TARGET, agent = %connection.agent, session = connection.id, "the agent sent a second hello");
+                return Err(DisconnectReason::ProtocolError);
+            }
+            Err(FrameError::Read(ReadError::ConnectionLost(error))) => {
+                return Err(DisconnectReason::of(&error));
+            }
+            Err(error) => {
+                // A closing connection ends its streams first.
+                if let Some(reason) = quic.close_reason() {
+                    return Err(DisconnectReason::of(&reason));
+                }
+                tracing::warn!(target: LOG_TARGET, agent = %connection.agent, session = connection.id, %error, "the agent violated the protocol on its control stream");
+                return Err(DisconnectReason::ProtocolError);
+            }
+        }
+        Ok(None)
+    }
+
+    /// Withdraws the route. Returns `Released` if the agent accepts no more dials.
+    fn receive_leaving(
+        &self,
+        connection: &AgentConnection,
+        control: &mut ControlStream,
+        leaving: &Leaving,
+    ) -> Option<ProxyFrame> {
+        // Reports omit a replaced connection, so that one in use must not count as such.
+        let is_replaced = leaving.deadline_ms == u64::MAX && !leaving.accepts_dials();
+        if is_replaced && !connection.is_leaving() {
+            connection.set_replaced(true);
+            tracing::info!(target: LOG_TARGET, agent = %connection.agent, session = connection.id, "the agent has replaced a connection; its streams continue");
+        } else if !connection.is_leaving() {
+            tracing::info!(target: LOG_TARGET, agent = %connection.agent, session = connection.id, deadline_ms = leaving.deadline_ms, "agent leaves");
+        }
+        let accepts_dials = leaving.accepts_dials();
+        connection.set_leaving(accepts_dials);
+        control.route = None;
+        self.directory.changes.notify(&connection.agent);
+        (!accepts_dials).then(|| ProxyFrame::Released(Released::default()))
+    }
+
+    /// Warns if several processes have the agent's identity, and returns the guard that counts the connection as cloned.
+    fn check_clones(&self, connection: &AgentConnection) -> Option<GaugeGuard> {
+        let instances = self.directory.instances(&connection.agent).len();
+        if instances < 2 {
+            return None;
+        }
+        connection.set_cloned(true);
+        self.env.metrics.clones.inc();
+        let cloned = GaugeGuard::new(&self.env.metrics.cloned);
+        tracing::warn!(
+            target: LOG_TARGET, agent = %connection.agent, session = connection.id, remote = %connection.remote, instances,
+            "several live processes have one agent's identity: issue each its own certificate, or stop the wrong one; the newest session is dialled"
+        );
+        Some(cloned)
+    }
+
+    /// Drops the guard of [`Self::check_clones`] when the other processes have disconnected.
+    fn recheck_clones(&self, connection: &AgentConnection, cloned: &mut Option<GaugeGuard>) {
+        if cloned.is_some() && self.directory.instances(&connection.agent).len() < 2 {
+            connection.set_cloned(false);
+            *cloned = None;
         }
     }
 

@@ -284,28 +284,7 @@ impl Peers {
                 error = epoch_ended(&mut starts, own_epoch) => return error,
                 frame = reader.next::<PeerFrame>(&mut recv) => match frame {
                     Ok(PeerFrame::Changed(changed)) => {
-                        link.check_reported(changed.certificate());
-                        if let Some(digest) = changed.deny_list() {
-                            self.links.set_deny_digest(link, digest);
-                        }
-                        if let Some((agent, is_silent)) = changed.silence() {
-                            link.silent_agents.set(&agent, is_silent);
-                        }
-                        match changed.reconfigured_agents() {
-                            Some(agents) if agents.is_empty() => self.directory.changes.notify_all(),
-                            Some(agents) => {
-                                for agent in &agents {
-                                    self.directory.changes.notify(agent);
-                                }
-                            }
-                            None => {}
-                        }
-                        let profile = changed.profile;
-                        if profile.name != link.name || profile.epoch != link.epoch {
-                            return PeerError::Protocol("it sent the profile of another proxy");
-                        }
-                        let admission = self.mesh.profile_changed(profile);
-                        if let Err(error) = self.check_admission(link.name.clone(), admission, dead) {
+                        if let Err(error) = self.receive_changed(link, changed, dead) {
                             return error;
                         }
                     }
@@ -332,6 +311,37 @@ impl Peers {
                 () = tokio::time::sleep(SUPERFLUOUS_GRACE), if superfluous_since.is_some() => {}
             }
         }
+    }
+
+    /// Applies the changes that the peer reports. An error ends the connection.
+    fn receive_changed(
+        &self,
+        link: &PeerLink,
+        changed: PeerChanged,
+        dead: &watch::Sender<DeadReport>,
+    ) -> Result<(), PeerError> {
+        link.check_reported(changed.certificate());
+        if let Some(digest) = changed.deny_list() {
+            self.links.set_deny_digest(link, digest);
+        }
+        if let Some((agent, is_silent)) = changed.silence() {
+            link.silent_agents.set(&agent, is_silent);
+        }
+        match changed.reconfigured_agents() {
+            Some(agents) if agents.is_empty() => self.directory.changes.notify_all(),
+            Some(agents) => {
+                for agent in &agents {
+                    self.directory.changes.notify(agent);
+                }
+            }
+            None => {}
+        }
+        let profile = changed.profile;
+        if profile.name != link.name || profile.epoch != link.epoch {
+            return Err(PeerError::Protocol("it sent the profile of another proxy"));
+        }
+        let admission = self.mesh.profile_changed(profile);
+        self.check_admission(link.name.clone(), admission, dead)
     }
 
     fn gossip(&self, link: &PeerLink, datagram: &Bytes) {
