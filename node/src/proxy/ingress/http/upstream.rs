@@ -25,7 +25,7 @@ use tokio_util::either::Either;
 
 use self::http1::Connection;
 pub(super) use self::http1::ReservedConnections;
-use self::http2::Http2Lease;
+use self::http2::Http2Handle;
 use self::notes::TargetNotes;
 use super::access::AccessLogEntry;
 use super::body::{RequestBody, UserBody};
@@ -92,7 +92,7 @@ pub(super) struct Upstream {
     executor: TrackedExecutor,
     idle: Arc<IdleConnections>,
     /// HTTP/2 connections, which stay in their pool while they are in use.
-    http2: PerShard<Mutex<Pool<Http2Lease>>>,
+    http2: PerShard<Mutex<Pool<Http2Handle>>>,
     notes: TargetNotes,
 }
 
@@ -326,7 +326,7 @@ impl Upstream {
         let now = Instant::now();
         let is_useless = |connection: &mut Connection| !connection.is_usable(&self.router);
         remove(&self.idle.pools, |pool| pool.sweep(now, is_useless));
-        let is_useless = |lease: &mut Http2Lease| !lease.is_usable(&self.router);
+        let is_useless = |handle: &mut Http2Handle| !handle.is_usable(&self.router);
         remove(&self.http2, |pool| pool.sweep(now, is_useless));
         if let Some(since) = now.checked_sub(SURPLUS_IDLE_MAX) {
             self.trim(since);

@@ -19,9 +19,9 @@ use crate::http::http2::{Attempts, Http2Sender, REQUESTS_MAX, SendFailure};
 use crate::http::idle::IdleTimer;
 use crate::proxy::router::{DialError, DialVersion, Router, StreamRoute};
 
-/// A connection, or its dial. The pool has one lease, and each request has one until the head of its response.
+/// A connection, or its dial. The pool has one handle, and each request has one until the head of its response.
 #[derive(Debug, Clone)]
-pub(super) struct Http2Lease(Arc<Http2Connection>);
+pub(super) struct Http2Handle(Arc<Http2Connection>);
 
 #[derive(Debug)]
 struct Http2Connection {
@@ -41,7 +41,7 @@ struct DialledSender {
     is_single_use: bool,
 }
 
-impl Http2Lease {
+impl Http2Handle {
     pub(super) fn is_usable(&self, router: &Router) -> bool {
         let is_open = |sender: &DialledSender| {
             !sender.is_single_use && !sender.route.is_silent() && !sender.requests.is_closed()
@@ -66,7 +66,7 @@ impl Http2Lease {
 }
 
 impl Upstream {
-    fn http2_pool(&self) -> MutexGuard<'_, Pool<Http2Lease>> {
+    fn http2_pool(&self) -> MutexGuard<'_, Pool<Http2Handle>> {
         self.http2.get(self.idle.shards.current()).lock()
     }
 
@@ -80,13 +80,13 @@ impl Upstream {
         let mut attempts = Attempts::default();
         loop {
             let is_last = !may_share || attempts.is_last();
-            let lease = if is_last {
-                self.new_lease(delivery, 1)
+            let handle = if is_last {
+                self.new_handle(delivery, 1)
             } else {
-                self.shared_lease(delivery, &request)
+                self.shared_handle(delivery, &request)
             };
             let mut is_reused = true;
-            let dialled = lease.0.dialled.get_or_init(|| {
+            let dialled = handle.0.dialled.get_or_init(|| {
                 is_reused = false;
                 Box::pin(self.connect_http2(delivery))
             });
@@ -140,9 +140,9 @@ impl Upstream {
         }
     }
 
-    fn new_lease(&self, delivery: &Delivery<'_>, waiting_max: usize) -> Http2Lease {
+    fn new_handle(&self, delivery: &Delivery<'_>, waiting_max: usize) -> Http2Handle {
         let agent = delivery.key.agent.clone();
-        Http2Lease(Arc::new(Http2Connection {
+        Http2Handle(Arc::new(Http2Connection {
             dial_version: self.router.dial_version(&agent),
             agent,
             waiting_max,
@@ -150,21 +150,25 @@ impl Upstream {
         }))
     }
 
-    fn shared_lease(&self, delivery: &Delivery<'_>, request: &Request<RequestBody>) -> Http2Lease {
+    fn shared_handle(
+        &self,
+        delivery: &Delivery<'_>,
+        request: &Request<RequestBody>,
+    ) -> Http2Handle {
         let (mut pool, now) = (self.http2_pool(), Instant::now());
         let mut waiting_max = REQUESTS_MAX as usize;
-        for lease in pool.shared(&delivery.key, now) {
-            if lease.has_room(request) && lease.is_usable(&self.router) {
-                return lease.clone();
+        for handle in pool.shared(&delivery.key, now) {
+            if handle.has_room(request) && handle.is_usable(&self.router) {
+                return handle.clone();
             }
-            waiting_max = lease
+            waiting_max = handle
                 .sender()
-                .map_or(lease.0.waiting_max, Http2Sender::requests_max);
+                .map_or(handle.0.waiting_max, Http2Sender::requests_max);
         }
-        let lease = self.new_lease(delivery, waiting_max);
-        pool.put(delivery.key.clone(), lease.clone(), now, now);
+        let handle = self.new_handle(delivery, waiting_max);
+        pool.put(delivery.key.clone(), handle.clone(), now, now);
         self.idle.filled.notify_one();
-        lease
+        handle
     }
 
     async fn connect_http2(&self, delivery: &Delivery<'_>) -> Result<DialledSender, DialError> {
