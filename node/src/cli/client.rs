@@ -210,7 +210,12 @@ pub(super) enum ClientError {
     Identity(GaveUp),
     /// The node returned an error.
     #[error("the node at {url} refused: {reason}")]
-    Refused { url: String, reason: String },
+    Refused {
+        url: String,
+        reason: String,
+        /// The node lacks the route: it returned 404 without an [`ApiError`].
+        is_unknown_route: bool,
+    },
     /// The response could not be parsed.
     #[error(
         "cannot parse the response of {url} ({reason}): is it the admin listener of a node with a similar version?"
@@ -373,13 +378,16 @@ impl AdminClient {
             if status == StatusCode::UNAUTHORIZED && tokens.len() > 0 {
                 continue;
             }
-            let reason = match serde_json::from_slice::<ApiError>(&response) {
+            let parsed = serde_json::from_slice::<ApiError>(&response);
+            let is_unknown_route = status == StatusCode::NOT_FOUND && parsed.is_err();
+            let reason = match parsed {
                 Ok(ApiError { error }) => error,
                 Err(_) => format!("{status}: {}", String::from_utf8_lossy(&response).trim()),
             };
             return Err(ClientError::Refused {
                 url: self.url.clone(),
                 reason,
+                is_unknown_route,
             });
         }
     }
@@ -471,7 +479,11 @@ mod tests {
                     reason,
                     remedy,
                 }),
-                _ => Err(ClientError::Refused { url, reason }),
+                _ => Err(ClientError::Refused {
+                    url,
+                    reason,
+                    is_unknown_route: false,
+                }),
             }
         };
         for (items, successes, error) in [

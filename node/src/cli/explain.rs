@@ -62,9 +62,11 @@ fn check_access(args: &ExplainArgs, agent: &str, target: &str) -> Result<(), Cli
     let decision: AccessDecision = client::with_client(&args.admin, async |client| {
         let body = client::json(&request);
         let response = client.call(Method::POST, "/api/v1/access", body).await;
-        // The reason is the status only if the route is unknown.
-        if let Err(ClientError::Refused { url, reason }) = &response
-            && reason.starts_with("404 ")
+        if let Err(ClientError::Refused {
+            url,
+            is_unknown_route: true,
+            ..
+        }) = &response
         {
             return Err(CliError::Failed(format!(
                 "the node at {url} cannot check grants without a dial: upgrade it, or write a space instead of the slash to dial"

@@ -114,7 +114,7 @@ async fn find_server(
 ) -> Result<(String, UserIngress), CliError> {
     let listed = client.get("/api/v1/user-ingresses").await;
     let mut ingresses: Vec<UserIngress> = listed.map_err(|error| match error {
-        ClientError::Refused { url, reason } => CliError::Failed(format!(
+        ClientError::Refused { url, reason, .. } => CliError::Failed(format!(
             "the proxy at {url} does not report an ingress for kubectl ({reason}): upgrade the proxies to version 0.2 or later"
         )),
         ClientError::Unreachable { .. } | ClientError::Identity(_) | ClientError::InvalidResponse { .. } => error.into(),
