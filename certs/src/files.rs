@@ -1,11 +1,12 @@
 //! Reads files of certificates and keys with a size limit, creates new ones, and replaces existing ones atomically.
 
 use std::ffi::OsString;
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
-use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt, PermissionsExt as _, fchown};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
+use crate::atomic::{self, Durability, FileAccess};
 use crate::read::{FileKinds, ReadError, read_file};
 use crate::text::decode_pem;
 
@@ -152,34 +153,11 @@ pub fn write_new(files: &[NewFile<'_>]) -> Result<(), FileError> {
 /// Returns an error if the file does not exist, or its directory cannot be written.
 pub fn replace_file(path: &Path, content: &[u8]) -> io::Result<()> {
     let path = path.canonicalize()?;
-    let (old, directory) = (path.metadata()?, path.with_file_name(""));
+    let old = path.metadata()?;
     if !old.is_file() {
         return Err(io::Error::other("it is not a regular file"));
     }
-    // Unlike `tempfile_in`, this returns the system's error without the temporary name.
-    let mut new = tempfile::Builder::new()
-        .prefix(&temporary_prefix(&path))
-        .make_in(&directory, |path| {
-            OpenOptions::new()
-                .write(true)
-                .create_new(true)
-                .mode(0o600)
-                .open(path)
-        })?;
-    new.write_all(content)?;
-    let file = new.as_file();
-    // Another group must not inherit the permissions of the previous one.
-    let created = file.metadata()?;
-    let has_group = created.gid() == old.gid() || fchown(file, None, Some(old.gid())).is_ok();
-    let mask = if has_group { 0o777 } else { 0o707 };
-    file.set_permissions(fs::Permissions::from_mode(old.mode() & mask))?;
-    // Only root can give a file away.
-    if created.uid() == 0 && old.uid() != 0 {
-        let _ = fchown(file, Some(old.uid()), None);
-    }
-    file.sync_all()?;
-    new.persist(&path)?;
-    File::open(directory)?.sync_all()
+    atomic::write(&path, content, FileAccess::Like(&old), Durability::Full)
 }
 
 /// Returns the start of the names of the temporary files that [`replace_file`] creates for `path`.

@@ -17,6 +17,8 @@
 //! Functions take the time as an argument. Only [`Validity::days`], [`Credentials::load`] and [`system_time`] read
 //! the system's clock.
 
+#[doc(hidden)]
+pub mod atomic;
 mod authority;
 mod chain;
 mod credentials;

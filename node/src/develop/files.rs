@@ -5,6 +5,7 @@ use std::io::{self, ErrorKind, Write as _};
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
+use certs::atomic::{self, Durability, FileAccess};
 use nix::unistd::{AccessFlags, Uid, access};
 
 use super::isolation::Mode;
@@ -109,13 +110,10 @@ pub(super) fn existing_ancestor(path: &Path) -> &Path {
 
 /// Creates a file and its directories. Fails if the file exists, unless it `replaces` one, which is atomic.
 pub(super) fn write(path: &Path, content: &[u8], mode: u32, replaces: bool) -> io::Result<()> {
-    if replaces {
-        let temporary = path.with_file_name(format!(".mesh-{}", std::process::id()));
-        return write(&temporary, content, mode, false)
-            .and_then(|()| std::fs::rename(&temporary, path))
-            .inspect_err(|_| drop(std::fs::remove_file(&temporary)));
-    }
     std::fs::create_dir_all(path.parent().unwrap_or(path))?;
+    if replaces {
+        return atomic::write(path, content, FileAccess::Mode(mode), Durability::Unsynced);
+    }
     let mut file = std::fs::File::options()
         .write(true)
         .create_new(true)
@@ -127,10 +125,12 @@ pub(super) fn write(path: &Path, content: &[u8], mode: u32, replaces: bool) -> i
 
 /// Creates or replaces a file of the session itself in one step, with the mode 0600.
 pub(super) fn replace_private(path: &Path, text: &str) -> io::Result<()> {
-    let mut file = tempfile::NamedTempFile::new_in(path.parent().unwrap_or(path))?;
-    file.write_all(text.as_bytes())?;
-    file.persist(path)?;
-    Ok(())
+    atomic::write(
+        path,
+        text.as_bytes(),
+        FileAccess::Private,
+        Durability::Unsynced,
+    )
 }
 
 fn is_for_writing(directory: &Path) -> bool {

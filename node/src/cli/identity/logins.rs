@@ -11,11 +11,12 @@
 //! [`crate::link::renewal::save`] does.
 
 use std::fs::{self, DirBuilder, File, Permissions, TryLockError};
-use std::io::{self, Write as _};
+use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use certs::atomic::{self, Durability, FileAccess};
 use certs::{Credentials, format_utc};
 use mesh_proto::name::{Cluster, NodeName};
 use nix::unistd::Uid;
@@ -55,7 +56,7 @@ pub(in crate::cli) struct Login {
 /// The locked directory.
 pub(in crate::cli) struct LoginWriter {
     directory: PathBuf,
-    lock: File,
+    _lock: File,
 }
 
 impl Logins {
@@ -127,7 +128,10 @@ impl Logins {
         for _ in 0..LOCK_ATTEMPTS_MAX {
             // Some network file systems cannot lock directories.
             if !matches!(lock.try_lock(), Err(TryLockError::WouldBlock)) {
-                let writer = LoginWriter { directory, lock };
+                let writer = LoginWriter {
+                    directory,
+                    _lock: lock,
+                };
                 writer.remove_unfinished_files();
                 return Ok(writer);
             }
@@ -264,14 +268,8 @@ impl LoginWriter {
 
     /// Writes a file with mode 0600. After a crash or an error, it has its previous or its new content.
     fn replace(&self, path: &Path, text: &str) -> Result<(), CliError> {
-        let write = || {
-            let mut new = tempfile::NamedTempFile::new_in(&self.directory)?;
-            new.as_file_mut().write_all(text.as_bytes())?;
-            new.as_file().sync_all()?;
-            new.persist(path)?;
-            self.lock.sync_all()
-        };
-        write().map_err(|error| failed("write", path, &error))
+        atomic::write(path, text.as_bytes(), FileAccess::Private, Durability::Full)
+            .map_err(|error| failed("write", path, &error))
     }
 
     /// A crash during a write leaves a temporary file, which can contain a key.

@@ -1,14 +1,15 @@
 //! Merges a context into a kubeconfig. Like `kubectl config`, it keeps all other values, but not comments.
 
 use std::fs::{self, DirBuilder, File};
-use std::io::{self, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
+use std::io;
+use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
+use certs::atomic::{self, Durability, FileAccess};
 use serde_json::{Map, Value, json};
-use tempfile::{NamedTempFile, TempPath};
+use tempfile::TempPath;
 
 use crate::cli::CliError;
 use crate::config::input::read_bounded;
@@ -203,19 +204,13 @@ async fn update(
         .context("cannot create its directory")?;
     let _lock = lock(path).await?;
     let text = edited(&read(&file)?, edit)?;
-    let write = || {
-        // The new file has the mode 0600.
-        let mut new = NamedTempFile::new_in(directory)?;
-        if let Ok(old) = file.metadata() {
-            // Only root can and must do this, under sudo.
-            let _ = std::os::unix::fs::fchown(new.as_file(), Some(old.uid()), Some(old.gid()));
-        }
-        new.write_all(text.as_bytes())?;
-        new.as_file().sync_all()?;
-        new.persist(&file)?;
-        io::Result::Ok(())
-    };
-    write().context("cannot write it; name another file with --kubeconfig")
+    // Under sudo, the file must keep its owner.
+    let old = file.metadata();
+    let access = old
+        .as_ref()
+        .map_or(FileAccess::Private, FileAccess::PrivateToOwnerOf);
+    atomic::write(&file, text.as_bytes(), access, Durability::Content)
+        .context("cannot write it; name another file with --kubeconfig")
 }
 
 /// Returns `text` after `edit`, in the same format and with the same line ends.

@@ -5,11 +5,12 @@
 //! longer to notice its next restart.
 
 use std::fs::{self, File, OpenOptions, TryLockError};
-use std::io::{self, ErrorKind, Write as _};
+use std::io::{self, ErrorKind};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
 use certs::FileKinds;
+use certs::atomic::{self, Durability, FileAccess};
 use nix::fcntl::OFlag;
 use rand::RngCore;
 
@@ -246,28 +247,15 @@ pub(crate) fn read_bounded(path: &Path) -> std::io::Result<Vec<u8>> {
 
 /// Replaces a file atomically: after a crash or an error, it has its previous content.
 pub(crate) fn replace(path: &Path, content: &[u8]) -> Result<(), StateError> {
-    let temporary = path.with_extension("new");
-    let write = || {
-        let mut file = OpenOptions::new()
-            .write(true)
-            .create(true)
-            .truncate(true)
-            .mode(0o600)
-            .custom_flags(OFlag::O_NONBLOCK.bits())
-            .open(&temporary)?;
-        file.write_all(content)?;
-        file.sync_all()?;
-        fs::rename(&temporary, path)?;
-        // The directory must be synced too, because it contains the name.
-        if let Some(directory) = path.parent() {
-            File::open(directory)?.sync_all()?;
-        }
-        Ok(())
-    };
-    write().map_err(|error| {
-        let _ = fs::remove_file(&temporary);
-        StateError::io(path)(error)
-    })
+    // The temporary file of versions up to 0.2.0.
+    if let Err(error) = fs::remove_file(path.with_extension("new"))
+        && error.kind() != ErrorKind::NotFound
+    {
+        return Err(StateError::io(path)(error));
+    }
+    atomic::remove_unfinished(path);
+    atomic::write(path, content, FileAccess::Private, Durability::Full)
+        .map_err(StateError::io(path))
 }
 
 #[cfg(test)]
@@ -303,6 +291,17 @@ mod tests {
         assert_eq!(fs::read(path.join("quic.key")).unwrap(), keys);
         let names = fs::read_dir(&path).unwrap();
         assert_eq!(names.count(), 3, "and `lock`");
+    }
+
+    #[test]
+    fn temporary_files_of_all_versions_are_removed() {
+        let dir = tempfile::tempdir().unwrap();
+        let left = ["quic.new", ".tmp.quic.key.Abc123"].map(|name| dir.path().join(name));
+        for path in &left {
+            fs::write(path, "a key").unwrap();
+        }
+        open(dir.path()).store(1).unwrap();
+        assert!(!left.iter().any(|path| path.exists()));
     }
 
     #[test]
@@ -375,7 +374,7 @@ mod tests {
         state.store(7).unwrap();
         let keys = state.keys().to_bytes();
         drop(state);
-        // Prevents the creation of the new file, even for root.
+        // Makes the write fail, even for root.
         let obstacle = dir.path().join("epoch.new");
         fs::create_dir(&obstacle).unwrap();
         let mut state = open(dir.path());

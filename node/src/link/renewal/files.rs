@@ -1,12 +1,13 @@
 //! Saves a renewed certificate to the files of the previous one.
 
 use std::fs::{self, DirBuilder, File, TryLockError};
-use std::io::{self, Write as _};
+use std::io;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::Path;
 use std::time::Duration;
 
-use certs::{Renewed, Subject, format_utc, temporary_prefix};
+use certs::atomic::{self, Durability, FileAccess};
+use certs::{Renewed, Subject, format_utc};
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject as _;
 
@@ -107,44 +108,32 @@ pub(crate) fn state_text(file: &StateFile, renewed: &Renewed) -> io::Result<Stri
     )
 }
 
-/// Creates the directory of a state file, and a private, temporary file in it.
-pub(crate) fn prepare_state(file: &StateFile) -> io::Result<tempfile::NamedTempFile> {
+/// Creates the directory of a state file, and checks that it can be written.
+pub(crate) fn prepare_state(file: &StateFile) -> io::Result<()> {
     let directory = file.path.with_file_name(".");
     DirBuilder::new()
         .recursive(true)
         .mode(0o700)
         .create(file.path.parent().unwrap_or(&directory))?;
-    tempfile::Builder::new()
-        .prefix(&temporary_prefix(&file.path))
-        .tempfile_in(directory)
+    atomic::check_writable(&file.path)
 }
 
-/// A crash during an earlier write has left a temporary file, which can contain a valid key.
+/// Follows symbolic links, as [`certs::replace_file`] does.
 fn remove_unfinished(path: &Path) {
-    let path = path.canonicalize().unwrap_or_else(|_| path.to_owned());
-    let prefix = temporary_prefix(&path);
-    let entries = fs::read_dir(path.with_file_name("."));
-    for entry in entries.into_iter().flatten().flatten() {
-        let name = entry.file_name();
-        let suffix = name
-            .as_encoded_bytes()
-            .strip_prefix(prefix.as_encoded_bytes());
-        // With a further dot, it belongs to a file with a longer name.
-        if suffix.is_some_and(|suffix| !suffix.contains(&b'.')) {
-            let _ = fs::remove_file(entry.path());
-        }
-    }
+    atomic::remove_unfinished(&path.canonicalize().unwrap_or_else(|_| path.to_owned()));
 }
 
 /// Creates or replaces the file atomically. Then removes the renewals of certificates that are no longer configured.
 fn write_state(file: &StateFile, renewed: &Renewed) -> io::Result<()> {
     let text = state_text(file, renewed)?;
-    let mut new = prepare_state(file)?;
-    new.write_all(text.as_bytes())?;
-    new.as_file().sync_all()?;
-    new.persist(&file.path)?;
+    prepare_state(file)?;
+    atomic::write(
+        &file.path,
+        text.as_bytes(),
+        FileAccess::Private,
+        Durability::Full,
+    )?;
     let directory = file.path.with_file_name(".");
-    File::open(&directory)?.sync_all()?;
     // Another agent may use the directory, too.
     let own = Subject::Identity(renewed.credentials.identity().clone());
     let is_own = |path: &Path| {

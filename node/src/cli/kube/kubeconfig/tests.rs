@@ -1,5 +1,7 @@
 #![allow(clippy::unwrap_used)]
 
+use std::os::unix::fs::MetadataExt as _;
+
 use super::*;
 
 const OTHER: &str = "\
