@@ -17,7 +17,7 @@ use rustls::time_provider::{DefaultTimeProvider, TimeProvider};
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 
 pub(crate) use self::anchors::TrustAnchors;
-pub use self::error::CredentialsError;
+pub use self::error::{CredentialsError, PemMistake};
 pub(crate) use self::pem::Pem;
 use crate::enrolment::Enrolment;
 use crate::files::read_pem;

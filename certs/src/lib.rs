@@ -45,6 +45,8 @@ mod web;
 pub use authority::{
     AUTHORITY_CERT_FILE, AUTHORITY_KEY_FILE, Authority, AuthorityError, Issued, Request, Signed,
 };
+#[doc(hidden)]
+pub use credentials::PemMistake;
 pub use credentials::{Credentials, CredentialsError};
 pub use csr::{Csr, CsrError};
 pub use enrolment::{Enrolment, PREFIX_BYTES_MAX};

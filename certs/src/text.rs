@@ -8,6 +8,9 @@ use rustls_pki_types::pem;
 /// The byte-order mark in UTF-8. In concatenated files, it can be at the start of any line.
 const BOM: &[u8] = "\u{feff}".as_bytes();
 
+pub(crate) const CUT_BEFORE_END: &str = "it is cut off before its END line";
+pub(crate) const CUT_IN_BEGIN: &str = "it is cut off in a BEGIN line, or has lost its line breaks";
+
 /// The encoding of a file is not supported. `Display` continues a sentence that begins with the name of the file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
@@ -63,11 +66,11 @@ pub fn describe_pem_error(error: &pem::Error) -> String {
     // Without line breaks, the parser takes the whole text for a label.
     if matches!(error, pem::Error::MissingSectionEnd { end_marker } if end_marker.len() <= LABEL_BYTES_MAX)
     {
-        "it is cut off before its END line".to_owned()
+        CUT_BEFORE_END.to_owned()
     } else if let pem::Error::MissingSectionEnd { .. } | pem::Error::IllegalSectionStart { .. } =
         error
     {
-        "it is cut off in a BEGIN line, or has lost its line breaks".to_owned()
+        CUT_IN_BEGIN.to_owned()
     } else {
         error.to_string()
     }

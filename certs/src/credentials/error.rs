@@ -6,6 +6,10 @@ use mesh_proto::name::Cluster;
 
 use crate::files::FileError;
 use crate::identity::{Identity, IdentityError};
+use crate::text::{CUT_BEFORE_END, CUT_IN_BEGIN};
+
+pub(super) const FOUND_KEY: &str = ", but a private key: are `cert` and `key` swapped?";
+pub(super) const FOUND_CERTIFICATE: &str = ", but a certificate: are `cert` and `key` swapped?";
 
 /// A node's certificate, key or authority cannot be used. The message has the file, the reason and the remedy.
 #[derive(Debug, thiserror::Error)]
@@ -110,4 +114,32 @@ pub enum CredentialsError {
         "this host's clock is before 1970: set it, because certificates cannot be verified without it"
     )]
     NoClock,
+}
+
+/// A common cause of [`CredentialsError::NotPem`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PemMistake {
+    /// The file is incomplete.
+    CutOff,
+    /// The file has a private key instead of a certificate.
+    FoundKey,
+    /// The file has a certificate instead of a private key.
+    FoundCertificate,
+}
+
+impl CredentialsError {
+    /// Returns the cause of [`Self::NotPem`]. That variant is released, so it cannot get a field for it.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn pem_mistake(&self) -> Option<PemMistake> {
+        let Self::NotPem { why, .. } = self else {
+            return None;
+        };
+        match why.trim_start_matches(": ") {
+            CUT_BEFORE_END | CUT_IN_BEGIN => Some(PemMistake::CutOff),
+            FOUND_KEY => Some(PemMistake::FoundKey),
+            FOUND_CERTIFICATE => Some(PemMistake::FoundCertificate),
+            _ => None,
+        }
+    }
 }

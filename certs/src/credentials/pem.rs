@@ -5,7 +5,7 @@ use std::path::Path;
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 
-use super::error::CredentialsError;
+use super::error::{CredentialsError, FOUND_CERTIFICATE, FOUND_KEY};
 use crate::text::describe_pem_error;
 
 /// The maximum number of certificates in one file: a chain, or several authorities while one is replaced.
@@ -41,7 +41,7 @@ impl<'a> Pem<'a> {
         }
         if certificates.is_empty() {
             let hint = match PrivateKeyDer::from_pem_slice(self.content) {
-                Ok(_) => ", but a private key: are `cert` and `key` swapped?",
+                Ok(_) => FOUND_KEY,
                 Err(_) => "",
             };
             return Err(not_pem(hint.to_owned()));
@@ -57,7 +57,7 @@ impl<'a> Pem<'a> {
     pub(super) fn private_key(&self) -> Result<PrivateKeyDer<'static>, CredentialsError> {
         PrivateKeyDer::from_pem_slice(self.content).map_err(|error| {
             let why = if CertificateDer::from_pem_slice(self.content).is_ok() {
-                ", but a certificate: are `cert` and `key` swapped?".to_owned()
+                FOUND_CERTIFICATE.to_owned()
             } else if self.content.windows(9).any(|text| text == b"ENCRYPTED") {
                 ", but an encrypted one: store it decrypted, and readable only by the node"
                     .to_owned()

@@ -4,7 +4,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use certs::{Credentials, CredentialsError, FileError, Kind, PEM_BYTES_MAX, format_utc};
+use certs::{
+    Credentials, CredentialsError, FileError, Kind, PEM_BYTES_MAX, PemMistake, format_utc,
+};
 use mesh_proto::name::NodeName;
 use rustls::pki_types::UnixTime;
 
@@ -228,17 +230,13 @@ impl CredentialsProblem {
                 expected,
                 why,
             } => {
-                // The description of the actual content may end in the question whether files are
-                // swapped.
-                let remedy = if why.contains("cut off") {
-                    "copy the whole file again"
-                } else {
-                    "check which files [tls] names"
+                const SWAPPED: &str = "are `cert` and `key` swapped?";
+                let (why, remedy) = match error.pem_mistake() {
+                    Some(PemMistake::CutOff) => (why.as_str(), "copy the whole file again"),
+                    Some(PemMistake::FoundKey) => (", but a private key", SWAPPED),
+                    Some(PemMistake::FoundCertificate) => (", but a certificate", SWAPPED),
+                    None => (why.as_str(), "check which files [tls] names"),
                 };
-                let (why, remedy) = why
-                    .rsplit_once(": ")
-                    .filter(|(_, question)| question.ends_with('?'))
-                    .unwrap_or((why, remedy));
                 at(path, format!("holds no {expected}{why}"), remedy)
             }
             CredentialsError::Identity { path, source } => {
