@@ -25,7 +25,7 @@
 //! | `processes.rs` | starts and ends the processes of a session |
 //! | `undo_journal.rs` | the session's directory, and its changes outside the namespaces |
 //! | `control.rs` | the socket through which other verbs reach a running session |
-//! | `leases.rs` | the connection of each `exec`, which keeps the session running and carries its messages |
+//! | `holds.rs` | the connection of each `exec`, which keeps the session running and carries its messages |
 //! | `prompt.rs` | the prefix of a shell's prompt |
 
 pub(crate) mod agents;
@@ -34,12 +34,12 @@ pub(crate) mod control;
 pub(crate) mod environment;
 pub(crate) mod export;
 mod files;
+pub(crate) mod holds;
 pub(crate) mod host_names;
 mod hosts;
 mod inspect;
 pub(crate) mod intercept;
 pub(crate) mod isolation;
-pub(crate) mod leases;
 mod listener;
 mod local_port;
 pub(crate) mod namespace;

@@ -4,7 +4,7 @@
 //! | file | subject |
 //! |---|---|
 //! | `plan.rs`, `channel.rs` | what an agent and a tap exchange; HTTP/2 between them |
-//! | `process.rs`, `leases.rs`, `load.rs` | the tap's listeners; which ports it redirects, and when it ends; its limits |
+//! | `process.rs`, `reconcile.rs`, `load.rs` | the tap's listeners; which ports it redirects, and when it ends; its limits |
 //! | `agents.rs`, `routes.rs` | the tap's end of a channel; the plans of all channels, by port |
 //! | `connection.rs`, `application.rs` | one redirected connection, and its socket to the application |
 //! | `redirect.rs`, `sockets.rs` | the rules in the kernel; the pod's TCP sockets |
@@ -17,12 +17,12 @@ pub(super) mod channel;
 #[cfg(target_os = "linux")]
 mod connection;
 #[cfg(target_os = "linux")]
-mod leases;
-#[cfg(target_os = "linux")]
 mod load;
 pub(super) mod plan;
 #[cfg(target_os = "linux")]
 pub(crate) mod process;
+#[cfg(target_os = "linux")]
+mod reconcile;
 #[cfg(target_os = "linux")]
 mod redirect;
 #[cfg(target_os = "linux")]

@@ -3,7 +3,7 @@
 //! | file | contents |
 //! |---|---|
 //! | `recorder.rs`, `outgoing.rs` | relay and record connections; add the flag to outgoing requests |
-//! | `tap.rs` | bodies and sockets that report their bytes |
+//! | `recorded.rs` | bodies and sockets that report their bytes |
 //! | `store.rs` | the entries and their limits |
 //! | `api.rs`, `page/` | the routes and the page |
 //! | `view.rs`, `export.rs` | entries as JSON, as `curl` commands and as HAR |
@@ -13,10 +13,10 @@ mod api;
 mod content;
 mod export;
 mod outgoing;
+mod recorded;
 mod recorder;
 mod replay;
 mod store;
-mod tap;
 mod view;
 
 use std::io;

@@ -1,4 +1,4 @@
-//! The loop of a tap. It runs on one thread, so a tap that hangs also stops renewing its leases.
+//! The loop of a tap. It runs on one thread, so a tap that hangs also stops renewing its redirects.
 
 use std::io;
 use std::path::Path;
@@ -12,8 +12,8 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::agents::{Channels, RemoteSession};
-use super::leases::Leases;
 use super::load::{self, Load};
+use super::reconcile::Reconciler;
 use super::routes::Routes;
 use super::{connection, redirect};
 use crate::agent::workload::split::Copies;
@@ -27,7 +27,7 @@ use crate::io::tasks::Tasks;
 /// The socket for `mesh tap connect`, in the working directory.
 pub(crate) const SOCKET: &str = "mesh-tap.sock";
 
-/// The most connections. A tap drops its leases much earlier, so this only limits those that are on their way.
+/// The most connections. A tap ends its redirects much earlier, so this only limits those that are on their way.
 const CONNECTIONS_MAX: usize = 16_384;
 
 /// The most channels. An agent has one for each intercepted port of a Service.
@@ -49,7 +49,7 @@ pub(super) struct Tap {
     pub(super) closing: CancellationToken,
     pub(super) channels: Arc<Channels>,
     connections: TaskTracker,
-    /// As of the last renewal of the leases.
+    /// As of the last renewal of the redirects.
     pub(super) last_load: Mutex<Load>,
 }
 
@@ -63,7 +63,7 @@ impl Tap {
         }
     }
 
-    /// Has the leases checked before their next renewal.
+    /// Has the redirects checked before their next renewal.
     pub(super) fn look_again(&self) {
         self.channels.changed.notify_one();
     }
@@ -90,9 +90,9 @@ pub(crate) async fn run(terminated: CancellationToken) -> io::Result<()> {
             local_ports: ephemeral_ports().count(),
         }),
     });
-    let leases = Leases::new(&tap, clients.local_addr()?.port());
+    let reconciler = Reconciler::new(&tap, clients.local_addr()?.port());
     tokio::select! {
-        () = leases.maintain(&terminated) => {}
+        () = reconciler.maintain(&terminated) => {}
         () = accept_agents(&tap, &*agents, TrackedExecutor::new(cut)) => {}
         () = accept_clients(&tap, &clients) => {}
     }

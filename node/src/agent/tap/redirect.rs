@@ -17,9 +17,9 @@ use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, 
 use socket2::{Domain, SockRef, Socket, Type};
 use tokio::net::{TcpSocket, TcpStream};
 
-/// How long a port stays redirected after [`Redirect::lease`].
-pub(super) const LEASE: Duration = Duration::from_secs(3);
-/// Keeps the ports of a lease within one netlink attribute.
+/// How long a port stays redirected after [`Redirect::set_ports`].
+pub(super) const PORT_TIMEOUT: Duration = Duration::from_secs(3);
+/// Keeps the redirected ports within one netlink attribute.
 const PORTS_MAX: usize = 1024;
 /// An error repeats its request, which has 16 bytes for each port.
 const REPLY_BYTES_MAX: usize = 32 * 1024;
@@ -41,13 +41,13 @@ pub(super) struct Redirect {
 }
 
 impl Redirect {
-    /// Creates the table, without a lease.
+    /// Creates the table, without ports.
     pub(super) fn new(listener_port: u16) -> io::Result<Self> {
         Self::create(listener_port).map_err(explain)
     }
 
-    /// Redirects new connections to exactly these ports for [`LEASE`], in one transaction.
-    pub(super) fn lease(&mut self, ports: &BTreeSet<u16>) -> io::Result<()> {
+    /// Redirects new connections to exactly these ports for [`PORT_TIMEOUT`], in one transaction.
+    pub(super) fn set_ports(&mut self, ports: &BTreeSet<u16>) -> io::Result<()> {
         if ports.len() > PORTS_MAX {
             return Err(io::Error::new(
                 io::ErrorKind::InvalidInput,
@@ -57,7 +57,7 @@ impl Redirect {
                 ),
             ));
         }
-        self.commit(&rules::lease(&self.table, ports))
+        self.commit(&rules::set_ports(&self.table, ports))
             .map_err(explain)
     }
 

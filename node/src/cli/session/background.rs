@@ -1,6 +1,6 @@
-//! The process of a session that `exec` starts. It belongs to no terminal, and ends with its last lease.
+//! The process of a session that `exec` starts. It belongs to no terminal, and ends with its last hold.
 //!
-//! It gets the first lease as standard input, and the lock of the starts as standard output.
+//! It gets the first hold as standard input, and the lock of the starts as standard output.
 
 use std::fs::{self, File};
 use std::io;
@@ -18,10 +18,10 @@ use super::messages::Messages;
 use super::start::{SessionSignals, SessionStart, StartArgs, with_session};
 use super::target::WorkloadRef;
 use crate::develop::environment::VariableFilter;
-use crate::develop::leases::{Lease, LeaseEvent, Leases};
+use crate::develop::holds::{Hold, HoldEvent, Holds};
 
 /// Starts this program again, with the same options and without the command.
-pub(super) fn spawn(starting: File) -> Result<(Child, Lease)> {
+pub(super) fn spawn(starting: File) -> Result<(Child, Hold)> {
     let spawn = || -> io::Result<_> {
         let (own, other) = StdUnixStream::pair()?;
         let child = Command::new(std::env::current_exe()?)
@@ -31,7 +31,7 @@ pub(super) fn spawn(starting: File) -> Result<(Child, Lease)> {
             .stdout(starting)
             .stderr(Stdio::null())
             .spawn()?;
-        Ok((child, Lease::new(into_async(own)?)))
+        Ok((child, Hold::new(into_async(own)?)))
     };
     spawn().context("cannot start the process of the session")
 }
@@ -39,7 +39,7 @@ pub(super) fn spawn(starting: File) -> Result<(Child, Lease)> {
 /// What the process gets from `exec`.
 pub(super) struct Background {
     exec_pid: u32,
-    lease: StdUnixStream,
+    hold: StdUnixStream,
     starting: File,
 }
 
@@ -58,7 +58,7 @@ impl Background {
         }
         let background = Self {
             exec_pid,
-            lease: io::stdin().as_fd().try_clone_to_owned()?.into(),
+            hold: io::stdin().as_fd().try_clone_to_owned()?.into(),
             starting: io::stdout().as_fd().try_clone_to_owned()?.into(),
         };
         let null = File::options().read(true).write(true).open("/dev/null")?;
@@ -73,16 +73,16 @@ impl Background {
         args: &StartArgs,
         options: &SessionOptions,
     ) -> Result<()> {
-        let leases = Leases::new(Some(into_async(self.lease)?));
-        let holders = leases.sender();
+        let holds = Holds::new(Some(into_async(self.hold)?));
+        let holders = holds.sender();
         let mut signals = SessionSignals::new()?;
-        signals.hang_up_after(leases.all_released());
+        signals.hang_up_after(holds.all_released());
         with_session(
             SessionStart {
                 starting: self.starting,
                 workload,
                 host_names: None,
-                leases,
+                holds,
                 owner_pid: Some(self.exec_pid),
             },
             args,
@@ -90,7 +90,7 @@ impl Background {
             &Messages::Background(holders.clone()),
             &mut signals,
             async |own, signals| {
-                holders.send(LeaseEvent::Started(own.session.directory().into()));
+                holders.send(HoldEvent::Started(own.session.directory().into()));
                 let filter = VariableFilter::default();
                 tokio::select! {
                     closed = own.run(&filter) => closed,

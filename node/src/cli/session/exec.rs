@@ -21,7 +21,7 @@ use super::{SessionOptions, block_on, into_cli_error, manage};
 use crate::cli::{CliError, output, print_error};
 use crate::develop::control::{self, ControlRequest, SessionState};
 use crate::develop::environment::VariableFilter;
-use crate::develop::leases::{Lease, LeaseResponse};
+use crate::develop::holds::{Hold, HoldResponse};
 use crate::develop::processes::{self, Launch, SESSION_VARIABLE};
 use crate::develop::prompt::Prompt;
 use crate::develop::undo_journal::lock_starts;
@@ -83,7 +83,7 @@ async fn run(args: &ExecArgs, options: &SessionOptions) -> Result<i32> {
         is_for_shell: is_interactive_shell(&args.command),
     };
     let mut terminal = Terminal {
-        lease: None,
+        hold: None,
         directory: None,
         process: None,
         messages: &Messages::Stderr { json: options.json },
@@ -113,8 +113,8 @@ async fn enter(
         let Some((directory, state)) = args.workload.running(options).await? else {
             manage::wait_for_ending().await?;
             let mut signals = SessionSignals::new()?;
-            let (process, lease) = background::spawn(starting)?;
-            (terminal.process, terminal.lease) = (Some(process), Some(lease));
+            let (process, hold) = background::spawn(starting)?;
+            (terminal.process, terminal.hold) = (Some(process), Some(hold));
             match signals
                 .interrupt(async { Ok(terminal.started().await) })
                 .await?
@@ -125,10 +125,10 @@ async fn enter(
             break;
         };
         drop(starting);
-        terminal.lease = match Lease::request(&directory).await? {
-            LeaseResponse::Granted(lease) => Some(lease),
-            LeaseResponse::Unsupported if directory.exists() => None,
-            LeaseResponse::Unsupported | LeaseResponse::Ending => {
+        terminal.hold = match Hold::request(&directory).await? {
+            HoldResponse::Granted(hold) => Some(hold),
+            HoldResponse::Unsupported if directory.exists() => None,
+            HoldResponse::Unsupported | HoldResponse::Ending => {
                 manage::wait_until_ended(&[directory]).await?;
                 continue;
             }

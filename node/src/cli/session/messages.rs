@@ -11,8 +11,8 @@ use crate::cli::forward::output::{Printer, describe};
 use crate::cli::output;
 use crate::develop::control::{SessionInfo, SessionState};
 use crate::develop::environment::VariableFilter;
+use crate::develop::holds::{HoldEvent, HoldSender};
 use crate::develop::intercept::{InterceptInfo, InterceptKind};
-use crate::develop::leases::{LeaseEvent, LeaseSender};
 
 /// The most services that `exec` lists before its command starts.
 const LISTED_MAX: usize = 20;
@@ -21,9 +21,9 @@ const LISTED_MAX: usize = 20;
 #[derive(Clone)]
 pub(super) enum Messages {
     /// Of `start`, which also sends the messages of its session to each `exec`.
-    Stdout(Printer, LeaseSender),
+    Stdout(Printer, HoldSender),
     /// Of a session without a terminal.
-    Background(LeaseSender),
+    Background(HoldSender),
     /// Standard output belongs to the command, or to the variables.
     Stderr { json: bool },
 }
@@ -85,13 +85,13 @@ impl Messages {
     }
 
     pub(super) fn changed(&self, state: &SessionState, filter: &VariableFilter) {
-        self.share(|| LeaseEvent::Changed(Box::new(state.clone())));
+        self.share(|| HoldEvent::Changed(Box::new(state.clone())));
         let (text, object) = summary("changed", state, filter);
         self.print(false, &format!("updated {text}"), &object);
     }
 
     pub(super) fn ended(&self, kept: &[PathBuf]) {
-        self.share(|| LeaseEvent::Ended(kept.into()));
+        self.share(|| HoldEvent::Ended(kept.into()));
         let text = match kept {
             [] => "session ended; nothing is left on this host".to_owned(),
             _ => format!("session ended; these files stay because they were changed: {kept:?}"),
@@ -100,7 +100,7 @@ impl Messages {
     }
 
     pub(super) fn warning(&self, text: &str) {
-        self.share(|| LeaseEvent::Warning(text.into()));
+        self.share(|| HoldEvent::Warning(text.into()));
         self.print(
             true,
             &format!("warning: {text}"),
@@ -145,7 +145,7 @@ impl Messages {
             // Only problems interrupt the output of a command.
             Self::Stderr { json: false } if is_success => {}
             Self::Stderr { .. } => self.print(true, &text, &object),
-            Self::Stdout(..) | Self::Background(_) => self.share(|| LeaseEvent::Connection {
+            Self::Stdout(..) | Self::Background(_) => self.share(|| HoldEvent::Connection {
                 text,
                 object,
                 is_success,
@@ -153,7 +153,7 @@ impl Messages {
         }
     }
 
-    fn share(&self, event: impl FnOnce() -> LeaseEvent) {
+    fn share(&self, event: impl FnOnce() -> HoldEvent) {
         if let Self::Stdout(_, holders) | Self::Background(holders) = self {
             holders.send(event());
         }

@@ -15,9 +15,9 @@ use super::target::{MeshClient, WorkloadRef};
 use crate::cli::forward::output::Output;
 use crate::cli::{CliError, open_files};
 use crate::develop::environment::VariableFilter;
+use crate::develop::holds::{Holds, SessionFailure};
 use crate::develop::host_names::HostNames;
 use crate::develop::isolation::Isolation;
-use crate::develop::leases::{Leases, SessionFailure};
 use crate::develop::network::RouteOptions;
 use crate::develop::session::{Session, SessionEvent, SessionPlan};
 use crate::develop::undo_journal::lock_starts;
@@ -78,7 +78,7 @@ pub(super) struct SessionStart<'a> {
     pub(super) starting: std::fs::File,
     pub(super) workload: &'a WorkloadRef,
     pub(super) host_names: Option<HostNames>,
-    pub(super) leases: Leases,
+    pub(super) holds: Holds,
     /// The process with which the intercepts of the options end.
     pub(super) owner_pid: Option<u32>,
 }
@@ -108,8 +108,8 @@ pub(super) async fn run(mut args: StartVerbArgs, mut options: SessionOptions) ->
     }
     super::manage::wait_for_ending().await?;
     let output = Output::start(options.json)?;
-    let leases = Leases::new(None);
-    let messages = Messages::Stdout(output.printer(), leases.sender());
+    let holds = Holds::new(None);
+    let messages = Messages::Stdout(output.printer(), holds.sender());
     if let Some(file) = &file {
         messages.file(&file.keys);
     }
@@ -119,7 +119,7 @@ pub(super) async fn run(mut args: StartVerbArgs, mut options: SessionOptions) ->
             starting,
             workload,
             host_names,
-            leases,
+            holds,
             owner_pid: None,
         },
         &args.start,
@@ -175,7 +175,7 @@ pub(super) async fn with_session<T>(
         starting,
         workload,
         host_names,
-        mut leases,
+        mut holds,
         owner_pid,
     } = start;
     open_files::raise(OPEN_FILES);
@@ -184,7 +184,7 @@ pub(super) async fn with_session<T>(
     reserved_ports.extend(intercepts.iter().filter_map(|spec| spec.port));
     let mesh = match MeshClient::start(options, messages) {
         Ok(mesh) => mesh,
-        Err(error) => return finish(leases, Err(error)).await,
+        Err(error) => return finish(holds, Err(error)).await,
     };
     let outcome = Box::pin(async {
         let session = Session::new(SessionPlan {
@@ -197,7 +197,7 @@ pub(super) async fn with_session<T>(
             write: args.write,
             moved: mesh.moved.clone(),
         })?;
-        let listening = leases.listen(session.directory());
+        let listening = holds.listen(session.directory());
         // Other commands can find the session now.
         drop(starting);
         let mut own = OwnSession {
@@ -210,23 +210,23 @@ pub(super) async fn with_session<T>(
             Box::pin(own.session.start(&intercepts)).await
         };
         if let Err(error) = signals.interrupt(start).await {
-            leases.begin_end();
+            holds.begin_end();
             // The next verb repeats a cleanup that fails.
             let _ = own.session.end().await;
             return Err(error);
         }
         let outcome = work(&mut own, signals).await;
-        leases.begin_end();
+        holds.begin_end();
         messages.ended(&own.session.end().await?);
         outcome
     })
     .await;
     mesh.close().await;
-    finish(leases, outcome).await
+    finish(holds, outcome).await
 }
 
 /// Reports the outcome of a session to each `exec`.
-async fn finish<T>(leases: Leases, outcome: Result<T>) -> Result<T> {
+async fn finish<T>(holds: Holds, outcome: Result<T>) -> Result<T> {
     let failure = outcome.as_ref().err().map(|error| {
         let known = error.downcast_ref::<CliError>();
         SessionFailure {
@@ -234,7 +234,7 @@ async fn finish<T>(leases: Leases, outcome: Result<T>) -> Result<T> {
             is_usage: matches!(known, Some(CliError::Usage(_))),
         }
     });
-    leases.finish(failure).await;
+    holds.finish(failure).await;
     outcome
 }
 

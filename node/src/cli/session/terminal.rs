@@ -1,4 +1,4 @@
-//! The part of one `exec` in a session: its lease, and the messages that it shows.
+//! The part of one `exec` in a session: its hold, and the messages that it shows.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use super::manage;
 use super::messages::Messages;
 use crate::cli::CliError;
 use crate::develop::environment::VariableFilter;
-use crate::develop::leases::{Lease, LeaseEvent, SessionFailure};
+use crate::develop::holds::{Hold, HoldEvent, SessionFailure};
 use crate::develop::processes::SESSION_VARIABLE;
 
 /// The longest wait for the response to a release: a session of `start` may be stopped.
@@ -19,7 +19,7 @@ const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) struct Terminal<'a> {
     /// `None` after its end, and in a session of an earlier version.
-    pub(super) lease: Option<Lease>,
+    pub(super) hold: Option<Hold>,
     /// The session's directory; `None` until it has started.
     pub(super) directory: Option<PathBuf>,
     /// The session's process, if this one has started it.
@@ -63,12 +63,12 @@ impl Terminal<'_> {
         }
     }
 
-    /// Releases the lease. If the session ends, waits for that, and returns its error.
+    /// Releases the hold. If the session ends, waits for that, and returns its error.
     pub(super) async fn leave(&mut self) -> Result<()> {
-        let Some(lease) = &mut self.lease else {
+        let Some(hold) = &mut self.hold else {
             return Ok(());
         };
-        lease.release().await;
+        hold.release().await;
         let mut deadline = Instant::now() + RELEASE_TIMEOUT;
         loop {
             match timeout_at(deadline, self.next()).await {
@@ -112,30 +112,30 @@ impl Terminal<'_> {
     }
 
     async fn next(&mut self) -> Progress {
-        let Some(lease) = &mut self.lease else {
+        let Some(hold) = &mut self.hold else {
             return std::future::pending().await;
         };
         let exit = loop {
-            match lease.next().await {
-                Some(LeaseEvent::Granted) => {}
-                Some(LeaseEvent::Changed(state)) => self.messages.changed(&state, self.filter),
-                Some(LeaseEvent::Warning(text)) => self.messages.warning(&text),
-                Some(LeaseEvent::Connection {
+            match hold.next().await {
+                Some(HoldEvent::Granted) => {}
+                Some(HoldEvent::Changed(state)) => self.messages.changed(&state, self.filter),
+                Some(HoldEvent::Warning(text)) => self.messages.warning(&text),
+                Some(HoldEvent::Connection {
                     text,
                     object,
                     is_success,
                 }) => self.messages.described_connection(text, object, is_success),
-                Some(LeaseEvent::Ended(kept)) => self.messages.ended(&kept),
-                Some(LeaseEvent::Started(directory)) => {
+                Some(HoldEvent::Ended(kept)) => self.messages.ended(&kept),
+                Some(HoldEvent::Started(directory)) => {
                     return Progress::Started(self.directory.insert(directory.into()).clone());
                 }
-                Some(LeaseEvent::Released) => return Progress::Released,
-                Some(LeaseEvent::Ending) => return Progress::Ending,
-                Some(LeaseEvent::Exited(failure)) => break SessionExit::Reported(failure),
+                Some(HoldEvent::Released) => return Progress::Released,
+                Some(HoldEvent::Ending) => return Progress::Ending,
+                Some(HoldEvent::Exited(failure)) => break SessionExit::Reported(failure),
                 None => break SessionExit::Killed,
             }
         };
-        self.lease = None;
+        self.hold = None;
         Progress::Exited(exit)
     }
 }

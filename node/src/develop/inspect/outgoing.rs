@@ -16,7 +16,7 @@ use mesh_proto::target::Target;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
-use super::{Connect, Direction, Recorder, Route, tap};
+use super::{Connect, Direction, Recorder, Route, recorded};
 use crate::api::workload::WorkloadService;
 use crate::io::forward::ForwardError;
 use crate::io::forward::resumable::RelayError;
@@ -100,7 +100,7 @@ impl Outgoing {
             return Ok(());
         }
         let recording = recorder.store.begin(&route);
-        client = tap::socket(client, recording.clone());
+        client = recorded::socket(client, recording.clone());
         let dialled = self.dial(Some(&mut *client)).await;
         let stream = dialled.inspect_err(|error| recording.fail(error))?;
         let ended = stream.forward(client).await;

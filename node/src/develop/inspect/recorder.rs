@@ -10,7 +10,7 @@ use mesh_proto::intercept::Flag;
 use serde::Serialize;
 
 use super::store::{EntryStore, Message, RecordedLine, Recording, detached};
-use super::{outgoing, tap};
+use super::{outgoing, recorded};
 use crate::http::executor::TrackedExecutor;
 use crate::http::transparent::{self, Handler, RelayBody, Upstream};
 use crate::io::forward;
@@ -63,7 +63,9 @@ impl Recorder {
             return self.serve_http(route, address, client, target).await;
         }
         let recording = self.store.begin(route);
-        if let Err(error) = forward::sockets(tap::socket(client, recording.clone()), target).await {
+        if let Err(error) =
+            forward::sockets(recorded::socket(client, recording.clone()), target).await
+        {
             recording.update(|entry| entry.error = Some(error.to_string()));
         }
     }
@@ -128,7 +130,7 @@ impl Handler for RecordingHandler {
 
     fn raw(&self, client: Box<dyn Socket>, _is_upgrade: bool) -> Box<dyn Socket> {
         let upgrade = self.upgrade.get().cloned();
-        tap::socket(
+        recorded::socket(
             client,
             upgrade.unwrap_or_else(|| self.recorder.store.begin(&self.route)),
         )
@@ -161,7 +163,7 @@ pub(super) fn record_request(
         // The relay does not read the body of this response.
         entry.response.is_complete = request.method() == Method::HEAD;
     });
-    request.map(|body| tap::body(body, recording.clone(), |entry| &mut entry.request))
+    request.map(|body| recorded::body(body, recording.clone(), |entry| &mut entry.request))
 }
 
 pub(super) fn record_response(
@@ -174,5 +176,5 @@ pub(super) fn record_response(
         entry.response.version = response.version();
         entry.response.headers = detached(response.headers());
     });
-    response.map(|body| tap::body(body, recording.clone(), |entry| &mut entry.response))
+    response.map(|body| recorded::body(body, recording.clone(), |entry| &mut entry.response))
 }

@@ -31,7 +31,7 @@ use netlink_packet_netfilter::none::ControlMessage;
 use netlink_packet_netfilter::{NetfilterHeader, NetfilterMessage, NetfilterProtoFamily};
 use nix::libc;
 
-use super::LEASE;
+use super::PORT_TIMEOUT;
 
 /// Identifies the tap's sockets whose priority is a client's address. All taps of a pod share it,
 /// so a rule with another meaning needs another mark.
@@ -80,7 +80,7 @@ pub(super) fn table(table: &str, listener_port: u16, local_only: bool) -> Vec<u8
             SetAttribute::KeyType(TYPE_INET_SERVICE),
             SetAttribute::KeyLen(2),
             SetAttribute::Flags(SetFlags::Timeout),
-            SetAttribute::Timeout(LEASE.as_secs() * 1000),
+            SetAttribute::Timeout(PORT_TIMEOUT.as_secs() * 1000),
         ],
     });
     let mut requests = vec![(owned, NLM_F_CREATE | NLM_F_EXCL), (set, NLM_F_CREATE)];
@@ -102,7 +102,7 @@ pub(super) fn table(table: &str, listener_port: u16, local_only: bool) -> Vec<u8
 }
 
 /// Replaces the elements of the set.
-pub(super) fn lease(table: &str, ports: &BTreeSet<u16>) -> Vec<u8> {
+pub(super) fn set_ports(table: &str, ports: &BTreeSet<u16>) -> Vec<u8> {
     let mut set = SetElementMessage {
         attributes: vec![
             SetElementList::Table(table.into()),

@@ -1,6 +1,6 @@
-//! The leases of a session: each `exec` holds an open connection, over which it receives the session's messages.
+//! A hold keeps a session running. It is the open connection of one `exec`, which also carries the session's messages.
 //!
-//! The session writes one [`LeaseEvent`] per line, in JSON. The holder writes nothing, and releases its lease by
+//! The session writes one [`HoldEvent`] per line, in JSON. The holder writes nothing, and releases its hold by
 //! ending its direction, which the kernel also does when it is killed.
 
 use std::ffi::OsString;
@@ -21,11 +21,11 @@ use tokio_util::sync::CancellationToken;
 use super::control::{self, SessionState};
 use crate::io::tasks::Tasks;
 
-/// The name of the socket in the session's directory.
+/// The name of the socket in the session's directory, which other versions use too.
 const NAME: &str = "leases";
 
-/// The most leases of a session; further clients wait.
-const LEASES_MAX: usize = 1024;
+/// The most holds of a session; further clients wait.
+const HOLDS_MAX: usize = 1024;
 
 /// The most events that wait for a holder. One that reads too slowly loses the oldest.
 const EVENTS_MAX: usize = 64;
@@ -36,8 +36,8 @@ const FINISH_GRACE: Duration = Duration::from_secs(1);
 const ACCEPT_PAUSE: Duration = Duration::from_millis(200);
 
 #[derive(Serialize, Deserialize)]
-pub(crate) enum LeaseEvent {
-    /// The first event of each lease.
+pub(crate) enum HoldEvent {
+    /// The first event of each hold.
     Granted,
     /// The session has started, with this directory.
     Started(OsString),
@@ -49,7 +49,7 @@ pub(crate) enum LeaseEvent {
         object: Value,
         is_success: bool,
     },
-    /// The last event of a released lease, if the session continues.
+    /// The last event of a released hold, if the session continues.
     Released,
     /// The response to a release, if the session does not continue.
     Ending,
@@ -67,28 +67,28 @@ pub(crate) struct SessionFailure {
 
 /// Sends events to all holders, without waiting.
 #[derive(Clone)]
-pub(crate) struct LeaseSender(broadcast::Sender<Arc<LeaseEvent>>);
+pub(crate) struct HoldSender(broadcast::Sender<Arc<HoldEvent>>);
 
-impl LeaseSender {
-    pub(crate) fn send(&self, event: LeaseEvent) {
+impl HoldSender {
+    pub(crate) fn send(&self, event: HoldEvent) {
         // Fails if there is no holder.
         let _ = self.0.send(Arc::new(event));
     }
 }
 
-/// The session's side of its leases.
-pub(crate) struct Leases {
-    table: LeaseTable,
+/// The session's side of its holds.
+pub(crate) struct Holds {
+    table: HoldTable,
     finished: CancellationToken,
     tasks: Tasks,
 }
 
-impl Leases {
-    /// Without a `first` lease, the session does not depend on leases. With one, it ends with its last.
+impl Holds {
+    /// Without a `first` hold, the session does not depend on holds. With one, it ends with its last.
     pub(crate) fn new(first: Option<UnixStream>) -> Self {
-        let table = LeaseTable {
-            events: LeaseSender(broadcast::Sender::new(EVENTS_MAX)),
-            count: watch::Sender::new(LeaseCount {
+        let table = HoldTable {
+            events: HoldSender(broadcast::Sender::new(EVENTS_MAX)),
+            count: watch::Sender::new(HoldCount {
                 held: usize::from(first.is_none()),
                 is_ending: false,
             }),
@@ -104,11 +104,11 @@ impl Leases {
         }
     }
 
-    pub(crate) fn sender(&self) -> LeaseSender {
+    pub(crate) fn sender(&self) -> HoldSender {
         self.table.events.clone()
     }
 
-    /// Grants leases through a socket in the session's directory.
+    /// Grants holds through a socket in the session's directory.
     pub(crate) fn listen(&mut self, directory: &Path) -> Result<()> {
         let listener =
             control::listen(directory, NAME).context("cannot create the socket of the session")?;
@@ -118,7 +118,7 @@ impl Leases {
             loop {
                 tokio::select! {
                     () = finished.cancelled() => break,
-                    accepted = listener.accept(), if holders.len() < LEASES_MAX => match accepted {
+                    accepted = listener.accept(), if holders.len() < HOLDS_MAX => match accepted {
                         Ok((stream, _)) => table.grant(stream, &mut holders),
                         Err(_) => tokio::time::sleep(ACCEPT_PAUSE).await,
                     },
@@ -130,7 +130,7 @@ impl Leases {
         Ok(())
     }
 
-    /// Completes when the last lease was released. No further one is granted then.
+    /// Completes when the last hold was released. No further one is granted then.
     pub(crate) fn all_released(&self) -> impl Future<Output = ()> + Send + use<> {
         let mut count = self.table.count.subscribe();
         async move {
@@ -138,54 +138,54 @@ impl Leases {
         }
     }
 
-    /// Grants no further lease, and makes the holders wait for [`Self::finish`].
+    /// Grants no further hold, and makes the holders wait for [`Self::finish`].
     pub(crate) fn begin_end(&self) {
         self.table.count.send_modify(|count| count.is_ending = true);
     }
 
     pub(crate) async fn finish(mut self, failure: Option<SessionFailure>) {
         self.begin_end();
-        self.table.events.send(LeaseEvent::Exited(failure));
+        self.table.events.send(HoldEvent::Exited(failure));
         self.finished.cancel();
         self.tasks.shutdown(FINISH_GRACE).await;
     }
 }
 
-/// The holder's side of a lease.
-pub(crate) struct Lease(Lines<BufReader<UnixStream>>);
+/// The holder's side of a hold.
+pub(crate) struct Hold(Lines<BufReader<UnixStream>>);
 
-/// The response to a request for a lease.
-pub(crate) enum LeaseResponse {
-    Granted(Lease),
+/// The response to a request for a hold.
+pub(crate) enum HoldResponse {
+    Granted(Hold),
     Ending,
     /// The session is of an earlier version.
     Unsupported,
 }
 
-impl Lease {
+impl Hold {
     pub(crate) fn new(stream: UnixStream) -> Self {
         Self(BufReader::new(stream).lines())
     }
 
-    pub(crate) async fn request(directory: &Path) -> Result<LeaseResponse> {
+    pub(crate) async fn request(directory: &Path) -> Result<HoldResponse> {
         control::in_time(directory, async {
-            let mut lease = match control::connect(directory, NAME).await {
+            let mut hold = match control::connect(directory, NAME).await {
                 Ok(stream) => Self::new(stream),
                 Err(error) if error.kind() == ErrorKind::NotFound => {
-                    return LeaseResponse::Unsupported;
+                    return HoldResponse::Unsupported;
                 }
-                Err(_) => return LeaseResponse::Ending,
+                Err(_) => return HoldResponse::Ending,
             };
-            match lease.next().await {
-                Some(_) => LeaseResponse::Granted(lease),
-                None => LeaseResponse::Ending,
+            match hold.next().await {
+                Some(_) => HoldResponse::Granted(hold),
+                None => HoldResponse::Ending,
             }
         })
         .await
     }
 
     /// Returns `None` when the session has closed the connection. Cancel safe.
-    pub(crate) async fn next(&mut self) -> Option<LeaseEvent> {
+    pub(crate) async fn next(&mut self) -> Option<HoldEvent> {
         loop {
             // A later version may send other events.
             if let Ok(event) = serde_json::from_str(&self.0.next_line().await.ok()??) {
@@ -200,19 +200,19 @@ impl Lease {
     }
 }
 
-struct LeaseCount {
-    /// A session that does not depend on leases holds one itself.
+struct HoldCount {
+    /// A session that does not depend on holds has one itself.
     held: usize,
     is_ending: bool,
 }
 
 #[derive(Clone)]
-struct LeaseTable {
-    events: LeaseSender,
-    count: watch::Sender<LeaseCount>,
+struct HoldTable {
+    events: HoldSender,
+    count: watch::Sender<HoldCount>,
 }
 
-impl LeaseTable {
+impl HoldTable {
     /// Closes the connection if the session is ending.
     fn grant(&self, stream: UnixStream, tasks: &mut Tasks) {
         let is_granted = self.count.send_if_modified(|count| {
@@ -233,25 +233,25 @@ impl LeaseTable {
         self.count.borrow().is_ending
     }
 
-    async fn serve(self, mut stream: UnixStream, mut events: broadcast::Receiver<Arc<LeaseEvent>>) {
+    async fn serve(self, mut stream: UnixStream, mut events: broadcast::Receiver<Arc<HoldEvent>>) {
         let mut is_held = true;
-        let mut event = Arc::new(LeaseEvent::Granted);
+        let mut event = Arc::new(HoldEvent::Granted);
         while write(&mut stream, &event).await.is_ok()
-            && !matches!(*event, LeaseEvent::Released | LeaseEvent::Exited(_))
+            && !matches!(*event, HoldEvent::Released | HoldEvent::Exited(_))
         {
             event = tokio::select! {
                 // The holder first gets the messages that its command has caused.
                 biased;
                 received = events.recv() => match received {
                     Ok(event) => event,
-                    Err(RecvError::Lagged(count)) => Arc::new(LeaseEvent::Warning(format!(
+                    Err(RecvError::Lagged(count)) => Arc::new(HoldEvent::Warning(format!(
                         "this terminal has missed {count} messages of the session"
                     ))),
                     Err(RecvError::Closed) => break,
                 },
                 _ = stream.read_u8(), if is_held => {
                     is_held = false;
-                    Arc::new(if self.release() { LeaseEvent::Ending } else { LeaseEvent::Released })
+                    Arc::new(if self.release() { HoldEvent::Ending } else { HoldEvent::Released })
                 }
             };
         }
@@ -261,7 +261,7 @@ impl LeaseTable {
     }
 }
 
-async fn write(stream: &mut UnixStream, event: &LeaseEvent) -> io::Result<()> {
+async fn write(stream: &mut UnixStream, event: &HoldEvent) -> io::Result<()> {
     let mut line = serde_json::to_vec(event)?;
     line.push(b'\n');
     stream.write_all(&line).await
@@ -271,49 +271,46 @@ async fn write(stream: &mut UnixStream, event: &LeaseEvent) -> io::Result<()> {
 mod tests {
     use super::*;
 
-    async fn granted(directory: &Path) -> Lease {
-        match Lease::request(directory).await.unwrap() {
-            LeaseResponse::Granted(lease) => lease,
-            LeaseResponse::Ending | LeaseResponse::Unsupported => panic!("no lease"),
+    async fn granted(directory: &Path) -> Hold {
+        match Hold::request(directory).await.unwrap() {
+            HoldResponse::Granted(hold) => hold,
+            HoldResponse::Ending | HoldResponse::Unsupported => panic!("no hold"),
         }
     }
 
     #[tokio::test]
     async fn last_release_ends_the_session() {
         let directory = tempfile::tempdir().unwrap();
-        let request = async || Lease::request(directory.path()).await.unwrap();
-        assert!(matches!(request().await, LeaseResponse::Unsupported));
+        let request = async || Hold::request(directory.path()).await.unwrap();
+        assert!(matches!(request().await, HoldResponse::Unsupported));
         let (first, served) = UnixStream::pair().unwrap();
-        let mut leases = Leases::new(Some(served));
-        leases.listen(directory.path()).unwrap();
+        let mut holds = Holds::new(Some(served));
+        holds.listen(directory.path()).unwrap();
         let mut last = granted(directory.path()).await;
-        let mut first = Lease::new(first);
+        let mut first = Hold::new(first);
         first.release().await;
-        assert!(matches!(first.next().await, Some(LeaseEvent::Granted)));
-        assert!(matches!(first.next().await, Some(LeaseEvent::Released)));
+        assert!(matches!(first.next().await, Some(HoldEvent::Granted)));
+        assert!(matches!(first.next().await, Some(HoldEvent::Released)));
         last.release().await;
-        assert!(matches!(last.next().await, Some(LeaseEvent::Ending)));
-        leases.all_released().await;
-        assert!(matches!(request().await, LeaseResponse::Ending));
-        leases.finish(None).await;
-        assert!(matches!(last.next().await, Some(LeaseEvent::Exited(None))));
+        assert!(matches!(last.next().await, Some(HoldEvent::Ending)));
+        holds.all_released().await;
+        assert!(matches!(request().await, HoldResponse::Ending));
+        holds.finish(None).await;
+        assert!(matches!(last.next().await, Some(HoldEvent::Exited(None))));
     }
 
     #[tokio::test]
     async fn holder_that_does_not_read_blocks_no_other() {
         let directory = tempfile::tempdir().unwrap();
-        let mut leases = Leases::new(None);
-        leases.listen(directory.path()).unwrap();
+        let mut holds = Holds::new(None);
+        holds.listen(directory.path()).unwrap();
         let _stopped = granted(directory.path()).await;
         let mut reader = granted(directory.path()).await;
         for _ in 0..EVENTS_MAX * 4 {
-            leases.sender().send(LeaseEvent::Warning("x".repeat(8192)));
-            assert!(matches!(reader.next().await, Some(LeaseEvent::Warning(_))));
+            holds.sender().send(HoldEvent::Warning("x".repeat(8192)));
+            assert!(matches!(reader.next().await, Some(HoldEvent::Warning(_))));
         }
-        leases.finish(None).await;
-        assert!(matches!(
-            reader.next().await,
-            Some(LeaseEvent::Exited(None))
-        ));
+        holds.finish(None).await;
+        assert!(matches!(reader.next().await, Some(HoldEvent::Exited(None))));
     }
 }

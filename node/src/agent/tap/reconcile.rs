@@ -12,11 +12,11 @@ use tokio_util::sync::CancellationToken;
 use super::agents::{Channel, RemoteSession};
 use super::plan::{Plan, Status};
 use super::process::Tap;
-use super::redirect::{LEASE, Redirect};
+use super::redirect::{PORT_TIMEOUT, Redirect};
 use super::routes::{PortRoutes, Routes};
 use super::sockets::{self, PodSockets};
 
-const RENEWAL_INTERVAL: Duration = Duration::from_secs(LEASE.as_secs() / 3);
+const RENEWAL_INTERVAL: Duration = Duration::from_secs(PORT_TIMEOUT.as_secs() / 3);
 
 /// The least time between two renewals, each of which reads all sockets of the pod.
 const RENEWAL_PAUSE: Duration = Duration::from_millis(20);
@@ -24,18 +24,18 @@ const RENEWAL_PAUSE: Duration = Duration::from_millis(20);
 /// How long the tap of an ending pod remains after the application has closed its sockets, and clients have all bytes.
 const END_GRACE: Duration = Duration::from_secs(2);
 
-pub(super) struct Leases<'a> {
+pub(super) struct Reconciler<'a> {
     tap: &'a Tap,
     /// That of the tap's listener.
     port: u16,
     gateways: Vec<IpAddr>,
-    /// Kept also without a lease, because open connections depend on its translation of addresses.
+    /// Kept also without a redirected port, because open connections depend on its translation of addresses.
     redirect: Option<Redirect>,
     /// The ports that `redirect` has had.
     used: BTreeSet<u16>,
 }
 
-impl<'a> Leases<'a> {
+impl<'a> Reconciler<'a> {
     pub(super) fn new(tap: &'a Tap, port: u16) -> Self {
         Self {
             tap,
@@ -61,7 +61,7 @@ impl<'a> Leases<'a> {
                 let has_ended = sockets.open.is_disjoint(&self.used) && !sockets.is_sending;
                 application_ended =
                     has_ended.then(|| application_ended.unwrap_or_else(Instant::now));
-                // A single look may be from before the leases were dropped.
+                // A single look may be from before the redirects ended.
                 if self.redirect.is_none()
                     || (is_unused && was_unused)
                     || application_ended.is_some_and(|at: Instant| at.elapsed() >= END_GRACE)
@@ -116,8 +116,8 @@ impl<'a> Leases<'a> {
             routes[port].has_intercepts() && excess.is_none() && known.listening.contains(port)
         });
         self.tap.routes.replace(routes);
-        let leased = self.lease(&ports);
-        let failure = sockets.as_ref().err().or(leased.as_ref().err());
+        let redirected = self.redirect_ports(&ports);
+        let failure = sockets.as_ref().err().or(redirected.as_ref().err());
         for ((channel, plan), mut status) in plans.iter().zip(statuses) {
             let port = plan.port;
             status.earlier = known.direct.get(&port).copied().unwrap_or(0);
@@ -160,12 +160,15 @@ impl<'a> Leases<'a> {
         status
     }
 
-    fn lease(&mut self, ports: &BTreeSet<u16>) -> io::Result<()> {
+    fn redirect_ports(&mut self, ports: &BTreeSet<u16>) -> io::Result<()> {
         self.used.extend(ports);
         match &mut self.redirect {
-            Some(redirect) => redirect.lease(ports),
+            Some(redirect) => redirect.set_ports(ports),
             None if ports.is_empty() => Ok(()),
-            None => self.redirect.insert(Redirect::new(self.port)?).lease(ports),
+            None => self
+                .redirect
+                .insert(Redirect::new(self.port)?)
+                .set_ports(ports),
         }
     }
 }
