@@ -262,7 +262,8 @@ impl FromStr for Generation {
 }
 
 const LABEL_RULE: &str = "use 1 to 63 of a-z, 0-9 and '-', with no '-' at either end";
-const CLUSTER_RULE: &str = "a cluster is a DNS name of two labels or more, such as example.com; each has 1 to 63 of a-z, 0-9 and '-', with no '-' at either end";
+const CLUSTER_RULE: &str = "a cluster is a DNS name of two labels or more, such as example.com; \
+    each has 1 to 63 of a-z, 0-9 and '-', with no '-' at either end";
 
 fn check_label(text: &str) -> Result<(), String> {
     match label_fault(text) {

@@ -75,7 +75,9 @@ pub fn bind(address: SocketAddr, shards: u16) -> io::Result<UdpBinding> {
         tracing::warn!(
             target: "node::net::system",
             %error,
-            "the kernel cannot deliver packets to the shard of their connection: agents whose address changes lose their connections, and proxies may not reach each other; set quic.shards = 1"
+            "the kernel cannot deliver packets to the shard of their connection: \
+             agents whose address changes lose their connections, and proxies may not reach each other; \
+             set quic.shards = 1"
         );
     }
     let receive_buffer_bytes = socket.recv_buffer_size()?;

@@ -56,7 +56,8 @@ pub(crate) fn routes(state: ApiState) -> Router {
 #[openapi(
     info(
         title = "Admin API of a mesh node",
-        description = "The admin listener serves this API, and proxies serve it to users over QUIC. Later versions may add fields, but rename none. Durations are in seconds, with fractions.",
+        description = "The admin listener serves this API, and proxies serve it to users over QUIC. Later versions \
+            may add fields, but rename none. Durations are in seconds, with fractions.",
         license(name = "Apache-2.0", identifier = "Apache-2.0"),
     ),
     // No field refers to `ProblemKind`, but generated clients of released versions use the name.

@@ -85,7 +85,10 @@ async fn explain(
     let mut dial = ExplainQuery::try_from(&request).map_err(bad_request)?;
     authorize_principal(proxy, &caller, &mut dial.principal)?;
     if let Some(principal) = &request.principal {
-        tracing::info!(target: "audit", who = %caller, principal, agent = dial.subject(), dialled = request.target, "a dial was checked on behalf of a principal");
+        tracing::info!(
+            target: "audit", who = %caller, principal, agent = dial.subject(), dialled = request.target,
+            "a dial was checked on behalf of a principal"
+        );
     }
     Ok(Json(proxy.explain(dial).await))
 }

@@ -30,7 +30,9 @@ pub(super) async fn check(
             };
             tracing::info!(target: "audit", who = %principal, right = %permission, path = request.uri().path(), "refused");
             return forbidden(format!(
-                "{principal} may not {action}: that requires the right `{permission}`; to allow it, add to the config of every proxy: [[grant]] who = [\"{principal}\"], may = [\"{permission}\"]"
+                "{principal} may not {action}: that requires the right `{permission}`; \
+                 to allow it, add to the config of every proxy: \
+                 [[grant]] who = [\"{principal}\"], may = [\"{permission}\"]"
             ));
         }
         // Each listener adds the caller to its requests.

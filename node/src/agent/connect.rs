@@ -73,7 +73,8 @@ impl FailedAttempt {
         let message = if let ConnectError::Timeout { timeout } = error {
             let ((transports, protocols), port) = (connector.tried(), remote.port());
             format!(
-                "no answer from {remote} over {transports} within quic.handshake_timeout ({timeout:?}): check that the proxy runs and that port {port} is open for {protocols}"
+                "no answer from {remote} over {transports} within quic.handshake_timeout ({timeout:?}): \
+                 check that the proxy runs and that port {port} is open for {protocols}"
             )
         } else if error.kind() == ConnectErrorKind::Untrusted {
             format!(
@@ -296,7 +297,8 @@ impl<'a> PendingProxyConnection<'a> {
             }
             (Err(_), _) => {
                 let message = format!(
-                    "the proxy at {remote} accepted the connection and sent no hello within quic.handshake_timeout ({:?}); is it overloaded, or waiting for its peers?",
+                    "the proxy at {remote} accepted the connection and sent no hello within quic.handshake_timeout \
+                     ({:?}); is it overloaded, or waiting for its peers?",
                     self.connector.config.handshake_timeout
                 );
                 FailedAttempt::new(ConnectErrorKind::Timeout, message)

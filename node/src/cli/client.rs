@@ -407,7 +407,8 @@ impl AdminClient {
                     "check that it runs, that UDP or TCP reaches it, and that it accepts this identity"
                 }
                 Endpoint::Tcp(_) | Endpoint::Unix(_) => {
-                    "check that it runs with an [admin] section, and name its listener with --admin or MESH_ADMIN; to reach a proxy as a user, see `mesh login --help`"
+                    "check that it runs with an [admin] section, and name its listener with --admin or MESH_ADMIN; \
+                     to reach a proxy as a user, see `mesh login --help`"
                 }
             },
         };

@@ -56,7 +56,8 @@ impl UserIdentity {
                 "no login is selected: run `mesh login --use CLUSTER`, with a cluster of `mesh login --list`".into(),
             )),
             None => Err(CliError::Usage(
-                "no identity is named: run `mesh login alice.join`, write --identity alice.pem, or set MESH_IDENTITY; `mesh certs bundle user alice` creates one".into(),
+                "no identity is named: run `mesh login alice.join`, write --identity alice.pem, or set MESH_IDENTITY; \
+                 `mesh certs bundle user alice` creates one".into(),
             )),
         }
     }

@@ -86,8 +86,12 @@ pub(super) fn run_node(
         tracing::warn!("{warning}");
     }
     let shards = loaded.settings.quic().shards;
-    let threads = Threads::start(shards)
-        .map_err(|error| CliError::Failed(format!("cannot start the threads for {shards} shards: {error}; lower quic.shards, or raise the limit of tasks (TasksMax, ulimit -u)")))?;
+    let threads = Threads::start(shards).map_err(|error| {
+        CliError::Failed(format!(
+            "cannot start the threads for {shards} shards: {error}; \
+             lower quic.shards, or raise the limit of tasks (TasksMax, ulimit -u)"
+        ))
+    })?;
     let outcome = threads.main.block_on(async {
         let mut signals = Signals::new()?;
         let runtimes = threads.runtimes.clone();

@@ -118,7 +118,8 @@ impl Extensions {
             self.plain_ingresses = loaded.clone();
         } else if loaded.len() > PUBLIC_INGRESSES_MAX {
             tracing::warn!(
-                "the config has other ingresses than the first {PUBLIC_INGRESSES_MAX} of its file, so the remaining {} do not listen: use Loaded::into_settings",
+                "the config has other ingresses than the first {PUBLIC_INGRESSES_MAX} of its file, \
+                 so the remaining {} do not listen: use Loaded::into_settings",
                 loaded.len() - PUBLIC_INGRESSES_MAX
             );
         }

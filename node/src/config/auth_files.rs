@@ -36,7 +36,10 @@ impl AuthFiles {
                     && new.as_ref().is_err_and(|errors| may_name(errors, path))
             };
             if let (Err(error), true) = (&text, path.exists()) {
-                tracing::error!(file = %path.display(), error = error.what, "cannot read a file of auth, so entries that were removed from it are still accepted");
+                tracing::error!(
+                    file = %path.display(), error = error.what,
+                    "cannot read a file of auth, so entries that were removed from it are still accepted"
+                );
             }
             let text = text.ok().or_else(|| is_deleted().then(String::new))?;
             Some((file, text))

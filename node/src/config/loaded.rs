@@ -15,7 +15,8 @@ pub struct Loaded {
     /// The settings that the config structs have fields for. A node that is started with them alone still applies
     /// `tls.deny`, `tls.renew` and the transport and rebalance settings, unless the program replaces the credentials.
     #[deprecated(
-        note = "use `into_settings`: this field omits sites, workloads, health checks, ingresses with newer keys, and the files for renewed certificates; with replaced credentials also denied certificates"
+        note = "use `into_settings`: this field omits sites, workloads, health checks, ingresses with newer keys, \
+            and the files for renewed certificates; with replaced credentials also denied certificates"
     )]
     pub config: NodeConfig,
     /// The settings that `config` has no fields for.

@@ -390,7 +390,13 @@ fn warn_if_unspecified(check: &mut Checker<'_>, key: &str, rule: &AllowRule) {
     for (any, loopback) in [("0.0.0.0", "127.0.0.1"), ("[::]", "[::1]")] {
         if let Some(ports) = bare.strip_prefix(any).filter(|rest| rest.starts_with(':')) {
             let loopback = format!("{}{loopback}", protocol.prefix());
-            check.warn(key, &format!("{text:?} permits only the target {any} itself, and no other address: write \"{loopback}{ports}\" for this host, or name a network"));
+            check.warn(
+                key,
+                &format!(
+                    "{text:?} permits only the target {any} itself, and no other address: \
+                     write \"{loopback}{ports}\" for this host, or name a network"
+                ),
+            );
         }
     }
 }

@@ -298,7 +298,8 @@ fn network_failure(remote: SocketAddr, error: &io::Error) -> Finding {
 
 /// Explains why a connection ended before the proxy accepted it.
 fn connection_failure(remote: &Remote, error: &ConnectionError) -> Finding {
-    const COMPARE: &str = "compare `mesh certs show` of ca.pem and of the certificates on both hosts: they need the same cluster and authority (sha256), and must not be expired; compare the clocks too";
+    const COMPARE: &str = "compare `mesh certs show` of ca.pem and of the certificates on both hosts: \
+        they need the same cluster and authority (sha256), and must not be expired; compare the clocks too";
     let reason = CloseReason::of(error);
     let (found, remedy) = if matches!(reason, CloseReason::Aborted(Some(_))) {
         (

@@ -175,7 +175,8 @@ fn packets(remote: SocketAddr, largest: u16, mtu_max: u16) -> Finding {
         "packets",
         format!("{found}, the minimum for QUIC"),
         format!(
-            "a tunnel or VPN on the path limits the size: raise its MTU as far as `ping -M do -s 1400 {}` allows; without that, the node works, but more slowly",
+            "a tunnel or VPN on the path limits the size: raise its MTU as far as `ping -M do -s 1400 {}` allows; \
+             without that, the node works, but more slowly",
             remote.ip()
         ),
     )
@@ -187,7 +188,8 @@ fn balancer(
     accepted: &AcceptedConnection,
     others: &[Result<NodeName, Finding>],
 ) -> Finding {
-    const KEEP: &str = "a load balancer must keep a client's address and port with one proxy for as long as packets arrive: see \"Behind a load balancer\" in docs/PROXIES.md";
+    const KEEP: &str = "a load balancer must keep a client's address and port with one proxy for as long as packets \
+        arrive: see \"Behind a load balancer\" in docs/PROXIES.md";
     if let Some(error) = accepted.connection().close_reason() {
         let found = format!(
             "the connection to {} at {remote} was lost: {error}",

@@ -30,7 +30,9 @@ pub(crate) enum GatewayError {
     #[error("{0}")]
     BadTarget(String),
     #[error(
-        "the request for {0} names no agent: put one in the proxy URL, as in socks5h://a1@… or http://a1:x@… (some clients need any password), or request a host such as a1.example.com, with the name of your cluster"
+        "the request for {0} names no agent: put one in the proxy URL, \
+         as in socks5h://a1@… or http://a1:x@… (some clients need any password), \
+         or request a host such as a1.example.com, with the name of your cluster"
     )]
     AgentMissing(Target),
     /// The dial, or the exchange with the target, has failed.

@@ -44,7 +44,8 @@ pub(crate) fn check_certificate(
     }
     if spec.deny.covers_enrolment(certificate) {
         return Err(format!(
-            "this enrolment file and its agents are denied by {} (tls.deny in its config): give the agent a new file of `mesh certs bundle enrol`, empty its state directory, and restart it",
+            "this enrolment file and its agents are denied by {} (tls.deny in its config): \
+             give the agent a new file of `mesh certs bundle enrol`, empty its state directory, and restart it",
             spec.common().name
         ));
     }

@@ -301,9 +301,12 @@ impl DialFailure {
             Self::StreamLimit => {
                 format!("{remote} has reached its limit of open streams (its quic.streams_max)")
             }
-            Self::ApplicationLimit => format!(
-                "{remote} is near its limit of open streams, and the rest is kept for other sites and targets; check whether this one hangs, or raise quic.streams_max there"
-            ),
+            Self::ApplicationLimit => {
+                format!(
+                    "{remote} is near its limit of open streams, and the rest is kept for other sites and targets; \
+                     check whether this one hangs, or raise quic.streams_max there"
+                )
+            }
             Self::Ended | Self::Lost(StreamError::Reset(_)) => {
                 format!("{remote} ended the stream before it had answered; it may be restarting")
             }

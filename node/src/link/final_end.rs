@@ -63,7 +63,8 @@ impl FinalEnd {
         let owner = Identity::from_certificate(certificate)
             .map_or_else(|_| "the client".to_owned(), |who| who.to_string());
         let reason = format!(
-            "the certificate of {owner} reached its final end (--until) at {}: it cannot be renewed, so issue a new one with `mesh certs issue` or `mesh certs bundle`",
+            "the certificate of {owner} reached its final end (--until) at {}: \
+             it cannot be renewed, so issue a new one with `mesh certs issue` or `mesh certs bundle`",
             format_utc(until)
         );
         Some(Self { until, reason })

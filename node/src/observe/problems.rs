@@ -104,7 +104,9 @@ impl Rejection {
                 format!(
                     "the config was rejected at {since}, and the previous one stays in force: {reason}"
                 ),
-                "correct it (`mesh config check` lists all errors): until then, only new entries of tls.deny and removals from tokens_file and client_ca take effect, and the node would not start again",
+                "correct it (`mesh config check` lists all errors): \
+                 until then, only new entries of tls.deny and removals from tokens_file and client_ca take effect, \
+                 and the node would not start again",
             )
         };
         Problem::new(self.kind, what, remedy.into())

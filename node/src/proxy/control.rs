@@ -82,7 +82,10 @@ impl AgentServer {
         let connection = registration.connection.clone();
         match (&proxy, agent.node()) {
             (Some(proxy), _) => {
-                tracing::info!(cluster = %agent, cluster_proxy = %proxy, session = connection.id, remote = %connection.remote, version = connection.version, "a proxy of another cluster connected");
+                tracing::info!(
+                    cluster = %agent, cluster_proxy = %proxy, session = connection.id, remote = %connection.remote, version = connection.version,
+                    "a proxy of another cluster connected"
+                );
             }
             (None, node) => {
                 tracing::info!(%agent, session = connection.id, remote = %connection.remote, version = connection.version, "agent connected");

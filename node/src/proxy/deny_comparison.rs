@@ -45,8 +45,13 @@ impl DenyComparison {
         let peers = listed(&lasting.map(|(peer, _)| peer).collect::<Vec<_>>())?;
         Some(Problem::named(
             DENY_LISTS_DIFFER,
-            format!("the deny list of this proxy has differed for over a minute from that of {peers}"),
-            "put the same entries into the file that tls.deny names at every proxy, because one proxy without an entry admits that certificate to the whole cluster; `mesh status` at each proxy shows whether it has rejected its file".into(),
+            format!(
+                "the deny list of this proxy has differed for over a minute from that of {peers}"
+            ),
+            "put the same entries into the file that tls.deny names at every proxy, \
+             because one proxy without an entry admits that certificate to the whole cluster; \
+             `mesh status` at each proxy shows whether it has rejected its file"
+                .into(),
         ))
     }
 

@@ -198,14 +198,19 @@ fn describe(shares: &Shares, ranked: &Shares) -> Option<Problem> {
         .iter()
         .map(|(proxy, share)| format!("{proxy} holds {share}"))
         .collect();
-    listed(&named).map(|named| Problem::named(
-        IMBALANCE,
-        format!(
-            "the agents are spread unevenly: the mean of {} proxies is {mean}, but {named}",
-            shares.len()
-        ),
-        "check that agents can reach the proxies with too few (quic.advertise, quic.connections_max), and that those do not restart often; through a load balancer, a large fleet moves slowly; update agents of earlier versions, which do not move; if the shares are intended, set proxy.agent_rebalance = false".into(),
-    ))
+    listed(&named).map(|named| {
+        Problem::named(
+            IMBALANCE,
+            format!(
+                "the agents are spread unevenly: the mean of {} proxies is {mean}, but {named}",
+                shares.len()
+            ),
+            "check that agents can reach the proxies with too few (quic.advertise, quic.connections_max), \
+             and that those do not restart often; through a load balancer, a large fleet moves slowly; \
+             update agents of earlier versions, which do not move; \
+             if the shares are intended, set proxy.agent_rebalance = false".into(),
+        )
+    })
 }
 
 #[cfg(test)]

@@ -398,7 +398,8 @@ fn handle(driver: &GossipDriver, event: Event, orphaned: &mut Vec<(NodeName, Ins
             tracing::error!(
                 own_epoch = mesh.start().epoch,
                 epoch,
-                "peers report a later start of {}: this proxy takes no part in the mesh while that one runs; if it is another proxy, give each its own name, certificate and proxy.state_dir",
+                "peers report a later start of {}: this proxy takes no part in the mesh while that one runs; \
+                 if it is another proxy, give each its own name, certificate and proxy.state_dir",
                 driver.settings.name
             );
             true

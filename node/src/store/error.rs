@@ -25,7 +25,8 @@ pub enum StoreError {
     #[error("the store no longer has all changes since that revision; list again")]
     Compacted,
     /// The data of the store is damaged.
-    #[error("the store {path} is damaged: {what}; it was not modified: restore it from a backup, or move it away to begin with an empty one", path = .path.display())]
+    #[error("the store {path} is damaged: {what}; it was not modified: \
+        restore it from a backup, or move it away to begin with an empty one", path = .path.display())]
     Corrupt {
         /// The file.
         path: PathBuf,

@@ -214,7 +214,9 @@ fn parse_etcd(rest: &str) -> Result<EtcdUrl, InvalidStoreUrl> {
     let cut = path.contains('@') || query.contains('@');
     if cut || rest.contains('#') {
         return Err(InvalidStoreUrl::one(
-            "there is a '#', or a '@' after the first '/' or '?'; in a user's name and password write '/' as %2F, '?' as %3F, '#' as %23, '@' as %40, ':' as %3A and '%' as %25",
+            "there is a '#', or a '@' after the first '/' or '?'; \
+             in a user's name and password write '/' as %2F, '?' as %3F, '#' as %23, '@' as %40, \
+             ':' as %3A and '%' as %25",
         ));
     }
     let ((user, mut password), hosts) = match authority.rsplit_once('@') {

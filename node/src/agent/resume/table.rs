@@ -104,7 +104,10 @@ impl ResumableStreams {
         drop(detached);
         let due = self.limit_warnings.lock().record((), Instant::now());
         if let Some(suppressed) = due {
-            tracing::warn!(target: LOG_TARGET, %principal, streams_max, suppressed, "reset a stream, because too many of its principal wait for a path; raise quic.streams_max");
+            tracing::warn!(
+                target: LOG_TARGET, %principal, streams_max, suppressed,
+                "reset a stream, because too many of its principal wait for a path; raise quic.streams_max"
+            );
         }
         None
     }

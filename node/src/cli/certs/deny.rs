@@ -158,7 +158,10 @@ fn next_step(entry: &DenyEntry, may_renew: bool, now: i64) -> Option<String> {
         ),
     };
     let time = format_utc(now + DELIVERY_MARGIN_SECS);
-    may_renew.then(|| format!("with a signer, the thief may have a renewed certificate that this entry does not cover: also deny \"{who} issued-before {time}\"{hint}"))
+    may_renew.then(|| {
+        format!("with a signer, the thief may have a renewed certificate that this entry does not cover: \
+            also deny \"{who} issued-before {time}\"{hint}")
+    })
 }
 
 async fn send(client: &AdminClient, entry: &str, signer: bool) -> Delivery {

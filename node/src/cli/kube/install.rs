@@ -268,9 +268,15 @@ impl InstallArgs {
             notes.push(format!("the certificate expired at {end}: the agent starts only if its Secret already has a renewal of it"));
         }
         if let Some(group) = &self.access {
-            notes.push(format!("kubectl has only the rights that you bind, as in `kubectl -n NAMESPACE create rolebinding {group} --clusterrole edit --group mesh:{group}`"));
+            notes.push(format!(
+                "kubectl has only the rights that you bind, \
+                 as in `kubectl -n NAMESPACE create rolebinding {group} --clusterrole edit --group mesh:{group}`"
+            ));
             if self.listed_users().is_none() {
-                notes.push("RBAC has no patterns, so an intruder in the agent can act as ANY user of the cluster; to prevent that, name each user, as in --who user:alice".into());
+                notes.push(
+                    "RBAC has no patterns, so an intruder in the agent can act as ANY user of the cluster; \
+                     to prevent that, name each user, as in --who user:alice".into(),
+                );
             }
         }
         if !self.develop.is_empty() {

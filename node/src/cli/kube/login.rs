@@ -129,7 +129,9 @@ async fn find_server(
     }
     let ingress = ingresses.into_iter().next().ok_or_else(|| {
         CliError::Failed(
-            "the proxy has no ingress for kubectl: add to the config of every proxy: [[ingress]] kind = \"http\", listen = \"0.0.0.0:8443\", auth = { users = true }".into(),
+            "the proxy has no ingress for kubectl: add to the config of every proxy: \
+             [[ingress]] kind = \"http\", listen = \"0.0.0.0:8443\", auth = { users = true }"
+                .into(),
         )
     })?;
     let lost = || CliError::Failed("the connection to the proxy was lost: try again".into());

@@ -31,7 +31,8 @@ use crate::config::values::{
 };
 
 /// The text of the warning about an empty `agent.allow`, by which the signer recognizes it.
-pub(crate) const NO_TARGETS_WARNING: &str = "nothing is allowed: this agent connects, and refuses every dial; list its targets, as in --allow 127.0.0.1:22 or allow = [\"127.0.0.1:22\"]";
+pub(crate) const NO_TARGETS_WARNING: &str = "nothing is allowed: this agent connects, and refuses every dial; \
+    list its targets, as in --allow 127.0.0.1:22 or allow = [\"127.0.0.1:22\"]";
 
 settings! {
     /// The configuration of an agent.

@@ -219,7 +219,12 @@ pub(super) fn warn_of_node_certificates(
         .collect();
     for (key, accepted) in std::mem::take(&mut check.loaded.client_ca_keys) {
         if own.iter().any(|own| accepted.certificates().contains(own)) {
-            check.warn(&key, "also admits the certificates of agents and proxies, as the principal of the ingress, which may dial everything: write auth = { users = true }, or limit the agents in a [[grant]] for \"ingress:*\"");
+            check.warn(
+                &key,
+                "also admits the certificates of agents and proxies, as the principal of the ingress, \
+                 which may dial everything: write auth = { users = true }, \
+                 or limit the agents in a [[grant]] for \"ingress:*\"",
+            );
         }
     }
 }

@@ -64,7 +64,8 @@ impl GrantSection {
         let who = self.who?;
         // The kinds in `who` lose their default right to dial. Without them, removing a name would widen access.
         if who.is_empty() && may.contains(&Permission::Dial) && !dial_needs_grant {
-            let remedy = "set proxy.dial_needs_grant = true, or name the kind that may no longer dial, as in who = [\"user:*\"] with agents = []; otherwise a kind that no grant names may dial everything";
+            let remedy = "set proxy.dial_needs_grant = true, or name the kind that may no longer dial, \
+                as in who = [\"user:*\"] with agents = []; otherwise a kind that no grant names may dial everything";
             return check.reject(
                 &full_key(table, "who"),
                 "is empty in a grant of \"dial\"",

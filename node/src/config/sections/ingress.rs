@@ -203,7 +203,13 @@ impl IngressSection {
             } else {
                 "auth and tls"
             };
-            check.warn(&full_key(table, "open"), &format!("every client that reaches {listen} may use it, and in the clear: add {missing} unless that is intended"));
+            check.warn(
+                &full_key(table, "open"),
+                &format!(
+                    "every client that reaches {listen} may use it, and in the clear: \
+                     add {missing} unless that is intended"
+                ),
+            );
         }
         Some(AuthSpec::Open)
     }

@@ -136,7 +136,13 @@ pub(super) fn permit_udp(
         return check.reject(&key, what, remedy);
     }
     if !listener.allow_from.as_ref()?.is_restricted() {
-        check.warn(&full_key(table, "open"), &format!("every client that reaches {listen} may use it, also with a forged address: add allow_from unless that is intended"));
+        check.warn(
+            &full_key(table, "open"),
+            &format!(
+                "every client that reaches {listen} may use it, also with a forged address: \
+                 add allow_from unless that is intended"
+            ),
+        );
     }
     Some(AuthSpec::Open)
 }

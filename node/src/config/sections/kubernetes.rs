@@ -69,7 +69,13 @@ impl KubernetesSection {
             }
         }
         if let Some(namespace) = namespaces.first().filter(|_| !check.is_set("agent.allow")) {
-            check.warn(key, &format!("the agent offers only Services that agent.allow covers; list them, as in allow = [\"*.{namespace}.svc.cluster.local:*\"]"));
+            check.warn(
+                key,
+                &format!(
+                    "the agent offers only Services that agent.allow covers; \
+                     list them, as in allow = [\"*.{namespace}.svc.cluster.local:*\"]"
+                ),
+            );
         }
         let (tap, tap_image) = (self.tap?, self.tap_image?);
         if tap && tap_image.is_none() {

@@ -213,7 +213,11 @@ impl ProxySection {
     /// Checks the rules between keys.
     pub(super) fn check_rules(&self, check: &mut Checker<'_>) {
         if self.has_peers() && !has_dialable_address(check) {
-            check.warn("quic.advertise", "is not set, and quic.listen is not an address to dial: other proxies and agents discover this proxy, but cannot dial it; write advertise = [\"HOST:7443\"]");
+            check.warn(
+                "quic.advertise",
+                "is not set, and quic.listen is not an address to dial: \
+                 other proxies and agents discover this proxy, but cannot dial it; write advertise = [\"HOST:7443\"]",
+            );
         }
         if let (Some(notice), Some(deadline)) = (self.drain_notice, self.drain_deadline)
             && notice >= deadline

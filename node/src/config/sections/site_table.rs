@@ -237,7 +237,13 @@ fn warn_if_uncertified(
         } else {
             String::new()
         };
-        check.warn(&full_key(table, "name"), &format!("no certificate covers {name}{others}, so clients reject the TLS handshake: add one to tls of the ingress; a wildcard covers one label"));
+        check.warn(
+            &full_key(table, "name"),
+            &format!(
+                "no certificate covers {name}{others}, so clients reject the TLS handshake: \
+                 add one to tls of the ingress; a wildcard covers one label"
+            ),
+        );
     }
 }
 
@@ -274,7 +280,13 @@ fn check_shared_names(
             && !is_login_page(first, site, ingresses)
         {
             let other = first.destination();
-            check.warn(&full_key(table, "path"), &format!("shares an origin with {other}, so their pages can read each other: use two host names unless they are one application"));
+            check.warn(
+                &full_key(table, "path"),
+                &format!(
+                    "shares an origin with {other}, so their pages can read each other: \
+                     use two host names unless they are one application"
+                ),
+            );
         }
     }
 }

@@ -40,7 +40,11 @@ impl StoreSection {
             }
         };
         if proxy.has_peers() {
-            check.warn(URL, "a file is not shared with the proxies in proxy.peers: only this proxy keeps the tunnels in it; use etcd://… to have them on every proxy");
+            check.warn(
+                URL,
+                "a file is not shared with the proxies in proxy.peers: only this proxy keeps the tunnels in it; \
+                 use etcd://… to have them on every proxy",
+            );
         }
         let absolute = std::path::absolute(&path).unwrap_or_else(|_| path.clone());
         check.show(URL, StoreUrl::Redb(absolute).to_string());

@@ -42,11 +42,19 @@ pub(super) fn of_upgrade(head: &response::Parts) -> String {
         Some(location) => {
             let remedy = match location.strip_suffix(PATH) {
                 Some(address) if address.contains("://") => format!("dial {address} instead"),
-                Some(_) | None => format!("let the load balancer forward {PATH} to the proxy, without a login"),
+                Some(_) | None => {
+                    format!("let the load balancer forward {PATH} to the proxy, without a login")
+                }
             };
-            format!("was redirected to {location} ({status}), and nodes follow no redirects: {remedy}")
+            format!(
+                "was redirected to {location} ({status}), and nodes follow no redirects: {remedy}"
+            )
         }
-        None if status == StatusCode::UPGRADE_REQUIRED => "arrived without its upgrade (426): let the load balancer use HTTP/1.1, and forward the headers Upgrade, Connection and Sec-WebSocket-*".to_owned(),
+        None if status == StatusCode::UPGRADE_REQUIRED => {
+            "arrived without its upgrade (426): let the load balancer use HTTP/1.1, and forward the headers Upgrade, \
+             Connection and Sec-WebSocket-*"
+                .to_owned()
+        }
         None => format!(
             "was answered with {status}: check that the address leads to a proxy that accepts connections, and that a load balancer forwards the header Upgrade"
         ),

@@ -118,7 +118,10 @@ pub(crate) fn log_replacement(proxy: &NodeName, connection: &Connection, reason:
     match reason {
         ReplaceReason::ReturnToUdp => log_return(proxy, connection),
         ReplaceReason::Certificate => {
-            tracing::info!(target: LOG_TARGET, %proxy, remote = %connection.remote_address(), "a certificate has changed: new streams use a new connection, open streams continue on the previous one");
+            tracing::info!(
+                target: LOG_TARGET, %proxy, remote = %connection.remote_address(),
+                "a certificate has changed: new streams use a new connection, open streams continue on the previous one"
+            );
         }
     }
 }

@@ -283,7 +283,10 @@ impl JitterSource for &Transports {
 
 /// Logs that `connection` replaces one over WebSocket.
 pub(crate) fn log_return(proxy: &NodeName, connection: &Connection) {
-    tracing::info!(target: LOG_TARGET, %proxy, remote = %connection.remote_address(), "UDP works again: new streams use UDP, open streams continue over WebSocket");
+    tracing::info!(
+        target: LOG_TARGET, %proxy, remote = %connection.remote_address(),
+        "UDP works again: new streams use UDP, open streams continue over WebSocket"
+    );
 }
 
 /// Counts an accepted connection, and records its end when dropped.

@@ -161,7 +161,10 @@ impl AgentServer {
                 if let Some(reason) = quic.close_reason() {
                     return Err(DisconnectReason::of(&reason));
                 }
-                tracing::warn!(target: LOG_TARGET, agent = %connection.agent, session = connection.id, %error, "the agent violated the protocol on its control stream");
+                tracing::warn!(
+                    target: LOG_TARGET, agent = %connection.agent, session = connection.id, %error,
+                    "the agent violated the protocol on its control stream"
+                );
                 return Err(DisconnectReason::ProtocolError);
             }
         }

@@ -73,7 +73,10 @@ impl Ingress {
                     HeaderError::Timeout => ProxyHeaderResult::Timeout,
                 });
                 if self.header_warnings.lock().should_report(()) {
-                    tracing::warn!(listen = %self.name, "connection from {peer} {error}: enable the PROXY protocol in the load balancer, or remove its address from accept_proxy");
+                    tracing::warn!(
+                        listen = %self.name,
+                        "connection from {peer} {error}: enable the PROXY protocol in the load balancer, or remove its address from accept_proxy"
+                    );
                 }
                 None
             }

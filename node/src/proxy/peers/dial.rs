@@ -223,7 +223,10 @@ impl Peers {
             ..
         } = peer;
         let connection = hellos.connection.clone();
-        let span = tracing::info_span!(target: LOG_TARGET, "conn", remote = %connection.remote_address(), transport = connection.transport().as_str(), proxy = %hellos.peer.name);
+        let span = tracing::info_span!(
+            target: LOG_TARGET, "conn", remote = %connection.remote_address(),
+            transport = connection.transport().as_str(), proxy = %hellos.peer.name
+        );
         let error = tokio::select! {
             biased;
             never = final_end::enforce(&connection, &self.env.clock) => match never {},

@@ -56,7 +56,8 @@ pub(in crate::proxy) enum PeerError {
     #[error("it refused the connection: {0}")]
     Refused(String),
     #[error(
-        "this proxy and the node at this address do not trust each other ({0}); check both certificates with `mesh certs show`: the same cluster, the same authority, kind proxy, not expired"
+        "this proxy and the node at this address do not trust each other ({0}); \
+         check both certificates with `mesh certs show`: the same cluster, the same authority, kind proxy, not expired"
     )]
     Untrusted(ConnectionError),
     #[error("{0}")]

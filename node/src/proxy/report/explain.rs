@@ -179,7 +179,8 @@ impl Observer {
                 "service",
                 StepState::Blocked,
                 format!("no agent that is connected here offers the service {service}{similar}"),
-                Some("see the [[service]] sections of the agents' configs; for an agent that is connected elsewhere, name it: `mesh explain AGENT service:NAME`".into()),
+                Some("see the [[service]] sections of the agents' configs; \
+                    for an agent that is connected elsewhere, name it: `mesh explain AGENT service:NAME`".into()),
             );
             return None;
         };

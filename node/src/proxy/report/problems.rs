@@ -134,7 +134,8 @@ impl Observer {
                 self.settings.name, start.epoch
             ),
             if start.waits_for().is_some() {
-                "if another proxy runs under this name, give each its own name, certificate and proxy.state_dir; if that start has ended, this proxy replaces it within a minute"
+                "if another proxy runs under this name, give each its own name, certificate and proxy.state_dir; \
+                 if that start has ended, this proxy replaces it within a minute"
             } else {
                 "give each proxy its own name, certificate and proxy.state_dir, and restart"
             }
@@ -236,7 +237,8 @@ fn missing_agents_problem(missing: &[NodeName]) -> Option<Problem> {
     Some(Problem::new(
         ProblemKind::AgentsMissing,
         what,
-        "check that they run, and read their logs; `mesh agents` shows when and why they were lost; remove the names of former agents from proxy.expected_agents_file".into(),
+        "check that they run, and read their logs; `mesh agents` shows when and why they were lost; \
+         remove the names of former agents from proxy.expected_agents_file".into(),
     ))
 }
 
@@ -262,7 +264,9 @@ fn agent_certificates_problem(
     Some(Problem::new(
         ProblemKind::AgentCertificates,
         what,
-        "check the signer, if the cluster has one, or issue them again and replace the files of the agents, which then use the new ones at once; an agent that cannot save its renewed certificate reports the one in its files: move them to a directory that it can write to; `mesh agents` lists when each expires".into(),
+        "check the signer, if the cluster has one, or issue them again and replace the files of the agents, \
+         which then use the new ones at once; an agent that cannot save its renewed certificate reports the one in \
+         its files: move them to a directory that it can write to; `mesh agents` lists when each expires".into(),
     ))
 }
 

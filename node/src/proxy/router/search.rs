@@ -331,7 +331,8 @@ fn missing(router: &Router, agent: &AgentName, scope: DialScope) -> Refusal {
     };
     if agent.is_cluster() {
         let message = format!(
-            "no proxy of the cluster {agent} is connected to {place}; check there that a tunnel to this cluster is connected (`mesh tunnel ls`), and read the log of its proxies"
+            "no proxy of the cluster {agent} is connected to {place}; \
+             check there that a tunnel to this cluster is connected (`mesh tunnel ls`), and read the log of its proxies"
         );
         return Refusal::new(Reason::NoAgent, message);
     }

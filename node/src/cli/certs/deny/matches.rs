@@ -29,7 +29,12 @@ pub(super) fn describe(
         lines.push(summary(entry, &all));
     }
     if reported < reports.len() {
-        lines.push(format!("note: {} of {} nodes did not report what the entry matches there; they may be busy, or older than this command", reports.len() - reported, reports.len()));
+        lines.push(format!(
+            "note: {} of {} nodes did not report what the entry matches there; \
+             they may be busy, or older than this command",
+            reports.len() - reported,
+            reports.len()
+        ));
     }
     lines.extend(enrolment_note(entry, &all, has_signer));
     lines

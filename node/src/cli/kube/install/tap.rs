@@ -99,16 +99,24 @@ impl TapArgs {
             return Vec::new();
         }
         let mut notes = vec![
-            "only the ValidatingAdmissionPolicy keeps the agent from controlling the pods of --develop: if kubectl fails to create it or its binding, install again without --tap".into(),
-            "intercepts need root and NET_ADMIN in the pod, which the Pod Security levels baseline and restricted refuse; there, put an agent in front of the Service with service.listen".into(),
-            format!("the pods of --develop must be able to pull {image}, with their own imagePullSecrets"),
+            "only the ValidatingAdmissionPolicy keeps the agent from controlling the pods of --develop: \
+             if kubectl fails to create it or its binding, install again without --tap".into(),
+            "intercepts need root and NET_ADMIN in the pod, \
+             which the Pod Security levels baseline and restricted refuse; \
+             there, put an agent in front of the Service with service.listen".into(),
+            format!(
+                "the pods of --develop must be able to pull {image}, with their own imagePullSecrets"
+            ),
         ];
         let verb = match self.volumes {
             VolumeAccess::None => return notes,
             VolumeAccess::Read => "read",
             VolumeAccess::Write => "read and change",
         };
-        notes.push(format!("all users of --who can {verb} the claims of the workloads of --develop, such as the files of databases, also without --secrets-for; --volumes none prevents that"));
+        notes.push(format!(
+            "all users of --who can {verb} the claims of the workloads of --develop, such as the files of databases, \
+             also without --secrets-for; --volumes none prevents that"
+        ));
         notes
     }
 }

@@ -426,7 +426,8 @@ fn broken_exchange(error: &HttpError, agent: &AgentRef, target: &Target) -> Erro
     ErrorResponse::new(
         Reason::Lost,
         format!(
-            "the connection to {target} through agent {agent} broke before an answer came: {}; the target may have seen the request: check its log and that of the agent before you repeat it",
+            "the connection to {target} through agent {agent} broke before an answer came: {}; \
+             the target may have seen the request: check its log and that of the agent before you repeat it",
             chain(error)
         ),
     )

@@ -56,7 +56,9 @@ impl Hosts {
             && let Some(origin) = foreign_origin(headers, |authority| self.serves(authority))
         {
             return Err(format!(
-                "the request comes from a page of {origin:?}, another site, and this ingress listens on a loopback address; to allow it, add that site's name to the ingress's `hosts`"
+                "the request comes from a page of {origin:?}, another site, \
+                 and this ingress listens on a loopback address; \
+                 to allow it, add that site's name to the ingress's `hosts`"
             ));
         }
         Ok(())

@@ -94,7 +94,8 @@ impl Server {
         let requests = &self.ingress.context.router.site_requests;
         let Some(slot) = requests.take(route.application, limit).await else {
             let why = format!(
-                "the site has reached its requests_max of {slots_max}, and its queue is full or took more than {wait:?}; check whether the target hangs, or raise the limit"
+                "the site has reached its requests_max of {slots_max}, \
+                 and its queue is full or took more than {wait:?}; check whether the target hangs, or raise the limit"
             );
             return Err(ErrorResponse::new(Reason::Overloaded, why));
         };

@@ -194,10 +194,23 @@ impl Upstream {
         let route = self.router.route_of(dial, stream_of(&transport));
         let is_single_use = stream_of(&transport).is_single_use();
         let idle = IdleTimer::new(self.notes.idle_limit(key), began.elapsed());
-        match tokio::time::timeout_at(until, Http2Sender::start(transport, idle, &self.executor)).await {
-            Ok(Some(requests)) => Ok(DialledSender { requests, route, dialled_by: dial.trace, is_single_use }),
+        match tokio::time::timeout_at(until, Http2Sender::start(transport, idle, &self.executor))
+            .await
+        {
+            Ok(Some(requests)) => Ok(DialledSender {
+                requests,
+                route,
+                dialled_by: dial.trace,
+                is_single_use,
+            }),
             Ok(None) => Err(unsupported()),
-            Err(_) => Err(dial.error(Reason::Timeout, format!("the target did not begin HTTP/2 within {:?}; check that a server for HTTP/2 or gRPC listens there", dial.deadline))),
+            Err(_) => Err(dial.error(
+                Reason::Timeout,
+                format!(
+                    "the target did not begin HTTP/2 within {:?}; check that a server for HTTP/2 or gRPC listens there",
+                    dial.deadline
+                ),
+            )),
         }
     }
 }
