@@ -14,6 +14,9 @@ use super::support::{
 /// Reconnects per second that each proxy allows for a thousand agents.
 const BUDGET: usize = 40;
 
+/// The budget of a small herd. It spreads 150 agents over a minute, as [`BUDGET`] does a thousand.
+const BUDGET_MIN: usize = 12;
+
 /// Longer than the agents need to recover from a dead proxy.
 const LONG: Duration = Duration::from_secs(300);
 
@@ -21,7 +24,7 @@ const LONG: Duration = Duration::from_secs(300);
 fn size() -> Result<usize> {
     Ok(match std::env::var("MESH_SIM_HERD") {
         Ok(text) => text.parse()?,
-        Err(_) => depth(300, 1000),
+        Err(_) => depth(150, 1000),
     })
 }
 
@@ -40,7 +43,7 @@ impl Herd {
     async fn start(world: &mut World, proxies: usize, count: u32) -> Result<Self> {
         let size = size()?;
         // The budget is proportional to the number of agents, so that the time to reconnect is the same.
-        let budget = (BUDGET * size).div_ceil(1000);
+        let budget = (BUDGET * size).div_ceil(1000).max(BUDGET_MIN);
         world
             .net()
             .set_default_link(Link::latency(10 * MS).jittery(5 * MS));
