@@ -20,8 +20,7 @@ use mesh_tests::{Result, depth};
 
 use crate::large::fleet::{Fleet, Size};
 
-/// Runs the scenario; returns the hash of all its packets.
-async fn scenario(world: &mut World, size: Size) -> Result<u64> {
+async fn scenario(world: &mut World, size: Size) -> Result {
     let mut fleet = Fleet::start(world, size).await?;
     let result = fleet.run_phases(world).await;
     fleet.log_dials(world);
@@ -34,7 +33,7 @@ async fn scenario(world: &mut World, size: Size) -> Result<u64> {
         );
         return Err(error.context(again));
     }
-    Ok(world.net().trace_hash())
+    Ok(())
 }
 
 fn number(variable: &str, default: u64) -> Result<u64> {
@@ -49,14 +48,13 @@ fn number(variable: &str, default: u64) -> Result<u64> {
 fn a_mesh_lives_through_partitions_losses_and_wrong_clocks() -> Result {
     let size = Size {
         proxies: usize::try_from(number("MESH_LARGE_PROXIES", depth(5, 9))?)?,
-        agents: usize::try_from(number("MESH_LARGE_AGENTS", depth(20, 60))?)?,
+        agents: usize::try_from(number("MESH_LARGE_AGENTS", depth(10, 60))?)?,
     };
     run_seeded(
         "a_mesh_lives_through_partitions_losses_and_wrong_clocks",
         number("MESH_SIM_SEED", 1)?,
         async |world| scenario(world, size).await,
-    )?;
-    Ok(())
+    )
 }
 
 #[test]
@@ -67,7 +65,14 @@ fn same_seed_gives_the_same_packets() -> Result {
     };
     let run = || {
         run_seeded("same_seed_gives_the_same_packets", 7, async |world| {
-            scenario(world, size).await
+            let mut fleet = Fleet::start(world, size).await?;
+            let has_all_phases = depth(false, true);
+            if has_all_phases {
+                fleet.run_phases(world).await?;
+            } else {
+                fleet.partition(world).await?;
+            }
+            Ok(world.net().trace_hash())
         })
     };
     let first = run()?;

@@ -7,7 +7,7 @@ use crate::depth;
 /// cost does not depend on the number of members.
 #[test]
 fn the_cost_of_idle_gossip_does_not_depend_on_the_number_of_members() {
-    for count in depth([5, 20, 80], [10, 50, 200]) {
+    for count in depth([5, 20, 50], [10, 50, 200]) {
         let mut world = World::grown(1, count);
         let (packets, bytes) = (world.packets, world.bytes);
         world.run(60 * SECOND);
@@ -25,7 +25,7 @@ fn the_cost_of_idle_gossip_does_not_depend_on_the_number_of_members() {
 /// The routes of one member change once per second.
 #[test]
 fn changing_routes_cost_few_additional_packets() {
-    for count in depth([5, 20, 80], [10, 50, 200]) {
+    for count in depth([5, 20, 50], [10, 50, 200]) {
         let mut world = World::grown(1, count);
         let (packets, bytes) = (world.packets, world.bytes);
         for sequence in 0..30 {

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::world::{Agent, Balancer, Setup, World, millis, seconds};
+use crate::depth;
 
 const FIVE_MINUTES: Duration = seconds(300);
 
@@ -57,7 +58,8 @@ fn update(world: &mut World) {
 
 #[test]
 fn shares_are_even_five_minutes_after_each_change() {
-    for (proxies, count) in [4, 6, 9].into_iter().flat_map(|n| [(n, 1), (n, 2), (n, 3)]) {
+    let all = [4, 6, 9].into_iter().flat_map(|n| [(n, 1), (n, 2), (n, 3)]);
+    for (proxies, count) in depth(vec![(4, 2), (6, 1)], all.collect()) {
         let case = format!("{proxies} proxies, count {count}");
         let mut world = settled(setup(seconds(6)), proxies, 1000, count);
         let connections = 1000 * count as usize;
@@ -85,7 +87,7 @@ fn shares_are_even_five_minutes_after_each_change() {
         assert_eq!(placement(&world), before, "{case}, one returned");
 
         let dials_before = dials(&world);
-        world.run(seconds(1800));
+        world.run(seconds(depth(960, 1800)));
         assert_eq!(dials(&world), dials_before, "{case}, idle");
         assert_eq!(world.loads().iter().sum::<usize>(), connections);
     }
@@ -175,7 +177,7 @@ fn a_flapping_proxy_is_avoided_and_does_not_stop_other_moves() {
                 world.run(seconds(up));
             }
         };
-        flap(&mut world, 3 * 3600);
+        flap(&mut world, depth(12 * (up + 10), 3 * 3600));
         assert_eq!(moves(&world) - moves_before, rounds * share, "{up} s up");
 
         let added = world.add_proxy("blue", 1);
@@ -230,7 +232,7 @@ fn a_slow_move_does_not_delay_the_replacement_of_a_lost_connection() {
 
 #[test]
 fn agents_that_reach_only_a_balancer_move_through_it() {
-    for count in 1..=3 {
+    for count in depth(2..=2, 1..=3) {
         let mut world = World::new(setup(seconds(3))).with_proxies(5);
         for proxy in &mut world.proxies {
             proxy.reachable = false;
@@ -242,7 +244,7 @@ fn agents_that_reach_only_a_balancer_move_through_it() {
         assert_even(&world.loads(), "updated");
         world.run(seconds(900));
         let dials_before = dials(&world);
-        world.run(seconds(3600));
+        world.run(seconds(depth(960, 3600)));
         assert_eq!(dials(&world), dials_before, "count {count}, idle");
     }
 }

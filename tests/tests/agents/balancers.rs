@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::ensure;
-use mesh_tests::Result;
 use mesh_tests::sim::{BalancerId, Balancing, Link, NodeId, World, run};
+use mesh_tests::{Result, depth};
 
 use super::support::{
     MS, SECOND, advertise_nowhere, attempts, connects, gauge, seeds, stay, to_count,
@@ -178,7 +178,7 @@ fn no_redundant_dial() -> Result {
 #[test]
 fn mesh_through_round_robin_lb() -> Result {
     let name = "mesh_through_round_robin_lb";
-    for count in [2, 3, 5, 10] {
+    for count in depth(vec![2, 5], vec![2, 3, 5, 10]) {
         for policy in POLICIES {
             seeds(name, 1, async |world| {
                 let dials = directed(world, count, policy).await?;
@@ -198,7 +198,8 @@ fn mesh_through_round_robin_lb() -> Result {
         })?;
     }
     for policy in [Balancing::RoundRobin, Balancing::FourTuple] {
-        for (count, agents) in [(2, 24), (3, 16), (4, 16), (10, 6)] {
+        let sizes = [(2, 24), (3, 16), (4, 16), (10, 6)];
+        for (count, agents) in sizes.into_iter().take(depth(2, sizes.len())) {
             seeds(name, 1, async |world| {
                 let (dials, _) = through_balancer_alone(world, count, agents, policy).await?;
                 let (mean, bound) = (mean(&dials), fair_coin(count) + tolerance(count, agents));
@@ -230,7 +231,7 @@ fn sticky_balancer_is_not_flooded() -> Result {
             fleet.agents.iter().map(of).collect()
         };
         let mut before = count(world)?;
-        for minute in 0..20 {
+        for minute in 0..depth(5, 20) {
             world.run_for(60 * SECOND).await;
             let after = count(world)?;
             for (before, after) in before.iter().zip(&after) {

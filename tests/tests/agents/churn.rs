@@ -1,12 +1,12 @@
-//! An hour of short requests during rolling restarts of the proxies.
+//! Short requests during rolling restarts of the proxies.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use mesh_tests::Result;
 use mesh_tests::services::pattern;
 use mesh_tests::sim::{Link, NodeId, Service, World, echoes};
+use mesh_tests::{Result, depth};
 use node::proxy::Dialer;
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
@@ -16,7 +16,7 @@ use tokio::time::Instant;
 
 use super::support::{MS, SECOND, gauge, seeds};
 
-const HOUR: Duration = Duration::from_secs(3600);
+const QUARTER_HOUR: Duration = Duration::from_secs(900);
 
 /// Connection count of each agent; 0 means a connection to every proxy.
 const COUNTS: [u32; 4] = [0, 0, 2, 2];
@@ -105,7 +105,8 @@ async fn churn(world: &mut World) -> Result {
             .all(|(agent, wanted)| w.connections(*agent) == wanted)
     };
     world.until("every agent is connected", settled).await?;
-    let until = Instant::now() + HOUR;
+    let quarters: usize = depth(1, 4);
+    let until = Instant::now() + QUARTER_HOUR * u32::try_from(quarters)?;
     let mut users = JoinSet::new();
     let mut reachable = Vec::new();
     for agent in &agents {
@@ -131,7 +132,10 @@ async fn churn(world: &mut World) -> Result {
         requests += user??;
     }
     // Each agent gets about one request a second.
-    ensure!(requests > 10_000 && rolls > 10, "{requests}, {rolls}");
+    ensure!(
+        requests > 2_500 * quarters && rolls > 10 * quarters / 4,
+        "{requests}, {rolls}"
+    );
     for agent in &agents {
         let metrics = world.metrics(*agent)?;
         let all = metrics.sum("mesh_agent_dials_total");

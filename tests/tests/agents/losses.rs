@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::ensure;
-use mesh_tests::Result;
 use mesh_tests::sim::{Link, NodeId, World};
+use mesh_tests::{Result, depth};
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 
@@ -32,7 +32,7 @@ fn agents_survive_proxy_loss_and_return() -> Result {
         let link = Link::latency(15 * MS).jittery(5 * MS).lossy(0.01);
         world.net().set_default_link(link);
         let mut living = world.start_proxies(3).await?;
-        let agents = world.start_agents(AGENTS).await?;
+        let agents = world.start_agents(depth(24, AGENTS)).await?;
         converge(world, &agents, &living).await?;
         let mut dead: Vec<NodeId> = Vec::new();
         for event in 0..EVENTS {
@@ -122,7 +122,7 @@ async fn converge(world: &World, agents: &[NodeId], living: &[NodeId]) -> Result
 fn silent_proxy_is_noticed() -> Result {
     let name = "silent_proxy_is_noticed";
     seeds(name, 2, frozen)?;
-    for count in [1, 100, 300] {
+    for count in depth(vec![1, 300], vec![1, 100, 300]) {
         seeds(name, 1, async |world| restarted(world, count).await)?;
     }
     Ok(())

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use mesh_proto::Generation;
-use mesh_tests::Result;
 use mesh_tests::sim::{Link, NodeId, World};
+use mesh_tests::{Result, depth};
 use tokio::task::JoinHandle;
 
 use super::support::{MS, SECOND, attempts, seeds, stay, wait_until_proxies_know_each_other};
@@ -264,7 +264,9 @@ async fn canary(world: &mut World, count: u32, is_good: bool) -> Result {
         most: held + 1,
     };
     // All agents connect to the canary and keep their connections to the old generation.
-    bounds.hold_for(world, &agents, 600 * SECOND).await?;
+    bounds
+        .hold_for(world, &agents, depth(200, 600) * SECOND)
+        .await?;
     assert_eq!(agent_connections(world, &canary), AGENTS);
     assert_eq!(agent_connections(world, &old), AGENTS * held);
     if !is_good {

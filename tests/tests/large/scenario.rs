@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use anyhow::ensure;
-use mesh_tests::Result;
 use mesh_tests::sim::{NodeId, World};
+use mesh_tests::{Result, depth};
 use rand::Rng as _;
 use rand::seq::SliceRandom as _;
 
@@ -30,7 +30,7 @@ impl Fleet {
     }
 
     /// Half of the proxies and half of the agents are cut off from the others.
-    async fn partition(&mut self, world: &World) -> Result {
+    pub(crate) async fn partition(&mut self, world: &World) -> Result {
         self.begin_fault(world, "the network is split");
         let (left, right) = self.proxies.split_at(self.proxies.len() / 2);
         let (left, right) = (left.to_vec(), right.to_vec());
@@ -113,12 +113,12 @@ impl Fleet {
         self.begin_fault(world, "5 % of all packets are lost");
         world.net().set_default_link(healthy().lossy(0.05));
         self.expect_no_deaths = true;
-        self.run_for(world, 180 * SECOND).await?;
+        self.run_for(world, depth(60, 180) * SECOND).await?;
         self.expect_no_deaths = false;
         self.begin_fault(world, "20 % of all packets are lost");
         world.net().set_default_link(healthy().lossy(0.2));
         let before = self.load.count_of(Ended::Reached);
-        self.run_for(world, 120 * SECOND).await?;
+        self.run_for(world, depth(40, 120) * SECOND).await?;
         let after = self.load.count_of(Ended::Reached);
         let (reached, dials) = (after.0 - before.0, after.1 - before.1);
         self.log(world, format!("{reached} of {dials} dials reached"));

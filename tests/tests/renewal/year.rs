@@ -24,7 +24,7 @@ fn a_year_of_renewals_loses_no_agent() -> Result {
     sim::run("a_year_of_renewals_loses_no_agent", 1, async |world| {
         let proxies = world.start_proxies(PROXIES).await?;
         let signer = start_signer(world).await?;
-        let count = depth(20, 1000);
+        let count = depth(10, 1000);
         let mut agents = Vec::new();
         for number in 0..count {
             let credentials = issue(world, &format!("host-{number}"), DAYS)?;
