@@ -1,6 +1,7 @@
 //! A developer's laptop, and a remote host with a proxy, an agent and services on its loopback interface.
 
 use std::fs;
+use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::Command;
 
@@ -91,16 +92,15 @@ impl Host {
             ("TEST_HOST", &self.init.id().to_string()),
             ("PRELUDE", PRELUDE),
         ]);
-        // Without the test runner's terminal.
-        command
-            .args([
-                "--mount",
-                "--net",
-                "--target",
-                &self.init.id().to_string(),
-                "setsid",
-            ])
-            .args(user.split(' '));
+        command.args(["--mount", "--net", "--target", &self.init.id().to_string()]);
+        // `setsid` only serves to leave the test runner's terminal. It also gives the script as much CPU time as all
+        // other tests have together (autogroups, in sched(7)).
+        if fs::File::open("/dev/tty").is_ok() {
+            command.arg("setsid");
+        } else {
+            command.process_group(0);
+        }
+        command.args(user.split(' '));
         command.args([
             "sh",
             "-ec",
