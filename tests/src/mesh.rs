@@ -11,7 +11,7 @@ use tempfile::TempDir;
 
 use crate::Result;
 use crate::binary::{self, Process, free_port};
-use crate::probe::PATIENCE;
+use crate::probe::{PATIENCE, pause_after};
 
 /// A proxy, running or not.
 pub struct Proxy {
@@ -177,6 +177,7 @@ impl Site {
     pub fn until_status(&self, index: usize, is_so: impl Fn(&str) -> bool) -> Result {
         let started = Instant::now();
         loop {
+            let checked = Instant::now();
             let (status, _) = self.node(&["status", "--admin", &self.proxies[index].url()], 0)?;
             if is_so(&status) {
                 return Ok(());
@@ -184,7 +185,7 @@ impl Site {
             if started.elapsed() > PATIENCE {
                 bail!("the status is still: {status}");
             }
-            std::thread::sleep(std::time::Duration::from_millis(50));
+            std::thread::sleep(pause_after(checked.elapsed()));
         }
     }
 }

@@ -16,6 +16,13 @@ use crate::Result;
 /// The maximum time to wait for a condition. It only ends tests that hang, and asserts nothing about speed.
 pub const PATIENCE: Duration = Duration::from_secs(60);
 
+/// Returns the pause before the repetition of a check that took this time. Expensive checks, such as those that start
+/// programs, would otherwise take the CPU from the nodes that they wait for.
+#[must_use]
+pub fn pause_after(check: Duration) -> Duration {
+    (check * 3).clamp(Duration::from_millis(20), Duration::from_millis(250))
+}
+
 /// Repeats `check` until it succeeds, and returns its value.
 ///
 /// # Errors
@@ -26,12 +33,13 @@ where
 {
     let started = Instant::now();
     loop {
+        let checked = Instant::now();
         match check().await {
             Ok(value) => return Ok(value),
             Err(error) if started.elapsed() > PATIENCE => {
                 return Err(error.context(format!("waited {PATIENCE:?} for: {what}")));
             }
-            Err(_) => tokio::time::sleep(Duration::from_millis(20)).await,
+            Err(_) => tokio::time::sleep(pause_after(checked.elapsed())).await,
         }
     }
 }

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail, ensure};
 use mesh_tests::Result;
-use mesh_tests::probe::PATIENCE;
+use mesh_tests::probe::{PATIENCE, pause_after};
 use node::admin_api::{Route, Status, TunnelReport, Tunnels};
 
 use crate::real_clusters::site::{A, B, FAR_WEB, NEAR_WEB, Place, Site};
@@ -15,12 +15,13 @@ use crate::real_clusters::site::{A, B, FAR_WEB, NEAR_WEB, Place, Site};
 pub(crate) fn until(what: &str, mut check: impl FnMut() -> Result) -> Result<Duration> {
     let started = Instant::now();
     loop {
+        let checked = Instant::now();
         match check() {
             Ok(()) => return Ok(started.elapsed()),
             Err(error) if started.elapsed() > PATIENCE => {
                 return Err(error.context(format!("waited {PATIENCE:?} for: {what}")));
             }
-            Err(_) => std::thread::sleep(Duration::from_millis(50)),
+            Err(_) => std::thread::sleep(pause_after(checked.elapsed())),
         }
     }
 }

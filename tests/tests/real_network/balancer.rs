@@ -2,7 +2,7 @@
 
 use std::path::Path;
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::ensure;
 use mesh_tests::Result;
@@ -144,15 +144,13 @@ fn hash_keeps_connections_across_a_reload() -> Result {
     all().or_else(|_| all())?;
     let before = connects(&host)?;
     reload(&host, &mut nginx, "hash.conf")?;
-    let reloaded = Instant::now();
-    until("twice the idle timeout has passed", || {
-        ensure!(
-            holds(&host, 3.0)? && connects(&host)? == before,
-            "a connection was lost"
-        );
-        Ok(reloaded.elapsed() > Duration::from_secs(8))
-    })
-    .map(drop)
+    // Twice the idle timeout. By then a lost connection is missing, or its replacement is counted.
+    std::thread::sleep(Duration::from_secs(8));
+    ensure!(
+        holds(&host, 3.0)? && connects(&host)? == before,
+        "a connection was lost"
+    );
+    Ok(())
 }
 
 /// The reason why the documents recommend `hash.conf`.

@@ -8,7 +8,7 @@ use anyhow::bail;
 use mesh_tests::Result;
 use mesh_tests::binary::{self, Process};
 use mesh_tests::netns::Namespace;
-use mesh_tests::probe::{Metrics, PATIENCE};
+use mesh_tests::probe::{Metrics, PATIENCE, pause_after};
 use tempfile::TempDir;
 
 /// A directory with the certificates of a cluster.
@@ -63,11 +63,13 @@ pub(crate) fn metrics(namespace: &Namespace, listener: &str) -> Result<Metrics> 
 /// Waits until `condition` returns true; returns the time that it took.
 pub(crate) fn until(what: &str, mut condition: impl FnMut() -> Result<bool>) -> Result<Duration> {
     let started = Instant::now();
+    let mut checked = started;
     while !condition()? {
         if started.elapsed() > PATIENCE {
             bail!("waited {PATIENCE:?} for: {what}");
         }
-        std::thread::sleep(Duration::from_millis(50));
+        std::thread::sleep(pause_after(checked.elapsed()));
+        checked = Instant::now();
     }
     Ok(started.elapsed())
 }
