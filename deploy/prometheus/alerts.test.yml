@@ -400,21 +400,21 @@ tests:
           - labels: 'ALERTS{alertname="MeshDenyListsDiffer", alertstate="firing", instance="bad", kind="deny_lists_differ", severity="critical"}'
             value: 1
 
-  # Time begins at 0: certificates that expire after 15 days, after 3 days, and after 90.
+  # Time begins at 0: certificates that have 14 days and 2 days left after 2 h, and one of 90 days.
   - name: certificates expire
     interval: 1h
     input_series:
-      - { series: 'mesh_cert_expiry_timestamp_seconds{instance="bad", certificate="node"}', values: 1296000x60 }
-      - { series: 'mesh_cert_expiry_timestamp_seconds{instance="bad", certificate="ingress:10.0.0.1:8443"}', values: 259200x60 }
+      - { series: 'mesh_cert_expiry_timestamp_seconds{instance="bad", certificate="node"}', values: 1216800x60 }
+      - { series: 'mesh_cert_expiry_timestamp_seconds{instance="bad", certificate="ingress:10.0.0.1:8443"}', values: 180000x60 }
       - { series: 'mesh_cert_expiry_timestamp_seconds{instance="good", certificate="node"}', values: 7776000x60 }
     promql_expr_test:
       - expr: ALERTS
-        eval_time: 23h
+        eval_time: 1h
         exp_samples:
           - labels: 'ALERTS{alertname="MeshCertificateExpiresSoon", alertstate="firing", instance="bad", certificate="ingress:10.0.0.1:8443", severity="warning"}'
             value: 1
       - expr: ALERTS
-        eval_time: 25h
+        eval_time: 3h
         exp_samples:
           - labels: 'ALERTS{alertname="MeshCertificateExpiresSoon", alertstate="firing", instance="bad", certificate="node", severity="warning"}'
             value: 1
@@ -423,29 +423,29 @@ tests:
           - labels: 'ALERTS{alertname="MeshCertificateExpires", alertstate="firing", instance="bad", certificate="ingress:10.0.0.1:8443", severity="critical"}'
             value: 1
 
-  # Certificates of one day and of 30 days, with a quarter left after 18 h and 20 h, and one of 90 days with 20 left.
+  # Certificates of one day and of 30 days, with a quarter left after 2 h and 4 h, and one of 90 days with 20 left.
   - name: short-lived certificates expire
     interval: 1h
     input_series:
-      - { series: 'mesh_cert_not_before_timestamp_seconds{instance="day", certificate="node"}', values: 0x30 }
-      - { series: 'mesh_cert_expiry_timestamp_seconds{instance="day", certificate="node"}', values: 86400x30 }
-      - { series: 'mesh_cert_not_before_timestamp_seconds{instance="month", certificate="node"}', values: -1872000x30 }
-      - { series: 'mesh_cert_expiry_timestamp_seconds{instance="month", certificate="node"}', values: 720000x30 }
+      - { series: 'mesh_cert_not_before_timestamp_seconds{instance="day", certificate="node"}', values: -57600x30 }
+      - { series: 'mesh_cert_expiry_timestamp_seconds{instance="day", certificate="node"}', values: 28800x30 }
+      - { series: 'mesh_cert_not_before_timestamp_seconds{instance="month", certificate="node"}', values: -1929600x30 }
+      - { series: 'mesh_cert_expiry_timestamp_seconds{instance="month", certificate="node"}', values: 662400x30 }
       - { series: 'mesh_cert_not_before_timestamp_seconds{instance="good", certificate="node"}', values: -6048000x30 }
       - { series: 'mesh_cert_expiry_timestamp_seconds{instance="good", certificate="node"}', values: 1728000x30 }
     promql_expr_test:
       - expr: ALERTS
-        eval_time: 17h
+        eval_time: 1h
         exp_samples: []
       - expr: ALERTS
-        eval_time: 19h
+        eval_time: 3h
         exp_samples:
           - labels: 'ALERTS{alertname="MeshCertificateExpiresSoon", alertstate="firing", instance="day", certificate="node", severity="warning"}'
             value: 1
           - labels: 'ALERTS{alertname="MeshCertificateExpires", alertstate="firing", instance="day", certificate="node", severity="critical"}'
             value: 1
       - expr: ALERTS
-        eval_time: 21h
+        eval_time: 5h
         exp_samples:
           - labels: 'ALERTS{alertname="MeshCertificateExpiresSoon", alertstate="firing", instance="day", certificate="node", severity="warning"}'
             value: 1

@@ -79,7 +79,7 @@ async fn scp_in_both_directions() -> Result {
     let mesh = Installation::tcp(sshd.addr())?;
     let ingress = mesh.ingress(0)?;
     let [here, there, back] = ["here", "there", "back"].map(|name| sshd.path(name));
-    let bytes: Vec<_> = web::pieces(SIZE).flatten().collect();
+    let bytes = web::pieces(SIZE).collect::<Vec<_>>().concat();
     fs::write(&here, &bytes)?;
     run(sshd
         .client("scp", ingress)?

@@ -56,7 +56,8 @@ async fn readiness_follows_the_node() -> Result {
     let site = Site::new()?;
     let echo = web::start().await?;
     let path = format!("/client/a1/http/{}/", echo.addr);
-    let mut agent = site.start("agent", &site.agent_config(""))?;
+    let timers = "[quic]\nhandshake_timeout = '3s'\nkeepalive = '1s'\nidle_timeout = '5s'\n";
+    let mut agent = site.start("agent", &site.agent_config(timers))?;
     agent.wait_for_log("agent started")?;
     until_status(site.agent_metrics, "/healthz", 200).await?;
     ensure!(status(site.agent_metrics, "/readyz").await? == 503);

@@ -228,8 +228,10 @@ async fn unread_log_stops_nothing() -> Result {
     let mut proxy = start_into_pipe(&site, &config)?;
     probe::eventually("the proxy runs", || get(site.metrics, "/healthz")).await?;
 
+    // Long lines fill the queue sooner. They stay under the 4,096 bytes that a pipe accepts atomically.
+    let path = format!("/client/a1/http/127.0.0.1:80/{}", "x".repeat(3000));
     let request = async || {
-        let answer = get(site.http, "/client/a1/http/127.0.0.1:80/").await?;
+        let answer = get(site.http, &path).await?;
         ensure!(answer.status == 502, "{}", answer.text());
         Ok(())
     };

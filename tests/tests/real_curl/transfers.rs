@@ -56,7 +56,7 @@ async fn upload_encodings() -> Result {
     let size = 5 * MIB + 4321;
     let digest = web::digest(size);
     let file = mesh.dir().join("body");
-    std::fs::write(&file, web::pieces(size).flatten().collect::<Vec<_>>())?;
+    std::fs::write(&file, web::pieces(size).collect::<Vec<_>>().concat())?;
     let (file, at_file) = (
         file.to_str().context("the path is not UTF-8")?,
         format!("@{}", file.display()),

@@ -65,9 +65,7 @@ async fn scrape_cost_is_independent_of_the_number_of_agents() -> Result {
         "{allocations_with_many} allocations, and {allocations} with one agent"
     );
 
-    for agent in agents {
-        agent.stop().await;
-    }
+    futures_util::future::join_all(agents.into_iter().map(Node::stop)).await;
     connected(1).await?;
     ensure!(scrape(&registry)?.0 == series);
     first.stop().await;

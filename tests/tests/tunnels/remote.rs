@@ -154,7 +154,7 @@ fn grants_say_who_may_do_what() -> Result {
 #[test]
 fn the_last_given_address_selects_the_proxy() -> Result {
     let mut site = Site::new(&["alice"])?;
-    site.start(CONFIG)?;
+    site.start(&CONFIG.replace("drain_notice = \"20s\"", "drain_notice = \"0s\""))?;
     let (quic, admin) = (site.quic.to_string(), format!("http://{}", site.admin));
     let upsert = ["tunnel", "upsert", "b.example.com", "10.0.0.4"];
     let nowhere = ("MESH_ADMIN", "http://127.0.0.1:1");

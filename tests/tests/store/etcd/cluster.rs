@@ -172,11 +172,12 @@ async fn a_cluster_without_a_majority_is_unreachable() -> Result {
         matches!(update.freshness, Freshness::Stale { error: Some(_), .. }),
         "{update:?}"
     );
-    for result in [
-        store.get("t/a").await.map(drop),
-        store.list("").await.map(drop),
-        store.put("t/a", "2".into(), revision, None).await.map(drop),
-    ] {
+    let (read, listed, written) = tokio::join!(
+        store.get("t/a"),
+        store.list(""),
+        store.put("t/a", "2".into(), revision, None),
+    );
+    for result in [read.map(drop), listed.map(drop), written.map(drop)] {
         assert!(
             matches!(result, Err(StoreError::Unreachable { .. })),
             "{result:?}"
