@@ -1,7 +1,7 @@
 //! Configuration errors, a cluster with another identity, revoked trust, and a proxy that stops.
 
 use anyhow::{Context as _, ensure};
-use mesh_tests::Result;
+use mesh_tests::{Result, depth};
 
 use crate::real_clusters::site::{A, ADDRESSES, B, Place, Site, StoreKind};
 use crate::real_clusters::support::until;
@@ -124,7 +124,7 @@ fn draining_proxy_is_replaced() -> Result {
 fn last_of_many_changes_applies() -> Result {
     let site = Site::start(StoreKind::File)?;
     let mut session = None;
-    for round in 0..30 {
+    for round in 0..depth(15, 30) {
         // Some addresses have no proxy, some belong to one proxy of A, and some tunnels are deleted.
         let addresses = [
             "10.0.0.4:2023",

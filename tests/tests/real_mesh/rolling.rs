@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Context as _, bail, ensure};
 use http_body_util::{BodyExt as _, Full};
 use hyper::Request;
-use mesh_tests::{Result, http, probe, web};
+use mesh_tests::{Result, depth, http, probe, web};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::task::JoinSet;
 
@@ -95,6 +95,8 @@ impl Backend {
                 if let Some(failure) = self.get(agent, target, "source", 1000).await {
                     tally.fail(failure);
                 }
+                // Without a pause, these requests keep all cores busy.
+                tokio::time::sleep(Duration::from_millis(depth(20, 0))).await;
             }
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
@@ -137,7 +139,7 @@ impl Backend {
     }
 }
 
-/// Replaces each of three proxies by one of a new generation, twice, under short requests and long downloads. Like a
+/// Replaces each of three proxies by one of a new generation, under short requests and long downloads. Like a
 /// balancer that checks `/readyz`, the clients use only ready proxies. No request fails, and no agent has more than one
 /// connection to a proxy.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -162,7 +164,8 @@ async fn rolling_upgrade_loses_nothing() -> Result {
         load.spawn(backend.downloads(target.addr, tally.clone()));
         sessions.spawn(backend.highest_session_count(tally.clone()));
     }
-    for generation in 2..=3 {
+    let upgrades: usize = depth(1, 2);
+    for generation in (2..).take(upgrades) {
         for index in 0..3 {
             let url = site.proxies[index].url();
             site.node(&["drain", "--wait", "--admin", &url], 0)?;
@@ -186,7 +189,7 @@ async fn rolling_upgrade_loses_nothing() -> Result {
         failed.len()
     );
     ensure!(
-        requests > 500 && downloads > 30,
+        requests > 250 * upgrades && downloads > 15 * upgrades,
         "only {requests} requests and {downloads} downloads"
     );
     while let Some(highest) = sessions.join_next().await {

@@ -11,15 +11,13 @@ use mesh_proto::wire::{ALPN_USER, Answer, Dial, Open};
 use mesh_tests::Result;
 use mesh_tests::fleet::{Pair, http_ingress, tcp_ingress};
 use mesh_tests::services::Service;
-use mesh_tests::{probe, quic};
+use mesh_tests::{depth, probe, quic};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::runtime::Handle;
 
 use crate::streams::support::{body, deaf, endless, streams_open};
 
-/// Clients that disconnect.
-const CLIENTS: usize = 1000;
 /// Clients that are connected at the same time: each has four sockets in this process, with their buffers.
 const AT_ONCE: usize = 125;
 
@@ -93,8 +91,9 @@ async fn reset_reaches_the_other_end() -> Result {
     );
     let before = Resources::now(&pair, &service);
 
+    let clients = depth(2, 8) * AT_ONCE;
     let mut vanished = 0;
-    while vanished < CLIENTS {
+    while vanished < clients {
         let mut sockets = Vec::new();
         let mut streams = Vec::new();
         for client in 0..AT_ONCE {
@@ -136,7 +135,7 @@ async fn reset_reaches_the_other_end() -> Result {
         .map_err(|error| error.context(format!("{} are open", service.open())))?;
     }
     ensure!(
-        service.accepted() == CLIENTS,
+        service.accepted() == clients,
         "{} were served",
         service.accepted()
     );
