@@ -11,17 +11,16 @@ use mesh_tests::browser::{Browser, pictures_directory};
 use mesh_tests::fleet::{Node, Pair, agent_config, any_port, http_ingress, proxy_config, service};
 use mesh_tests::pki::Pki;
 use mesh_tests::services::Service;
-use mesh_tests::{Result, http, probe};
+use mesh_tests::{Result, depth, http, probe};
 use node::Agent;
 use node::config::{AdminConfig, AdminListen, IngressAuth, ProxyConfig, QuicConfig, TokenTable};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-const AGENTS: usize = 1_000;
-
-/// Agents that connect at the same time.
-const CONCURRENT_STARTS: usize = 50;
+/// Agents that connect at the same time. All nodes share one runtime, so the proxies' gossip waits behind their
+/// handshakes.
+const CONCURRENT_STARTS: usize = 10;
 
 /// Reduces background traffic: keepalives and MTU discovery of 3,000 connections would use a core of a slow machine.
 fn reduce_traffic(quic: &mut QuicConfig) {
@@ -65,13 +64,13 @@ async fn proxies(pki: &Pki) -> Result<Vec<Node>> {
 }
 
 /// Library agents, each connected to all proxies. Only web-0001 may dial `echo`.
-async fn agents(pki: &Pki, proxies: &[Node], echo: &Service) -> Result<Vec<Agent>> {
+async fn agents(pki: &Pki, proxies: &[Node], echo: &Service, size: usize) -> Result<Vec<Agent>> {
     let addresses = proxies.iter().map(Node::quic_addr);
     let addresses: Vec<_> = addresses.collect::<Result<_>>()?;
     let mut agents = Vec::new();
-    while agents.len() < AGENTS {
+    while agents.len() < size {
         let first = agents.len();
-        for number in first..AGENTS.min(first + CONCURRENT_STARTS) {
+        for number in first..size.min(first + CONCURRENT_STARTS) {
             let name = format!("{}-{number:04}", ["db", "web", "till"][number % 3]);
             let allow = if number == 1 {
                 vec![echo.rule()]
@@ -122,15 +121,19 @@ async fn save_screenshots(browser: &mut Browser) -> Result {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_fleet_of_a_thousand_agents_is_seen_searched_and_followed() -> Result {
+async fn a_fleet_is_seen_searched_and_followed() -> Result {
     let pki = Pki::new("test.example.com")?;
     let proxies = proxies(&pki).await?;
     let echo = Service::echo().await?;
-    let mut agents = agents(&pki, &proxies, &echo).await?;
+    // The page also lists the agent that never connects.
+    let (size, connected, listed) = depth((120, "120", "121"), (1_000, "1,000", "1,001"));
+    let mut agents = agents(&pki, &proxies, &echo, size).await?;
 
     let admin = proxies[0].0.admin_addr().context("no admin listener")?;
     let mut browser = Browser::open(&format!("http://{admin}/"), 1280, 800).await?;
-    browser.wait_for("#shown", "of 1,001 agents").await?;
+    browser
+        .wait_for("#shown", &format!("of {listed} agents"))
+        .await?;
     browser.wait_for("#live[data-state=good]", "live").await?;
     browser.wait_for("#health", "till-9001").await?;
     browser
@@ -139,7 +142,9 @@ async fn a_fleet_of_a_thousand_agents_is_seen_searched_and_followed() -> Result 
     // Each proxy soon knows all agents.
     let mut proxies_text = browser.wait_for("#proxies", "proxy-3").await?;
     let started = Instant::now();
-    while proxies_text.matches("1,000").count() < 3 {
+    // A round trip time can have the same digits.
+    let rtt = format!("{connected} ms");
+    while proxies_text.replace(&rtt, "").matches(connected).count() < 3 {
         ensure!(started.elapsed() < probe::PATIENCE, "{proxies_text}");
         tokio::time::sleep(Duration::from_millis(100)).await;
         proxies_text = browser.wait_for("#proxies", "proxy-3").await?;
@@ -152,13 +157,13 @@ async fn a_fleet_of_a_thousand_agents_is_seen_searched_and_followed() -> Result 
 
     // Search, by the keyboard alone.
     browser.press("/").await?;
-    browser.write("0777").await?;
+    browser.write("0078").await?;
     browser
-        .wait_for("#shown", "1 found among 1,001 agents")
+        .wait_for("#shown", &format!("1 found among {listed} agents"))
         .await?;
     let row = browser.text("#agent-rows").await?;
     ensure!(
-        row.contains("db-0777") && row.contains("proxy-1, proxy-2, proxy-3"),
+        row.contains("db-0078") && row.contains("proxy-1, proxy-2, proxy-3"),
         "{row}"
     );
     browser
@@ -170,7 +175,7 @@ async fn a_fleet_of_a_thousand_agents_is_seen_searched_and_followed() -> Result 
         .await?;
 
     // The page shows an agent that leaves.
-    let leaving = agents.swap_remove(777);
+    let leaving = agents.swap_remove(78);
     leaving.shutdown().await;
     let row = browser.wait_for("#agent-rows", "gone").await?;
     ensure!(row.contains("was stopped in order"), "{row}");
@@ -181,11 +186,11 @@ async fn a_fleet_of_a_thousand_agents_is_seen_searched_and_followed() -> Result 
         .value("document.querySelector('[value=trouble]').click()")
         .await?;
     let troubled = browser
-        .wait_for("#shown", "2 found among 1,001 agents")
+        .wait_for("#shown", &format!("2 found among {listed} agents"))
         .await?;
     let rows = browser.text("#agent-rows").await?;
     ensure!(
-        rows.find("till-9001") < rows.find("db-0777"),
+        rows.find("till-9001") < rows.find("db-0078"),
         "{troubled}: {rows}"
     );
     browser
@@ -195,7 +200,7 @@ async fn a_fleet_of_a_thousand_agents_is_seen_searched_and_followed() -> Result 
     // Refused requests are listed once for each reason.
     let users = proxies[0].ingress(0)?;
     for path in [
-        "/client/db-0777/http/10.0.0.7:5432/",
+        "/client/db-0078/http/10.0.0.7:5432/",
         "/client/web-0001/http/10.0.0.7:80/",
     ] {
         for _ in 0..3 {
