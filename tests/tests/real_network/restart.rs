@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use anyhow::ensure;
+use anyhow::Context as _;
 use mesh_tests::Result;
 use mesh_tests::netns::Namespace;
 
@@ -36,9 +36,13 @@ fn restarted_proxy_is_noticed_by_an_idle_agent() -> Result {
             Ok(metrics.get("mesh_agent_connects_total{result=\"ok\"}")? == f64::from(1 + round))
         })?;
         eprintln!("connected again {took:?} after the restart");
-        let resets = metrics(&host, "127.0.0.1:7481")?
-            .get("mesh_agent_disconnects_total{reason=\"reset\"}")?;
-        ensure!(resets == f64::from(round), "{resets}: {}", agent.log());
+        // After a slow restart, the agent can replace the silent connection before its reset arrives.
+        until("the former connection is reset", || {
+            let resets = metrics(&host, "127.0.0.1:7481")?
+                .get("mesh_agent_disconnects_total{reason=\"reset\"}")?;
+            Ok(resets == f64::from(round))
+        })
+        .with_context(|| agent.log())?;
     }
     Ok(())
 }
