@@ -31,7 +31,15 @@ fn figure(report: &Value, path: &str) -> Result<f64> {
     figure.with_context(|| format!("no {path} in {report:#}"))
 }
 
-async fn measure(streams: u64, size: u64, reverse: bool) -> Result {
+/// Sends so much that at least `expected` bytes must arrive.
+async fn measure(streams: u64, expected: u64, reverse: bool) -> Result {
+    assert!(expected > 0);
+    // iperf3 stops when the client has sent or received enough. When it receives, all bytes have arrived.
+    let size = if reverse {
+        expected
+    } else {
+        expected + bytes_in_transit()? * streams
+    };
     let server = free_port()?;
     let mut iperf3 = command("iperf3")?;
     iperf3.args(["-s", "-B", "127.0.0.1", "-p", &server.port().to_string()]);
@@ -59,13 +67,6 @@ async fn measure(streams: u64, size: u64, reverse: bool) -> Result {
         let received = figure(&report, &format!("/end/streams/{stream}/receiver/bytes"))?;
         assert!(received > 0.0, "stream {stream} received nothing");
     }
-    // iperf3 stops when the client has sent or received enough. When it receives, all bytes have arrived.
-    let bytes_in_transit = if reverse {
-        0
-    } else {
-        bytes_in_transit()? * streams
-    };
-    let expected = size.saturating_sub(bytes_in_transit);
     assert!(
         received >= expected as f64,
         "{received} bytes received of {sent}, under {expected}"
