@@ -13,7 +13,8 @@
 //! | `request_error.rs` | the error response of the signer and of the workload API |
 //! | `tap/` | the process that an agent adds to pods, to intercept them |
 //! | `share.rs`, `share/` | the agent of `mesh share`, and the requests that it reports |
-//! | `workload/` | the API for developer sessions, and their intercepts |
+//! | `workload/` | the API for developer sessions |
+//! | `intercepts.rs`, `intercepts/` | the intercepts of those sessions, and the splitting of traffic |
 //! | `dialer.rs`, `connections.rs` | dials that this agent makes, and the connections for them |
 //! | `leave.rs`, `disconnect.rs`, `failures.rs` | when a leaving agent stops accepting dials; how connections end; limits the log of repeated failures |
 //! | `foreign.rs`, `tunnel.rs` | the same pool in a proxy, for connections to another cluster |
@@ -40,6 +41,7 @@ mod disconnect;
 mod failures;
 pub(crate) mod foreign;
 mod health;
+mod intercepts;
 mod kubernetes;
 mod lease;
 mod leave;

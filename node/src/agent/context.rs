@@ -13,6 +13,8 @@ use tokio_util::task::TaskTracker;
 
 use super::connections::ProxyConnections;
 use super::foreign::ForeignCluster;
+use super::intercepts::Intercepts;
+use super::intercepts::split::Copies;
 use super::kubernetes::KubernetesState;
 use super::lease::PoolState;
 use super::leave::Leave;
@@ -20,8 +22,7 @@ use super::metrics::AgentMetrics;
 use super::resume::ResumableStreams;
 use super::share::ShareState;
 use super::signer::Signer;
-use super::workload::split::Copies;
-use super::workload::{Intercepts, VolumeMounts};
+use super::workload::VolumeMounts;
 use crate::api::expiry::Lifetime;
 use crate::config::{AgentSpec, AuthFiles, DenyList, Reloaded, ServiceConfig};
 use crate::http::abandoned::HalfClosedClients;

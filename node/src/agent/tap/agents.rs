@@ -20,8 +20,8 @@ use tokio::time::timeout;
 
 use super::channel::{self, STREAM_WINDOW_BYTES, STREAMS_MAX, WINDOW_BYTES};
 use super::plan::{self, INTERCEPTS_PATH, PLAN_BYTES_MAX, PLANS_PATH, Plan, REASON_HEADER, Status};
-use crate::agent::workload::ConnectError;
-use crate::agent::workload::split::Session;
+use crate::agent::intercepts::ConnectError;
+use crate::agent::intercepts::split::Session;
 use crate::api::workload::ReverseQuery;
 use crate::http::executor::TrackedExecutor;
 use crate::http::http2::client_builder;

@@ -16,7 +16,7 @@ use super::load::{self, Load};
 use super::reconcile::Reconciler;
 use super::routes::Routes;
 use super::{connection, redirect};
-use crate::agent::workload::split::Copies;
+use crate::agent::intercepts::split::Copies;
 use crate::http::abandoned::HalfClosedClients;
 use crate::http::executor::TrackedExecutor;
 use crate::io::live::Live;

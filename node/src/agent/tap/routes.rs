@@ -10,7 +10,7 @@ use mesh_proto::name::ServiceName;
 use mesh_proto::time::Time;
 
 use super::plan::{Plan, Probes};
-use crate::agent::workload::select_request;
+use crate::agent::intercepts::select_request;
 
 /// How the `User-Agent` of the kubelet's probes and hooks begins.
 const KUBELET_AGENTS: [&str; 2] = ["kube-probe/", "kube-lifecycle/"];

@@ -16,10 +16,8 @@ use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use tokio::sync::mpsc;
 
 use super::intercept_rights::Source;
-use super::intercepts::action;
-use super::reverse_connection::ReverseConnection;
-use super::reverse_connection_pool::Intercept;
 use super::{AgentContext, Developer, RequestError};
+use crate::agent::intercepts::{Intercept, ReverseConnection, action};
 use crate::agent::kubernetes::refresh_services;
 use crate::agent::kubernetes::taps::Coverage;
 use crate::api::workload::{EARLIER_CONNECTIONS_HEADER, ReverseQuery, UPGRADE, WARNING_HEADER};

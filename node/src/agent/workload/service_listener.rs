@@ -14,8 +14,8 @@ use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep, timeout_at};
 use tokio_util::task::TaskTracker;
 
-use super::split;
 use crate::agent::AgentContext;
+use crate::agent::intercepts::split;
 use crate::io::forward;
 use crate::io::net::{Listener, Socket};
 use crate::io::tasks::{Tasks, sleep_until};

@@ -20,6 +20,8 @@ use tokio::time::{Instant, timeout};
 use super::TappedService;
 use super::pod::FALLBACK;
 use crate::agent::AgentContext;
+use crate::agent::intercepts::ConnectError;
+use crate::agent::intercepts::split::Session as _;
 use crate::agent::kubernetes::client::{Client, KubernetesError, TIMEOUT};
 use crate::agent::kubernetes::ephemeral::{self, Wanted};
 use crate::agent::kubernetes::exec::Exec;
@@ -27,8 +29,6 @@ use crate::agent::tap::channel::{self, STREAM_WINDOW_BYTES, STREAMS_MAX, WINDOW_
 use crate::agent::tap::plan::{
     self, INTERCEPTS_PATH, PLANS_PATH, Plan, REASON_HEADER, STATUS_BYTES_MAX, Status,
 };
-use crate::agent::workload::ConnectError;
-use crate::agent::workload::split::Session as _;
 use crate::api::tap::TAP;
 use crate::http::http2::server_builder;
 use crate::io::net::{Socket, pipe};

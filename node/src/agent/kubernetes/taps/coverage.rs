@@ -10,7 +10,7 @@ use super::pod::{Pod, Rights};
 use super::service::{PODS_MAX, TapStates, with_rights};
 use super::{TapTarget, TappedService};
 use crate::agent::AgentContext;
-use crate::agent::workload::Intercept;
+use crate::agent::intercepts::Intercept;
 
 /// The longest wait for the list of pods, and then for their taps. Sessions wait 10 s for both.
 const LIST_TIMEOUT: Duration = Duration::from_secs(2);

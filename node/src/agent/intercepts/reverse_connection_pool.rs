@@ -11,7 +11,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use super::intercepts::Intercepts;
+use super::Intercepts;
 use super::split::Session;
 use crate::api::admin_api::InterceptReport;
 use crate::io::changes::Changes;
@@ -85,7 +85,7 @@ impl Intercept {
     }
 
     /// Returns the description that other developers may see.
-    pub(super) fn report(&self) -> InterceptReport {
+    pub(in crate::agent) fn report(&self) -> InterceptReport {
         let rule = &self.rule;
         InterceptReport {
             id: self.id,

@@ -1,4 +1,14 @@
-//! The registry of an agent's intercepts and exposed ports.
+//! The registry of an agent's intercepts and exposed ports. The workload API and the taps use it, and it uses neither.
+//!
+//! | file | subject |
+//! |---|---|
+//! | `reverse_connection_pool.rs` | one intercept, and its idle connections |
+//! | `reverse_connection.rs` | one connection from a session |
+//! | `split.rs` | sends each request to the original or to a session |
+
+mod reverse_connection;
+mod reverse_connection_pool;
+pub(super) mod split;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,8 +20,8 @@ use mesh_proto::time::Time;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
-use super::reverse_connection::ReverseConnection;
-use super::reverse_connection_pool::Intercept;
+pub(super) use self::reverse_connection::ReverseConnection;
+pub(super) use self::reverse_connection_pool::{ConnectError, Intercept};
 use crate::agent::metrics::AgentMetrics;
 use crate::api::admin_api::{InterceptActivity, InterceptReport};
 use crate::http::request_target;
@@ -137,11 +147,11 @@ impl Intercepts {
         })
     }
 
-    pub(in crate::agent) fn get(&self, id: u64) -> Option<Arc<Intercept>> {
+    pub(super) fn get(&self, id: u64) -> Option<Arc<Intercept>> {
         self.lock().get(id).map(|entry| entry.value.clone())
     }
 
-    pub(in crate::agent) fn all(&self) -> Vec<Arc<Intercept>> {
+    pub(super) fn all(&self) -> Vec<Arc<Intercept>> {
         self.lock()
             .iter()
             .map(|entry| entry.value.clone())
@@ -223,7 +233,7 @@ impl Intercepts {
 }
 
 /// Returns the value of the intercept that gets a request.
-pub(in crate::agent) fn select_request<T: Clone, B>(
+pub(super) fn select_request<T: Clone, B>(
     table: &InterceptTable<T>,
     service: &ServiceName,
     request: &Request<B>,

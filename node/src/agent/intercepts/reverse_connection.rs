@@ -8,11 +8,13 @@ use mesh_proto::intercept::{ANSWER_TIMEOUT, EndReason};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio_util::sync::CancellationToken;
 
-use super::intercepts::Intercepts;
+use super::Intercepts;
 use super::reverse_connection_pool::{ConnectError, Intercept};
 use crate::api::workload::read_head;
 use crate::io::changes::Watcher;
 use crate::io::net::Socket;
+
+const LOG_TARGET: &str = "node::agent::workload::reverse_connection";
 
 /// The longest reason of a refusal, in bytes.
 const REASON_BYTES_MAX: usize = 1024;
@@ -22,9 +24,9 @@ const END_GRACE: Duration = Duration::from_secs(10);
 
 /// Counts as a connection of its intercept until it is dropped.
 #[derive(Debug)]
-pub(super) struct ReverseConnection {
+pub(in crate::agent) struct ReverseConnection {
     registry: Arc<Intercepts>,
-    pub(super) intercept: Arc<Intercept>,
+    pub(in crate::agent) intercept: Arc<Intercept>,
     skips: Watcher,
     port: u16,
 }
@@ -43,7 +45,7 @@ impl ReverseConnection {
     /// Waits for a request, and passes `socket` to it if the session accepts. Otherwise returns the socket, which the
     /// caller must close. The session then opens another connection, which shows that it responds, or reports to it
     /// why the intercept has ended.
-    pub(super) async fn serve(
+    pub(in crate::agent) async fn serve(
         &mut self,
         mut socket: Box<dyn Socket>,
         leaving: &CancellationToken,
@@ -64,7 +66,9 @@ impl ReverseConnection {
         match tokio::time::timeout(ANSWER_TIMEOUT, self.connect(&mut socket)).await {
             Ok(Ok(Ok(()))) => return request.send(Ok(socket)).err()?.ok(),
             Ok(Ok(Err(refused))) => drop(request.send(Err(refused))),
-            Ok(Err(error)) => tracing::debug!(%error, "a reverse connection failed"),
+            Ok(Err(error)) => {
+                tracing::debug!(target: LOG_TARGET, %error, "a reverse connection failed")
+            }
             Err(_) => self
                 .registry
                 .missed(|rule| rule.flag == self.intercept.rule.flag),
@@ -73,7 +77,7 @@ impl ReverseConnection {
     }
 
     /// Completes when the connection must end although it is in use.
-    pub(super) async fn cut(&self) {
+    pub(in crate::agent) async fn cut(&self) {
         self.intercept.ended.cancelled().await;
         match self.intercept.end_reason.get() {
             Some(EndReason::Session) => tokio::time::sleep(END_GRACE).await,
@@ -123,8 +127,8 @@ mod tests {
     use tokio::time::{Instant, sleep, timeout};
 
     use super::*;
+    use crate::agent::intercepts::split::Session as _;
     use crate::agent::metrics::AgentMetrics;
-    use crate::agent::workload::split::Session as _;
     use crate::io::clock::WallClock;
     use crate::io::net::pipe;
 

@@ -8,7 +8,7 @@ use mesh_proto::intercept::SERVED_BY_HEADER;
 use mesh_proto::name::NodeName;
 
 use super::Copies;
-use crate::agent::workload::ConnectError;
+use crate::agent::intercepts::ConnectError;
 use crate::http::transparent::{Handler, RelayBody, Upstream, full, send_once};
 use crate::io::escape;
 use crate::io::net::Socket;
