@@ -101,6 +101,23 @@ fn no_import_runs_upwards() {
 }
 
 #[test]
+fn the_agents_parts_for_sessions_form_no_circle() {
+    // Each may import only the later ones.
+    const PARTS: [&str; 4] = ["workload", "kubernetes", "tap", "intercepts"];
+    for Source { path, code, .. } in sources("src") {
+        let module = path.with_extension("");
+        let is_own = |part: &&str| module.starts_with(format!("agent/{part}"));
+        let row = PARTS.iter().position(is_own).unwrap_or(0);
+        let relative = "super::".repeat(path.iter().count() - 1);
+        for above in &PARTS[..row] {
+            for import in [format!("agent::{above}"), format!("{relative}{above}")] {
+                assert!(!code.contains(&import), "{}: {import}", path.display());
+            }
+        }
+    }
+}
+
+#[test]
 fn shared_modules_keep_their_log_targets() {
     let mut events = 0;
     for Source { path, folder, code } in sources("src") {

@@ -37,7 +37,6 @@ use tokio::time::timeout;
 
 use self::authenticate::authenticate;
 use self::document::Document;
-pub(super) use self::document::port as service_port;
 pub(super) use self::intercept_api::supervise_intercepts;
 use self::volume::VolumeStream;
 pub(crate) use self::volume::serve_pod_volume;

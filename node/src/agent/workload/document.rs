@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use certs::decode_text;
 use mesh_proto::principal::Principal;
-use mesh_proto::target::{IpProtocol, Target};
+use mesh_proto::target::IpProtocol;
 use mesh_proto::wire::Protocol;
 
 use super::env_file;
@@ -19,7 +19,7 @@ use crate::api::workload::{
 };
 use crate::config::input::{describe, read_open};
 use crate::config::{
-    AgentConfig, PodVolumeAccess, ServiceConfig, SessionsConfig, WorkloadConfig, writable_volumes,
+    AgentConfig, PodVolumeAccess, SessionsConfig, WorkloadConfig, writable_volumes,
 };
 
 /// The most entries of a directory of variables.
@@ -286,7 +286,7 @@ fn services(
     let mut services = Vec::new();
     let own = agent.services.iter();
     for service in own.filter(|service| service.protocol.ip_protocol() == protocol) {
-        let Some(port) = port(sessions, service) else {
+        let Some(port) = sessions.service_port(service) else {
             continue;
         };
         let mut names = sessions.host_names(&service.name);
@@ -296,8 +296,8 @@ fn services(
             port,
             names,
             is_http: service.protocol == Protocol::Http,
-            address_port: address_port(service),
-            address: address_port(service).map(|_| service.address.to_string()),
+            address_port: service.address_port(),
+            address: service.address_port().map(|_| service.address.to_string()),
             same_host_as: None,
             prefers_dns: false,
             is_udp: protocol == IpProtocol::Udp,
@@ -312,20 +312,4 @@ fn services(
     );
     services.sort_by(|a, b| a.name.cmp(&b.name));
     services
-}
-
-/// Returns the port of a service in sessions.
-pub(in crate::agent) fn port(sessions: &SessionsConfig, service: &ServiceConfig) -> Option<u16> {
-    let naming = sessions.services.get(&service.name);
-    naming
-        .and_then(|naming| naming.port)
-        .or_else(|| address_port(service))
-}
-
-fn address_port(service: &ServiceConfig) -> Option<u16> {
-    match &service.address {
-        Target::Address(address) => Some(address.port()),
-        Target::Host { port, .. } => Some(*port),
-        Target::Unix(_) | Target::Service(_) => None,
-    }
 }

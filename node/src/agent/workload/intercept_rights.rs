@@ -6,7 +6,7 @@ use mesh_proto::name::ServiceName;
 use mesh_proto::wire::{Protocol, SERVICES_MAX};
 
 use super::intercept_api::{bad_request, forbidden};
-use super::{Developer, RequestError, document};
+use super::{Developer, RequestError};
 use crate::agent::kubernetes::has_listed_services;
 use crate::agent::kubernetes::taps::{TapRefusal, TapTarget};
 use crate::api::workload::ReverseQuery;
@@ -53,7 +53,12 @@ impl Developer {
         let source = match (service, TapTarget::find(&self.agent, name)) {
             (Some(service), _) => {
                 workloads.retain(|workload| config.sessions.permits_intercept(workload, name));
-                Source::Agent(document::port(&config.sessions, service).unwrap_or(DEFAULT_PORT))
+                Source::Agent(
+                    config
+                        .sessions
+                        .service_port(service)
+                        .unwrap_or(DEFAULT_PORT),
+                )
             }
             (None, Some(target)) => {
                 workloads.retain(|workload| target.is_listed_in(&config.sessions, workload));

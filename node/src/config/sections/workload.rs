@@ -12,7 +12,7 @@ use mesh_proto::target::Target;
 use mesh_proto::wire::{Protocol, SERVICES_MAX};
 
 pub(crate) use self::selection::{NameOrAny, WorkloadKind};
-use super::agent::{AgentSection, ServiceSection};
+use super::agent::{AgentSection, ServiceConfig, ServiceSection};
 use super::grant::{pattern_list, patterns};
 use super::kubernetes::KubernetesSettings;
 use super::sets;
@@ -109,7 +109,25 @@ pub(crate) struct ServiceNaming {
     pub(crate) aliases: Vec<String>,
 }
 
+impl ServiceConfig {
+    pub(crate) fn address_port(&self) -> Option<u16> {
+        match &self.address {
+            Target::Address(address) => Some(address.port()),
+            Target::Host { port, .. } => Some(*port),
+            Target::Unix(_) | Target::Service(_) => None,
+        }
+    }
+}
+
 impl SessionsConfig {
+    /// Returns the port of a service in sessions.
+    pub(crate) fn service_port(&self, service: &ServiceConfig) -> Option<u16> {
+        let naming = self.services.get(&service.name);
+        naming
+            .and_then(|naming| naming.port)
+            .or_else(|| service.address_port())
+    }
+
     /// The result is valid only if no error was reported.
     pub(super) fn validate(
         check: &mut Checker<'_>,

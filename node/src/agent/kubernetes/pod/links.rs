@@ -8,7 +8,6 @@ use mesh_proto::target::IpProtocol;
 use super::variables::{Variable, Variables};
 use crate::agent::kubernetes::client::Client;
 use crate::agent::kubernetes::{DiscoveredService, namespace};
-use crate::agent::workload::service_port;
 use crate::api::workload::WorkloadService;
 
 /// Gives each service its cluster IP as its address. A session then leads the address in the variables to the
@@ -50,7 +49,7 @@ pub(super) fn variables(client: Client<'_>) -> Variables {
     if namespace(client.agent).as_ref() == Some(client.namespace) {
         let config = client.agent.config();
         for service in &config.services {
-            if let Some(port) = service_port(&config.sessions, service) {
+            if let Some(port) = config.sessions.service_port(service) {
                 let name = service.name.as_str();
                 set(&mut links, name, "SERVICE_HOST", name);
                 set(&mut links, name, "SERVICE_PORT", &port.to_string());
