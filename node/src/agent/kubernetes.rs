@@ -7,6 +7,7 @@ mod container_ports;
 mod discovery;
 mod ephemeral;
 mod exec;
+mod fields;
 mod files_container;
 mod hosts;
 mod pod;

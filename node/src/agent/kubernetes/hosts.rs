@@ -7,7 +7,8 @@ use mesh_proto::name::NodeName;
 use mesh_proto::target::IpProtocol;
 use mesh_proto::wire::Protocol;
 
-use super::service_objects::{EndpointSlice, NamespaceObjects, Namespaces, Port, ServiceSpec};
+use super::fields::{Port, PortReference};
+use super::service_objects::{EndpointSlice, NamespaceObjects, Namespaces, ServiceSpec};
 
 /// A Service, or a pod of a headless one.
 pub(super) struct Host<'a> {
@@ -35,8 +36,8 @@ impl Host<'_> {
 pub(super) struct HostPort<'a> {
     pub(super) name: &'a str,
     pub(super) number: u16,
-    /// The `targetPort` of a Service, or null.
-    pub(super) target: &'a serde_json::Value,
+    /// The `targetPort` of a Service.
+    pub(super) target: Option<&'a PortReference>,
     /// The number in the name of the agent's service, if the host has several ports; for a TCP port, several of TCP.
     /// Pods do not change it, because a grant for a name must not move to another port.
     pub(super) label: Option<u16>,
@@ -122,7 +123,7 @@ impl<'a> Index<'a> {
             seen.insert((&port.protocol, number)).then(|| HostPort {
                 name: &port.name,
                 number,
-                target: &port.target_port,
+                target: port.target_port.as_ref(),
                 label: has_several.then_some(declared),
                 protocol: protocol(port),
             })
@@ -137,14 +138,13 @@ fn numbers(spec: &ServiceSpec, port: &Port, slices: &[&EndpointSlice]) -> (u16, 
         return (port.port, port.port);
     }
     // The name of a headless Service resolves to its pods, so clients use their port.
-    let target = port.target_port.as_u64();
-    if let Some(number) = target.and_then(|number| u16::try_from(number).ok()) {
+    if let Some(PortReference::Number(number)) = port.target_port {
         return (number, number);
     }
     let of_pods = slices
         .iter()
         .flat_map(|slice| slice.ports())
-        .filter(|found| port.target_port.is_string() && found.name == port.name && found.port > 0)
+        .filter(|found| port.target_port.is_some() && found.name == port.name && found.port > 0)
         .map(|found| found.port);
     (port.port, of_pods.min().unwrap_or(port.port))
 }

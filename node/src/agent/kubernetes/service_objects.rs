@@ -7,6 +7,8 @@ use std::collections::BTreeMap;
 use mesh_proto::name::NodeName;
 use serde::Deserialize;
 
+use super::fields::Port;
+
 /// What the agent has read from each of its namespaces.
 pub(super) type Namespaces = BTreeMap<NodeName, NamespaceObjects>;
 
@@ -87,19 +89,6 @@ impl ServiceSpec {
     pub(super) fn is_headless(&self) -> bool {
         self.cluster_ip == "None"
     }
-}
-
-/// A port of a Service, an EndpointSlice or a container.
-#[derive(Default, PartialEq, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
-pub(super) struct Port {
-    pub(super) name: String,
-    pub(super) protocol: String,
-    pub(super) app_protocol: Option<String>,
-    #[serde(alias = "containerPort")]
-    pub(super) port: u16,
-    /// A number or a name.
-    pub(super) target_port: serde_json::Value,
 }
 
 /// The server sends `null` for its empty lists.

@@ -12,6 +12,7 @@ use mesh_proto::name::{NodeName, ServiceName};
 use mesh_proto::target::{IpProtocol, Target};
 use mesh_proto::wire::{Protocol, SERVICES_MAX};
 
+use super::fields::PortReference;
 use super::hosts::{Host, HostPort, hosts};
 use super::service_objects::Namespaces;
 use super::taps::TapTarget;
@@ -170,11 +171,10 @@ impl Selection<'_> {
                 namespace: host.namespace.clone(),
                 service: host.service.to_owned(),
                 selector: host.selector.clone(),
-                port: if port.target.is_null() {
-                    port.number.into()
-                } else {
-                    port.target.clone()
-                },
+                port: port
+                    .target
+                    .cloned()
+                    .unwrap_or(PortReference::Number(port.number)),
                 is_http: port.protocol == Protocol::Http,
             }),
             in_sessions: WorkloadService {

@@ -20,12 +20,12 @@ use std::time::Duration;
 
 use mesh_proto::name::{NodeName, ServiceName};
 use parking_lot::Mutex;
-use serde_json::Value;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 
 pub(in crate::agent) use self::coverage::{Coverage, TapRefusal};
 pub(in crate::agent) use self::service::TappedService;
+use super::fields::PortReference;
 use crate::agent::AgentContext;
 use crate::config::{NameOrAny, SessionsConfig, WorkloadConfig};
 use crate::io::tasks::Tasks;
@@ -47,7 +47,7 @@ pub(in crate::agent) struct TapTarget {
     pub(super) service: String,
     pub(super) selector: BTreeMap<String, String>,
     /// The number or the name of the pods' port.
-    pub(super) port: Value,
+    pub(super) port: PortReference,
     pub(super) is_http: bool,
 }
 

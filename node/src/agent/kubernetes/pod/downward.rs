@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use super::PodView;
-use super::objects::{Address, DownwardValue, ResourceSelector};
+use super::objects::{DownwardValue, ResourceSelector};
+use crate::agent::kubernetes::fields::Address;
 
 /// Returns the value, or the reason why it is withheld.
 pub(super) fn value(view: PodView<'_>, value: &DownwardValue) -> Result<String, String> {

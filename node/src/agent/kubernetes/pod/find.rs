@@ -6,8 +6,9 @@ use futures_util::future::join_all;
 use mesh_proto::name::{NodeName, ServiceName};
 use serde_json::json;
 
-use super::objects::{Controller, ControllerSpec, Metadata, Owner, Pod, PodList, Volume};
+use super::objects::{Controller, ControllerSpec, Metadata, Pod, PodList, Volume};
 use crate::agent::kubernetes::client::{Client, KubernetesError, encode};
+use crate::agent::kubernetes::fields::Owner;
 use crate::config::WorkloadKind;
 
 pub(super) const NO_READY_POD: &str = "no pod is ready";
@@ -186,7 +187,11 @@ async fn open(
     };
     if selection.is_by_pattern
         && matches!(object.kind, WorkloadKind::Pod | WorkloadKind::Job)
-        && let Some(owner) = controller(&object.metadata).filter(is_workload)
+        && let Some(owner) = object
+            .metadata
+            .owner_references
+            .controller()
+            .filter(is_workload)
     {
         return Err(KubernetesError::Refused(format!(
             "{resource} belongs to the {} {}: name the workload that created it, or name the pod in a [[workload]]",
@@ -248,33 +253,11 @@ async fn running_pods(
 }
 
 fn is_ready(pod: &Pod) -> bool {
-    let mut conditions = pod.status.conditions.iter();
-    pod.metadata.deletion_timestamp.is_none()
-        && conditions.any(|condition| condition.r#type == "Ready" && condition.status == "True")
+    pod.metadata.deletion_timestamp.is_none() && pod.status.conditions.is_true("Ready")
 }
 
 /// Labels do not decide this, because the pods of other workloads may have the same.
 fn belongs_to(pod: &Pod, kind: WorkloadKind, name: &str) -> bool {
-    let Some(owner) = controller(&pod.metadata) else {
-        return false;
-    };
-    let is_generated = || owner.name.rsplit_once('-').map(|(start, _)| start) == Some(name);
-    match kind {
-        WorkloadKind::Deployment => owner.kind == "ReplicaSet" && is_generated(),
-        WorkloadKind::CronJob => {
-            let is_scheduled = |(_, time): (_, &str)| time.parse::<u64>().is_ok();
-            owner.kind == "Job"
-                && is_generated()
-                && owner.name.rsplit_once('-').is_some_and(is_scheduled)
-        }
-        WorkloadKind::StatefulSet
-        | WorkloadKind::DaemonSet
-        | WorkloadKind::Job
-        | WorkloadKind::Pod => owner.kind == kind.as_str() && owner.name == name,
-    }
-}
-
-fn controller(metadata: &Metadata) -> Option<&Owner> {
-    let mut owners = metadata.owner_references.iter();
-    owners.find(|owner| owner.controller)
+    let owner = pod.metadata.owner_references.controller();
+    owner.is_some_and(|owner| owner.belongs_to(kind, name))
 }

@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 
 use serde::Deserialize;
 
+use crate::agent::kubernetes::fields::{Address, Conditions, Owners};
+
 #[derive(Clone, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(super) struct Metadata {
@@ -13,15 +15,7 @@ pub(super) struct Metadata {
     pub(super) deletion_timestamp: Option<String>,
     pub(super) labels: BTreeMap<String, String>,
     pub(super) annotations: BTreeMap<String, String>,
-    pub(super) owner_references: Vec<Owner>,
-}
-
-#[derive(Clone, Default, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
-pub(super) struct Owner {
-    pub(super) kind: String,
-    pub(super) name: String,
-    pub(super) controller: bool,
+    pub(super) owner_references: Owners,
 }
 
 /// An object that creates pods, or the template of a Job.
@@ -115,7 +109,7 @@ pub(super) struct SecurityContext {
 pub(super) struct PodStatus {
     pub(super) phase: String,
     pub(super) container_statuses: Vec<ContainerStatus>,
-    pub(super) conditions: Vec<Condition>,
+    pub(super) conditions: Conditions,
     #[serde(rename = "podIPs")]
     pub(super) pod_ips: Vec<Address>,
     #[serde(rename = "hostIP")]
@@ -143,19 +137,6 @@ pub(super) struct ContainerUser {
 pub(super) struct LinuxUser {
     pub(super) uid: u32,
     pub(super) gid: u32,
-}
-
-#[derive(Clone, Default, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
-pub(super) struct Condition {
-    pub(super) r#type: String,
-    pub(super) status: String,
-}
-
-#[derive(Clone, Default, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
-pub(super) struct Address {
-    pub(super) ip: String,
 }
 
 #[derive(Clone, Default, Deserialize)]

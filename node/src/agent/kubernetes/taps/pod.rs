@@ -10,8 +10,8 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use super::TapTarget;
+use crate::agent::kubernetes::fields::{Address, Conditions, Owner, Owners, Port, PortReference};
 use crate::agent::kubernetes::pod::{MESH_LABEL, nano_units};
-use crate::agent::kubernetes::service_objects::Port;
 use crate::agent::kubernetes::watch::Watched;
 use crate::agent::tap::plan::{Plan, Probes};
 use crate::api::workload::WorkloadName;
@@ -30,9 +30,6 @@ const MESH_SIDECARS: [&str; 5] = [
 ];
 const AMBIENT_ANNOTATION: &str = "ambient.istio.io/redirection";
 
-/// The least number of digits in the name of a CronJob's Job, which counts minutes since 1970.
-const SCHEDULE_DIGITS_MIN: usize = 8;
-
 #[derive(Default, PartialEq, Deserialize)]
 #[serde(default)]
 pub(super) struct Pod {
@@ -49,7 +46,7 @@ pub(super) struct Metadata {
     deletion_timestamp: Option<String>,
     labels: BTreeMap<String, String>,
     annotations: BTreeMap<String, serde::de::IgnoredAny>,
-    owner_references: Vec<Value>,
+    owner_references: Owners,
 }
 
 #[derive(Default, PartialEq, Deserialize)]
@@ -78,11 +75,11 @@ struct Container {
 #[serde(default)]
 struct PodStatus {
     phase: String,
-    conditions: Vec<Value>,
+    conditions: Conditions,
     #[serde(rename = "hostIP")]
-    host_ip: Value,
+    host_ip: String,
     #[serde(rename = "hostIPs")]
-    host_ips: Vec<Value>,
+    host_ips: Vec<Address>,
 }
 
 impl Watched for Pod {
@@ -100,10 +97,8 @@ impl Watched for Pod {
 impl Pod {
     /// Whether its containers are starting or running. A tap that starts with them misses the fewest requests.
     pub(super) fn has_started(&self) -> bool {
-        let mut conditions = self.status.conditions.iter();
         self.status.phase == "Running"
-            || (self.status.phase == "Pending"
-                && conditions.any(|it| it["type"] == "Initialized" && it["status"] == "True"))
+            || (self.status.phase == "Pending" && self.status.conditions.is_true("Initialized"))
     }
 
     /// Whether a Service may send it new connections, now or soon.
@@ -191,13 +186,14 @@ impl Pod {
                 &container.readiness_probe,
                 &container.startup_probe,
             ] {
-                let uses_port = |action: &str| container.port(&probe[action]["port"]) == Some(port);
+                let uses_port = |action: &str| {
+                    PortReference::deserialize(&probe[action]["port"])
+                        .is_ok_and(|probed| container.port(&probed) == Some(port))
+                };
                 if ["httpGet", "tcpSocket", "grpc"].into_iter().any(uses_port) {
-                    let addresses = self.status.host_ips.iter().map(|address| &address["ip"]);
+                    let addresses = self.status.host_ips.iter().map(|address| &address.ip);
                     let addresses = addresses.chain([&self.status.host_ip]);
-                    plan.probes.sources = addresses
-                        .filter_map(|ip| ip.as_str()?.parse().ok())
-                        .collect();
+                    plan.probes.sources = addresses.filter_map(|ip| ip.parse().ok()).collect();
                 }
                 plan.is_http |= uses_port("grpc");
                 if uses_port("httpGet") && probe["httpGet"]["scheme"] != "HTTPS" {
@@ -230,21 +226,10 @@ impl Pod {
 
     /// Returns the object by whose name sessions know the pod.
     fn workload(&self) -> (WorkloadKind, &str) {
-        let mut owners = self.metadata.owner_references.iter();
-        let owner = owners
-            .find(|owner| owner["controller"] == true)
-            .unwrap_or(&Value::Null);
-        let name = owner["name"].as_str().unwrap_or_default();
-        let (stem, suffix) = name.rsplit_once('-').unwrap_or((name, ""));
-        let is_scheduled = suffix.len() >= SCHEDULE_DIGITS_MIN && suffix.parse::<u64>().is_ok();
-        match owner["kind"].as_str() {
-            Some("ReplicaSet") => (WorkloadKind::Deployment, stem),
-            Some("StatefulSet") => (WorkloadKind::StatefulSet, name),
-            Some("DaemonSet") => (WorkloadKind::DaemonSet, name),
-            Some("Job") if is_scheduled => (WorkloadKind::CronJob, stem),
-            Some("Job") => (WorkloadKind::Job, name),
-            _ => (WorkloadKind::Pod, &self.metadata.name),
-        }
+        let owner = self.metadata.owner_references.controller();
+        owner
+            .and_then(Owner::workload)
+            .unwrap_or((WorkloadKind::Pod, self.metadata.name.as_str()))
     }
 }
 
@@ -259,13 +244,15 @@ pub(super) struct Rights<'a> {
 
 impl Container {
     /// Resolves a number, or the name of one of the container's ports.
-    fn port(&self, port: &Value) -> Option<u16> {
-        let named = self
-            .ports
-            .iter()
-            .find(|own| *port == own.name && own.protocol != "UDP");
-        let number = port.as_u64().and_then(|number| number.try_into().ok());
-        number.or(named.map(|own| own.port))
+    fn port(&self, port: &PortReference) -> Option<u16> {
+        match port {
+            PortReference::Number(number) => Some(*number),
+            PortReference::Name(name) => self
+                .ports
+                .iter()
+                .find(|own| own.name == *name && own.protocol != "UDP")
+                .map(|own| own.port),
+        }
     }
 }
 

@@ -36,7 +36,7 @@ fn target(namespace: &str, port: Value) -> TapTarget {
         namespace: namespace.parse().unwrap(),
         service: "web".into(),
         selector: BTreeMap::new(),
-        port,
+        port: serde_json::from_value(port).unwrap(),
         is_http: false,
     }
 }
