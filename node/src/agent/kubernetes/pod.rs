@@ -18,7 +18,7 @@ use mesh_proto::name::NodeName;
 
 pub(super) use self::downward::nano_units;
 pub(in crate::agent) use self::files::PodFile;
-use self::find::Found;
+use self::find::{Found, NoPod};
 pub(super) use self::find::{MESH_LABEL, Selection};
 pub(super) use self::links::use_cluster_ips;
 use self::objects::{Container, Pod, PodSpec};
@@ -60,7 +60,7 @@ struct PodView<'a> {
     /// The container as `pod` has it.
     in_pod: &'a Container,
     /// The reason why `pod` is the template.
-    no_pod: Option<&'a str>,
+    no_pod: Option<&'a NoPod>,
     /// The running pods, also those that are not ready.
     running: &'a [Pod],
 }
@@ -165,8 +165,8 @@ fn withhold_name_settings(contents: &mut PodContents, spec: &PodSpec) {
 impl<'a> PodView<'a> {
     fn new(found: &'a Found, namespace: &'a str, container: &'a Container) -> Self {
         let template = &found.template;
-        let running = found.pod.as_ref().map_err(String::as_str).and_then(|pod| {
-            let in_pod = container_named(pod, &container.name).ok_or(find::NO_READY_POD)?;
+        let running = found.pod.as_ref().and_then(|pod| {
+            let in_pod = container_named(pod, &container.name).ok_or(&NoPod::NotReady)?;
             Ok((pod, in_pod))
         });
         let (pod, in_pod) = running.unwrap_or((template, container));

@@ -11,8 +11,6 @@ use crate::agent::kubernetes::client::{Client, KubernetesError, encode};
 use crate::agent::kubernetes::fields::Owner;
 use crate::config::WorkloadKind;
 
-pub(super) const NO_READY_POD: &str = "no pod is ready";
-
 /// The label of the mesh's own pods, and its value.
 pub(in crate::agent::kubernetes) const MESH_LABEL: (&str, &str) =
     ("app.kubernetes.io/name", "mesh");
@@ -32,10 +30,19 @@ pub(in crate::agent::kubernetes) struct Selection {
 
 pub(super) struct Found {
     pub(super) template: Pod,
-    /// A pod, or the reason why the agent has none.
-    pub(super) pod: Result<Pod, String>,
+    pub(super) pod: Result<Pod, NoPod>,
     /// Also those that are not ready, in the order of [`running_pods`].
     pub(super) running: Vec<Pod>,
+}
+
+/// Why the agent has no pod of a workload.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum NoPod {
+    #[error("no pod is ready")]
+    NotReady,
+    /// The API server has refused to list the pods, for this reason.
+    #[error("{0}")]
+    Unlisted(String),
 }
 
 /// An object of any of the kinds.
@@ -206,9 +213,9 @@ async fn open(
         match running_pods(client, &object, name).await? {
             Ok(pods) => {
                 let ready = pods.iter().find(|pod| is_ready(pod)).cloned();
-                (ready.ok_or_else(|| NO_READY_POD.into()), pods)
+                (ready.ok_or(NoPod::NotReady), pods)
             }
-            Err(why) => (Err(why), Vec::new()),
+            Err(why) => (Err(NoPod::Unlisted(why)), Vec::new()),
         }
     };
     running.retain(|pod| pod.metadata.deletion_timestamp.is_none());

@@ -261,7 +261,7 @@ fn contents(spec: &Value, is_running: bool) -> PodContents {
     }))
     .unwrap();
     let found = Found {
-        pod: (is_running.then(|| pod.clone())).ok_or(find::NO_READY_POD.into()),
+        pod: (is_running.then(|| pod.clone())).ok_or(NoPod::NotReady),
         template: pod,
         running: Vec::new(),
     };

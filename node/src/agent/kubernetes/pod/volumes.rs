@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 pub(in crate::agent) use self::mount_points::MountPoints;
 use super::files::{absolute, sub_path};
-use super::find::NO_READY_POD;
+use super::find::NoPod;
 use super::objects::{Container, Pod, VolumeMount};
 use super::sources::Sources;
 use super::variables::{self, Variables};
@@ -127,7 +127,7 @@ fn build(
             user,
             volumes,
         }),
-        (None, Some(why)) if why != NO_READY_POD => Err(why.into()),
+        (None, Some(NoPod::Unlisted(why))) => Err(why.clone()),
         (None, _) => Err(format!(
             "no running pod has {}: see `kubectl get pods`",
             data.storage("")

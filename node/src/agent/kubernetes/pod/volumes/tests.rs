@@ -176,7 +176,7 @@ fn contents(template: &Value, running: &[Value]) -> PodContents {
     let ready = (running.iter().enumerate()).find(|(_, spec)| spec["isReady"] == true);
     let found = Found {
         template: pod((0, template)),
-        pod: ready.map(pod).ok_or_else(|| NO_READY_POD.into()),
+        pod: ready.map(pod).ok_or(NoPod::NotReady),
         running: running.iter().enumerate().map(pod).collect(),
     };
     let view = PodView::new(&found, "shop", &found.template.spec.containers[0]);
