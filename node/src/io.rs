@@ -3,7 +3,7 @@
 //! | file | contents |
 //! |---|---|
 //! | `net.rs` | sockets and name resolution, behind the trait `Network` |
-//! | `ports.rs` | the open files that listening ports need |
+//! | `ports.rs` | the limit of open files, and how many listening ports need |
 //! | `dns.rs` | sends DNS messages to the name servers of this host |
 //! | `forward.rs` | copies bytes between streams and sockets |
 //! | `clock.rs` | the wall clock, which tests replace |

@@ -1,10 +1,12 @@
 //! The limit of open files of this process.
 
-use nix::sys::resource::{Resource, getrlimit, setrlimit};
+use nix::sys::resource::{Resource, setrlimit};
+
+use crate::io::ports::{FileLimits, file_limits};
 
 /// Raises the limit to `wanted`, as far as the system permits. Returns the limit that then applies.
 pub(super) fn raise(wanted: u64) -> u64 {
-    let Ok((soft, hard)) = getrlimit(Resource::RLIMIT_NOFILE) else {
+    let Ok(FileLimits { soft, hard }) = file_limits() else {
         return u64::MAX;
     };
     let raised = soft.max(wanted).min(hard);

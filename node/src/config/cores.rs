@@ -2,7 +2,7 @@
 
 use std::sync::OnceLock;
 
-use nix::sys::resource::{Resource, getrlimit};
+use crate::io::ports::file_limits;
 
 pub(super) const SHARDS_MAX: u16 = 64;
 
@@ -24,7 +24,7 @@ impl DefaultShards {
         *FOUND.get_or_init(|| {
             // It observes the affinity, and the quota of the cgroup.
             let cores = std::thread::available_parallelism().map_or(1, usize::from);
-            let files = getrlimit(Resource::RLIMIT_NOFILE).map_or(u64::MAX, |(soft, _)| soft);
+            let files = file_limits().map_or(u64::MAX, |limits| limits.soft);
             Self::new(cores, files, mesh_quic::udp::can_steer)
         })
     }

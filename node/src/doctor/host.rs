@@ -6,13 +6,13 @@ use certs::format_utc;
 use futures_util::stream::{self, StreamExt as _};
 use mesh_proto::target::Target;
 use mesh_proto::wire::Protocol;
-use nix::sys::resource::{Resource, getrlimit};
 
 use super::{Finding, NETWORK};
 use crate::api::expiry::Lifetime;
 use crate::config::{AgentConfig, CommonConfig, DefaultShards, NodeConfig, NodeSpec};
 use crate::io::clock::WallClock;
 use crate::io::net::{self, Network as _, connector};
+use crate::io::ports::file_limits;
 
 /// Descriptors that a node needs in addition to those of its streams.
 const FILES_BASE: u64 = 128;
@@ -72,7 +72,7 @@ pub(super) fn files(common: Option<&CommonConfig>, running: Option<OpenFiles>) -
             limit,
             format!("the running node has {open} open files; its limit is {limit}"),
         ),
-        None => match own_limit() {
+        None => match file_limits().ok().map(|limits| limits.soft) {
             Some(limit) => (
                 limit,
                 format!("processes started from this shell may have {limit} open files"),
@@ -93,13 +93,6 @@ pub(super) fn files(common: Option<&CommonConfig>, running: Option<OpenFiles>) -
         format!("{found}, and one connection can need {streams} (quic.streams_max)"),
         "write LimitNOFILE=65536 into the [Service] section of its systemd unit, or run `ulimit -n 65536` before it starts",
     )
-}
-
-/// Returns the soft limit of open files of this process.
-fn own_limit() -> Option<u64> {
-    getrlimit(Resource::RLIMIT_NOFILE)
-        .ok()
-        .map(|(soft, _)| soft)
 }
 
 /// Checks the buffer sizes that the kernel grants to UDP sockets.
@@ -210,6 +203,6 @@ mod tests {
             let running = OpenFiles { open: 12, limit };
             assert_eq!(files(None, Some(running)).state, state, "{limit}");
         }
-        assert!(own_limit().is_some_and(|limit| limit > 0));
+        assert!(file_limits().is_ok_and(|limits| limits.soft > 0));
     }
 }

@@ -1,7 +1,24 @@
 //! The limits of a host for ports: the open files of listeners, and the ports of clients.
 
+use std::io;
+
+use nix::sys::resource::{Resource, getrlimit};
+
 /// The most files that are reserved for the rest of the process and its first connections.
 pub(crate) const RESERVED_FILES_MAX: u64 = 64;
+
+/// The limits of open files of this process.
+pub(crate) struct FileLimits {
+    /// The limit that applies.
+    pub(crate) soft: u64,
+    /// The highest value to which the process may raise it.
+    pub(crate) hard: u64,
+}
+
+pub(crate) fn file_limits() -> io::Result<FileLimits> {
+    let (soft, hard) = getrlimit(Resource::RLIMIT_NOFILE)?;
+    Ok(FileLimits { soft, hard })
+}
 
 /// Returns the lowest limit of open files with which a process can serve so many ports.
 pub(crate) fn files_needed(ports: u64) -> u64 {

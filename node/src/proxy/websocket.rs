@@ -14,7 +14,6 @@ use std::sync::Arc;
 use mesh_proto::close::CloseCode;
 use mesh_proto::transport_selection::PacketTransport;
 use mesh_quic::websocket::{WebSocketEndpoint, server_config};
-use nix::sys::resource::{Resource, getrlimit};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
@@ -34,6 +33,7 @@ use super::settings::ProxySettings;
 use crate::config::{QuicConfig, WebSocketListen};
 use crate::io::live::Live;
 use crate::io::net::Socket;
+use crate::io::ports::file_limits;
 use crate::io::tasks::Tasks;
 use crate::link::quic::driver::ServerConfigs;
 use crate::link::quic::endpoint::EndpointError;
@@ -141,9 +141,9 @@ impl WebSocketServer {
         mut from_ingress: mpsc::Receiver<NodeSocket>,
         shards: Vec<Handle>,
     ) {
-        let files = getrlimit(Resource::RLIMIT_NOFILE)
+        let files = file_limits()
             .ok()
-            .and_then(|(soft, _)| usize::try_from(soft).ok());
+            .and_then(|limits| usize::try_from(limits.soft).ok());
         let rate = self.settings.config().common.quic.handshakes_per_second;
         let pending =
             PendingConnections::new(PENDING_MAX.min(files.unwrap_or(usize::MAX) / 4), rate);

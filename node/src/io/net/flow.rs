@@ -11,7 +11,6 @@ use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use nix::libc;
-use nix::sys::resource::{Resource, getrlimit};
 use nix::sys::socket::{
     ControlMessage, ControlMessageOwned, MsgFlags, SockaddrStorage, recvmsg, sendmsg, setsockopt,
     sockopt,
@@ -22,6 +21,7 @@ use tokio::io::Interest;
 use tokio::net::UdpSocket;
 
 use super::BoxFuture;
+use crate::io::ports::file_limits;
 
 /// The kernel's buffers of each socket, unless its limits are lower. They use memory only while packets wait.
 const BUFFER_BYTES: usize = 2 << 20;
@@ -73,7 +73,7 @@ impl TargetSocketGuard {
     /// Leaves half of the files to TCP, because any sender of packets can cause flows.
     fn new() -> io::Result<Self> {
         let (earlier, guard) = (TARGET_SOCKETS.fetch_add(1, Ordering::Relaxed), Self);
-        let (files_max, _) = getrlimit(Resource::RLIMIT_NOFILE)?;
+        let files_max = file_limits()?.soft;
         if earlier >= files_max / 2 {
             let why = format!(
                 "UDP flows use half of its {files_max} open files; raise LimitNOFILE or `ulimit -n`"

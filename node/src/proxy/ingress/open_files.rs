@@ -3,13 +3,12 @@
 use std::io;
 
 use nix::errno::Errno;
-use nix::sys::resource::{Resource, getrlimit};
 
-use crate::io::ports::files_needed;
+use crate::io::ports::{file_limits, files_needed};
 
 /// Fails if a proxy with so many ports of ingresses could not work. Binding them would take the last files of a running proxy.
 pub(super) fn check(ports: usize) -> io::Result<()> {
-    let Ok((limit, _)) = getrlimit(Resource::RLIMIT_NOFILE) else {
+    let Ok(limit) = file_limits().map(|limits| limits.soft) else {
         return Ok(());
     };
     if files_needed(ports as u64) <= limit {
