@@ -21,6 +21,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::RelayBody;
 use crate::http::connection::ConnectionState;
+use crate::io::net::rewound::Rewound;
 use crate::io::net::{BoxFuture, Socket, delegate};
 
 /// Quick responses end before the half-close, so that pipelined requests keep their connection.
@@ -42,34 +43,21 @@ impl ClientEnd {
 /// Reads ahead during a request, to notice the client's end.
 #[derive(Debug)]
 pub(super) struct ClientSocket {
-    socket: Box<dyn Socket>,
+    socket: Rewound,
     state: Arc<ConnectionState>,
-    ahead: Bytes,
 }
 
 impl ClientSocket {
     pub(super) fn new(socket: Box<dyn Socket>, state: Arc<ConnectionState>) -> Self {
         Self {
-            socket,
+            socket: Rewound::new(Bytes::new(), socket),
             state,
-            ahead: Bytes::new(),
         }
     }
 }
 
 impl AsyncRead for ClientSocket {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        buf: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        if self.ahead.is_empty() {
-            return Pin::new(&mut self.socket).poll_read(cx, buf);
-        }
-        let taken = self.ahead.len().min(buf.remaining());
-        buf.put_slice(&self.ahead.split_to(taken));
-        Poll::Ready(Ok(()))
-    }
+    delegate!(socket: poll_read);
 }
 
 impl AsyncWrite for ClientSocket {
@@ -77,15 +65,15 @@ impl AsyncWrite for ClientSocket {
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let has_request = self.state.is_http1() && self.state.idle_since().is_none();
-        if has_request && self.ahead.is_empty() && !self.state.half_closed.is_cancelled() {
+        if has_request && !self.socket.is_rewound() && !self.state.half_closed.is_cancelled() {
             let mut bytes = [0; READ_AHEAD_BYTES];
             let mut read = ReadBuf::new(&mut bytes);
             if Pin::new(&mut self.socket)
                 .poll_read(cx, &mut read)?
                 .is_ready()
             {
-                self.ahead = Bytes::copy_from_slice(read.filled());
-                if self.ahead.is_empty() {
+                self.socket.rewind(Bytes::copy_from_slice(read.filled()));
+                if read.filled().is_empty() {
                     self.state.half_closed.cancel();
                 }
                 // hyper may be waiting for these bytes.
@@ -97,7 +85,11 @@ impl AsyncWrite for ClientSocket {
 }
 
 impl Socket for ClientSocket {
-    delegate!(socket: wrapped, set_reset_on_close, peer_addr);
+    delegate!(socket: set_reset_on_close, peer_addr);
+
+    fn wrapped(&self) -> Option<&dyn Socket> {
+        self.socket.wrapped()
+    }
 
     fn rehome(self: Box<Self>) -> io::Result<Box<dyn Socket>> {
         Ok(self)

@@ -31,6 +31,17 @@ impl Rewound {
     pub(crate) fn with_addresses(self, addresses: Option<(SocketAddr, SocketAddr)>) -> Self {
         Self { addresses, ..self }
     }
+
+    /// Whether the next read returns bytes that were already read.
+    pub(crate) fn is_rewound(&self) -> bool {
+        !self.read.is_empty()
+    }
+
+    /// Makes the next reads return `read`. All earlier bytes must have been read again.
+    pub(crate) fn rewind(&mut self, read: Bytes) {
+        debug_assert!(!self.is_rewound());
+        self.read = read;
+    }
 }
 
 impl Socket for Rewound {
