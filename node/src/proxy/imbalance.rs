@@ -12,7 +12,7 @@ use prometheus::Gauge;
 use tokio::time::Instant;
 
 use super::directory::AgentDirectory;
-use super::mesh::Mesh;
+use super::mesh::{Mesh, highest_generations};
 use super::settings::ProxySettings;
 use super::spread::spread_ms;
 use crate::api::admin_api::{IMBALANCE, Problem};
@@ -151,11 +151,7 @@ fn desired_proxies(view: &[Member]) -> BTreeMap<NodeName, u64> {
         let members = view.iter();
         members.filter(|member| matches!(member.state, MemberState::Alive | MemberState::Suspect))
     };
-    let mut highest = BTreeMap::new();
-    for member in serving() {
-        let generation = highest.entry(&member.group).or_insert(member.generation);
-        *generation = member.generation.max(*generation);
-    }
+    let highest = highest_generations(serving().map(|member| (&member.group, member.generation)));
     serving()
         .filter(|member| highest.get(&member.group) == Some(&member.generation))
         .map(|member| (member.name.clone(), member.epoch))

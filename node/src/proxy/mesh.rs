@@ -1,14 +1,16 @@
 //! The members of the mesh, learned by gossip. Drives [`mesh_proto::membership`], and notifies agents and the rest
 //! of the proxy of changes.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use mesh_proto::Generation;
 use mesh_proto::membership::{
     Event, GossipError, KnownMember, Membership, Output, PeerAdmission, Settings,
 };
-use mesh_proto::name::NodeName;
+use mesh_proto::name::{Group, NodeName};
 use mesh_proto::time::Time;
 use mesh_proto::wire::{Member, MemberState, Profile, ProfileError, RoutesHead};
 use parking_lot::{Mutex, MutexGuard};
@@ -361,6 +363,18 @@ fn step(driver: &GossipDriver, orphaned: &mut Vec<(NodeName, Instant)>) -> Optio
         measure(driver);
     }
     mesh.lock().next_wake()
+}
+
+/// Returns the highest generation of each group. Agents leave the proxies of lower ones.
+pub(super) fn highest_generations<'a>(
+    proxies: impl Iterator<Item = (&'a Group, Generation)>,
+) -> BTreeMap<&'a Group, Generation> {
+    let mut highest = BTreeMap::new();
+    for (group, generation) in proxies {
+        let known = highest.entry(group).or_insert(generation);
+        *known = generation.max(*known);
+    }
+    highest
 }
 
 /// Whether a proxy in this state may serve.

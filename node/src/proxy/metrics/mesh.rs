@@ -9,7 +9,7 @@ use mesh_proto::wire::{MemberState, Profile};
 use prometheus::{IntGauge, IntGaugeVec, Registry};
 
 use crate::observe::metrics::{self, MetricsError, gauge_value};
-use crate::proxy::mesh::{is_active, state_name};
+use crate::proxy::mesh::{highest_generations, is_active, state_name};
 
 /// The states of other proxies. Their series exist from the start.
 const STATES: [MemberState; 6] = [
@@ -114,11 +114,7 @@ fn generations<'a>(
     own: (&'a Group, Generation),
     others: impl Iterator<Item = (&'a Group, Generation)>,
 ) -> BTreeMap<&'a Group, Generation> {
-    let mut highest = BTreeMap::from([own]);
-    for (group, generation) in others {
-        let known = highest.entry(group).or_insert(generation);
-        *known = generation.max(*known);
-    }
+    let mut highest = highest_generations(others.chain([own]));
     while highest.len() > GROUPS_MAX {
         let last = highest.keys().rev().find(|group| **group != own.0).copied();
         match last {

@@ -15,7 +15,7 @@ use crate::api::admin_api::{Problem, ProblemKind};
 use crate::api::expiry::Lifetime;
 use crate::observe::problems::{expiring_certificates, listed, slow_readers};
 use crate::proxy::Phase;
-use crate::proxy::mesh::{is_active, state_name};
+use crate::proxy::mesh::{highest_generations, is_active, state_name};
 
 /// How long the attempt of an expired agent is a problem. An agent that cannot start tries only once.
 const EXPIRED_ATTEMPT_AGE_MAX: Duration = Duration::from_secs(24 * 3600);
@@ -272,11 +272,7 @@ fn agent_certificates_problem(
 
 /// Reports generations below the highest of their group, because agents leave those proxies.
 fn generation_problems(proxies: &[Rollout<'_>]) -> Vec<Problem> {
-    let mut highest = BTreeMap::new();
-    for proxy in proxies {
-        let generation = highest.entry(proxy.group).or_insert(proxy.generation);
-        *generation = proxy.generation.max(*generation);
-    }
+    let highest = highest_generations(proxies.iter().map(|proxy| (proxy.group, proxy.generation)));
     let group_problem = |(group, highest): (&Group, Generation)| {
         let is_left = |proxy: &&Rollout<'_>| {
             proxy.group == group && proxy.generation < highest && !proxy.drains
