@@ -136,7 +136,7 @@ impl Dial {
             IpAddr::V4(address) => address.octets().to_vec(),
             IpAddr::V6(address) => address.octets().to_vec(),
         };
-        self.ext.push((CLIENT, bytes));
+        ext::set(&mut self.ext, CLIENT, &bytes);
         self
     }
 
