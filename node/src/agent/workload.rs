@@ -108,12 +108,13 @@ pub(super) async fn serve(
     let served = Box::pin(serve_request(
         developer, denial, socket, forwarding, permit, proxy,
     ));
-    tokio::select! {
+    let why = tokio::select! {
         biased;
-        why = denied_later => tracing::info!(target: "audit", who = %user, action = %"workload-connect", why, "ended"),
-        why = final_end::passed(&certificate, &agent.clock) => tracing::info!(target: "audit", who = %user, action = %"workload-connect", why, "ended"),
-        () = served => {}
-    }
+        why = denied_later => why,
+        why = final_end::passed(&certificate, &agent.clock) => why,
+        () = served => return,
+    };
+    tracing::info!(target: "audit", who = %user, action = %"workload-connect", why, "ended");
 }
 
 /// Serves the request of an authenticated user, and the stream after an upgrade.

@@ -266,19 +266,9 @@ impl Session {
         while !is_closed {
             tokio::select! {
                 error = self.isolation.failure() => return Err(error),
-                Some(update) = self.updates.recv() => match update.map(|workload| self.adapted(workload)) {
-                    Ok(workload) if differs_only_in_intercepts(&workload, &self.state.workload) => self.state.workload = workload,
-                    Ok(workload) => {
-                        for file in self.exports.values() {
-                            for text in file.new_warnings(&self.state.workload, &workload) {
-                                report(SessionEvent::Warning(text));
-                            }
-                        }
-                        self.state.workload = workload;
-                        self.apply(&mut retry_at, &report).await.unwrap_or_else(failed);
-                    }
-                    Err(error) => failed(error),
-                },
+                Some(update) = self.updates.recv() => {
+                    self.update_workload(update, &mut retry_at, &report).await.unwrap_or_else(failed);
+                }
                 () = or_pending(self.network.as_ref().map(SessionNetwork::routes_changed)) => {
                     self.apply(&mut retry_at, &report).await.unwrap_or_else(failed);
                 }
@@ -315,6 +305,26 @@ impl Session {
         );
         let ended = self.isolation.end(&self.directory.id).await;
         ended.and(self.directory.undo().await)
+    }
+
+    async fn update_workload(
+        &mut self,
+        update: Result<Workload>,
+        retry_at: &mut Option<Instant>,
+        report: &impl Fn(SessionEvent<'_>),
+    ) -> Result<()> {
+        let workload = self.adapted(update?);
+        if differs_only_in_intercepts(&workload, &self.state.workload) {
+            self.state.workload = workload;
+            return Ok(());
+        }
+        for file in self.exports.values() {
+            for text in file.new_warnings(&self.state.workload, &workload) {
+                report(SessionEvent::Warning(text));
+            }
+        }
+        self.state.workload = workload;
+        self.apply(retry_at, report).await
     }
 
     async fn handle(

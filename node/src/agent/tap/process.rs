@@ -116,20 +116,21 @@ async fn accept_agents(tap: &Tap, listener: &dyn Listener, streams: TrackedExecu
 async fn accept_clients(tap: &Arc<Tap>, listener: &TcpListener) {
     let mut connections = Tasks::new("connection to the tap");
     loop {
-        tokio::select! {
+        let accepted = tokio::select! {
             biased;
-            () = connections.reap() => {}
-            accepted = listener.accept(), if connections.len() < CONNECTIONS_MAX => match accepted {
-                Ok((stream, peer)) => {
-                    let has_room = tap.load().excess().is_none();
-                    if !has_room {
-                        tap.look_again();
-                    }
-                    let serving = connection::serve(tap.clone(), stream, peer, has_room);
-                    connections.spawn(tap.connections.track_future(serving));
+            () = connections.reap() => continue,
+            accepted = listener.accept(), if connections.len() < CONNECTIONS_MAX => accepted,
+        };
+        match accepted {
+            Ok((stream, peer)) => {
+                let has_room = tap.load().excess().is_none();
+                if !has_room {
+                    tap.look_again();
                 }
-                Err(_) => sleep(ACCEPT_PAUSE).await,
-            },
+                let serving = connection::serve(tap.clone(), stream, peer, has_room);
+                connections.spawn(tap.connections.track_future(serving));
+            }
+            Err(_) => sleep(ACCEPT_PAUSE).await,
         }
     }
 }

@@ -77,17 +77,23 @@ async fn run(agent: Arc<AgentContext>, open: TaskTracker) {
             () = connections.reap() => {}
             (service, accepted) = listeners.accept(), if has_room => match accepted {
                 Ok(client) => connections.spawn(open.track_future(serve(agent.clone(), service, client))),
-                Err(error) => {
-                    if accept_failures.record((), Instant::now()).is_some() {
-                        tracing::warn!(%service, %error, "cannot accept a connection at service.listen; check the limit of open files");
-                    }
-                    sleep(ACCEPT_PAUSE).await;
-                }
+                Err(error) => pause_after_failure(&service, &error, &mut accept_failures).await,
             },
         }
     }
     drop(listeners);
     connections.join_all().await;
+}
+
+async fn pause_after_failure(
+    service: &ServiceName,
+    error: &io::Error,
+    failures: &mut Throttle<()>,
+) {
+    if failures.record((), Instant::now()).is_some() {
+        tracing::warn!(%service, %error, "cannot accept a connection at service.listen; check the limit of open files");
+    }
+    sleep(ACCEPT_PAUSE).await;
 }
 
 #[derive(Default)]

@@ -4,6 +4,7 @@
 //! so that idle connections never hold up a drain and proxies check their grants again. The previous generation is
 //! closed after the first attempt of the new one.
 
+use std::ops::ControlFlow;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -101,15 +102,8 @@ impl ReversePool {
             self.fill();
             tokio::select! {
                 Some((generation, opened)) = self.opening.next() => {
-                    if generation == self.generation {
-                        self.oldest.send_replace(generation);
-                    }
-                    match opened {
-                        Ok((connection, gaps)) => self.add(generation, connection, gaps),
-                        Err(ApiFailure::Final(why)) => return Some(PoolState::Refused(why)),
-                        Err(_) if !intercept.agents.borrow().contains(&self.api.agent) => return None,
-                        Err(ApiFailure::Temporary(why)) if generation == self.generation => self.back_off(why),
-                        Err(ApiFailure::Temporary(_)) => {}
+                    if let ControlFlow::Break(state) = self.handle_opened(generation, opened) {
+                        return state;
                     }
                 }
                 Some((generation, connection, is_requested)) = self.idle.next() => {
@@ -121,15 +115,38 @@ impl ReversePool {
                 }
                 () = tokio::time::sleep_until(renew_at) => {
                     renew_at = Instant::now() + EVENTS_DURATION;
-                    self.generation += 1;
-                    (self.available, self.wanted, self.retry_at) = (0, self.wanted.min(IDLE_MIN), None);
-                    if self.is_full() {
-                        self.oldest.send_replace(self.generation);
-                    }
+                    self.begin_generation();
                 }
                 () = sleep_until(self.retry_at) => self.retry_at = None,
                 () = self.busy.reap() => {}
             }
+        }
+    }
+
+    /// Breaks with the result of [`Self::maintain`].
+    fn handle_opened(&mut self, generation: u64, opened: Opened) -> ControlFlow<Option<PoolState>> {
+        if generation == self.generation {
+            self.oldest.send_replace(generation);
+        }
+        match opened {
+            Ok((connection, gaps)) => self.add(generation, connection, gaps),
+            Err(ApiFailure::Final(why)) => {
+                return ControlFlow::Break(Some(PoolState::Refused(why)));
+            }
+            Err(_) if !self.intercept.agents.borrow().contains(&self.api.agent) => {
+                return ControlFlow::Break(None);
+            }
+            Err(ApiFailure::Temporary(why)) if generation == self.generation => self.back_off(why),
+            Err(ApiFailure::Temporary(_)) => {}
+        }
+        ControlFlow::Continue(())
+    }
+
+    fn begin_generation(&mut self) {
+        self.generation += 1;
+        (self.available, self.wanted, self.retry_at) = (0, self.wanted.min(IDLE_MIN), None);
+        if self.is_full() {
+            self.oldest.send_replace(self.generation);
         }
     }
 

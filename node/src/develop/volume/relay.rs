@@ -164,16 +164,27 @@ impl SftpRelay {
                         let _ = tokio::time::timeout(BACKOFF_FIRST, writer.shutdown()).await;
                         return Ok(());
                     }
-                    while let Some(response) = RawPacket::split_from(&mut input)? {
-                        sent = sent.checked_sub(1).ok_or(ErrorKind::InvalidData)?;
-                        self.deliver(&response).await?;
-                        progress_at = Instant::now();
-                    }
-                    self.fail_at = Instant::now() + SILENCE_MAX;
+                    self.deliver_all(&mut input, &mut sent, &mut progress_at).await?;
                 }
                 () = sleep_until(fail_at) => return Err(ErrorKind::TimedOut.into()),
             }
         }
+    }
+
+    /// Delivers the complete responses in `input`. `sent` counts the requests that still have none.
+    async fn deliver_all(
+        &mut self,
+        input: &mut BytesMut,
+        sent: &mut usize,
+        progress_at: &mut Instant,
+    ) -> io::Result<()> {
+        while let Some(response) = RawPacket::split_from(input)? {
+            *sent = sent.checked_sub(1).ok_or(ErrorKind::InvalidData)?;
+            self.deliver(&response).await?;
+            *progress_at = Instant::now();
+        }
+        self.fail_at = Instant::now() + SILENCE_MAX;
+        Ok(())
     }
 
     async fn deliver(&mut self, response: &RawPacket) -> io::Result<()> {
