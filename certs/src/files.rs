@@ -17,7 +17,11 @@ pub const PEM_BYTES_MAX: u64 = 1 << 20;
 #[derive(Debug, thiserror::Error)]
 pub enum FileError {
     /// The file does not exist.
-    #[error("{}: there is no such file; check the path (a relative one starts at the directory of the file that has it), or create the file with `mesh certs`", path.display())]
+    #[error(
+        "{}: there is no such file; check the path (a relative one starts at the directory of the \
+         file that has it), or create the file with `mesh certs`",
+        path.display()
+    )]
     Missing {
         /// The file.
         path: PathBuf,

@@ -74,7 +74,14 @@ impl Authority {
         let cluster = identity::authority_cluster(&parsed)
             .map_or_else(cluster_file, |cluster| Ok(Some(cluster)))?;
         let cluster = cluster.ok_or_else(|| {
-            unusable(cert_path, format!("its certificate names no cluster (URI SAN spiffe://<cluster>): write the cluster's name into {CLUSTER_FILE} beside it, or create an authority with `mesh certs init`"))
+            unusable(
+                cert_path,
+                format!(
+                    "its certificate names no cluster (URI SAN spiffe://<cluster>): write the \
+                 cluster's name into {CLUSTER_FILE} beside it, or create an authority with `mesh \
+                 certs init`"
+                ),
+            )
         })?;
         let mut chain = Vec::new();
         if !chain::is_root(&parsed) {
@@ -151,7 +158,9 @@ impl Authority {
             [&self.ca_pem, &issued.cert_pem, &issued.key_pem].map(String::as_bytes);
         Credentials::from_pem(ca, cert, key).map(drop).map_err(|_| {
             format!(
-                "its name constraints reject the certificates of the mesh: request an authority that permits the DNS name {}, and has no constraints on URIs or directory names, which nodes cannot check",
+                "its name constraints reject the certificates of the mesh: request an authority \
+                 that permits the DNS name {}, and has no constraints on URIs or directory names, \
+                 which nodes cannot check",
                 self.cluster.proxy_dns_name()
             )
         })

@@ -60,7 +60,12 @@ pub enum CredentialsError {
         why: String,
     },
     /// The key does not belong to the certificate.
-    #[error("{}: this key does not match the certificate in {}: use two files from the same `mesh certs issue`, or from `csr` and `sign`", key.display(), cert.display())]
+    #[error(
+        "{}: this key does not match the certificate in {}: use two files from the same `mesh \
+         certs issue`, or from `csr` and `sign`",
+        key.display(),
+        cert.display()
+    )]
     KeyMismatch {
         /// The key's file.
         key: PathBuf,
@@ -80,7 +85,12 @@ pub enum CredentialsError {
         identity: Identity,
     },
     /// The authority did not issue the certificate, although both name the same cluster.
-    #[error("{}: this certificate was not issued by the authority in {}, although it names {cluster}: if the authority was replaced, issue a new certificate; otherwise copy the right ca.pem", cert.display(), ca.display())]
+    #[error(
+        "{}: this certificate was not issued by the authority in {}, although it names {cluster}: \
+         if the authority was replaced, issue a new certificate; otherwise copy the right ca.pem",
+        cert.display(),
+        ca.display()
+    )]
     WrongAuthority {
         /// The certificate's file.
         cert: PathBuf,
@@ -90,7 +100,11 @@ pub enum CredentialsError {
         cluster: Cluster,
     },
     /// The certificate or the authority has expired.
-    #[error("{}: expired at {until}; issue a new one with `mesh certs issue` (for an authority: `mesh certs init`, then new certificates for all nodes), or check this host's clock", path.display())]
+    #[error(
+        "{}: expired at {until}; issue a new one with `mesh certs issue` (for an authority: `mesh \
+         certs init`, then new certificates for all nodes), or check this host's clock",
+        path.display()
+    )]
     Expired {
         /// The file of the certificate or the authority.
         path: PathBuf,

@@ -99,7 +99,12 @@ impl Authority {
         terms.grace_secs = terms.grace_secs.min(grace_secs);
         let has_grace = unix_secs(now) <= terms.renewable_until(not_after);
         if had_grace && !has_grace {
-            return Err(refuse("expired longer ago than this signer's --grace: raise that, or replace the certificate; an enrolled agent enrols again if you empty its state directory and restart it".into()));
+            return Err(refuse(
+                "expired longer ago than this signer's --grace: raise that, or replace the \
+                 certificate; an enrolled agent enrols again if you empty its state directory and \
+                 restart it"
+                    .into(),
+            ));
         }
         let ca = Pem::new(Path::new(AUTHORITY_CERT_FILE), self.ca_pem().as_bytes());
         let anchors = TrustAnchors::read(ca)

@@ -239,7 +239,9 @@ fn namespaces_problem() -> String {
     } else if is_set("kernel/unprivileged_userns_clone", "0") {
         "run \"sudo sysctl kernel.unprivileged_userns_clone=1\""
     } else if is_set("kernel/apparmor_restrict_unprivileged_userns", "1") {
-        "with this program installed, or at /usr/local/bin/mesh, run \"mesh session doctor --apparmor-profile | sudo tee /etc/apparmor.d/mesh\" and \"sudo apparmor_parser -r /etc/apparmor.d/mesh\""
+        "with this program installed, or at /usr/local/bin/mesh, run \"mesh session doctor \
+         --apparmor-profile | sudo tee /etc/apparmor.d/mesh\" and \"sudo apparmor_parser -r \
+         /etc/apparmor.d/mesh\""
     } else {
         "a sandbox or a security policy blocks them; run the session outside it, or as root in a container"
     };

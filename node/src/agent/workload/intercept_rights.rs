@@ -76,7 +76,9 @@ impl Developer {
             && !ReverseQuery::from(rule).takes_connections()
         {
             return Err(bad_request(format!(
-                "{name} has the protocol {}, and can only be intercepted as a whole: use --all without --header, --path and --copy, or set service.protocol = \"http\" at {agent}",
+                "{name} has the protocol {}, and can only be intercepted as a whole: use --all \
+                 without --header, --path and --copy, or set service.protocol = \"http\" at \
+                 {agent}",
                 service.protocol
             )));
         }

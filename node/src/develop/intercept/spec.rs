@@ -115,7 +115,10 @@ mod tests {
 
     #[test]
     fn a_report_has_the_json_of_other_versions() {
-        let json = r#"{"serial":1,"service":"web","port":80,"header":"x-a","path":null,"all":false,"copy":true,"expose":false,"agents":["a1"],"earlier_connections":2}"#;
+        let json = concat!(
+            r#"{"serial":1,"service":"web","port":80,"header":"x-a","path":null,"all":false,"#,
+            r#""copy":true,"expose":false,"agents":["a1"],"earlier_connections":2}"#
+        );
         let kind = InterceptKind::Requests(RequestSelection {
             header: Some("x-a:secret".parse().unwrap()),
             path: None,

@@ -120,7 +120,9 @@ impl MountPoint {
             match failure {
                 Some(why) if self.join.is_none() && is_mounted(&self.source).unwrap_or(true) => {
                     self.context.warn(format!(
-                        "volume {name}: {why}, so it rejects all operations: end the programs that use it, run `mesh session mount {name} {path:?} --stop`, and mount it again"
+                        "volume {name}: {why}, so it rejects all operations: end the programs \
+                         that use it, run `mesh session mount {name} {path:?} --stop`, and mount \
+                         it again"
                     ));
                     stop.cancelled().await;
                 }

@@ -45,7 +45,10 @@ pub(super) enum MountConfig {
 
 impl MountKey {
     pub(super) fn audit(&self, why: Option<&str>, message: &str) {
-        tracing::info!(target: "audit", who = %self.user, action = %"volume", name = %self.volume, write = self.query.write, workload = %self.workload, why, "{message}");
+        tracing::info!(
+            target: "audit", who = %self.user, action = %"volume", name = %self.volume,
+            write = self.query.write, workload = %self.workload, why, "{message}"
+        );
     }
 
     /// Succeeds if the current config permits this mount. A pod may still lack the volume.
