@@ -110,7 +110,10 @@ fn the_agents_parts_for_sessions_form_no_circle() {
         let row = PARTS.iter().position(is_own).unwrap_or(0);
         let relative = "super::".repeat(path.iter().count() - 1);
         for above in &PARTS[..row] {
-            for import in [format!("agent::{above}"), format!("{relative}{above}")] {
+            for import in [
+                format!("crate::agent::{above}"),
+                format!("{relative}{above}"),
+            ] {
                 assert!(!code.contains(&import), "{}: {import}", path.display());
             }
         }
