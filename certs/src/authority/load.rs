@@ -78,8 +78,8 @@ impl Authority {
                 cert_path,
                 format!(
                     "its certificate names no cluster (URI SAN spiffe://<cluster>): write the \
-                 cluster's name into {CLUSTER_FILE} beside it, or create an authority with `mesh \
-                 certs init`"
+                     cluster's name into {CLUSTER_FILE} beside it, or create an authority with \
+                     `mesh certs init`"
                 ),
             )
         })?;
