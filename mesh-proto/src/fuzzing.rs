@@ -1,4 +1,4 @@
-//! The bodies of the fuzz targets under `fuzz/`. `tests/corpus.rs` runs them on the committed corpus.
+//! The fuzz targets of this crate. `tests/corpus.rs` runs them on the committed corpus.
 //! Each function panics only if an invariant of this crate is violated.
 
 mod resume;
@@ -9,10 +9,14 @@ use std::net::{IpAddr, SocketAddr};
 use std::str::FromStr;
 use std::time::Duration;
 
+#[cfg(mesh_fuzz)]
+pub use inventory;
+
 pub use self::resume::resume;
 use self::resume::{assert_answers_round_trip, assert_offer_round_trips};
 use crate::allow::{AllowList, AllowRule};
 use crate::grant::{AgentPattern, PrincipalPattern, TargetPattern};
+use crate::intercept::{FLAG_HEADER, Flag, HeaderMatch, PathPrefix, flags};
 use crate::membership::{Membership, Output, Settings};
 use crate::name::{AgentRef, Cluster, Generation, Group, NodeName, ServiceName, TokenName};
 use crate::principal::Principal;
@@ -20,6 +24,7 @@ use crate::refusal::Reason;
 use crate::routes::{Limits, PeerRoutes};
 use crate::target::{DialTarget, HostName, Target, TargetRange, UnixPath};
 use crate::time::Time;
+use crate::tunnel::{DialAddress, Tunnel};
 use crate::wire::{
     AgentFrame, Answer, FRAME_HEADER_BYTES, Frame, FrameHeader, GOSSIP_BYTES_MAX, Gossip, Open,
     Opening, Packet, PacketReader, PeerFrame, Profile, ProxyFrame, RoutesFrame, RoutesReaderFrame,
@@ -28,6 +33,21 @@ use crate::wire::{
 
 /// The body of a fuzz target; the argument is one input.
 pub type Run = fn(&[u8]);
+
+/// A target that another crate of the workspace registers.
+#[cfg(mesh_fuzz)]
+#[derive(Clone, Copy)]
+pub struct FuzzTarget {
+    /// The argument of `tests/fuzz`.
+    pub name: &'static str,
+    /// Returns the initial corpus.
+    pub seeds: fn() -> Vec<Vec<u8>>,
+    /// The body.
+    pub run: Run,
+}
+
+#[cfg(mesh_fuzz)]
+inventory::collect!(FuzzTarget);
 
 /// All targets by name. The name is also the target's directory under `fuzz/corpus/`.
 pub const TARGETS: &[(&str, Run)] = &[
@@ -232,6 +252,20 @@ pub fn text(data: &[u8]) {
     round_trip::<TargetPattern>(text);
     round_trip::<Reason>(text);
     round_trip::<TraceContext>(text);
+    round_trip::<Flag>(text);
+    round_trip::<HeaderMatch>(text);
+    round_trip::<PathPrefix>(text);
+    if let Ok(address) = text.parse::<DialAddress>() {
+        assert_eq!(address.to_string().parse().ok(), Some(address), "{text:?}");
+    }
+    for name in [FLAG_HEADER, "baggage", "tracestate"] {
+        let found = flags(&[(name, data)]);
+        assert!(found.iter().all(|flag| !flag.contains(&b',')));
+    }
+    let decode = |bytes: &[u8]| Tunnel::decode("example.com", bytes, 1).ok();
+    if let Some(tunnel) = decode(data) {
+        assert_eq!(decode(tunnel.encode().as_bytes()), Some(tunnel));
+    }
     if let Ok(target) = Target::default_port(text, 443) {
         round_trip::<Target>(&target.to_string());
     }

@@ -34,23 +34,6 @@ fn every_input_and_its_variants_keep_the_promises() {
     });
 }
 
-#[test]
-fn every_target_has_its_harness() {
-    let fuzz = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("fuzz");
-    let manifest = fs::read_to_string(fuzz.join("Cargo.toml")).unwrap();
-    for (target, _) in fuzzing::TARGETS {
-        assert!(
-            manifest.contains(&format!("name = \"{target}\"")),
-            "{target} is not in fuzz/Cargo.toml"
-        );
-        let harness = fs::read_to_string(fuzz.join(format!("fuzz_targets/{target}.rs"))).unwrap();
-        assert!(
-            harness.contains(&format!("mesh_proto::fuzzing::{target}(")),
-            "{target} runs another target"
-        );
-    }
-}
-
 /// Runs the target on each prefix of the input. At each byte (by default, at every seventh), also changes the
 /// byte to values that often break encodings, removes it, and duplicates it.
 fn variants(input: &[u8], run: fuzzing::Run) {

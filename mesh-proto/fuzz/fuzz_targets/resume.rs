@@ -1,4 +1,0 @@
-//! `cargo +nightly fuzz run resume`, from `mesh-proto/`. The target is defined in `mesh_proto::fuzzing`.
-#![no_main]
-
-libfuzzer_sys::fuzz_target!(|data: &[u8]| mesh_proto::fuzzing::resume(data));
