@@ -10,7 +10,7 @@ on:
       - "**/Cargo.toml"
       - Cargo.lock
       - tests/release
-      - tests/tests/release/**
+      - tests/system/release/**
       - .github/**
   pull_request:
     paths: *paths

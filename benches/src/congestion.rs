@@ -12,7 +12,7 @@ use anyhow::{Context as _, ensure};
 use clap::Args;
 use clap::builder::PossibleValuesParser;
 use comfy_table::{Table, presets};
-use mesh_tests::sim::Profile;
+use mesh_harness::sim::Profile;
 
 use self::load::Load;
 use crate::machine::Machine;

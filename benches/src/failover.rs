@@ -11,7 +11,7 @@ use anyhow::{Context as _, ensure};
 use clap::{Args, ValueEnum};
 use comfy_table::{Table, presets};
 use http_body_util::Full;
-use mesh_tests::{http, services};
+use mesh_harness::{http, services};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::task::JoinSet;
@@ -82,7 +82,7 @@ pub(crate) fn run(args: &FailoverArgs) -> anyhow::Result<()> {
             "this measurement needs a network namespace: run it as root"
         );
         let service = Service::start(tokio::runtime::Handle::current())?;
-        let web = mesh_tests::web::start().await?;
+        let web = mesh_harness::web::start().await?;
         let echo = services::Service::echo().await?;
         let targets = Targets {
             http: web.addr,

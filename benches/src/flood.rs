@@ -19,8 +19,8 @@ use std::time::{Duration, Instant};
 
 use certs::{Authority, Credentials};
 use clap::Args;
+use mesh_harness::{flood, quic};
 use mesh_proto::wire::{Dial, Open};
-use mesh_tests::{flood, quic};
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
 

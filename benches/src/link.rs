@@ -9,7 +9,7 @@ pub(crate) mod udp;
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-use mesh_tests::sim::{HEADER_BYTES, Link, LinkState};
+use mesh_harness::sim::{HEADER_BYTES, Link, LinkState};
 
 /// One direction of a link. It does not read the clock; times are passed as arguments.
 #[derive(Debug)]

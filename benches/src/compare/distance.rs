@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::ensure;
-use mesh_tests::sim::Link;
+use mesh_harness::sim::Link;
 
 use super::CompareArgs;
 use super::phases::Bench;

@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
-use mesh_tests::sim::Link;
+use mesh_harness::sim::Link;
 
 use super::times::Times;
 use super::{CompareArgs, Load};

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use clap::ValueEnum;
-use mesh_tests::sim::Profile;
+use mesh_harness::sim::Profile;
 use tokio::io::AsyncReadExt as _;
 use tokio::time::{sleep, timeout};
 

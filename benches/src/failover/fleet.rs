@@ -6,8 +6,8 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use mesh_tests::binary::metrics;
-use mesh_tests::probe::until;
+use mesh_harness::binary::metrics;
+use mesh_harness::probe::until;
 use tempfile::TempDir;
 
 use super::Case;
@@ -95,7 +95,7 @@ impl Fleet {
             )?);
         }
         for (index, proxy) in proxies.iter().enumerate() {
-            let connected = mesh_tests::probe::eventually("the proxy's peers", || async move {
+            let connected = mesh_harness::probe::eventually("the proxy's peers", || async move {
                 let count = metrics(addresses(index).admin)
                     .await?
                     .sum("mesh_proxy_connected_peers");
@@ -144,7 +144,7 @@ impl Fleet {
             command.arg(format!("{FORWARD}:w-0/{target}"));
             let mut forward = Process::start(command, dir, name)?;
             forward
-                .logged("\"ready\"", mesh_tests::probe::PATIENCE)
+                .logged("\"ready\"", mesh_harness::probe::PATIENCE)
                 .await?;
             forwards.push(forward);
         }

@@ -12,7 +12,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
-use mesh_tests::sim::Link;
+use mesh_harness::sim::Link;
 use parking_lot::Mutex;
 use tokio::runtime::Runtime;
 use tokio_tun::Tun;

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use mesh_tests::sim::Link;
+use mesh_harness::sim::Link;
 
 use super::bulk::{Bulk, Direction};
 use super::latency;

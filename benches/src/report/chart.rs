@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
-use mesh_tests::sim::Profile;
+use mesh_harness::sim::Profile;
 use serde::Deserialize;
 use svg::node::element::{Group, Rectangle, Text, Title};
 use svg::{Document, Node as _};

@@ -1,0 +1,18 @@
+//! Connections between clusters: authentication, dials, tunnels, and changes of trust.
+//!
+//! | module | subject |
+//! |---|---|
+//! | `dials` | dials into another cluster: to its proxies and to agents behind them |
+//! | `itself` | targets that a proxy connects to itself |
+//! | `identities` | authentication of every kind, protocol and cluster |
+//! | `changes` | trust that is removed, restored or replaced at run time |
+//! | `tunnels` | pools that start, move and end |
+//! | `binary` | the binary reloads its config |
+
+mod binary;
+mod changes;
+mod dials;
+mod identities;
+mod itself;
+mod support;
+mod tunnels;

@@ -1,0 +1,35 @@
+//! The binary from an operator's view: commands, exit codes, files, signals, health and logs.
+//!
+//! | file | subject |
+//! |---|---|
+//! | `certs` | `mesh certs` |
+//! | `bundle` | `mesh debug bundle` |
+//! | `completions` | `mesh completions`, in bash |
+//! | `config` | `mesh config`, `--set`, environment variables |
+//! | `doctor` | `mesh doctor` |
+//! | `files` | files that are too large, cut off, or pipes |
+//! | `joining` | `mesh certs bundle`, `--join`, `mesh config init` |
+//! | `naming` | the program under another name; manual pages |
+//! | `printing` | readers that close the pipe |
+//! | `startup` | nodes that cannot start, and the demo |
+//! | `signals` | shutdown |
+//! | `health` | `/healthz`, `/readyz` and `/metrics`, and access to them |
+//! | `logs` | the log's content and behaviour |
+//! | `tokens` | the token file of a client |
+//! | `transport` | UDP and WebSocket in the output of commands |
+
+mod bundle;
+mod certs;
+mod completions;
+mod config;
+mod doctor;
+mod files;
+mod health;
+mod joining;
+mod logs;
+mod naming;
+mod printing;
+mod signals;
+mod startup;
+mod tokens;
+mod transport;

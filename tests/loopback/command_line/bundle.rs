@@ -1,0 +1,98 @@
+//! `mesh debug bundle`: the content of the archive, which must not include secrets.
+
+use std::process::Command;
+
+use anyhow::ensure;
+use http::Request;
+use http_body_util::Full;
+use mesh_harness::command_line::{Site, exits, mode};
+use mesh_harness::http::Client;
+use mesh_harness::{Result, binary, web};
+
+#[tokio::test]
+async fn the_bundle_has_everything_but_secrets() -> Result {
+    const TOKEN: &str = "a-token-that-nobody-may-read";
+    const PASSWORD: &str = "of-the-http-proxy";
+    const PASSED: &str = "of-the-query";
+    let site = Site::new()?;
+    let web = web::start().await?;
+    let admin = binary::free_port()?;
+    std::fs::write(site.path().join("tokens"), format!("ci:{TOKEN}\n"))?;
+    let more = format!(
+        "auth = {{ tokens_file = \"tokens\" }}\n[admin]\nlisten = \"{admin}\"\n\
+         [store]\nurl = \"redb:{}\"\n",
+        site.path().join("store.redb").display()
+    );
+    let quic = format!("[quic]\nhttp_proxy = 'http://me:{PASSWORD}@{}'", web.addr);
+    let config = site
+        .proxy_config("0s", "10s", &more)
+        .replace("[quic]", &quic);
+    let mut proxy = site.start("proxy", &config)?;
+    proxy.wait_for_log("proxy started")?;
+    let _agent = site.start("agent", &site.agent_config(""))?;
+    proxy.wait_for_log("agent connected")?;
+    let path = format!("/client/a1/http/{}/page?secret={PASSED}", web.addr);
+    let request = Request::get(path)
+        .header("x-mesh-token", TOKEN)
+        .body(Full::default())?;
+    let answer = Client::connect(site.http).await?.ask(request).await?;
+    ensure!(answer.status == 200, "{}", answer.text());
+
+    let url = format!("http://{admin}");
+    let bundle = ["debug", "bundle", "--admin", &url];
+    let (printed, _) = exits(site.path(), &bundle, 0)?;
+    ensure!(
+        printed.contains("wrote mesh-debug-proxy-1.tar.gz"),
+        "{printed}"
+    );
+    let archive = site.path().join("mesh-debug-proxy-1.tar.gz");
+    ensure!(mode(&archive)? == 0o600);
+    let (_, error) = exits(site.path(), &bundle, 1)?;
+    ensure!(error.contains("already exists"), "{error}");
+
+    let unpacked = Command::new("tar")
+        .arg("-xzf")
+        .arg(&archive)
+        .current_dir(site.path())
+        .status()?;
+    ensure!(unpacked.success());
+    let folder = site.path().join("proxy-proxy-1");
+    let read = |name: &str| std::fs::read_to_string(folder.join(name));
+    for (name, has) in [
+        ("status.json", "\"state\": \"serving\""),
+        ("config.toml", "[[ingress]]"),
+        ("config.toml", "http://me:***@"),
+        ("metrics.txt", "mesh_build_info"),
+        ("peers.json", "[]"),
+        ("agents.json", "\"name\": \"a1\""),
+        ("services.json", "services"),
+        ("streams.json", "\"open\""),
+        ("tunnels.json", "redb:"),
+        ("log-level.json", "\"level\": \"info\""),
+        ("log.txt", "agent connected"),
+        ("access.txt", "principal=\"token:ci\""),
+        ("host.txt", "Max open files"),
+    ] {
+        let text = read(name)?;
+        ensure!(text.contains(has), "{name}: {text}");
+    }
+
+    let mut secrets = vec![TOKEN.to_owned(), PASSED.to_owned(), PASSWORD.to_owned()];
+    for key in ["ca.key", "proxy-1.key", "a1.key"] {
+        let pem = std::fs::read_to_string(site.path().join(key))?;
+        let lines = pem.lines().filter(|line| !line.starts_with('-'));
+        secrets.extend(lines.map(str::to_owned));
+    }
+    for file in std::fs::read_dir(&folder)? {
+        let path = file?.path();
+        let text = std::fs::read_to_string(&path)?;
+        for secret in &secrets {
+            ensure!(
+                !text.contains(secret),
+                "`{secret}` is in {}",
+                path.display()
+            );
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,237 @@
+//! `mesh doctor`: problems of a host, and their remedies.
+
+use anyhow::{Context as _, ensure};
+use mesh_harness::Result;
+use mesh_harness::binary::{self, free_port};
+use mesh_harness::command_line::{CLUSTER, Site, exits};
+use mesh_harness::services::Service;
+use node::doctor::{Examination, Finding, Health};
+
+/// Runs `mesh doctor` with this config.
+pub(super) fn examine(site: &Site, config: &str, healthy: bool) -> Result<Examination> {
+    std::fs::write(site.path().join("examined.toml"), config)?;
+    let args = ["doctor", "--json", "--config", "examined.toml"];
+    let (stdout, stderr) = exits(site.path(), &args, if healthy { 0 } else { 1 })?;
+    let examination: Examination = serde_json::from_str(&stdout).context(stderr)?;
+    ensure!(healthy == (examination.errors == 0), "{examination:?}");
+    Ok(examination)
+}
+
+/// Returns the findings of one check.
+pub(super) fn of<'a>(examination: &'a Examination, check: &str) -> Vec<&'a Finding> {
+    let findings = examination.findings.iter();
+    findings.filter(|finding| finding.check == check).collect()
+}
+
+/// Returns the only error.
+fn error(examination: &Examination) -> Result<&Finding> {
+    ensure!(examination.errors == 1, "{examination:?}");
+    let errors = examination.findings.iter();
+    let mut errors = errors.filter(|finding| finding.state == Health::Error);
+    errors.next().context("an error")
+}
+
+/// The examination does not count as an agent or as a refused connection at the proxy.
+#[tokio::test]
+async fn good_host_has_no_errors() -> Result {
+    let site = Site::new()?;
+    let mut proxy = site.start("proxy", &site.proxy_config("0s", "5s", ""))?;
+    proxy.wait_for_log("proxy started")?;
+    let service = Service::echo().await?;
+    let more = format!(
+        "[[service]]\nname = \"echo\"\naddress = \"{}\"\n[quic]\nmtu_max = 6500\n",
+        service.addr
+    );
+
+    // On loopback, the largest packets that a config allows arrive. On a stalled machine, the search for the packet
+    // size may end early, so it is repeated.
+    let largest = |agent: &Examination| of(agent, "packets")[0].found.contains("6500 bytes");
+    let mut agent = examine(&site, &site.agent_config(&more), true)?;
+    for _ in 0..5 {
+        if !largest(&agent) {
+            agent = examine(&site, &site.agent_config(&more), true)?;
+        }
+    }
+    ensure!(largest(&agent), "{agent:?}");
+    for (check, text) in [
+        ("certificate", "a1"),
+        ("renewal", "due at 20"),
+        ("proxy", "proxy-1 answers at 127.0.0.1"),
+        ("transport", "answers over UDP and WebSocket"),
+        ("clock", "proxy-1"),
+        ("packets", "carries"),
+        ("balancer", "led to proxy-1 each"),
+        ("service", "accepts connections"),
+    ] {
+        let found = of(&agent, check);
+        ensure!(
+            found.len() == 1 && found[0].state == Health::Ok && found[0].found.contains(text),
+            "{check}: {agent:?}"
+        );
+    }
+    for finding in agent
+        .findings
+        .iter()
+        .filter(|it| it.state == Health::Warning)
+    {
+        ensure!(
+            finding.remedy.is_some() || finding.check == "config",
+            "{finding:?}"
+        );
+    }
+
+    let running = examine(&site, &site.proxy_config("0s", "5s", ""), true)?;
+    let listen = of(&running, "listen");
+    ensure!(listen[0].found.contains("proxy-1 runs here"), "{running:?}");
+    // The file limit is that of the running node, not of the `doctor` process.
+    ensure!(
+        of(&running, "files")[0].found.contains("the running node"),
+        "{running:?}"
+    );
+
+    proxy.signal("TERM")?;
+    proxy.wait()?;
+    let log = proxy.log();
+    ensure!(
+        log.contains("a node has checked its path to this proxy"),
+        "{log}"
+    );
+    for not in [
+        "agent connected",
+        "did not become",
+        "refused a connection",
+        "ERROR",
+    ] {
+        ensure!(!log.contains(not), "{not}: {log}");
+    }
+    Ok(())
+}
+
+/// Each error has a remedy, and the exit code is 1.
+#[tokio::test]
+async fn problems_are_found() -> Result {
+    let site = Site::new()?;
+    let agent = site.agent_config("");
+    let closed = examine(&site, &agent, false)?;
+    let closed = error(&closed)?;
+    ensure!(
+        closed.check == "proxy"
+            && closed.found.contains("nothing listens on UDP port")
+            && closed
+                .remedy
+                .as_ref()
+                .is_some_and(|remedy| remedy.contains("quic.listen")),
+        "{closed:?}"
+    );
+
+    let quic = site.quic.to_string();
+    let nowhere = examine(
+        &site,
+        &agent.replace(&quic, "proxy.nowhere.invalid:7443"),
+        false,
+    )?;
+    let nowhere = error(&nowhere)?;
+    ensure!(
+        nowhere.check == "name" && nowhere.found.contains("proxy.nowhere.invalid:7443"),
+        "{nowhere:?}"
+    );
+
+    // An agent with the same cluster name but another authority.
+    let mut proxy = site.start("proxy", &site.proxy_config("0s", "5s", ""))?;
+    proxy.wait_for_log("proxy started")?;
+    for args in [
+        &["certs", "init", "--cluster", CLUSTER, "--dir", "other"][..],
+        &["certs", "issue", "agent", "a1", "--dir", "other"],
+    ] {
+        binary::must(site.path(), args)?;
+    }
+    let other = agent
+        .replace("\"a1.", "\"other/a1.")
+        .replace("\"ca.pem\"", "\"other/ca.pem\"");
+    let stranger = examine(&site, &other, false)?;
+    let stranger = error(&stranger)?;
+    ensure!(
+        stranger.found.contains("does not trust the proxy")
+            && stranger
+                .remedy
+                .as_ref()
+                .is_some_and(|remedy| remedy.contains("sha256")),
+        "{stranger:?}"
+    );
+
+    let down = format!(
+        "[[service]]\nname = \"web\"\naddress = \"{}\"\n",
+        free_port()?
+    );
+    let down = examine(&site, &site.agent_config(&down), false)?;
+    let down = error(&down)?;
+    ensure!(
+        down.check == "service" && down.found.contains("web at "),
+        "{down:?}"
+    );
+
+    let wrong = examine(&site, &agent.replace("a1.key", "proxy-1.key"), false)?;
+    let wrong = error(&wrong)?;
+    ensure!(
+        wrong.check == "config" && wrong.found.contains("tls.key") && wrong.remedy.is_some(),
+        "{wrong:?}"
+    );
+
+    // Without a config, `doctor` checks only the host, and prints text.
+    let (text, _) = exits(site.path(), &["doctor"], 0)?;
+    ensure!(
+        text.contains("buffers") && text.contains("--config FILE"),
+        "{text}"
+    );
+    Ok(())
+}
+
+/// The ports in the config belong to the running node, are free, or are in use by another program. The proxy is one of
+/// its own peers, as in a config that all proxies share.
+#[tokio::test]
+async fn ports_in_use_by_other_programs_are_found() -> Result {
+    let site = Site::new()?;
+    let admin = free_port()?;
+    let more = format!("[admin]\nlisten = \"{admin}\"\n",);
+    let config = site.proxy_config("0s", "5s", &more).replace(
+        "[proxy]\n",
+        &format!("[proxy]\npeers = [\"{}\"]\n", site.quic),
+    );
+    let stopped = examine(&site, &config, true)?;
+    let ports = of(&stopped, "port");
+    ensure!(
+        ports.len() == 4 && ports.iter().all(|port| port.found.ends_with("is free")),
+        "{stopped:?}"
+    );
+
+    let mut proxy = site.start("proxy", &config)?;
+    proxy.wait_for_log("proxy started")?;
+    let running = examine(&site, &config, true)?;
+    ensure!(running.warnings == 0, "{running:?}");
+    let ports = of(&running, "port");
+    let is_own = |port: &&Finding| port.found.starts_with("the running node has TCP");
+    ensure!(ports.len() == 4 && ports.iter().all(is_own), "{running:?}");
+
+    // A new ingress in the config uses a port of this test process.
+    let other = std::net::TcpListener::bind("127.0.0.1:0")?;
+    let address = other.local_addr()?;
+    let wanted = format!("{config}[[ingress]]\nkind = \"http\"\nlisten = \"{address}\"\n");
+    for is_running in [true, false] {
+        if !is_running {
+            proxy.signal("KILL")?;
+            proxy.wait()?;
+        }
+        let taken = examine(&site, &wanted, false)?;
+        let taken = error(&taken)?;
+        let process = format!("(process {})", std::process::id());
+        ensure!(
+            taken.check == "port"
+                && taken
+                    .found
+                    .contains(&format!("has TCP {address} (ingress[1].listen)"))
+                && taken.found.contains(&process),
+            "{taken:?}"
+        );
+    }
+    Ok(())
+}

@@ -1,0 +1,90 @@
+//! Nodes that cannot start, and the demo.
+
+use std::net::{TcpListener, UdpSocket};
+
+use anyhow::ensure;
+use mesh_harness::Result;
+use mesh_harness::binary::free_port;
+use mesh_harness::command_line::{Site, exits};
+
+/// If a port is in use, the exit code is 1, and the error names the config key and the address.
+#[test]
+fn ports_in_use_are_named() -> Result {
+    let site = Site::new()?;
+    let admin = free_port()?;
+    let more = format!("[admin]\nlisten = \"{admin}\"\n");
+    std::fs::write(
+        site.path().join("proxy.toml"),
+        site.proxy_config("0s", "1s", &more),
+    )?;
+    let take = |address, is_udp| -> Result<Box<dyn Send>> {
+        Ok(if is_udp {
+            Box::new(UdpSocket::bind(address)?)
+        } else {
+            Box::new(TcpListener::bind(address)?)
+        })
+    };
+    for (key, address, is_udp) in [
+        ("quic.listen", site.quic, true),
+        ("ingress[0].listen", site.http, false),
+        ("metrics.listen", site.metrics, false),
+        ("admin.listen", admin, false),
+    ] {
+        let taken = take(address, is_udp)?;
+        let (_, error) = exits(site.path(), &["--config", "proxy.toml"], 1)?;
+        let last = error.lines().last().unwrap_or_default();
+        ensure!(
+            last.starts_with("error: ")
+                && last.contains(key)
+                && last.contains(&address.to_string()),
+            "{key}: {error}"
+        );
+        drop(taken);
+    }
+    Ok(())
+}
+
+/// An error about a file names the file and the reason.
+#[test]
+fn unusable_files_are_named() -> Result {
+    let site = Site::new()?;
+    let blocked = site.path().join("blocked");
+    std::fs::write(&blocked, "a file")?;
+    let config = site
+        .proxy_config("0s", "1s", "")
+        .replace("[proxy]\n", "[proxy]\nstate_dir = \"blocked/state\"\n");
+    std::fs::write(site.path().join("proxy.toml"), config)?;
+    let (_, error) = exits(site.path(), &["--config", "proxy.toml"], 1)?;
+    ensure!(
+        error.contains("proxy.state_dir") && error.contains("blocked/state"),
+        "{error}"
+    );
+    let config = site
+        .proxy_config("0s", "1s", "")
+        .replace("proxy-1.key", "a1.key");
+    std::fs::write(site.path().join("proxy.toml"), config)?;
+    let (_, error) = exits(site.path(), &["--config", "proxy.toml"], 2)?;
+    ensure!(
+        error.contains("proxy.toml:") && error.contains("a1.key"),
+        "{error}"
+    );
+    let (_, error) = exits(site.path(), &["--config", "missing.toml"], 2)?;
+    ensure!(error.contains("missing.toml"), "{error}");
+    Ok(())
+}
+
+/// The demo's own check, on free ports.
+#[test]
+fn demo_checks_itself() -> Result {
+    let dir = tempfile::tempdir()?;
+    let (printed, _) = exits(dir.path(), &["demo", "--check"], 0)?;
+    ensure!(
+        printed.lines().count() >= 9 && printed.lines().all(|line| line.starts_with("ok ")),
+        "{printed}"
+    );
+    ensure!(
+        std::fs::read_dir(dir.path())?.count() == 0,
+        "the demo left files"
+    );
+    Ok(())
+}

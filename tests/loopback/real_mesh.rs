@@ -1,0 +1,7 @@
+//! Several real proxies, and the commands that inspect them.
+
+mod agents;
+mod explain;
+mod rolling;
+mod trace;
+mod verbs;

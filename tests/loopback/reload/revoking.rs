@@ -1,0 +1,400 @@
+//! Each way to take access away, against each way in, in each state of the node. [`Removal::effect`] is the table of
+//! "Taking access away" in `docs/THREAT_MODEL.md`.
+
+mod ways;
+
+use std::fs;
+use std::net::SocketAddr;
+
+use anyhow::{Context as _, ensure};
+use certs::Kind;
+use futures_util::future::try_join_all;
+use mesh_harness::binary::{Process, free_port};
+use mesh_harness::pki::Pki;
+use mesh_harness::{Result, probe};
+use tokio::sync::Mutex;
+
+use self::ways::{Auth, Listener, TOKEN, Target, Way};
+use super::support::{EchoConnection, Installed, port};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Removal {
+    Token,
+    TokensFile,
+    Authority,
+    AuthorityFile,
+    DenyAtProxy,
+    DenyAtAgent,
+    Grant,
+    AddAuth,
+    AllowFrom,
+    IngressOrSite,
+    AgentAllow,
+}
+
+/// The state of the node whose files change.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum State {
+    Serving,
+    /// The first part of a drain, in which the node still accepts clients.
+    Notice,
+    /// The rest of the drain of a proxy, in which only its admin listener does.
+    Draining,
+    BrokenConfig,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Effect {
+    None,
+    /// New connections are refused, and open ones continue.
+    Refuses,
+    /// Open ones end too.
+    Ends,
+}
+
+impl Removal {
+    const ALL: [Self; 11] = [
+        Self::Token,
+        Self::TokensFile,
+        Self::Authority,
+        Self::AuthorityFile,
+        Self::DenyAtProxy,
+        Self::DenyAtAgent,
+        Self::Grant,
+        Self::AddAuth,
+        Self::AllowFrom,
+        Self::IngressOrSite,
+        Self::AgentAllow,
+    ];
+
+    fn effect(self, way: Way) -> Effect {
+        use Listener::{Admin, Connect, Forward, Passthrough, Socks5, Tcp, Udp};
+        let Way { listener, auth, .. } = way;
+        let is_ingress = !matches!(listener, Admin | Forward);
+        let is_gateway = matches!(listener, Connect | Socks5);
+        let (refuses, ends) = match self {
+            Self::Token | Self::TokensFile => {
+                (auth == Auth::Token, is_gateway || listener == Admin)
+            }
+            Self::Authority | Self::AuthorityFile => (auth == Auth::ClientCa, is_gateway),
+            Self::DenyAtProxy => (way.has_certificate(), true),
+            Self::DenyAtAgent => (way.has_certificate(), false),
+            Self::Grant | Self::AgentAllow => (listener != Admin, listener == Udp),
+            Self::AddAuth => (
+                auth == Auth::Open && !matches!(listener, Udp | Passthrough),
+                is_gateway || matches!(listener, Tcp | Admin),
+            ),
+            Self::AllowFrom => (is_ingress, listener == Udp),
+            Self::IngressOrSite => (
+                is_ingress,
+                listener == Udp || (is_gateway && auth == Auth::Token),
+            ),
+        };
+        match (refuses, ends) {
+            (false, _) => Effect::None,
+            (true, false) => Effect::Refuses,
+            (true, true) => Effect::Ends,
+        }
+    }
+
+    /// Such a removal waits for a valid config.
+    fn edits_config(self) -> bool {
+        matches!(
+            self,
+            Self::Grant | Self::AddAuth | Self::AllowFrom | Self::IngressOrSite | Self::AgentAllow
+        )
+    }
+
+    fn is_at_agent(self) -> bool {
+        matches!(self, Self::DenyAtAgent | Self::AgentAllow)
+    }
+}
+
+/// The inputs of the configs of a proxy and its agent.
+struct Fleet {
+    pki: Pki,
+    target: Target,
+    ways: Vec<Way>,
+    quic: SocketAddr,
+    /// A `tcp` ingress that never changes. Its connection keeps a drain from ending.
+    bystander: SocketAddr,
+    notice: &'static str,
+}
+
+impl Fleet {
+    async fn new(admin: Auth, notice: &'static str) -> Result<Self> {
+        Ok(Self {
+            pki: Pki::new("test.example.com")?,
+            target: Target::start().await?,
+            ways: Way::all(admin)?,
+            quic: free_port()?,
+            bystander: free_port()?,
+            notice,
+        })
+    }
+
+    fn config(&self, kind: Kind, removal: Option<Removal>) -> String {
+        let Self {
+            quic,
+            notice,
+            target,
+            ..
+        } = self;
+        if kind == Kind::Agent {
+            let allow = match removal {
+                Some(Removal::AgentAllow) => String::new(),
+                _ => format!("'{}', 'udp:{}'", target.tcp.addr, target.udp),
+            };
+            return format!(
+                "deny = 'denied'\n[agent]\nproxies = ['{quic}']\nallow = [{allow}]\ndrain_deadline = '2h'\n"
+            );
+        }
+        let who = match removal {
+            Some(Removal::Grant) => "",
+            _ => "'user:bob', 'token:bob', 'ingress:*'",
+        };
+        let tables = self.ways.iter().map(|&way| {
+            let with = |keys| way.tables(target, keys);
+            match (
+                removal.filter(|it| it.effect(way) != Effect::None),
+                way.listener,
+            ) {
+                (Some(Removal::AddAuth), Listener::Tcp) => with("auth.users = true"),
+                (Some(Removal::AddAuth), _) => with("auth.tokens_file = 'tokens'"),
+                (Some(Removal::AllowFrom), _) => with("allow_from = []"),
+                (Some(Removal::IngressOrSite), Listener::Site | Listener::Passthrough) => {
+                    with("").split("[[site]]").take(1).collect()
+                }
+                (Some(Removal::IngressOrSite), _) => String::new(),
+                _ => with(""),
+            }
+        });
+        format!(
+            "deny = 'denied'\n[quic]\nlisten = '{quic}'\nshards = 1\n\
+             [proxy]\ndrain_notice = '{notice}'\ndrain_deadline = '2h'\ndial_needs_grant = true\n\
+             [[grant]]\nwho = [{who}]\nmay = ['dial']\n{}{}",
+            port(self.bystander, target.tcp.addr),
+            tables.collect::<String>()
+        )
+    }
+
+    async fn start(&self, kind: Kind, name: &str) -> Result<Installed> {
+        let tokens = format!("bob:{TOKEN}\n");
+        let files = [
+            ("denied", ""),
+            ("tokens", &tokens),
+            ("clients.pem", self.pki.authority().ca_pem()),
+        ];
+        let node = Installed::start(&self.pki, kind, name, &self.config(kind, None), &files)?;
+        logged(&node, &format!("{kind} started")).await?;
+        Ok(node)
+    }
+
+    fn forward(&self, proxy: &Installed) -> Result<Process> {
+        let dir = proxy.path("user");
+        fs::create_dir(&dir)?;
+        self.pki.write(&dir, Kind::User, "bob")?;
+        let way = self.ways.iter().find(|it| it.listener == Listener::Forward);
+        let (port, target) = (way.context("no port")?.address.port(), self.target.tcp.addr);
+        let words = format!(
+            "forward --identity bob.pem --proxy {} {port}:a1/{target}",
+            self.quic
+        );
+        Process::start(&dir, &Vec::from_iter(words.split(' ')))
+    }
+}
+
+async fn logged(node: &Installed, text: &str) -> Result {
+    let found = probe::until(text, || node.process.log().contains(text));
+    found.await.with_context(|| node.process.log())
+}
+
+async fn take_access_away(removal: Removal, state: State) -> Result {
+    let is_closed = state == State::Draining;
+    let admin = if removal == Removal::AddAuth {
+        Auth::Open
+    } else {
+        Auth::Token
+    };
+    let fleet = Fleet::new(admin, if is_closed { "0s" } else { "1h" }).await?;
+    let proxy = fleet.start(Kind::Proxy, "p1").await?;
+    let agent = fleet.start(Kind::Agent, "a1").await?;
+    let forward = fleet.forward(&proxy)?;
+    let mut bystander = EchoConnection::connect(fleet.bystander).await?;
+    let bob = fleet.pki.issue(Kind::User, "bob")?;
+    let mut open = Vec::new();
+    for &way in &fleet.ways {
+        let entered =
+            probe::eventually(&format!("{way:?}"), || way.enter(&fleet.target, &bob)).await;
+        open.push((way, Mutex::new(entered?)));
+    }
+
+    let (node, kind) = if removal.is_at_agent() {
+        (&agent, Kind::Agent)
+    } else {
+        (&proxy, Kind::Proxy)
+    };
+    match state {
+        State::Serving => {}
+        State::Notice | State::Draining => {
+            node.process.signal("TERM")?;
+            node.wait_for_metric("mesh_draining", 1.0).await?;
+        }
+        State::BrokenConfig => {
+            node.configure(&(fleet.config(kind, None) + "[log]\nfirst_typo = 1"))?;
+            logged(node, "first_typo").await?;
+        }
+    }
+    let waits = state == State::BrokenConfig && removal.edits_config();
+    match removal {
+        Removal::Token => node.replace_file("tokens", "ann:the-token-of-ann-0123456789\n")?,
+        Removal::TokensFile => fs::remove_file(node.path("tokens"))?,
+        Removal::Authority => {
+            node.replace_file("clients.pem", Pki::new("other.test")?.authority().ca_pem())?;
+        }
+        Removal::AuthorityFile => fs::remove_file(node.path("clients.pem"))?,
+        Removal::DenyAtProxy if state == State::BrokenConfig => {
+            node.replace_file("denied", "typo\nuser:bob\n")?;
+        }
+        Removal::DenyAtProxy | Removal::DenyAtAgent => node.replace_file("denied", "user:bob\n")?,
+        Removal::Grant
+        | Removal::AddAuth
+        | Removal::AllowFrom
+        | Removal::IngressOrSite
+        | Removal::AgentAllow => {
+            let typo = if waits { "[log]\nsecond_typo = 1" } else { "" };
+            node.configure(&(fleet.config(kind, Some(removal)) + typo))?;
+        }
+    }
+    let is_deleted = matches!(removal, Removal::TokensFile | Removal::AuthorityFile);
+    let line = if waits {
+        "second_typo"
+    } else if is_deleted || state == State::BrokenConfig {
+        ": applied "
+    } else {
+        ": changed: "
+    };
+    logged(node, line).await?;
+
+    for (way, connection) in &open {
+        let effect = if waits {
+            Effect::None
+        } else {
+            removal.effect(*way)
+        };
+        let check = || async {
+            if !is_closed && (removal, way.listener) == (Removal::DenyAtProxy, Listener::Forward) {
+                // A new connection would wait for another proxy until its deadline.
+                let log = forward.log();
+                let attempts = log.split_once("could not connect to any proxy");
+                ensure!(
+                    attempts.is_some_and(|(_, why)| why.contains("is denied")),
+                    "{log}"
+                );
+            } else if !is_closed || way.listener == Listener::Admin {
+                let entered = way.enter(&fleet.target, &bob).await.map(drop);
+                ensure!(
+                    entered.is_ok() == (effect == Effect::None),
+                    "new: {entered:?}"
+                );
+            }
+            // The drain itself ends an idle flow.
+            if !is_closed || way.listener != Listener::Udp {
+                let checked = connection.lock().await.check().await;
+                ensure!(
+                    checked.is_err() == (effect == Effect::Ends),
+                    "open: {checked:?}"
+                );
+            }
+            Ok(())
+        };
+        probe::eventually(&format!("{effect:?} at {way:?}"), check).await?;
+    }
+    bystander.check().await
+}
+
+async fn check_all_removals(state: State) -> Result {
+    let removals = Removal::ALL
+        .into_iter()
+        .filter(|it| state != State::Draining || !it.is_at_agent());
+    let cases = removals.map(|removal| async move {
+        let result = Box::pin(take_access_away(removal, state)).await;
+        result.with_context(|| format!("{removal:?}"))
+    });
+    try_join_all(cases).await.map(drop)
+}
+
+#[tokio::test]
+async fn access_is_taken_away_while_serving() -> Result {
+    check_all_removals(State::Serving).await
+}
+
+#[tokio::test]
+async fn access_is_taken_away_during_the_notice() -> Result {
+    check_all_removals(State::Notice).await
+}
+
+#[tokio::test]
+async fn access_is_taken_away_during_a_drain() -> Result {
+    check_all_removals(State::Draining).await
+}
+
+#[tokio::test]
+async fn access_is_taken_away_beside_a_broken_config() -> Result {
+    check_all_removals(State::BrokenConfig).await
+}
+
+#[tokio::test]
+async fn a_drain_keeps_the_tunnels_of_a_moved_ingress_and_ends_those_of_agents() -> Result {
+    let mut fleet = Fleet::new(Auth::Open, "0s").await?;
+    fleet.ways.retain(|way| {
+        matches!(
+            (way.listener, way.auth),
+            (Listener::Connect, Auth::Token) | (Listener::Tcp, Auth::ClientCa)
+        )
+    });
+    let proxy = fleet.start(Kind::Proxy, "p1").await?;
+    let _agent = fleet.start(Kind::Agent, "a1").await?;
+    let mut bystander = EchoConnection::connect(fleet.bystander).await?;
+    let machine = fleet.pki.issue(Kind::Agent, "kiosk-1")?;
+    let mut tunnel = fleet.ways[0].enter(&fleet.target, &machine).await?;
+    let mut of_agent = fleet.ways[1].enter(&fleet.target, &machine).await?;
+    proxy.process.signal("TERM")?;
+    proxy.wait_for_metric("mesh_draining", 1.0).await?;
+
+    fleet.ways[0].address = free_port()?;
+    fleet.ways[1].auth = Auth::Users;
+    let _next_process = tokio::net::TcpListener::bind(fleet.ways[0].address).await?;
+    proxy.configure(&fleet.config(Kind::Proxy, None))?;
+    logged(&proxy, "while leaving: changed").await?;
+    ensure!(of_agent.check().await.is_err());
+    tunnel.check().await?;
+    proxy.replace_file("tokens", "typo")?;
+    logged(&proxy, "no other one accepts the token").await?;
+    bystander.check().await
+}
+
+#[tokio::test]
+async fn auth_users_admits_no_agent_at_any_ingress() -> Result {
+    let fleet = Fleet::new(Auth::Open, "0s").await?;
+    let _proxy = fleet.start(Kind::Proxy, "p1").await?;
+    let _agent = fleet.start(Kind::Agent, "a1").await?;
+    EchoConnection::connect(fleet.bystander).await?;
+    let machine = fleet.pki.issue(Kind::Agent, "kiosk-1")?;
+    let without_grant = fleet.pki.issue(Kind::User, "ann")?;
+    let foreign = Pki::new("test.example.com")?.issue(Kind::User, "bob")?;
+    for way in &fleet.ways {
+        if way.has_certificate() && way.listener != Listener::Forward {
+            let admits = async |client| way.enter(&fleet.target, client).await.is_ok();
+            ensure!(
+                admits(&machine).await == (way.auth == Auth::ClientCa),
+                "{way:?}"
+            );
+            ensure!(
+                !admits(&without_grant).await && !admits(&foreign).await,
+                "{way:?}"
+            );
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,17 @@
+//! Real nodes on a simulated network, in virtual time.
+
+#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
+
+mod agents;
+mod bad_mesh;
+mod clusters;
+mod explore;
+mod failover;
+mod hazards;
+mod large;
+mod mesh;
+mod renewal;
+mod resume;
+mod sim;
+mod sites;
+mod websocket;

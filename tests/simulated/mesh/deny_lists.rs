@@ -1,0 +1,114 @@
+//! Proxies compare their deny lists.
+
+use std::sync::Arc;
+
+use anyhow::{Context as _, ensure};
+use certs::Kind;
+use mesh_harness::Result;
+use mesh_harness::sim::{NodeId, World, run};
+use mesh_proto::wire::{FRAME_HEADER_BYTES, Frame as _, FrameHeader, PeerFrame};
+
+use crate::mesh::support::{SECOND, is_meshed};
+
+/// Returns the peers that the problem of a proxy names.
+fn differing(world: &World, proxy: NodeId) -> Result<String> {
+    let mut problems = world.proxy(proxy)?.reports().status().problems;
+    problems.retain(|problem| problem.kind_name() == "deny_lists_differ");
+    let Some(problem) = problems.pop() else {
+        return Ok(String::new());
+    };
+    ensure!(problem.remedy.contains("tls.deny"), "{problem:?}");
+    let (_, peers) = problem.what.split_once("that of ").context("no peers")?;
+    Ok(peers.to_owned())
+}
+
+fn all_differing(world: &World) -> Result<Vec<String>> {
+    let proxies = world.proxies().iter();
+    proxies.map(|proxy| differing(world, *proxy)).collect()
+}
+
+fn deny(world: &mut World, proxy: NodeId, entries: &[&str]) -> Result {
+    for entry in entries {
+        world.settings(proxy).deny(entry)?;
+    }
+    world.reload(proxy)
+}
+
+#[test]
+fn a_lasting_difference_of_deny_lists_is_a_problem() -> Result {
+    let name = "a_lasting_difference_of_deny_lists_is_a_problem";
+    run(name, 1, async |world| {
+        let proxies = world.start_proxies(3).await?;
+        world.until("a mesh", |w| is_meshed(w, &proxies)).await?;
+        world.run_for(90 * SECOND).await;
+        assert_eq!(all_differing(world)?, ["", "", ""]);
+
+        let entries = ["agent:a1", "serial 8f:0a"];
+        let respelled = ["serial 008F0A", "spiffe://sim.example.com/agent/a1"];
+        deny(world, proxies[0], &entries)?;
+        deny(world, proxies[1], &respelled)?;
+        world.run_for(30 * SECOND).await;
+        // The replacement of its connections does not restart the time.
+        let renewed = world.pki().issue(Kind::Proxy, "proxy-3")?;
+        world.config(proxies[2]).common_mut().credentials = renewed;
+        world.reload(proxies[2])?;
+        world.run_for(25 * SECOND).await;
+        assert_eq!(all_differing(world)?, ["", "", ""]);
+        world.run_for(10 * SECOND).await;
+        let expected = ["proxy-3", "proxy-3", "proxy-1, proxy-2"];
+        assert_eq!(all_differing(world)?, expected);
+        // A node without a listener counts its problems once an hour.
+        world.run_for(3600 * SECOND).await;
+        let counted = r#"mesh_problems{kind="deny_lists_differ"}"#;
+        ensure!(world.metrics(proxies[0])?.get(counted)? > 0.0);
+
+        world.stop(proxies[2]).await?;
+        world.run_for(SECOND).await;
+        assert_eq!(differing(world, proxies[0])?, "");
+        world.restart(proxies[2]).await?;
+        world.run_for(90 * SECOND).await;
+        assert_eq!(all_differing(world)?, expected);
+
+        deny(world, proxies[2], &entries)?;
+        world.run_for(SECOND).await;
+        assert_eq!(all_differing(world)?, ["", "", ""]);
+        Ok(())
+    })
+}
+
+/// Removes the digests from the frames to peers, as version 0.1.0 sends them.
+fn without_digests(frame: Vec<u8>) -> Vec<u8> {
+    let (header, body) = frame.split_first_chunk::<FRAME_HEADER_BYTES>().unwrap();
+    let header = FrameHeader::decode(*header, body.len()).unwrap();
+    let Ok(Some(mut decoded)) = PeerFrame::decode(header, body) else {
+        return frame;
+    };
+    match &mut decoded {
+        PeerFrame::Hello(hello) => hello.ext.clear(),
+        PeerFrame::Changed(changed) => changed.ext.retain(|(tag, _)| *tag == 1),
+        PeerFrame::TakenForDead(_) => {}
+    }
+    let mut bytes = Vec::new();
+    decoded.encode(&mut bytes).unwrap();
+    bytes
+}
+
+#[test]
+fn a_peer_without_a_digest_is_not_compared() -> Result {
+    let name = "a_peer_without_a_digest_is_not_compared";
+    run(name, 1, async |world| {
+        let proxies = world.start_proxies_with(2, |index, plan| {
+            if index == 1 {
+                plan.hooks.on_frame = Some(Arc::new(without_digests));
+            }
+            Ok(())
+        });
+        let proxies = proxies.await?;
+        world.until("a mesh", |w| is_meshed(w, &proxies)).await?;
+        deny(world, proxies[0], &["agent:a1"])?;
+        world.run_for(300 * SECOND).await;
+        ensure!(is_meshed(world, &proxies));
+        assert_eq!(all_differing(world)?, ["", "proxy-1"]);
+        Ok(())
+    })
+}

@@ -1,0 +1,11 @@
+//! Renewal of certificates: over long times, and with invalid requests and answers.
+
+mod checks;
+mod enrolment;
+mod final_end;
+mod hops;
+mod moves;
+mod spread;
+mod support;
+mod tokens;
+mod year;

@@ -1,0 +1,152 @@
+//! Streams that end without a new path: both sockets are reset.
+
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::ensure;
+use certs::Kind;
+use mesh_harness::sim::{World, run};
+use mesh_harness::{Result, logs};
+use node::config::{self, Sources};
+
+use super::sockets::expect_reset;
+use super::support::{
+    DETECTION, Fleet, MS, SECOND, TIMEOUT, detached_streams, expect_no_request_to_resume,
+};
+
+/// Starts a fleet with these timeouts. That of the agent can only be set in a file, which is written to `dir`.
+async fn with_timeouts(
+    world: &mut World,
+    dir: &Path,
+    origin: Duration,
+    agent: Duration,
+) -> Result<Fleet> {
+    world.pki().write(dir, Kind::Agent, "a-1")?;
+    let text = format!(
+        "role = \"agent\"\n[tls]\nca = \"ca.pem\"\ncert = \"a-1.pem\"\nkey = \"a-1.key\"\n\
+         [agent]\nproxies = [\"proxy.example.com:7443\"]\nresume_timeout = \"{}s\"\n",
+        agent.as_secs()
+    );
+    std::fs::write(dir.join("agent.toml"), text)?;
+    let sources = Sources {
+        file: Some(dir.join("agent.toml")),
+        ..Sources::default()
+    };
+    let settings = config::load(&sources)?.into_settings();
+    let fleet = Fleet::start_with(world, 2, |plan| {
+        plan.settings = settings.clone();
+        Ok(())
+    })
+    .await?;
+    fleet.user.client.set_resume_timeout(origin);
+    Ok(fleet)
+}
+
+#[test]
+fn the_shorter_timeout_resets_both_sockets() -> Result {
+    let (name, shorter) = ("the_shorter_timeout_resets_both_sockets", 40 * SECOND);
+    for (origin, agent) in [(shorter, TIMEOUT), (TIMEOUT, shorter)] {
+        let dir = tempfile::tempdir()?;
+        run(name, 1, async |world| {
+            let fleet = with_timeouts(world, dir.path(), origin, agent).await?;
+            let mut sockets = fleet.open().await?;
+            for &proxy in &fleet.proxies {
+                world.kill(proxy);
+            }
+            for waited in sockets.expect_resets(DETECTION + shorter).await? {
+                ensure!(waited >= shorter, "reset after {waited:?}");
+            }
+            let metrics = world.metrics(fleet.agent)?;
+            ensure!(metrics.get("mesh_agent_unresumed_streams_total")? == 1.0);
+            ensure!(detached_streams(world, fleet.agent)? == 0.0);
+            Ok(())
+        })?;
+    }
+    Ok(())
+}
+
+#[test]
+fn a_timeout_of_zero_at_either_end_gives_plain_streams() -> Result {
+    let name = "a_timeout_of_zero_at_either_end_gives_plain_streams";
+    for (origin, agent) in [(Duration::ZERO, TIMEOUT), (TIMEOUT, Duration::ZERO)] {
+        let dir = tempfile::tempdir()?;
+        run(name, 1, async |world| {
+            let fleet = with_timeouts(world, dir.path(), origin, agent).await?;
+            let mut sockets = fleet.open().await?;
+            world.kill(fleet.proxies[0]);
+            sockets.expect_resets(DETECTION).await?;
+            // Another path existed.
+            fleet.open().await?;
+            expect_no_request_to_resume(world, fleet.agent)
+        })?;
+    }
+    Ok(())
+}
+
+/// The user first closes its ports, or ends only its client.
+#[test]
+fn the_exit_of_a_user_leaves_no_detached_stream() -> Result {
+    let name = "the_exit_of_a_user_leaves_no_detached_stream";
+    for closes_ports in [true, false] {
+        run(name, 1, async |world| {
+            let fleet = Fleet::start(world).await?;
+            let mut sockets = fleet.open().await?;
+            if closes_ports {
+                ensure!(fleet.user.stop().await == 1);
+            } else {
+                fleet.user.client.shutdown().await;
+            }
+            sockets.expect_resets(SECOND).await?;
+            ensure!(detached_streams(world, fleet.agent)? == 0.0);
+            Ok(())
+        })?;
+    }
+    Ok(())
+}
+
+#[test]
+fn the_exit_of_an_agent_leaves_no_paused_stream() -> Result {
+    let name = "the_exit_of_an_agent_leaves_no_paused_stream";
+    run(name, 1, async |world| {
+        let fleet = Fleet::start(world).await?;
+        let mut sockets = fleet.open().await?;
+        world.stop(fleet.agent).await?;
+        sockets.expect_resets(SECOND).await?;
+        Ok(())
+    })
+}
+
+/// A connection of the agent carries fewer streams than the limit, so the principal uses two proxies.
+#[test]
+fn detached_streams_of_a_principal_are_limited() -> Result {
+    let name = "detached_streams_of_a_principal_are_limited";
+    let (log, scenario) = (logs::capture(), logs::of_scenario(name));
+    run(name, 1, async |world| {
+        let fleet = Fleet::start_with(world, 2, |plan| {
+            plan.config.common.quic.streams_max = 64;
+            Ok(())
+        })
+        .await?;
+        let (host, target) = (world.net().add_host("second"), &fleet.target);
+        let second = target.start_user(world, host, &fleet.proxies[1..]).await?;
+        let mut streams = Vec::new();
+        for _ in 0..35 {
+            streams.push(target.open(&fleet.user).await?);
+            streams.push(target.open(&second).await?);
+        }
+        for &proxy in &fleet.proxies {
+            world.kill(proxy);
+        }
+        world.run_for(DETECTION).await;
+        ensure!(detached_streams(world, fleet.agent)? == 64.0);
+        let mut resets = 0;
+        for sockets in &mut streams {
+            resets += usize::from(expect_reset(&mut sockets.target, MS).await.is_ok());
+        }
+        ensure!(resets == 70 - 64, "{resets} streams were reset");
+        let warnings = log.lines_with(&[&scenario, "WARN", "raise quic.streams_max"]);
+        ensure!(warnings.len() == 1, "{warnings:?}");
+        ensure!(warnings[0]["principal"] == "user:alice", "{warnings:?}");
+        Ok(())
+    })
+}

@@ -1,0 +1,207 @@
+//! Sessions of each kind of Kubernetes workload, with the variables and files of its pod.
+
+use std::fs;
+
+use mesh_harness::Result;
+use mesh_harness::binary::Process;
+use serde_json::{Value, json};
+
+use super::super::container::DOCKER;
+use super::super::support::{DEV, Office, ROOT, in_session};
+use super::IN_POD;
+
+const TABLES: &str = r#"
+[[service]]
+name = "logs-http"
+address = "127.0.0.1:8001"
+
+[[workload]]
+name = "logs.shop"
+who = ["user:alice"]
+intercept = ["logs-http"]
+
+[[workload]]
+name = "*"
+who = ["user:*"]
+secrets_for = ["user:alice"]
+intercept = ["*"]
+"#;
+
+const BOB: &str = "MESH_IDENTITY=/shared/bob.pem";
+
+#[test]
+fn each_kind_of_workload_has_its_variables() -> Result {
+    let (mut office, _server) = start()?;
+    let env = |office: &Office, name: &str, variable: &str| -> Result<Value> {
+        let script = format!("mesh session env a1/{name} --format json");
+        Ok(serde_json::from_str::<Value>(&office.laptop.sh(DEV, &script)?)?[variable].take())
+    };
+    for (name, variable, expected) in [
+        ("db", "POD", "db-1"),
+        ("db.shop", "USERS_SERVICE_PORT_ADMIN", "8080"),
+        ("logs", "LEVEL", "info"),
+        ("migrate", "LEVEL", "info"),
+        ("nightly", "LEVEL", "info"),
+        ("lone", "POD", "lone"),
+        ("first", "LEVEL", "deployment"),
+    ] {
+        assert_eq!(env(&office, name, variable)?, expected, "{name}");
+    }
+    for (name, message) in [
+        ("twice", "a Job and of a Pod: set workload.kind"),
+        (
+            "none",
+            "deployments/none in the namespace shop does not exist",
+        ),
+        ("db.other", "offers no workload"),
+    ] {
+        let script = format!("mesh session env a1/{name}");
+        office.laptop.exits(DEV, &script, 1, message)?;
+    }
+    office.reconfigure("\"logs.shop\"", "'twice'\nkind = 'Pod'")?;
+    assert_eq!(env(&office, "twice", "POD")?, "twice");
+
+    let script = "mesh session env a1/pair";
+    office
+        .laptop
+        .exits(DEV, script, 0, "has the first of sidecar, main")?;
+    office.reconfigure("'twice'\nkind = 'Pod'", "'pair'\ncontainer = 'main'")?;
+    assert_eq!(env(&office, "pair", "LEVEL")?, "main");
+    office.reconfigure("'main'", "'mian'")?;
+    office
+        .laptop
+        .exits(DEV, script, 1, "pair has no container mian")
+}
+
+#[test]
+fn star_does_not_bypass_the_table_of_a_workload() -> Result {
+    let (office, _server) = start()?;
+    for (name, message) in [
+        ("logs", "offers no workload"),
+        ("logs.shop", "offers no workload"),
+        ("db-1", "belongs to the StatefulSet db"),
+        ("db-1", "or name the pod in a [[workload]]"),
+        ("canary", "such as a Rollout, name one of its pods"),
+    ] {
+        let script = format!("{BOB} mesh session env a1/{name}");
+        office.laptop.exits(DEV, &script, 1, message)?;
+    }
+    for service in ["web", "logs-http"] {
+        let script =
+            format!("{BOB} mesh session exec a1/db --intercept {service}=9000 --all -- true");
+        let message = format!("does not permit user:bob to intercept {service}");
+        office.laptop.exits(DEV, &script, 125, &message)?;
+    }
+    Ok(())
+}
+
+#[test]
+fn tokens_and_the_meshs_own_objects_are_withheld() -> Result {
+    let (office, _server) = start()?;
+    let script = "test -z \"$TOKEN$IDENTITY\"; test ! -e /etc/token; test ! -e /etc/identity";
+    for message in [
+        "/etc/token (secrets/token: a service account's token is never delivered)",
+        "/etc/identity (secrets/identity has an identity of the mesh",
+        "/etc/enrolment (secrets/enrolment has an identity of the mesh",
+        "/etc/authority (secrets/authority has an identity of the mesh",
+    ] {
+        office.laptop.exits(DEV, &in_db(script), 0, message)?;
+    }
+    let laptop = &office.laptop;
+    laptop.exits(DEV, "mesh session env a1/agent", 1, "is a part of the mesh")?;
+    let script = format!("{IN_POD}; echo shop >$account/namespace");
+    office.remote.sh(ROOT, &script)?;
+    laptop.exits(
+        DEV,
+        "mesh session env a1/db",
+        1,
+        "the agent's own namespace",
+    )
+}
+
+#[test]
+fn files_of_a_pod_appear_and_follow_changes() -> Result {
+    let (office, _server) = start()?;
+    let laptop = &office.laptop;
+    for message in [
+        "/keys/app/KEY (needs workload.secrets_for",
+        "/etc/ssh/ssh_config.d/zz.conf (configures the tools of this machine",
+        "/srv/data (a volume of the pod needs kubernetes.tap",
+    ] {
+        let script = in_db("test -e /etc/app/LEVEL; test -e /usr/src/app/level; test ! -e /keys");
+        laptop.exits(DEV, &format!("{BOB} {script}"), 0, message)?;
+    }
+    let _session = laptop.start(DEV, "mesh session start a1/db", "isolation: ")?;
+    let script = "stat -c %a /etc/app/LEVEL /keys/app/KEY; base64 /etc/app/BIN; cat /keys/app/KEY";
+    assert_eq!(
+        laptop.sh(DEV, &in_db(script))?,
+        "644\n440\n/wA=\nopensesame"
+    );
+    let script = "sed -i 's/\"info\"/\"debug\"/; s/\"OLD\"/\"NEW\"/' /shared/objects.json";
+    office.remote.sh(ROOT, script)?;
+    let script = "eventually grep debug /etc/app/LEVEL; eventually test -e /etc/app/NEW; eventually ! touch /etc/app/LEVEL; ls /etc/app";
+    assert_eq!(laptop.sh(DEV, &in_db(script))?, "BIN\nLEVEL\nNEW");
+    assert!(!office.agent.log().contains("opensesame"));
+    Ok(())
+}
+
+#[test]
+fn containers_keep_secrets_private_and_remove_updated_files() -> Result {
+    let (office, _server) = start()?;
+    let laptop = &office.laptop;
+    laptop.sh(ROOT, "rm /dev/net/tun /usr/bin/pasta; cp /etc/hosts /run/hosts; mount --bind /run/hosts /etc/hosts")?;
+    laptop.sh(ROOT, "mkdir -p /run/project/.git")?;
+    let mut session = laptop.start(DOCKER, "mesh session start a1/db", "isolation: container")?;
+    session.wait_for_log("/run/project/KEY (is in the Git repository /run/project")?;
+    let script = "stat -c %a /etc/app/LEVEL /keys/app/KEY";
+    assert_eq!(laptop.sh(DOCKER, script)?, "644\n400");
+    office
+        .remote
+        .sh(ROOT, "sed -i s/info/debug/ /shared/objects.json")?;
+    laptop.sh(DOCKER, "eventually grep debug /etc/app/LEVEL")?;
+    session.signal("TERM")?;
+    session.wait()?;
+    laptop
+        .sh(ROOT, "test ! -e /etc/app; test ! -e /keys")
+        .map(drop)
+}
+
+fn in_db(script: &str) -> String {
+    in_session(script).replace("a1/web", "a1/db")
+}
+
+/// Starts an agent that may read all workloads of `shop`, and runs in another namespace.
+fn start() -> Result<(Office, Process)> {
+    let (mut office, server) = super::start()?;
+    let path = |name: &str| office.shared.path().join(name);
+    let mut objects: Value = serde_json::from_slice(&fs::read(path("objects.json"))?)?;
+    let added: serde_json::Map<_, _> = serde_saphyr::from_str(include_str!("pods.yaml"))?;
+    for (name, object) in added {
+        objects[name] = object;
+    }
+    let script =
+        "mesh certs bundle enrol web --dir /shared/authority --proxy p --output /shared/web.join";
+    office.remote.sh(ROOT, script)?;
+    for (secret, file) in [
+        ("secrets/identity", "a1.pem"),
+        ("secrets/enrolment", "web.join"),
+        ("secrets/authority", "authority/ca.key"),
+    ] {
+        let script = format!("base64 -w0 /shared/{file}");
+        objects[secret]["data"]["file"] = office.remote.sh(ROOT, &script)?.into();
+    }
+    let resources = "services endpointslices deployments statefulsets daemonsets jobs cronjobs pods configmaps secrets";
+    let role = json!({"rules": [{
+        "apiGroups": ["", "apps", "batch", "discovery.k8s.io"],
+        "resources": Vec::from_iter(resources.split(' ')),
+        "verbs": ["get", "list", "watch"],
+    }]});
+    for (name, content) in [("objects.json", objects), ("role.json", role)] {
+        fs::write(path("next"), content.to_string())?;
+        fs::rename(path("next"), path(name))?;
+    }
+    let script = format!("{IN_POD}; echo mesh >$account/namespace");
+    office.remote.sh(ROOT, &script)?;
+    office.reconfigure("[kubernetes]", &format!("{TABLES}\n[kubernetes]"))?;
+    Ok((office, server))
+}

@@ -1,0 +1,107 @@
+//! `mesh ssh-config` with real ssh and sshd.
+
+use std::fs;
+use std::process::Command;
+
+use mesh_harness::programs::{self, run};
+use mesh_harness::sshd::Sshd;
+use mesh_harness::{Result, binary};
+
+use super::support::{Account, bundle, cluster};
+
+const HOST: &str = "a1.test.example.com";
+
+/// Returns a shell for `script` in the account, which has only `mesh` in its `bin`.
+fn shell(account: &Account, script: &str) -> Result<Command> {
+    let mut shell = programs::command("sh")?;
+    let path = std::env::var("PATH")?;
+    shell
+        .args(["-ec", script])
+        .env_clear()
+        .env("HOME", account.home())
+        .env("PATH", format!("{}/bin:{path}", account.home().display()))
+        .current_dir(account.home());
+    Ok(shell)
+}
+
+/// Runs the two commands of a new user. `config` is the previous config of ssh.
+fn set_up(account: &Account, file: &str, config: &str) -> Result {
+    fs::create_dir(account.home().join("bin"))?;
+    std::os::unix::fs::symlink(binary::path()?, account.home().join("bin/mesh"))?;
+    account.write("alice.join", file)?;
+    account.write("config", config)?;
+    let script = "mesh login alice.join; mesh ssh-config >> config";
+    run(&mut shell(account, script)?)?.must().map(drop)
+}
+
+#[test]
+fn one_file_and_two_commands_lead_to_ssh() -> Result {
+    let (site, account, remote) = (cluster("")?, Account::new()?, tempfile::tempdir()?);
+    let sshd = Sshd::start(None)?;
+    let (port, known_hosts) = (sshd.addr().port(), sshd.path("known_hosts"));
+    // It lacks the last line end.
+    let config = format!(
+        "Port {port}\nIdentityFile {}\nUserKnownHostsFile {}\nStrictHostKeyChecking accept-new\n\
+         IdentitiesOnly yes\nBatchMode yes",
+        sshd.key().display(),
+        known_hosts.display()
+    );
+    set_up(&account, &bundle(&site, "user", "alice")?, &config)?;
+
+    // The lines depend on neither the environment nor the current login.
+    let script = format!(
+        "export HOME=/nonexistent MESH_PROXY=quic://invalid MESH_IDENTITY=missing.pem
+        ssh -F config {HOST} echo ssh
+        echo scp > file; scp -F config file {HOST}:{remote}/copy
+        rsync -e 'ssh -F config' {HOST}:{remote}/copy back; cat back
+        git init -q --bare {remote}/repository
+        GIT_SSH_COMMAND='ssh -F config' git ls-remote {HOST}:{remote}/repository
+        ssh -F config -J {HOST} 127.0.0.1 echo jump",
+        remote = remote.path().display()
+    );
+    let finished = run(&mut shell(&account, &script)?)?.must()?;
+    assert_eq!(finished.text(), "ssh\nscp\njump\n");
+    let known = fs::read_to_string(known_hosts)?;
+    assert!(known.starts_with(&format!("[{HOST}]:{port} ")), "{known}");
+
+    account.mesh("logout", 0, "logged out")?;
+    let refused = run(&mut shell(&account, &format!("ssh -F config {HOST} true"))?)?;
+    assert!(
+        refused.stderr.contains("not logged in to test.example.com"),
+        "{}",
+        refused.stderr
+    );
+    Ok(())
+}
+
+#[test]
+fn host_names_stay_text_in_the_proxy_command() -> Result {
+    let (site, account) = (cluster("")?, Account::new()?);
+    set_up(&account, &bundle(&site, "user", "alice")?, "")?;
+    // Recent versions of ssh reject most of these names as arguments, and none as `HostName`. The second pass matches
+    // `Host` against it.
+    let config = fs::read_to_string(account.home().join("config"))?;
+    for (name, reaches_mesh) in [
+        ("$(>marker)", true),
+        ("`>marker`", true),
+        ("--proxy=x", true),
+        ("'$(>marker)'", false),
+        ("a1/unix:/x", false),
+        ("a1.below", false),
+    ] {
+        let alias = format!("Host alias\nHostName \"{name}.test.example.com\"\nMatch final all\n");
+        account.write("aliased", alias + &config)?;
+        let shown = run(&mut shell(&account, "ssh -F aliased -G alias")?)?.must()?;
+        assert_eq!(
+            shown.text().contains("proxycommand"),
+            reaches_mesh,
+            "{name}"
+        );
+        if reaches_mesh {
+            let error = run(&mut shell(&account, "ssh -F aliased alias true")?)?.stderr;
+            assert!(error.contains("error: --stdio"), "{name}: {error}");
+            assert!(!account.home().join("marker").exists(), "{name}");
+        }
+    }
+    Ok(())
+}

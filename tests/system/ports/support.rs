@@ -1,0 +1,203 @@
+//! Two proxies and an agent, and targets that the test itself serves.
+
+use std::fs;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::Path;
+
+use anyhow::{Context as _, ensure};
+use mesh_harness::binary::{self, Process, free_port};
+use mesh_harness::curl::curled;
+use mesh_harness::installation::Site;
+use mesh_harness::probe::{self, PATIENCE};
+use mesh_harness::{Result, programs};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::{TcpListener, TcpStream, UdpSocket};
+use tokio::time::timeout;
+
+/// Returns the first of `count` consecutive free ports.
+pub(super) fn free_ports(count: u16) -> Result<u16> {
+    let (mut first, mut found) = (0, 0);
+    while found < count {
+        let port = free_port()?.port();
+        (first, found) = if port == first + found {
+            (first, found + 1)
+        } else {
+            (port, 1)
+        };
+    }
+    Ok(first)
+}
+
+pub(super) fn local(port: u16) -> SocketAddr {
+    (Ipv4Addr::LOCALHOST, port).into()
+}
+
+/// Returns the text of `count` loopback ports from `first`.
+pub(super) fn range(first: u16, count: u16) -> String {
+    format!("{}-{}", local(first), first + count - 1)
+}
+
+/// Returns an `[[ingress]]` that leads to `a1`. `target` has no `udp:`.
+pub(super) fn ingress(kind: &str, listen: &str, target: &str) -> String {
+    let prefix = if kind == "udp" { "udp:" } else { "" };
+    format!(
+        "[[ingress]]\nkind = '{kind}'\nlisten = '{listen}'\nagent = 'a1'\ntarget = '{prefix}{target}'\n"
+    )
+}
+
+/// Returns the start of a node's config.
+fn node(role: &str, name: &str) -> String {
+    format!(
+        "role = '{role}'\nreload_on = 'signal'\ntls = {{ ca = 'certs/ca.pem', cert = 'certs/{name}.pem', key = 'certs/{name}.key' }}\n"
+    )
+}
+
+fn start(dir: &Path, role: &str, file: &str, config: &str) -> Result<Process> {
+    fs::write(dir.join(file), config)?;
+    Process::start(dir, &["--role", role, "--config", file])
+}
+
+/// `proxy-1` has the ingresses, and reaches `a1` through `proxy-2`.
+pub(super) struct TwoProxies {
+    pub(super) proxy: Process,
+    _others: [Process; 2],
+    /// The config of `proxy-1` without its ingresses.
+    base: String,
+    metrics: SocketAddr,
+    pub(super) site: Site,
+}
+
+impl TwoProxies {
+    pub(super) async fn start(ingresses: &str) -> Result<Self> {
+        let site = Site::new()?;
+        let dir = site.dir();
+        binary::must(
+            dir,
+            &["certs", "issue", "proxy", "proxy-2", "--dir", "certs"],
+        )?;
+        let (quic, peer_quic, metrics) = (free_port()?, free_port()?, free_port()?);
+        let config = node("proxy", "proxy-2") + &format!("quic.listen = '{peer_quic}'");
+        let mut peer = start(dir, "proxy", "peer.toml", &config)?;
+        peer.wait_for_log("proxy started")?;
+        let config = node("agent", "a1")
+            + &format!(
+                "[agent]\nproxies = ['{peer_quic}']\nconnection_count = 1\nrebalance = false\n\
+                 allow = ['127.0.0.0/8:*', 'udp:127.0.0.0/8:*']"
+            );
+        let agent = start(dir, "agent", "agent.toml", &config)?;
+        peer.wait_for_log("agent connected")?;
+        let base = node("proxy", "proxy-1")
+            + &format!(
+                "quic.listen = '{quic}'\nmetrics.listen = '{metrics}'\n\
+                 proxy = {{ peers = ['{peer_quic}'], drain_notice = '0s', drain_deadline = '1h' }}\n"
+            );
+        let mut proxy = start(dir, "proxy", "proxy.toml", &format!("{base}{ingresses}"))?;
+        proxy.wait_for_log("proxy started")?;
+        let ready = format!("http://{metrics}/readyz");
+        probe::eventually("proxy-1 knows the agent", || async {
+            curled(&["--fail", &ready])
+        })
+        .await?;
+        Ok(Self {
+            proxy,
+            _others: [agent, peer],
+            base,
+            metrics,
+            site,
+        })
+    }
+
+    /// Replaces the ingresses, and waits for another `logged` in the log.
+    pub(super) fn reload(&mut self, ingresses: &str, logged: &str) -> Result {
+        let before = self.proxy.log().matches(logged).count();
+        let config = format!("{}{ingresses}", self.base);
+        fs::write(self.site.dir().join("proxy.toml"), config)?;
+        self.proxy.signal("HUP")?;
+        self.proxy.wait_for_logs(logged, before + 1)
+    }
+
+    /// Waits until a series of `proxy-1` has `value`.
+    pub(super) async fn wait_for(&self, series: &str, value: u32) -> Result {
+        probe::eventually(series, || async {
+            let found = binary::metrics(self.metrics).await?.get(series)?;
+            ensure!(found == f64::from(value), "it is {found}");
+            Ok(())
+        })
+        .await
+    }
+}
+
+/// Writes the config of a proxy without peers to `alone.toml`.
+pub(super) fn write_lone_proxy(site: &Site, ingresses: &str) -> Result {
+    let config =
+        node("proxy", "proxy-1") + &format!("quic.listen = '{}'\n{ingresses}", free_port()?);
+    Ok(fs::write(site.dir().join("alone.toml"), config)?)
+}
+
+/// Consecutive ports, each for TCP and UDP.
+pub(super) struct Targets {
+    pub(super) first: u16,
+    sockets: Vec<(TcpListener, UdpSocket)>,
+}
+
+impl Targets {
+    pub(super) async fn bind(count: u16) -> Result<Self> {
+        let (first, mut sockets) = (free_ports(count)?, Vec::new());
+        for address in (first..first + count).map(local) {
+            sockets.push((
+                TcpListener::bind(address).await?,
+                UdpSocket::bind(address).await?,
+            ));
+        }
+        Ok(Self { first, sockets })
+    }
+
+    /// Accepts a connection at the target with this index.
+    pub(super) async fn accept(&self, index: usize) -> Result<TcpStream> {
+        let accepted = timeout(PATIENCE, self.sockets[index].0.accept()).await;
+        Ok(accepted.context("no connection at the target")??.0)
+    }
+
+    /// Checks that a packet of `client` to `port` is the next one at the target with this index, and that the answer
+    /// returns from `port`.
+    pub(super) async fn exchange(&self, client: &UdpSocket, port: u16, index: usize) -> Result {
+        let (target, mut packet) = (&self.sockets[index].1, [0; 16]);
+        client.send_to(b"query", local(port)).await?;
+        let received = timeout(PATIENCE, target.recv_from(&mut packet)).await;
+        let (bytes, agent) = received.context("no packet at the target")??;
+        ensure!(packet[..bytes] == *b"query");
+        target.send_to(b"answer", agent).await?;
+        let (bytes, sender) = timeout(PATIENCE, client.recv_from(&mut packet)).await??;
+        ensure!(packet[..bytes] == *b"answer" && sender == local(port));
+        Ok(())
+    }
+
+    /// Checks that a new client of `port` reaches the target with this index.
+    pub(super) async fn reach(&self, kind: &str, port: u16, index: usize) -> Result {
+        if kind == "udp" {
+            return self
+                .exchange(&UdpSocket::bind(local(0)).await?, port, index)
+                .await;
+        }
+        let mut client = TcpStream::connect(local(port)).await?;
+        passes(&mut self.accept(index).await?, &mut client).await
+    }
+}
+
+/// Checks that a byte passes from one end of a connection to the other.
+pub(super) async fn passes(from: &mut TcpStream, to: &mut TcpStream) -> Result {
+    from.write_u8(7).await?;
+    ensure!(timeout(PATIENCE, to.read_u8()).await?? == 7);
+    Ok(())
+}
+
+/// Returns the inode of the socket that listens on a loopback port, or `None` if the port is closed.
+pub(super) fn socket_at(kind: &str, port: u16) -> Result<Option<String>> {
+    let options = if kind == "udp" { "-Hlneu" } else { "-Hlnet" };
+    let mut ss = programs::command("ss")?;
+    let listed = programs::run(ss.args([options, "src", &local(port).to_string()]))?
+        .must()?
+        .text();
+    let mut fields = listed.split_whitespace();
+    Ok(fields.find(|it| it.starts_with("ino:")).map(str::to_owned))
+}

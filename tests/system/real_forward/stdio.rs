@@ -1,0 +1,186 @@
+//! `mesh forward --stdio`: one connection on standard input and output, alone and as ssh's `ProxyCommand`.
+
+#![expect(
+    clippy::disallowed_methods,
+    reason = "waits for a process in real time"
+)]
+
+use std::io::{Read as _, Write as _};
+use std::process::{Child, Command, Stdio};
+
+use anyhow::{Context as _, ensure};
+use mesh_harness::programs::{Finished, run, run_fed, run_piped};
+use mesh_harness::services::Service;
+use mesh_harness::sshd::Sshd;
+use mesh_harness::{Result, binary, web};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpListener;
+
+use super::support::Mesh;
+
+/// The command that connects to `remote`.
+fn stdio(mesh: &Mesh, remote: &str) -> Result<Command> {
+    let mut command = binary::program()?;
+    command
+        .args(["forward", "--identity", "certs/alice.pem", "--proxy"])
+        .arg(mesh.quic(0).to_string())
+        .args(["--stdio", remote])
+        .current_dir(mesh.dir());
+    Ok(command)
+}
+
+/// `ssh` to `sshd` through the agent, without a local port.
+fn ssh(mesh: &Mesh, sshd: &Sshd) -> Result<Command> {
+    let mut ssh = sshd.client("ssh", sshd.addr())?;
+    let binary = binary::path()?;
+    let certificate = mesh.dir().join("certs/alice.pem");
+    ssh.arg("-o")
+        .arg(format!(
+            "ProxyCommand={} forward --proxy {} --identity {} --stdio a1/%h:%p",
+            binary.display(),
+            mesh.quic(0),
+            certificate.display()
+        ))
+        .arg(format!("{}@{}", sshd.user(), sshd.addr().ip()));
+    Ok(ssh)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn ssh_proxy_command() -> Result {
+    const SIZE: u64 = 16 << 20;
+    let sshd = Sshd::start(None)?;
+    let mesh = Mesh::start(1, &[sshd.addr().to_string()])?;
+    let finished = run(ssh(&mesh, &sshd)?.arg("echo out; echo err >&2; exit 7"))?;
+    assert_eq!(
+        (finished.code(), finished.text().as_str()),
+        (Some(7), "out\n")
+    );
+    // `mesh forward` writes nothing to standard error.
+    assert_eq!(finished.stderr, "err\n");
+    let finished = run_fed(ssh(&mesh, &sshd)?.arg("sha256sum"), |stdin| {
+        web::pieces(SIZE).try_for_each(|piece| stdin.write_all(&piece))
+    })?
+    .must()?;
+    assert_eq!(finished.text(), format!("{}  -\n", web::digest(SIZE)));
+    mesh.no_streams(0).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn transfers_in_both_directions() -> Result {
+    const SIZE: u64 = 32 << 20;
+    let echo = Service::echo().await?;
+    let mesh = Mesh::start(1, &[echo.rule()])?;
+    let mut received = 0;
+    let finished: Finished = run_piped(
+        &mut stdio(&mesh, &format!("a1/{}", echo.addr))?,
+        |stdin| web::pieces(SIZE).try_for_each(|piece| stdin.write_all(&piece)),
+        |piece| received += piece.len() as u64,
+    )?;
+    ensure!(
+        finished.code() == Some(0) && finished.stderr.is_empty(),
+        "{}",
+        finished.stderr
+    );
+    assert_eq!(received, SIZE);
+    mesh.no_streams(0).await
+}
+
+/// Starts a process with pipes for its input and output.
+fn spawn(mut command: Command) -> Result<Child> {
+    Ok(command
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()?)
+}
+
+/// Each side can close its sending direction first, while the other one continues.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn each_direction_closes_separately() -> Result {
+    let listener = TcpListener::bind("127.0.0.1:0").await?;
+    let address = listener.local_addr()?;
+    let mesh = Mesh::start(1, &[address.to_string()])?;
+    // The target closes its direction first, and still reads.
+    let mut child = spawn(stdio(&mesh, &format!("a1/{address}"))?)?;
+    let (mut target, _) = listener.accept().await?;
+    target.write_all(b"all of it").await?;
+    target.shutdown().await?;
+    let mut output = child.stdout.take().context("no output")?;
+    let mut input = child.stdin.take().context("no input")?;
+    let waited = tokio::task::spawn_blocking(move || -> Result<_> {
+        let mut finished = String::new();
+        output.read_to_string(&mut finished)?;
+        ensure!(finished == "all of it", "{finished}");
+        input.write_all(b"and the answer")?;
+        drop(input);
+        Ok(child.wait_with_output()?)
+    });
+    let mut answer = String::new();
+    target.read_to_string(&mut answer).await?;
+    assert_eq!(answer, "and the answer");
+    drop(target);
+    let output = waited.await??;
+    ensure!(
+        output.status.success() && output.stderr.is_empty(),
+        "{output:?}"
+    );
+
+    // A connection reset by the target is an error, not an end.
+    let mut child = spawn(stdio(&mesh, &format!("a1/{address}"))?)?;
+    let (mut target, _) = listener.accept().await?;
+    let mut input = child.stdin.take().context("no input")?;
+    input.write_all(b"x")?;
+    target.read_exact(&mut [0]).await?;
+    target.set_zero_linger()?;
+    drop(target);
+    let output = tokio::task::spawn_blocking(|| child.wait_with_output()).await??;
+    let error = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.code() == Some(1), "{output:?}");
+    ensure!(error.contains("broke"), "{error}");
+    mesh.no_streams(0).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn unreachable_target_is_reported() -> Result {
+    let mesh = Mesh::start(1, &["127.0.0.1:9".into()])?;
+    let finished = run(&mut stdio(&mesh, "a1/127.0.0.1:22")?)?;
+    ensure!(
+        finished.code() == Some(1) && finished.stdout.is_empty(),
+        "{}",
+        finished.stderr
+    );
+    ensure!(
+        finished.stderr.contains("cannot reach a1/127.0.0.1:22")
+            && finished.stderr.contains("does not allow"),
+        "{}",
+        finished.stderr
+    );
+    for (remote, error) in [
+        ("a1", "`a1`: the target is missing"),
+        ("22:a1/h:1", "`22:a1/h:1`"),
+    ] {
+        let finished = run(&mut stdio(&mesh, remote)?)?;
+        ensure!(
+            finished.code() == Some(2) && finished.stderr.contains(error),
+            "{}",
+            finished.stderr
+        );
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_closed_output_ends_a_download_while_the_input_is_open() -> Result {
+    let listener = TcpListener::bind("127.0.0.1:0").await?;
+    let address = listener.local_addr()?;
+    let mesh = Mesh::start(1, &[address.to_string()])?;
+    let mut child = spawn(stdio(&mesh, &format!("a1/{address}"))?)?;
+    let _input = child.stdin.take();
+    drop(child.stdout.take());
+    let (mut target, _) = listener.accept().await?;
+    let mut endless = tokio::io::repeat(0).take(128 << 20);
+    let sent = tokio::io::copy(&mut endless, &mut target).await;
+    sent.expect_err("a reset");
+    assert_eq!(child.wait()?.code(), Some(1));
+    Ok(())
+}

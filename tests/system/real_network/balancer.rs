@@ -1,0 +1,198 @@
+//! nginx as a UDP load balancer in front of three proxies, with the files of `deploy/nginx-balancer`.
+
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
+
+use anyhow::ensure;
+use mesh_harness::Result;
+use mesh_harness::binary::Process;
+use mesh_harness::netns::Namespace;
+use mesh_harness::programs::{self, Daemon};
+
+use crate::real_network::support::{Site, metrics, until};
+
+const PROXIES: [&str; 3] = ["proxy-1", "proxy-2", "proxy-3"];
+
+/// A host with the addresses in these files: those of the balancer and the proxies.
+fn host() -> Result<Namespace> {
+    let host = Namespace::new("lb")?;
+    for last in 10..=13 {
+        host.ip(&["addr", "add", &format!("10.0.0.{last}/32"), "dev", "lo"])?;
+    }
+    Ok(host)
+}
+
+fn nginx_command(host: &Namespace, dir: &Path, file: &str) -> Result<Command> {
+    let config = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/nginx-balancer");
+    let pid = dir.join("nginx.pid");
+    let mut command = host.command("nginx")?;
+    command
+        .arg("-p")
+        .arg(dir)
+        .arg("-c")
+        .arg(config.join(file).canonicalize()?)
+        .args(["-e", "stderr", "-g"])
+        .arg(format!(
+            "daemon off; pid {}; error_log stderr notice;",
+            pid.display()
+        ));
+    Ok(command)
+}
+
+fn nginx(host: &Namespace, file: &str) -> Result<(tempfile::TempDir, Daemon)> {
+    let dir = tempfile::tempdir()?;
+    let command = nginx_command(host, dir.path(), file)?;
+    Ok((dir, Daemon::start_when(command, "start worker process")?))
+}
+
+fn reload(host: &Namespace, (dir, nginx): &mut (tempfile::TempDir, Daemon), file: &str) -> Result {
+    programs::run(nginx_command(host, dir.path(), file)?.args(["-s", "reload"]))?.must()?;
+    nginx.wait_for_logs("gracefully shutting down", 1)
+}
+
+/// A proxy behind the balancer, which advertises `advertise` to agents.
+fn proxy(site: &Site, host: &Namespace, index: usize, advertise: &str) -> Result<Process> {
+    let name = PROXIES[index];
+    let last = 11 + index;
+    site.start(
+        host,
+        "proxy",
+        name,
+        &format!(
+            "[quic]\nlisten = \"10.0.0.{last}:7443\"\nadvertise = [\"{advertise}\"]\n\
+             peer_advertise = \"10.0.0.{last}:7443\"\nkeepalive = \"1s\"\nidle_timeout = \"4s\"\n\
+             [proxy]\npeers = [\"10.0.0.11:7443\", \"10.0.0.12:7443\"]\nstate_dir = \"state-{name}\"\n\
+             reconnects_per_second = 1000\n"
+        ),
+    )
+}
+
+fn agent(site: &Site, host: &Namespace) -> Result<Process> {
+    site.start(
+        host,
+        "agent",
+        "a1",
+        "[quic]\nkeepalive = \"1s\"\nidle_timeout = \"4s\"\n[agent]\nproxies = [\"10.0.0.10:7443\"]\n\
+         [metrics]\nlisten = \"127.0.0.1:7481\"\n",
+    )
+}
+
+fn holds(host: &Namespace, count: f64) -> Result<bool> {
+    let metrics = metrics(host, "127.0.0.1:7481")?;
+    Ok(metrics.get("mesh_agent_connected_proxies")? == count
+        && metrics.get("mesh_agent_desired_proxies")? == count)
+}
+
+/// The agent dials once through the balancer, then the addresses that the proxies advertise.
+fn reaches_all_directly(file: &str) -> Result {
+    let (host, site) = (host()?, Site::new(&PROXIES)?);
+    let _nginx = nginx(&host, file)?;
+    let mut proxies = Vec::new();
+    for index in 0..3 {
+        proxies.push(proxy(
+            &site,
+            &host,
+            index,
+            &format!("10.0.0.{}:7443", 11 + index),
+        )?);
+    }
+    let _agent = agent(&site, &host)?;
+    until("the agent holds all three", || holds(&host, 3.0))?;
+    let dials = metrics(&host, "127.0.0.1:7481")?.sum("mesh_agent_connects_total");
+    ensure!(dials <= 4.0, "{dials} dials for three proxies");
+
+    proxies[1].signal("KILL")?;
+    proxies[1].wait()?;
+    until("the agent holds two", || holds(&host, 2.0))?;
+    proxies[1] = proxy(&site, &host, 1, "10.0.0.12:7443")?;
+    until("the agent holds all three again", || holds(&host, 3.0))?;
+    Ok(())
+}
+
+/// No proxy listens at the advertised address, so the agent dials only through the balancer, each time from a new port.
+fn reaches_all_through(file: &str) -> Result {
+    let (host, site) = (host()?, Site::new(&PROXIES)?);
+    let _nginx = nginx(&host, file)?;
+    let mut proxies = Vec::new();
+    for index in 0..3 {
+        proxies.push(proxy(&site, &host, index, "127.9.9.9:9")?);
+    }
+    let _agent = agent(&site, &host)?;
+    // The balancer selects proxies at random, and the agent pauses after it has reached a known one. In one of 800
+    // runs, the usual time is too short.
+    let all = || until("the agent holds all three", || holds(&host, 3.0));
+    all().or_else(|_| all())?;
+    let metrics = metrics(&host, "127.0.0.1:7481")?;
+    ensure!(metrics.get("mesh_agent_connects_total{result=\"ok\"}")? >= 3.0);
+    Ok(())
+}
+
+/// The number of connections that the agent has established.
+fn connects(host: &Namespace) -> Result<f64> {
+    metrics(host, "127.0.0.1:7481")?.get("mesh_agent_connects_total{result=\"ok\"}")
+}
+
+#[test]
+fn hash_keeps_connections_across_a_reload() -> Result {
+    let (host, site) = (host()?, Site::new(&PROXIES)?);
+    let mut nginx = nginx(&host, "hash.conf")?;
+    let proxies = (0..3).map(|index| proxy(&site, &host, index, "127.9.9.9:9"));
+    let _proxies = proxies.collect::<Result<Vec<_>>>()?;
+    let _agent = agent(&site, &host)?;
+    let all = || until("the agent holds all three", || holds(&host, 3.0));
+    all().or_else(|_| all())?;
+    let before = connects(&host)?;
+    reload(&host, &mut nginx, "hash.conf")?;
+    // Twice the idle timeout. By then a lost connection is missing, or its replacement is counted.
+    std::thread::sleep(Duration::from_secs(8));
+    ensure!(
+        holds(&host, 3.0)? && connects(&host)? == before,
+        "a connection was lost"
+    );
+    Ok(())
+}
+
+/// The reason why the documents recommend `hash.conf`.
+#[test]
+fn round_robin_loses_connections_in_a_reload() -> Result {
+    let (host, site) = (host()?, Site::new(&PROXIES)?);
+    let mut nginx = nginx(&host, "round-robin.conf")?;
+    // The proxies have no peers, so that the agent wants one connection.
+    let alone = |index: usize| {
+        let (name, last) = (PROXIES[index], 11 + index);
+        let config =
+            format!("[quic]\nlisten = \"10.0.0.{last}:7443\"\nadvertise = [\"127.9.9.9:9\"]\n");
+        site.start(&host, "proxy", name, &config)
+    };
+    let _second = alone(1)?;
+    let _agent = agent(&site, &host)?;
+    until("the agent holds the second proxy", || holds(&host, 1.0))?;
+    // The new worker begins with the first server.
+    let _first = alone(0)?;
+    reload(&host, &mut nginx, "round-robin.conf")?;
+    until("the agent has connected again", || {
+        Ok(connects(&host)? > 1.0)
+    })
+    .map(drop)
+}
+
+#[test]
+fn hash_with_direct_dials() -> Result {
+    reaches_all_directly("hash.conf")
+}
+
+#[test]
+fn hash_through_the_balancer_only() -> Result {
+    reaches_all_through("hash.conf")
+}
+
+#[test]
+fn round_robin_with_direct_dials() -> Result {
+    reaches_all_directly("round-robin.conf")
+}
+
+#[test]
+fn round_robin_through_the_balancer_only() -> Result {
+    reaches_all_through("round-robin.conf")
+}

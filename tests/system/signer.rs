@@ -1,0 +1,315 @@
+//! `mesh certs serve` and `mesh certs renew`, and the files and reloads of real nodes that renew their certificates.
+
+mod company;
+mod enrolment;
+mod lifetimes;
+mod restricted;
+
+use std::fs;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+
+use certs::{Authority, Issued, Kind, Request, Validity};
+use mesh_harness::Result;
+use mesh_harness::binary::{self, Process, free_port};
+use mesh_harness::pki::Pki;
+use mesh_harness::probe::until;
+use node::clock::WallClock;
+use node::config::ProxyConfig;
+use node::config::join::JoinFile;
+
+const DAY: i64 = 86_400;
+
+/// The seconds that are left of a certificate whose renewal is due, but causes no warning yet.
+const DUE: i64 = 28 * DAY;
+
+const RENEWED: &str = "renewed the certificate";
+
+fn now() -> i64 {
+    WallClock::system().unix_seconds().cast_signed()
+}
+
+struct Cluster {
+    dir: tempfile::TempDir,
+    authority: Authority,
+    quic: SocketAddr,
+    metrics: SocketAddr,
+    admin: SocketAddr,
+}
+
+impl Cluster {
+    fn new() -> Result<Self> {
+        let validity = Validity::between(now() - 100 * DAY, now() + 100 * DAY)?;
+        let authority = Authority::create("example.com".parse()?, &validity)?;
+        let dir = tempfile::tempdir()?;
+        authority.save(dir.path())?;
+        fs::write(dir.path().join("denied"), "")?;
+        Ok(Self {
+            dir,
+            authority,
+            quic: free_port()?,
+            metrics: free_port()?,
+            admin: free_port()?,
+        })
+    }
+
+    fn path(&self, file: &str) -> PathBuf {
+        self.dir.path().join(file)
+    }
+
+    /// Issues a certificate for 90 days, of which `left_secs` are left.
+    fn issue(&self, kind: Kind, name: &str, left_secs: i64) -> Result<Issued> {
+        let end = now() + left_secs;
+        Ok(self.authority.issue(&Request::new(
+            kind,
+            name.parse()?,
+            Validity::between(end - 90 * DAY, end)?,
+        ))?)
+    }
+
+    fn bundle(&self, kind: Kind, name: &str, left_secs: i64) -> Result {
+        let issued = self.issue(kind, name, left_secs)?;
+        let proxies = Vec::from_iter((kind == Kind::Agent).then(|| self.quic.to_string()));
+        let join = JoinFile::new(
+            proxies,
+            self.authority.ca_pem().into(),
+            issued.cert_pem,
+            issued.key_pem,
+        );
+        let file = tempfile::NamedTempFile::new_in(&self.dir)?;
+        fs::write(&file, join.to_text("")?)?;
+        file.persist(self.path(&format!("{name}.join")))?;
+        Ok(())
+    }
+
+    fn start(&self, line: &str, expected: &str) -> Result<Process> {
+        let mut process = Process::start(self.dir.path(), &Vec::from_iter(line.split(' ')))?;
+        process.wait_for_log(expected)?;
+        Ok(process)
+    }
+
+    /// Runs a command that must exit with `code` and print `expected`.
+    fn run(&self, line: &str, code: i32, expected: &str) -> Result {
+        let mut process = self.start(line, "")?;
+        assert_eq!(process.wait()?.code(), Some(code), "{}", process.log());
+        assert!(process.log().contains(expected), "{}", process.log());
+        Ok(())
+    }
+
+    fn proxy(&self) -> Result<Process> {
+        self.proxy_with("")
+    }
+
+    /// Starts the proxy with these keys.
+    fn proxy_with(&self, config: &str) -> Result<Process> {
+        self.bundle(Kind::Proxy, "p1", 89 * DAY)?;
+        let Self {
+            quic,
+            metrics,
+            admin,
+            ..
+        } = self;
+        fs::write(
+            self.path("p1.toml"),
+            format!("admin.listen = '{admin}'\n{config}"),
+        )?;
+        self.start(
+            &format!("--join p1.join --config p1.toml --set quic.listen={quic} --set metrics.listen={metrics}"),
+            "proxy started",
+        )
+    }
+
+    fn signer(&self) -> Result<Process> {
+        self.bundle(Kind::Agent, "signer", 89 * DAY)?;
+        let ready = "ready: renews certificates of example.com for 40 days each";
+        self.start(
+            "certs serve --dir . --days 40 --join signer.join --deny denied",
+            ready,
+        )
+    }
+
+    /// Runs a command that must succeed, and returns its standard output.
+    fn must(&self, line: &str) -> Result<String> {
+        binary::must(self.dir.path(), &Vec::from_iter(line.split(' ')))
+    }
+
+    /// Runs a verb at the proxy's admin API.
+    fn report(&self, verb: &str) -> Result<String> {
+        self.must(&format!("{verb} --admin http://{}", self.admin))
+    }
+
+    /// Writes the file of `certs bundle ARGUMENTS`.
+    fn bundle_as(&self, file: &str, arguments: &str) -> Result {
+        let _ = fs::remove_file(self.path(file));
+        let line = format!(
+            "certs bundle {arguments} --dir . --proxy {} --output {file}",
+            self.quic
+        );
+        self.must(&line).map(drop)
+    }
+
+    /// Returns a field of `certs show --json`.
+    fn field(&self, file: &str, name: &str) -> Result<String> {
+        let shown: serde_json::Value =
+            serde_json::from_str(&self.must(&format!("certs show --json {file}"))?)?;
+        Ok(shown[0][name].as_str().unwrap_or_default().to_owned())
+    }
+
+    fn is_renewed(&self, file: &str) -> Result<bool> {
+        Ok((39..=40).contains(&certs::inspect_file(&self.path(file))?[0].days_left(now())))
+    }
+}
+
+#[test]
+fn nodes_save_renewed_certificates_and_start_with_them() -> Result {
+    let cluster = Cluster::new()?;
+    let (mut proxy, signer) = (cluster.proxy()?, cluster.signer()?);
+    cluster.bundle(Kind::Proxy, "p1", DUE)?;
+    proxy.wait_for_log(RENEWED)?;
+    assert!(cluster.is_renewed("p1.join")?);
+    cluster.run("config check --join p1.join", 0, "p1")?;
+
+    cluster
+        .issue(Kind::Agent, "a1", DUE)?
+        .save(cluster.dir.path())?;
+    let config = format!(
+        "role = 'agent'\ntls = {{ ca = 'ca.pem', cert = 'a1.pem', key = 'a1.key' }}\nagent.proxies = ['{}']",
+        cluster.quic
+    );
+    fs::write(cluster.path("a1.toml"), config)?;
+    cluster.start("--config a1.toml", RENEWED)?;
+    assert!(cluster.is_renewed("a1.pem")?);
+    cluster.start("--config a1.toml", "agent started")?;
+    assert!(!signer.log().contains("agent.allow"), "{}", signer.log());
+    Ok(())
+}
+
+#[tokio::test]
+async fn unsaved_certificates_survive_reloads_of_expired_files() -> Result {
+    let cluster = Cluster::new()?;
+    let (mut proxy, _signer) = (cluster.proxy()?, cluster.signer()?);
+    // Unlike permissions, the lock also stops root.
+    let directory = fs::File::open(&cluster.dir)?;
+    directory.lock()?;
+    cluster.bundle(Kind::Proxy, "p1", 12)?;
+    let end = now() + 12;
+    proxy.wait_for_log("it is kept in memory until the next restart")?;
+    until("the file has expired", || now() > end).await?;
+    cluster.run(
+        "config check --join p1.join",
+        2,
+        "create a new one with `mesh certs bundle proxy p1`",
+    )?;
+    proxy.signal("HUP")?;
+    proxy.wait_for_log("reloaded the config: nothing has changed")?;
+    let metrics = binary::metrics(cluster.metrics).await?;
+    assert_eq!(
+        metrics.get("mesh_cert_renewals_total{result=\"not_saved\"}")?,
+        1.0
+    );
+    let saved = metrics.get("mesh_cert_expiry_timestamp_seconds{certificate=\"saved\"}")?;
+    assert!(saved <= end as f64, "{saved}");
+    // The agent connects only if the proxy presents the renewed certificate.
+    drop(directory);
+    cluster.bundle(Kind::Agent, "a1", DUE)?;
+    cluster.start("--join a1.join", RENEWED)?;
+    // An operator's new file still applies.
+    cluster.bundle(Kind::Proxy, "p1", 89 * DAY)?;
+    proxy.wait_for_logs("changed: tls.cert", 2)
+}
+
+#[test]
+fn users_renew_unless_the_signer_is_absent_or_denies_them() -> Result {
+    let cluster = Cluster::new()?;
+    let _proxy = cluster.proxy()?;
+    cluster
+        .issue(Kind::User, "alice", DAY)?
+        .save(cluster.dir.path())?;
+    let renew = format!("certs renew alice.pem --proxy {}", cluster.quic);
+    cluster.run(&renew, 1, "no agent `signer`")?;
+    let mut signer = cluster.signer()?;
+    cluster.run(&renew, 0, "renewed alice.pem until ")?;
+    assert!(cluster.is_renewed("alice.pem")?);
+    fs::write(cluster.path("denied"), "user:alice\n")?;
+    signer.wait_for_log("changed: tls.deny")?;
+    cluster.run(&renew, 1, "403 Forbidden")
+}
+
+#[test]
+fn an_agent_refuses_the_dials_and_flows_of_a_user_that_it_denies() -> Result {
+    let cluster = Cluster::new()?;
+    let _proxy = cluster.proxy()?;
+    cluster.bundle(Kind::Agent, "a1", 89 * DAY)?;
+    cluster.bundle_as("alice.join", "user alice")?;
+    cluster.bundle_as("bob.join", "user bob")?;
+    fs::write(cluster.path("denied"), "user:alice\n")?;
+    let listener = std::net::TcpListener::bind("127.0.0.1:0")?;
+    let target = listener.local_addr()?;
+    let _agent = cluster.start(
+        &format!("--join a1.join --set tls.deny=denied --allow {target} --allow udp:{target}"),
+        "connected to a proxy",
+    )?;
+    for target in [target.to_string(), format!("udp:{target}")] {
+        let dial = |user| format!("explain a1 {target} --identity {user}.join");
+        cluster.must(&dial("bob"))?;
+        let output = binary::run(
+            cluster.dir.path(),
+            &Vec::from_iter(dial("alice").split(' ')),
+        )?;
+        let text = String::from_utf8(output.stdout)?;
+        assert_eq!(output.status.code(), Some(1), "{text}");
+        assert!(text.contains("user/alice is denied by a1"), "{text}");
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_missing_signer_causes_no_warning_until_expiry_is_near() -> Result {
+    let cluster = Cluster::new()?;
+    let proxy = cluster.proxy()?;
+    cluster.bundle(Kind::Agent, "a1", DUE)?;
+    let mut agent = cluster.start(
+        "--join a1.join --set log.level=info,node::renewal=debug",
+        "no agent `signer`",
+    )?;
+    assert!(!agent.log().contains("check the signer"), "{}", agent.log());
+    assert_eq!(
+        binary::metrics(cluster.metrics)
+            .await?
+            .sum("mesh_dials_total"),
+        0.0
+    );
+    cluster.bundle(Kind::Agent, "a1", DAY)?;
+    agent.wait_for_log("check the signer")?;
+    assert!(!proxy.log().contains("signer"), "{}", proxy.log());
+    Ok(())
+}
+
+#[tokio::test]
+async fn embedding_applications_cannot_dial_the_signer_as_a_proxy() -> Result {
+    let credentials = Pki::new("example.com")?.issue(Kind::Proxy, "p1")?;
+    let mut config = ProxyConfig::new(credentials, "blue".parse()?);
+    config.common.quic.listen = free_port()?;
+    let proxy = node::Proxy::start(config).await?;
+    for name in ["signer", "signer.example.com"] {
+        let error = proxy.dialer(name)?.dial("service:renew").await.unwrap_err();
+        assert!(
+            error.to_string().contains("only the proxy itself"),
+            "{error}"
+        );
+    }
+    Ok(())
+}
+
+#[test]
+fn unusable_clusters_are_rejected() -> Result {
+    let cluster = Cluster::new()?;
+    cluster.run("certs init --cluster lab.1", 1, "last label is a number")?;
+    cluster.run("certs init --cluster other.example.com", 0, "wrote")?;
+    cluster.bundle(Kind::Agent, "signer", DUE)?;
+    cluster.run(
+        "certs serve --join signer.join",
+        2,
+        "use the files of one cluster",
+    )
+}

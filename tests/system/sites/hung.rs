@@ -1,0 +1,370 @@
+//! An application that hangs affects only its own clients.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use certs::Kind;
+use mesh_harness::Result;
+use mesh_harness::sim::settings;
+use mesh_harness::sim::{HostId, NodeId, Running, Service, World, run};
+use node::config::Settings;
+use node::net::Socket;
+use tokio::io::{AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::time::{sleep, timeout};
+
+use super::support::{Deployment, site};
+
+const SECOND: Duration = Duration::from_secs(1);
+
+/// Without `allow_from`, the simulator's own config would replace an `http` or `tcp` ingress.
+pub(super) const OPEN: &str = "open = true\nallow_from = ['10.0.0.0/8']";
+
+const LARGE_PUT: &str = "PUT / HTTP/1.1\r\nContent-Length: 999999999\r\nHost: hung";
+
+/// The keys of an ingress, a request to the target that hangs, and one to the other target.
+struct WayIn {
+    keys: &'static str,
+    hung: &'static str,
+    healthy: &'static str,
+}
+
+const SITES: WayIn = WayIn {
+    keys: "kind = 'sites'",
+    hung: "GET / HTTP/1.1\r\nHost: hung\r\n\r\n",
+    healthy: "GET / HTTP/1.1\r\nHost: healthy\r\n\r\n",
+};
+const BY_PATH: WayIn = WayIn {
+    keys: "kind = 'http'",
+    hung: "GET /client/a-1/http/127.0.0.1:1/ HTTP/1.1\r\nHost: p\r\n\r\n",
+    healthy: "GET /client/a-1/http/127.0.0.1:2/ HTTP/1.1\r\nHost: p\r\n\r\n",
+};
+const HTTP_PROXY: WayIn = WayIn {
+    keys: "kind = 'connect'\nagent = 'a-1'",
+    hung: "GET http://127.0.0.1:1/ HTTP/1.1\r\nHost: p\r\n\r\n",
+    healthy: "GET http://127.0.0.1:2/ HTTP/1.1\r\nHost: p\r\n\r\n",
+};
+
+/// Two proxies, and an agent that is connected to the first one only.
+struct Fleet {
+    proxies: Vec<NodeId>,
+    agent: NodeId,
+    client: HostId,
+    /// The ingress that clients use.
+    address: SocketAddr,
+    hung: Running,
+    _healthy: Running,
+}
+
+/// `ingress` and `sites` are further keys.
+fn config(world: &World, way: &WayIn, ingress: &str, sites: &str) -> Result<Settings> {
+    let mut text = format!(
+        "role = 'proxy'\n[[ingress]]\nlisten = '0.0.0.0:80'\n{OPEN}\n{}\n{ingress}\n\
+         [[ingress]]\nkind = 'tcp'\nlisten = '0.0.0.0:81'\n{OPEN}\nagent = 'a-1'\ntarget = '127.0.0.1:1'\n",
+        way.keys
+    );
+    for (name, port) in [("hung", 1), ("healthy", 2), ("neighbour", 2)] {
+        text += &format!(
+            "[[site]]\nname = '{name}'\nagent = 'a-1'\ntarget = '127.0.0.1:{port}'\n{sites}\n"
+        );
+    }
+    settings(world, Kind::Proxy, &text)
+}
+
+impl Fleet {
+    async fn start(world: &mut World, config: Settings, streams_max: u32) -> Result<Self> {
+        let proxies = world.start_proxies_with(2, |_, plan| {
+            plan.settings = config.clone();
+            Ok(())
+        });
+        let proxies = proxies.await?;
+        let home = world.quic_addr(proxies[0]).to_string();
+        let agents = world.start_agents_with(1, |_, plan| {
+            plan.config.proxies = vec![home.clone()];
+            plan.config.connection_count = Some(1);
+            plan.config.common.quic.streams_max = streams_max;
+            plan.allow(&["127.0.0.1:1-2".into()])
+        });
+        let agent = agents.await?[0];
+        world
+            .until("the agent", |world| world.connections(agent) == 1)
+            .await?;
+        world.run_for(3 * SECOND).await;
+        assert_eq!(world.agent_connections(proxies[1]), 0);
+        Ok(Self {
+            hung: world.serve_loopback(agent, 1, Service::Silent)?,
+            _healthy: world.serve_loopback(agent, 2, Service::HttpEcho)?,
+            client: world.net().add_host("client"),
+            address: SocketAddr::new(world.net().ip(proxies[0]), 80),
+            proxies,
+            agent,
+        })
+    }
+
+    async fn send(&self, world: &World, request: &str) -> Result<Box<dyn Socket>> {
+        let mut socket = world.connect(self.client, self.address).await?;
+        socket.write_all(request.as_bytes()).await?;
+        Ok(socket)
+    }
+
+    /// Sends `request` on so many connections, and lets the proxy settle.
+    async fn crowd(
+        &self,
+        world: &World,
+        request: &str,
+        count: usize,
+    ) -> Result<Vec<Box<dyn Socket>>> {
+        let mut sockets = Vec::new();
+        for _ in 0..count {
+            sockets.push(self.send(world, request).await?);
+        }
+        sleep(3 * SECOND).await;
+        Ok(sockets)
+    }
+
+    async fn ask(&self, world: &World, request: &str) -> Result<String> {
+        Ok(status(&mut self.send(world, request).await?).await)
+    }
+
+    fn streams(&self, world: &World) -> Result<f64> {
+        Ok(world.metrics(self.agent)?.sum("mesh_streams_open"))
+    }
+}
+
+/// Returns the status that arrives within half a second, `waits` or `ended`.
+async fn status(socket: &mut Box<dyn Socket>) -> String {
+    let mut start = [0; 12];
+    match timeout(SECOND / 2, socket.read_exact(&mut start)).await {
+        Ok(Ok(_)) => String::from_utf8_lossy(&start[9..]).into_owned(),
+        Ok(Err(_)) => "ended".into(),
+        Err(_) => "waits".into(),
+    }
+}
+
+#[test]
+fn abandoned_requests_are_bounded() -> Result {
+    for (way, kept, newest) in [
+        (SITES, 256.0, "waits"),
+        (BY_PATH, 256.0, "waits"),
+        (HTTP_PROXY, 0.0, "ended"),
+    ] {
+        run("abandoned_requests_are_bounded", 1, async |world| {
+            let fleet = Fleet::start(world, config(world, &way, "", "")?, 4096).await?;
+            let mut patient = fleet.send(world, way.hung).await?;
+            let mut clients = fleet.crowd(world, way.hung, 270).await?;
+            for client in &mut clients {
+                client.shutdown().await?;
+                sleep(SECOND / 100).await;
+            }
+            sleep(9 * SECOND).await;
+            assert_eq!(fleet.streams(world)?, kept + 1.0, "{}", way.keys);
+            assert_eq!(status(&mut clients[0]).await, "ended");
+            assert_eq!(status(&mut clients[269]).await, newest);
+            assert_eq!(status(&mut patient).await, "waits");
+            Ok(())
+        })?;
+    }
+    Ok(())
+}
+
+#[test]
+fn patient_clients_leave_room_in_an_ingress() -> Result {
+    for way in [SITES, BY_PATH, HTTP_PROXY] {
+        run(
+            "patient_clients_leave_room_in_an_ingress",
+            1,
+            async |world| {
+                let config = config(world, &way, "connections_max = 40", "")?;
+                let fleet = Fleet::start(world, config, 4096).await?;
+                let mut clients = fleet.crowd(world, way.hung, 60).await?;
+                assert_eq!(fleet.hung.stats.accepted(), 36, "{}", way.keys);
+                assert_eq!(status(&mut clients[59]).await, "503");
+                assert_eq!(fleet.ask(world, way.healthy).await?, "200");
+                sleep(600 * SECOND).await;
+                assert_eq!(status(&mut clients[0]).await, "waits");
+                Ok(())
+            },
+        )?;
+    }
+    Ok(())
+}
+
+#[test]
+fn idle_connections_give_way_to_new_ones() -> Result {
+    run("idle_connections_give_way_to_new_ones", 1, async |world| {
+        let config = config(world, &SITES, "connections_max = 40", "")?;
+        let fleet = Fleet::start(world, config, 4096).await?;
+        let _idle = fleet.crowd(world, SITES.healthy, 20).await?;
+        assert_eq!(
+            world
+                .metrics(fleet.proxies[0])?
+                .sum("mesh_ingress_connections"),
+            20.0
+        );
+        let _waiting = fleet.crowd(world, SITES.hung, 30).await?;
+        assert_eq!(fleet.ask(world, SITES.healthy).await?, "200");
+        Ok(())
+    })
+}
+
+#[test]
+fn patient_clients_leave_streams_of_an_agent() -> Result {
+    // It holds a stream to the target of the healthy site, which waits for the body.
+    let same_target = "POST / HTTP/1.1\r\nHost: neighbour\r\nContent-Length: 1\r\n\r\n";
+    for (proxy, port, request) in [
+        (0, 80, SITES.hung),
+        (0, 81, ""),
+        (0, 80, same_target),
+        (1, 80, same_target),
+    ] {
+        run(
+            "patient_clients_leave_streams_of_an_agent",
+            1,
+            async |world| {
+                let mut fleet = Fleet::start(world, config(world, &SITES, "", "")?, 80).await?;
+                fleet.address = SocketAddr::new(world.net().ip(fleet.proxies[proxy]), port);
+                let mut clients = fleet.crowd(world, request, 90).await?;
+                assert_eq!(fleet.streams(world)?, 63.0);
+                assert_eq!(status(&mut clients[89]).await, "waits");
+                sleep(15 * SECOND).await;
+                let refusal = if port == 80 { "503" } else { "ended" };
+                assert_eq!(status(&mut clients[89]).await, refusal);
+                fleet.address.set_port(80);
+                // Each needs a new stream, so the agent must allow further ones.
+                for _ in 0..30 {
+                    assert_eq!(fleet.ask(world, SITES.healthy).await?, "200");
+                    sleep(12 * SECOND).await;
+                }
+                Ok(())
+            },
+        )?;
+    }
+    Ok(())
+}
+
+#[test]
+fn response_timeout_limits_only_the_target() -> Result {
+    run(
+        "response_timeout_limits_only_the_target",
+        1,
+        async |world| {
+            let config = config(world, &SITES, "", "response_timeout = '5s'")?;
+            let fleet = Fleet::start(world, config, 4096).await?;
+            let post =
+                |site| format!("POST / HTTP/1.1\r\nHost: {site}\r\nContent-Length: 2\r\n\r\na");
+            let mut get = fleet.send(world, SITES.hung).await?;
+            let mut hung = fleet.send(world, &post("hung")).await?;
+            sleep(4 * SECOND).await;
+            assert_eq!(status(&mut get).await, "waits");
+            sleep(SECOND).await;
+            assert_eq!(status(&mut get).await, "504");
+
+            let mut healthy = fleet.send(world, &post("healthy")).await?;
+            sleep(20 * SECOND).await;
+            healthy.write_all(b"b").await?;
+            hung.write_all(b"b").await?;
+            assert_eq!(status(&mut healthy).await, "200");
+            assert_eq!(status(&mut hung).await, "waits");
+            sleep(5 * SECOND).await;
+            assert_eq!(status(&mut hung).await, "504");
+            Ok(())
+        },
+    )
+}
+
+#[test]
+fn requests_max_has_a_bounded_queue() -> Result {
+    run("requests_max_has_a_bounded_queue", 1, async |world| {
+        let config = config(world, &SITES, "", "requests_max = 2")?;
+        let fleet = Fleet::start(world, config, 4096).await?;
+        let mut clients = fleet.crowd(world, SITES.hung, 2 + 256).await?;
+        assert_eq!(fleet.ask(world, SITES.hung).await?, "503");
+        assert_eq!(fleet.hung.stats.accepted(), 2);
+        for mut client in fleet.crowd(world, SITES.healthy, 20).await? {
+            assert_eq!(status(&mut client).await, "200");
+        }
+        clients.remove(0).set_reset_on_close(true);
+        assert_eq!(status(&mut clients[256]).await, "waits");
+        sleep(30 * SECOND).await;
+        assert_eq!(fleet.hung.stats.accepted(), 3);
+        assert_eq!(status(&mut clients[1]).await, "waits");
+        assert_eq!(status(&mut clients[256]).await, "503");
+        Ok(())
+    })
+}
+
+async fn write_until_blocked(socket: &mut (impl AsyncWrite + Unpin)) -> Result {
+    let piece = vec![0; 1 << 16];
+    while let Ok(written) = timeout(SECOND, socket.write_all(&piece)).await {
+        written?;
+    }
+    Ok(())
+}
+
+#[test]
+fn a_timeout_ends_a_blocked_upload() -> Result {
+    run("a_timeout_ends_a_blocked_upload", 1, async |world| {
+        let keys = "requests_max = 1\nresponse_timeout = '5s'";
+        let fleet = Fleet::start(world, config(world, &SITES, "", keys)?, 4096).await?;
+        let mut upload = fleet.send(world, &format!("{LARGE_PUT}\r\n\r\n")).await?;
+        write_until_blocked(&mut upload).await?;
+        sleep(6 * SECOND).await;
+        assert_eq!(fleet.ask(world, SITES.hung).await?, "waits");
+        assert_eq!(fleet.hung.stats.accepted(), 2);
+        Ok(())
+    })
+}
+
+/// With real sockets, because simulated ones report a reset only to a read or a write.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_reset_ends_a_blocked_upload() -> Result {
+    let target = TcpListener::bind("127.0.0.1:0").await?;
+    let mut mesh = Deployment::serving(&[site("hung", target.local_addr()?, "")])?;
+    let mut upload = TcpStream::connect(mesh.plain).await?;
+    let head = format!("{LARGE_PUT}.example.localhost\r\n\r\n");
+    upload.write_all(head.as_bytes()).await?;
+    let _unread = target.accept().await?;
+    write_until_blocked(&mut upload).await?;
+    upload.set_zero_linger()?;
+    drop(upload);
+    mesh.nodes[0].wait_for_log("method=PUT")?;
+    Ok(())
+}
+
+#[test]
+fn a_half_closed_post_waits_in_the_queue() -> Result {
+    run("a_half_closed_post_waits_in_the_queue", 1, async |world| {
+        let config = config(world, &SITES, "", "requests_max = 1")?;
+        let fleet = Fleet::start(world, config, 4096).await?;
+        let head = "POST / HTTP/1.1\r\nHost: healthy\r\nContent-Length: 1\r\n\r\n";
+        let mut first = fleet.send(world, head).await?;
+        let mut second = fleet.send(world, &format!("{head}b")).await?;
+        second.shutdown().await?;
+        sleep(5 * SECOND).await;
+        assert_eq!(status(&mut second).await, "waits");
+        first.write_all(b"a").await?;
+        assert_eq!(status(&mut second).await, "200");
+        Ok(())
+    })
+}
+
+#[test]
+fn connections_max_follows_a_reload() -> Result {
+    run("connections_max_follows_a_reload", 1, async |world| {
+        let limited =
+            |world: &World, max| config(world, &SITES, &format!("connections_max = {max}"), "");
+        let fleet = Fleet::start(world, limited(world, 2)?, 4096).await?;
+        let (proxy, mut clients) = (fleet.proxies[0], fleet.crowd(world, SITES.hung, 3).await?);
+        assert_eq!(fleet.hung.stats.accepted(), 2);
+        for (max, answer) in [(5, "200"), (1, "waits")] {
+            *world.settings(proxy) = limited(world, max)?;
+            world.reload(proxy)?;
+            assert_eq!(fleet.ask(world, SITES.healthy).await?, answer);
+            assert_eq!(status(&mut clients[2]).await, "waits");
+            assert_eq!(fleet.hung.stats.accepted(), 3);
+            let limits = world.metrics(proxy)?.sum("mesh_ingress_connections_max");
+            assert_eq!(limits, f64::from(max + 4096));
+        }
+        Ok(())
+    })
+}

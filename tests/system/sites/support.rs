@@ -1,0 +1,231 @@
+//! A proxy and agents of the real binary, and curl as their client.
+//!
+//! Sites have names below `localhost`, which curl and Chromium resolve to the loopback address without DNS.
+
+use std::fs;
+use std::net::SocketAddr;
+use std::path::Path;
+
+use anyhow::Context as _;
+use certs::Kind;
+use mesh_harness::Result;
+use mesh_harness::binary::{Process, free_port};
+use mesh_harness::curl::curl;
+use mesh_harness::installation::CLUSTER;
+use mesh_harness::pki::Pki;
+use mesh_harness::programs::run;
+use serde_json::Value;
+use tempfile::TempDir;
+
+/// The line of an ingress for the certificate of `*.example.localhost`.
+pub(crate) const TLS: &str = "tls = { cert = 'web.pem', key = 'web.key' }";
+
+/// The line of an ingress or a site that requires [`TOKEN`].
+pub(crate) const TOKEN_AUTH: &str = "auth = { tokens_file = 'tokens.txt' }";
+
+/// The token of `alice`.
+pub(crate) const TOKEN: &str = "the-token-of-alice-0123456789";
+
+/// Returns a `sites` ingress with further lines.
+pub(crate) fn ingress(listen: SocketAddr, more: &str) -> String {
+    format!("[[ingress]]\nkind = 'sites'\nlisten = '{listen}'\n{more}\n")
+}
+
+/// Returns the site `NAME.example.localhost` of the agent `a1`, with further lines.
+pub(crate) fn site(name: &str, target: SocketAddr, more: &str) -> String {
+    format!(
+        "[[site]]\nname = '{name}.example.localhost'\nagent = 'a1'\ntarget = '{target}'\n{more}\n"
+    )
+}
+
+/// A directory with certificates and configs, and the nodes that run in it.
+pub(crate) struct Deployment {
+    /// The processes, in the order of their starts.
+    pub(crate) nodes: Vec<Process>,
+    /// Free ports for an ingress without TLS, and for one with it.
+    pub(crate) plain: SocketAddr,
+    pub(crate) secure: SocketAddr,
+    pub(crate) quic: SocketAddr,
+    pub(crate) metrics: SocketAddr,
+    pub(crate) pki: Pki,
+    dir: TempDir,
+}
+
+impl Deployment {
+    /// Creates the files for [`TLS`] and [`TOKEN_AUTH`], `ca.pem`, and the proxy's empty `conf.d`. Starts no node.
+    pub(crate) fn new() -> Result<Self> {
+        let mesh = Self {
+            nodes: Vec::new(),
+            plain: free_port()?,
+            secure: free_port()?,
+            quic: free_port()?,
+            metrics: free_port()?,
+            pki: Pki::new(CLUSTER)?,
+            dir: tempfile::Builder::new().prefix("mesh-sites-").tempdir()?,
+        };
+        mesh.pki.write(mesh.dir(), Kind::Proxy, "proxy-1")?;
+        mesh.certificate("web", "*.example.localhost")?;
+        mesh.write("tokens.txt", &format!("alice:{TOKEN}\n"))?;
+        fs::create_dir(mesh.dir().join("conf.d"))?;
+        Ok(mesh)
+    }
+
+    /// Starts a proxy that serves `sites` with and without TLS, and the agent `a1`.
+    pub(crate) fn serving(sites: &[String]) -> Result<Self> {
+        let mut mesh = Self::new()?;
+        mesh.start(&[
+            ingress(mesh.plain, ""),
+            ingress(mesh.secure, TLS),
+            sites.concat(),
+        ])?;
+        Ok(mesh)
+    }
+
+    /// Starts the proxy with these tables, and the agent `a1`.
+    pub(crate) fn start(&mut self, tables: &[String]) -> Result {
+        self.start_proxy(&tables.concat())?;
+        self.start_agent("a1", "")
+    }
+
+    /// Starts `proxy-1` with further tables.
+    pub(crate) fn start_proxy(&mut self, tables: &str) -> Result {
+        let config = format!(
+            "role = 'proxy'\ninclude = 'conf.d'\n[quic]\nlisten = '{}'\n[metrics]\nlisten = '{}'\n\
+             [proxy]\ngroup = 'test'\nstate_dir = 'state'\ndrain_notice = '0s'\n{tables}",
+            self.quic, self.metrics
+        );
+        self.start_node("proxy-1", &config, "proxy started")
+    }
+
+    /// Starts an agent with further tables, which allows all ports of 127.0.0.1, and waits until it is connected.
+    pub(crate) fn start_agent(&mut self, name: &str, tables: &str) -> Result {
+        // Rewriting `ca.pem` would make the running nodes reload, which ends their reusable connections.
+        let issued = tempfile::tempdir()?;
+        self.pki.write(issued.path(), Kind::Agent, name)?;
+        for file in [format!("{name}.pem"), format!("{name}.key")] {
+            fs::copy(issued.path().join(&file), self.dir().join(&file))?;
+        }
+        let config = format!(
+            "role = 'agent'\n[agent]\nproxies = ['{}']\nallow = ['127.0.0.1:1-65535']\n{tables}",
+            self.quic
+        );
+        let connected = self.nodes[0].log().matches("agent connected").count();
+        self.start_node(name, &config, "connected to a proxy")?;
+        self.nodes[0].wait_for_logs("agent connected", connected + 1)
+    }
+
+    fn start_node(&mut self, name: &str, config: &str, ready: &str) -> Result {
+        let file = format!("{name}.toml");
+        self.write(
+            &file,
+            &format!("{config}\n[tls]\nca = 'ca.pem'\ncert = '{name}.pem'\nkey = '{name}.key'\n"),
+        )?;
+        // A node also reloads files that were written less than 20 ms before its start.
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "the timestamps of files are real"
+        )]
+        std::thread::sleep(std::time::Duration::from_millis(30));
+        let mut node = Process::start(self.dir(), &["--config", &file])?;
+        node.wait_for_log(ready)?;
+        self.nodes.push(node);
+        Ok(())
+    }
+
+    pub(crate) fn dir(&self) -> &Path {
+        self.dir.path()
+    }
+
+    /// Replaces a file atomically, because the nodes watch their files.
+    pub(crate) fn write(&self, name: &str, text: &str) -> Result {
+        let file = tempfile::NamedTempFile::new_in(self.dir())?;
+        fs::write(&file, text)?;
+        file.persist(self.dir().join(name))?;
+        Ok(())
+    }
+
+    /// Writes a self-signed certificate for `host` to `FILE.pem`, and its key to `FILE.key`.
+    pub(crate) fn certificate(&self, file: &str, host: &str) -> Result {
+        let issued = rcgen::generate_simple_self_signed([host.to_owned()])?;
+        self.write(&format!("{file}.pem"), &issued.cert.pem())?;
+        self.write(&format!("{file}.key"), &issued.signing_key.serialize_pem())
+    }
+
+    /// Returns a URL of a [`site`] at the port without TLS.
+    pub(crate) fn http(&self, name: &str, path: &str) -> String {
+        format!(
+            "http://{name}.example.localhost:{}{path}",
+            self.plain.port()
+        )
+    }
+
+    /// Returns a URL of a [`site`] at the port with TLS.
+    pub(crate) fn https(&self, name: &str, path: &str) -> String {
+        format!(
+            "https://{name}.example.localhost:{}{path}",
+            self.secure.port()
+        )
+    }
+
+    /// Runs curl in the directory, and blocks until it has the last response. It trusts `web.pem`.
+    pub(crate) fn curl(&self, url: &str, args: &[&str]) -> Result<Reply> {
+        const REPORT: &str = "%{stderr}[%{json}, %{header_json}]";
+        let mut curl = curl([
+            "--ipv4",
+            "--max-time",
+            "60",
+            "--cacert",
+            "web.pem",
+            "--write-out",
+            REPORT,
+        ])?;
+        let finished = run(curl.args(args).arg(url).current_dir(self.dir()))?.must()?;
+        // curl 7.88 writes the number 0 of this field as 000.
+        let report = finished
+            .stderr
+            .replace("\"http_connect\":000", "\"http_connect\":0");
+        let [mut transfer, headers]: [Value; 2] =
+            serde_json::from_str(&report).context(report.clone())?;
+        transfer["certs"].take();
+        Ok(Reply {
+            status: transfer["http_code"].as_u64().context("no status")?,
+            body: finished.text(),
+            transfer,
+            headers,
+        })
+    }
+}
+
+/// A response that curl received.
+#[derive(Debug)]
+pub(crate) struct Reply {
+    pub(crate) status: u64,
+    pub(crate) body: String,
+    /// The variables of `--write-out`, such as `url_effective`.
+    pub(crate) transfer: Value,
+    headers: Value,
+}
+
+impl Reply {
+    /// Asserts the status.
+    #[track_caller]
+    pub(crate) fn expect(self, status: u64) -> Self {
+        assert_eq!(
+            self.status, status,
+            "{}: {}",
+            self.transfer["url"], self.body
+        );
+        self
+    }
+
+    /// Returns the first value of a field; empty if there is none. `name` is in lower case.
+    pub(crate) fn header(&self, name: &str) -> &str {
+        self.headers[name][0].as_str().unwrap_or_default()
+    }
+
+    /// Returns the request as [`mesh_harness::web`] received it.
+    #[track_caller]
+    pub(crate) fn echoed(self) -> Value {
+        serde_json::from_str(&self.expect(200).body).unwrap()
+    }
+}

@@ -1,0 +1,18 @@
+//! Stores of tunnel resources. `conformance` and `model` run with each engine. etcd is one of them with the feature
+//! `etcd`, which `tests/run` enables:
+//!
+//! ```sh
+//! tests/run store::
+//! ```
+//!
+//! To build, it needs `protoc` with its own files; to run, `etcd`. On Debian: `protobuf-compiler`, `libprotobuf-dev` and
+//! `etcd-server`.
+
+mod conformance;
+#[cfg(feature = "etcd")]
+mod etcd;
+mod file;
+mod killed;
+mod model;
+mod support;
+mod watched;

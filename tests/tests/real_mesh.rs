@@ -1,8 +1,0 @@
-//! Several real proxies, and the commands that inspect them.
-
-mod agents;
-mod document;
-mod explain;
-mod rolling;
-mod trace;
-mod verbs;
