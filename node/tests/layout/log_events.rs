@@ -32,7 +32,7 @@ fn log_events_have_their_listed_targets() {
     let new: Vec<_> = found.difference(&listed).collect();
     assert!(
         new.is_empty(),
-        "node/{LIST} lacks these events: {new:#?}\nAdd them with `BLESS=1 tests/run log_events`."
+        "node/{LIST} lacks these events: {new:#?}\nAdd them with `BLESS=1 cargo test log_events`."
     );
 }
 

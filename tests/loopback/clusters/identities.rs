@@ -128,7 +128,7 @@ async fn a_trusted_proxy_takes_nobodys_place() -> Result {
     );
     let site = Site::start(&a_pki, 1, |_, config| {
         config.trust = vec![trust(&b_pki, &[echo.rule()])?, trust(&c_pki, &[])?];
-        config.allow = crate::clusters::support::rules(&[echo.rule()])?;
+        config.allow = mesh_harness::clusters::rules(&[echo.rule()])?;
         Ok(())
     })
     .await?;

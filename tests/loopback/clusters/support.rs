@@ -1,20 +1,17 @@
 //! Clusters of proxies in this process.
 
 use std::net::SocketAddr;
-use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context as _, ensure};
-use certs::ForeignAuthority;
-use mesh_harness::clusters::{A, B, ping, rules, trust, tunnel};
+use mesh_harness::clusters::rules;
 use mesh_harness::fleet::{Node, agent_config, http_ingress, proxy_config};
 use mesh_harness::pki::Pki;
 use mesh_harness::services::pattern;
 use mesh_harness::{Result, probe};
-use mesh_proto::allow::AllowList;
 use mesh_proto::refusal::Reason;
-use mesh_proto::tunnel::{Draft, Tunnel};
-use node::config::{ProxyConfig, TrustConfig};
+use mesh_proto::tunnel::Tunnel;
+use node::config::ProxyConfig;
 use node::hooks::{DialInfo, Hooks};
 use node::proxy::DialerError;
 use node::proxy::tunnels::TunnelState;

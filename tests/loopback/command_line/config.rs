@@ -2,7 +2,6 @@
 
 use anyhow::{Context as _, ensure};
 use mesh_harness::command_line::{Site, checked, exits};
-use mesh_harness::programs::{command, run};
 use mesh_harness::{Result, binary};
 use serde_json::json;
 

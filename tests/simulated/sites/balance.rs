@@ -8,7 +8,6 @@ use certs::Kind;
 use mesh_harness::Result;
 use mesh_harness::fleet::service;
 use mesh_harness::sim::{HostId, NodeId, Running, Service, World, echoes, run, settings};
-use node::config::{Settings, Sources, load};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 const SECOND: Duration = Duration::from_secs(1);
