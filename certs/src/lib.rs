@@ -17,6 +17,11 @@
 //! Functions take the time as an argument. Only [`Validity::days`], [`Credentials::load`] and [`system_time`] read
 //! the system's clock.
 
+#[cfg(any(test, mesh_fuzz))]
+#[macro_use]
+#[path = "../../node/fuzz/target_macro.rs"]
+mod target_macro;
+
 #[doc(hidden)]
 pub mod atomic;
 mod authority;
@@ -26,6 +31,8 @@ mod csr;
 mod enrolment;
 mod files;
 mod foreign;
+#[cfg(any(test, mesh_fuzz))]
+mod fuzzing;
 mod identity;
 mod inspect;
 mod keys;

@@ -23,6 +23,11 @@
 //! | [`report`] | the same types with the fields of the first release |
 //! | [`store`] | stores for tunnel resources |
 
+#[cfg(any(test, mesh_fuzz))]
+#[macro_use]
+#[path = "../fuzz/target_macro.rs"]
+mod target_macro;
+
 pub mod admin;
 pub mod agent;
 mod api;

@@ -21,6 +21,11 @@
 //!
 //! Events have targets below `node::quic` and `node::net`, because operators name these in `log.level`.
 
+#[cfg(any(test, mesh_fuzz))]
+#[macro_use]
+#[path = "../../fuzz/target_macro.rs"]
+mod target_macro;
+
 mod close;
 mod congestion;
 mod connection_id;

@@ -55,6 +55,26 @@ impl Timers {
     }
 }
 
+#[cfg(any(test, mesh_fuzz))]
+fuzz_target!(
+    quic_timers,
+    [
+        b"0123456789abslow\0\x3c\0\xb4",
+        b"0123456789abslow\0\0\xff\xff"
+    ],
+    |data: &[u8]| {
+        let [keepalive, idle_timeout, max] = [5, 15, 600].map(Duration::from_secs);
+        let own = Timers {
+            keepalive,
+            idle_timeout,
+        };
+        if let Some(granted) = own.grant(data, max) {
+            assert!((idle_timeout..=max).contains(&granted.idle_timeout));
+            assert!((keepalive..granted.idle_timeout).contains(&granted.keepalive));
+        }
+    }
+);
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -182,6 +182,50 @@ pub(crate) fn stays_inside(link: &Path, target: &Path) -> bool {
         && parts().skip(ups).all(is_name)
 }
 
+#[cfg(any(test, mesh_fuzz))]
+fuzz_target!(
+    sftp_packets,
+    [
+        b"\0\0\0\0\0\0\0\x0a\x04\0\0\0\x01\0\0\0\x01h",
+        b"\0\0\0\x0a\x66\0\0\0\x02\0\0\0\x01h"
+    ],
+    |data: &[u8]| {
+        let mut buffer = BytesMut::from(data);
+        while let Ok(Some(packet)) = RawPacket::split_from(&mut buffer) {
+            assert!(data[..data.len() - buffer.len()].ends_with(&packet.bytes));
+            assert!(packet.bytes[5..].starts_with(&packet.id.to_be_bytes()));
+            if let Ok(Packet::Close(close)) = packet.decode() {
+                assert_eq!(close.id, packet.id);
+                assert!(packet.closed_handle().is_some());
+            }
+        }
+    }
+);
+
+#[cfg(any(test, mesh_fuzz))]
+fuzz_target!(
+    sftp_links,
+    ["/a/b/link\n../.././c", "link\na/../../b"],
+    |text: &str| {
+        let (link, target) = text.split_once('\n').unwrap_or((text, ""));
+        let Ok(link) = relative(link) else {
+            return;
+        };
+        assert!(link.is_relative());
+        if stays_inside(link, Path::new(target)) {
+            let mut resolved = link.to_path_buf();
+            assert!(resolved.pop() && !target.starts_with('/'));
+            for part in target.split('/') {
+                match part {
+                    "" | "." => {}
+                    ".." => assert!(resolved.pop()),
+                    name => resolved.push(name),
+                }
+            }
+        }
+    }
+);
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -177,6 +177,33 @@ fn unix_time(text: &str) -> Option<i64> {
     (format_utc(seconds) == text).then_some(seconds)
 }
 
+#[cfg(any(test, mesh_fuzz))]
+fuzz_target!(
+    deny_entry,
+    [
+        "agent:a1 issued-before 2026-12-20T10:00:00Z",
+        "spiffe://example.com/user/u1",
+        "serial 00:4f:0a",
+        "enrolled-by 4F0A"
+    ],
+    |text: &str| {
+        let parse =
+            |line: &str| DenyEntry::parse(line, &"example.com".parse::<Cluster>().ok()?).ok();
+        let written = match parse(text) {
+            Some(DenyEntry::Identity(who)) => who.to_string(),
+            Some(DenyEntry::IssuedBefore(who, time)) => {
+                format!("{who} issued-before {}", format_utc(time))
+            }
+            Some(DenyEntry::Serial(number) | DenyEntry::EnrolledBy(number)) => {
+                assert!(number.len() <= SERIAL_BYTES_MAX && !number.starts_with(&[0]));
+                return;
+            }
+            None => return,
+        };
+        assert_eq!(parse(&written), parse(text));
+    }
+);
+
 #[cfg(test)]
 mod tests {
     use certs::{Authority, Request, Validity};

@@ -110,6 +110,17 @@ fn mistyped_target(directive: &str) -> Option<String> {
     })
 }
 
+#[cfg(any(test, mesh_fuzz))]
+fuzz_target!(
+    log_directives,
+    ["info,node::quic=debug", "acess,off"],
+    |text: &str| {
+        std::hint::black_box((log_filter(text).is_ok(), log_filter_warning(text)));
+        let directives = without_stray_off(text);
+        assert_eq!(without_stray_off(&directives), directives);
+    }
+);
+
 #[cfg(test)]
 mod tests {
     use tracing::Level;

@@ -222,3 +222,21 @@ fn basic_authorization(user: &str, password: impl Iterator<Item = u8>) -> Option
     value.set_sensitive(true);
     Some(value)
 }
+
+#[cfg(any(test, mesh_fuzz))]
+fuzz_target!(
+    http_proxy_url,
+    [
+        "http://a:b%40@proxy.test:3128/\n*.b.test:443, [::1], 10.0.0.0/8",
+        "HTTP://[::1]\n*"
+    ],
+    |text: &str| {
+        let (url, exceptions) = text.split_once('\n').unwrap_or((text, ""));
+        if let Ok(mut proxy) = url.parse::<HttpProxy>() {
+            exceptions.clone_into(&mut proxy.exceptions);
+            std::hint::black_box(proxy.applies_to("a.b.test:443"));
+            let shown = proxy.to_string().parse::<HttpProxy>();
+            assert_eq!(shown.map(|shown| shown.address), Ok(proxy.address));
+        }
+    }
+);

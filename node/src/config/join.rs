@@ -158,6 +158,22 @@ fn is_cut(text: &str) -> bool {
         && text.matches("\"\"\"").count() % 2 == 1
 }
 
+#[cfg(any(test, mesh_fuzz))]
+fuzz_target!(
+    join_file,
+    [
+        "version = 1\nproxies = ['a:1']\ncert = \"\"\"\nb\n\"\"\"\nca = 'c'\nkey = 'd'\n",
+        "version = 2"
+    ],
+    |text: &str| {
+        if let Ok(file) = JoinFile::parse(text) {
+            let fields = |file: JoinFile| (file.proxies, file.cert, file.ca, file.key);
+            let written = file.to_text("").unwrap_or_default();
+            assert_eq!(JoinFile::parse(&written).map(fields), Ok(fields(file)));
+        }
+    }
+);
+
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]

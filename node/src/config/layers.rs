@@ -240,3 +240,26 @@ fn index_of(part: &str) -> Option<usize> {
     }
     part.parse().ok().filter(|index| *index <= INDEX_MAX)
 }
+
+#[cfg(any(test, mesh_fuzz))]
+fuzz_target!(
+    config_layers,
+    [
+        "role = 'proxy'\n[quic]\nlisten = '[::]:1'\n[[ingress]]\nhosts = ['a']\n",
+        "ingress[0].listen=a\nMESH__AGENT__ALLOW=['a:1']\nrole = b\nrole = 1\n"
+    ],
+    |text: &str| {
+        // This ends before the checks of the values, which read the files that a config names.
+        let mut layers = Layers::default();
+        let path = Arc::<Path>::from(Path::new("mesh.toml"));
+        let mut file = parse::file(&path, text, &mut layers.origins, &mut layers.report);
+        file.remove("include");
+        layers.layers.push(Layer(file));
+        for (key, value) in text.lines().filter_map(|line| line.split_once('=')) {
+            layers.variable(key, value);
+            layers.set_flag(key, value);
+        }
+        let (_, _, report) = layers.merge();
+        assert!(!report.errors.is_empty() || toml::de::DeTable::parse(text).is_ok());
+    }
+);

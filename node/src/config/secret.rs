@@ -403,3 +403,20 @@ fn to_array(digest: &digest::Digest) -> Digest {
     }
     out
 }
+
+#[cfg(any(test, mesh_fuzz))]
+fuzz_target!(
+    tokens_file,
+    [
+        "# a\nb:0123456789abcdef\nc : '0123456789abcdef'\n",
+        "0123456789abcdef"
+    ],
+    |text: &str| {
+        let tokens = presented(text).unwrap_or_default();
+        if let Ok(table) = TokenTable::from_text(text) {
+            assert_eq!(table.limited_to(text), table);
+            let is_accepted = |token: &&str| table.matches(token.as_bytes()).is_some();
+            assert!(table.is_empty() || tokens.iter().any(is_accepted));
+        }
+    }
+);

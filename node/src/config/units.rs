@@ -164,6 +164,16 @@ fn truncated(text: &str) -> String {
     text.chars().take(80).collect()
 }
 
+#[cfg(any(test, mesh_fuzz))]
+fuzz_target!(config_units, ["1d 2h3m4s5ms", "4096 KiB"], |text: &str| {
+    if let Ok(duration) = parse_duration(text) {
+        assert_eq!(parse_duration(&format_duration(duration)), Ok(duration));
+    }
+    if let Ok(size) = parse_size(text) {
+        assert_eq!(parse_size(&format_size(size)), Ok(size));
+    }
+});
+
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]

@@ -212,6 +212,23 @@ pub(super) fn overwrite(file: &File, content: &[u8]) -> io::Result<()> {
     file.set_len(content.len() as u64)
 }
 
+#[cfg(any(test, mesh_fuzz))]
+fuzz_target!(
+    hosts_file,
+    [
+        "127.0.0.1 localhost\n",
+        "# BEGIN mesh session host-0123abcd\n127.1.0.1 a\n# END mesh session host-0123abcd\n"
+    ],
+    |data: &[u8]| {
+        let file = without_host_blocks(data.to_vec());
+        if !String::from_utf8_lossy(&file).contains("own") {
+            let added = block(&file, "own", "127.1.0.2 db\n");
+            let edited = [file.as_slice(), added.as_bytes()].concat();
+            assert_eq!(without_block(&edited, "own"), file);
+        }
+    }
+);
+
 #[cfg(test)]
 mod tests {
     use super::*;

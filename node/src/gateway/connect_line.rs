@@ -45,6 +45,21 @@ fn bare_address_length(bytes: &[u8]) -> Option<usize> {
     host.parse::<Ipv6Addr>().is_ok().then_some(host.len())
 }
 
+#[cfg(any(test, mesh_fuzz))]
+fuzz_target!(
+    connect_request,
+    [
+        "CONNECT 2001:db8::1:443 HTTP/1.1",
+        "CONNECT [::1]:22 HTTP/1.0"
+    ],
+    |data: &[u8]| {
+        if let Some(length) = bare_address_length(data) {
+            assert_eq!(data[METHOD.len() + length], b':');
+            assert!(!needs_more(data));
+        }
+    }
+);
+
 #[cfg(test)]
 mod tests {
     use std::time::Duration;

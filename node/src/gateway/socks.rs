@@ -179,6 +179,63 @@ impl From<io::Error> for GatewayError {
     }
 }
 
+#[cfg(any(test, mesh_fuzz))]
+fuzz_target!(
+    socks_handshake,
+    [
+        b"\x05\x01\0\x05\x01\0\x03\x0bweb.a1.test\0\x50",
+        b"\x05\x01\x02\x01\x02a1\x05token\x05\x01\0\x01\xc0\0\x02\x01\0\x50"
+    ],
+    |data: &[u8]| {
+        use futures_util::FutureExt as _;
+
+        use crate::io::net::pipe;
+        use crate::io::net::rewound::Rewound;
+
+        struct OfflineGateway {
+            needs_password: bool,
+        }
+
+        impl Gateway for OfflineGateway {
+            fn serves(&self, _: crate::config::GatewayProtocol) -> bool {
+                true
+            }
+            fn agents(&self) -> Option<AgentSelector> {
+                None
+            }
+            fn is_cluster(&self, name: &mesh_proto::Cluster) -> bool {
+                name.as_str() == "test"
+            }
+            fn needs_password(&self) -> bool {
+                self.needs_password
+            }
+            fn authenticate(&self, credentials: &ProxyCredentials) -> Result<(), GatewayError> {
+                if self.needs_password && credentials.password != b"token" {
+                    return Err(GatewayError::Credentials("wrong password"));
+                }
+                Ok(())
+            }
+            async fn dial(
+                &self,
+                _: AgentSelector,
+                _: Target,
+            ) -> Result<crate::gateway::TargetStream, GatewayError> {
+                Err(GatewayError::Timeout)
+            }
+            fn report(&self, _: &GatewayError) {}
+        }
+
+        for needs_password in [false, true] {
+            let (near, _far) = pipe::pair();
+            let mut socket: Box<dyn Socket> = Box::new(Rewound::new(data.to_vec(), near));
+            let gateway = OfflineGateway { needs_password };
+            if let Some(Ok(_)) = handshake(&mut socket, &gateway).now_or_never() {
+                assert!(!needs_password || data.windows(5).any(|bytes| bytes == b"token"));
+            }
+        }
+    }
+);
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -226,6 +226,38 @@ pub(crate) fn join_cookies(headers: &mut HeaderMap) {
     }
 }
 
+#[cfg(any(test, mesh_fuzz))]
+fuzz_target!(
+    http_fields,
+    [
+        "connection:upgrade, a\nupgrade:websocket\nte:trailers;q=1\nproxy-a:b\na:b",
+        "transfer-encoding:gzip, chunked\ncontent-length:1\nkeep-alive:timeout=5",
+        "authorization:NTLM a\ncookie:a=b\ncookie:c=d\ncontent-type:application/grpc"
+    ],
+    |text: &str| {
+        let fields = text.lines().filter_map(|line| {
+            let (name, value) = line.split_once(':')?;
+            name.parse::<HeaderName>()
+                .ok()
+                .zip(value.parse::<HeaderValue>().ok())
+        });
+        let mut headers: HeaderMap = fields.collect();
+        std::hint::black_box((
+            has_unknown_coding(&headers),
+            keep_alive_timeout(&headers),
+            authenticates_connection(&headers),
+            is_grpc(&headers, Version::HTTP_2),
+        ));
+        let upgrade = wanted_upgrade(&headers, Version::HTTP_11);
+        to_target(&mut headers, Version::HTTP_2, upgrade, true);
+        assert!(!list_has(&headers, &UPGRADE, "h2c"));
+        assert_ne!(
+            headers.contains_key(CONTENT_LENGTH),
+            headers.contains_key(TRANSFER_ENCODING)
+        );
+    }
+);
+
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]

@@ -107,6 +107,28 @@ impl RequestReader {
     }
 }
 
+#[cfg(any(test, mesh_fuzz))]
+fuzz_target!(
+    http_requests,
+    [
+        b"POST /<\xff> HTTP/1.1\r\nContent-Length: 2\r\n\r\n<>GET /# HTTP/1.1\r\n\r\n",
+        b"PUT / HTTP/1.1\nTransfer-Encoding: chunked\n\n1\r\n<\r\n0\r\nA: b\r\n\r\nGET /`"
+    ],
+    |data: &[u8]| {
+        let [whole, bytewise] = [usize::MAX, 1].map(|size| {
+            let mut reader = RequestReader::default();
+            let read = |piece: &[u8]| reader.read(piece).unwrap_or_else(|| piece.to_vec());
+            data.chunks(size).flat_map(read).collect::<Vec<u8>>()
+        });
+        assert_eq!(whole, bytewise);
+        let mut replaced = Vec::new();
+        replace(data, &mut replaced);
+        let replaced = String::from_utf8_lossy(&replaced);
+        assert_eq!(restore(&replaced), data);
+        assert!(encoded(&replaced).is_ascii());
+    }
+);
+
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]

@@ -113,6 +113,25 @@ pub(crate) fn basic_credentials(value: &HeaderValue) -> Option<(Vec<u8>, Vec<u8>
     ))
 }
 
+#[cfg(any(test, mesh_fuzz))]
+fuzz_target!(
+    http_credentials,
+    ["Basic YTpiOmM=", "Bearer token", "a=b; c=d"],
+    |data: &[u8]| {
+        let Ok(value) = HeaderValue::from_bytes(data) else {
+            return;
+        };
+        if let Some((user, password)) = basic_credentials(&value) {
+            assert!(!user.contains(&b':'));
+            assert!(user.len() + password.len() < data.len());
+        }
+        let headers: HeaderMap =
+            HeaderMap::from_iter([AUTHORIZATION, COOKIE].map(|name| (name, value.clone())));
+        assert!(presented_token(&headers).is_none() || !has_basic_credentials(&headers));
+        assert!(cookies(&headers).all(|cookie| !cookie.contains(&b';')));
+    }
+);
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -123,3 +123,21 @@ pub(crate) async fn write_message(
         .write_all(&[&length.to_be_bytes(), message].concat())
         .await
 }
+
+#[cfg(any(test, mesh_fuzz))]
+fuzz_target!(
+    resolver_config,
+    [
+        "nameserver 192.0.2.1 # a\n",
+        "domain a.test\nsearch b.test c.test; d\n"
+    ],
+    |text: &str| {
+        for word in text
+            .lines()
+            .filter_map(name_server)
+            .chain(search_domains(text))
+        {
+            assert!(!word.is_empty() && !word.contains([' ', '#', ';']));
+        }
+    }
+);

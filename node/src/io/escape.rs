@@ -66,6 +66,16 @@ fn escape(text: &str, is_kept: impl Fn(&str) -> bool) -> Cow<'_, str> {
     Cow::Owned(escaped + &text[copied..])
 }
 
+#[cfg(any(test, mesh_fuzz))]
+fuzz_target!(
+    terminal_text,
+    ["\x1b[31ma\x1b[0m\n", "\x1b]0;a\x07\u{202e}\t"],
+    |text: &str| {
+        assert!(!line(text).contains(is_unprintable));
+        assert_eq!(line(&output(text)), line(text));
+    }
+);
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -413,5 +413,23 @@ fn quoted(text: &str) -> String {
     format!("{cut:?}")
 }
 
+#[cfg(any(test, mesh_fuzz))]
+fuzz_target!(
+    store_url,
+    [
+        "redb:store.redb",
+        "etcd://a:b%40@c.test,[::1]:1/d?tls=true",
+        "etcd://a@b.test/?ca=c&cert=d&key=e&server_name=f&password_file=g"
+    ],
+    |text: &str| {
+        let normalize = |text: &str| text.parse::<StoreUrl>().map(|url| url.to_string());
+        if let Ok(normal) = normalize(text)
+            && normal.len() <= URL_BYTES_MAX
+        {
+            assert_eq!(normalize(&normal), Ok(normal));
+        }
+    }
+);
+
 #[cfg(test)]
 mod tests;

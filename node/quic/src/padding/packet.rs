@@ -89,3 +89,20 @@ fn skip_data(rest: &mut &[u8]) -> Option<u64> {
     *rest = rest.get(usize::try_from(bytes).ok()?..)?;
     Some(bytes)
 }
+
+#[cfg(any(test, mesh_fuzz))]
+fuzz_target!(
+    quic_packet,
+    [
+        b"\x01\x1f\0\0",
+        b"\x02\x05\0\x01\0\0\0\x0e\x04\x40\x80\x02ab\x31\x01c\x08\0rest"
+    ],
+    |data: &[u8]| {
+        let mut rest = data;
+        let frames = std::iter::from_fn(|| next_stream_frame(&mut rest));
+        assert!(frames.map(|frame| frame.bytes).sum::<u64>() <= data.len() as u64);
+        if let Some(bytes) = probe_bytes(data) {
+            assert!(data[bytes..].iter().all(|byte| *byte == 0));
+        }
+    }
+);

@@ -94,6 +94,26 @@ fn double_quoted(chars: &mut std::str::Chars<'_>, value: &mut String) -> Option<
     }
 }
 
+#[cfg(any(test, mesh_fuzz))]
+fuzz_target!(
+    environment_file,
+    [
+        "# a\nexport A=b c \r\nB='d\ne'\nC\n",
+        "A=\"b\\\"\\$\\n\" c\\\nd\n"
+    ],
+    |text: &str| {
+        // A value cannot be written with CRLF.
+        let Some(variables) = parse(text).ok().filter(|_| !text.contains('\r')) else {
+            return;
+        };
+        for (name, value) in variables {
+            let escaped = value.replace('\\', "\\\\").replace('"', "\\\"");
+            let line = format!("{name}=\"{escaped}\"");
+            assert_eq!(parse(&line), Ok(vec![(name, value)]));
+        }
+    }
+);
+
 #[cfg(test)]
 mod tests {
     use super::*;

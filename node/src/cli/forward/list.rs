@@ -119,6 +119,22 @@ fn without_comment(line: &str) -> &str {
         .unwrap_or(line)
 }
 
+#[cfg(any(test, mesh_fuzz))]
+fuzz_target!(
+    forward_line,
+    [
+        "5432:a1/db.test:5432 # a",
+        "[::1]:53-54:a1.test/udp:192.0.2.1:53-54",
+        "unix:/a#b:a1/service:web"
+    ],
+    |text: &str| {
+        if let Ok(range) = without_comment(text).trim().parse::<ForwardRange>() {
+            let last = range.at(range.ports - 1);
+            assert_eq!(last.to_string().parse().ok(), Some(last));
+        }
+    }
+);
+
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]

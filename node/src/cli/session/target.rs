@@ -228,3 +228,14 @@ impl MeshClient {
         format!("\"{name}\" names no agent: write {}", choices.join(" or "))
     }
 }
+
+#[cfg(any(test, mesh_fuzz))]
+fuzz_target!(
+    workload_reference,
+    ["a1/web.shop", "dev-*/web"],
+    |text: &str| {
+        if let Ok(WorkloadRef { name, .. }) = text.parse::<WorkloadRef>() {
+            assert_eq!(name.to_string().parse().ok(), Some(name));
+        }
+    }
+);

@@ -112,6 +112,14 @@ fn parse_statuses(text: &str) -> Option<RangeInclusive<u16>> {
     Some(status(first)?..=status(last)?).filter(|range| !range.is_empty())
 }
 
+#[cfg(any(test, mesh_fuzz))]
+fuzz_target!(health_statuses, ["2xx", "200-399"], |text: &str| {
+    if let Some(range) = parse_statuses(text) {
+        let written = format!("{}-{}", range.start(), range.end());
+        assert_eq!(parse_statuses(&written), Some(range));
+    }
+});
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -54,6 +54,22 @@ fn parse(ipv4: &str, ipv6: &str) -> Vec<IpNet> {
     IpNet::aggregate(&ipv4.chain(ipv6).filter(is_relevant).collect())
 }
 
+#[cfg(any(test, mesh_fuzz))]
+fuzz_target!(
+    route_table,
+    [
+        "|-- 10.1.0.0\n/16 link UNICAST\n",
+        "fd000000000000000000000000000000 40 00000001 eth0\n"
+    ],
+    |text: &str| {
+        assert!(
+            parse(text, text)
+                .iter()
+                .all(|route| *route == route.trunc())
+        );
+    }
+);
+
 #[cfg(test)]
 mod tests {
     use super::*;

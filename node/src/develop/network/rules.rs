@@ -286,6 +286,18 @@ impl Rules {
     }
 }
 
+#[cfg(any(test, mesh_fuzz))]
+fuzz_target!(
+    route_selector,
+    ["10.1.2.3/16", "*.corp.test", "[::1]:6379"],
+    |text: &str| {
+        let normalize = |text: &str| text.parse::<RouteSelector>().map(|it| it.to_string());
+        if let Ok(normal) = normalize(text) {
+            assert_eq!(normalize(&normal), Ok(normal));
+        }
+    }
+);
+
 #[cfg(test)]
 mod tests {
     use super::*;

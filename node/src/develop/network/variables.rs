@@ -72,6 +72,15 @@ pub(super) fn ports_in(value: &str) -> impl Iterator<Item = u16> {
     })
 }
 
+#[cfg(any(test, mesh_fuzz))]
+fuzz_target!(
+    localhost_ports,
+    ["redis://localhost:6379/0", "[[::1]:80, a.localhost:81]"],
+    |text: &str| {
+        assert!(ports_in(text).all(|port| text.contains(&port.to_string())));
+    }
+);
+
 #[cfg(test)]
 mod tests {
     use super::*;

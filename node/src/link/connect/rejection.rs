@@ -128,6 +128,30 @@ fn redirect_location(head: &response::Parts) -> Option<String> {
     Some(text.chars().take(LOCATION_CHARS_MAX).collect())
 }
 
+#[cfg(any(test, mesh_fuzz))]
+fuzz_target!(
+    proxy_rejection,
+    [
+        "Basic realm=\"a, \\\"b\", charset = c, NTLM",
+        "https://a:b@login.test/c?d"
+    ],
+    |data: &[u8]| {
+        let Ok(value) = http::HeaderValue::from_bytes(data) else {
+            return;
+        };
+        let (mut head, ()) = http::Response::new(()).into_parts();
+        head.status = StatusCode::FOUND;
+        head.headers.insert(header::LOCATION, value.clone());
+        head.headers.insert(header::PROXY_AUTHENTICATE, value);
+        assert!(
+            !offered_schemes(&head.headers)
+                .concat()
+                .contains(char::is_control)
+        );
+        assert!(redirect_location(&head).is_none_or(|url| !url.contains('?')));
+    }
+);
+
 #[cfg(test)]
 mod tests {
     use http::{HeaderName, Response};

@@ -215,6 +215,28 @@ fn decode(header: &[u8]) -> Result<Addresses, HeaderError> {
     )
 }
 
+#[cfg(any(test, mesh_fuzz))]
+fuzz_target!(
+    proxy_header,
+    [
+        b"PROXY TCP4 192.0.2.1 192.0.2.2 1 2\r\nrest",
+        b"PROXY TCP6 2001:db8::1 2001:db8::2 1 2\r\n",
+        b"\r\n\r\n\0\r\nQUIT\n\x21\x11\0\x0c\xc0\0\x02\x01\xc0\0\x02\x02\0\x01\0\x02"
+    ],
+    |data: &[u8]| {
+        let Ok(Some(header)) = complete_header(data) else {
+            return;
+        };
+        let Ok(addresses) = decode(header) else {
+            return;
+        };
+        for version in [ProxyVersion::V1, ProxyVersion::V2] {
+            let encoded = encode(version, addresses).unwrap_or_default();
+            assert_eq!(decode(&encoded), Ok(addresses));
+        }
+    }
+);
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -160,6 +160,18 @@ impl Gateway for SocksPort {
     }
 }
 
+#[cfg(any(test, mesh_fuzz))]
+fuzz_target!(
+    socks_argument,
+    ["1080:a1", "[::1]:1080", "localhost:0:a1.test"],
+    |text: &str| {
+        match text.parse::<SocksSpec>() {
+            Ok(spec) => assert_eq!(parse_local(&spec.address.to_string()), Ok(spec.address)),
+            Err(error) => assert!(!error.to_string().contains(char::is_control)),
+        }
+    }
+);
+
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]

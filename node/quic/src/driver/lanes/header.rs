@@ -68,6 +68,20 @@ impl Header {
     }
 }
 
+#[cfg(any(test, mesh_fuzz))]
+fuzz_target!(
+    lane_header,
+    [
+        b"\x01\0\0\0\0\0\0\0\x04\0\0\0\0\0\0\0\x02",
+        b"\x02\0\0\0\0\0\0\0\x01\0\0\0\0\0\x10\0\0"
+    ],
+    |data: &[u8]| {
+        if let Some(header) = Header::decode(data) {
+            assert!(data.starts_with(&header.encode()));
+        }
+    }
+);
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -167,6 +167,32 @@ impl FrameScanner {
     }
 }
 
+#[cfg(any(test, mesh_fuzz))]
+fuzz_target!(
+    http_exchanges,
+    [
+        b"HEAD / HTTP/1.1\r\n\r\n\xffHTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n",
+        b"GET / HTTP/1.1\n\n\xffHTTP/1.1 200 OK\nTransfer-Encoding: chunked\n\n0\r\n\r\n",
+        b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x01\x05\0\0\0\x01\xff\0\0\0\0\x01\0\0\0\x01"
+    ],
+    |data: &[u8]| {
+        let mut sides = data.splitn(2, |byte| *byte == 0xff);
+        let [client, target] = [sides.next(), sides.next()].map(Option::unwrap_or_default);
+        let [whole, bytewise] = [usize::MAX, 1].map(|size| {
+            let mut activity = Activity::Unused;
+            activity.begin(client.starts_with(b"PRI "));
+            for piece in client.chunks(size) {
+                activity.client_sent(piece);
+            }
+            for piece in target.chunks(size) {
+                activity.target_sent(piece);
+            }
+            (activity.is_idle(), activity.closing_bytes())
+        });
+        assert_eq!(whole, bytewise);
+    }
+);
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -118,6 +118,13 @@ pub(in crate::agent::kubernetes) fn nano_units(quantity: &str) -> Option<u128> {
     Some(digits.checked_mul(factor)?.div_ceil(scale))
 }
 
+#[cfg(any(test, mesh_fuzz))]
+fuzz_target!(pod_quantity, ["250m", "1.5Gi", "12e-3"], |text: &str| {
+    if let Some(amount) = nano_units(text) {
+        assert_eq!(nano_units(&format!("{amount}n")), Some(amount));
+    }
+});
+
 #[cfg(test)]
 mod tests {
     use super::*;

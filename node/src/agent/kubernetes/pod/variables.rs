@@ -148,3 +148,18 @@ pub(super) fn expand(mut rest: &str, earlier: &PodContents, links: &Variables) -
         Variable::Plain(text)
     }
 }
+
+#[cfg(any(test, mesh_fuzz))]
+fuzz_target!(
+    pod_variables,
+    ["a$(SECRET)$$(SECRET)", "$(OTHER)$($"],
+    |text: &str| {
+        let mut earlier = PodContents::default();
+        earlier
+            .variables
+            .insert("SECRET".into(), Variable::Secret("\0".into()));
+        if let Variable::Plain(value) = expand(text, &earlier, &Variables::new()) {
+            assert_eq!(value.contains('\0'), text.contains('\0'));
+        }
+    }
+);

@@ -79,6 +79,26 @@ fn decode(mut field: &[u8]) -> PathBuf {
     OsString::from_vec(bytes).into()
 }
 
+#[cfg(any(test, mesh_fuzz))]
+fuzz_target!(
+    mount_table,
+    [
+        "1 0 8:1 / / rw\n2 1 8:1 /data/a /mnt/a\\040b rw\n",
+        "1 0 0:1 \\777 /data\\"
+    ],
+    |data: &[u8]| {
+        let places = MountTable::parse(data).other_places(Path::new("/data"));
+        assert!(places.iter().all(|place| !place.starts_with("/data")));
+        let escaped = data
+            .iter()
+            .flat_map(|byte| format!("\\{byte:03o}").into_bytes());
+        assert_eq!(
+            decode(&Vec::from_iter(escaped)).into_os_string().into_vec(),
+            data
+        );
+    }
+);
+
 #[cfg(test)]
 mod tests {
     use super::*;

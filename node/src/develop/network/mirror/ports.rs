@@ -123,3 +123,18 @@ fn parse_line(line: &str, state: &str) -> Option<SocketAddr> {
     };
     Some((ip.to_canonical(), u16::from_str_radix(port, 16).ok()?).into())
 }
+
+#[cfg(any(test, mesh_fuzz))]
+fuzz_target!(
+    socket_table,
+    [
+        "0: 0100007F:1F90 00000000:0000 0A",
+        "1: 0000000000000000FFFF00000100007F:0035 0:0 0A"
+    ],
+    |text: &str| {
+        if let Some(address) = parse_line(text, LISTENING) {
+            assert_eq!(address.ip(), address.ip().to_canonical());
+            assert_eq!(parse_line(text, UNCONNECTED), None);
+        }
+    }
+);

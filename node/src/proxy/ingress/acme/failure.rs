@@ -153,6 +153,15 @@ fn problem_name(problem: &Problem) -> Option<&str> {
     name.strip_prefix("urn:ietf:params:acme:error:")
 }
 
+#[cfg(any(test, mesh_fuzz))]
+fuzz_target!(
+    retry_after_field,
+    ["120", "Sun, 06 Nov 1994 08:49:37 GMT"],
+    |text: &str| {
+        assert!(parse_retry_after(text, 1).is_none_or(|secs| secs <= RETRY_AFTER_SECS_MAX));
+    }
+);
+
 #[cfg(test)]
 mod tests {
     use super::AcmeFailureKind::{Delay, Outage, Refusal};

@@ -251,6 +251,34 @@ fn is_tchar(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&byte)
 }
 
+#[cfg(any(test, mesh_fuzz))]
+fuzz_target!(
+    forwarded_fields,
+    [
+        "for=\"[2001:db8::1]:1\";proto=https;host=a.test, for=192.0.2.1",
+        "198.51.100.1:80, unknown, ::ffff:192.0.2.1"
+    ],
+    |data: &[u8]| {
+        let Ok(value) = HeaderValue::from_bytes(data) else {
+            return;
+        };
+        let [proxy, user] = [[192_u8, 0, 2, 1], [192, 0, 2, 2]].map(IpAddr::from);
+        let address = |headers: &HeaderMap| {
+            let mut client = Client::new(Some(proxy), Scheme::Http, None);
+            client.apply_trusted_proxies(&[IpNet::from(proxy)], headers);
+            client.address
+        };
+        for (name, last) in [(FORWARDED, "for=192.0.2.2"), (X_FORWARDED_FOR, "192.0.2.2")] {
+            let mut headers = HeaderMap::new();
+            headers.append(&name, value.clone());
+            assert!(address(&headers).is_none_or(|ip| ip == ip.to_canonical()));
+            // A user cannot override the element that the trusted proxy appends.
+            headers.append(name, HeaderValue::from_static(last));
+            assert_eq!(address(&headers), Some(user));
+        }
+    }
+);
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -147,6 +147,21 @@ fn normalize(host: &str) -> String {
     }
 }
 
+#[cfg(any(test, mesh_fuzz))]
+fuzz_target!(
+    host_field,
+    [
+        "App.Test.:8080",
+        "[::ffff:127.0.0.1]:80",
+        "localhost@a.test"
+    ],
+    |text: &str| {
+        let name = name_of(text);
+        assert_eq!(name, name_of(&text.to_ascii_uppercase()));
+        assert!(name.is_none() || !text.contains(['/', '@']));
+    }
+);
+
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]

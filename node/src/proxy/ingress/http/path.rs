@@ -123,6 +123,23 @@ fn missing(what: &str) -> PathError {
     PathError::Malformed(format!("the {what} is missing"))
 }
 
+#[cfg(any(test, mesh_fuzz))]
+fuzz_target!(
+    client_path,
+    [
+        "/client/a1/http/db.test:80/a/b?c=/d",
+        "/client/a1.test/https/%5B::1%5D?a"
+    ],
+    |text: &str| {
+        if let Ok(path) = parse(text) {
+            assert!(path.rest.path().starts_with('/'));
+            let destination = |path: UserPath| (path.agent, path.scheme, path.target);
+            let of_prefix = parse(&path.prefix).map(destination);
+            assert_eq!(of_prefix, Ok(destination(path)));
+        }
+    }
+);
+
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]

@@ -255,6 +255,38 @@ fn rewrite(headers: &mut HeaderMap, name: HeaderName, map: impl Fn(&str) -> Opti
     }
 }
 
+#[cfg(any(test, mesh_fuzz))]
+fuzz_target!(
+    site_urls,
+    [
+        "/app//a;b/%2e%2e/%252e\\c",
+        "http://target.test:80/app/a?b",
+        "a=b; Path=/app/c; Secure"
+    ],
+    |text: &str| {
+        let has_parent = PathReadings::new(text).has_parent_segment();
+        let decoded = percent_decode_str(text).decode_utf8_lossy();
+        assert!(has_parent || decoded.split(['/', '\\']).all(|segment| segment != ".."));
+
+        let [host, target] = ["site.test", "target.test"].map(HeaderValue::from_static);
+        let client = Client::new(None, Scheme::Https, Some(host));
+        let mapping =
+            UrlMapping::new("/", Some("/app"), Some(target)).with_listener(Scheme::Http, Some(80));
+        assert!(
+            mapping
+                .to_target(text)
+                .is_none_or(|path| path.starts_with("/app"))
+        );
+        // A redirect to a path must not become one to another host.
+        if let Some(url) = mapping.location(text, &client, None) {
+            assert!(text.starts_with("//") || !url.starts_with("//"));
+        }
+        if let Some(cookie) = mapping.cookie(text) {
+            assert_eq!(cookie.split(';').next(), text.split(';').next());
+        }
+    }
+);
+
 #[cfg(test)]
 mod tests {
     use super::*;

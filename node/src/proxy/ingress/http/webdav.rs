@@ -108,3 +108,15 @@ fn replace(
     let mapped = bytes.and_then(|bytes| HeaderValue::try_from(bytes).ok());
     mapped.map(|mapped| headers.insert(name, mapped)).is_some()
 }
+
+#[cfg(any(test, mesh_fuzz))]
+fuzz_target!(
+    webdav_url,
+    ["https://a.test:1/b?c", "HTTP://a.test\\b"],
+    |text: &str| {
+        if let Some((authority, path)) = split(text) {
+            assert!(text.ends_with(&format!("://{authority}{path}")));
+            assert!(!authority.contains(['/', '\\']));
+        }
+    }
+);

@@ -1,0 +1,114 @@
+//! The fuzz targets of this crate, which share generated certificates as seeds.
+
+use rustls_pki_types::CertificateDer;
+use rustls_pki_types::pem::PemObject as _;
+
+use crate::csr::RequestedLeaf;
+use crate::{
+    Authority, Credentials, Csr, Enrolment, Identity, Inspection, KeyKind, Kind, Request, Subject,
+    Terms, Validity, decode_pem, decode_text, inspect_pem,
+};
+
+fuzz_target!(
+    text_encoding,
+    ["\u{feff}a\r\n b \rc\n", b"\xff\xfea\0", b"a\n\xe4"],
+    |data: &[u8]| {
+        for decoded in [decode_text(data).map(String::into_bytes), decode_pem(data)] {
+            let decoded = decoded.unwrap_or_default();
+            assert!(decoded.len() <= data.len() && !decoded.contains(&b'\r'));
+        }
+    }
+);
+
+fuzz_target!(
+    identity_uri,
+    [
+        "spiffe://example.com/agent/a1",
+        "spiffe://example.com/enrol/a"
+    ],
+    |text: &str| {
+        if let Ok(identity) = text.parse::<Identity>() {
+            assert_eq!(identity.to_string(), text);
+        }
+    }
+);
+
+fuzz_target!(
+    certificate_der,
+    [
+        leaf(false).unwrap_or_default(),
+        leaf(true).unwrap_or_default()
+    ],
+    |data: &[u8]| {
+        let certificate = CertificateDer::from(data);
+        let identity = Identity::from_certificate(&certificate).ok();
+        assert!(Enrolment::of(&certificate).is_none() || identity.is_none());
+        let Ok(inspection) = Inspection::from_der(&certificate) else {
+            return;
+        };
+        let terms = Terms::of(&certificate);
+        assert!(terms.renewable_until(inspection.not_after) <= terms.until.unwrap_or(i64::MAX));
+        if let Subject::Identity(shown) = inspection.subject {
+            assert_eq!(identity, Some(shown));
+        }
+    }
+);
+
+fuzz_target!(
+    pem_files,
+    [
+        credential_files(false).unwrap_or_default(),
+        signing_request().unwrap_or_default()
+    ],
+    |data: &[u8]| {
+        let mut files = data.split(|byte| *byte == 0);
+        let [cert, key, ca] = [(); 3].map(|()| files.next().unwrap_or_default());
+        std::hint::black_box((
+            inspect_pem(cert).is_ok(),
+            RequestedLeaf::from_pem(cert).is_ok(),
+        ));
+        let is_authority = Authority::from_pem(cert, key).is_ok();
+        assert!(Credentials::from_pem(ca, cert, key).is_err() || !is_authority);
+    }
+);
+
+/// Returns a certificate, its key and its authority in PEM, separated by NUL.
+fn credential_files(is_enrolment: bool) -> Option<String> {
+    let validity = Validity::days(1).ok()?;
+    let authority = Authority::create("example.com".parse().ok()?, &validity).ok()?;
+    let terms = Terms {
+        until: Some(validity.not_after()),
+        grace_secs: 60,
+        enrolled_by: None,
+    };
+    let request = Request::new(Kind::Agent, "a1".parse().ok()?, validity);
+    let issued = if is_enrolment {
+        authority.issue_enrolment(&request.name, &request.validity, request.key, &terms)
+    } else {
+        authority.issue_with(&request, &terms)
+    };
+    let issued = issued.ok()?;
+    Some(
+        [
+            issued.cert_pem.as_str(),
+            issued.key_pem.as_str(),
+            authority.ca_pem(),
+        ]
+        .join("\0"),
+    )
+}
+
+fn leaf(is_enrolment: bool) -> Option<Vec<u8>> {
+    let files = credential_files(is_enrolment)?;
+    Some(
+        CertificateDer::from_pem_slice(files.as_bytes())
+            .ok()?
+            .to_vec(),
+    )
+}
+
+fn signing_request() -> Option<String> {
+    let identity = "spiffe://example.com/agent/a1".parse().ok()?;
+    let csr = Csr::generate(identity, &[], &[], KeyKind::default()).ok()?;
+    Some(csr.csr_pem().to_owned())
+}
