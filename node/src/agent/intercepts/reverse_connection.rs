@@ -67,7 +67,7 @@ impl ReverseConnection {
             Ok(Ok(Ok(()))) => return request.send(Ok(socket)).err()?.ok(),
             Ok(Ok(Err(refused))) => drop(request.send(Err(refused))),
             Ok(Err(error)) => {
-                tracing::debug!(target: LOG_TARGET, %error, "a reverse connection failed")
+                tracing::debug!(target: LOG_TARGET, %error, "a reverse connection failed");
             }
             Err(_) => self
                 .registry

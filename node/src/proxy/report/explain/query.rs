@@ -3,7 +3,7 @@
 use mesh_proto::grant::InvalidPattern;
 use mesh_proto::name::{InvalidName, ServiceName};
 use mesh_proto::principal::{InvalidPrincipal, Principal};
-use mesh_proto::target::{DialTarget, InvalidTarget, IpProtocol, Target};
+use mesh_proto::target::{DialTarget, InvalidTarget, IpProtocol};
 
 use crate::api::admin_api::ExplainRequest;
 use crate::config::AgentSelector;
