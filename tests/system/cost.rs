@@ -2,7 +2,7 @@
 //! `tests/cost.toml`. These are counts and not times, so the result hardly depends on the machine and its load.
 //!
 //! ```sh
-//! cargo test -p mesh-tests cost:: -- --nocapture    # print every number
+//! cargo test --test system cost:: -- --nocapture    # print every number
 //! tests/cost --accept                                    # accept the measured numbers as the baseline
 //! ```
 //!

@@ -4,7 +4,6 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use anyhow::{Context as _, ensure};
-use mesh_harness::clusters::rules;
 use mesh_harness::fleet::{Node, agent_config, http_ingress, proxy_config};
 use mesh_harness::pki::Pki;
 use mesh_harness::services::pattern;
