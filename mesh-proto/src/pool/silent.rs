@@ -56,8 +56,13 @@ impl Pool {
         let Some(connection) = self.silent.get(&lease) else {
             return Vec::new();
         };
-        // The replacement of a draining proxy has a deadline.
-        if self.in_use().any(|(_, other)| other.draining) {
+        let is_cut_off = self.in_use().next().is_none();
+        if connection.draining && is_cut_off {
+            // The proxy has refused dials during its drain.
+            self.configured_failures.reset();
+        }
+        // Waiting streams have a deadline, and so has the replacement of a draining proxy.
+        if (self.is_urgent && is_cut_off) || self.in_use().any(|(_, other)| other.draining) {
             return Vec::new();
         }
         let proxy = &connection.reached.proxy;

@@ -285,6 +285,7 @@ impl ProxyConnection<'_> {
                 other.quic.probe();
             }
         } else if self.handle.quic.close_reason() == Some(ConnectionError::Reset) {
+            context.pool.set_urgent(context.transports.is_urgent());
             return lease.reset_by_proxy();
         } else {
             tracing::info!(target: LOG_TARGET, %proxy, "the proxy answers again");

@@ -67,3 +67,12 @@ fn a_dial_to_another_proxy_continues_after_a_reset() {
     assert_eq!(pool.reset_by_proxy(at(13), lease, &mut Longest), []);
     keep(&mut pool, at(13), other, reached(1));
 }
+
+#[test]
+fn waiting_streams_keep_their_dial_after_a_reset() {
+    let (mut pool, lease) = fallen_silent(1, 3 * SECOND);
+    let during = dials(&mut pool, at(13))[0].0;
+    pool.set_urgent(true);
+    assert_eq!(pool.reset_by_proxy(at(15), lease, &mut Longest), []);
+    keep(&mut pool, at(16), during, reached(0));
+}
