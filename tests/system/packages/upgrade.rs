@@ -142,15 +142,13 @@ fn a_waiting_stream_outlives_the_start_of_the_new_process() -> Result {
     )?;
     machine.must(
         "echo before >/tmp/in && systemd-run sh -c 'tail -f /tmp/in \
-         | mesh forward --join /tmp/alice.join --resume 10m --stdio a1/127.0.0.1:7007 >/tmp/out'",
+         | mesh forward --identity /tmp/alice.join --resume 10m --stdio a1/127.0.0.1:7007 >/tmp/out'",
     )?;
     machine.until("grep before /tmp/out")?;
 
     // Without a proxy, the upgrade waits for its new process. It is held there.
     machine.must("systemctl kill --signal STOP mesh@a1")?;
-    machine.must(
-        "systemctl stop --no-block mesh@proxy-1 && systemctl kill --signal KILL mesh@proxy-1",
-    )?;
+    machine.must("systemctl kill --signal KILL mesh@proxy-1 && systemctl stop mesh@proxy-1")?;
     machine.must("systemd-run mesh-upgrade $PWD/target/release/mesh")?;
     machine.until("systemctl is-active mesh-upgrade@a1")?;
     machine.must("systemctl kill --signal STOP mesh-upgrade && systemctl start mesh@proxy-1")?;
