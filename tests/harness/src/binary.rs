@@ -32,6 +32,7 @@ const BUILT_VARIABLE: &str = "MESH_TEST_NODE";
 /// # Errors
 /// If it cannot be built.
 pub fn path() -> Result<PathBuf> {
+    crate::raise_file_limit()?;
     if let Some(path) = std::env::var_os(BUILT_VARIABLE) {
         return Ok(path.into());
     }

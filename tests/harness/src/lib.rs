@@ -56,12 +56,20 @@ pub mod sshd;
 pub mod store;
 pub mod web;
 
+use nix::sys::resource::{Resource, getrlimit, setrlimit};
+
 /// The number of seeds or rounds, or the size of a test: `few` by default, `full` with `MESH_TEST_DEPTH=full`.
 pub fn depth<T>(few: T, full: T) -> T {
     match std::env::var("MESH_TEST_DEPTH").as_deref() {
         Ok("full") => full,
         _ => few,
     }
+}
+
+/// Raises the limit of open files as far as this account may. The usual 1,024 are too few for the tests of one process.
+fn raise_file_limit() -> Result {
+    let (_, hard) = getrlimit(Resource::RLIMIT_NOFILE)?;
+    Ok(setrlimit(Resource::RLIMIT_NOFILE, hard, hard)?)
 }
 
 /// Returns the name of this test executable, such as `loopback`.

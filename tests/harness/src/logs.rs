@@ -1,5 +1,7 @@
 //! Captures the log of nodes in the test process as JSON lines.
 
+use std::cell::Cell;
+use std::collections::BTreeSet;
 use std::io;
 use std::sync::{Arc, Once, Weak};
 
@@ -16,7 +18,12 @@ pub struct Logs(Arc<Mutex<Vec<u8>>>);
 /// The lines, while a test captures them.
 static CAPTURED: Mutex<Weak<Mutex<Vec<u8>>>> = Mutex::new(Weak::new());
 
+/// The scenarios whose lines a test reads. Those of the others would only slow them down.
+static SCENARIOS: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
+
 thread_local! {
+    static IS_MUTED: Cell<bool> = const { Cell::new(false) };
+
     /// Ends the capture with its test, because `cargo test` runs the next ones in the same process.
     static OF_THIS_TEST: Logs = {
         let mut captured = CAPTURED.lock();
@@ -37,7 +44,9 @@ pub fn capture() -> Logs {
             .with_env_filter("info,node=debug,access=info")
             .with_writer(|| Logs(CAPTURED.lock().upgrade().unwrap_or_default()))
             .finish()
-            .with(dynamic_filter_fn(|_, _| CAPTURED.lock().strong_count() > 0));
+            .with(dynamic_filter_fn(|_, _| {
+                !IS_MUTED.get() && CAPTURED.lock().strong_count() > 0
+            }));
         // This fails if a test has set another subscriber, which then receives the lines.
         let _ = tracing::subscriber::set_global_default(subscriber);
     });
@@ -58,9 +67,15 @@ impl Logs {
     }
 }
 
-/// Returns the part of a line that identifies a simulated scenario.
+/// Marks this thread as that of a simulated scenario.
+pub(crate) fn enter_scenario(name: &str) {
+    IS_MUTED.set(!SCENARIOS.lock().contains(name));
+}
+
+/// Includes a simulated scenario in the capture, before it starts. Returns the part of a line that identifies it.
 #[must_use]
 pub fn of_scenario(name: &str) -> String {
+    SCENARIOS.lock().insert(name.to_owned());
     format!("\"threadName\":\"{name}\"")
 }
 

@@ -30,6 +30,8 @@ impl Pki {
     /// # Errors
     /// If the name is invalid.
     pub fn new(cluster: &str) -> Result<Self> {
+        // Each test with nodes in its process begins here.
+        crate::raise_file_limit()?;
         let authority =
             Authority::create(cluster.parse()?, &Validity::days(certs::AUTHORITY_DAYS)?)?;
         Ok(Self { authority })

@@ -71,6 +71,7 @@ fn simulate<T>(
     seed: u64,
     scenario: impl AsyncFnOnce(&mut World) -> Result<T>,
 ) -> Result<T> {
+    crate::logs::enter_scenario(name);
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_time()
         .start_paused(true)
