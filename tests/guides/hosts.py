@@ -1,0 +1,145 @@
+"""The hosts of the manual. The network namespace of this process connects them, and has no other interface."""
+
+import contextlib
+import os
+import shlex
+import shutil
+import signal
+import subprocess
+import tempfile
+import time
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+from page import PageError
+
+HERE = Path(__file__).resolve().parent
+REPOSITORY = HERE.parents[1]
+ADDRESSES = {
+    "laptop": "198.51.100.7",
+    "bob-laptop": "198.51.100.8",
+    "proxy-1": "203.0.113.10",
+    "proxy-2": "203.0.113.11",
+    "proxy-b": "203.0.113.20",
+    "signer": "10.0.0.5",
+    "monitor": "10.0.0.9",
+    "a1": "10.0.0.11",
+    "a2": "10.0.0.12",
+    "b1": "10.0.0.21",
+}
+USERS = {"laptop": "alice", "bob-laptop": "bob"}
+ENVIRONMENT = {"PATH": "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "LC_ALL": "C.UTF-8"}
+# Seconds. This only ends runs that hang.
+PATIENCE = 60
+
+
+class Process:
+    """A process group. Its output goes to a file, because a daemon that it starts would keep a pipe open."""
+
+    def __init__(self, work: Path, command: list[str]) -> None:
+        with tempfile.NamedTemporaryFile(dir=work, delete=False, mode="a") as log:
+            self.log = Path(log.name)
+            self.child = subprocess.Popen(
+                command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, env=ENVIRONMENT, start_new_session=True
+            )
+
+    def output(self) -> str:
+        return self.log.read_text(encoding="utf-8", errors="replace")
+
+    def send(self, number: signal.Signals) -> None:
+        with contextlib.suppress(ProcessLookupError):
+            os.killpg(self.child.pid, number)
+
+    def wait(self, seconds: float = PATIENCE) -> int:
+        try:
+            return self.child.wait(seconds)
+        except subprocess.TimeoutExpired:
+            self.send(signal.SIGKILL)
+            raise PageError(f"still running after {seconds} s\n{self.output()}") from None
+
+    def must(self) -> str:
+        if status := self.wait():
+            raise PageError(f"exit status {status}\n{self.output()}")
+        return self.output()
+
+
+class Host:
+    """A system with its own systemd. It ends with the PID namespace of this process."""
+
+    def __init__(self, work: Path, name: str) -> None:
+        self.work = work
+        self.name = name
+        self.user = USERS.get(name, "root")
+        self.background: list[Process] = []
+        (work / name).mkdir()
+        script = (REPOSITORY / "tests/harness/src/machine/boot.sh").read_text()
+        arguments = [str(work / name), f"{work.name}-{name}", str(work / "fixtures")]
+        init = Process(work, ["env", f"BOOT={script}", "unshare", "--mount", "sh", "-c", script, "outside", *arguments])
+        self.pid = wait_for_systemd(init)
+
+    def connect(self) -> None:
+        link = f"ip link add name {self.name} up master hosts type veth peer name eth0 netns {self.pid}"
+        Process(self.work, link.split()).must()
+        arguments = [self.name, ADDRESSES[self.name], self.user]
+        self.as_root("bash", "-c", (HERE / "host.sh").read_text(), "host.sh", *arguments).must()
+
+    def as_root(self, *command: str) -> Process:
+        # nsenter must outlast a Ctrl-C, to report the end of the command.
+        enter = f"env --ignore-signal=INT nsenter --target {self.pid} --all env --default-signal"
+        return Process(self.work, [*enter.split(), *command])
+
+    def shell(self, script: str, *, save_state: bool = False) -> Process:
+        """Runs a script as the host's user, with the directory and the exported variables that were last saved."""
+        user = self.user
+        prelude = '. /run/shell-state; cd "$PWD"; '
+        if save_state:
+            prelude += "trap 'export -p >/run/shell-state' EXIT; "
+        become = f"setpriv --reuid {user} --regid {user} --init-groups env USER={user} LOGNAME={user}"
+        # In a file, so that `pgrep -f` does not find the shell.
+        with tempfile.NamedTemporaryFile(dir=self.work / "fixtures/scripts", delete=False) as file:
+            file.write((prelude + script).encode())
+            os.fchmod(file.fileno(), 0o644)
+        return self.as_root(*become.split(), "bash", "-eo", "pipefail", f"/fixtures/scripts/{Path(file.name).name}")
+
+    def read(self, path: str) -> str:
+        return self.shell(f"cat {path}").must()
+
+    def write(self, path: str, text: str) -> None:
+        self.shell(f'mkdir -p "$(dirname {path})"; printf %s {shlex.quote(text)} >{path}').must()
+
+    def journal(self, *options: str) -> str:
+        journal = self.as_root("journalctl", "--quiet", "--output=cat", "--unit=mesh*", *options)
+        # It fails on a host without such units.
+        return "" if journal.wait() else journal.output()
+
+
+def boot(work: Path, binary: Path, names: list[str]) -> dict[str, Host]:
+    if os.getpid() != 1:
+        raise PageError("not in namespaces of its own: start this with tests/guides/run")
+    os.umask(0o022)
+    fixtures = work / "fixtures"
+    for directory in ("deploy", "tests"):
+        shutil.copytree(REPOSITORY / directory, fixtures / "repository" / directory)
+    shutil.copy(binary, fixtures / "mesh")
+    (fixtures / "scripts").mkdir()
+    (fixtures / "hosts").write_text("".join(f"{address} {name}\n" for name, address in ADDRESSES.items()))
+    network = Process(work, ["bash", str(HERE / "network.sh"), str(fixtures)])
+    with ThreadPoolExecutor() as pool:
+        hosts = list(pool.map(lambda name: Host(work, name), names))
+        network.must()
+        list(pool.map(Host.connect, hosts))
+    return {host.name: host for host in hosts}
+
+
+def wait_for_systemd(init: Process) -> int:
+    """Returns its process id, once it accepts commands."""
+    deadline = time.monotonic() + PATIENCE
+    while init.child.poll() is None and time.monotonic() < deadline:
+        for child in Path(f"/proc/{init.child.pid}/task/{init.child.pid}/children").read_text().split():
+            process = Path("/proc", child)
+            # The earlier children are short commands of the script.
+            with contextlib.suppress(OSError):
+                if (process / "comm").read_text() == "systemd\n" and (process / "root/run/systemd/private").exists():
+                    return int(child)
+        time.sleep(0.02)
+    raise PageError(f"a host does not boot\n{init.output()}")

@@ -1,0 +1,123 @@
+"""Runs the blocks of a page of the manual, and compares their output with the page's."""
+
+import argparse
+import os
+import signal
+import sys
+import textwrap
+import time
+from pathlib import Path
+
+import config
+from hosts import ADDRESSES, PATIENCE, REPOSITORY, Host, boot
+from page import PageError, Step, read_steps
+
+PRODUCTION = REPOSITORY / "docs/start/production.md"
+PEBBLE = '"https://203.0.113.1:14000/dir"'
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(prog="tests/guides/run", description=__doc__)
+    parser.add_argument("page", type=Path)
+    parser.add_argument("--work", type=Path, required=True, help=argparse.SUPPRESS)
+    parser.add_argument("--check", action="store_true", help="only check that each block is marked")
+    parser.add_argument("--keep-going", action="store_true", help="continue after a failure, and wait only 5 s")
+    parser.add_argument("--timeout", type=int, default=20, help="the seconds to wait for expected output")
+    arguments = parser.parse_args()
+
+    steps = read_steps(arguments.page)
+    for step in steps:
+        if not set(step.hosts) <= ADDRESSES.keys():
+            raise PageError(f"{step.location}: unknown host in {step.hosts}: use {', '.join(ADDRESSES)}")
+    print(f"{arguments.page}: {len(steps)} steps")
+    if arguments.check or not steps:
+        return
+
+    setup = read_steps(PRODUCTION) if arguments.page.resolve().parent.name in ("guides", "operate") else []
+    binary = Path(os.environ.get("MESH_TEST_NODE", REPOSITORY / "target/debug/mesh"))
+    started = time.monotonic()
+    hosts = boot(arguments.work, binary, sorted({name for step in setup + steps for name in step.hosts}))
+    installing = {name for step in setup or steps if "apt-get install" in step.text for name in step.hosts}
+    for name in hosts.keys() - installing:
+        hosts[name].as_root("apt-get", "install", "./mesh_tested.deb").must()
+
+    failures = []
+    for step in setup + steps:
+        draft = arguments.keep_going and step not in setup
+        try:
+            for name in step.hosts:
+                output = perform(step, hosts[name], max(step.timeout or 0, 5 if draft else arguments.timeout))
+                if step not in setup:
+                    print(f"ok {step.location} on {name}, at {time.monotonic() - started:.1f} s")
+                    print(textwrap.indent(output, "    "), end="")
+        except PageError as error:
+            print(f"FAILED {step.location} on {name}\n{textwrap.indent(step.text, '  $ ')}{error}")
+            failures.append(step.location)
+            if not draft:
+                break
+    failures += [f"a panic on {name}" for name, host in hosts.items() if "panicked" in host.journal()]
+    if failures:
+        for name, host in hosts.items():
+            print(f"--- logs of {name}\n{host.journal('--lines=15')}", *(job.output() for job in host.background))
+        raise PageError(f"failed: {', '.join(failures)}")
+    print(f"passed in {time.monotonic() - started:.1f} s")
+
+
+def perform(step: Step, host: Host, timeout: int) -> str:
+    text = step.text.replace('"letsencrypt"', PEBBLE)
+    match step.action:
+        case "write":
+            host.write(step.path, text)
+        case "add to":
+            host.write(step.path, f"{host.read(step.path)}\n{text}")
+        case "change in":
+            host.write(step.path, config.change(host.read(step.path), text))
+        case "stop":
+            while host.background:
+                job = host.background.pop()
+                job.send(signal.SIGINT)
+                job.wait()
+        case _:
+            return (start if "background" in step.options else run)(step, text, host, timeout)
+    return ""
+
+
+def run(step: Step, script: str, host: Host, timeout: int) -> str:
+    deadline = time.monotonic() + timeout
+    repeat = (step.expected or "retry" in step.options) and "once" not in step.options
+    first_failure = ""
+    while True:
+        process = host.shell(script, save_state=True)
+        status, output = process.wait(max(timeout, PATIENCE)), process.output()
+        if (status != 0) != ("fails" in step.options):
+            failure = f"unexpected exit status {status}\n{output}"
+        elif line := step.missing_line(output):
+            failure = f"no line matches `{line}` in:\n{output}"
+        else:
+            return output
+        first_failure = first_failure or failure
+        if not repeat or time.monotonic() > deadline:
+            raise PageError(failure if failure == first_failure else f"{first_failure}\nlast attempt: {failure}")
+        time.sleep(0.2)
+
+
+def start(step: Step, script: str, host: Host, timeout: int) -> str:
+    deadline = time.monotonic() + timeout
+    job = host.shell(script)
+    host.background.append(job)
+    while True:
+        time.sleep(0.2)
+        status, output = job.child.poll(), job.output()
+        if status and "fails" not in step.options:
+            raise PageError(f"unexpected exit status {status}\n{output}")
+        if not (line := step.missing_line(output)):
+            return output
+        if time.monotonic() > deadline:
+            raise PageError(f"no line matches `{line}` in:\n{output}")
+
+
+if __name__ == "__main__":
+    try:
+        main()
+    except PageError as error:
+        sys.exit(str(error))

@@ -1,0 +1,121 @@
+"""Reads the steps of a page, and compares their output."""
+
+import re
+import textwrap
+from dataclasses import dataclass, field
+from pathlib import Path
+
+ELEMENT = re.compile(
+    r"^ *(?P<fence>```+|~~~+)(?P<language>[^\n]*)\n(?P<block>.*?)^ *(?P=fence) *$"
+    r"|<!-- test: (?P<comment>.*?)-->"
+    r"|^(?P<heading>#+) "
+    r"|^[ >]*(?P<unsupported>```|~~~)",
+    re.MULTILINE | re.DOTALL,
+)
+HOST_LINE = re.compile(
+    r"# On (?P<hosts>.+?)"
+    r"(?:, (?P<terminal>in [a-z ]+ terminal)|, (?P<action>write|add to|change in) (?P<path>\S+))?"
+)
+NUMBER = re.compile(r"\b[a-f]*\d[\w.]*(?: (?:[KMG]?i?B|[mµ]?s)\b)?")
+
+
+class PageError(Exception):
+    """A page is malformed, or does not work as written."""
+
+
+@dataclass
+class Step:
+    location: str
+    hosts: list[str] = field(default_factory=list)
+    action: str = "run"
+    path: str = ""
+    text: str = ""
+    options: set[str] = field(default_factory=set)
+    timeout: int | None = None
+    expected: list[str] = field(default_factory=list)
+
+    def add_options(self, text: str) -> None:
+        for option in filter(None, text.split("; ")):
+            name, _, value = option.partition(" ")
+            if option in ("fails", "retry", "once", "background", "numbers vary"):
+                self.options.add(option)
+            elif name == "timeout" and value.isdigit():
+                self.timeout = int(value)
+            else:
+                raise PageError(f"{self.location}: unknown option `{option}`")
+
+    def missing_line(self, output: str) -> str | None:
+        """Returns the first expected line that the output does not have in order."""
+
+        def normalize(line: str) -> str:
+            line = " ".join(line.split())
+            return NUMBER.sub("0", line) if "numbers vary" in self.options else line
+
+        lines = map(normalize, output.splitlines())
+        for expected in self.expected:
+            pattern = ".*".join(map(re.escape, normalize(expected).split("…")))
+            if not any(re.fullmatch(pattern, line) for line in lines):
+                return expected
+        return None
+
+
+def read_steps(path: Path) -> list[Step]:
+    text = path.read_text(encoding="utf-8")
+    steps = []
+    options = ""
+    # The block whose output may follow.
+    command = None
+    for element in ELEMENT.finditer(text):
+        line = text.count("\n", 0, element.start()) + 1
+        location = f"{path.name}:{line}"
+        if element["unsupported"]:
+            raise PageError(f"{location}: the block is quoted or has no end")
+        if element["heading"]:
+            command = None
+        elif comment := element["comment"]:
+            if comment.startswith(("on ", "stop ")):
+                steps.append(hidden_step(location, comment))
+            elif text[element.end() :].lstrip().startswith("```"):
+                options = " ".join(comment.split())
+            else:
+                raise PageError(f"{location}: no block follows these options")
+        else:
+            language, body = element["language"], textwrap.dedent(element["block"])
+            if options.startswith("skip: "):
+                command = Step(location) if language == "sh" else None
+            elif command and language == "text" and not body.startswith("# On "):
+                command.expected = [line for line in body.splitlines() if line.strip(" …")]
+                command.add_options(options)
+                command = None
+            else:
+                step = visible_step(location, language, body)
+                step.add_options(options)
+                steps.append(step)
+                command = step if step.action == "run" else None
+            options = ""
+    return steps
+
+
+def visible_step(location: str, language: str, block: str) -> Step:
+    first, _, text = block.partition("\n")
+    line = HOST_LINE.fullmatch(first)
+    if not line or (language != "sh" and not line["path"]):
+        raise PageError(
+            f"{location}: begin the block with `# On HOST` or `# On HOST, write FILE`, "
+            "or put `<!-- test: skip: REASON -->` before it"
+        )
+    options = {"background"} if line["terminal"] else set()
+    return Step(location, split_hosts(line["hosts"]), line["action"] or "run", line["path"] or "", text, options)
+
+
+def hidden_step(location: str, comment: str) -> Step:
+    first, _, text = comment.partition("\n")
+    subject, _, options = first.strip().partition("; ")
+    verb, _, hosts = subject.partition(" ")
+    step = Step(location, split_hosts(hosts), "stop" if verb == "stop" else "run", text=textwrap.dedent(text))
+    step.add_options(options)
+    return step
+
+
+def split_hosts(text: str) -> list[str]:
+    return re.split(", | and ", text)
