@@ -1,4 +1,4 @@
-//! docs/LIBRARY.md links every program in `examples/`, and shows only code of these programs.
+//! docs/reference/library.md links every program in `examples/`, and shows only code of these programs.
 
 use std::fs;
 use std::path::Path;
@@ -6,12 +6,15 @@ use std::path::Path;
 #[test]
 fn the_page_links_every_example_and_shows_only_their_code() {
     let package = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let page = fs::read_to_string(package.join("../docs/LIBRARY.md")).unwrap();
+    let page = fs::read_to_string(package.join("../docs/reference/library.md")).unwrap();
     let mut programs = Vec::new();
     for entry in fs::read_dir(package.join("examples")).unwrap() {
         let entry = entry.unwrap();
-        let link = format!("](../node/examples/{})", entry.file_name().display());
-        assert!(page.contains(&link), "docs/LIBRARY.md lacks {link}");
+        let link = format!("](../../node/examples/{})", entry.file_name().display());
+        assert!(
+            page.contains(&link),
+            "docs/reference/library.md lacks {link}"
+        );
         programs.push(fs::read_to_string(entry.path()).unwrap());
     }
     let blocks: Vec<_> = page.split("```rust\n").skip(1).collect();
@@ -20,7 +23,7 @@ fn the_page_links_every_example_and_shows_only_their_code() {
         let code = block.split("```").next().unwrap();
         assert!(
             programs.iter().any(|program| program.contains(code)),
-            "no file in node/examples contains this code of docs/LIBRARY.md:\n{code}"
+            "no file in node/examples contains this code of docs/reference/library.md:\n{code}"
         );
     }
 }

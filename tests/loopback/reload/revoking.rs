@@ -1,5 +1,5 @@
 //! Each way to take access away, against each way in, in each state of the node. [`Removal::effect`] is the table of
-//! "Taking access away" in `docs/THREAT_MODEL.md`.
+//! "Revoking access" in `docs/reference/security.md`.
 
 mod ways;
 

@@ -16,7 +16,7 @@ const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 /// The build directory. Later runs reuse the crates of the registry.
 const SHARED: &str = env!("CARGO_TARGET_TMPDIR");
 
-/// The repository URL in docs/LIBRARY.md.
+/// The repository URL in docs/reference/library.md.
 const DOCUMENTED_URL: &str = "https://git.example.com/mesh.git";
 
 /// The programs in `node/examples` that end by themselves, and their output.
@@ -56,11 +56,11 @@ fn blocks<'t>(text: &'t str, language: &str) -> Vec<&'t str> {
     blocks.filter_map(|rest| rest.split("```").next()).collect()
 }
 
-/// Creates a package outside the repository, with the dependencies and examples of docs/LIBRARY.md.
+/// Creates a package outside the repository, with the dependencies and examples of docs/reference/library.md.
 fn embedding(url: &str) -> Result<PathBuf> {
-    let text = fs::read_to_string(Path::new(ROOT).join("docs/LIBRARY.md"))?;
+    let text = fs::read_to_string(Path::new(ROOT).join("docs/reference/library.md"))?;
     let [dependencies] = blocks(&text, "toml")[..] else {
-        anyhow::bail!("docs/LIBRARY.md does not have exactly one toml block")
+        anyhow::bail!("docs/reference/library.md does not have exactly one toml block")
     };
     ensure!(
         dependencies.matches(DOCUMENTED_URL).count() == 3,
