@@ -443,7 +443,7 @@ async fn demo_check_succeeds() -> Result {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn certificate_commands_of_operations() -> Result {
     let _one = DEMO_LOCK.lock().await;
-    let page = document("docs/CERTIFICATES.md")?;
+    let page = document("docs/reference/certificates.md")?;
     let machines = Machines::new()?;
     machines.must("own", "mesh certs init --cluster example.com --dir certs")?;
     machines.must("own", "mesh certs issue proxy proxy-1 --dir certs")?;

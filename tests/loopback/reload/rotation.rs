@@ -15,8 +15,8 @@ use tokio::task::JoinSet;
 
 use crate::reload::support::{EchoConnection, Installed, agent, port, proxy};
 
-/// Follows the procedure of docs/CERTIFICATES.md while users send requests through both proxies: first both authorities
-/// on all nodes, then new certificates, then only the new authority.
+/// Follows the procedure of docs/reference/certificates.md while users send requests through both proxies: first both
+/// authorities on all nodes, then new certificates, then only the new authority.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_authority_is_replaced_without_a_failed_request() -> Result {
     let (old, new) = (Pki::new("test.example.com")?, Pki::new("test.example.com")?);
