@@ -2,6 +2,7 @@
 
 mod alerts;
 mod dashboard;
+mod links;
 mod metrics;
 mod scrapes;
 mod sites;

@@ -118,7 +118,7 @@ fn tutorial_starts_a_fleet() -> Result {
     Ok(())
 }
 
-/// The commands of docs/OPERATIONS.md restore a host with a proxy and the signer, whose keys and deny lists are in
+/// The commands of docs/operate/running.md restore a host with a proxy and the signer, whose keys and deny lists are in
 /// their state directories.
 #[test]
 fn a_backup_restores_a_host() -> Result {
@@ -142,7 +142,7 @@ fn a_backup_restores_a_host() -> Result {
         systemctl enable --now mesh@p1 mesh-signer"#,
     )?;
     machine.until("mesh agents | grep signer")?;
-    let blocks = manual::commands("docs/OPERATIONS.md", "## Backup")?;
+    let blocks = manual::commands("docs/operate/running.md", "## Back up and restore")?;
     let [backup, restore] = &blocks[..] else {
         bail!("{blocks:?}");
     };

@@ -59,7 +59,7 @@ fn remedies_are_documented() -> Result {
         headings.is_empty(),
         "headings without an alert: {headings:?}"
     );
-    let monitoring = text("docs/MONITORING.md")?;
+    let monitoring = text("docs/reference/metrics.md")?;
     // An alert with a misspelt metric would never fire.
     for name in metric_names(&alerts) {
         let row = format!("| `{name}` |");

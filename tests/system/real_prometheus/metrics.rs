@@ -41,7 +41,7 @@ fn families(exposition: &str) -> Result<BTreeMap<String, Family>> {
     Ok(families)
 }
 
-/// A row of the metrics table in docs/MONITORING.md.
+/// A row of the metrics table in docs/reference/metrics.md.
 struct Row<'t> {
     name: &'t str,
     kind: &'t str,
@@ -67,7 +67,7 @@ fn rows(page: &str) -> Vec<Row<'_>> {
         .collect()
 }
 
-/// promtool reports no problem, and docs/MONITORING.md documents exactly the existing metrics.
+/// promtool reports no problem, and docs/reference/metrics.md documents exactly the existing metrics.
 #[tokio::test]
 async fn metrics_are_valid_and_documented() -> Result {
     let mut site = Site::new(1, 1)?;
@@ -83,7 +83,7 @@ async fn metrics_are_valid_and_documented() -> Result {
         Ok(())
     })
     .await?;
-    let page = text("docs/MONITORING.md")?;
+    let page = text("docs/reference/metrics.md")?;
     let rows = rows(&page);
     for (role, listener) in [
         ("proxy", site.proxies[0].admin),
@@ -125,7 +125,7 @@ async fn metrics_are_valid_and_documented() -> Result {
         }
         ensure!(
             found.is_empty(),
-            "docs/MONITORING.md lacks these metrics of the {role}: {found:?}"
+            "docs/reference/metrics.md lacks these metrics of the {role}: {found:?}"
         );
     }
     Ok(())
