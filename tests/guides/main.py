@@ -37,9 +37,12 @@ def main() -> None:
     binary = Path(os.environ.get("MESH_TEST_NODE", REPOSITORY / "target/debug/mesh"))
     started = time.monotonic()
     hosts = boot(arguments.work, binary, sorted({name for step in setup + steps for name in step.hosts}))
-    installing = {name for step in setup or steps if "apt-get install" in step.text for name in step.hosts}
-    for name in hosts.keys() - installing:
-        hosts[name].as_root("apt-get", "install", "./mesh_tested.deb").must()
+    if setup:
+        # On all hosts, also those that only this page uses.
+        install = next(step for step in setup if "apt-get install" in step.text)
+        setup.remove(install)
+        for process in [host.shell(install.text) for host in hosts.values()]:
+            process.must()
 
     failures = []
     for step in setup + steps:

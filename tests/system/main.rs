@@ -6,6 +6,7 @@ mod api_document;
 mod config_schema;
 mod cost;
 mod develop;
+mod guides;
 mod login;
 mod packages;
 mod page;

@@ -100,7 +100,6 @@ struct Machines {
     public: Sshd,
     private: Sshd,
     quic: SocketAddr,
-    http: SocketAddr,
     tcp: SocketAddr,
     sites: SocketAddr,
     admin: SocketAddr,
@@ -121,7 +120,6 @@ impl Machines {
             public: Sshd::start(Some(&dir.path().join("public")))?,
             private: Sshd::start(Some(&dir.path().join("private")))?,
             quic: free_port()?,
-            http: free_port()?,
             tcp: free_port()?,
             sites: free_port()?,
             admin: free_port()?,
@@ -181,7 +179,6 @@ impl Machines {
             ("0.0.0.0:7443", self.quic.to_string()),
             // The ingresses.
             ("8126", port(self.sites)),
-            ("8123", port(self.http)),
             ("2222", port(self.tcp)),
             ("7480", port(self.admin)),
             // The sshd and the web server on the private machine.
@@ -300,7 +297,7 @@ pub(crate) fn first_real_use(mesh: &Path) -> Result {
             other => bail!("unsupported block language `{other}`"),
         }
     }
-    assert_eq!((files, nodes.len(), servers.len(), users), (1, 2, 1, 4));
+    assert_eq!((files, nodes.len(), servers.len(), users), (1, 2, 1, 3));
     for mut node in nodes.into_iter().rev() {
         node.signal("TERM")?;
         assert!(node.wait()?.success(), "{}", node.log());
@@ -317,7 +314,7 @@ async fn demo_matches_readme() -> Result {
     let [demo, tests] = &commands[..] else {
         bail!("other blocks: {blocks:?}")
     };
-    let page = document("docs/DEMO.md")?;
+    let page = document("docs/start/demo.md")?;
     let requests = self::blocks(section(&page, "## Requests")?);
     let curls: Vec<_> = requests.iter().flat_map(Block::commands).collect();
     // The README's commands match the alias.
@@ -358,7 +355,7 @@ async fn demo_matches_readme() -> Result {
     assert_eq!(
         printed[..],
         curls[..],
-        "the demo's commands differ from those of docs/DEMO.md"
+        "the demo's commands differ from those of docs/start/demo.md"
     );
     let run_curl = |line: &str| run(command("sh")?.current_dir(dir.path()).args(["-c", line]));
     let [site, index, hello, large, unknown_agent] = printed[..] else {
@@ -429,7 +426,7 @@ async fn demo_matches_readme() -> Result {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn demo_check_succeeds() -> Result {
     let _one = DEMO_LOCK.lock().await;
-    assert!(document("docs/DEMO.md")?.contains("`mesh demo --check`"));
+    assert!(document("docs/start/demo.md")?.contains("`mesh demo --check`"));
     let dir = tempfile::tempdir()?;
     let output = binary::must(dir.path(), &["demo", "--check"])?;
     assert!(

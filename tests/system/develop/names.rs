@@ -213,7 +213,7 @@ fn command_of_the_demo_opens_a_shell() -> Result {
         .find(|line| line.contains("session exec"))
         .context("no command")?;
     let inside = "curl http://web/hello.txt; echo $GREETING";
-    assert!(log.contains(inside) && include_str!("../../../docs/DEMO.md").contains(inside));
+    assert!(log.contains(inside) && include_str!("../../../docs/start/demo.md").contains(inside));
     let output = host.sh(DEV, &format!("echo '{inside}' | {command}"))?;
     assert_eq!(
         output,

@@ -36,19 +36,19 @@ fn copy(from: &Path, to: &Path) -> Result {
     Ok(())
 }
 
-/// The exposure level of the unit in docs/INSTALL.md.
+/// The exposure level of the unit in docs/start/install.md.
 fn documented_exposure() -> Result<String> {
-    let manual = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/INSTALL.md");
+    let manual = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/start/install.md");
     let text = fs::read_to_string(manual)?;
     let (_, after) = text
         .split_once("`systemd-analyze security` rates the unit ")
-        .context("docs/INSTALL.md has no exposure level")?;
+        .context("docs/start/install.md has no exposure level")?;
     Ok(after.split(' ').next().unwrap_or_default().to_owned())
 }
 
-/// Follows docs/INSTALL.md: the signer renews the join file in an agent's state directory.
+/// Follows docs/start/install.md: the signer renews the join file in an agent's state directory.
 fn signer_renews_a_join_file(machine: &Machine, dir: &Path) -> Result {
-    let manual = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/INSTALL.md");
+    let manual = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/start/install.md");
     let text = fs::read_to_string(manual)?;
     let (_, section) = text.split_once("### The signer").context("no section")?;
     let authority = certs::Authority::load(&dir.join("certs"))?;
@@ -98,7 +98,7 @@ fn nodes_run_as_systemd_units() -> Result {
 
     // Hints use the command's installed name.
     let output = machine.must("mesh certs init --cluster example.com --dir certs")?;
-    ensure!(output.contains("next: mesh certs issue proxy"), "{output}");
+    ensure!(output.contains("next: mesh certs bundle proxy"), "{output}");
     machine.must("mesh certs issue proxy proxy-1 --dir certs")?;
     machine.must("mesh certs issue agent a1 --dir certs")?;
     machine.must("install -m 640 -g mesh certs/ca.pem certs/*-1.* certs/a1.* /etc/mesh")?;

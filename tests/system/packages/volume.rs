@@ -1,4 +1,4 @@
-//! A writable volume of an agent under a real systemd, with the drop-in of docs/INSTALL.md.
+//! A writable volume of an agent under a real systemd, with the drop-in of docs/start/install.md.
 
 use std::fs;
 
@@ -37,7 +37,10 @@ const SESSION: &str =
 
 #[test]
 fn documented_drop_in_makes_a_volume_writable() -> Result {
-    let manual = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/INSTALL.md"))?;
+    let manual = fs::read_to_string(concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/../docs/start/install.md"
+    ))?;
     let (_, section) = manual.split_once("### Volumes").context("no section")?;
     let drop_in = section
         .split("```")

@@ -1,0 +1,85 @@
+//! Follows the guides of the manual with `tests/guides/run`, and checks that it detects a wrong page.
+
+use std::fs;
+use std::path::Path;
+
+use anyhow::ensure;
+use mesh_harness::programs::{Finished, command, run};
+use mesh_harness::{Result, binary};
+
+const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
+
+macro_rules! pages {
+    ($($name:ident: $page:literal,)*) => {
+        const PAGES: &[&str] = &[$($page),*];
+        $(
+            #[test]
+            fn $name() -> Result {
+                follow($page)
+            }
+        )*
+    };
+}
+
+pages! {
+    production: "docs/start/production.md",
+    access: "docs/guides/access.md",
+    certificates: "docs/guides/certificates.md",
+    clusters: "docs/guides/clusters.md",
+    high_availability: "docs/guides/high-availability.md",
+    intercepts: "docs/guides/intercepts.md",
+    kubernetes: "docs/guides/kubernetes.md",
+    sessions: "docs/guides/sessions.md",
+    ssh_and_ports: "docs/guides/ssh-and-ports.md",
+    websites: "docs/guides/websites.md",
+    workloads: "docs/guides/workloads.md",
+    monitoring: "docs/operate/monitoring.md",
+    running: "docs/operate/running.md",
+    troubleshooting: "docs/operate/troubleshooting.md",
+    upgrading: "docs/operate/upgrading.md",
+}
+
+#[test]
+fn every_guide_has_a_test() -> Result {
+    for dir in ["docs/guides", "docs/operate"] {
+        for entry in fs::read_dir(Path::new(ROOT).join(dir))? {
+            let page = format!("{dir}/{}", entry?.file_name().to_string_lossy());
+            ensure!(PAGES.contains(&page.as_str()), "add {page} to `pages!`");
+        }
+    }
+    Ok(())
+}
+
+#[test]
+fn wrong_pages_fail() -> Result {
+    let page = tempfile::NamedTempFile::new()?;
+    for (text, reason) in [
+        ("```sh\ntrue\n```", "# On HOST"),
+        ("```toml\n# On a1\n```", "# On HOST"),
+        ("```sh\n# On a9\n```", "unknown host"),
+        ("```sh\n# On a1\nfalse\ntrue\n```", "exit status 1"),
+        ("```sh\n# On a1\necho ab\n```\n```text\na\n```", "no line"),
+    ] {
+        fs::write(page.path(), text)?;
+        let finished = run_page(page.path(), 0)?;
+        let output = finished.text() + &finished.stderr;
+        ensure!(!finished.status.success(), "{text}\n{output}");
+        ensure!(output.contains(reason), "{text}\n{output}");
+    }
+    Ok(())
+}
+
+fn follow(page: &str) -> Result {
+    let finished = run_page(Path::new(page), 60)?;
+    let output = finished.text() + &finished.stderr;
+    ensure!(finished.status.success(), "{output}");
+    Ok(())
+}
+
+fn run_page(page: &Path, timeout_secs: u32) -> Result<Finished> {
+    run(command("bash")?
+        .current_dir(ROOT)
+        .env("MESH_TEST_NODE", binary::path()?)
+        .args(["tests/guides/run", "--timeout", &timeout_secs.to_string()])
+        .arg(page))
+}
