@@ -1,6 +1,7 @@
 //! Runs the units, images and manifests of `deploy/`, or compares them with the real binary. These tests compile
 //! nothing; those that need the files of a release are in `release`.
 
+mod backup;
 mod install;
 pub(crate) mod kubernetes;
 pub(crate) mod manual;
@@ -8,6 +9,5 @@ mod notify;
 mod renewal;
 mod sources;
 pub(crate) mod systemd;
-mod tutorial;
 pub(crate) mod upgrade;
 mod volume;
