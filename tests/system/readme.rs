@@ -468,7 +468,7 @@ async fn certificate_commands_of_operations() -> Result {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn agent_without_config_file() -> Result {
     let _one = DEMO_LOCK.lock().await;
-    let config = document("docs/CONFIG.md")?;
+    let config = document("docs/reference/config.md")?;
     let layers = section(&config, "## Layers")?;
     let [block] = &blocks(layers)[..] else {
         bail!("other blocks: {layers}")

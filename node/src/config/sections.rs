@@ -128,7 +128,7 @@ section! {
         include: Vec<PathBuf> => path().list().or(Vec::new()).live(),
         /// The event after which a running node reads its files again.
         ///
-        /// `change` is a change of a file, or SIGHUP. `signal` is [only SIGHUP](OPERATIONS.md#reloading-on-sighup-only).
+        /// `change` means a changed file or SIGHUP. `signal` means [only SIGHUP](../operate/running.md).
         reload_on: ReloadTrigger => word([("change", ReloadTrigger::Change), ("signal", ReloadTrigger::Signal)])
             .or(ReloadTrigger::Change)
             .live(),

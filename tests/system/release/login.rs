@@ -1,4 +1,4 @@
-//! The example of `docs/LOGIN.md`, with oauth2-proxy.
+//! The SSO example of `docs/guides/websites.md`, with oauth2-proxy.
 
 use anyhow::{Context as _, ensure};
 use mesh_harness::binary::free_port;
@@ -7,12 +7,17 @@ use mesh_harness::{Result, probe, web};
 
 use crate::sites::support::{Deployment, TLS, ingress};
 
-const MANUAL: &str = include_str!("../../../docs/LOGIN.md");
+const MANUAL: &str = include_str!("../../../docs/guides/websites.md");
 
+/// The first block in `language` of the section on SSO, without the line that names its host.
 fn example(language: &str) -> Result<&'static str> {
-    let (_, rest) = MANUAL
+    let (_, section) = MANUAL
+        .split_once("\n## Add single sign-on (SSO)\n")
+        .context("no section")?;
+    let (_, rest) = section
         .split_once(&format!("```{language}\n"))
         .context("no example")?;
+    let (_, rest) = rest.split_once('\n').context("no host")?;
     rest.split("```").next().context("no end")
 }
 

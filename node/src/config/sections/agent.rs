@@ -67,9 +67,10 @@ settings! {
         ///
         /// The connection to the target stays open meanwhile, with its locks. A user's `--resume` can only shorten the time.
         resume_timeout: Duration => duration(Duration::ZERO..=TIMEOUT_MAX).or(ResumeTimeout::default().0).live(),
-        /// A directory in which the agent saves its identity after an [enrolment](FLEETS.md), and renewed certificates if its files are read-only.
+        /// A directory in which the agent saves its identity after an enrolment, and renewed certificates if its files
+        /// are read-only.
         ///
-        /// The agent creates it. Give each agent its own.
+        /// The agent creates the directory. Give each agent its own.
         state_dir: Option<PathBuf> => directory().optional().example(r#""state""#),
         /// Whether the agent moves connections, so that the proxies hold even shares.
         ///

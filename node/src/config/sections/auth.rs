@@ -91,13 +91,13 @@ section! {
     IngressAuthSection {
         /// A file with lines `name:token`; not for `tcp`.
         tokens_file: Option<PathBuf> => path().optional().live(),
-        /// The authorities of client certificates; needs `tls`.
+        /// The CAs of client certificates; needs `tls`.
         client_ca: Option<PathBuf> => path().optional().live(),
         /// Admit only users of this cluster, by their certificates; not for `socks5`.
         ///
         /// `tls.ca` verifies them. Without `tls`, an ingress presents the proxy's own certificate; sites need `tls`.
         users: bool => flag().live(),
-        /// The login service that decides about each request; only for `http` and `sites`.
+        /// The login service (SSO) that decides about each request; only for `http` and `sites`.
         forward_auth: Option<Uri> => string("URL", parse_url).shown(Uri::to_string).optional().live(),
         /// The fields of the login service's answer that the target receives instead of the client's.
         copy_headers: Vec<HeaderName> => string("field name", parse_field_name)

@@ -21,8 +21,9 @@ section! {
         who: Vec<PrincipalPattern> => patterns(sets::principal("a principal pattern")).example(r#"["user:alice"]"#).live(),
         /// The rights: any of `read`, `dial`, `tunnel` and `admin`.
         ///
-        /// `dial` permits dials. The others apply to the admin API, so only users can use them: `read`
-        /// (status, peers, routes, tunnels), `tunnel` (change tunnels) and `admin` (drain, deny).
+        /// `dial` permits connections to targets. The other rights apply to the admin API, so only users can use them.
+        /// `read` shows the status, peers, routes and tunnels, `tunnel` changes tunnels, and `admin` drains nodes and
+        /// revokes certificates.
         may: BTreeSet<Permission> => word(Permission::ALL.map(|right| (right.as_str(), right)))
             .list()
             .not_empty()

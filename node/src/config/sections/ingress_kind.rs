@@ -154,7 +154,7 @@ section! {
             peer_networks().or(Vec::new()).example(r#"["10.0.0.0/24"]"#).live_for_new_connections(),
         /// The HTTP proxies in front whose forwarded fields are used.
         ///
-        /// Only for `http` and `sites`. The fields of other peers are removed, except on an `http` ingress
+        /// Only for `http` and `sites`. Forwarded headers from other peers are removed, except on an `http` ingress
         /// without this key.
         trusted_proxies: Option<Vec<IpNet>> =>
             peer_networks().shown_if_empty().optional().example(r#"["10.0.0.0/24"]"#).live(),

@@ -49,9 +49,9 @@ settings! {
             integer(0..=i64::MAX).map(Generation).shown(|generation| generation.0),
         /// Other proxies of the cluster; one is enough to discover the rest.
         ///
-        /// A name may resolve to several proxies, and an address may be a load balancer: the proxy
-        /// contacts it again from another port each time, first after a second and then every 30 s. A
-        /// balancer that hashes only source addresses always leads to the same peer: list several then.
+        /// A name may resolve to several proxies, and an address may be a load balancer. To find the proxies behind it,
+        /// this proxy contacts it again after a second and then every 30 s, each time from another port. If your
+        /// balancer hashes only the source address, list several peers.
         peers: Vec<String> = Vec::new() => dial_addresses(256),
         /// The longest time that `/readyz` waits for the agents of all live peers.
         ///
@@ -65,36 +65,36 @@ settings! {
         dial_deadline: Duration = seconds(10) => duration(millis(100)..=seconds(300)).live(),
         /// The highest rate at which agents that lost a proxy dial a remaining one.
         ///
-        /// Raise it if a large fleet reconnects too slowly, and lower it if the handshakes overload a proxy.
-        /// The mean rate is lower: 131 per second for 200, and 16 for 40.
+        /// Raise it if a large fleet reconnects too slowly, and lower it if the handshakes overload a proxy. The mean
+        /// rate is lower than this peak: 131 per second with a setting of 200, and 16 with a setting of 40.
         reconnects_per_second: u32 = 200 => integer(1..=1_000_000).live(),
         /// The connection count of agents that do not set their own; 0 is every proxy.
         agent_connection_count: Option<u32> = None =>
             integer(0..=1024).optional().if_absent("not announced").live(),
         /// The policy for a second process that connects under an agent's name.
         ///
-        /// `newest`: both stay connected, and the newest is dialled. `refuse`: the second is refused until
-        /// the first has disconnected, which takes `idle_timeout` if it was killed. Two that run for
-        /// longer than that cause a warning, are counted, and appear in `mesh status`.
+        /// With `newest`, both processes stay connected and the newer one gets the traffic. With `refuse`, the second
+        /// is refused until the first has disconnected, which takes `idle_timeout` if it was killed. Duplicates that
+        /// last longer than that appear in the log, the metrics and `mesh status`.
         duplicate_names: DuplicateNames = DuplicateNames::Newest =>
             word([("newest", DuplicateNames::Newest), ("refuse", DuplicateNames::Refuse)]).live(),
         /// The agents that should be connected, from a file with one name per line.
         ///
-        /// The file may have `#` comments, lines `@name` for sets without patterns, and at most 1 MiB.
-        /// `mesh status` lists the agents that are connected to no proxy, and `mesh_proxy_agents_missing` counts them.
+        /// `mesh status` lists the expected agents that are offline, and `mesh_proxy_agents_missing` counts them. The
+        /// file can have up to 1 MiB. `#` starts a comment, and a line `@name` includes a set that has no patterns.
         expected_agents: BTreeSet<NodeName> = BTreeSet::new() =>
             agents_file().named("expected_agents_file").live(),
         /// The directory that keeps the epoch and the QUIC keys across restarts.
         ///
-        /// It is created if missing (0700), and locked against a second process. With it, agents notice a
-        /// restart with their next packet (within `keepalive`); without it, after `idle_timeout`. It may
-        /// be removed, restored or added between two starts. A proxy that cannot write it still runs, and
-        /// `mesh status` shows the reason.
+        /// With this directory, agents notice a restart of the proxy within `keepalive`; without it, only after
+        /// `idle_timeout`. The proxy creates it with mode 0700 and locks it against a second process. You can remove,
+        /// restore or add it while the proxy is stopped. If it is not writable, the proxy still runs and `mesh status`
+        /// shows the reason.
         state_dir: Option<PathBuf> = None => directory().optional(),
         /// The targets that this proxy dials itself, without an agent.
         ///
-        /// Users, tokens, ingresses and (with a grant) agents of this cluster reach them under the name of
-        /// the cluster: `/client/example.com/http/10.0.0.7:80/`.
+        /// Clients of this cluster reach these targets by writing the cluster's name in place of an agent's, as in
+        /// `/client/example.com/http/10.0.0.7:80/`. Agents need a grant to do so.
         allow: AllowList = AllowList::default() => allow_list().if_absent("none").live(),
     }
     other_keys {
@@ -106,7 +106,8 @@ settings! {
         agent_rebalance: bool => boolean().or(true).live(),
         /// The longest `quic.idle_timeout` that an agent with slow timers gets.
         ///
-        /// An agent has slow timers if its `quic.keepalive` is at least 15 s. With 0, all have those of the proxy.
+        /// An agent has slow timers if its `quic.keepalive` is at least 15 s. With 0, all agents use the proxy's
+        /// timers.
         agent_idle_timeout_max: Duration =>
             duration(Duration::ZERO..=seconds(3600)).or(AgentIdleTimeoutMax::default().0).live_for_new_connections(),
         /// Whether only grants permit dials.

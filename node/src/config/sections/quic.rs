@@ -31,8 +31,8 @@ settings! {
         listen: SocketAddr = SocketAddr::from(([0, 0, 0, 0], 7443)) => listen_address().only(Role::Proxy),
         /// The addresses at which agents and other proxies dial this proxy.
         ///
-        /// Behind a load balancer, write the proxy's own address, not the balancer's. Together with
-        /// `peer_advertise` they may have 200 bytes.
+        /// Behind a load balancer, write the proxy's own address, not the balancer's. These addresses and
+        /// `peer_advertise` can have 200 bytes in total.
         advertise: Vec<String> = Vec::new() =>
             address_list(advertised_address(), 16)
                 .if_absent("`listen`, if that is one address")
@@ -43,8 +43,8 @@ settings! {
             advertised_address().optional().if_absent("`advertise`").only(Role::Proxy).live(),
         /// The most bytes that a node buffers for one stream whose reader is slow.
         ///
-        /// This is the flow-control window of a stream. While its reader keeps up with a long path, a stream gets up
-        /// to eight, which it can fill if the reader then stalls. Values above 3 MiB act as 3 MiB.
+        /// This is the flow-control window of a stream. On a path with high latency, a stream with a fast reader can
+        /// grow to eight windows, and may fill them all if the reader then stalls. Values above 3 MiB act as 3 MiB.
         stream_window_bytes: u32 = 2 << 20 => size(64 * KIB..=4 * MIB).named("stream_window"),
         /// The number of stalled streams that do not block the others of their connection.
         ///
@@ -56,9 +56,9 @@ settings! {
         streams_max: u32 = 4096 => integer(1..=65_536).live_for_new_connections(),
         /// The most bytes that all stalled streams of the node buffer together.
         ///
-        /// Each counts as one `stream_window`, which is also the minimum, or as several if it was fast before.
-        /// A resumable stream also counts with the bytes that it keeps, about 3 MiB.
-        /// Above it, the client with the most stalled streams loses those that have stalled longest.
+        /// Above this limit, the client with the most stalled streams loses those that have stalled longest. A stalled
+        /// stream counts as one `stream_window`, or as several if its window had grown. A resumable stream also counts
+        /// the data that it keeps for resending, about 3 MiB. The limit must be at least `stream_window`.
         buffer_bytes_max: u64 = GIB => size(64 * KIB..=16 * 1024 * GIB),
         /// The interval of keep-alive packets, which also keep NAT mappings open.
         ///
@@ -66,8 +66,8 @@ settings! {
         keepalive: Duration = seconds(5) => duration(millis(100)..=seconds(600)).live_for_new_connections(),
         /// The time without a packet from the peer after which a connection is lost.
         ///
-        /// The smaller value of the two sides applies. On an idle connection, the last packet may precede an
-        /// outage by `keepalive`.
+        /// The smaller value of the two sides applies. An idle connection may tolerate a shorter outage, because its
+        /// last packet can already be `keepalive` old when the outage begins.
         idle_timeout: Duration = seconds(15) =>
             duration(seconds(1)..=seconds(3600)).live_for_new_connections(),
         /// The time limit from the first packet to a complete hello.
@@ -85,15 +85,15 @@ settings! {
         connections_per_identity: u32 = 256 => integer(1..=1_000_000).only(Role::Proxy),
         /// The upper bound of MTU discovery, in bytes of UDP payload.
         ///
-        /// Discovery starts with the largest size that can leave the host towards the peer, and outside
-        /// loopback with at most 8,952 bytes, the payload of a jumbo frame. Large packets need it on both
-        /// sides. QUIC requires 1,200 bytes (RFC 9000, section 14).
+        /// Discovery starts with the largest packet that the host can send towards the peer. Except on loopback, that
+        /// is at most 8,952 bytes, the payload of a jumbo frame. Both sides must allow large packets. QUIC requires
+        /// 1,200 bytes (RFC 9000, section 14).
         // On loopback, these packets take 16 % less CPU time than packets of 6,500 bytes. Larger ones save
         // no more.
         mtu_max: u16 = 32_000 => integer(1200..=65_000),
         /// The congestion controller for the data that this node sends.
         ///
-        /// `tolerant` follows the rate and the round trip of the path, after the design of BBR. It keeps its rate despite
+        /// `tolerant` measures the bandwidth and round-trip time of the path, as BBR does. It keeps its rate despite
         /// jitter and random loss, and keeps queues short. `bbr` is another name for it. `cubic` slows down for each
         /// lost packet, and fills queues.
         congestion: Congestion = Congestion::Tolerant =>

@@ -181,11 +181,11 @@ section! {
             duration(millis(100)..=seconds(86_400)).optional().if_absent("no limit").example(r#""60s""#).live(),
         /// The most requests that this proxy sends to the site at one time.
         ///
-        /// Further ones wait in [a queue](SITES.md#when-an-application-hangs), or get 503.
+        /// Further ones wait in [a queue](http.md#timeouts-and-overload), or get 503.
         requests_max: Option<u32> => integer(1..=1_000_000).optional().if_absent("no limit").example("100").live(),
         /// Lead one client address always to the same agent of a pattern.
         sticky: bool => flag().live(),
-        /// Whether an outage of the site is a [problem](MONITORING.md#sites), and causes alerts.
+        /// Whether an outage of the site appears in `mesh status`, and causes alerts.
         monitor: Option<bool> =>
             boolean().optional().if_absent("`true`, except for `agent = \"{}\"` and `service:share`").example("false").live(),
         /// The PROXY header that the target receives first.

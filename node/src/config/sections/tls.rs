@@ -21,7 +21,7 @@ section! {
     TlsSection {
         /// The cluster's authority.
         ///
-        /// While an authority is replaced, the file may hold both.
+        /// This is the CA certificate. During a CA rotation, the file can hold both the old and the new one.
         ca: PathBuf => pem_file().example(r#""ca.pem""#).live_for_new_connections(),
         /// This node's certificate.
         ///

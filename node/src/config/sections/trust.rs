@@ -32,9 +32,9 @@ settings! {
     other_keys {
         /// The authority of the other cluster.
         ///
-        /// This is the `ca.pem` of its `mesh certs init`; the file may hold several while one is replaced.
-        /// An expired authority causes a warning, and admits no proxy. It must not share a key with the
-        /// authority of this cluster or of another trusted one.
+        /// This is the `ca.pem` from the other cluster's `mesh certs init`. During a CA rotation, the file can hold
+        /// several certificates. An expired CA causes a warning and admits no proxy. The CA must not share its key with
+        /// that of this cluster or of another trusted one.
         ca: PathBuf => path().example(r#""a-ca.pem""#).live(),
     }
     other_fields {

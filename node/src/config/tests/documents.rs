@@ -1,4 +1,4 @@
-//! Generates the tables of `docs/CONFIG.md` and the keys of `deploy/examples` from the declarations.
+//! Generates the tables of `docs/reference/config.md` and the keys of `deploy/examples` from the declarations.
 //! With `BLESS=1` in the environment, the tests rewrite these files.
 
 use std::fs;
@@ -8,28 +8,41 @@ use crate::config::Role;
 use crate::config::key::{Key, KeyDefault};
 use crate::config::sections::ROOT;
 
+const END_MARKER: &str = "<!-- end of generated text -->";
+
+/// The details of a longer description follow the table, as a paragraph.
+const CELL_WORDS_MAX: usize = 29;
+
+const LINE_BYTES_MAX: usize = 120;
+
 #[test]
 fn reference_matches_the_declarations() {
-    update("docs/CONFIG.md", |lines| {
+    update("docs/reference/config.md", |lines| {
         for (header, keys) in sections(None) {
             let marker = format!(
                 "<!-- generated: {} -->",
                 header.as_deref().unwrap_or("top level")
             );
-            // An empty line follows the marker, and another one the table.
+            // An empty line follows the marker.
             let start = 2 + lines
                 .iter()
                 .position(|line| *line == marker)
                 .expect(&marker);
-            let old = lines[start..].iter().take_while(|line| !line.is_empty());
+            let old = lines[start..]
+                .iter()
+                .take_while(|line| !line.starts_with("<!--"));
             let end = start + old.count();
+            assert_eq!(lines[end], END_MARKER, "after {marker}");
             let mut table = vec![
                 "| key | value | default | a change applies | meaning |".to_owned(),
                 "|---|---|---|---|---|".to_owned(),
             ];
+            let mut notes = Vec::new();
             for key in keys {
-                add_rows(key, "", &mut table);
+                add_rows(key, "", &mut table, &mut notes);
             }
+            table.extend(notes);
+            table.push(String::new());
             lines.splice(start..end, table);
         }
     });
@@ -82,25 +95,46 @@ fn sections(role: Option<Role>) -> Vec<(Option<String>, Vec<&'static Key>)> {
     sections
 }
 
-fn add_rows(key: &Key, prefix: &str, table: &mut Vec<String>) {
+fn add_rows(key: &Key, prefix: &str, table: &mut Vec<String>, notes: &mut Vec<String>) {
     let name = format!("{prefix}{}", key.name);
     let is_required = matches!(key.default, KeyDefault::Required);
     assert!(
         !is_required || !key.example.is_empty(),
         "{name} needs an example"
     );
+    let mut meaning = key.meaning();
+    if meaning.split(' ').count() > CELL_WORDS_MAX
+        && let Some((summary, details)) = key.doc.split_once("\n\n")
+    {
+        let words: Vec<_> = summary.split_whitespace().collect();
+        meaning = format!("{} See below.", words.join(" "));
+        add_note(&name, details, notes);
+    }
     let only = key.role.map(|role| format!(" ({role} only)"));
     table.push(format!(
-        "| `{name}`{} | {} | {} | {} | {} |",
+        "| `{name}`{} | {} | {} | {} | {meaning} |",
         only.unwrap_or_default(),
         key.accepts,
         key.default.describe(),
-        key.effect.describe(),
-        key.meaning()
+        key.effect.describe()
     ));
     for inner in key.shape.keys() {
-        add_rows(inner, &format!("{name}."), table);
+        add_rows(inner, &format!("{name}."), table, notes);
     }
+}
+
+fn add_note(name: &str, details: &str, notes: &mut Vec<String>) {
+    notes.push(String::new());
+    let mut line = format!("**`{name}`:**");
+    for word in details.split_whitespace() {
+        if line.len() + 1 + word.len() > LINE_BYTES_MAX {
+            notes.push(std::mem::take(&mut line));
+        } else {
+            line.push(' ');
+        }
+        line.push_str(word);
+    }
+    notes.push(line);
 }
 
 /// Updates the comment and the default in the first line of `key`, or adds a line to its section.
