@@ -1,4 +1,4 @@
-"""The mesh as docs/KUBERNETES.md installs it. Each part is installed when a test first needs it, and all tests share it."""
+"""The mesh as docs/guides/kubernetes.md installs it. Each part is installed on first use, and all tests share it."""
 
 import atexit
 import functools
@@ -52,7 +52,7 @@ def once(step):
 
 def manual(heading):
     """The commands of a section, with the image and the proxies' address of this run."""
-    text = (REPOSITORY / "docs/KUBERNETES.md").read_text()
+    text = (REPOSITORY / "docs/guides/kubernetes.md").read_text()
     section = text.split(f"\n## {heading}\n")[1].split("\n## ")[0]
     script = "".join(re.findall(r"```sh\n(.*?)```", section, re.DOTALL))
     assert script, f"no commands under {heading}"

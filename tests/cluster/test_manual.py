@@ -1,4 +1,4 @@
-"""The commands of docs/KUBERNETES.md have the results that it describes."""
+"""The commands of docs/guides/kubernetes.md have the results that it describes."""
 
 import unittest
 

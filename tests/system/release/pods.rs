@@ -39,7 +39,7 @@ fn secrets() -> Result<TempDir> {
     std::os::unix::fs::symlink(&deploy, dir.path().join("deploy"))?;
     let path = std::env::var("PATH").unwrap_or_default();
     for heading in ["## Proxies", "## Monitoring"] {
-        let script = manual::commands("docs/KUBERNETES.md", heading)?.join("\n");
+        let script = manual::commands("docs/guides/kubernetes.md", heading)?.join("\n");
         let mut shell = programs::command("sh")?;
         shell
             .args(["-e", "-c", &script])
