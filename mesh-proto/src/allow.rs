@@ -321,6 +321,14 @@ fn parse(protocol: IpProtocol, text: &str) -> Result<Rule, String> {
     if let Some(path) = text.strip_prefix("unix:") {
         return parse_unix_path(path).map(Rule::Unix);
     }
+    if text != "*"
+        && let Ok(ports) = parse_ports(text.strip_prefix(':').unwrap_or(text))
+    {
+        let prefix = protocol.prefix();
+        return Err(format!(
+            "the host is missing; write {prefix}127.0.0.1:{ports} for the loopback address"
+        ));
+    }
     // `[v6]/length:ports` has the length in the place of a target's port: split it first.
     if let Some((address, rest)) = text
         .strip_prefix('[')

@@ -197,6 +197,9 @@ fn parse(text: &str, default_port: Option<u16>) -> Result<Target, String> {
         (Some(port), _) => parse_port(port)?,
         (None, Some(0)) => return Err(PORT_RULE.to_owned()),
         (None, Some(port)) => port,
+        (None, None) if parse_port(text).is_ok() => {
+            return Err(format!("the host is missing; {FORMS}"));
+        }
         (None, None) => return Err(format!("the port is missing; {FORMS}")),
     };
     match host {

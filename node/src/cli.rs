@@ -20,6 +20,7 @@ mod enrol;
 pub mod explain;
 pub mod forward;
 mod hangup;
+mod help;
 mod identity;
 mod kube;
 pub mod log;
@@ -48,7 +49,7 @@ mod watch;
 
 use std::process::ExitCode;
 
-use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
+use clap::{FromArgMatches as _, Parser, Subcommand};
 
 pub use self::output::print_error;
 pub use self::program::as_typed;
@@ -94,45 +95,51 @@ pub struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Verb {
-    /// Run two proxies, an agent and a file server in this process, to try the mesh.
+    /// Try a whole mesh in one process, with a file server.
     Demo(demo::DemoArgs),
-    /// Create an authority, issue and inspect identities.
+    /// Create a CA; issue, renew and revoke certificates.
     Certs(certs::CertsArgs),
-    /// Check a config file, or show the effective configuration.
+    /// Write, check or show the configuration of a node.
     Config(config::ConfigArgs),
     #[command(flatten)]
     Inspect(status::InspectVerb),
-    /// List the agents of the cluster, as known to a running proxy: connected, gone, missing.
+    /// List the connected, gone and missing agents of the cluster.
     Agents(agents::AgentsArgs),
-    /// Explain, step by step, why a target of an agent can or cannot be reached.
+    /// Explain, step by step, why a target can or cannot be reached.
     Explain(explain::ExplainArgs),
-    /// Find problems of this host: connections to proxies, certificates, clock, names, limits.
+    /// Check this host's connections, certificates, clock and limits.
     Doctor(doctor::DoctorArgs),
     /// List the services that the agents of a running proxy offer.
     Services(services::ServicesArgs),
-    /// List the open dials of a running proxy, and the bytes that they have carried.
+    /// List the open streams of a proxy, with their traffic.
     Streams(streams::StreamsArgs),
     /// Drain and stop a running node, as SIGTERM does.
     Drain(drain::DrainArgs),
-    /// Show the log filter of a running node, or change it temporarily.
+    /// Show or change the log filter of a running node.
     LogLevel(log::LogLevelArgs),
     /// Collect diagnostic data from a running node.
     Debug(debug::DebugArgs),
     /// List, store and remove tunnels to other clusters.
     Tunnel(tunnel::TunnelArgs),
-    /// Store a user's identity for all later commands, or list and select the stored ones.
+    /// Store your identity for later commands, or select a stored one.
+    ///
+    /// Flags and variables take precedence over the login. Commands that affect one node, such as `mesh drain`, use it
+    /// only with --proxy.
     Login(login::LoginArgs),
     /// Remove a stored identity.
     Logout(login::LogoutArgs),
-    /// Print lines for ~/.ssh/config, with which ssh reaches the hosts of agents.
+    /// Print lines for ~/.ssh/config, to reach agents with ssh.
     SshConfig(ssh_config::SshConfigArgs),
     /// Use Kubernetes through the mesh.
     Kube(kube::KubeArgs),
-    /// Forward local ports to targets of agents, with a user's identity.
+    /// Forward local ports to targets behind agents.
+    ///
+    /// A TARGET is host:port, [v6]:port, unix:/path or service:name, as the agent sees it. For UDP, write udp:host:port
+    /// or udp:service:name.
     Forward(forward::ForwardArgs),
-    /// Publish one local port under a host name of the proxies, until Ctrl-C.
+    /// Publish a local port under a public host name, until Ctrl-C.
     Share(share::ShareArgs),
-    /// Run a program as though it were beside a remote service: with its names, variables and files.
+    /// Run a program with a remote service's names, variables and files.
     Session(Box<session::SessionArgs>),
     /// Print a shell script that completes this command line.
     Completions(completions::CompletionsArgs),
@@ -154,9 +161,13 @@ pub fn parse() -> Cli {
 #[doc(hidden)]
 #[must_use]
 pub fn parse_with_version(version: &'static str) -> Cli {
-    let command = program::named(Cli::command()).version(version);
-    Cli::from_arg_matches(&command.clone().get_matches())
-        .unwrap_or_else(|error| error.format(&mut command.clone()).exit())
+    let mut command = help::command(program::name()).version(version);
+    let matches = command.try_get_matches_from_mut(std::env::args_os());
+    let matches = matches.unwrap_or_else(|error| {
+        let first = std::env::args_os().nth(1).unwrap_or_default();
+        help::improve_error(error, &first.to_string_lossy(), program::name()).exit()
+    });
+    Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.format(&mut command).exit())
 }
 
 /// Runs the verb of the arguments.

@@ -12,6 +12,7 @@
 //! | `slots.rs` | divides connections, streams and requests among applications |
 //! | `throttle.rs` | limits how often a repeated failure is logged |
 //! | `escape.rs` | keeps others' text from controlling a terminal |
+//! | `message.rs` | bounds the size of errors, and formats remedies for pasting |
 
 pub(crate) mod changes;
 pub mod clock;
@@ -19,6 +20,7 @@ pub(crate) mod dns;
 pub(crate) mod escape;
 pub mod forward;
 pub(crate) mod live;
+pub(crate) mod message;
 pub mod net;
 pub(crate) mod ports;
 pub(crate) mod slots;

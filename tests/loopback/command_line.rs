@@ -11,6 +11,7 @@
 //! | `joining` | `mesh certs bundle`, `--join`, `mesh config init` |
 //! | `naming` | the program under another name; manual pages |
 //! | `printing` | readers that close the pipe |
+//! | `remedies` | the commands that messages suggest |
 //! | `startup` | nodes that cannot start, and the demo |
 //! | `signals` | shutdown |
 //! | `health` | `/healthz`, `/readyz` and `/metrics`, and access to them |
@@ -29,6 +30,7 @@ mod joining;
 mod logs;
 mod naming;
 mod printing;
+mod remedies;
 mod signals;
 mod startup;
 mod tokens;

@@ -47,6 +47,8 @@ fn rules_are_parsed_and_normalized() {
 fn invalid_rules_are_rejected_with_the_remedy() {
     for (text, expected) in [
         ("", "the ports are missing"),
+        ("8000", "the host is missing; write 127.0.0.1:8000 "),
+        (":80-90", "the host is missing; write 127.0.0.1:80-90 "),
         ("db", "the ports are missing; write IP:ports"),
         ("10.0.0.0/8", "the ports are missing"),
         ("[fd00::]/8", "the ports are missing"),

@@ -201,7 +201,7 @@ mod tests {
             ("a:1-1025", "has 1025 ports, and the limit is 1024"),
             ("a:1-65535", "has 65535 ports"),
             ("a:1-2-3", "a port is a number"),
-            ("80-82", "the port is missing"),
+            ("80-82", "the host is missing"),
             ("a b:80-82", "' ' is not allowed"),
         ] {
             let error = text.parse::<TargetRange>().unwrap_err();

@@ -32,6 +32,7 @@ fn invalid_targets_are_rejected_with_the_rule() {
     for (text, expected) in [
         ("", "the port is missing; write host:port"),
         ("db", "the port is missing"),
+        ("80", "the host is missing"),
         (":80", "the host is missing"),
         ("db:", "a port is a number from 1 to 65535"),
         ("db:0", "a port is a number"),

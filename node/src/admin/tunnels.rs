@@ -19,8 +19,8 @@ use crate::proxy::tunnels::{ChangeError, Changed, Resources, TunnelSpec};
 use crate::store::StoreError;
 
 const NO_STORE: &str = "this proxy has no tunnels, because its config has no store: \
-    add [store] url = \"redb:store.redb\" (for one proxy) or url = \"etcd://host:2379/mesh\" (for several proxies), \
-    and restart it";
+    add a section [store] with url = \"redb:store.redb\" (for one proxy, which also needs proxy.state_dir) \
+    or url = \"etcd://host:2379/mesh\" (for several proxies), and restart it";
 
 pub(super) fn endpoints() -> Endpoints {
     vec![

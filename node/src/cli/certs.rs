@@ -21,6 +21,7 @@ use mesh_proto::name::{Cluster, NodeName};
 use self::lifetime::LifetimeArgs;
 use super::print::print;
 use super::{CliError, program};
+use crate::io::message::shell_word;
 
 /// Arguments of `mesh certs`.
 #[derive(Debug, Args)]
@@ -31,7 +32,7 @@ pub struct CertsArgs {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Create the authority of a cluster: writes ca.pem and ca.key.
+    /// Create the certificate authority (CA) of a cluster: writes ca.pem and ca.key.
     Init(InitArgs),
     /// Create a key and issue its certificate: writes NAME.pem and NAME.key.
     Issue(IssueArgs),
@@ -43,7 +44,7 @@ enum Command {
     Csr(CsrArgs),
     /// Sign a request: writes NAME.pem.
     Sign(SignArgs),
-    /// Deny an identity or a certificate: adds an entry to tls.deny at every proxy.
+    /// Revoke an identity or a certificate: adds an entry to tls.deny at every proxy.
     Deny(deny::DenyArgs),
     /// Run the signer: an agent on the host of ca.key that renews the certificates of the cluster, and enrols agents.
     Serve(serve::ServeArgs),
@@ -238,11 +239,11 @@ fn init(args: &InitArgs) -> Result<String, CliError> {
     let authority = Authority::create_with(cluster, &validity(args.days)?, args.key.into())
         .map_err(authority_error)?;
     let [cert, key] = authority.save(&args.dir).map_err(failed)?;
-    let dir = args.dir.display();
+    let dir = shell_word(&args.dir);
     Ok(format!(
         "wrote {cert} (authority of {cluster}, valid until {until})\n\
          wrote {key} (its private key)\n\
-         next: {program} certs issue proxy proxy-1 --dir {dir}\n\
+         next: {program} certs bundle proxy proxy-1 --dir {dir} --output proxy-1.join\n\
          Every node gets a copy of {AUTHORITY_CERT_FILE}; no node gets {AUTHORITY_KEY_FILE}: its holder controls the \
          cluster. Keep it offline, with a backup.\n",
         cert = cert.display(),

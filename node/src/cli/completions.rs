@@ -1,10 +1,10 @@
 //! `mesh completions`: a script that completes this command line in a shell.
 
-use clap::{Args, CommandFactory as _};
+use clap::Args;
 use clap_complete::Shell;
 
 use super::print::print;
-use super::{Cli, CliError, program};
+use super::{CliError, help, program};
 
 /// Arguments of `mesh completions`.
 #[derive(Debug, Args)]
@@ -24,7 +24,7 @@ pub struct CompletionsArgs {
 pub fn run(args: &CompletionsArgs) -> Result<(), CliError> {
     let name = args.name.as_deref().unwrap_or(program::name());
     let mut script = Vec::new();
-    let mut command = program::named_as(Cli::command(), name);
+    let mut command = help::command(name);
     clap_complete::generate(args.shell, &mut command, name, &mut script);
     print(&String::from_utf8_lossy(&script))
 }

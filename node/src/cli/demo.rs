@@ -19,6 +19,7 @@ use super::{CliError, program};
 use crate::agent::{Agent, AgentParts};
 use crate::config::join::JoinFile;
 use crate::config::{self, LogConfig, Settings, Sources};
+use crate::io::message::shell_word;
 use crate::proxy::{Phase, Proxy, ProxyParts};
 
 /// The time limit for the connection of the agent.
@@ -220,12 +221,12 @@ impl Demo {
              \n\
              Ctrl-C ends it.\n",
             program =
-                shell_word(&std::env::current_exe().unwrap_or_else(|_| program::name().into())),
+                shell_word(std::env::current_exe().unwrap_or_else(|_| program::name().into())),
             proxy = first.quic_addr(),
-            identity = shell_word(&self.identities.path().join("demo.pem")),
+            identity = shell_word(self.identities.path().join("demo.pem")),
             site = self.site_url("files", ""),
             shared = self.site_url("laptop", ""),
-            join = shell_word(&self.identities.path().join("laptop.join")),
+            join = shell_word(self.identities.path().join("laptop.join")),
             first_name = first.name(),
             files = self.file_addr,
             dir = self.files.path().display(),
@@ -326,12 +327,6 @@ fn start_agent(identities: &Path, proxy: SocketAddr, files: SocketAddr) -> Resul
     );
     let settings = load(identities, "foo", &config)?;
     Agent::from_settings(settings, AgentParts::new()).context("cannot start the agent")
-}
-
-/// Returns a path as one word of a shell command.
-fn shell_word(path: &Path) -> String {
-    let path = path.to_string_lossy();
-    shlex::try_quote(&path).unwrap_or_default().into_owned()
 }
 
 fn make_files() -> std::io::Result<tempfile::TempDir> {

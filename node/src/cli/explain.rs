@@ -13,6 +13,7 @@ use super::table::millis;
 use crate::api::admin_api::{
     AccessDecision, AccessRequest, ExplainRequest, Explanation, Step, StepState,
 };
+use crate::io::message::with_toml_sections;
 
 /// Arguments of `mesh explain`.
 #[derive(Debug, Args)]
@@ -173,6 +174,7 @@ fn write_steps(text: &mut String, steps: &[Step]) {
             step.found
         );
         if let Some(remedy) = &step.remedy {
+            let remedy = with_toml_sections(remedy);
             let _ = writeln!(text, "{:>27}  -> {remedy}", "");
         }
     }

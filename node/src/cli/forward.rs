@@ -1,5 +1,6 @@
 //! `mesh forward`: local ports that lead to targets of agents.
 
+mod check;
 mod list;
 pub(super) mod output;
 mod socks;
@@ -37,7 +38,6 @@ const REPORT_CONNECTING_AFTER: Duration = Duration::from_millis(500);
 
 /// Arguments of `mesh forward`.
 #[derive(Debug, Args)]
-#[command(after_help = EXAMPLES)]
 pub struct ForwardArgs {
     /// [BIND:]PORT:AGENT/TARGET, as 5432:a1/10.0.0.7:5432; may be repeated. Port 0 selects a free port
     /// and prints it. Without BIND or unix:/path, the port listens on 127.0.0.1. PORT and the
@@ -76,20 +76,6 @@ pub struct ForwardArgs {
     #[arg(long, hide = true)]
     udp: bool,
 }
-
-const EXAMPLES: &str = "\
-Examples:
-  mesh forward --proxy proxy.example.com --identity alice.pem 5432:db-1/10.0.0.7:5432
-  mesh forward 2222:a1/127.0.0.1:22 0:a1/service:web        (after `mesh login`)
-  mesh forward 5432-5440:a1/10.0.0.7:5432-5440 5353:a1/udp:10.0.0.7:53
-  mesh forward --resume 10m 2222:a1/127.0.0.1:22        (connections survive a laptop's sleep)
-  mesh forward --file forwards.txt
-  mesh forward unix:/tmp/db.sock:db-1/unix:/run/postgresql/.s.PGSQL.5432
-  mesh forward --socks 1080:a1        (then: curl -x socks5h://127.0.0.1:1080 http://10.0.0.7/)
-  mesh forward --stdio a1/127.0.0.1:22        (the ProxyCommand of ssh)
-
-A TARGET is host:port, [v6]:port, unix:/path or service:name, as the agent sees it.
-For UDP, write udp:host:port or udp:service:name.";
 
 /// Runs `mesh forward` until a signal ends it.
 ///
@@ -185,6 +171,7 @@ async fn serve(
             printer.ready(range);
         }
         args.socks.ready(&socks_ports, &printer);
+        check::warn(&client.dialer(), &forwards, &printer).await;
         client.gave_up().await
     };
     let signal = tokio::select! {

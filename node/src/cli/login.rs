@@ -29,18 +29,9 @@ const CONNECT_DEADLINE: Duration = Duration::from_secs(5);
 /// The time limit for closing the connection.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(200);
 
-const EXAMPLES: &str = "\
-Examples:
-  mesh login alice.join        (from `mesh certs bundle user alice`)
-  mesh login alice.pem --proxy proxy.example.com
-  mesh login --use example.com
-
-Flags and variables take precedence over the login. Commands that affect one node, such as `mesh drain`, use it only
-with --proxy.";
-
 /// Arguments of `mesh login`.
 #[derive(Debug, Args)]
-#[command(after_help = EXAMPLES, group = ArgGroup::new("action").required(true))]
+#[command(group = ArgGroup::new("action").required(true))]
 pub(super) struct LoginArgs {
     /// The user's join file, - for standard input, or alice.pem next to alice.key and ca.pem.
     #[arg(group = "action")]

@@ -2,9 +2,9 @@
 
 use std::path::PathBuf;
 
-use clap::{Args, CommandFactory as _};
+use clap::Args;
 
-use super::{Cli, CliError, program};
+use super::{CliError, help, program};
 
 /// Arguments of `mesh manual`.
 #[derive(Debug, Args)]
@@ -20,7 +20,7 @@ pub struct ManualArgs {
 /// If a page cannot be written.
 pub fn run(args: &ManualArgs) -> Result<(), CliError> {
     let directory = &args.directory;
-    let command = program::named(Cli::command())
+    let command = help::command(program::name())
         .name(program::name())
         .bin_name(program::name());
     std::fs::create_dir_all(directory)

@@ -14,7 +14,7 @@ use std::thread;
 use tracing::Level;
 
 use super::{CliError, as_typed, print};
-use crate::io::escape;
+use crate::io::{escape, message};
 use crate::observe::log::{LineQueue, count_dropped_lines, journal};
 
 static QUEUE: LineQueue = LineQueue::new(count_dropped_lines);
@@ -81,7 +81,8 @@ fn as_error(text: String) -> String {
 
 /// Writes the reason why the program fails.
 pub fn print_error(error: &CliError) {
-    let text = as_error(format!("error: {error}\n"));
+    let text = message::with_toml_sections(&format!("error: {error}\n"));
+    let text = as_error(message::bounded(&text));
     if IS_STARTED.load(Ordering::Acquire) {
         write(&text);
         QUEUE.flush();

@@ -47,18 +47,15 @@ fn renamed<'t>(text: &'t str, name: &str) -> Cow<'t, str> {
     renamed
 }
 
-/// Puts the name with which the program was started into the version and all help texts. clap does so for the
-/// usage lines.
-pub(super) fn named(command: Command) -> Command {
-    named_as(command, name()).display_name(name())
+/// Replaces the name in the quoted commands and the example lines of a help text.
+pub(super) fn renamed_help(text: &str, name: &str) -> String {
+    renamed(text, name).replace(EXAMPLE, &EXAMPLE.replace(DEFAULT_NAME, name))
 }
 
 /// Replaces the name in all texts of the command line.
 pub(super) fn named_as(command: Command, name: &str) -> Command {
     let rename = |text: Option<&StyledStr>| {
-        let example = EXAMPLE.replace(DEFAULT_NAME, name);
-        let text = text.map(ToString::to_string);
-        let text = text.map(|text| renamed(&text, name).replace(EXAMPLE, &example));
+        let text = text.map(|text| renamed_help(&text.to_string(), name));
         Resettable::from(text.map(StyledStr::from))
     };
     let command = command
@@ -101,8 +98,6 @@ fn started_path() -> Option<PathBuf> {
 
 #[cfg(test)]
 mod tests {
-    use clap::CommandFactory as _;
-
     use super::*;
 
     #[test]
@@ -129,7 +124,7 @@ mod tests {
             }
         }
         let mut examples = 0;
-        let command = named_as(crate::cli::Cli::command(), "node");
+        let command = crate::cli::help::command("node");
         check(&mut command.bin_name("node"), &mut examples);
         assert!(examples >= 10, "{examples}");
     }

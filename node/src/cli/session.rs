@@ -22,16 +22,8 @@ use crate::develop::namespace::init;
 use crate::develop::processes::Launch;
 use crate::develop::volume::LaunchSshfs;
 
-const EXAMPLES: &str = "\
-Examples, after `mesh login`:
-  mesh session exec a1/web -- npm start
-  mesh session exec 'web-*/web'        (a shell, with the first agent that matches)
-  mesh session exec a1/web --intercept 8080 -- npm start
-  mesh session env a1/web --format env .env.mesh";
-
 /// Arguments of `mesh session`.
 #[derive(Debug, Args)]
-#[command(after_help = EXAMPLES)]
 pub(super) struct SessionArgs {
     #[command(subcommand)]
     verb: SessionVerb,

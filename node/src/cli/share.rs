@@ -39,15 +39,8 @@ name = "*.share.example.com"
 agent = "{}"
 target = "service:share""#;
 
-const EXAMPLES: &str = "\
-Examples:
-  mesh certs bundle agent laptop --proxy proxy.example.com --output laptop.join
-  mesh share 3000 --join laptop.join
-  mesh share 192.168.1.20:80        (with MESH__JOIN)";
-
 /// Arguments of `mesh share`.
 #[derive(Debug, Args)]
-#[command(after_help = EXAMPLES)]
 pub(super) struct ShareArgs {
     /// The port to publish. Without HOST, it is a port of 127.0.0.1, or else of ::1.
     #[arg(value_name = "[HOST:]PORT", value_parser = shared_port)]

@@ -13,14 +13,8 @@ use super::print::print;
 use super::{CliError, program};
 use crate::io::escape;
 
-const EXAMPLES: &str = "\
-Examples:
-  mkdir -p ~/.ssh && mesh ssh-config >> ~/.ssh/config    (then: ssh a1.example.com)
-  mesh ssh-config 'db-*' web-1 --target service:ssh";
-
 /// Arguments of `mesh ssh-config`.
 #[derive(Debug, Args)]
-#[command(after_help = EXAMPLES)]
 pub(super) struct SshConfigArgs {
     /// Only these agents; a star matches any text. Name them if other hosts share the cluster's domain.
     #[arg(value_name = "AGENT", default_value = "*", value_parser = agent_pattern)]

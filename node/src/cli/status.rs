@@ -24,11 +24,11 @@ const INGRESS_LINES_MAX: usize = 20;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum InspectVerb {
-    /// Show the state of a running node: the first line reports any problems.
+    /// Show the state and the problems of a running node.
     Status(StatusArgs),
     /// List the other proxies, as known to a running proxy.
     Peers(PeersArgs),
-    /// Show which proxies an agent is connected to, as known to a running proxy.
+    /// Show which proxies an agent is connected to.
     Routes(RoutesArgs),
 }
 

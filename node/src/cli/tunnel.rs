@@ -43,10 +43,6 @@ struct ListArgs {
 }
 
 #[derive(Debug, Args)]
-#[command(after_help = "\
-Examples:
-  mesh tunnel upsert b.example.com 10.0.0.4:7443,10.0.0.5:7443
-  mesh tunnel upsert b.example.com lb.b.example.com --ttl 10m     (repeat the command to renew it)")]
 struct UpsertArgs {
     /// The other cluster.
     #[arg(value_name = "CLUSTER")]

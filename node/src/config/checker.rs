@@ -15,6 +15,7 @@ use super::sections::loaded_files::LoadedFiles;
 use super::sections::renewal::ReplacedCertificates;
 use super::sections::sets::Sets;
 use crate::api::expiry;
+use crate::io::message::shell_word;
 
 /// The largest file with one entry per line, in bytes: some 30,000 identities.
 pub(crate) const LINES_FILE_BYTES_MAX: u64 = 1 << 20;
@@ -212,10 +213,10 @@ impl<'a> Checker<'a> {
         let open = std::fs::metadata(path)
             .is_ok_and(|metadata| metadata.permissions().mode() & READABLE_BY_OTHERS != 0);
         if open {
-            let path = path.display();
+            let (word, path) = (shell_word(path), path.display());
             self.warn(
                 key,
-                &format!("{path} can be read by every user of this host: run `chmod 600 {path}`"),
+                &format!("{path} can be read by every user of this host: run `chmod 600 {word}`"),
             );
         }
     }

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::lookalikes::lookalike;
+use crate::io::message;
 
 /// The most errors that one load lists.
 pub(super) const ERRORS_MAX: usize = 100;
@@ -266,15 +267,10 @@ pub(crate) fn truncated(text: &str) -> String {
     format!("{start}…")
 }
 
-/// Omits the middle of a long message: the text that it quotes is there, and the cause at either end.
-pub(super) fn shortened(message: String) -> String {
-    const END_BYTES: usize = 500;
-    if message.len() <= 2 * END_BYTES {
-        return message;
-    }
-    let start = message.floor_char_boundary(END_BYTES);
-    let end = message.ceil_char_boundary(message.len() - END_BYTES);
-    format!("{}…{}", &message[..start], &message[end..])
+/// Bounds a problem, a remedy or a warning.
+pub(super) fn shortened(text: String) -> String {
+    const BYTES_MAX: usize = 1000;
+    message::shortened(text, BYTES_MAX)
 }
 
 #[cfg(test)]

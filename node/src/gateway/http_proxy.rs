@@ -30,6 +30,7 @@ use crate::http::server::HttpServer;
 use crate::http::transparent::{ExchangeProgress, RelayBody, full, received, send_once};
 use crate::http::upgrade::{target_stream, user_socket};
 use crate::http::{abandoned, hop_by_hop, refusal, web};
+use crate::io::message::with_toml_sections;
 use crate::io::net::Socket;
 use crate::io::{escape, forward};
 
@@ -299,6 +300,7 @@ fn refuse(error: &GatewayError, has_credentials: bool) -> Response<RelayBody> {
         None
     };
     let text = format!("{reason}: {}\n", escape::output(&error.to_string()));
+    let text = with_toml_sections(&text);
     let mut response = refusal::response(status, Some(reason), trace, full(text));
     if is_challenge {
         let challenge = HeaderValue::from_static(CHALLENGE);

@@ -15,12 +15,16 @@ use mesh_proto::tunnel::{DialAddress, mask_password};
 
 pub(crate) use self::range::ForwardRange;
 use super::dial::Request;
+use crate::io::message::shortened;
 
 /// The default port of proxies.
 const PROXY_PORT: u16 = 7443;
 
 /// The most characters of an invalid value that an error shows.
 const SHOWN_CHARS_MAX: usize = 120;
+
+/// The longest explanation in an error. It may quote the invalid value again.
+const WHY_BYTES_MAX: usize = 600;
 
 const FORM: &str = "write [BIND:]PORT:AGENT/TARGET, as 5432:a1/10.0.0.7:5432";
 const REMOTE_FORM: &str = "write AGENT/TARGET, as a1/10.0.0.7:5432";
@@ -95,7 +99,7 @@ impl InvalidSpec {
         Self {
             value: shown.escape_debug().to_string(),
             // It quotes parts of the value, whose control characters must not reach a terminal.
-            why: why.into().replace(char::is_control, "?"),
+            why: shortened(why.into(), WHY_BYTES_MAX).replace(char::is_control, "?"),
         }
     }
 }

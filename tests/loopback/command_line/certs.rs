@@ -16,7 +16,7 @@ fn certificates_are_created_signed_and_shown() -> Result {
         0,
     )?;
     ensure!(
-        printed.contains("pki/ca.pem") && printed.contains("next: mesh certs issue"),
+        printed.contains("pki/ca.pem") && printed.contains("next: mesh certs bundle"),
         "{printed}"
     );
     for kind in ["proxy", "agent", "user"] {

@@ -66,7 +66,7 @@ async fn an_agent_that_dials_needs_a_grant() -> Result {
         (answer.status, answer.mesh_error()) == (403, "not_allowed")
             && answer
                 .text()
-                .contains("[[grant]] who = [\"ingress:127.0.0.1:"),
+                .contains("[[grant]]\n    who = [\"ingress:127.0.0.1:"),
         "{} {}",
         answer.status,
         answer.text()

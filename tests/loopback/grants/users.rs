@@ -79,7 +79,7 @@ async fn ingresses_are_restricted_by_grants() -> Result {
     let ingress = mesh.proxy.ingress(0)?;
     let answer = http::get(ingress, "/client/web/http/service:echo/").await?;
     let add = format!(
-        "[[grant]] who = [\"ingress:{ingress}\"], may = [\"dial\"], agents = [\"web\"], targets = [\"service:echo\"]"
+        "[[grant]]\n    who = [\"ingress:{ingress}\"]\n    may = [\"dial\"]\n    agents = [\"web\"]\n    targets = [\"service:echo\"]"
     );
     ensure!(
         (answer.status, answer.mesh_error()) == (403, "not_allowed")

@@ -45,7 +45,7 @@ fn grants_say_who_may_do_what() -> Result {
     for user in ["bob", "carol"] {
         for args in [&upsert[..], &delete] {
             let (_, error) = site.node_as(user, args, 1)?;
-            let grant = format!("[[grant]] who = [\"user:{user}\"], may = [\"tunnel\"]");
+            let grant = format!("[[grant]]\n    who = [\"user:{user}\"]\n    may = [\"tunnel\"]");
             ensure!(
                 error.contains(&format!("user:{user} may not change tunnels"))
                     && error.contains(&grant),

@@ -302,7 +302,7 @@ fn errors_without_a_store_name_the_remedy() -> Result {
         &["tunnel", "del", "b.example.com"],
     ] {
         let (_, error) = site.node(args, 1)?;
-        ensure!(error.contains("add [store] url = "), "{args:?}: {error}");
+        ensure!(error.contains("[store] with url = "), "{args:?}: {error}");
     }
     let (status, _) = site.node(&["status", "--json"], 0)?;
     let status: Status = serde_json::from_str(&status)?;

@@ -1,13 +1,15 @@
 //! Refused connections, and how often the user is informed.
 
+use std::fs;
 use std::io::ErrorKind;
 
+use mesh_harness::command_line::exits;
 use mesh_harness::services::{Service, echoes};
 use mesh_harness::{Result, probe};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-use super::support::{Forward, Mesh};
+use super::support::{Forward, Mesh, Setup, count};
 
 async fn assert_reset(forward: &Forward, index: usize) -> Result {
     let local = forward.local(index)?;
@@ -18,6 +20,67 @@ async fn assert_reset(forward: &Forward, index: usize) -> Result {
     // The forward itself may refuse a connection before the client knows that it is open.
     let error = used.await.expect_err("refused");
     assert_eq!(error.kind(), ErrorKind::ConnectionReset);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_absent_agent_is_reported_without_a_dial() -> Result {
+    let echo = Service::echo().await?;
+    let mesh = Mesh::start(1, &[echo.rule()])?;
+    let mut forward = mesh.forward(&[&format!("0:a1/{}", echo.addr), "0:a2/service:web"])?;
+    let warning = forward.wait_for("warning")?.to_string();
+    assert!(warning.contains("the agent a2 is offline"), "{warning}");
+    assert_eq!(forward.events_of("warning")?.len(), 1);
+    assert_eq!(echo.accepted(), 0);
+    forward.stop()
+}
+
+#[test]
+fn a_refused_user_gets_the_same_warning_for_an_absent_agent() -> Result {
+    let setup = Setup {
+        proxy: "[[grant]]\nwho = ['user:bob']\nmay = ['dial']\n",
+        ..Setup::default()
+    };
+    let mesh = Mesh::start_as(1, &[], setup)?;
+    let mut forward = mesh.forward(&["0:a1/service:web", "0:a2/service:web"])?;
+    forward.until(|events| count(events, "warning") == 2)?;
+    let warnings = forward.events_of("warning")?;
+    let (present, absent) = (warnings[0].to_string(), warnings[1].to_string());
+    assert!(present.contains("user:alice may not dial"), "{present}");
+    assert_eq!(present.replace("a1", "a2"), absent);
+    forward.stop()
+}
+
+#[test]
+fn the_suggested_grant_can_be_pasted() -> Result {
+    let setup = Setup {
+        proxy: "[[grant]]\nwho = ['user:bob']\nmay = ['dial']\n",
+        ..Setup::default()
+    };
+    let mesh = Mesh::start_as(1, &[], setup)?;
+    let proxy = mesh.quic(0).to_string();
+    let config = fs::read_to_string(mesh.dir().join("proxy-1.toml"))?;
+    for command in [
+        &["explain", "a1/unix:/a\"], b"][..],
+        &["forward", "--stdio", "a1/service:web"],
+        &["agents", "kick", "a1"],
+    ] {
+        let args = [
+            command,
+            &["--proxy", &proxy, "--identity", "certs/alice.pem"],
+        ]
+        .concat();
+        let (stdout, stderr) = exits(mesh.dir(), &args, 1)?;
+        let output = stdout + &stderr;
+        let lines = output.lines().skip_while(|line| line.trim() != "[[grant]]");
+        let grant: Vec<_> = lines.take_while(|line| line.starts_with(' ')).collect();
+        assert!(grant.len() >= 3, "{output}");
+        fs::write(
+            mesh.dir().join("new.toml"),
+            format!("{config}{}\n", grant.join("\n")),
+        )?;
+        exits(mesh.dir(), &["config", "check", "--config", "new.toml"], 0)?;
+    }
     Ok(())
 }
 

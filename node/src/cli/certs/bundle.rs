@@ -10,6 +10,7 @@ use crate::cli::print::remark;
 use crate::cli::private_output::keep_private;
 use crate::cli::{CliError, identity, program};
 use crate::config::join::JoinFile;
+use crate::io::message::shell_word;
 
 #[derive(Debug, Args)]
 pub(super) struct BundleArgs {
@@ -102,10 +103,9 @@ pub(super) fn run(args: BundleArgs) -> Result<String, CliError> {
 /// The comment at the top of the file: its identity and its use.
 fn next(issued: &Issued, role: BundleKind, file: Option<&Path>) -> String {
     let name = &issued.identity.name;
-    let file = file.and_then(Path::file_name).map_or_else(
-        || format!("{name}.join"),
-        |file| file.to_string_lossy().into_owned(),
-    );
+    let file = file
+        .and_then(Path::file_name)
+        .map_or_else(|| format!("{name}.join"), shell_word);
     let (holder, step, arguments) = match role {
         BundleKind::Enrol => return next_for_enrolment(issued, &file),
         BundleKind::Proxy => (

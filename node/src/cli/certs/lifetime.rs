@@ -13,8 +13,8 @@ pub(super) struct LifetimeArgs {
     /// The validity of the certificate, in days; it never exceeds that of the authority.
     #[arg(long, default_value_t = LEAF_DAYS)]
     days: u32,
-    /// A final end, which no renewal passes and which also ends open streams. In UTC: the end of a day, as in
-    /// 2027-03-31, or a time, as in 2027-03-31T16:00:00Z.
+    /// A hard expiry: the certificate cannot be renewed beyond this date, and its open streams end then.
+    /// In UTC: the end of a day, as in 2027-03-31, or a time, as in 2027-03-31T16:00:00Z.
     #[arg(long, value_name = "DATE", value_parser = parse_end)]
     until: Option<i64>,
 }

@@ -9,6 +9,7 @@ use mesh_proto::name::NodeName;
 use crate::cli::{CliError, as_typed, identity, program};
 use crate::config::join::JoinFile;
 use crate::config::{Role, Sources, resolve};
+use crate::io::message::shell_word;
 
 /// The examples of `deploy/examples`, as links, which a package contains as files. Tests check that
 /// they load unchanged.
@@ -98,7 +99,7 @@ pub(super) fn run(args: &InitArgs) -> Result<String, CliError> {
     for file in &files {
         report += &format!("wrote {}\n", file.path.display());
     }
-    let (file, program) = (output.display(), program::name());
+    let (file, program) = (shell_word(output), program::name());
     if joined.is_none() {
         report += &format!(
             "next: put the certificates that [tls] names next to it (`mesh certs issue {role}` creates them)\n"

@@ -217,6 +217,12 @@ mod tests {
     }
 
     #[test]
+    fn a_long_line_has_a_short_error() {
+        let error = list(&[], &b"x".repeat(1_000_000)).unwrap_err();
+        assert!(error.len() < 1200, "{} bytes", error.len());
+    }
+
+    #[test]
     fn a_command_has_at_most_4096_ports() {
         let file = b"1-1024:a1/a:1\n1025-2048:a1/a:1\n1-1024:a1/udp:a:1\n1025-2048:a1/udp:a:1";
         assert_eq!(list(&[], file).unwrap().len(), 4);

@@ -14,6 +14,7 @@ use crate::cli::connection::Notice;
 use crate::cli::{CliError, as_typed};
 use crate::io::clock::whole_ms;
 use crate::io::escape;
+use crate::io::message::with_toml_sections;
 use crate::user::spec::{ForwardRange, Local};
 use crate::user::{ConnectFailure, Event, ReplaceReason};
 
@@ -81,6 +82,7 @@ fn write(lines: &Receiver<Line>) {
         let _ = match line {
             Line::Out(text) => writeln!(io::stdout().lock(), "{}", escape::output(&text)),
             Line::Error(text) => {
+                let text = with_toml_sections(&text);
                 writeln!(io::stderr().lock(), "{}", escape::output(&as_typed(&text)))
             }
         };

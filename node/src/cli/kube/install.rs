@@ -24,14 +24,8 @@ use crate::io::clock::WallClock;
 /// The name of the agent's Secret, as in `agent.yaml`.
 const SECRET: &str = "mesh-agent";
 
-const EXAMPLES: &str = "\
-Examples:
-  mesh kube install --join prod.join --image IMAGE --access --develop shop --tap | kubectl apply -f -
-  mesh kube install --join image.join --image IMAGE --replicas 3 --allow '*.shop.svc.cluster.local:80' | kubectl apply -f -";
-
 /// Arguments of `mesh kube install`.
 #[derive(Debug, Args)]
-#[command(after_help = EXAMPLES)]
 pub(super) struct InstallArgs {
     /// The join file of an agent, or an enrolment file.
     #[arg(long, value_name = "FILE")]

@@ -33,11 +33,6 @@ use crate::cli::run::block_on;
 use crate::http::fetch;
 use crate::user::{DialError, Request, UserClient};
 
-const EXAMPLES: &str = "\
-Examples:
-  mesh kube login prod    (then: kubectl auth whoami)
-  mesh kube login prod --context prod --namespace shop";
-
 /// The time limit for the answer of the API server.
 const API_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -46,7 +41,6 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Arguments of `mesh kube login`.
 #[derive(Debug, Args)]
-#[command(after_help = EXAMPLES)]
 pub(super) struct LoginArgs {
     /// The agent in the Kubernetes cluster.
     #[arg(value_name = "AGENT")]

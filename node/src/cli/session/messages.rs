@@ -13,6 +13,7 @@ use crate::develop::control::{SessionInfo, SessionState};
 use crate::develop::environment::VariableFilter;
 use crate::develop::holds::{HoldEvent, HoldSender};
 use crate::develop::intercept::{InterceptInfo, InterceptKind};
+use crate::io::message::with_toml_sections;
 
 /// The most services that `exec` lists before its command starts.
 const LISTED_MAX: usize = 20;
@@ -164,7 +165,7 @@ impl Messages {
             Self::Stdout(printer, _) => printer.line(is_problem, text.to_owned(), object),
             Self::Background(_) => {}
             Self::Stderr { json: true } => output::write(&format!("{object}\n")),
-            Self::Stderr { json: false } => output::write(&format!("{text}\n")),
+            Self::Stderr { json: false } => output::write(&(with_toml_sections(text) + "\n")),
         }
     }
 }

@@ -72,6 +72,15 @@ impl Observer {
             Ok(allowed) => allowed,
             Err(refusal) => {
                 steps.add_message("grant", StepState::Blocked, &refusal.message);
+                // The suggested grant would cover only the placeholder target of the test dial.
+                if !names_target
+                    && refusal.message.contains("[[grant]]")
+                    && let Some(step) = steps.0.last_mut()
+                {
+                    step.remedy = Some(format!(
+                        "a [[grant]] may cover only some targets: name one, as in `mesh explain {agent} 127.0.0.1:22`"
+                    ));
+                }
                 return false;
             }
         };

@@ -31,10 +31,9 @@ fn released_verbs_and_flags_exist() -> Result {
 }
 
 fn subcommands(help: &str) -> impl Iterator<Item = &str> {
-    help.lines()
-        .skip_while(|line| *line != "Commands:")
-        .skip(1)
-        .take_while(|line| !line.is_empty())
+    help.split("\n\n")
+        .filter(|block| block.starts_with("Commands"))
+        .flat_map(str::lines)
         .filter_map(|line| line.strip_prefix("  ")?.split(' ').next())
         .filter(|name| !name.is_empty() && *name != "help")
 }

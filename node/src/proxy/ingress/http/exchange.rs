@@ -29,6 +29,7 @@ use crate::http::body::ReceivedBody;
 use crate::http::connection::ConnectionState;
 use crate::http::error::HttpError;
 use crate::http::hop_by_hop;
+use crate::io::message::with_toml_sections;
 use crate::proxy::ingress::tls::ClientTls;
 use crate::proxy::websocket;
 
@@ -221,7 +222,8 @@ impl Server {
                     };
                     refusal.kube_response(body, trace.id())
                 } else {
-                    let text = (method != Method::HEAD).then(|| refusal.body().into());
+                    let text = (method != Method::HEAD)
+                        .then(|| with_toml_sections(&refusal.body()).into());
                     refusal.response(ResponseBody::text(text, access), trace.id())
                 }
             }

@@ -1,0 +1,155 @@
+//! The examples of the help, the man pages and `docs/reference/commands.md`.
+
+pub(super) const RUN_PROXY: &str = "\
+Run a proxy, on a host that agents and users can reach:
+  mesh --role proxy --join proxy-1.join  # a file of `mesh certs bundle`
+  mesh --config proxy.toml               # a file of `mesh config init`";
+
+pub(super) const RUN_AGENT: &str = "\
+Run an agent, beside the services that it makes reachable:
+  mesh --role agent --join a1.join --allow 127.0.0.1:22
+  mesh --config agent.toml";
+
+/// Each command that takes arguments, with lines for a shell.
+#[rustfmt::skip]
+pub(super) const EXAMPLES: &[(&str, &[&str])] = &[
+    ("mesh demo", &[
+        "mesh demo",
+        "mesh demo --check  # test the mesh and exit",
+    ]),
+    ("mesh certs init", &["mesh certs init --cluster example.com"]),
+    ("mesh certs issue", &[
+        "mesh certs issue agent a1",
+        "mesh certs issue proxy proxy-1 --dns proxy.example.com --days 30",
+    ]),
+    ("mesh certs bundle", &[
+        "mesh certs bundle proxy proxy-1 --output proxy-1.join",
+        "mesh certs bundle agent a1 --proxy proxy.example.com --output a1.join",
+        "mesh certs bundle user alice --proxy proxy.example.com --output alice.join",
+    ]),
+    ("mesh certs show", &[
+        "mesh certs show a1.join",
+        "mesh certs show certs/ca.pem --json",
+    ]),
+    ("mesh certs csr", &["mesh certs csr agent a1 --cluster example.com --dir certs"]),
+    ("mesh certs sign", &["mesh certs sign a1.csr --days 30"]),
+    ("mesh certs deny", &[
+        "mesh certs deny user:alice",
+        "mesh certs deny agent:a1 issued-before 2026-12-20T10:00:00Z  # a stolen key",
+    ]),
+    ("mesh certs serve", &["mesh certs serve --dir certs --join signer.join"]),
+    ("mesh certs renew", &[
+        "mesh certs renew  # the current login",
+        "mesh certs renew alice.join",
+    ]),
+    ("mesh config init", &[
+        "mesh config init proxy --join proxy-1.join --output proxy.toml",
+        "mesh config init agent --join a1.join --allow 127.0.0.1:22 --output agent.toml",
+    ]),
+    ("mesh config check", &[
+        "mesh config check --config proxy.toml",
+        "mesh config check --config /etc/mesh/proxy-1.toml --staged new.toml",
+    ]),
+    ("mesh config show", &["mesh config show --config proxy.toml"]),
+    ("mesh tunnel ls", &["mesh tunnel ls --watch"]),
+    ("mesh tunnel upsert", &[
+        "mesh tunnel upsert b.example.com 10.0.0.4:7443,10.0.0.5:7443",
+        "mesh tunnel upsert b.example.com lb.b.example.com --ttl 10m  # repeat to renew",
+    ]),
+    ("mesh tunnel del", &["mesh tunnel del b.example.com"]),
+    ("mesh login", &[
+        "mesh login alice.join  # a file of `mesh certs bundle user alice`",
+        "mesh login alice.pem --proxy proxy.example.com",
+        "mesh login --use example.com",
+    ]),
+    ("mesh logout", &["mesh logout example.com"]),
+    ("mesh ssh-config", &[
+        "mkdir -p ~/.ssh",
+        "mesh ssh-config >> ~/.ssh/config  # then: ssh a1.example.com",
+        "mesh ssh-config 'db-*' web-1 --target service:ssh",
+    ]),
+    ("mesh forward", &[
+        "mesh forward 2222:a1/127.0.0.1:22 0:a1/service:web  # after `mesh login`",
+        "mesh forward --proxy proxy.example.com --identity alice.pem 5432:db-1/10.0.0.7:5432",
+        "mesh forward 5432-5440:a1/10.0.0.7:5432-5440 5353:a1/udp:10.0.0.7:53",
+        "mesh forward --resume 10m 2222:a1/127.0.0.1:22  # survives the sleep of a laptop",
+        "mesh forward --file forwards.txt",
+        "mesh forward unix:/tmp/db.sock:db-1/unix:/run/postgresql/.s.PGSQL.5432",
+        "mesh forward --socks 1080:a1  # then: curl -x socks5h://127.0.0.1:1080 http://10.0.0.7/",
+        "mesh forward --stdio a1/127.0.0.1:22  # the ProxyCommand of ssh",
+    ]),
+    ("mesh share", &[
+        "mesh certs bundle agent laptop --proxy proxy.example.com --output laptop.join",
+        "mesh share 3000 --join laptop.join",
+        "mesh share 192.168.1.20:80 --join laptop.join",
+    ]),
+    ("mesh kube install", &[
+        "mesh kube install --join prod.join --image IMAGE --access --develop shop --tap | kubectl apply -f -",
+        "mesh kube install --join image.join --image IMAGE --replicas 3 --allow '*.shop.svc.cluster.local:80' > agent.yaml",
+    ]),
+    ("mesh kube login", &[
+        "mesh kube login prod  # then: kubectl auth whoami",
+        "mesh kube login prod --context prod --namespace shop",
+    ]),
+    ("mesh kube credential", &["mesh kube credential --identity alice.join"]),
+    ("mesh session", &[
+        "mesh session exec a1/web -- npm start  # after `mesh login`",
+        "mesh session list",
+    ]),
+    ("mesh session exec", &[
+        "mesh session exec a1/web -- npm start",
+        "mesh session exec 'web-*/web'  # a shell, with the first agent that matches",
+        "mesh session exec a1/web --intercept 8080 -- npm start",
+    ]),
+    ("mesh session start", &[
+        "mesh session start a1/web",
+        "mesh session start  # with ./mesh-session.toml",
+    ]),
+    ("mesh session env", &["mesh session env a1/web --format env .env.mesh"]),
+    ("mesh session intercept", &[
+        "mesh session intercept web=8080 --path /api",
+        "mesh session intercept web --stop",
+    ]),
+    ("mesh session expose", &["mesh session expose 3000"]),
+    ("mesh session mount", &[
+        "mesh session mount data ./data",
+        "mesh session mount data ./data --stop",
+    ]),
+    ("mesh session list", &["mesh session list --json"]),
+    ("mesh session close", &["mesh session close --all"]),
+    ("mesh session doctor", &["mesh session doctor"]),
+    ("mesh status", &[
+        "mesh status",
+        "mesh status --check --admin http://127.0.0.1:7480  # for scripts",
+    ]),
+    ("mesh agents", &[
+        "mesh agents",
+        "mesh agents 'db-*' --state gone",
+    ]),
+    ("mesh agents kick", &["mesh agents kick a1 --reason maintenance"]),
+    ("mesh agents forget", &["mesh agents forget a1"]),
+    ("mesh services", &["mesh services --agent 'db-*'"]),
+    ("mesh peers", &["mesh peers --watch"]),
+    ("mesh routes", &["mesh routes a1"]),
+    ("mesh streams", &[
+        "mesh streams --limit 10  # the streams with the most traffic",
+        "mesh streams 'db-*' --principal user:alice",
+    ]),
+    ("mesh explain", &[
+        "mesh explain https://app.example.com/",
+        "mesh explain a1 127.0.0.1:22  # connects to the target",
+        "mesh explain a1/127.0.0.1:22 --as user:alice  # checks only the grants",
+    ]),
+    ("mesh doctor", &[
+        "mesh doctor --config agent.toml",
+        "mesh doctor --join a1.join",
+    ]),
+    ("mesh log-level", &[
+        "mesh log-level debug --for 10m",
+        "mesh log-level --reset",
+    ]),
+    ("mesh drain", &["mesh drain --wait --deadline 5m"]),
+    ("mesh debug bundle", &["mesh debug bundle --output debug.tar.gz"]),
+    ("mesh completions", &["mesh completions bash > mesh.bash  # then: source mesh.bash"]),
+    ("mesh manual", &["mesh manual ~/.local/share/man/man1"]),
+];

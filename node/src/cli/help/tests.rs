@@ -1,0 +1,92 @@
+//! The help is complete, and its examples are valid.
+
+#![allow(clippy::unwrap_used, clippy::panic)]
+
+mod reference;
+mod remedies;
+
+use clap::Command;
+
+use super::{EXAMPLES, GROUPS, command};
+
+/// Returns every visible command in the order of the help. Its `bin_name` is its whole path.
+fn commands() -> Vec<Command> {
+    fn add(command: &Command, all: &mut Vec<Command>) {
+        all.push(command.clone());
+        for verb in command.get_subcommands().filter(|verb| !verb.is_hide_set()) {
+            add(verb, all);
+        }
+    }
+    let mut root = command("mesh")
+        .bin_name("mesh")
+        .version("0")
+        .disable_help_subcommand(true);
+    root.build();
+    let mut all = vec![root.clone()];
+    for name in GROUPS.iter().flat_map(|(_, names)| *names) {
+        add(root.find_subcommand(name).unwrap(), &mut all);
+    }
+    all
+}
+
+fn examples(command: &Command) -> Vec<String> {
+    let text = command
+        .get_after_help()
+        .map(ToString::to_string)
+        .unwrap_or_default();
+    let lines = text.lines().filter_map(|line| line.strip_prefix("  "));
+    lines.map(str::to_owned).collect()
+}
+
+/// Parses a line for a shell, up to its first pipe or redirection.
+fn parse(line: &str) -> Result<(), clap::Error> {
+    let words = shlex::split(line).unwrap().into_iter();
+    let words = words.take_while(|word| !word.starts_with(['|', '>']));
+    command("mesh").try_get_matches_from(words).map(drop)
+}
+
+#[test]
+fn the_overview_begins_with_the_roles_and_lists_each_command_once() {
+    let mut root = command("mesh").disable_help_subcommand(true);
+    let help = root.render_help().to_string();
+    let (start, rest) = help.split_once("Usage:").unwrap();
+    assert!(start.contains("--role proxy") && start.contains("--role agent"));
+    for verb in root.get_subcommands().filter(|verb| !verb.is_hide_set()) {
+        let entry = format!("  {} ", verb.get_name());
+        let lines: Vec<_> = rest
+            .lines()
+            .filter(|line| line.starts_with(&entry))
+            .collect();
+        assert_eq!(lines.len(), 1, "list{entry}once in GROUPS");
+        assert!(lines[0].len() <= 80, "shorten the summary of{entry}");
+    }
+}
+
+#[test]
+fn each_command_with_arguments_has_an_example() {
+    let commands = commands();
+    for command in &commands {
+        let path = command.get_bin_name().unwrap();
+        let has_arguments = command.get_arguments().any(|it| it.get_id() != "help");
+        let has_example = examples(command).iter().any(|line| line.starts_with(path));
+        assert!(has_example || !has_arguments, "add `{path}` to EXAMPLES");
+    }
+    for (path, _) in EXAMPLES {
+        assert!(
+            commands.iter().any(|it| it.get_bin_name() == Some(*path)),
+            "`{path}` is not a command"
+        );
+    }
+}
+
+#[test]
+fn examples_parse_and_are_not_wrapped() {
+    for command in commands() {
+        let lines = examples(&command);
+        let help = command.term_width(40).render_help().to_string();
+        for line in lines.iter().filter(|line| line.starts_with("mesh ")) {
+            parse(line).unwrap_or_else(|error| panic!("{line}: {error}"));
+            assert!(help.contains(line), "{line}: {help}");
+        }
+    }
+}
