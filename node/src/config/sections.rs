@@ -128,7 +128,8 @@ section! {
         include: Vec<PathBuf> => path().list().or(Vec::new()).live(),
         /// The event after which a running node reads its files again.
         ///
-        /// `change` means a changed file or SIGHUP. `signal` means [only SIGHUP](../operate/running.md).
+        /// `change` means a changed file or SIGHUP.
+        /// `signal` means [only SIGHUP](../operate/running.md#reload-only-on-sighup).
         reload_on: ReloadTrigger => word([("change", ReloadTrigger::Change), ("signal", ReloadTrigger::Signal)])
             .or(ReloadTrigger::Change)
             .live(),
