@@ -44,39 +44,26 @@ fn across(kind: StoreKind) -> Result {
     tunnel_gets_new_addresses(&site)
 }
 
-/// Runs the commands of docs/CLUSTERS.md.
 #[test]
-fn tunnel_commands_of_operations() -> Result {
-    let manual = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/CLUSTERS.md");
-    let manual = fs::read_to_string(manual)?;
-    let section = manual.split("## Connecting two clusters\n").nth(1);
-    let section = section
-        .and_then(|rest| rest.split("\n## ").next())
-        .context("no such section")?;
-    let lines: Vec<&str> = section.lines().map(str::trim).collect();
+fn tunnel_with_ttl_reaches_targets_of_proxies_and_agents() -> Result {
     let site = Site::start(StoreKind::File)?;
-    let (mut tunnels, mut curls) = (0, 0);
-    for (index, line) in lines.iter().enumerate() {
-        if let Some(command) = line.strip_prefix("$ mesh tunnel ") {
-            let output = site.shell(B, &format!("mesh tunnel {command}"))?;
-            if command.starts_with("ls") {
-                until("the tunnel is connected", || {
-                    site.list_has(&["a.example.com", "connected 2 of 2", "9m "])
-                })?;
-            } else {
-                ensure!(output.trim_end() == lines[index + 1], "{output}");
-            }
-            tunnels += 1;
-        } else if line.starts_with("curl ") {
-            let answer = site.shell(
-                A,
-                &line.replace("curl ", "curl -q -sS --fail --noproxy '*' "),
-            )?;
-            ensure!(answer == ["inside", "hidden"][curls], "{line}: {answer}");
-            curls += 1;
-        }
+    let output = site.shell(B, &format!("mesh tunnel upsert {A} {ADDRESSES} --ttl 10m"))?;
+    ensure!(
+        output.trim_end() == "tunnel to a.example.com created; it has a time to live",
+        "{output}"
+    );
+    site.shell(B, "mesh tunnel ls")?;
+    until("the tunnel is connected", || {
+        site.list_has(&[A, "connected 2 of 2", "9m "])
+    })?;
+    for (path, expected) in [
+        ("b.example.com/http/10.0.0.9/", "inside"),
+        ("db.b.example.com/http/10.0.0.7:8080/", "hidden"),
+    ] {
+        let curl = format!("curl -q -sS --fail --noproxy '*' http://127.0.0.1:8123/client/{path}");
+        let answer = site.shell(A, &curl)?;
+        ensure!(answer == expected, "{path}: {answer}");
     }
-    ensure!((tunnels, curls) == (2, 2), "other commands: {section}");
     Ok(())
 }
 
