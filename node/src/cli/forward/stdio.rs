@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tokio::signal::unix::{SignalKind, signal};
 
-use self::pipes::{Pipes, take_standard_io};
+use self::pipes::take_standard_io;
 use super::{Output, start_client};
 use crate::cli::CliError;
 use crate::cli::connection::Notice;
@@ -32,7 +32,7 @@ pub(super) async fn run(
     request: &Request,
     output: &Output,
 ) -> Result<(), CliError> {
-    let (input, mut signals) = (take_standard_io()?, Signals::new()?);
+    let mut signals = Signals::new()?;
     let printer = output.printer();
     let client = start_client(config, resume, move |notice| {
         // Without errors, only ssh writes to the terminal.
@@ -45,7 +45,7 @@ pub(super) async fn run(
     })?;
     let renewal = identity.renew(client.dialer());
     let outcome = {
-        let mut work = pin!(connect(&client, request, input));
+        let mut work = pin!(connect(&client, request));
         tokio::select! {
             outcome = &mut work => outcome,
             () = signals.next() => {
@@ -60,11 +60,13 @@ pub(super) async fn run(
     outcome
 }
 
-async fn connect(client: &UserClient, request: &Request, mut io: Pipes) -> Result<(), CliError> {
+async fn connect(client: &UserClient, request: &Request) -> Result<(), CliError> {
     let remote = format!("{}/{}", request.agent, request.target);
     let stream = client.dialer().dial_resumable(request, None).await;
     let stream =
         stream.map_err(|error| CliError::Failed(format!("cannot reach {remote}: {error}")))?;
+    // Only now: ssh exits as soon as the output closes, which would be before the reason of a refusal is printed.
+    let mut io = take_standard_io()?;
     let forwarded = match stream {
         UserStream::Plain(tunnel) => forward::stream(&mut io, tunnel).await.map_err(Into::into),
         resumable @ UserStream::Resumable(_) => resumable.forward(Box::new(io)).await,
