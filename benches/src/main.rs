@@ -11,7 +11,7 @@
 //! cargo run --release -p mesh-benches -- failover
 //! ```
 //!
-//! `docs/PERFORMANCE.md` describes the method of `compare`, and its results.
+//! `docs/reference/performance.md` describes the method of `compare`, and its results.
 //!
 //! | module | contents |
 //! |---|---|

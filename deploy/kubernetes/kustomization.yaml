@@ -1,5 +1,5 @@
 # kubectl apply --kustomize deploy/kubernetes
-# docs/KUBERNETES.md describes the prerequisites: the image, certificates and tokens.
+# docs/guides/kubernetes.md describes the prerequisites: the image, certificates and tokens.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 namespace: mesh

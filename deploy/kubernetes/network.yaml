@@ -22,7 +22,7 @@ metadata:
   name: agents
 spec:
   type: LoadBalancer
-  # Proxies see the agents' own addresses, and packets take no second hop. docs/KUBERNETES.md compares `Cluster`.
+  # Proxies see the agents' own addresses, and packets take no second hop. docs/guides/kubernetes.md compares `Cluster`.
   externalTrafficPolicy: Local
   selector: { app.kubernetes.io/name: mesh, app.kubernetes.io/component: proxy }
   ports:

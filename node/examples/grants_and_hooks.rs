@@ -32,7 +32,7 @@ fn identity(authority: &Authority, kind: Kind, name: &str) -> Result<Arc<Credent
 async fn main() -> Result {
     let authority = Authority::create("example.com".parse()?, &Validity::days(1)?)?;
 
-    // A proxy. `new` sets the defaults of docs/CONFIG.md. All listeners are bound when `start` returns.
+    // A proxy. `new` sets the defaults of docs/reference/config.md. All listeners are bound when `start` returns.
     let credentials = identity(&authority, Kind::Proxy, "proxy-1")?;
     let mut config = ProxyConfig::new(credentials, "default".parse()?);
     config.common.quic.listen = (Ipv4Addr::LOCALHOST, 0).into();

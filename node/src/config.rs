@@ -31,7 +31,7 @@
 //! | [`units`], `filter`, `role` | `"30s"` and `"4MiB"`, log filters, roles |
 //!
 //! To add a key, declare it in its file of `sections`. Then `BLESS=1 cargo nextest run config::` updates
-//! `docs/CONFIG.md`, the examples that `mesh config init` writes, and the expected errors of the tests.
+//! `docs/reference/config.md`, the examples that `mesh config init` writes, and the expected errors of the tests.
 
 mod annotate;
 mod auth_files;

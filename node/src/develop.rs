@@ -1,4 +1,4 @@
-//! Developer sessions, on the developer's machine: see docs/SESSIONS.md. Only the verbs of `mesh session` use this
+//! Developer sessions, on the developer's machine: see docs/guides/sessions.md. Only the verbs of `mesh session` use this
 //! module, and they show each error to the user.
 //!
 //! | file | contents |

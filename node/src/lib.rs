@@ -3,7 +3,7 @@
 //! An **agent** runs next to services that do not accept connections from outside, and dials out to **proxies**.
 //! A **user** reaches those services through a proxy. This crate contains both roles, as a library and as the
 //! binary `mesh`. An application embeds a proxy with [`Proxy::start`] and reaches an agent's targets with
-//! [`Proxy::dialer`]; see the example in `docs/LIBRARY.md`.
+//! [`Proxy::dialer`]; see the example in `docs/reference/library.md`.
 //!
 //! | module | contents |
 //! |---|---|

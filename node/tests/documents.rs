@@ -22,13 +22,17 @@ fn text(path: &str) -> String {
 
 /// The paths of all documents, relative to the root.
 fn documents() -> Vec<String> {
-    let mut documents = Vec::from(["README.md", "CHANGELOG.md", "SECURITY.md"].map(str::to_owned));
-    for entry in fs::read_dir(root().join("docs")).unwrap() {
-        let name = entry.unwrap().file_name();
-        let name = name.to_str().unwrap();
-        // The directory also contains pictures.
-        if name.ends_with(".md") {
-            documents.push(format!("docs/{name}"));
+    let mut documents = Vec::new();
+    let mut unread = Vec::from(["", "tests/", "docs/"].map(str::to_owned));
+    while let Some(dir) = unread.pop() {
+        for entry in fs::read_dir(root().join(&dir)).unwrap() {
+            let entry = entry.unwrap();
+            let path = format!("{dir}{}", entry.file_name().display());
+            if path.ends_with(".md") {
+                documents.push(path);
+            } else if dir.starts_with("docs/") && entry.path().is_dir() {
+                unread.push(path + "/");
+            }
         }
     }
     documents.sort_unstable();
@@ -87,12 +91,12 @@ fn config_files_load() {
         panic!("README.md must have one config file, for a proxy")
     };
     load_example("README.md", file);
-    let config = text("docs/CONFIG.md");
+    let config = text("docs/reference/config.md");
     for name in ["deploy/examples/proxy.toml", "deploy/examples/agent.toml"] {
         load_example(name, &text(name));
         assert!(
-            config.contains(&format!("](../{name})")),
-            "docs/CONFIG.md has no link to {name}"
+            config.contains(&format!("](../../{name})")),
+            "docs/reference/config.md has no link to {name}"
         );
     }
 }
@@ -157,12 +161,12 @@ fn examples_have_every_key() {
     let mut all = BTreeSet::new();
     keys(&schema(), "", &mut all);
     assert!(all.len() > 60, "{all:?}");
-    let config = text("docs/CONFIG.md");
+    let config = text("docs/reference/config.md");
     for key in &all {
         let name = key.rsplit('.').next().unwrap();
         assert!(
             config.contains(&format!("`{name}")) || config.contains(&format!("{name} = ")),
-            "docs/CONFIG.md lacks {key}"
+            "docs/reference/config.md lacks {key}"
         );
     }
     // Keys that only one of the roles has.
@@ -267,17 +271,24 @@ fn links_have_targets() {
 }
 
 #[test]
-fn readme_is_short_and_links_to_every_document() {
+fn readme_is_short() {
     let readme = text("README.md");
     let words = readme.split_whitespace().count();
     assert!(
         words <= 900,
         "README.md has {words} words: move details to docs/"
     );
-    for document in documents() {
+}
+
+#[test]
+fn the_index_links_to_every_page() {
+    // Two pages only keep the addresses that released alert rules use.
+    const UNLISTED: [&str; 3] = ["README.md", "MONITORING.md", "OPERATIONS.md"];
+    let index = text("docs/README.md");
+    for page in documents().iter().filter_map(|it| it.strip_prefix("docs/")) {
         assert!(
-            document == "README.md" || readme.contains(&format!("]({document})")),
-            "README.md has no link to {document}"
+            UNLISTED.contains(&page) || index.contains(&format!("]({page})")),
+            "docs/README.md has no link to {page}"
         );
     }
 }
@@ -324,7 +335,7 @@ fn anchor_of(line: &str) -> Option<String> {
 #[test]
 fn tests_named_in_the_threat_model_exist() {
     let mut promises = 0;
-    let model = text("docs/THREAT_MODEL.md");
+    let model = text("tests/SECURITY.md");
     let (_, section) = model.split_once("\n## Promises and their tests\n").unwrap();
     let rows = section
         .lines()

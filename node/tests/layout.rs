@@ -1,4 +1,4 @@
-//! The folders of `node/src` against their table in `docs/ARCHITECTURE.md`, and the log events against their list.
+//! The folders of `node/src` against their table in `docs/internals/architecture.md`, and the log events against their list.
 
 mod log_events;
 
@@ -11,7 +11,7 @@ const FOLDERS_WITHOUT_TARGET: [&str; 4] = ["api", "io", "link", "observe"];
 
 /// Returns the row of each folder, from 0 at the top.
 fn rows() -> BTreeMap<&'static str, usize> {
-    let page = include_str!("../../docs/ARCHITECTURE.md");
+    let page = include_str!("../../docs/internals/architecture.md");
     let table = page
         .lines()
         .skip_while(|line| *line != "| folder | contents |");

@@ -180,7 +180,7 @@ async fn a_fleet_is_seen_searched_and_followed() -> Result {
     let leaving = agents.swap_remove(78);
     leaving.shutdown().await;
     let row = browser.wait_for("#agent-rows", "gone").await?;
-    ensure!(row.contains("was stopped in order"), "{row}");
+    ensure!(row.contains("was shut down cleanly"), "{row}");
     browser.wait_for("#figures", "1 gone, 1 missing").await?;
     browser.press("/").await?;
     browser.write(" ").await?;

@@ -1,4 +1,4 @@
-# An application whose requests developers can intercept (docs/WORKLOADS.md). It needs the proxies of the parent
+# An application whose requests developers can intercept (docs/guides/workloads.md). It needs the proxies of the parent
 # directory, the namespace `shop`, and the Secret that agent.yaml names.
 #   kubectl apply --kustomize deploy/kubernetes/develop
 #   mesh session exec shop/web --intercept 8080 -- npm start

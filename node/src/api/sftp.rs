@@ -1,4 +1,4 @@
-//! SFTP version 3, which carries volumes: limits, errors and paths. russh-sftp provides the packets. See docs/WIRE.md.
+//! SFTP version 3, which carries volumes: limits, errors and paths. russh-sftp provides the packets. See docs/internals/wire.md.
 
 use std::io::{self, ErrorKind};
 use std::os::unix::ffi::OsStrExt as _;

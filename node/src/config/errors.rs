@@ -184,7 +184,7 @@ impl Report {
                 place: Place::Nowhere,
                 key: String::new(),
                 what: "the configuration is not complete".into(),
-                remedy: "compare it with docs/CONFIG.md".into(),
+                remedy: "compare it with docs/reference/config.md".into(),
             }],
         };
         ConfigErrors {

@@ -1,5 +1,5 @@
 //! The description of a key, without its Rust type. Type checks of files, the schema and the reference
-//! in `docs/CONFIG.md` use it.
+//! in `docs/reference/config.md` use it.
 
 use serde_json::Value;
 

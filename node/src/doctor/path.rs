@@ -189,7 +189,7 @@ fn balancer(
     others: &[Result<NodeName, Finding>],
 ) -> Finding {
     const KEEP: &str = "a load balancer must keep a client's address and port with one proxy for as long as packets \
-        arrive: see \"Behind a load balancer\" in docs/PROXIES.md";
+        arrive: see docs/reference/network.md#load-balancers";
     if let Some(error) = accepted.connection().close_reason() {
         let found = format!(
             "the connection to {} at {remote} was lost: {error}",

@@ -165,7 +165,7 @@ async fn agents_are_listed_with_their_state() -> Result {
     ensure!(
         table.starts_with("NAME ")
             && table.contains("\na1 ")
-            && table.contains("it was stopped in order")
+            && table.contains("it was shut down cleanly")
             && table.contains("\na2 ")
             && table.ends_with("\n2 gone\n")
             && !table.contains("ghost")

@@ -34,7 +34,7 @@ pub enum ConnectError {
     /// One side does not trust the other.
     #[error(
         "{identity} and the peer do not trust each other ({error}); check both certificates with `mesh certs show`: \
-         the same cluster, the same authority, not expired"
+         the same cluster, the same authority, not expired or revoked"
     )]
     Untrusted {
         /// This side's identity.

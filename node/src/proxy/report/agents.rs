@@ -221,7 +221,7 @@ pub(super) fn why(end: &Disconnect) -> String {
             )
         }
         DisconnectCause::Connection(reason) => match reason {
-            DisconnectReason::Left => "it was stopped in order".into(),
+            DisconnectReason::Left => "it was shut down cleanly".into(),
             DisconnectReason::Drained => format!("{proxy} has left"),
             DisconnectReason::IdleTimeout => {
                 "it timed out: its process or host is down, or the network between".into()

@@ -1,4 +1,4 @@
-//! The first bytes of each unidirectional stream. docs/WIRE.md has the format.
+//! The first bytes of each unidirectional stream. docs/internals/wire.md has the format.
 
 use bytes::{Buf as _, BufMut as _};
 use quinn::{Dir, StreamId, VarInt};
