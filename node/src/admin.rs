@@ -27,6 +27,9 @@ use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Extension, Router};
+use mesh_core::config::{AdminListen, CommonConfig};
+use mesh_io::http::serve;
+use mesh_io::tasks::Tasks;
 use prometheus::Registry;
 use tokio::net::{TcpListener, UnixListener};
 use tokio::runtime::Handle;
@@ -43,11 +46,8 @@ pub(crate) use self::guard::AdminAuth;
 use self::guard::Guard;
 pub(crate) use self::page::routes as page;
 pub(crate) use self::state::{ApiState, Node};
-use crate::config::{AdminListen, CommonConfig};
-use crate::http::serve;
-pub(crate) use crate::http::serve::CLOSE_GRACE;
-use crate::io::tasks::Tasks;
 use crate::proxy::{Caller, Phase, Start};
+pub(crate) use mesh_io::http::serve::CLOSE_GRACE;
 
 /// An error that prevents a listener from starting.
 #[derive(Debug, thiserror::Error)]
@@ -305,7 +305,7 @@ fn health(checked: Result<&'static str, &'static str>) -> Response {
 }
 
 fn metrics(registry: &Registry) -> Response {
-    match crate::observe::metrics::encode(registry) {
+    match mesh_core::observe::metrics::encode(registry) {
         Ok(text) => {
             let content_type = "text/plain; version=0.0.4; charset=utf-8";
             ([(header::CONTENT_TYPE, content_type)], text).into_response()

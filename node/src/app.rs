@@ -11,6 +11,16 @@ use std::sync::Arc;
 
 use axum::Router;
 use certs::Credentials;
+use mesh_agent::{Agent, AgentParts};
+use mesh_core::config::{RoleSpec, Settings};
+use mesh_core::link::hooks::Hooks;
+use mesh_core::observe::log::Log;
+use mesh_core::observe::metrics::MetricsError;
+use mesh_core::observe::problems;
+use mesh_io::clock::WallClock;
+use mesh_io::live::Live;
+use mesh_io::net::{Network, SystemNetwork};
+use mesh_io::tasks::Tasks;
 use prometheus::Registry;
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
@@ -20,18 +30,8 @@ pub use self::enrol::{EnrolError, enrol};
 pub use self::reload::ReloadError;
 pub(crate) use self::reload::ReloadHandle;
 use crate::admin::{self, AdminError, DrainControl, Readiness};
-use crate::agent::{self, Agent, AgentParts};
 #[allow(deprecated, reason = "the paths are released")]
 pub use crate::compat::{build, build_extended, build_with};
-use crate::config::{RoleSpec, Settings};
-use crate::io::clock::WallClock;
-use crate::io::live::Live;
-use crate::io::net::{Network, SystemNetwork};
-use crate::io::tasks::Tasks;
-use crate::link::hooks::Hooks;
-use crate::observe::log::Log;
-use crate::observe::metrics::MetricsError;
-use crate::observe::problems;
 use crate::proxy::{self, Proxy, ProxyParts};
 use crate::random::Random;
 
@@ -106,7 +106,7 @@ pub enum BuildError {
     Proxy(#[from] proxy::StartError),
     /// The agent could not start.
     #[error(transparent)]
-    Agent(#[from] agent::StartError),
+    Agent(#[from] mesh_agent::StartError),
     /// The admin or metrics listener could not start.
     #[error(transparent)]
     Admin(#[from] AdminError),

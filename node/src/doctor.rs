@@ -21,14 +21,14 @@ mod transport;
 
 use futures_util::StreamExt as _;
 use futures_util::stream;
+use mesh_core::config::{ConfigErrors, Loaded, NodeConfig, NodeSpec, WebSocketListen};
+use mesh_core::link::connect::ClientRole;
+use mesh_io::clock::WallClock;
+use mesh_io::net::SystemNetwork;
 use serde::{Deserialize, Serialize};
 
 use self::dial::Prober;
 pub use self::host::OpenFiles;
-use crate::config::{ConfigErrors, Loaded, NodeConfig, NodeSpec, WebSocketListen};
-use crate::io::clock::WallClock;
-use crate::io::net::SystemNetwork;
-use crate::link::connect::ClientRole;
 
 /// Maximum number of concurrent checks of addresses.
 const CONCURRENCY: usize = 8;

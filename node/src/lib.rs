@@ -29,33 +29,21 @@
 mod target_macro;
 
 pub mod admin;
-pub mod agent;
-mod api;
 pub mod app;
 #[doc(hidden)]
 pub mod cli;
 mod compat;
-pub mod config;
-#[cfg(target_os = "linux")]
-mod develop;
 #[doc(hidden)]
 pub mod doctor;
-mod gateway;
-mod http;
-mod io;
-mod link;
-mod observe;
+mod exports;
 pub mod proxy;
-pub mod store;
-pub mod user;
 
 pub use agent::Agent;
-pub use api::admin_api;
 pub use compat::report;
 #[doc(hidden)]
-pub use io::forward;
-pub use io::{clock, net};
-pub use link::{hooks, quic, trust};
+pub use exports::forward;
+pub use exports::{
+    admin_api, agent, clock, config, hooks, log, metrics, net, quic, store, trust, user,
+};
 pub use mesh_quic::random;
-pub use observe::{log, metrics};
 pub use proxy::Proxy;

@@ -101,6 +101,11 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use mesh_core::config::TrustConfig;
+use mesh_core::link::connect::CLOSE_GRACE;
+use mesh_core::link::quic::keys::EndpointKeys;
+use mesh_core::link::trust::TrustChange;
+use mesh_io::tasks::Tasks;
 use mesh_proto::close::CloseCode;
 use mesh_proto::name::{Cluster, InvalidName, NodeName};
 use mesh_proto::wire::{ALPN_AGENT, ALPN_PEER, ALPN_USER};
@@ -131,11 +136,6 @@ pub use self::stream::{DirectStream, Stream};
 use self::tunnels::Tunnels;
 use self::users::UserServer;
 use self::websocket::WebSocketServer;
-use crate::config::TrustConfig;
-use crate::io::tasks::Tasks;
-use crate::link::connect::CLOSE_GRACE;
-use crate::link::quic::keys::EndpointKeys;
-use crate::link::trust::TrustChange;
 
 /// Other names of [`AgentConnection`] and [`DisconnectReason`].
 #[doc(hidden)]
@@ -171,7 +171,7 @@ pub struct Proxy {
     drain_deadline: Option<Duration>,
     /// The start of the drain, which begins with the notice.
     drain_since: Option<Instant>,
-    endpoints: Vec<crate::link::quic::Endpoint>,
+    endpoints: Vec<mesh_core::link::quic::Endpoint>,
     websocket: Arc<WebSocketServer>,
     connections: Tasks,
     background: Tasks,
@@ -274,7 +274,7 @@ impl Proxy {
 
     /// The tunnel resources in the store, as `mesh tunnel ls` shows them; `None` without a store.
     #[must_use]
-    pub fn tunnel_resources(&self) -> Option<crate::api::admin_api::Tunnels> {
+    pub fn tunnel_resources(&self) -> Option<mesh_core::api::admin_api::Tunnels> {
         let resources = self.observer.tunnels.as_ref()?;
         Some(resources.report())
     }

@@ -1,4 +1,4 @@
-//! The folders of `node/src` against their table in `docs/internals/architecture.md`, and the log events against their list.
+//! The folders of `node` and `mesh-core` against their table in `docs/internals/architecture.md`, and the log events against their list.
 
 mod log_events;
 
@@ -6,15 +6,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// Folders that hold modules which have log targets of their own, such as `node::connect`.
-const FOLDERS_WITHOUT_TARGET: [&str; 4] = ["api", "io", "link", "observe"];
-
 /// Returns the row of each folder, from 0 at the top.
 fn rows() -> BTreeMap<&'static str, usize> {
     let page = include_str!("../../docs/internals/architecture.md");
     let table = page
         .lines()
-        .skip_while(|line| *line != "| folder | contents |");
+        .skip_while(|line| *line != "| folder | crate | contents |");
     let rows = table.skip(2).take_while(|line| line.starts_with('|'));
     let cells = rows.map(|row| row.split('|').nth(1).unwrap());
     cells
@@ -41,7 +38,7 @@ fn sources(directory: &str) -> Vec<Source> {
     while let Some(whole) = unread.pop() {
         let path = whole.strip_prefix(&root).unwrap().to_owned();
         let name = path.file_stem().unwrap_or_default();
-        if name == "tests" || ["bin", "lib.rs"].map(Path::new).contains(&&*path) {
+        if name == "tests" || name == "bin" {
             continue;
         }
         if whole.is_dir() {
@@ -70,9 +67,16 @@ fn sources(directory: &str) -> Vec<Source> {
     sources
 }
 
+/// Reads the crates that have layers. The compiler checks the order of the crates.
+fn layered_sources() -> Vec<Source> {
+    let all = ["src", "core/src"].into_iter().flat_map(sources);
+    all.filter(|source| !["lib", "exports"].contains(&&*source.folder))
+        .collect()
+}
+
 #[test]
 fn the_table_has_every_folder() {
-    let sources = sources("src");
+    let sources = layered_sources();
     let found: BTreeSet<&str> = sources.iter().map(|source| &*source.folder).collect();
     assert_eq!(found, rows().into_keys().collect());
 }
@@ -81,7 +85,7 @@ fn the_table_has_every_folder() {
 fn no_import_runs_upwards() {
     let rows = rows();
     let mut faults = BTreeSet::new();
-    for Source { path, folder, code } in sources("src") {
+    for Source { path, folder, code } in layered_sources() {
         let above_folder = "super::".repeat(path.iter().count());
         let imports = code.split("crate::").skip(1);
         for import in imports.chain(code.split(&above_folder).skip(1)) {
@@ -104,37 +108,15 @@ fn no_import_runs_upwards() {
 fn the_agents_parts_for_sessions_form_no_circle() {
     // Each may import only the later ones.
     const PARTS: [&str; 4] = ["workload", "kubernetes", "tap", "intercepts"];
-    for Source { path, code, .. } in sources("src") {
+    for Source { path, code, .. } in sources("agent/src") {
         let module = path.with_extension("");
-        let is_own = |part: &&str| module.starts_with(format!("agent/{part}"));
+        let is_own = |part: &&str| module.starts_with(part);
         let row = PARTS.iter().position(is_own).unwrap_or(0);
-        let relative = "super::".repeat(path.iter().count() - 1);
+        let relative = "super::".repeat(path.iter().count());
         for above in &PARTS[..row] {
-            for import in [
-                format!("crate::agent::{above}"),
-                format!("{relative}{above}"),
-            ] {
+            for import in [format!("crate::{above}"), format!("{relative}{above}")] {
                 assert!(!code.contains(&import), "{}: {import}", path.display());
             }
         }
     }
-}
-
-#[test]
-fn shared_modules_keep_their_log_targets() {
-    let mut events = 0;
-    for Source { path, folder, code } in sources("src") {
-        if !FOLDERS_WITHOUT_TARGET.contains(&&*folder) {
-            continue;
-        }
-        for event in log_events::calls(&code) {
-            assert!(
-                event.trim_start().starts_with("target:"),
-                "{}: give each event the target `node::MODULE`, without `{folder}`",
-                path.display()
-            );
-            events += 1;
-        }
-    }
-    assert!(events > 10, "{events} events");
 }

@@ -4,15 +4,15 @@ use axum::extract::rejection::{JsonRejection, QueryRejection};
 use axum::extract::{Path, Query};
 use axum::http::StatusCode;
 use axum::{Extension, Json};
+use mesh_core::api::admin_api::{
+    Agents, AgentsQuery, CheckedServices, KickRequest, Kicked, ServicesQuery,
+};
 use mesh_proto::grant::Permission;
 use mesh_proto::name::NodeName;
 use utoipa_axum::routes;
 
 use super::error::{ApiResult, bad_request, not_found};
 use super::state::{Api, Endpoints};
-use crate::api::admin_api::{
-    Agents, AgentsQuery, CheckedServices, KickRequest, Kicked, ServicesQuery,
-};
 use crate::proxy::Caller;
 
 /// The maximum length of the reason for a kick, in bytes. The reason is sent in the packet that closes the connection.

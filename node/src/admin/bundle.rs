@@ -9,14 +9,14 @@ use axum::http::{StatusCode, header};
 use axum::response::IntoResponse;
 use flate2::Compression;
 use flate2::write::GzEncoder;
+use mesh_core::api::admin_api::{AgentsQuery, ServicesQuery, StreamsQuery};
+use mesh_io::clock::WallClock;
 use mesh_proto::grant::Permission;
 use serde::Serialize;
 use utoipa_axum::routes;
 
 use super::error::{ApiResult, ErrorResponse};
 use super::state::{Api, Endpoints};
-use crate::api::admin_api::{AgentsQuery, ServicesQuery, StreamsQuery};
-use crate::io::clock::WallClock;
 use crate::proxy::Caller;
 
 /// Files with the limits and the state of this process and of the host.
@@ -67,7 +67,7 @@ fn archive(api: &Api) -> io::Result<Vec<u8>> {
     let mut archive = Archive::new(format!("{}-{}", status.role, status.name));
     archive.json("status.json", &status)?;
     archive.text("config.toml", &api.config_text.now())?;
-    let metrics = crate::observe::metrics::encode(&api.registry);
+    let metrics = mesh_core::observe::metrics::encode(&api.registry);
     archive.text(
         "metrics.txt",
         &metrics.unwrap_or_else(|error| error.to_string()),

@@ -6,12 +6,12 @@ use axum::extract::Query;
 use axum::extract::rejection::{JsonRejection, QueryRejection};
 use axum::http::StatusCode;
 use axum::{Extension, Json};
+use mesh_core::api::admin_api::{DenyMatches, DenyQuery, DenyRequest, DenyScope};
 use mesh_proto::grant::Permission;
 use utoipa_axum::routes;
 
 use super::error::{ApiResult, ErrorResponse, bad_request};
 use super::state::{Api, Endpoints, Node};
-use crate::api::admin_api::{DenyMatches, DenyQuery, DenyRequest, DenyScope};
 use crate::proxy::Caller;
 
 pub(super) fn endpoints() -> Endpoints {

@@ -14,6 +14,7 @@ use axum::extract::State;
 use axum::http::{HeaderName, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
 use futures_util::stream;
+use mesh_core::api::admin_api::{FleetAgent, Peer, RefusedDials, Status, Traffic, Tunnels};
 use parking_lot::Mutex;
 use serde::Serialize;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -22,7 +23,6 @@ use tokio_util::sync::CancellationToken;
 
 use super::error::ErrorResponse;
 use super::state::Node;
-use crate::api::admin_api::{FleetAgent, Peer, RefusedDials, Status, Traffic, Tunnels};
 use crate::proxy::SitesReport;
 
 /// The time between two events for a viewer.

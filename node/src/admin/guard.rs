@@ -18,10 +18,10 @@ use axum::http::{HeaderMap, Method, StatusCode, header};
 use axum::middleware::{self, Next};
 use axum::response::{AppendHeaders, IntoResponse as _, Response};
 use futures_util::StreamExt as _;
+use mesh_core::config::IngressAuth;
+use mesh_io::http::web;
+use mesh_io::live::Live;
 
-use crate::config::IngressAuth;
-use crate::http::web;
-use crate::io::live::Live;
 use crate::proxy::Caller;
 
 /// The checks of a listener.
@@ -106,9 +106,9 @@ impl Guard {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use data_encoding::BASE64;
+    use mesh_core::config::TokenTable;
 
     use super::*;
-    use crate::config::TokenTable;
 
     #[test]
     fn pages_from_elsewhere_are_refused() {

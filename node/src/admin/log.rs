@@ -5,13 +5,13 @@ use std::time::Duration;
 use axum::extract::rejection::JsonRejection;
 use axum::http::StatusCode;
 use axum::{Extension, Json};
+use mesh_core::api::admin_api::{LogLevel, LogLevelRequest};
+use mesh_core::observe::log::{Log, LogError};
 use mesh_proto::grant::Permission;
 use utoipa_axum::routes;
 
 use super::error::{ApiResult, ErrorResponse, bad_request, not_found};
 use super::state::{Api, Endpoints};
-use crate::api::admin_api::{LogLevel, LogLevelRequest};
-use crate::observe::log::{Log, LogError};
 use crate::proxy::Caller;
 
 /// The maximum time for which another filter than the configured one can apply.

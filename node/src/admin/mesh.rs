@@ -4,16 +4,16 @@ use axum::extract::rejection::{JsonRejection, QueryRejection};
 use axum::extract::{Path, Query};
 use axum::http::StatusCode;
 use axum::{Extension, Json};
+use mesh_core::api::admin_api::{
+    AccessDecision, AccessRequest, ExplainRequest, Explanation, Peer, Route, StreamList,
+    StreamsQuery, UserIngress,
+};
 use mesh_proto::grant::Permission;
 use mesh_proto::principal::Principal;
 use utoipa_axum::routes;
 
 use super::error::{ApiResult, ErrorResponse, bad_request};
 use super::state::{Api, Endpoints};
-use crate::api::admin_api::{
-    AccessDecision, AccessRequest, ExplainRequest, Explanation, Peer, Route, StreamList,
-    StreamsQuery, UserIngress,
-};
 use crate::proxy::{AccessQuery, Caller, ExplainQuery, Observer};
 
 pub(super) fn endpoints() -> Endpoints {

@@ -5,12 +5,12 @@ use std::time::Duration;
 use axum::extract::rejection::JsonRejection;
 use axum::http::StatusCode;
 use axum::{Extension, Json};
+use mesh_core::api::admin_api::{DrainRequest, Status};
 use mesh_proto::grant::Permission;
 use utoipa_axum::routes;
 
 use super::error::{ApiResult, ErrorResponse, bad_request};
 use super::state::{Api, Endpoints};
-use crate::api::admin_api::{DrainRequest, Status};
 use crate::proxy::Caller;
 
 /// The maximum deadline of a drain, as in the config.

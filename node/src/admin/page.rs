@@ -2,26 +2,18 @@
 
 use axum::routing::get;
 use axum::{Router, middleware};
+use mesh_io::http::page::{CSS, DOM, HTML, ICON, JS, PageFile, file_response};
 use mesh_proto::grant::Permission;
 use tokio_util::sync::CancellationToken;
 
 use super::events::{self, EventSource};
 use super::rights;
 use super::state::Node;
-use crate::http::page::{CSS, HTML, JS, SVG, file_response};
 
-/// The path, content type and content of each file.
-const FILES: [(&str, &str, &str); 12] = [
+const FILES: [PageFile; 12] = [
     ("/", HTML, include_str!("page/index.html")),
-    (
-        "/page/style.css",
-        CSS,
-        concat!(
-            include_str!("../http/page/base.css"),
-            include_str!("page/style.css")
-        ),
-    ),
-    ("/page/icon.svg", SVG, include_str!("../http/page/icon.svg")),
+    ("/page/style.css", CSS, include_str!("page/style.css")),
+    ICON,
     ("/page/main.js", JS, include_str!("page/main.js")),
     ("/page/live.js", JS, include_str!("page/live.js")),
     ("/page/summary.js", JS, include_str!("page/summary.js")),
@@ -37,7 +29,7 @@ const FILES: [(&str, &str, &str); 12] = [
         JS,
         include_str!("page/agent-role.js"),
     ),
-    ("/page/dom.js", JS, include_str!("../http/page/dom.js")),
+    DOM,
     ("/page/format.js", JS, include_str!("page/format.js")),
 ];
 

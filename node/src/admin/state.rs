@@ -3,16 +3,15 @@
 use std::sync::Arc;
 
 use axum::extract::State;
+use mesh_core::api::admin_api::{Problem, Status};
+use mesh_core::observe::log::Log;
+use mesh_io::live::Live;
 use mesh_proto::grant::Permission;
 use prometheus::Registry;
 use utoipa_axum::router::UtoipaMethodRouter;
 
 use super::drain::DrainControl;
 use super::error::{ApiResult, not_found};
-use crate::agent;
-use crate::api::admin_api::{Problem, Status};
-use crate::io::live::Live;
-use crate::observe::log::Log;
 use crate::proxy;
 
 /// Extracts the state in a handler.
@@ -50,7 +49,7 @@ pub(crate) enum Node {
     /// A proxy.
     Proxy(proxy::Observer),
     /// An agent.
-    Agent(agent::Observer),
+    Agent(mesh_agent::Observer),
 }
 
 impl Node {

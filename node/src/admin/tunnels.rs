@@ -7,16 +7,16 @@ use axum::extract::rejection::JsonRejection;
 use axum::extract::{Path, RawQuery};
 use axum::http::StatusCode;
 use axum::{Extension, Json};
+use mesh_core::api::admin_api::{StoredTunnel, TunnelChange, TunnelRequest, Tunnels};
+use mesh_core::store::StoreError;
 use mesh_proto::grant::Permission;
 use mesh_proto::tunnel::Tunnel;
 use utoipa_axum::routes;
 
 use super::error::{ApiResult, ErrorResponse, bad_request, not_found};
 use super::state::{Api, Endpoints};
-use crate::api::admin_api::{StoredTunnel, TunnelChange, TunnelRequest, Tunnels};
 use crate::proxy::Caller;
 use crate::proxy::tunnels::{ChangeError, Changed, Resources, TunnelSpec};
-use crate::store::StoreError;
 
 const NO_STORE: &str = "this proxy has no tunnels, because its config has no store: \
     add a section [store] with url = \"redb:store.redb\" (for one proxy, which also needs proxy.state_dir) \

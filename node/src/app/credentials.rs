@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use certs::Credentials;
+use mesh_core::config::{Reloaded, ReplacedCertificates, Settings};
 
 use super::{Bound, ReloadError, ReloadHandle};
-use crate::config::{Reloaded, ReplacedCertificates, Settings};
 
 impl Bound {
     /// Returns the credentials that new connections use.

@@ -6,16 +6,16 @@ use std::time::Duration;
 
 use certs::{Renewed, format_utc};
 use http::StatusCode;
+use mesh_agent::applicant::SignerClient;
+use mesh_core::config::{
+    AgentSpec, CredentialFiles, Enrolled, ReplacedCertificates, RoleSpec, Settings,
+};
+use mesh_core::link::renewal::{self, AttemptError};
+use mesh_io::throttle::Throttle;
 use mesh_proto::backoff::Backoff;
 use rand::Rng as _;
 
 use super::Parts;
-use crate::agent::applicant::SignerClient;
-use crate::config::{
-    AgentSpec, CredentialFiles, Enrolled, ReplacedCertificates, RoleSpec, Settings,
-};
-use crate::io::throttle::Throttle;
-use crate::link::renewal::{self, AttemptError};
 
 /// The bounds of the wait after a failed attempt. The actual wait is between half of the bound and all of it.
 const RETRY_FIRST: Duration = Duration::from_secs(1);

@@ -4,17 +4,16 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use certs::{Credentials, Identity};
+use mesh_core::config::{
+    AuthFile, AuthFiles, CommonConfig, ConfigErrors, DenyList, Reloaded, RoleSpec, Settings,
+};
+use mesh_core::link::renewal::RenewalHistory;
+use mesh_core::observe::log::Log;
+use mesh_core::observe::problems::{LastReload, Rejection};
+use mesh_io::live::Live;
 
 use super::{Bound, Role};
 use crate::admin::AdminAuth;
-use crate::agent;
-use crate::config::{
-    AuthFile, AuthFiles, CommonConfig, ConfigErrors, DenyList, Reloaded, RoleSpec, Settings,
-};
-use crate::io::live::Live;
-use crate::link::renewal::RenewalHistory;
-use crate::observe::log::Log;
-use crate::observe::problems::{LastReload, Rejection};
 use crate::proxy;
 
 /// A reload was rejected. The node keeps its config.
@@ -102,7 +101,7 @@ pub(crate) struct ReloadHandle {
 #[derive(Debug)]
 enum RoleHandle {
     Proxy(Box<proxy::ProxyReload>),
-    Agent(Arc<agent::AgentContext>),
+    Agent(Arc<mesh_agent::AgentContext>),
 }
 
 impl ReloadHandle {

@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
+use mesh_agent::Agent;
+use mesh_core::config::testing::Files;
+use mesh_core::config::{NodeSpec, Role, RoleConfig, RoleStartError, Settings, resolve};
+
 use super::{Bound, Parts, start};
-use crate::agent::Agent;
-use crate::config::tests::sites::Files;
-use crate::config::{NodeSpec, Role, RoleConfig, RoleStartError, Settings, resolve};
 use crate::proxy::Proxy;
 
 /// Returns a key of the public structs, and one beside them.

@@ -2,6 +2,7 @@
 
 use clap::{Args, Subcommand};
 use http::Method;
+use mesh_core::api::admin_api::{Agent, AgentState, Agents, AgentsQuery, KickRequest, Kicked};
 use mesh_proto::name::NodeName;
 
 use super::CliError;
@@ -9,7 +10,6 @@ use super::client::{self, AdminArgs, AdminClient, ClientError, json, with_query}
 use super::print::print;
 use super::status::{OutputArgs, show_with};
 use super::table::{Tone, millis, or_dash, span, toned_table};
-use crate::api::admin_api::{Agent, AgentState, Agents, AgentsQuery, KickRequest, Kicked};
 
 /// Arguments of `mesh agents`.
 #[derive(Debug, Args)]

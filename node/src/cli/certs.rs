@@ -16,12 +16,12 @@ use certs::{
     format_utc,
 };
 use clap::{Args, Subcommand, ValueEnum};
+use mesh_io::message::shell_word;
 use mesh_proto::name::{Cluster, NodeName};
 
 use self::lifetime::LifetimeArgs;
 use super::print::print;
 use super::{CliError, program};
-use crate::io::message::shell_word;
 
 /// Arguments of `mesh certs`.
 #[derive(Debug, Args)]

@@ -10,6 +10,12 @@ use bytes::Bytes;
 use clap::Args;
 use http::{Method, StatusCode, Uri, header};
 use http_body_util::Full;
+use mesh_core::api::admin_api::ApiError;
+use mesh_core::config::input::{Unreadable, read_text_or_pipe};
+use mesh_core::config::secret::{TOKENS_FILE_BYTES_MAX, TokenFault, presented};
+use mesh_core::user::{GaveUp, UserClient, UserConfig};
+use mesh_io::http::fetch::exchange;
+use mesh_io::live::Live;
 use mesh_proto::name::NodeName;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -19,12 +25,6 @@ use tokio::sync::OnceCell;
 use self::remote_proxy::RemoteProxy;
 use super::identity::{IdentityFile, Logins, UserIdentity};
 use super::{CliError, identity};
-use crate::api::admin_api::ApiError;
-use crate::config::input::{Unreadable, read_text_or_pipe};
-use crate::config::secret::{TOKENS_FILE_BYTES_MAX, TokenFault, presented};
-use crate::http::fetch::exchange;
-use crate::io::live::Live;
-use crate::user::{GaveUp, UserClient, UserConfig};
 
 /// The time limit for a response of a node.
 const RESPONSE_DEADLINE: Duration = Duration::from_secs(30);
@@ -184,14 +184,14 @@ pub(super) fn join_errors(errors: &[String]) -> Result<(), String> {
 
 /// Returns `path` with a query.
 pub(super) fn with_query(path: &str, query: &impl Serialize) -> String {
-    // Cannot fail for the types in `crate::api::admin_api`.
+    // Cannot fail for the types in `mesh_core::api::admin_api`.
     let query = serde_urlencoded::to_string(query).unwrap_or_default();
     format!("{path}?{query}")
 }
 
 /// Returns the body of a request.
 pub(super) fn json(body: &impl Serialize) -> Option<Bytes> {
-    // Cannot fail for the types in `crate::api::admin_api`.
+    // Cannot fail for the types in `mesh_core::api::admin_api`.
     serde_json::to_vec(body).ok().map(Bytes::from)
 }
 

@@ -5,10 +5,10 @@ mod init;
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
+use mesh_core::config::{self, ConfigFiles, ReplacedCertificates, Resolved, Role, Sources};
 
 use super::CliError;
 use super::print::{print, remark};
-use crate::config::{self, ConfigFiles, ReplacedCertificates, Resolved, Role, Sources};
 
 /// Arguments of `mesh config`.
 #[derive(Debug, Args)]

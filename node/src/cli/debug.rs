@@ -8,12 +8,12 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use http::Method;
+use mesh_core::api::admin_api::Status;
 
 use super::CliError;
 use super::client::{self, AdminArgs};
 use super::print::print;
 use super::table::bytes;
-use crate::api::admin_api::Status;
 
 /// Arguments of `mesh debug`.
 #[derive(Debug, Args)]

@@ -10,16 +10,16 @@ use bytes::Bytes;
 use certs::{Access, Authority, Kind, NewFile, Request, Validity, write_new};
 use clap::Args;
 use http_body_util::Full;
+use mesh_agent::{Agent, AgentParts};
+use mesh_core::config::join::JoinFile;
+use mesh_core::config::{self, LogConfig, Settings, Sources};
+use mesh_io::message::shell_word;
 use rand::RngCore as _;
 use tokio::net::{TcpListener, TcpStream};
 use tower_http::services::ServeDir;
 
 use super::print::print;
 use super::{CliError, program};
-use crate::agent::{Agent, AgentParts};
-use crate::config::join::JoinFile;
-use crate::config::{self, LogConfig, Settings, Sources};
-use crate::io::message::shell_word;
 use crate::proxy::{Phase, Proxy, ProxyParts};
 
 /// The time limit for the connection of the agent.
@@ -375,7 +375,7 @@ async fn get(url: &str) -> Result<(u16, Bytes)> {
         let request = http::Request::get(path)
             .header(http::header::HOST, &authority)
             .body(Full::default())?;
-        let (status, body) = crate::http::fetch::exchange(stream, request).await?;
+        let (status, body) = mesh_io::http::fetch::exchange(stream, request).await?;
         anyhow::Ok((status.as_u16(), body))
     };
     match tokio::time::timeout(REQUEST_DEADLINE, request).await {

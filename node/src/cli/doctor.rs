@@ -7,15 +7,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use clap::Args;
 use http_body_util::Full;
+use mesh_core::config::{self, Loaded};
+use mesh_io::clock::WallClock;
+use mesh_io::http::fetch::exchange;
 use tokio::net::TcpStream;
 
 use super::CliError;
 use super::config::SourceArgs;
 use super::print::{print, render};
-use crate::config::{self, Loaded};
 use crate::doctor::{self, Examination, OpenFiles};
-use crate::http::fetch::exchange;
-use crate::io::clock::WallClock;
 
 /// The time limit for the answer of the running node.
 const METRICS_DEADLINE: Duration = Duration::from_secs(2);

@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use clap::Args;
 use http::Method;
+use mesh_core::api::admin_api::{DrainRequest, Status};
 
 use super::CliError;
 use super::client::{self, AdminArgs, ClientError, json};
 use super::progress::Progress;
-use crate::api::admin_api::{DrainRequest, Status};
 
 const PATH: &str = "/api/v1/drain";
 

@@ -2,16 +2,16 @@
 
 use std::sync::Arc;
 
+use mesh_agent::AgentContext;
+use mesh_core::config::{ConfigFiles, ReplacedCertificates, Resolved, Settings, Sources};
+use mesh_io::clock::{CLOCK_INTERVAL, WallClock};
 use tokio::sync::watch;
 
 use super::reload::Reloader;
 use super::supervisor::Supervisor;
 use super::{CliError, reload};
 use crate::admin::Readiness;
-use crate::agent::AgentContext;
 use crate::app::{self, Parts};
-use crate::config::{ConfigFiles, ReplacedCertificates, Resolved, Settings, Sources};
-use crate::io::clock::{CLOCK_INTERVAL, WallClock};
 
 /// Enrols if the settings require it. Meanwhile, the supervisor sees an agent without a proxy, and so does not restart it.
 /// A reload begins the enrolment again, with the new config after `prepare`.

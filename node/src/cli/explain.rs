@@ -4,16 +4,16 @@ use std::fmt::Write as _;
 
 use clap::Args;
 use http::Method;
+use mesh_core::api::admin_api::{
+    AccessDecision, AccessRequest, ExplainRequest, Explanation, Step, StepState,
+};
+use mesh_io::message::with_toml_sections;
 use mesh_proto::target::IpProtocol;
 
 use super::CliError;
 use super::client::{self, AdminArgs, ClientError};
 use super::print::{print, render};
 use super::table::millis;
-use crate::api::admin_api::{
-    AccessDecision, AccessRequest, ExplainRequest, Explanation, Step, StepState,
-};
-use crate::io::message::with_toml_sections;
 
 /// Arguments of `mesh explain`.
 #[derive(Debug, Args)]

@@ -11,6 +11,11 @@ use std::pin::pin;
 use std::time::Duration;
 
 use clap::Args;
+use mesh_core::user::forward::Forwarder;
+use mesh_core::user::spec::{self, ForwardRange};
+use mesh_core::user::{StartError, UserClient, UserConfig};
+use mesh_io::net::SystemNetwork;
+use mesh_io::ports::{RESERVED_FILES_MAX, files_needed};
 use mesh_proto::flow::{IDLE_TIMEOUT, IDLE_TIMEOUT_RANGE};
 use mesh_proto::resume::ORIGIN_TIMEOUT;
 
@@ -21,11 +26,6 @@ use super::connection::{self, Notice};
 use super::identity::{Logins, UserIdentity};
 use super::run::{Signals, single_threaded};
 use super::{hangup, open_files};
-use crate::io::net::SystemNetwork;
-use crate::io::ports::{RESERVED_FILES_MAX, files_needed};
-use crate::user::forward::Forwarder;
-use crate::user::spec::{self, ForwardRange};
-use crate::user::{StartError, UserClient, UserConfig};
 
 /// The time that open connections have after the first signal.
 const GRACE: Duration = Duration::from_secs(10);

@@ -6,10 +6,10 @@ mod tests;
 
 use clap::error::ErrorKind;
 use clap::{Command, CommandFactory as _};
+use mesh_io::message;
 
 use self::examples::{EXAMPLES, RUN_AGENT, RUN_PROXY};
 use super::{Cli, program};
-use crate::io::message;
 
 /// The headings of the top-level help, and their commands.
 const GROUPS: [(&str, &[&str]); 4] = [

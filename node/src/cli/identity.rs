@@ -16,14 +16,14 @@ use std::path::Path;
 use std::sync::Arc;
 
 use certs::Credentials;
+use mesh_core::user::{UserConfig, UserDialer, spec};
+use mesh_io::tasks::Tasks;
 
 pub(super) use self::file::{IdentityFile, NEW_FILE, check_time, import, is_same_mesh};
 pub(super) use self::logins::{Login, Logins};
 pub(super) use self::renewal::LoginRenewal;
 use super::CliError;
 use super::connection::Notice;
-use crate::io::tasks::Tasks;
-use crate::user::{UserConfig, UserDialer, spec};
 
 /// The maximum number of proxies of one command.
 const PROXIES_MAX: usize = 16;

@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use clap::Args;
 use http::Method;
+use mesh_core::api::admin_api::{LogLevel, LogLevelRequest};
+use mesh_core::config::{log_filter, log_filter_warning};
 
 use super::CliError;
 use super::client::{self, AdminArgs, json};
 use super::print::{print, remark, render};
 use super::table::span;
-use crate::api::admin_api::{LogLevel, LogLevelRequest};
-use crate::config::{log_filter, log_filter_warning};
 
 const PATH: &str = "/api/v1/log-level";
 

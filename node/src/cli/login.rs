@@ -8,6 +8,10 @@ use std::time::Duration;
 
 use certs::{Credentials, PEM_BYTES_MAX, format_utc};
 use clap::{ArgGroup, Args};
+use mesh_core::config::input::{Unreadable, read_text_or_pipe};
+use mesh_core::config::join::JoinFile;
+use mesh_core::user::{Event, UserClient, UserConfig};
+use mesh_io::clock::WallClock;
 use mesh_proto::name::{Cluster, NodeName};
 use serde::Serialize;
 use tokio::sync::mpsc;
@@ -18,10 +22,6 @@ use super::identity::{self, Login, Logins, NEW_FILE, UserIdentity};
 use super::print::{print, remark, render};
 use super::run::block_on;
 use super::table::{Tone, or_dash, toned_table};
-use crate::config::input::{Unreadable, read_text_or_pipe};
-use crate::config::join::JoinFile;
-use crate::io::clock::WallClock;
-use crate::user::{Event, UserClient, UserConfig};
 
 /// How long a proxy may take to accept the identity. After that, it is stored unchecked.
 const CONNECT_DEADLINE: Duration = Duration::from_secs(5);

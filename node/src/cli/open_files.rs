@@ -1,8 +1,7 @@
 //! The limit of open files of this process.
 
+use mesh_io::ports::{FileLimits, file_limits};
 use nix::sys::resource::{Resource, setrlimit};
-
-use crate::io::ports::{FileLimits, file_limits};
 
 /// Raises the limit to `wanted`, as far as the system permits. Returns the limit that then applies.
 pub(super) fn raise(wanted: u64) -> u64 {

@@ -11,11 +11,11 @@ use std::panic::PanicHookInfo;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
+use mesh_core::observe::log::{LineQueue, count_dropped_lines, journal};
+use mesh_io::{escape, message};
 use tracing::Level;
 
 use super::{CliError, as_typed, print};
-use crate::io::{escape, message};
-use crate::observe::log::{LineQueue, count_dropped_lines, journal};
 
 static QUEUE: LineQueue = LineQueue::new(count_dropped_lines);
 

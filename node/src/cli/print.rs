@@ -4,10 +4,10 @@
 
 use std::io::{self, Write};
 
+use mesh_io::escape;
 use serde::Serialize;
 
 use super::{CliError, as_typed};
-use crate::io::escape;
 
 /// Prints a text, with colours if they are enabled.
 ///

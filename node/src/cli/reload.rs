@@ -11,6 +11,14 @@ use std::convert::Infallible;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use mesh_core::config::{
+    self, AuthFiles, ConfigErrors, ConfigFiles, ConfigTexts, ReloadTrigger, Reloaded,
+    ReplacedCertificates, Resolved, Sources,
+};
+use mesh_core::link::renewal::RenewalHistory;
+use mesh_core::observe::problems::{list_first, reload_delayed};
+use mesh_io::clock::WallClock;
+use mesh_io::tasks::sleep_until;
 use mesh_proto::backoff::Backoff;
 use tokio::runtime::Handle;
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -21,14 +29,6 @@ use self::denials::Denials;
 use super::CliError;
 use super::watch::{FileWatch, Scan, Scanner};
 use crate::app::{ReloadError, ReloadHandle};
-use crate::config::{
-    self, AuthFiles, ConfigErrors, ConfigFiles, ConfigTexts, ReloadTrigger, Reloaded,
-    ReplacedCertificates, Resolved, Sources,
-};
-use crate::io::clock::WallClock;
-use crate::io::tasks::sleep_until;
-use crate::link::renewal::RenewalHistory;
-use crate::observe::problems::{list_first, reload_delayed};
 
 /// The most keys that the log names for one reload. A certificate that all ingresses share changes thousands.
 const LOGGED_KEYS_MAX: usize = 100;

@@ -14,6 +14,9 @@ use std::thread;
 use std::time::Duration;
 
 use clap::Args;
+use mesh_core::config::{self, ConfigFiles, LogConfig, ReplacedCertificates, Resolved, Sources};
+use mesh_core::observe::log::{Log, LogError};
+use mesh_io::escape;
 use tokio::runtime::{Builder, Runtime};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::watch;
@@ -25,9 +28,6 @@ use super::reload::{self, Reloader};
 use super::supervisor::Supervisor;
 use super::{enrol, output};
 use crate::app::{self, Bound, Parts, Runtimes};
-use crate::config::{self, ConfigFiles, LogConfig, ReplacedCertificates, Resolved, Sources};
-use crate::io::escape;
-use crate::observe::log::{Log, LogError};
 
 /// The number of task polls after which a runtime checks its sockets, even if more tasks are ready. A
 /// poll of bulk traffic takes 0.1 ms or more, so that with tokio's default of 61 a small request next
@@ -111,7 +111,7 @@ pub(super) fn run_node(
             .await
             .map_err(|error| CliError::Failed(error.to_string()))?;
         reloader.renewals = bound.reload_handle().renewals().clone();
-        let connected = bound.agent().map(crate::agent::Agent::connected);
+        let connected = bound.agent().map(mesh_agent::Agent::connected);
         let agent = bound.agent().map(|agent| (agent.shared(), agent.connected()));
         let supervisor = Supervisor::start(bound.readiness(), &runtimes);
         let mut outcome = Ok(());

@@ -1,12 +1,12 @@
 //! `mesh services`: lists the services of agents.
 
 use clap::Args;
+use mesh_core::api::admin_api::{CheckedServices, ServiceSummary, ServicesQuery};
 
 use super::CliError;
 use super::client::{AdminArgs, with_query};
 use super::status::{OutputArgs, show};
 use super::table::{Tone, or_dash, toned_table};
-use crate::api::admin_api::{CheckedServices, ServiceSummary, ServicesQuery};
 
 /// The maximum number of agent names in a row.
 const NAMED_MAX: usize = 8;

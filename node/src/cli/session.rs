@@ -15,12 +15,12 @@ mod terminal;
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
+use mesh_session::host_names;
+use mesh_session::namespace::init;
+use mesh_session::processes::Launch;
+use mesh_session::volume::LaunchSshfs;
 
 use super::CliError;
-use crate::develop::host_names;
-use crate::develop::namespace::init;
-use crate::develop::processes::Launch;
-use crate::develop::volume::LaunchSshfs;
 
 /// Arguments of `mesh session`.
 #[derive(Debug, Args)]

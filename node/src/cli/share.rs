@@ -6,6 +6,11 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
+use mesh_agent::Agent;
+use mesh_agent::AgentParts;
+use mesh_agent::share::{LOCAL_HOST, SERVICE, ShareEvent};
+use mesh_core::config::{self, AgentSpec, Role, RoleSpec, Sources};
+use mesh_io::tasks::sleep_until;
 use mesh_proto::name::NodeName;
 use mesh_proto::target::Target;
 use mesh_proto::wire::SHARE_URLS_MAX;
@@ -16,11 +21,6 @@ use tokio::time::Instant;
 use super::forward::output::{Output, Printer};
 use super::run::{Signals, init_log, report_dropped, single_threaded};
 use super::{CliError, program};
-use crate::agent::Agent;
-use crate::agent::AgentParts;
-use crate::agent::share::{LOCAL_HOST, SERVICE, ShareEvent};
-use crate::config::{self, AgentSpec, Role, RoleSpec, Sources};
-use crate::io::tasks::sleep_until;
 
 /// The most events that wait to be printed.
 const EVENTS_MAX: usize = 1024;

@@ -5,13 +5,13 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
+use mesh_io::escape;
 use mesh_proto::name::{Cluster, NodeName};
 use mesh_proto::target::Target;
 
 use super::identity::{self, Logins, UserIdentity};
 use super::print::print;
 use super::{CliError, program};
-use crate::io::escape;
 
 /// Arguments of `mesh ssh-config`.
 #[derive(Debug, Args)]

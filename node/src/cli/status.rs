@@ -5,6 +5,7 @@ use std::io::{self, IsTerminal as _, Write as _};
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use mesh_core::api::admin_api::{InterceptReport, Peer, Route, Status};
 use mesh_proto::name::AgentName;
 use mesh_proto::transport_selection::PacketTransport;
 use serde::Serialize;
@@ -14,7 +15,6 @@ use super::CliError;
 use super::client::{self, AdminArgs, AdminClient, ClientError};
 use super::print::{print_while_read, remark, render};
 use super::table::{Tone, millis, or_dash, span, table, toned_table};
-use crate::api::admin_api::{InterceptReport, Peer, Route, Status};
 
 /// The refresh interval of `--watch`.
 const WATCH_INTERVAL: Duration = Duration::from_secs(2);

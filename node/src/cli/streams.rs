@@ -1,12 +1,12 @@
 //! `mesh streams`: lists the open dials.
 
 use clap::Args;
+use mesh_core::api::admin_api::{StreamList, StreamOrder, StreamsQuery};
 
 use super::CliError;
 use super::client::{AdminArgs, with_query};
 use super::status::{OutputArgs, show};
 use super::table::{bytes, span, table};
-use crate::api::admin_api::{StreamList, StreamOrder, StreamsQuery};
 
 /// Arguments of `mesh streams`.
 #[derive(Debug, Args)]
@@ -90,10 +90,10 @@ fn text(streams: &StreamList) -> String {
 
 #[cfg(test)]
 mod tests {
+    use mesh_core::api::admin_api::Streams;
     use serde_json::json;
 
     use super::*;
-    use crate::api::admin_api::Streams;
 
     #[test]
     fn answers_with_and_without_resumption_are_shown() {

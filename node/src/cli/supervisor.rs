@@ -10,6 +10,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::net::SocketAddr;
 use std::time::Duration;
 
+use mesh_io::tasks::Tasks;
 use sd_notify::NotifyState;
 use tokio::net::UnixDatagram;
 use tokio::runtime::Handle;
@@ -19,7 +20,6 @@ use tokio::time::{Instant, MissedTickBehavior, interval_at};
 
 use crate::admin::Readiness;
 use crate::app::Runtimes;
-use crate::io::tasks::Tasks;
 
 /// The interval at which a starting or stopping node extends its timeout.
 const PERIOD: Duration = Duration::from_secs(5);

@@ -4,8 +4,7 @@
 
 use anstyle::{AnsiColor, Style};
 use comfy_table::{Table, presets};
-
-use crate::io::escape;
+use mesh_io::escape;
 
 /// The colour of a state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -36,7 +36,7 @@ pub(super) fn run(args: &TapArgs) -> Result<(), CliError> {
         #[cfg(target_os = "linux")]
         TapVerb::Connect => process::connect(),
         TapVerb::Wait => wait(),
-        TapVerb::Files => crate::agent::serve_pod_volume(),
+        TapVerb::Files => mesh_agent::serve_pod_volume(),
     };
     result.map_err(|error| CliError::Failed(format!("{error:#}")))
 }

@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use http::Method;
+use mesh_core::api::admin_api::{TunnelChange, TunnelReport, TunnelRequest, Tunnels};
+use mesh_io::clock::whole_ms;
 use mesh_proto::name::Cluster;
 use mesh_proto::tunnel::{Draft, split_addresses};
 
@@ -13,8 +15,6 @@ use super::client::{self, AdminArgs, join_errors, json};
 use super::print::{print, render};
 use super::status::{OutputArgs, show};
 use super::table::{span, table};
-use crate::api::admin_api::{TunnelChange, TunnelReport, TunnelRequest, Tunnels};
-use crate::io::clock::whole_ms;
 
 /// Arguments of `mesh tunnel`.
 #[derive(Debug, Args)]

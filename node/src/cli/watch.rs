@@ -19,15 +19,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use mesh_core::config::{included_files, is_included_name};
+use mesh_io::clock::WallClock;
+use mesh_io::tasks::sleep_until;
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use self::events::Watcher;
-use crate::config::{included_files, is_included_name};
-use crate::io::clock::WallClock;
-use crate::io::tasks::sleep_until;
 
 /// The time without a change after which a file is settled: a certificate and its key are written one after the
 /// other. Also the shortest time between two scans.

@@ -1,9 +1,11 @@
 //! Starts and reloads a node with a [`NodeConfig`].
 
-use super::Extensions;
-use super::attachment::Attachment;
+use mesh_core::compat::attachment::Attachment;
+use mesh_core::config::{
+    AgentSpec, ConfigErrors, Extensions, NodeConfig, NodeSpec, ProxySpec, Reloaded,
+};
+
 use crate::app::{Bound, BuildError, Parts, ReloadError, Role, start};
-use crate::config::{AgentSpec, ConfigErrors, NodeConfig, NodeSpec, ProxySpec, Reloaded};
 
 /// Like [`build_with`], on the caller's runtime.
 ///

@@ -1,10 +1,10 @@
 //! Starts a proxy with a [`ProxyConfig`], and returns its reports in their released forms.
 
+use mesh_core::api::admin_api::{Agents, AgentsQuery, Peer, Route, Status};
+use mesh_core::config::{Extensions, ProxyConfig};
 use mesh_proto::name::AgentName;
 
-use super::{Extensions, report};
-use crate::api::admin_api::{Agents, AgentsQuery, Peer, Route, Status};
-use crate::config::ProxyConfig;
+use super::report;
 use crate::proxy::{InvalidQuery, Proxy, ProxyParts, StartError};
 
 impl Proxy {

@@ -2,13 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use super::*;
-use crate::app::{self, Bound, Parts};
-use crate::config::tests::sites::{Files, LOGIN, TLS, ingress};
-use crate::config::{
-    DenyEntry, IngressSpec, Loaded, NodeConfig, ProxyConfig, Settings, TransportMode,
+use mesh_core::config::testing::{Files, LOGIN, TLS, ingress};
+use mesh_core::config::{
+    DenyEntry, Extensions, IngressSpec, Loaded, NodeConfig, ProxyConfig, Settings, TransportMode,
     WebSocketListen, load,
 };
+
+use super::*;
+use crate::app::{self, Bound, Parts};
 
 fn loaded(files: &Files, tables: &[String]) -> Loaded {
     let head = "quic.listen = '127.0.0.1:0'\nproxy.drain_notice = '0s'\n";

@@ -5,6 +5,16 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use mesh_core::config::{CommonConfig, QuicConfig, TransportMode, TransportSettings};
+use mesh_core::link::connect::{
+    ClientRole, ConnectError, Connector, Dialled, FrameStream, HandshakeError, Remote, Transports,
+};
+use mesh_core::link::quic::endpoint::EndpointParts;
+use mesh_core::link::quic::keys::EndpointKeys;
+use mesh_core::link::quic::{CloseReason, Connection, ConnectionError, frames, identity};
+use mesh_core::observe::metrics::{MetricsError, NodeMetrics};
+use mesh_io::clock::WallClock;
+use mesh_io::net::SystemNetwork;
 use mesh_proto::close::CloseCode;
 use mesh_proto::name::NodeName;
 use mesh_proto::transport_selection::PacketTransport;
@@ -14,16 +24,6 @@ use tokio::net::UdpSocket;
 use tokio::time::Instant;
 
 use super::{Finding, NETWORK};
-use crate::config::{CommonConfig, QuicConfig, TransportMode, TransportSettings};
-use crate::io::clock::WallClock;
-use crate::io::net::SystemNetwork;
-use crate::link::connect::{
-    ClientRole, ConnectError, Connector, Dialled, FrameStream, HandshakeError, Remote, Transports,
-};
-use crate::link::quic::endpoint::EndpointParts;
-use crate::link::quic::keys::EndpointKeys;
-use crate::link::quic::{CloseReason, Connection, ConnectionError, frames, identity};
-use crate::observe::metrics::{MetricsError, NodeMetrics};
 use crate::random::Random;
 
 /// Upper limit for the configured handshake timeout, because a user waits for the result.

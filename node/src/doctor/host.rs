@@ -4,15 +4,15 @@ use std::time::Duration;
 
 use certs::format_utc;
 use futures_util::stream::{self, StreamExt as _};
+use mesh_core::api::expiry::Lifetime;
+use mesh_core::config::{AgentConfig, CommonConfig, DefaultShards, NodeConfig, NodeSpec};
+use mesh_io::clock::WallClock;
+use mesh_io::net::{self, Network as _, connector};
+use mesh_io::ports::file_limits;
 use mesh_proto::target::Target;
 use mesh_proto::wire::Protocol;
 
 use super::{Finding, NETWORK};
-use crate::api::expiry::Lifetime;
-use crate::config::{AgentConfig, CommonConfig, DefaultShards, NodeConfig, NodeSpec};
-use crate::io::clock::WallClock;
-use crate::io::net::{self, Network as _, connector};
-use crate::io::ports::file_limits;
 
 /// Descriptors that a node needs in addition to those of its streams.
 const FILES_BASE: u64 = 128;
@@ -52,7 +52,7 @@ pub(super) fn certificate(common: &CommonConfig, clock: &WallClock) -> Option<Fi
 pub(super) fn renewal(spec: &NodeSpec<NodeConfig>) -> Finding {
     let found = match &spec.renewal.signer {
         Some(signer) => {
-            let due = crate::link::renewal::due(&spec.common().credentials);
+            let due = mesh_core::link::renewal::due(&spec.common().credentials);
             format!("due at {}, if the agent {signer} runs", format_utc(due))
         }
         None => "off: replace the certificate before it expires".to_owned(),
@@ -63,7 +63,7 @@ pub(super) fn renewal(spec: &NodeSpec<NodeConfig>) -> Finding {
 /// Compares the limit of open files with the streams of one connection, because each stream may need a descriptor.
 pub(super) fn files(common: Option<&CommonConfig>, running: Option<OpenFiles>) -> Finding {
     let streams = common.map_or_else(
-        || crate::config::QuicConfig::default().streams_max,
+        || mesh_core::config::QuicConfig::default().streams_max,
         |common| common.quic.streams_max,
     );
     let wanted = u64::from(streams) + FILES_BASE;

@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream;
+use mesh_core::config::{HttpProxy, NodeConfig, TransportMode, TransportSettings};
+use mesh_core::store::StoreUrl;
+use mesh_io::net::resolve_address;
 use mesh_proto::target::Target;
 use mesh_proto::tunnel::DialAddress;
 
 use super::{CONCURRENCY, Finding, Health, NETWORK};
-use crate::config::{HttpProxy, NodeConfig, TransportMode, TransportSettings};
-use crate::io::net::resolve_address;
-use crate::store::StoreUrl;
 
 /// How long to wait for the resolver.
 const DEADLINE: Duration = Duration::from_secs(5);

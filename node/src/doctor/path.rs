@@ -5,15 +5,15 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use mesh_core::config::ProxyConfig;
+use mesh_core::link::connect::{AddressUse, ClientRole, Remote};
+use mesh_io::net::{Network as _, resolve_address};
 use mesh_proto::name::NodeName;
 use mesh_proto::transport_selection::PacketTransport;
 use tokio::time::Instant;
 
 use super::dial::{AcceptedConnection, Prober};
 use super::{Finding, Health, NETWORK, transport};
-use crate::config::ProxyConfig;
-use crate::io::net::{Network as _, resolve_address};
-use crate::link::connect::{AddressUse, ClientRole, Remote};
 
 /// Maximum number of addresses dialed for one name.
 const ADDRESSES_MAX: usize = 16;

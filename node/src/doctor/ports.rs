@@ -6,6 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::SocketAddr;
 
+use mesh_core::config::{AdminListen, ListenRange, NodeConfig, NodeSpec, WebSocketListen};
+use mesh_io::net::Network as _;
 use mesh_proto::IpProtocol;
 #[cfg(target_os = "linux")]
 use procfs::net::TcpState;
@@ -13,8 +15,6 @@ use procfs::net::TcpState;
 use procfs::process::{self, FDTarget};
 
 use super::{Finding, Health, NETWORK};
-use crate::config::{AdminListen, ListenRange, NodeConfig, NodeSpec, WebSocketListen};
-use crate::io::net::Network as _;
 
 /// The owner of a socket, as far as this user can see it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -99,12 +99,9 @@ fn websocket_port(
 ) -> Option<Finding> {
     const KEY: &str = "quic.websocket_listen";
     let listen = spec.transport.websocket_listen;
-    let address = match listen {
-        WebSocketListen::Off => None,
-        WebSocketListen::SameAsQuic => Some(spec.common().quic.listen),
-        WebSocketListen::Address(address) => Some(address),
-    }
-    .filter(|address| address.port() != 0)?;
+    let address = listen
+        .address(spec.common().quic.listen)
+        .filter(|address| address.port() != 0)?;
     let is_shared = spec
         .ingresses
         .iter()

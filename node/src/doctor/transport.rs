@@ -1,11 +1,11 @@
 //! Checks over which transports a proxy answers.
 
+use mesh_core::config::TransportMode;
+use mesh_core::link::connect::Remote;
 use mesh_proto::transport_selection::PacketTransport;
 
 use super::Finding;
 use super::dial::{AcceptedConnection, DialFailure, Prober};
-use crate::config::TransportMode;
-use crate::link::connect::Remote;
 
 const CHECK: &str = "transport";
 

@@ -5,6 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use certs::Identity;
+use mesh_core::link::final_end;
+use mesh_core::link::quic::driver::Connecting;
+use mesh_core::link::quic::frames::FrameReader;
+use mesh_core::link::quic::identity::{self, Purpose};
+use mesh_core::link::quic::{CloseReason, Connection, ConnectionError, RecvStream, SendStream};
+use mesh_core::observe::metrics::{GaugeGuard, NodeMetrics};
+use mesh_io::tasks::Tasks;
 use mesh_proto::close::CloseCode;
 use mesh_proto::transport_selection::PacketTransport;
 use mesh_proto::wire::{AgentFrame, Open, PeerFrame};
@@ -21,13 +28,6 @@ use super::peers::Peers;
 use super::settings::ProxySettings;
 use super::users::UserServer;
 use super::{Phase, trusted};
-use crate::io::tasks::Tasks;
-use crate::link::final_end;
-use crate::link::quic::driver::Connecting;
-use crate::link::quic::frames::FrameReader;
-use crate::link::quic::identity::{self, Purpose};
-use crate::link::quic::{CloseReason, Connection, ConnectionError, RecvStream, SendStream};
-use crate::observe::metrics::{GaugeGuard, NodeMetrics};
 
 /// The most denied connections whose hello is awaited. Further ones are closed at once.
 pub(super) const DENIED_HELLOS_MAX: usize = 16;
@@ -61,7 +61,7 @@ enum CertificateHolder {
 
 impl QuicAcceptor {
     /// Accepts connections of one shard until its endpoint closes; then waits for their tasks.
-    pub(super) async fn run(self: Arc<Self>, endpoint: crate::link::quic::Endpoint) {
+    pub(super) async fn run(self: Arc<Self>, endpoint: mesh_core::link::quic::Endpoint) {
         let mut tasks = Tasks::new("quic connection");
         loop {
             let incoming = tokio::select! {

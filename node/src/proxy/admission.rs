@@ -6,12 +6,11 @@ use std::sync::Arc;
 
 use certs::{Enrolment, Identity};
 use governor::{Quota, RateLimiter};
+use mesh_core::config::QuicConfig;
 use mesh_proto::name::Cluster;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
-
-use crate::config::QuicConfig;
 
 /// The holders of one enrolment file get at most this fraction of `quic.connections_max`: one eighth.
 const ENROLLING_SHARE: usize = 8;

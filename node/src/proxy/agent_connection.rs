@@ -4,6 +4,10 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
+use mesh_core::api::expiry::Lifetime;
+use mesh_core::link::connections::{ConnectionMap, TrackedConnection};
+use mesh_core::link::quic::identity;
+use mesh_core::observe::metrics::{GaugeGuard, NodeMetrics};
 use mesh_proto::close::CloseCode;
 use mesh_proto::name::{AgentName, NodeName, ServiceName};
 use mesh_proto::transport_selection::PacketTransport;
@@ -15,10 +19,6 @@ use tokio::time::Instant;
 
 use super::disconnect::DisconnectReason;
 use super::metrics::ProxyMetrics;
-use crate::api::expiry::Lifetime;
-use crate::link::connections::{ConnectionMap, TrackedConnection};
-use crate::link::quic::identity;
-use crate::observe::metrics::{GaugeGuard, NodeMetrics};
 
 /// One connection of an agent.
 #[derive(Debug)]
@@ -202,7 +202,7 @@ pub(super) struct NewAgentConnection {
     pub(super) host: Option<String>,
     pub(super) streams_max: Option<u32>,
     pub(super) services: Vec<Service>,
-    pub(super) quic: crate::link::quic::Connection,
+    pub(super) quic: mesh_core::link::quic::Connection,
 }
 
 /// All connections of agents to a proxy.

@@ -2,6 +2,9 @@
 
 use std::sync::Arc;
 
+use mesh_core::config::QuicConfig;
+use mesh_core::link::quic::transport::STREAMS_BEFORE_HELLO;
+use mesh_core::link::quic::{RecvStream, SendStream};
 use mesh_proto::grant::{Permission, Policy};
 use mesh_proto::name::AgentName;
 use mesh_proto::principal::Principal;
@@ -9,9 +12,6 @@ use mesh_proto::refusal::Reason;
 use mesh_proto::wire::Open;
 
 use super::router::{DialScope, Router};
-use crate::config::QuicConfig;
-use crate::link::quic::transport::STREAMS_BEFORE_HELLO;
-use crate::link::quic::{RecvStream, SendStream};
 
 /// The streams that an agent with a grant to dial can have open to this proxy, including the control stream,
 /// unless `quic.streams_max` is lower. QUIC reserves 116 bytes for each, used or not: 30 KiB per connection.

@@ -6,6 +6,9 @@ use std::time::Duration;
 use certs::{Enrolment, ExpiredAgents, Identity, Kind, Subject, format_utc};
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
+use mesh_core::link::quic::identity::{self, Purpose};
+use mesh_core::link::quic::{Connection, RecvStream, SendStream, transport};
+use mesh_core::link::{denied, renewal};
 use mesh_proto::close::CloseCode;
 use mesh_proto::name::{Cluster, NodeName};
 use mesh_proto::principal::Principal;
@@ -20,9 +23,6 @@ use super::directory::AgentDirectory;
 use super::metrics::HandshakeRefusal;
 use super::router::DialScope;
 use super::settings::ProxySettings;
-use crate::link::quic::identity::{self, Purpose};
-use crate::link::quic::{Connection, RecvStream, SendStream, transport};
-use crate::link::{denied, renewal};
 
 /// The longest duration of such a connection. A client that still waits for the signer connects again.
 const DURATION_MAX: Duration = Duration::from_secs(60);

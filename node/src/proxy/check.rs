@@ -3,12 +3,12 @@
 
 use std::time::Duration;
 
+use mesh_core::link::quic::Connection;
+use mesh_core::link::quic::frames::FrameReader;
 use mesh_proto::close::CloseCode;
 use mesh_proto::wire::{Answer, Open, Opened, WireError};
 
 use super::environment::Environment;
-use crate::link::quic::Connection;
-use crate::link::quic::frames::FrameReader;
 
 /// The longest duration of such a connection: path MTU discovery takes some seconds.
 const DURATION_MAX: Duration = Duration::from_secs(15);

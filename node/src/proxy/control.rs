@@ -9,6 +9,12 @@ mod share;
 use std::sync::Arc;
 
 use certs::Identity;
+use mesh_core::link::connect::Fingerprint;
+use mesh_core::link::final_end;
+use mesh_core::link::hooks::Connected;
+use mesh_core::link::quic::frames::FrameReader;
+use mesh_core::link::quic::{Connection, RecvStream, SendStream};
+use mesh_io::tasks::Tasks;
 use mesh_proto::close::CloseCode;
 use mesh_proto::name::{AgentName, NodeName};
 use mesh_proto::wire::Member;
@@ -24,12 +30,6 @@ use super::mesh::Mesh;
 use super::router::Router;
 use super::routing::RouteGuard;
 use super::settings::ProxySettings;
-use crate::io::tasks::Tasks;
-use crate::link::connect::Fingerprint;
-use crate::link::final_end;
-use crate::link::hooks::Connected;
-use crate::link::quic::frames::FrameReader;
-use crate::link::quic::{Connection, RecvStream, SendStream};
 
 struct ControlStream {
     send: SendStream,

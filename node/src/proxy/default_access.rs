@@ -1,9 +1,8 @@
 //! Reports that a reload has given a kind of principal its default right to dial everything.
 
+use mesh_core::api::admin_api::{DEFAULT_ACCESS, Problem};
 use mesh_proto::grant::Policy;
 use parking_lot::Mutex;
-
-use crate::api::admin_api::{DEFAULT_ACCESS, Problem};
 
 /// The kinds of principals that were restricted since the start of the proxy, and no longer are.
 #[derive(Debug, Default)]

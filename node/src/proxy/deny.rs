@@ -2,14 +2,14 @@
 
 use anyhow::{Context as _, anyhow, bail};
 use certs::Kind;
+use mesh_core::api::admin_api::{ApiError, DenyMatches, DenyRequest, DenyScope};
+use mesh_core::config::{DenyEntry, InvalidDenyEntry};
+use mesh_core::link::denied::{self, AddEntryError};
+use mesh_core::link::quic::identity;
+use mesh_core::link::renewal;
 use mesh_proto::wire::MemberState;
 
 use super::Observer;
-use crate::api::admin_api::{ApiError, DenyMatches, DenyRequest, DenyScope};
-use crate::config::{DenyEntry, InvalidDenyEntry};
-use crate::link::denied::{self, AddEntryError};
-use crate::link::quic::identity;
-use crate::link::renewal;
 
 impl Observer {
     /// The nodes that need a new entry. A proxy that is down for this one may still serve clients.

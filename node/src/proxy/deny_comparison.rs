@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use mesh_core::api::admin_api::{DENY_LISTS_DIFFER, Problem};
+use mesh_core::observe::problems::listed;
 use mesh_proto::name::NodeName;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::links::PeerLinks;
 use super::settings::ProxySettings;
-use crate::api::admin_api::{DENY_LISTS_DIFFER, Problem};
-use crate::observe::problems::listed;
 
 /// How long lists may differ before that is a problem.
 const TOLERANCE: Duration = Duration::from_secs(60);

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use mesh_core::link::renewal;
 use mesh_proto::name::AgentRef;
 use mesh_proto::principal::Principal;
 use mesh_proto::refusal::Reason;
@@ -10,7 +11,6 @@ use mesh_proto::target::Target;
 
 use super::Stream;
 use super::router::{DialError, DialRequest, DialScope, Router};
-use crate::link::renewal;
 
 /// Dials the targets of one agent through a proxy in this process.
 #[derive(Debug, Clone)]

@@ -1,8 +1,7 @@
 //! The reasons for which connections of agents end.
 
+use mesh_core::link::quic::{CloseReason, ConnectionError};
 use mesh_proto::close::{CloseCode, EXITED};
-
-use crate::link::quic::{CloseReason, ConnectionError};
 
 /// Why a connection ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -2,14 +2,15 @@
 
 use std::sync::Arc;
 
+use mesh_core::config::CommonConfig;
+use mesh_core::link::hooks::Hooks;
+use mesh_core::link::quic::endpoint::EndpointParts;
+use mesh_core::link::quic::keys::EndpointKeys;
+use mesh_core::observe::metrics::NodeMetrics;
+use mesh_io::clock::WallClock;
+use mesh_io::net::Network;
+
 use super::metrics::ProxyMetrics;
-use crate::config::CommonConfig;
-use crate::io::clock::WallClock;
-use crate::io::net::Network;
-use crate::link::hooks::Hooks;
-use crate::link::quic::endpoint::EndpointParts;
-use crate::link::quic::keys::EndpointKeys;
-use crate::observe::metrics::NodeMetrics;
 use crate::random::Random;
 
 /// The [`super::ProxyParts`] of a running proxy. Contains none of the proxy's state.

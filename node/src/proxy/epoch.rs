@@ -3,13 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use mesh_core::api::admin_api::{Problem, ProblemKind};
+use mesh_core::link::quic::state_dir::StateDir;
+use mesh_io::live::Live;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::mesh::Start;
-use crate::api::admin_api::{Problem, ProblemKind};
-use crate::io::live::Live;
-use crate::link::quic::state_dir::StateDir;
 
 /// The interval between attempts to write the state directory after a failure.
 const RETRY: Duration = Duration::from_secs(60);

@@ -5,6 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use mesh_core::api::admin_api::{IMBALANCE, Problem};
+use mesh_core::observe::problems::listed;
+use mesh_io::live::Live;
 use mesh_proto::name::{AgentName, NodeName};
 use mesh_proto::pool::rank;
 use mesh_proto::wire::{Member, MemberState};
@@ -15,9 +18,6 @@ use super::directory::AgentDirectory;
 use super::mesh::{Mesh, highest_generations};
 use super::settings::ProxySettings;
 use super::spread::spread_ms;
-use crate::api::admin_api::{IMBALANCE, Problem};
-use crate::io::live::Live;
-use crate::observe::problems::listed;
 
 /// The interval between checks, while there are several proxies.
 const INTERVAL: Duration = Duration::from_secs(15);

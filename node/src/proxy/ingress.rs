@@ -27,6 +27,14 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use mesh_core::config::{IngressProtocol, IngressSpec, ListenRange, Site};
+use mesh_core::link::flow::NodePorts;
+use mesh_core::observe::metrics::GaugeGuard;
+use mesh_io::forward::{self, ForwardError};
+use mesh_io::live::Live;
+use mesh_io::net::Socket;
+use mesh_io::tasks::Tasks;
+use mesh_io::throttle::Throttle;
 use mesh_proto::principal::Principal;
 use mesh_proto::site::SiteTable;
 use parking_lot::Mutex;
@@ -45,14 +53,6 @@ use super::router::Router;
 use super::settings::ProxySettings;
 use super::websocket::WebSocketServer;
 use super::{Phase, Stream};
-use crate::config::{IngressProtocol, IngressSpec, ListenRange, Site};
-use crate::io::forward::{self, ForwardError};
-use crate::io::live::Live;
-use crate::io::net::Socket;
-use crate::io::tasks::Tasks;
-use crate::io::throttle::Throttle;
-use crate::link::flow::NodePorts;
-use crate::observe::metrics::GaugeGuard;
 
 /// The delay after a failed accept. The usual cause is a lack of file descriptors.
 pub(super) const ACCEPT_PAUSE: Duration = Duration::from_millis(100);

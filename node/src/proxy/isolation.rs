@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use mesh_core::link::quic::Connection;
 use mesh_proto::wire::MemberState;
 use tokio::sync::watch;
 
@@ -13,7 +14,6 @@ use super::agent_connection::AgentConnections;
 use super::links::PeerLinks;
 use super::mesh::Mesh;
 use super::settings::ProxySettings;
-use crate::link::quic::Connection;
 
 /// The number of connections that are pinged first, so that a check rarely involves thousands of agents.
 const SAMPLE_CONNECTIONS: usize = 4;

@@ -4,12 +4,11 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use mesh_io::clock::whole_ms;
 use mesh_proto::wire::{Draining, ProxyFrame};
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
-
-use crate::io::clock::whole_ms;
 
 /// The phase of the proxy between start and exit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

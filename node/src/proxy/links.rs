@@ -5,6 +5,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
+use mesh_core::api::admin_api::PeerFailure;
+use mesh_core::config::secret::Digest;
+use mesh_core::link::connect::{Fingerprint, HandshakeCertificates};
+use mesh_core::link::connections::{ConnectionMap, TrackedConnection};
+use mesh_core::link::quic::{Connection, SendDatagramError};
+use mesh_core::observe::metrics::gauge_value;
+use mesh_io::changes::{Changes, Watcher};
 use mesh_proto::name::{AgentName, NodeName};
 use mesh_proto::transport_selection::PacketTransport;
 use parking_lot::{Mutex, MutexGuard};
@@ -12,13 +19,6 @@ use prometheus::IntGauge;
 use tokio::time::Instant;
 
 use super::silent_agents::SilentAgents;
-use crate::api::admin_api::PeerFailure;
-use crate::config::secret::Digest;
-use crate::io::changes::{Changes, Watcher};
-use crate::link::connect::{Fingerprint, HandshakeCertificates};
-use crate::link::connections::{ConnectionMap, TrackedConnection};
-use crate::link::quic::{Connection, SendDatagramError};
-use crate::observe::metrics::gauge_value;
 
 const LOG_TARGET: &str = "node::proxy::peers::links";
 

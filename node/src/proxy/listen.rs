@@ -3,6 +3,12 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use mesh_core::config::WebSocketListen;
+use mesh_core::link::quic::Endpoint;
+use mesh_core::link::quic::driver::ServerConfigs;
+use mesh_core::link::quic::endpoint::{self, EndpointError, EndpointParts, Shard};
+use mesh_core::link::quic::keys::EndpointKeys;
+use mesh_core::observe::metrics::gauge_value;
 use tokio::runtime::Handle;
 
 use super::applicants::ExpiryRecorder;
@@ -10,12 +16,6 @@ use super::directory::AgentDirectory;
 use super::environment::Environment;
 use super::settings::ProxySettings;
 use super::{ALPNS, StartError};
-use crate::config::WebSocketListen;
-use crate::link::quic::Endpoint;
-use crate::link::quic::driver::ServerConfigs;
-use crate::link::quic::endpoint::{self, EndpointError, EndpointParts, Shard};
-use crate::link::quic::keys::EndpointKeys;
-use crate::observe::metrics::gauge_value;
 
 /// Binds the endpoints. If the system chooses the port, tries to get one that is free for TCP too.
 pub(super) fn listen(

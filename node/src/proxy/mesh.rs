@@ -6,6 +6,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use mesh_io::changes::{Changes, Watcher};
+use mesh_io::clock::whole_ms;
 use mesh_proto::Generation;
 use mesh_proto::membership::{
     Event, GossipError, KnownMember, Membership, Output, PeerAdmission, Settings,
@@ -22,8 +24,6 @@ use super::directory::AgentDirectory;
 use super::links::PeerLinks;
 use super::metrics::ProxyMetrics;
 use super::settings::ProxySettings;
-use crate::io::changes::{Changes, Watcher};
-use crate::io::clock::whole_ms;
 
 /// How long agents keep an entry about a proxy without an update.
 pub(super) const MEMBER_TTL: Duration = Duration::from_secs(180);
@@ -318,7 +318,7 @@ pub(super) async fn run(driver: GossipDriver) {
         let wake = step(&driver, &mut orphaned);
         let forget_at = orphaned.iter().map(|(_, at)| *at).min();
         let wake = wake.map(|time| mesh.created + time.elapsed());
-        let asleep = crate::io::tasks::sleep_until([wake, forget_at].into_iter().flatten().min());
+        let asleep = mesh_io::tasks::sleep_until([wake, forget_at].into_iter().flatten().min());
         tokio::select! {
             biased;
             () = driver.cut.cancelled() => break,

@@ -7,6 +7,8 @@ mod versions;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use mesh_core::config::{ListenRange, QuicConfig};
+use mesh_core::observe::metrics::{self, MetricsError, NETWORK_SECONDS, gauge_value};
 use mesh_proto::name::NodeName;
 use mesh_proto::refusal::Reason;
 use prometheus::{
@@ -19,8 +21,6 @@ pub(super) use self::sites::ProxyHeaderResult;
 use self::sites::SiteMetrics;
 use self::versions::VersionMetrics;
 use super::disconnect::DisconnectReason;
-use crate::config::{ListenRange, QuicConfig};
-use crate::observe::metrics::{self, MetricsError, NETWORK_SECONDS, gauge_value};
 
 /// The status codes with their own label values. Others are counted by class.
 const CODES: [&str; 21] = [

@@ -27,6 +27,8 @@ mod streams;
 
 use std::sync::Arc;
 
+use mesh_core::link::connect::Transports;
+use mesh_core::link::quic::Connection;
 use mesh_proto::close::CloseCode;
 
 use self::hello::PeerError;
@@ -39,8 +41,6 @@ use super::links::PeerLinks;
 use super::mesh::Mesh;
 use super::router::Router;
 use super::settings::ProxySettings;
-use crate::link::connect::Transports;
-use crate::link::quic::Connection;
 
 /// Opens and serves the connections to peers.
 #[derive(Debug)]

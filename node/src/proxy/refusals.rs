@@ -1,5 +1,6 @@
 //! The recently refused dials, for the admin API.
 
+use mesh_core::api::admin_api::RefusedDials;
 use mesh_proto::name::AgentRef;
 use mesh_proto::principal::Principal;
 use mesh_proto::refusal::Reason;
@@ -8,7 +9,6 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::router::DialRequest;
-use crate::api::admin_api::RefusedDials;
 
 /// The maximum number of remembered refusals. Repeated ones count as one, so that a client that retries does not displace the
 /// others.

@@ -4,6 +4,9 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use mesh_core::config::{AuthFiles, ProxySpec, Reloaded};
+use mesh_core::link::quic::Endpoint;
+use mesh_core::link::quic::keys::EndpointKeys;
 use parking_lot::Mutex;
 
 use super::directory::AgentDirectory;
@@ -15,9 +18,6 @@ use super::router::Router;
 use super::start::advertised;
 use super::websocket::WebSocketServer;
 use super::{Phase, Proxy, ProxySettings, StartError, listen};
-use crate::config::{AuthFiles, ProxySpec, Reloaded};
-use crate::link::quic::Endpoint;
-use crate::link::quic::keys::EndpointKeys;
 
 /// The parts of a proxy that a reload changes. It stays usable while [`Proxy::shutdown`] runs.
 #[derive(Debug)]

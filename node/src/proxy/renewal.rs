@@ -3,6 +3,12 @@
 use std::sync::Arc;
 
 use certs::{Credentials, Renewed};
+use mesh_core::config::RenewalSettings;
+use mesh_core::link::connect::{Fingerprint, fingerprint};
+use mesh_core::link::quic::Endpoint;
+use mesh_core::link::quic::keys::EndpointKeys;
+use mesh_core::link::renewal::{self, AttemptError, Renewer, RenewingNode};
+use mesh_io::changes::Watcher;
 use mesh_proto::name::NodeName;
 
 use super::directory::AgentDirectory;
@@ -10,12 +16,6 @@ use super::environment::Environment;
 use super::router::Router;
 use super::websocket::WebSocketServer;
 use super::{Proxy, ProxySettings, listen};
-use crate::config::RenewalSettings;
-use crate::io::changes::Watcher;
-use crate::link::connect::{Fingerprint, fingerprint};
-use crate::link::quic::Endpoint;
-use crate::link::quic::keys::EndpointKeys;
-use crate::link::renewal::{self, AttemptError, Renewer, RenewingNode};
 
 impl Proxy {
     pub(super) fn spawn_renewal(&mut self) {

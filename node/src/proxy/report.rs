@@ -17,6 +17,13 @@ use std::collections::BTreeSet;
 use std::str::FromStr;
 use std::sync::Arc;
 
+use mesh_core::api::admin_api::{
+    Expiry, Peer, PeerConnection, PeerConnectionFields, PeerFields, Problem, ProxyStatus,
+    RefusedDials, Route, RouteEntry, RouteEntryFields, RouteFields, SessionReport,
+    SessionReportFields, Status, StatusFields, Traffic,
+};
+use mesh_core::config::ListenRange;
+use mesh_io::live::Live;
 use mesh_proto::grant::{InvalidPattern, Permission};
 use mesh_proto::name::{AgentName, InvalidName, NodeName};
 use mesh_proto::principal::Principal;
@@ -40,12 +47,6 @@ use super::settings::ProxySettings;
 use super::site_health::SiteHealth;
 use super::tunnels::Resources;
 use super::users::UserConnections;
-use crate::api::admin_api::{
-    Expiry, Peer, PeerConnection, Problem, ProxyStatus, RefusedDials, Route, RouteEntry,
-    SessionReport, Status, Traffic,
-};
-use crate::config::ListenRange;
-use crate::io::live::Live;
 
 /// A parameter of the request is invalid.
 #[derive(Debug, thiserror::Error)]
@@ -104,7 +105,7 @@ impl Observer {
         let phase = self.lifecycle.phase();
         let missing = self.missing_agents();
         let (ingresses, tunnels) = (self.ingress_addrs.now(), self.tunnels.as_deref());
-        Status {
+        StatusFields {
             role: "proxy".into(),
             name: common.name.to_string(),
             cluster: common.cluster.to_string(),
@@ -139,6 +140,7 @@ impl Observer {
             }),
             agent: None,
         }
+        .build()
     }
 
     /// The tunnel resources, if the node has a store.
@@ -158,7 +160,7 @@ impl Observer {
             .into_iter()
             .map(|known| {
                 let profile = known.profile;
-                Peer {
+                PeerFields {
                     connection: self
                         .links
                         .best(&profile.name)
@@ -177,6 +179,7 @@ impl Observer {
                     state_seconds: self.mesh.age(known.since).as_secs_f64(),
                     addresses: peer_addresses(&profile).to_vec(),
                 }
+                .build()
             })
             .collect()
     }
@@ -196,10 +199,11 @@ impl Observer {
 
     /// The proxies to which an agent is connected.
     pub(crate) fn route(&self, agent: &AgentName) -> Route {
-        Route {
+        RouteFields {
             agent: agent.to_string(),
             holders: self.holders(agent, &self.directory.connections.reachable(agent)),
         }
+        .build()
     }
 
     /// The proxies to which an agent is connected: first this one with `connections`, then the others in the order in
@@ -211,16 +215,19 @@ impl Observer {
                 .iter()
                 .map(|connection| connection.instance)
                 .collect();
-            holders.push(RouteEntry {
-                proxy: self.settings.name.to_string(),
-                here: true,
-                reachable: true,
-                instances: instances.iter().map(hex).collect(),
-                sessions: connections
-                    .iter()
-                    .map(|connection| report(connection, self.env.clock.unix_time()))
-                    .collect(),
-            });
+            holders.push(
+                RouteEntryFields {
+                    proxy: self.settings.name.to_string(),
+                    here: true,
+                    reachable: true,
+                    instances: instances.iter().map(hex).collect(),
+                    sessions: connections
+                        .iter()
+                        .map(|connection| report(connection, self.env.clock.unix_time()))
+                        .collect(),
+                }
+                .build(),
+            );
         }
         let claims = self.directory.routes_of(agent).instances(agent);
         if claims.is_empty() {
@@ -234,35 +241,39 @@ impl Observer {
             }
         }
         for owner in order {
-            holders.push(RouteEntry {
-                here: false,
-                reachable: reachable.iter().any(|link| link.name == owner),
-                instances: claims
-                    .iter()
-                    .filter(|(of, _)| *of == owner)
-                    .map(|(_, instance)| hex(instance))
-                    .collect(),
-                sessions: Vec::new(),
-                proxy: owner.to_string(),
-            });
+            holders.push(
+                RouteEntryFields {
+                    here: false,
+                    reachable: reachable.iter().any(|link| link.name == owner),
+                    instances: claims
+                        .iter()
+                        .filter(|(of, _)| *of == owner)
+                        .map(|(_, instance)| hex(instance))
+                        .collect(),
+                    sessions: Vec::new(),
+                    proxy: owner.to_string(),
+                }
+                .build(),
+            );
         }
         holders
     }
 }
 
 fn peer_connection(link: &PeerLink) -> PeerConnection {
-    PeerConnection {
+    PeerConnectionFields {
         remote: link.connection.remote_address().to_string(),
         transport: link.connection.transport().as_str().into(),
         age_seconds: link.since.elapsed().as_secs_f64(),
         rtt_seconds: link.connection.rtt().as_secs_f64(),
         streams: link.connection.streams.len(),
     }
+    .build()
 }
 
 /// `now` is in Unix seconds.
 fn report(connection: &AgentConnection, now: i64) -> SessionReport {
-    SessionReport {
+    SessionReportFields {
         id: connection.id,
         remote: connection.quic.remote_address().to_string(),
         transport: connection.transport().as_str().into(),
@@ -277,6 +288,7 @@ fn report(connection: &AgentConnection, now: i64) -> SessionReport {
             .certificate_lifetime()
             .map(|lifetime| Expiry::new(lifetime.not_after, now)),
     }
+    .build()
 }
 
 /// Parses an optional parameter of a request.

@@ -51,6 +51,10 @@ mod usage;
 
 use std::sync::Arc;
 
+use mesh_core::link::dial::EarlyBytes;
+use mesh_core::link::hooks::DialInfo;
+use mesh_core::link::quic::stall::StallBudget;
+use mesh_io::slots::Slots;
 use mesh_proto::name::{AgentName, AgentRef, Cluster};
 use mesh_proto::refusal::Reason;
 use tokio::sync::broadcast;
@@ -83,10 +87,6 @@ use super::refusals::Refusals;
 use super::settings::ProxySettings;
 use super::stream::Stream;
 use super::streams::Streams;
-use crate::io::slots::Slots;
-use crate::link::dial::EarlyBytes;
-use crate::link::hooks::DialInfo;
-use crate::link::quic::stall::StallBudget;
 
 /// The versions of everything that decides whether a dial is allowed and which path it takes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -6,12 +6,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use mesh_io::changes::Changes;
 use mesh_proto::name::{AgentName, NodeName};
 use mesh_proto::routes::{Cursor, Head, Limits, OwnRoutes, PeerRoutes};
 use mesh_proto::wire::{Open, OpenRoutes, RoutesFrame, RoutesHead};
 use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
-
-use crate::io::changes::Changes;
 
 /// How long the registration of an agent waits for the peers to confirm its route.
 const CONFIRM_DEADLINE: Duration = Duration::from_millis(500);

@@ -5,23 +5,23 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use certs::Credentials;
+use mesh_core::config::secret::Digest;
+use mesh_core::config::{DenyList, ProxySpec, TrustConfig};
+use mesh_core::link::connections::TrackedConnection;
+use mesh_core::link::quic::Connection;
+use mesh_core::link::renewal::RenewalHistory;
+use mesh_core::link::trust::{Trust, TrustChange};
+use mesh_core::link::{denied, final_end};
+use mesh_core::observe::metrics::NodeMetrics;
+use mesh_core::observe::problems::{LastReload, Rejection};
+use mesh_io::changes::{Changes, Watcher};
+use mesh_io::clock::WallClock;
+use mesh_io::live::Live;
 use mesh_proto::grant::Policy;
 use mesh_proto::name::{Cluster, NodeName};
 use rustls_pki_types::CertificateDer;
 
 use super::default_access::DefaultAccess;
-use crate::config::secret::Digest;
-use crate::config::{DenyList, ProxySpec, TrustConfig};
-use crate::io::changes::{Changes, Watcher};
-use crate::io::clock::WallClock;
-use crate::io::live::Live;
-use crate::link::connections::TrackedConnection;
-use crate::link::quic::Connection;
-use crate::link::renewal::RenewalHistory;
-use crate::link::trust::{Trust, TrustChange};
-use crate::link::{denied, final_end};
-use crate::observe::metrics::NodeMetrics;
-use crate::observe::problems::{LastReload, Rejection};
 
 /// The current config, and the policy and trust that follow from it.
 #[derive(Debug)]
@@ -50,7 +50,7 @@ impl ProxySettings {
             name: config.common.name.clone(),
             cluster: config.common.cluster.clone(),
             trust: Arc::new(Trust::new(config.trust.clone(), clock.clone())),
-            last_reload: LastReload::new(),
+            last_reload: LastReload::default(),
             default_access: DefaultAccess::default(),
             renewals: RenewalHistory::default(),
             allow_changes: Changes::default(),

@@ -6,6 +6,8 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
+use mesh_core::config::{AgentSelector, Site};
+use mesh_io::live::Live;
 use mesh_proto::name::{AgentName, NodeName};
 use mesh_proto::target::Target;
 use tokio::time::Instant;
@@ -17,8 +19,6 @@ use super::lifecycle::{Lifecycle, Phase};
 use super::metrics::ProxyMetrics;
 use super::router::{Condition, Destination, Router};
 use super::settings::ProxySettings;
-use crate::config::{AgentSelector, Site};
-use crate::io::live::Live;
 
 /// The time between samples. A site must also lack agents for this long, so that a restart is not a problem.
 const INTERVAL: Duration = Duration::from_secs(5);

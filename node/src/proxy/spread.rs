@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::io::clock::whole_ms;
+use mesh_io::clock::whole_ms;
 
 /// Returns the time in milliseconds over which `agents` must spread their dials, so that at most `budget` arrive
 /// in any second.

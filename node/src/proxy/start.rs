@@ -5,6 +5,18 @@ mod tasks;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use mesh_core::config::{ProxyConfig, ProxySpec, Role, RoleSpec, RoleStartError, Settings};
+use mesh_core::link::flow::NodePorts;
+use mesh_core::link::hooks::Hooks;
+use mesh_core::link::quic::endpoint::EndpointError;
+use mesh_core::link::quic::keys::EndpointKeys;
+use mesh_core::link::quic::state_dir::{StateDir, StateError};
+use mesh_core::observe::metrics::{MetricsError, NodeMetrics, shards};
+use mesh_core::store::{self, StoreError};
+use mesh_io::clock::WallClock;
+use mesh_io::live::Live;
+use mesh_io::net::{Network, SystemNetwork};
+use mesh_io::tasks::Tasks;
 use mesh_proto::wire::{Profile, ProfileError};
 use prometheus::Registry;
 use tokio::runtime::Handle;
@@ -28,19 +40,7 @@ use super::tunnels::{Resources, Tunnels};
 use super::users::UserServer;
 use super::websocket::WebSocketServer;
 use super::{Observer, Proxy, epoch};
-use crate::config::{ProxyConfig, ProxySpec, Role, RoleSpec, RoleStartError, Settings};
-use crate::io::clock::WallClock;
-use crate::io::live::Live;
-use crate::io::net::{Network, SystemNetwork};
-use crate::io::tasks::Tasks;
-use crate::link::flow::NodePorts;
-use crate::link::hooks::Hooks;
-use crate::link::quic::endpoint::EndpointError;
-use crate::link::quic::keys::EndpointKeys;
-use crate::link::quic::state_dir::{StateDir, StateError};
-use crate::observe::metrics::{MetricsError, NodeMetrics, shards};
 use crate::random::Random;
-use crate::store::{self, StoreError};
 
 /// A proxy could not start. Nothing keeps running.
 #[derive(Debug, thiserror::Error)]

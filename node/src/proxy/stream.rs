@@ -5,11 +5,10 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
+use mesh_core::link::quic::TunnelStream;
+use mesh_core::observe::metrics::StreamMeter;
+use mesh_io::net::{ResetOnDrop, Socket, delegate};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-
-use crate::io::net::{Socket, delegate};
-use crate::link::quic::TunnelStream;
-use crate::observe::metrics::StreamMeter;
 
 /// A connection to a target. It is reset if dropped before [`AsyncWrite::poll_shutdown`] has completed.
 #[derive(Debug)]
@@ -110,6 +109,8 @@ impl Socket for DirectStream {
     delegate!(socket: wrapped, set_reset_on_close, peer_addr, rehome);
 }
 
+impl ResetOnDrop for Stream {}
+
 impl AsyncRead for Stream {
     fn poll_read(
         self: Pin<&mut Self>,
@@ -170,9 +171,10 @@ impl AsyncWrite for Stream {
 
 #[cfg(test)]
 mod tests {
+    use mesh_core::observe::metrics::NodeMetrics;
+    use mesh_io::net::assert_writes_vectored;
+
     use super::*;
-    use crate::io::net::assert_writes_vectored;
-    use crate::observe::metrics::NodeMetrics;
 
     #[tokio::test]
     async fn direct_writes_are_vectored_and_counted() {

@@ -6,6 +6,8 @@ use std::ops::{Bound, Deref};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
+use mesh_core::link::quic::stall::StreamClient;
+use mesh_core::observe::metrics::{StreamMeter, StreamTotals};
 use mesh_proto::name::NodeName;
 use mesh_proto::principal::Principal;
 use parking_lot::{Mutex, MutexGuard};
@@ -13,8 +15,6 @@ use tokio::time::Instant;
 
 use super::router::DialRequest;
 use super::source::source_of;
-use crate::link::quic::stall::StreamClient;
-use crate::observe::metrics::{StreamMeter, StreamTotals};
 
 /// The connection that carries a stream.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -3,6 +3,8 @@
 
 use std::sync::Arc;
 
+use mesh_core::link::quic::Connection;
+use mesh_core::link::trust::Side;
 use mesh_proto::close::CloseCode;
 use mesh_proto::name::AgentName;
 use mesh_proto::wire::Profile;
@@ -10,8 +12,6 @@ use mesh_proto::wire::Profile;
 use super::agent_connection::{AgentConnection, AgentConnections};
 use super::links::{PeerLink, PeerLinks};
 use super::settings::ProxySettings;
-use crate::link::quic::Connection;
-use crate::link::trust::Side;
 
 /// Closes the connections of other clusters that are no longer trusted, after each change of trust.
 pub(super) async fn enforce_trust(

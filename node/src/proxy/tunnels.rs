@@ -32,5 +32,5 @@ pub(super) use self::maintain::TunnelContext;
 #[doc(hidden)]
 pub use self::pools::Tunnels;
 pub(crate) use self::resources::Resources;
-pub(crate) use crate::link::hooks::tunnels::INVALID;
-pub use crate::link::hooks::tunnels::{TunnelRunner, TunnelState};
+pub(crate) use mesh_core::link::hooks::tunnels::INVALID;
+pub use mesh_core::link::hooks::tunnels::{TunnelRunner, TunnelState};

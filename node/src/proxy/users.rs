@@ -4,6 +4,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use certs::format_utc;
+use mesh_core::api::kube;
+use mesh_core::link::connections::ConnectionMap;
+use mesh_core::link::quic::transport::StreamLimit;
+use mesh_core::link::quic::{Connection, RecvStream, SendStream, frames, identity};
+use mesh_core::observe::metrics::{NodeMetrics, Packets};
+use mesh_io::clock::WallClock;
+use mesh_io::tasks::Tasks;
 use mesh_proto::name::NodeName;
 use mesh_proto::principal::Principal;
 use mesh_proto::refusal::Reason;
@@ -15,13 +22,6 @@ use super::lifecycle::Lifecycle;
 use super::router::{DialScope, InboundStream, Router};
 use super::settings::ProxySettings;
 use super::{Phase, administer, trusted};
-use crate::api::kube;
-use crate::io::clock::WallClock;
-use crate::io::tasks::Tasks;
-use crate::link::connections::ConnectionMap;
-use crate::link::quic::transport::StreamLimit;
-use crate::link::quic::{Connection, RecvStream, SendStream, frames, identity};
-use crate::observe::metrics::{NodeMetrics, Packets};
 
 /// Serves the connections of users.
 #[derive(Debug)]

@@ -11,6 +11,13 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use mesh_core::config::{QuicConfig, WebSocketListen};
+use mesh_core::link::quic::driver::ServerConfigs;
+use mesh_core::link::quic::endpoint::EndpointError;
+use mesh_io::live::Live;
+use mesh_io::net::Socket;
+use mesh_io::ports::file_limits;
+use mesh_io::tasks::Tasks;
 use mesh_proto::close::CloseCode;
 use mesh_proto::transport_selection::PacketTransport;
 use mesh_quic::websocket::{WebSocketEndpoint, server_config};
@@ -30,13 +37,6 @@ use super::ingress::ACCEPT_PAUSE;
 use super::lifecycle::Lifecycle;
 use super::metrics::WebSocketResult;
 use super::settings::ProxySettings;
-use crate::config::{QuicConfig, WebSocketListen};
-use crate::io::live::Live;
-use crate::io::net::Socket;
-use crate::io::ports::file_limits;
-use crate::io::tasks::Tasks;
-use crate::link::quic::driver::ServerConfigs;
-use crate::link::quic::endpoint::EndpointError;
 
 /// The most TCP connections whose client is not authenticated. They also get at most a quarter of the open files.
 const PENDING_MAX: usize = 1024;
@@ -75,13 +75,9 @@ impl WebSocketServer {
         quic_addr: SocketAddr,
     ) -> Result<(Arc<Self>, mpsc::Receiver<NodeSocket>), EndpointError> {
         let (from_ingress, receiver) = mpsc::channel(1);
-        let address = match settings.config().transport.websocket_listen {
-            WebSocketListen::SameAsQuic => Some(quic_addr),
-            WebSocketListen::Address(address) => Some(address),
-            WebSocketListen::Off => None,
-        };
+        let listen = settings.config().transport.websocket_listen;
         let server = Self {
-            port: WebSocketPort::new(address, env.network.clone()),
+            port: WebSocketPort::new(listen.address(quic_addr), env.network.clone()),
             tls: Arc::new(certs::unauthenticated_server_config()?),
             quic: Live::new(server_config(
                 quic,

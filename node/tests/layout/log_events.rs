@@ -10,7 +10,14 @@ use super::{Source, sources};
 const LIST: &str = "tests/layout/log_events.txt";
 
 /// The name of each crate that logs, and its directory in `node`.
-const CRATES: [(&str, &str); 2] = [("node", "src"), ("mesh_quic", "quic/src")];
+const CRATES: [(&str, &str); 6] = [
+    ("node", "src"),
+    ("mesh_agent", "agent/src"),
+    ("mesh_session", "session/src"),
+    ("mesh_core", "core/src"),
+    ("mesh_io", "io/src"),
+    ("mesh_quic", "quic/src"),
+];
 
 #[test]
 fn log_events_have_their_listed_targets() {
@@ -36,8 +43,18 @@ fn log_events_have_their_listed_targets() {
     );
 }
 
+#[test]
+fn the_filter_node_covers_the_events_of_all_crates() {
+    let mut found = events();
+    found.retain(|event| event.starts_with("mesh_"));
+    assert!(
+        found.is_empty(),
+        "give these events the target `node::MODULE`: {found:#?}"
+    );
+}
+
 /// Returns the code after the opening parenthesis of each event and span.
-pub(super) fn calls(code: &str) -> impl Iterator<Item = &str> {
+fn calls(code: &str) -> impl Iterator<Item = &str> {
     [
         "trace!(", "debug!(", "info!(", "warn!(", "error!(", "_span!(",
     ]

@@ -107,6 +107,20 @@ pub fn cargo() -> Command {
     with_cargo(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()))
 }
 
+/// Returns the names of the workspace's crates, without those of tests and benchmarks.
+///
+/// # Errors
+/// If cargo cannot read the workspace.
+pub fn product_crates() -> Result<Vec<String>> {
+    let text = must_finish(cargo().args(["metadata", "--no-deps", "--format-version", "1"]))?;
+    let metadata: serde_json::Value = serde_json::from_str(&text)?;
+    let packages = metadata["packages"].as_array().into_iter().flatten();
+    Ok(packages
+        .filter(|package| package["publish"].is_null())
+        .filter_map(|package| package["name"].as_str().map(str::to_owned))
+        .collect())
+}
+
 /// Runs a command without a timeout, because it may compile or download, and returns its standard output.
 ///
 /// # Errors

@@ -29,7 +29,7 @@ fn packages_contain_included_files() -> Result {
             .arg(dir.path()),
     )?;
     let mut included = 0;
-    for name in ["certs", "mesh-commit", "mesh-proto", "mesh-quic", "node"] {
+    for name in programs::product_crates()? {
         let package = dir
             .path()
             .join(format!("package/{name}-{}", env!("CARGO_PKG_VERSION")));

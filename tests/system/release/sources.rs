@@ -96,7 +96,7 @@ fn git_url_works_for_install_and_as_dependency() -> Result {
     let options = ["--profile", "quick", "--target-dir", &target_dir()?];
 
     // `cargo install` would reuse the builds of these crates from another commit of the same URL.
-    let own_crates = ["mesh-proto", "certs", "mesh-quic", "mesh-commit", "node"];
+    let own_crates = programs::product_crates()?;
     must_finish(
         programs::cargo()
             .arg("clean")

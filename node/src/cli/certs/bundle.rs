@@ -4,13 +4,13 @@ use std::path::{Path, PathBuf};
 
 use certs::{Access, Issued, Kind, NewFile, format_utc, write_new};
 use clap::{Args, ValueEnum};
+use mesh_core::config::join::JoinFile;
+use mesh_io::message::shell_word;
 
 use super::{LeafArgs, failed, node_name};
 use crate::cli::print::remark;
 use crate::cli::private_output::keep_private;
 use crate::cli::{CliError, identity, program};
-use crate::config::join::JoinFile;
-use crate::io::message::shell_word;
 
 #[derive(Debug, Args)]
 pub(super) struct BundleArgs {

@@ -12,14 +12,14 @@ use certs::format_utc;
 use clap::Args;
 use futures_util::{StreamExt as _, stream};
 use http::Method;
+use mesh_core::api::admin_api::{DenyMatches, DenyQuery, DenyRequest, DenyScope};
+use mesh_core::config::{DenyEntry, DenyList};
+use mesh_core::user::UserConfig;
+use mesh_io::clock::WallClock;
 
-use crate::api::admin_api::{DenyMatches, DenyQuery, DenyRequest, DenyScope};
 use crate::cli::CliError;
 use crate::cli::client::{self, AdminArgs, AdminClient, ClientError, json};
 use crate::cli::print::{print, remark};
-use crate::config::{DenyEntry, DenyList};
-use crate::io::clock::WallClock;
-use crate::user::UserConfig;
 
 const PATH: &str = "/api/v1/deny";
 const MATCHES_PATH: &str = "/api/v1/deny/matches";

@@ -5,6 +5,10 @@ use std::time::Duration;
 
 use certs::{Renewed, format_utc};
 use clap::Args;
+use mesh_core::config::{DEFAULT_SIGNER, ReplacedCertificates};
+use mesh_core::link::renewal;
+use mesh_core::user::{Event, Request, UserConfig};
+use mesh_io::clock::WallClock;
 use mesh_proto::name::NodeName;
 
 use crate::cli::connection::{self, Notice};
@@ -12,10 +16,6 @@ use crate::cli::identity::{IdentityFile, Login, Logins, UserIdentity};
 use crate::cli::print::remark;
 use crate::cli::run::block_on;
 use crate::cli::{CliError, program};
-use crate::config::{DEFAULT_SIGNER, ReplacedCertificates};
-use crate::io::clock::WallClock;
-use crate::link::renewal;
-use crate::user::{Event, Request, UserConfig};
 
 /// The time limit for connecting to a proxy.
 const CONNECT_DEADLINE: Duration = Duration::from_secs(10);

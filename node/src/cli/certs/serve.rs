@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use certs::Authority;
 use clap::Args;
+use mesh_core::config::{NO_TARGETS_WARNING, Resolved, Role};
 
 use super::{authority_error, validity};
 use crate::cli::CliError;
 use crate::cli::config::SourceArgs;
 use crate::cli::print::print;
 use crate::cli::run::run_node;
-use crate::config::{NO_TARGETS_WARNING, Resolved, Role};
 
 #[derive(Debug, Args)]
 pub(super) struct ServeArgs {

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use certs::{Enrolment, Inspection, Subject, Terms, format_utc};
 use clap::Args;
+use mesh_io::escape;
 use mesh_proto::name::Cluster;
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject as _;
@@ -12,7 +13,6 @@ use serde_json::json;
 
 use super::{failed, now_secs};
 use crate::cli::CliError;
-use crate::io::escape;
 
 #[derive(Debug, Args)]
 pub(super) struct ShowArgs {

@@ -3,14 +3,14 @@
 use std::sync::Arc;
 
 use anyhow::{anyhow, bail};
+use mesh_core::user::{AdminStream, DialError, Event, StartError, UserClient, UserConfig};
+use mesh_io::live::Live;
 use mesh_proto::name::NodeName;
 use tokio::sync::OnceCell;
 
 use crate::cli::connection::{self, Notice};
 use crate::cli::identity::{LoginRenewal, UserIdentity};
 use crate::cli::print::remark;
-use crate::io::live::Live;
-use crate::user::{AdminStream, DialError, Event, StartError, UserClient, UserConfig};
 
 /// A proxy that is connected over QUIC.
 #[derive(Debug)]

@@ -4,12 +4,12 @@ use std::path::{Path, PathBuf};
 
 use certs::{AUTHORITY_CERT_FILE, Access, FileError, NewFile, write_new};
 use clap::Args;
+use mesh_core::config::join::JoinFile;
+use mesh_core::config::{Role, Sources, resolve};
+use mesh_io::message::shell_word;
 use mesh_proto::name::NodeName;
 
 use crate::cli::{CliError, as_typed, identity, program};
-use crate::config::join::JoinFile;
-use crate::config::{Role, Sources, resolve};
-use crate::io::message::shell_word;
 
 /// The examples of `deploy/examples`, as links, which a package contains as files. Tests check that
 /// they load unchanged.

@@ -8,15 +8,15 @@ use http::Request;
 use http::header::{CONTENT_TYPE, HOST};
 use http::request::Builder;
 use http_body_util::Full;
+use mesh_core::api::admin_api::{AccessDecision, AccessRequest, Route, StepState};
+use mesh_core::user::UserDialer;
+use mesh_core::user::spec::ForwardRange;
+use mesh_io::http::fetch;
 use serde::de::DeserializeOwned;
 
 use super::output::Printer;
-use crate::api::admin_api::{AccessDecision, AccessRequest, Route, StepState};
 use crate::cli::client::json;
 use crate::cli::connection::Notice;
-use crate::http::fetch;
-use crate::user::UserDialer;
-use crate::user::spec::ForwardRange;
 
 /// The most agents that are checked.
 const AGENTS_MAX: usize = 32;

@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
+use mesh_core::config::input::{Unreadable, read_text_or_pipe};
+use mesh_core::user::spec::{ForwardRange, Local};
 use mesh_proto::target::{IpProtocol, TOTAL_PORTS_MAX};
 
 use crate::cli::CliError;
-use crate::config::input::{Unreadable, read_text_or_pipe};
-use crate::user::spec::{ForwardRange, Local};
 
 /// The largest file of forwards: 256 bytes for each port of a command.
 const FILE_BYTES_MAX: u64 = 1 << 20;

@@ -6,17 +6,17 @@ use std::sync::mpsc::{self, Receiver, SyncSender};
 use std::thread;
 use std::time::Duration;
 
+use mesh_core::user::spec::{ForwardRange, Local};
+use mesh_core::user::{ConnectFailure, Event};
+use mesh_io::clock::whole_ms;
+use mesh_io::escape;
+use mesh_io::message::with_toml_sections;
 use mesh_proto::target::{IpProtocol, TOTAL_PORTS_MAX};
 use mesh_proto::transport_selection::PacketTransport;
 use serde_json::{Value, json};
 
 use crate::cli::connection::Notice;
 use crate::cli::{CliError, as_typed};
-use crate::io::clock::whole_ms;
-use crate::io::escape;
-use crate::io::message::with_toml_sections;
-use crate::user::spec::{ForwardRange, Local};
-use crate::user::{ConnectFailure, Event, ReplaceReason};
 
 /// The most lines that are queued; further ones are dropped, because a stopped terminal or a program
 /// that does not read must not block the connections. At the start, each forward may have two lines.
@@ -195,17 +195,7 @@ pub(in crate::cli) fn describe(notice: &Notice<'_>) -> (String, Value) {
         } => {
             let (why, text) = match why {
                 None => ("udp_works", "UDP works again".to_owned()),
-                Some(ReplaceReason::Isolated) => (
-                    "isolated",
-                    format!("{from} reaches no agent and no other proxy"),
-                ),
-                Some(ReplaceReason::NewCertificate) => {
-                    ("new_certificate", "the certificate was replaced".to_owned())
-                }
-                Some(ReplaceReason::CannotResume) => (
-                    "cannot_resume",
-                    format!("a connection could not resume through {from}"),
-                ),
+                Some(why) => why.describe(from),
             };
             let object = json!({
                 "event": "moved", "from": from, "proxy": proxy, "remote": remote,

@@ -1,15 +1,15 @@
 //! The option `--socks` of `mesh forward`.
 
 use clap::Args;
+use mesh_core::user::forward::Forwarder;
+use mesh_core::user::forward::socks::SocksSpec;
+use mesh_core::user::spec::Local;
+use mesh_io::net::SystemNetwork;
 use mesh_proto::name::Cluster;
 use serde_json::json;
 
 use super::output::Printer;
 use crate::cli::CliError;
-use crate::io::net::SystemNetwork;
-use crate::user::forward::Forwarder;
-use crate::user::forward::socks::SocksSpec;
-use crate::user::spec::Local;
 
 #[derive(Debug, Args)]
 pub(super) struct SocksArgs {

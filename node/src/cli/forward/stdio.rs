@@ -6,6 +6,8 @@ mod pipes;
 use std::pin::pin;
 use std::time::Duration;
 
+use mesh_core::user::{Event, Request, UserClient, UserConfig, UserStream};
+use mesh_io::forward;
 use tokio::signal::unix::{SignalKind, signal};
 
 use self::pipes::take_standard_io;
@@ -13,8 +15,6 @@ use super::{Output, start_client};
 use crate::cli::CliError;
 use crate::cli::connection::Notice;
 use crate::cli::identity::UserIdentity;
-use crate::io::forward;
-use crate::user::{Event, Request, UserClient, UserConfig, UserStream};
 
 /// The time limit for closing the connection after a signal: ssh sends one as soon as it has closed its
 /// side.

@@ -4,13 +4,13 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use certs::{Credentials, CredentialsError, Kind, PEM_BYTES_MAX, format_utc};
+use mesh_core::config::CredentialFiles;
+use mesh_core::config::input::read_text;
+use mesh_core::config::join::JoinFile;
+use mesh_io::clock::WallClock;
 
 use super::logins::Login;
 use crate::cli::CliError;
-use crate::config::CredentialFiles;
-use crate::config::input::read_text;
-use crate::config::join::JoinFile;
-use crate::io::clock::WallClock;
 
 /// The remedy for a file that no longer works.
 pub(in crate::cli) const NEW_FILE: &str = "request a new file from the cluster's operator (`mesh certs bundle user NAME`), and run `mesh login FILE`";

@@ -4,15 +4,15 @@ use std::io::ErrorKind;
 use std::time::Duration;
 
 use certs::{CredentialsError, FileError};
+use mesh_core::user::UserDialer;
+use mesh_io::clock::WallClock;
+use mesh_io::tasks::Tasks;
 use tokio::runtime::Handle;
 
 use super::file::{IdentityFile, IdentityFileError};
 use super::logins::Login;
 use crate::cli::connection::Notice;
 use crate::cli::watch::{FileWatch, Scanner};
-use crate::io::clock::WallClock;
-use crate::io::tasks::Tasks;
-use crate::user::UserDialer;
 
 /// The longest time between two reads of an identity's files, because network file systems report no changes.
 const REREAD_INTERVAL: Duration = Duration::from_secs(60);

@@ -8,7 +8,7 @@
 //! | `current` | the cluster that commands use |
 //!
 //! Readers need no lock, because files are replaced atomically. Writers lock the directory, as
-//! [`crate::link::renewal::save`] does.
+//! [`mesh_core::link::renewal::save`] does.
 
 use std::fs::{self, DirBuilder, File, Permissions, TryLockError};
 use std::io;
@@ -18,14 +18,14 @@ use std::time::Duration;
 
 use certs::atomic::{self, Durability, FileAccess};
 use certs::{Credentials, format_utc};
+use mesh_core::config::DEFAULT_SIGNER;
+use mesh_core::config::input::read_text;
+use mesh_core::config::join::JoinFile;
 use mesh_proto::name::{Cluster, NodeName};
 use nix::unistd::Uid;
 
 use super::file::{IdentityFileError, read_join};
 use crate::cli::CliError;
-use crate::config::DEFAULT_SIGNER;
-use crate::config::input::read_text;
-use crate::config::join::JoinFile;
 
 const DIRECTORY: &str = "mesh/logins";
 const CURRENT: &str = "current";

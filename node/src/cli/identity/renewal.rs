@@ -10,6 +10,14 @@ use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, ensure};
 use certs::{Credentials, format_utc};
+use mesh_core::api::expiry;
+use mesh_core::config::input::read_text;
+use mesh_core::config::{CredentialFiles, ReplacedCertificates};
+use mesh_core::link::renewal;
+use mesh_core::user::{Request, UserConfig, UserDialer};
+use mesh_io::clock::WallClock;
+use mesh_io::tasks::Tasks;
+use mesh_io::throttle::Throttle;
 use mesh_proto::name::NodeName;
 use nix::fcntl::OFlag;
 use nix::unistd::Uid;
@@ -18,16 +26,8 @@ use tokio_util::sync::CancellationToken;
 
 use super::file::{NEW_FILE, is_same_mesh};
 use super::logins::Login;
-use crate::api::expiry;
 use crate::cli::connection;
 use crate::cli::print::remark;
-use crate::config::input::read_text;
-use crate::config::{CredentialFiles, ReplacedCertificates};
-use crate::io::clock::WallClock;
-use crate::io::tasks::Tasks;
-use crate::io::throttle::Throttle;
-use crate::link::renewal;
-use crate::user::{Request, UserConfig, UserDialer};
 
 /// The longest time between two looks at the login and the wall clock. Timers do not notice a suspended host.
 const CHECK_INTERVAL_SECS: i64 = 60;

@@ -1,5 +1,7 @@
 //! `mesh kube credential`: the credential plugin, which kubectl runs once for each command.
 
+use mesh_core::link::renewal;
+use mesh_io::clock::WallClock;
 use serde_json::{Value, json};
 
 use super::UserArgs;
@@ -7,8 +9,6 @@ use crate::cli::identity::{self, Logins, UserIdentity};
 use crate::cli::print::print;
 use crate::cli::run::block_on;
 use crate::cli::{CliError, program};
-use crate::io::clock::WallClock;
-use crate::link::renewal;
 
 const API_VERSION: &str = "client.authentication.k8s.io/v1";
 

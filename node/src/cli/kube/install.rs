@@ -7,6 +7,9 @@ use std::path::PathBuf;
 use certs::{Credentials, Kind, format_utc};
 use clap::Args;
 use data_encoding::BASE64;
+use mesh_core::api::tap::is_image;
+use mesh_core::config::join::JoinFile;
+use mesh_io::clock::WallClock;
 use mesh_proto::allow::AllowRule;
 use mesh_proto::grant::PrincipalPattern;
 use mesh_proto::name::NodeName;
@@ -14,12 +17,9 @@ use mesh_proto::principal::Principal;
 use serde_json::{Value, json};
 
 use self::tap::TapArgs;
-use crate::api::tap::is_image;
 use crate::cli::CliError;
 use crate::cli::print::{print, remark};
 use crate::cli::private_output::keep_private;
-use crate::config::join::JoinFile;
-use crate::io::clock::WallClock;
 
 /// The name of the agent's Secret, as in `agent.yaml`.
 const SECRET: &str = "mesh-agent";

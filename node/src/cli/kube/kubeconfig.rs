@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
 use certs::atomic::{self, Durability, FileAccess};
+use mesh_core::config::input::read_bounded;
 use serde_json::{Map, Value, json};
 use tempfile::TempPath;
 
 use crate::cli::CliError;
-use crate::config::input::read_bounded;
 
 const SELECTION: &str = "current-context";
 

@@ -13,6 +13,10 @@ use data_encoding::BASE64;
 use http::Uri;
 use http::header::HOST;
 use http_body_util::Full;
+use mesh_core::api::admin_api::UserIngress;
+use mesh_core::api::kube::{self, SERVICE};
+use mesh_core::user::{DialError, Request, UserClient};
+use mesh_io::http::fetch;
 use mesh_proto::name::NodeName;
 use mesh_proto::refusal::Reason;
 use mesh_proto::target::Target;
@@ -23,15 +27,11 @@ use tokio_rustls::TlsConnector;
 
 use super::kubeconfig::{self, Context, ProxyTrust};
 use super::{UserArgs, credential};
-use crate::api::admin_api::UserIngress;
-use crate::api::kube::{self, SERVICE};
 use crate::cli::CliError;
 use crate::cli::client::{AdminClient, CONNECT_DEADLINE, ClientError};
 use crate::cli::identity::{Logins, UserIdentity};
 use crate::cli::print::{print, remark};
 use crate::cli::run::block_on;
-use crate::http::fetch;
-use crate::user::{DialError, Request, UserClient};
 
 /// The time limit for the answer of the API server.
 const API_TIMEOUT: Duration = Duration::from_secs(30);

@@ -3,11 +3,11 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use mesh_core::config::{DenyEntry, DenyList, LINES_FILE_BYTES_MAX, Resolved, input};
 use mesh_proto::name::Cluster;
 
 use crate::app::ReloadHandle;
 use crate::cli::watch::{FileVersion, FileWatch};
-use crate::config::{DenyEntry, DenyList, LINES_FILE_BYTES_MAX, Resolved, input};
 
 /// The deny list that is in force.
 pub(super) struct Denials {

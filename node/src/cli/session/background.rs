@@ -9,6 +9,8 @@ use std::os::unix::net::UnixStream as StdUnixStream;
 use std::process::Stdio;
 
 use anyhow::{Context as _, Result};
+use mesh_session::environment::VariableFilter;
+use mesh_session::holds::{Hold, HoldEvent, Holds};
 use nix::unistd::{close, dup2_stdin, dup2_stdout, setsid};
 use tokio::net::UnixStream;
 use tokio::process::{Child, Command};
@@ -17,8 +19,6 @@ use super::SessionOptions;
 use super::messages::Messages;
 use super::start::{SessionSignals, SessionStart, StartArgs, with_session};
 use super::target::WorkloadRef;
-use crate::develop::environment::VariableFilter;
-use crate::develop::holds::{Hold, HoldEvent, Holds};
 
 /// Starts this program again, with the same options and without the command.
 pub(super) fn spawn(starting: File) -> Result<(Child, Hold)> {

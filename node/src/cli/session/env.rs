@@ -5,15 +5,15 @@ use std::path::PathBuf;
 
 use anyhow::{Context as _, Result};
 use clap::Args;
+use mesh_core::api::workload::Workload;
+use mesh_session::control::{self, ControlRequest};
+use mesh_session::environment::VariableFilter;
+use mesh_session::export::{Export, ExportFile, Format, inexact_warning};
 
 use super::SessionOptions;
 use super::messages::Messages;
 use super::target::{MeshClient, WorkloadRef};
-use crate::api::workload::Workload;
 use crate::cli::output;
-use crate::develop::control::{self, ControlRequest};
-use crate::develop::environment::VariableFilter;
-use crate::develop::export::{Export, ExportFile, Format, inexact_warning};
 
 #[derive(Debug, Args)]
 pub(super) struct EnvArgs {

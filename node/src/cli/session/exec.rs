@@ -8,6 +8,12 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
 use clap::Args;
+use mesh_session::control::{self, ControlRequest, SessionState};
+use mesh_session::environment::VariableFilter;
+use mesh_session::holds::{Hold, HoldResponse};
+use mesh_session::processes::{self, Launch, SESSION_VARIABLE};
+use mesh_session::prompt::Prompt;
+use mesh_session::undo_journal::lock_starts;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, getpgrp, tcgetpgrp};
 use tokio::process::Child;
@@ -19,12 +25,6 @@ use super::target::WorkloadRef;
 use super::terminal::Terminal;
 use super::{SessionOptions, block_on, into_cli_error, manage};
 use crate::cli::{CliError, output, print_error};
-use crate::develop::control::{self, ControlRequest, SessionState};
-use crate::develop::environment::VariableFilter;
-use crate::develop::holds::{Hold, HoldResponse};
-use crate::develop::processes::{self, Launch, SESSION_VARIABLE};
-use crate::develop::prompt::Prompt;
-use crate::develop::undo_journal::lock_starts;
 
 /// Exit codes, as those of `env` and `docker run`.
 const SESSION_FAILED: i32 = 125;

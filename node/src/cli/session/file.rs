@@ -7,18 +7,18 @@ use std::path::Path;
 use anyhow::{Context as _, Result, bail};
 use clap::error::ErrorKind;
 use clap::{Arg, ArgAction, CommandFactory as _, Parser};
+use mesh_core::api::workload::sha256;
+use mesh_core::config::input::read_text;
+use mesh_core::config::syntax::parse_table;
+use mesh_core::config::truncated;
 use mesh_proto::wire::clean_message;
+use mesh_session::isolation::home;
+use mesh_session::undo_journal::state_directory;
 use toml::de::DeValue;
 
 use super::SessionOptions;
 use super::start::StartVerbArgs;
-use crate::api::workload::sha256;
 use crate::cli::{CliError, identity};
-use crate::config::input::read_text;
-use crate::config::syntax::parse_table;
-use crate::config::truncated;
-use crate::develop::isolation::home;
-use crate::develop::undo_journal::state_directory;
 
 pub(super) const NAME: &str = "mesh-session.toml";
 

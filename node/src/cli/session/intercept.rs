@@ -5,15 +5,15 @@ use std::path::PathBuf;
 use anyhow::{Context as _, Result, anyhow, bail};
 use clap::Args;
 use mesh_proto::intercept::{HeaderMatch, PathPrefix};
+use mesh_session::control::{self, ControlRequest, SessionInfo};
+use mesh_session::intercept::{InterceptInfo, InterceptKind, InterceptSpec, RequestSelection};
+use mesh_session::processes::SESSION_VARIABLE;
 use serde_json::json;
 
 use super::messages::intercept_text;
 use super::{SessionOptions, manage, target};
 use crate::cli::CliError;
 use crate::cli::print::{print, render};
-use crate::develop::control::{self, ControlRequest, SessionInfo};
-use crate::develop::intercept::{InterceptInfo, InterceptKind, InterceptSpec, RequestSelection};
-use crate::develop::processes::SESSION_VARIABLE;
 
 #[derive(Debug, Args)]
 pub(super) struct InterceptArgs {

@@ -8,6 +8,9 @@ use anyhow::{Result, bail, ensure};
 use clap::Args;
 use futures_util::future::join_all;
 use mesh_proto::wire::clean_message;
+use mesh_session::control::{self, ControlRequest, SessionInfo, SessionState};
+use mesh_session::isolation::{Mode, Support, sudo_user};
+use mesh_session::undo_journal::recover;
 use serde_json::json;
 use tokio::time::Instant;
 
@@ -15,9 +18,6 @@ use super::messages::traffic_text;
 use crate::cli::CliError;
 use crate::cli::print::{print, remark, render};
 use crate::cli::table::table;
-use crate::develop::control::{self, ControlRequest, SessionInfo, SessionState};
-use crate::develop::isolation::{Mode, Support, sudo_user};
-use crate::develop::undo_journal::recover;
 
 /// The longest wait until a closed session has ended, and the interval of the checks.
 pub(super) const CLOSE_TIMEOUT: Duration = Duration::from_secs(30);

@@ -3,17 +3,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
+use mesh_io::message::with_toml_sections;
 use mesh_proto::wire::clean_message;
+use mesh_session::control::{SessionInfo, SessionState};
+use mesh_session::environment::VariableFilter;
+use mesh_session::holds::{HoldEvent, HoldSender};
+use mesh_session::intercept::{InterceptInfo, InterceptKind};
 use serde_json::{Value, json};
 
 use crate::cli::connection::Notice;
 use crate::cli::forward::output::{Printer, describe};
 use crate::cli::output;
-use crate::develop::control::{SessionInfo, SessionState};
-use crate::develop::environment::VariableFilter;
-use crate::develop::holds::{HoldEvent, HoldSender};
-use crate::develop::intercept::{InterceptInfo, InterceptKind};
-use crate::io::message::with_toml_sections;
 
 /// The most services that `exec` lists before its command starts.
 const LISTED_MAX: usize = 20;

@@ -6,13 +6,13 @@ use anyhow::{Context as _, Result, bail, ensure};
 use clap::Args;
 use mesh_proto::name::ServiceName;
 use mesh_proto::wire::clean_message;
+use mesh_session::control::{self, ControlRequest, SessionState};
+use mesh_session::volume::VolumeInfo;
 use serde_json::json;
 
 use super::SessionOptions;
 use super::intercept::{ChangeOptions, select};
 use crate::cli::print::{print, render};
-use crate::develop::control::{self, ControlRequest, SessionState};
-use crate::develop::volume::VolumeInfo;
 
 #[derive(Debug, Args)]
 pub(super) struct MountArgs {

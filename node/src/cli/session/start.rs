@@ -4,6 +4,13 @@ use anyhow::{Context as _, Result, anyhow, bail};
 use clap::Args;
 use futures_util::StreamExt as _;
 use futures_util::stream::{self, BoxStream, SelectAll};
+use mesh_session::environment::VariableFilter;
+use mesh_session::holds::{Holds, SessionFailure};
+use mesh_session::host_names::HostNames;
+use mesh_session::isolation::Isolation;
+use mesh_session::network::RouteOptions;
+use mesh_session::session::{Session, SessionEvent, SessionPlan};
+use mesh_session::undo_journal::lock_starts;
 use nix::sys::signal::Signal;
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -14,13 +21,6 @@ use super::messages::Messages;
 use super::target::{MeshClient, WorkloadRef};
 use crate::cli::forward::output::Output;
 use crate::cli::{CliError, open_files};
-use crate::develop::environment::VariableFilter;
-use crate::develop::holds::{Holds, SessionFailure};
-use crate::develop::host_names::HostNames;
-use crate::develop::isolation::Isolation;
-use crate::develop::network::RouteOptions;
-use crate::develop::session::{Session, SessionEvent, SessionPlan};
-use crate::develop::undo_journal::lock_starts;
 
 /// The limit of open files that a session requests: it has a listener for each service.
 const OPEN_FILES: u64 = 16_384;

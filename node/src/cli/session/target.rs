@@ -7,23 +7,23 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
 use futures_util::future::join_all;
+use mesh_core::api::admin_api::Services;
+use mesh_core::api::workload::WorkloadName;
+use mesh_core::user::UserClient;
+use mesh_io::tasks::Tasks;
 use mesh_proto::grant::AgentPattern;
 use mesh_proto::name::NodeName;
 use mesh_proto::resume::ORIGIN_TIMEOUT;
+use mesh_session::agents;
+use mesh_session::api::WorkloadApi;
+use mesh_session::control::SessionState;
+use mesh_session::isolation::home;
 use tokio::sync::Notify;
 
 use super::messages::Messages;
 use super::{SessionOptions, manage};
-use crate::api::admin_api::Services;
-use crate::api::workload::WorkloadName;
 use crate::cli::identity::{LoginRenewal, Logins, UserIdentity};
 use crate::cli::{CliError, connection};
-use crate::develop::agents;
-use crate::develop::api::WorkloadApi;
-use crate::develop::control::SessionState;
-use crate::develop::isolation::home;
-use crate::io::tasks::Tasks;
-use crate::user::UserClient;
 
 /// The most agents that are suggested for a workload.
 const SUGGESTIONS_MAX: usize = 16;

@@ -4,15 +4,15 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Result, anyhow};
+use mesh_session::environment::VariableFilter;
+use mesh_session::holds::{Hold, HoldEvent, SessionFailure};
+use mesh_session::processes::SESSION_VARIABLE;
 use tokio::process::Child;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::manage;
 use super::messages::Messages;
 use crate::cli::CliError;
-use crate::develop::environment::VariableFilter;
-use crate::develop::holds::{Hold, HoldEvent, SessionFailure};
-use crate::develop::processes::SESSION_VARIABLE;
 
 /// The longest wait for the response to a release: a session of `start` may be stopped.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);

@@ -8,12 +8,12 @@ use std::sync::mpsc;
 use std::thread;
 
 use anyhow::Context as _;
+use mesh_agent::tap::process::{self, SOCKET};
+use mesh_core::config::LogConfig;
 use tokio_util::sync::CancellationToken;
 
-use crate::agent::tap::process::{self, SOCKET};
 use crate::cli::run::{Signals, block_on, init_log, report_dropped};
 use crate::cli::{CliError, open_files, output};
-use crate::config::LogConfig;
 
 pub(super) fn run() -> Result<(), CliError> {
     let _flush = output::start(report_dropped)?;

@@ -11,14 +11,14 @@ use std::{fs, io};
 
 use futures_util::StreamExt as _;
 use inotify::{EventMask, EventOwned, Inotify, WatchDescriptor, WatchMask, Watches};
+use mesh_core::config::is_included_name;
+use mesh_io::tasks::Tasks;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::time::Instant;
 
 use super::paths::{Interest, interests};
 use super::{Activity, QUIET_AFTER_LOSS};
-use crate::config::is_included_name;
-use crate::io::tasks::Tasks;
 
 /// The size of the event buffer, in bytes: a dozen events with the longest names.
 const EVENTS_BYTES: usize = 4096;

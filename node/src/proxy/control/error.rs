@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use mesh_core::link::quic::frames::FrameError;
+use mesh_core::link::quic::{CloseReason, ConnectionError, WriteError};
 use mesh_proto::close::CloseCode;
 use mesh_proto::wire::WireError;
 
-use crate::link::quic::frames::FrameError;
-use crate::link::quic::{CloseReason, ConnectionError, WriteError};
 use crate::proxy::metrics::HandshakeRefusal;
 
 /// Why an agent's connection was not registered.

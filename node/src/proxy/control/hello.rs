@@ -1,6 +1,10 @@
 //! Exchanges hellos with an agent, and registers its connection.
 
 use certs::Identity;
+use mesh_core::config::DuplicateNames;
+use mesh_core::link::quic::frames::FrameReader;
+use mesh_core::link::quic::{Connection, SendStream, transport};
+use mesh_core::link::trust::Side;
 use mesh_proto::name::AgentName;
 use mesh_proto::refusal::Reason;
 use mesh_proto::wire::{
@@ -9,10 +13,6 @@ use mesh_proto::wire::{
 
 use super::error::HelloError;
 use super::{AgentServer, ControlStream};
-use crate::config::DuplicateNames;
-use crate::link::quic::frames::FrameReader;
-use crate::link::quic::{Connection, SendStream, transport};
-use crate::link::trust::Side;
 use crate::proxy::agent_connection::{NewAgentConnection, Registration};
 use crate::proxy::{agent_dials, check, trusted};
 

@@ -1,11 +1,11 @@
 //! The lists of members that an agent receives.
 
+use mesh_core::link::connect::Fingerprint;
+use mesh_core::link::quic::Connection;
 use mesh_proto::name::AgentName;
 use mesh_proto::wire::{Member, Members, ProxyFrame};
 
 use super::{AgentServer, ControlStream, share};
-use crate::link::connect::Fingerprint;
-use crate::link::quic::Connection;
 use crate::proxy::spread::spread_ms;
 
 impl AgentServer {

@@ -2,6 +2,10 @@
 
 use std::time::Duration;
 
+use mesh_core::link::quic::frames::FrameError;
+use mesh_core::link::quic::{Connection, ReadError, SendStream};
+use mesh_core::observe::metrics::GaugeGuard;
+use mesh_io::tasks::Tasks;
 use mesh_proto::wire::{AgentFrame, Leaving, ProxyFrame, Released};
 use rand::Rng as _;
 use tokio::time::Instant;
@@ -9,10 +13,6 @@ use tokio::time::Instant;
 use super::error::HelloError;
 use super::members::slowness;
 use super::{AgentServer, ControlStream};
-use crate::io::tasks::Tasks;
-use crate::link::quic::frames::FrameError;
-use crate::link::quic::{Connection, ReadError, SendStream};
-use crate::observe::metrics::GaugeGuard;
 use crate::proxy::agent_connection::{AgentConnection, Registration};
 use crate::proxy::disconnect::DisconnectReason;
 use crate::proxy::mesh::REFRESH_INTERVAL;

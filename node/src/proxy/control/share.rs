@@ -1,8 +1,8 @@
 //! The URLs that `mesh share` prints.
 
+use mesh_core::config::{IngressSpec, Site, SiteScheme};
 use mesh_proto::name::AgentName;
 
-use crate::config::{IngressSpec, Site, SiteScheme};
 use crate::proxy::settings::ProxySettings;
 
 /// Returns the URLs at which this proxy serves the share of `agent`.

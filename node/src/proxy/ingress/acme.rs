@@ -16,15 +16,15 @@ mod state;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use mesh_core::api::admin_api::Problem;
+use mesh_core::config::{AcmeSettings, IngressSpec, Site};
+use mesh_io::live::Live;
 use mesh_proto::site::SiteTable;
 use rustls::sign::CertifiedKey;
 use tokio_util::sync::CancellationToken;
 
 pub(super) use self::challenge::{ALPN, Challenge, placeholder};
 pub(super) use self::manager::run;
-use crate::api::admin_api::Problem;
-use crate::config::{AcmeSettings, IngressSpec, Site};
-use crate::io::live::Live;
 
 /// The state that the ingresses of a proxy share with the task that orders certificates.
 #[derive(Debug)]

@@ -2,10 +2,9 @@
 
 use http::header::{AUTHORIZATION, COOKIE, ORIGIN};
 use http::{HeaderMap, HeaderValue, Method};
+use mesh_core::config::{AuthSpec, TokenTable};
+use mesh_io::http::web;
 use mesh_proto::principal::Principal;
-
-use crate::config::{AuthSpec, TokenTable};
-use crate::http::web;
 
 /// The preferred header for the token, because `Authorization` may be meant for the target.
 const TOKEN_HEADER: &str = "x-mesh-token";

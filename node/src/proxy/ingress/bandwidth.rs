@@ -11,11 +11,10 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
+use mesh_io::net::{Socket, delegate};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep_until};
-
-use crate::io::net::{Socket, delegate};
 
 /// How far transfers may be ahead of the schedule. It compensates for late timers.
 const BURST: Duration = Duration::from_millis(50);
@@ -230,10 +229,10 @@ impl Socket for LimitedSocket {
 #[cfg(test)]
 mod tests {
     use futures_util::FutureExt as _;
+    use mesh_io::net::pipe;
     use tokio::io::AsyncWriteExt as _;
 
     use super::*;
-    use crate::io::net::pipe;
 
     /// Writes the bytes of one second to a new socket, and returns the time in milliseconds.
     async fn write(limit: &BandwidthLimit, is_node: bool) -> u128 {

@@ -4,10 +4,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
+use mesh_core::config::IngressProtocol;
+use mesh_io::changes::Changes;
+use mesh_io::slots::{ApplicationId, Slot, SlotLimit, Slots};
+
 use super::{Ingress, IngressSettings};
-use crate::config::IngressProtocol;
-use crate::io::changes::Changes;
-use crate::io::slots::{ApplicationId, Slot, SlotLimit, Slots};
 
 /// How long a request waits when its application has its share. This serves a burst. A longer wait would occupy the
 /// connections that are kept for other applications.

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use mesh_core::config::IngressCertificate;
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 
 use super::acme::{self, Acme};
 use super::client_hello::server_name;
-use crate::config::IngressCertificate;
 
 /// Prefers an exact name to a wildcard, and then the order of the config.
 #[derive(Debug, Default)]

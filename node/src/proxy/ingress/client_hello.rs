@@ -3,11 +3,11 @@
 use std::io;
 use std::time::Duration;
 
+use mesh_io::net::tls::HANDSHAKE_RECORD;
 use rustls::server::{Acceptor, ClientHello};
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 
 use super::acme;
-use crate::io::net::tls::HANDSHAKE_RECORD;
 
 /// The time in which a `ClientHello` must be complete.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(10);

@@ -1,10 +1,18 @@
-//! The kinds `socks5` and `connect`: their authentication and dials. `crate::gateway` has the protocols.
+//! The kinds `socks5` and `connect`: their authentication and dials. `mesh_core::gateway` has the protocols.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use mesh_core::config::{AgentSelector, AuthSpec, Backend, GatewayProtocol, IngressProtocol};
+use mesh_core::gateway::{self, Gateway, GatewayError, ProxyCredentials, TargetStream};
+use mesh_core::link::dial::EarlyBytes;
+use mesh_io::http::refusal;
+use mesh_io::net::Socket;
+use mesh_io::slots::Slot;
+use mesh_io::tasks::when_woken;
+use mesh_io::throttle::Throttle;
 use mesh_proto::name::Cluster;
 use mesh_proto::principal::Principal;
 use mesh_proto::refusal::Reason;
@@ -14,14 +22,6 @@ use tokio::time::Instant;
 
 use super::tls::{ClientTls, ONLY_USERS};
 use super::{Ingress, IngressError, ServeConnection, shards, tcp};
-use crate::config::{AgentSelector, AuthSpec, Backend, GatewayProtocol, IngressProtocol};
-use crate::gateway::{self, Gateway, GatewayError, ProxyCredentials, TargetStream};
-use crate::http::refusal;
-use crate::io::net::Socket;
-use crate::io::slots::Slot;
-use crate::io::tasks::when_woken;
-use crate::io::throttle::Throttle;
-use crate::link::dial::EarlyBytes;
 use crate::proxy::Stream;
 
 /// The least time between two log lines about refused handshakes of one class.

@@ -1,5 +1,5 @@
 //! HTTP at an ingress. The kind `sites` finds the target of a request by its host name. The kind `http` takes it from
-//! the path: `/client/<agent>/<http or https>/<host:port>/<path>`. Both build on `crate::http`.
+//! the path: `/client/<agent>/<http or https>/<host:port>/<path>`. Both build on `mesh_io::http`.
 //!
 //! | file | subject |
 //! |---|---|
@@ -50,6 +50,15 @@ use std::sync::Arc;
 
 use http_body_util::Either;
 use hyper::service::service_fn;
+use mesh_core::config::IngressProtocol;
+use mesh_io::http::abandoned::HalfClosedClients;
+use mesh_io::http::body::ReceivedBody;
+use mesh_io::http::connection::{ConnectionState, HEAD_TIMEOUT, UserIo};
+use mesh_io::http::error::HttpError;
+use mesh_io::http::executor::{TrackedExecutor, abortable};
+use mesh_io::http::server::{HttpServer, preface};
+use mesh_io::net::Socket;
+use mesh_io::tasks::when_woken;
 
 use self::exchange::UserConnection;
 use self::login_client::LoginClient;
@@ -58,15 +67,6 @@ use self::upgrade::AfterHttp;
 use self::upstream::Upstream;
 use super::tls::ClientTls;
 use super::{Ingress, IngressError, ServeConnection, shards};
-use crate::config::IngressProtocol;
-use crate::http::abandoned::HalfClosedClients;
-use crate::http::body::ReceivedBody;
-use crate::http::connection::{ConnectionState, HEAD_TIMEOUT, UserIo};
-use crate::http::error::HttpError;
-use crate::http::executor::{TrackedExecutor, abortable};
-use crate::http::server::{HttpServer, preface};
-use crate::io::net::Socket;
-use crate::io::tasks::when_woken;
 
 /// Serves HTTP on an `http` or `sites` ingress.
 pub(super) struct Server {

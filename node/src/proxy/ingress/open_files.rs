@@ -2,9 +2,8 @@
 
 use std::io;
 
+use mesh_io::ports::{file_limits, files_needed};
 use nix::errno::Errno;
-
-use crate::io::ports::{file_limits, files_needed};
 
 /// Fails if a proxy with so many ports of ingresses could not work. Binding them would take the last files of a running proxy.
 pub(super) fn check(ports: usize) -> io::Result<()> {

@@ -8,11 +8,11 @@ use std::sync::{Arc, Weak};
 
 use futures_util::StreamExt as _;
 use futures_util::stream::{self, BoxStream, SelectAll};
+use mesh_core::config::ListenRange;
+use mesh_io::net::{FlowSocket, Listener, Socket};
 use tokio::sync::Semaphore;
 
 use super::{IngressContext, open_files};
-use crate::config::ListenRange;
-use crate::io::net::{FlowSocket, Listener, Socket};
 
 /// A connection, with the distance of its port from the first one.
 type Accepted = (u16, io::Result<Box<dyn Socket>>);

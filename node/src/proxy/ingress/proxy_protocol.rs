@@ -4,13 +4,13 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
+use mesh_core::config::ProxyVersion;
+use mesh_io::net::Socket;
+use mesh_io::net::rewound::Rewound;
 use ppp::{v1, v2};
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 
 use super::Ingress;
-use crate::config::ProxyVersion;
-use crate::io::net::Socket;
-use crate::io::net::rewound::Rewound;
 use crate::proxy::metrics::ProxyHeaderResult;
 
 /// The least time between two warnings of an ingress about headers.

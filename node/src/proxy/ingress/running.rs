@@ -3,6 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, OnceLock};
 
+use mesh_core::config::{IngressProtocol, IngressSpec, ListenRange, ProxySpec, Site};
+use mesh_io::live::Live;
+use mesh_io::net::BoxFuture;
+use mesh_io::tasks::Tasks;
+use mesh_io::throttle::Throttle;
 use mesh_proto::principal::Principal;
 use mesh_proto::site::SiteTable;
 use parking_lot::Mutex;
@@ -19,11 +24,6 @@ use super::{
     Ingress, IngressContext, IngressError, IngressSettings, ServeConnection, open_files,
     proxy_protocol, serve, tls, udp,
 };
-use crate::config::{IngressProtocol, IngressSpec, ListenRange, ProxySpec, Site};
-use crate::io::live::Live;
-use crate::io::net::BoxFuture;
-use crate::io::tasks::Tasks;
-use crate::io::throttle::Throttle;
 
 /// The number of ingresses that report the expiry of their certificate even if an earlier one has the same. Each
 /// series becomes a problem and an alert.

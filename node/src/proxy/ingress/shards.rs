@@ -19,6 +19,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::task::Poll;
 
 use futures_util::FutureExt as _;
+use mesh_io::net::Socket;
 use tokio::runtime::{Handle, Id};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -26,7 +27,6 @@ use tokio_util::task::AbortOnDropHandle;
 
 use self::load::{Activity, Loads};
 use self::socket::FollowingSocket;
-use crate::io::net::Socket;
 use crate::proxy::Stream;
 
 tokio::task_local! {
@@ -280,12 +280,12 @@ mod tests {
     use std::io::Write as _;
     use std::time::Duration;
 
+    use mesh_io::net::{Network as _, SystemNetwork};
     use tokio::io::AsyncReadExt as _;
     use tokio::runtime::Builder;
     use tokio::sync::oneshot;
 
     use super::*;
-    use crate::io::net::{Network as _, SystemNetwork};
 
     /// Only one runtime runs at a time, so a socket that stays registered with the first one never becomes readable.
     #[test]

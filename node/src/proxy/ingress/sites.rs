@@ -4,14 +4,14 @@
 use std::io;
 use std::sync::Arc;
 
+use mesh_core::config::{AuthSpec, Backend, SiteScheme};
+use mesh_io::net::Socket;
+use mesh_io::net::rewound::Rewound;
 use tokio::io::AsyncWriteExt as _;
 
 use super::client_hello::{self, Opening};
 use super::tls::ClientTls;
 use super::{Ingress, IngressError, ServeConnection, http, shards, tcp};
-use crate::config::{AuthSpec, Backend, SiteScheme};
-use crate::io::net::Socket;
-use crate::io::net::rewound::Rewound;
 
 /// The response to plain HTTP on a port with TLS. Clients would report a TLS alert as a malformed response.
 const USE_HTTPS: &[u8] =

@@ -2,17 +2,17 @@
 
 use std::sync::Arc;
 
+use mesh_core::api::kube;
+use mesh_core::config::{AuthSpec, Backend, ClientNetworks, IngressProtocol};
+use mesh_core::link::dial::EarlyBytes;
+use mesh_io::net::Socket;
+use mesh_io::tasks::when_woken;
 use mesh_proto::principal::Principal;
 use mesh_proto::refusal::Reason;
 use tokio::time::Instant;
 
 use super::tls::{ClientTls, ONLY_USERS};
 use super::{Ingress, IngressError, ServeConnection, proxy_protocol};
-use crate::api::kube;
-use crate::config::{AuthSpec, Backend, ClientNetworks, IngressProtocol};
-use crate::io::net::Socket;
-use crate::io::tasks::when_woken;
-use crate::link::dial::EarlyBytes;
 use crate::proxy::site_health::Outcome;
 
 pub(super) struct Server {

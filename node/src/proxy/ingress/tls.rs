@@ -4,6 +4,9 @@ use std::io;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
+use mesh_core::config::{AuthSpec, Authorities, IngressSpec, ProxySpec};
+use mesh_io::live::Live;
+use mesh_io::net::Socket;
 use mesh_proto::principal::Principal;
 use rustls::ServerConfig;
 use rustls::pki_types::CertificateDer;
@@ -14,9 +17,6 @@ use tokio_rustls::{TlsAcceptor, TlsStream};
 use super::IngressContext;
 use super::certificates::CertificateResolver;
 use super::tls_context::ServerContext;
-use crate::config::{AuthSpec, Authorities, IngressSpec, ProxySpec};
-use crate::io::live::Live;
-use crate::io::net::Socket;
 
 /// The time from the accepted connection to the end of the handshake.
 pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);

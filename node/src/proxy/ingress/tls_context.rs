@@ -6,6 +6,9 @@ use std::fmt;
 use std::sync::{Arc, OnceLock};
 
 use certs::{Identity, Kind};
+use mesh_core::config::secret::Digest;
+use mesh_core::config::{AuthSpec, Authorities, CommonConfig, IngressSpec, Site};
+use mesh_io::clock::WallClock;
 use mesh_proto::name::Cluster;
 use mesh_proto::principal::Principal;
 use mesh_proto::site::SiteTable;
@@ -17,9 +20,6 @@ use rustls::{ClientConfig, ConfigBuilder, RootCertStore, ServerConfig, WantsVeri
 
 use super::IngressError;
 use super::http::target_tls;
-use crate::config::secret::Digest;
-use crate::config::{AuthSpec, Authorities, CommonConfig, IngressSpec, Site};
-use crate::io::clock::WallClock;
 
 /// The verifiers of clients, for all ingresses with TLS.
 pub(super) struct ServerContext {

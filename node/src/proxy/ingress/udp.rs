@@ -5,6 +5,11 @@ use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
+use mesh_core::config::{AgentSelector, IngressProtocol, UdpSpec};
+use mesh_core::link::flow::{self, FlowEnd, FlowOrigin};
+use mesh_io::net::UdpPath;
+use mesh_io::tasks::Tasks;
+use mesh_io::throttle::Throttle;
 use mesh_proto::flow::IDLE_TIMEOUT;
 use mesh_proto::refusal::Reason;
 use parking_lot::Mutex;
@@ -14,11 +19,6 @@ use tokio_util::sync::CancellationToken;
 
 use super::ports::UdpPort;
 use super::{Ingress, IngressSettings};
-use crate::config::{AgentSelector, IngressProtocol, UdpSpec};
-use crate::io::net::UdpPath;
-use crate::io::tasks::Tasks;
-use crate::io::throttle::Throttle;
-use crate::link::flow::{self, FlowEnd, FlowOrigin};
 use crate::proxy::Phase;
 use crate::proxy::router::DialRequest;
 

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use mesh_core::observe::metrics::{self, MetricsError, gauge_value};
 use mesh_proto::Generation;
 use mesh_proto::membership::KnownMember;
 use mesh_proto::name::Group;
 use mesh_proto::wire::{MemberState, Profile};
 use prometheus::{IntGauge, IntGaugeVec, Registry};
 
-use crate::observe::metrics::{self, MetricsError, gauge_value};
 use crate::proxy::mesh::{highest_generations, is_active, state_name};
 
 /// The states of other proxies. Their series exist from the start.

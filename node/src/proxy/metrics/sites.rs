@@ -4,6 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use mesh_core::config::{Site, SiteScheme};
+use mesh_core::observe::metrics::{self, MetricsError, NETWORK_SECONDS, gauge_value};
+use mesh_io::live::Live;
 use mesh_proto::refusal::Reason;
 use prometheus::{
     Counter, CounterVec, Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec,
@@ -11,9 +14,6 @@ use prometheus::{
 };
 
 use super::ProxyMetrics;
-use crate::config::{Site, SiteScheme};
-use crate::io::live::Live;
-use crate::observe::metrics::{self, MetricsError, NETWORK_SECONDS, gauge_value};
 use crate::proxy::site_health::{Outcome, OutcomeCounters, SiteHealth};
 
 const CLASSES: [&str; 4] = ["2xx", "3xx", "4xx", "5xx"];

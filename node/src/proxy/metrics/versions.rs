@@ -7,11 +7,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use mesh_core::observe::metrics::{self, GaugeGuard, MetricsError};
 use parking_lot::Mutex;
 use prometheus::{IntGaugeVec, Registry};
 use tokio::time::Instant;
-
-use crate::observe::metrics::{self, GaugeGuard, MetricsError};
 
 /// The maximum number of versions with a series, beside [`OWN`] and [`OTHER`].
 const VERSIONS_MAX: usize = 16;
@@ -101,8 +100,9 @@ fn release(version: &str) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
+    use mesh_core::observe::metrics::values_by_label;
+
     use super::*;
-    use crate::observe::metrics::values_by_label;
 
     #[test]
     fn version_labels_are_three_numbers() {

@@ -4,6 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use mesh_core::link::connect::{FrameStream, HandshakeCertificates};
+use mesh_core::link::quic::frames::FrameReader;
+use mesh_core::link::quic::{RecvStream, SendStream, WriteError};
+use mesh_io::tasks::Tasks;
 use mesh_proto::membership::PeerAdmission;
 use mesh_proto::name::{AgentName, NodeName};
 use mesh_proto::wire::{PeerChanged, PeerFrame, Profile, TakenForDead};
@@ -12,10 +16,6 @@ use tokio::time::Instant;
 
 use super::Peers;
 use super::hello::{OwnDigests, PeerError, PeerHandshake};
-use crate::io::tasks::Tasks;
-use crate::link::connect::{FrameStream, HandshakeCertificates};
-use crate::link::quic::frames::FrameReader;
-use crate::link::quic::{RecvStream, SendStream, WriteError};
 use crate::proxy::links::{LinkGuard, PeerLink};
 use crate::proxy::silent_agents::SilenceReporter;
 use crate::proxy::{Start, routing, trusted};

@@ -6,6 +6,14 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
+use mesh_core::link::connect::{
+    AddressUse, ClientRole, Connector, Dialled, HandshakeCertificates, Remote, ReplaceReason,
+    TransportGuard, check_room, fingerprint, log_replacement, race_then_greet,
+};
+use mesh_core::link::final_end;
+use mesh_core::link::quic::keys::EndpointKeys;
+use mesh_core::link::quic::{Connection, Endpoint, identity};
+use mesh_io::tasks::or_pending;
 use mesh_proto::name::NodeName;
 use mesh_proto::transport_selection::PacketTransport;
 use tokio::time::{Instant, timeout_at};
@@ -14,14 +22,6 @@ use tracing::Instrument as _;
 use super::Peers;
 use super::hello::{PeerError, PeerHandshake};
 use super::maintain::{LOG_TARGET, peer_addresses};
-use crate::io::tasks::or_pending;
-use crate::link::connect::{
-    AddressUse, ClientRole, Connector, Dialled, HandshakeCertificates, Remote, ReplaceReason,
-    TransportGuard, check_room, fingerprint, log_replacement, race_then_greet,
-};
-use crate::link::final_end;
-use crate::link::quic::keys::EndpointKeys;
-use crate::link::quic::{Connection, Endpoint, identity};
 use crate::proxy::Phase;
 
 /// The wait between attempts to replace a silent connection.

@@ -2,6 +2,12 @@
 
 use std::time::Duration;
 
+use mesh_core::config::secret::Digest;
+use mesh_core::link::connect::{ConnectError, Fingerprint, FrameStream, HandshakeError};
+use mesh_core::link::quic::frames::{FrameError, FrameReader};
+use mesh_core::link::quic::{
+    CloseReason, Connection, ConnectionError, WriteError, identity, transport,
+};
 use mesh_proto::close::CloseCode;
 use mesh_proto::name::NodeName;
 use mesh_proto::wire::{
@@ -9,12 +15,6 @@ use mesh_proto::wire::{
 };
 
 use super::Peers;
-use crate::config::secret::Digest;
-use crate::link::connect::{ConnectError, Fingerprint, FrameStream, HandshakeError};
-use crate::link::quic::frames::{FrameError, FrameReader};
-use crate::link::quic::{
-    CloseReason, Connection, ConnectionError, WriteError, identity, transport,
-};
 use crate::proxy::{check, trusted};
 
 /// Why a connection to a peer failed or ended.

@@ -4,6 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use mesh_core::link::connect::{AddressUse, Remote};
+use mesh_core::link::quic::Endpoint;
+use mesh_core::link::quic::keys::EndpointKeys;
+use mesh_io::net::race::Race;
+use mesh_io::tasks::{Tasks, sleep_until};
+use mesh_io::throttle::Throttle;
 use mesh_proto::backoff::Backoff;
 use mesh_proto::name::NodeName;
 use mesh_proto::wire::{MemberState, Profile};
@@ -14,12 +20,6 @@ use tokio::time::Instant;
 use super::Peers;
 use super::dial::{DialEndpoints, DialledPeer, list};
 use super::hello::PeerError;
-use crate::io::net::race::Race;
-use crate::io::tasks::{Tasks, sleep_until};
-use crate::io::throttle::Throttle;
-use crate::link::connect::{AddressUse, Remote};
-use crate::link::quic::Endpoint;
-use crate::link::quic::keys::EndpointKeys;
 use crate::proxy::mesh::is_active;
 
 pub(super) const LOG_TARGET: &str = "node::proxy::peers::keep";

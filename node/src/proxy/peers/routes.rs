@@ -4,16 +4,16 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
+use mesh_core::link::connect::FrameStream;
+use mesh_core::link::quic::frames::{FrameError, FrameReader};
+use mesh_core::link::quic::{RecvStream, SendStream, WriteError};
+use mesh_io::tasks::sleep_until;
 use mesh_proto::name::AgentName;
 use mesh_proto::routes::Head;
 use mesh_proto::wire::{Answer, OpenRoutes, RoutesFrame, RoutesHead, RoutesReaderFrame, WireError};
 use tokio::time::Instant;
 
 use super::Peers;
-use crate::io::tasks::sleep_until;
-use crate::link::connect::FrameStream;
-use crate::link::quic::frames::{FrameError, FrameReader};
-use crate::link::quic::{RecvStream, SendStream, WriteError};
 use crate::proxy::absent::DisconnectCause;
 use crate::proxy::links::PeerLink;
 use crate::proxy::routing::{RouteKind, RouteReader, RouteTable};

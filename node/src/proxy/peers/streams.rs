@@ -3,11 +3,11 @@
 
 use std::sync::Arc;
 
+use mesh_core::link::quic::{RecvStream, SendStream};
 use mesh_proto::refusal::Reason;
 use mesh_proto::wire::{Open, Opened};
 
 use super::Peers;
-use crate::link::quic::{RecvStream, SendStream};
 use crate::proxy::links::PeerLink;
 use crate::proxy::router::DialScope;
 use crate::proxy::routing::RouteKind;

@@ -2,11 +2,13 @@
 
 use std::collections::BTreeSet;
 
+use mesh_core::api::admin_api::{
+    Agent, AgentEnd, AgentFields, AgentState, Agents, AgentsFields, AgentsQuery, ServiceReport,
+};
 use mesh_proto::grant::{AgentPattern, DialScope};
 use mesh_proto::name::{AgentName, NodeName};
 
 use super::{InvalidQuery, Observer};
-use crate::api::admin_api::{Agent, AgentEnd, AgentState, Agents, AgentsQuery, ServiceReport};
 use crate::proxy::absent::{Disconnect, DisconnectCause};
 use crate::proxy::disconnect::DisconnectReason;
 
@@ -56,10 +58,11 @@ impl Observer {
             last = Some(name.to_string());
         }
         let more = found.more || names.next().is_some();
-        Ok(Agents {
+        Ok(AgentsFields {
             agents,
             next: last.filter(|_| more),
-        })
+        }
+        .build())
     }
 
     /// Closes the connections of an agent at this proxy and returns their number. The agent may reconnect.
@@ -166,26 +169,29 @@ impl Observer {
         let counts = connections
             .iter()
             .find_map(|connection| connection.connections());
-        Some(Agent {
-            name: name.to_string(),
-            state,
-            expected,
-            holders,
-            services: services
-                .unwrap_or_default()
-                .iter()
-                .map(|service| ServiceReport {
-                    name: service.name.to_string(),
-                    protocol: service.protocol.to_string(),
-                })
-                .collect(),
-            desired: counts.map(|(desired, _)| desired),
-            connected: counts.map(|(_, connected)| connected),
-            end: end.as_ref().map(report),
-            host: connections
-                .first()
-                .and_then(|connection| connection.host.as_deref().map(str::to_owned)),
-        })
+        Some(
+            AgentFields {
+                name: name.to_string(),
+                state,
+                expected,
+                holders,
+                services: services
+                    .unwrap_or_default()
+                    .iter()
+                    .map(|service| ServiceReport {
+                        name: service.name.to_string(),
+                        protocol: service.protocol.to_string(),
+                    })
+                    .collect(),
+                desired: counts.map(|(desired, _)| desired),
+                connected: counts.map(|(_, connected)| connected),
+                end: end.as_ref().map(report),
+                host: connections
+                    .first()
+                    .and_then(|connection| connection.host.as_deref().map(str::to_owned)),
+            }
+            .build(),
+        )
     }
 }
 

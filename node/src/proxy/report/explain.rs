@@ -8,6 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use mesh_core::api::admin_api::{Explanation, StepState};
+use mesh_core::config::AgentSelector;
 use mesh_proto::name::{AgentRef, ServiceName};
 use mesh_proto::principal::Principal;
 use mesh_proto::target::{DialTarget, IpProtocol, Target};
@@ -17,8 +19,6 @@ pub(crate) use self::query::{BadRequest, ExplainQuery};
 use self::suggestions::similar;
 use super::Observer;
 use super::steps::Steps;
-use crate::api::admin_api::{Explanation, StepState};
-use crate::config::AgentSelector;
 use crate::proxy::Phase;
 use crate::proxy::router::{Destination, DialRequest, Journal};
 

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use mesh_core::api::admin_api::{AccessDecision, AccessRequest, StepState};
 use mesh_proto::grant::GrantReview;
 use mesh_proto::name::AgentRef;
 use mesh_proto::principal::Principal;
@@ -10,7 +11,6 @@ use mesh_proto::target::DialTarget;
 use super::Observer;
 use super::explain::BadRequest;
 use super::steps::Steps;
-use crate::api::admin_api::{AccessDecision, AccessRequest, StepState};
 use crate::proxy::router::{AllowedBy, DialRequest};
 
 /// The most further grants that an explanation lists.

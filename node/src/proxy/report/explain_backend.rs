@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use http::Uri;
+use mesh_core::api::admin_api::StepState;
+use mesh_core::config::{AuthSpec, Backend, IngressSpec, Site, SiteScheme};
 use mesh_proto::grant::AgentPattern;
 use mesh_proto::name::NodeName;
 use mesh_proto::principal::Principal;
 
 use super::Observer;
 use super::steps::Steps;
-use crate::api::admin_api::StepState;
-use crate::config::{AuthSpec, Backend, IngressSpec, Site, SiteScheme};
 use crate::proxy::router::{Condition, DialRequest};
 
 /// The maximum number of agent names in a step.

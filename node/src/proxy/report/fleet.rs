@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use mesh_core::api::admin_api::{AgentState, FleetAgent, FleetAgentFields};
 use mesh_proto::name::{AgentName, NodeName};
 use tokio::time::Instant;
 
 use super::Observer;
 use super::agents::{NAMES_PER_PAGE, why};
-use crate::api::admin_api::{AgentState, FleetAgent};
 
 /// The maximum number of connected agents in a report: more than a person reads, and few enough for a browser.
 const CONNECTED_MAX: usize = 20_000;
@@ -30,7 +30,7 @@ impl Fleet {
                 self.is_cut = true;
                 return None;
             }
-            let agent = FleetAgent {
+            let agent = FleetAgentFields {
                 name: name.to_owned(),
                 state: AgentState::Leaving,
                 proxies: Vec::new(),
@@ -40,7 +40,8 @@ impl Fleet {
                 since: None,
                 reason: None,
                 why: None,
-            };
+            }
+            .build();
             self.agents.insert(name.to_owned(), agent);
         }
         self.agents.get_mut(name)
@@ -127,7 +128,7 @@ impl Observer {
                 continue;
             }
             let end = self.directory.absent.last_disconnect(name);
-            let agent = FleetAgent {
+            let agent = FleetAgentFields {
                 name: name.to_string(),
                 state: match end {
                     Some(_) => AgentState::Gone,
@@ -140,7 +141,8 @@ impl Observer {
                 since: end.as_ref().map(|end| self.second_of(end.at)),
                 reason: end.as_ref().map(|end| end.cause.as_str().to_owned()),
                 why: end.as_ref().map(why),
-            };
+            }
+            .build();
             fleet.agents.insert(name.to_string(), agent);
         }
     }

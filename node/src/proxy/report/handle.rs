@@ -1,9 +1,9 @@
 //! The reports of a proxy for an embedding application.
 
+use mesh_core::api::admin_api::{Agents, AgentsQuery, Peer, Route, Status};
 use mesh_proto::name::AgentName;
 
 use super::{InvalidQuery, Observer};
-use crate::api::admin_api::{Agents, AgentsQuery, Peer, Route, Status};
 
 /// The reports of a running proxy, with all fields of the admin API. Each call returns the current state.
 #[derive(Debug, Clone, Copy)]

@@ -3,6 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use mesh_core::api::admin_api::{Problem, ProblemKind};
+use mesh_core::api::expiry::Lifetime;
+use mesh_core::observe::problems::{expiring_certificates, listed, slow_readers};
 use mesh_proto::Generation;
 use mesh_proto::membership::KnownMember;
 use mesh_proto::name::{AgentName, Group, NodeName};
@@ -11,9 +14,6 @@ use mesh_proto::wire::MemberState;
 use super::Observer;
 use super::agents::EXPIRED_REMEDY;
 use super::sites::site_problems;
-use crate::api::admin_api::{Problem, ProblemKind};
-use crate::api::expiry::Lifetime;
-use crate::observe::problems::{expiring_certificates, listed, slow_readers};
 use crate::proxy::Phase;
 use crate::proxy::mesh::{highest_generations, is_active, state_name};
 

@@ -2,14 +2,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use mesh_core::api::admin_api::{
+    CheckedServices, Problem, ServiceSummary, ServicesQuery, StepState,
+};
+use mesh_core::observe::problems::failing_checks;
 use mesh_proto::grant::{AgentPattern, DialScope};
 use mesh_proto::name::{AgentName, AgentRef};
 use mesh_proto::target::Target;
 
 use super::steps::Steps;
 use super::{InvalidQuery, Observer, parse};
-use crate::api::admin_api::{CheckedServices, Problem, ServiceSummary, ServicesQuery, StepState};
-use crate::observe::problems::failing_checks;
 use crate::proxy::router::{Condition, Destination};
 
 /// The maximum number of agent names in one list. An agent counts once for each of its services.

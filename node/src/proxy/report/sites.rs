@@ -1,10 +1,10 @@
 //! The problems of sites, and their list for the page.
 
+use mesh_core::api::admin_api::{Problem, SITES_FAILING, SITES_UNAVAILABLE};
+use mesh_core::observe::problems::listed;
 use serde::Serialize;
 
 use super::Observer;
-use crate::api::admin_api::{Problem, SITES_FAILING, SITES_UNAVAILABLE};
-use crate::observe::problems::listed;
 use crate::proxy::site_health::{SiteAgents, SiteHealth};
 
 /// The maximum number of sites in a report, which the page receives every other second.

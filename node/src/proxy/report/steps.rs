@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use crate::api::admin_api::{Step, StepState};
+use mesh_core::api::admin_api::{Step, StepState};
+
 use crate::proxy::router::{JournalEntry, NextHop};
 
 /// The remedy for a failed hop without a known cause.

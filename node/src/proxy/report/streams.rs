@@ -2,11 +2,13 @@
 
 use std::cmp::Reverse;
 
+use mesh_core::api::admin_api::{
+    ListedStream, StreamList, StreamOrder, StreamReport, StreamsQuery,
+};
 use mesh_proto::grant::{AgentPattern, PrincipalPattern};
 use mesh_proto::wire::ResumeAnswer;
 
 use super::{InvalidQuery, Observer, parse};
-use crate::api::admin_api::{ListedStream, StreamList, StreamOrder, StreamReport, StreamsQuery};
 use crate::proxy::streams::{OpenStream, StreamPath};
 
 /// The default number of streams in one answer.

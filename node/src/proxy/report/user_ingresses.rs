@@ -1,8 +1,9 @@
 //! `/api/v1/user-ingresses`: where `mesh kube login` sends kubectl.
 
+use mesh_core::api::admin_api::UserIngress;
+use mesh_core::config::{AuthSpec, IngressProtocol};
+
 use super::Observer;
-use crate::api::admin_api::UserIngress;
-use crate::config::{AuthSpec, IngressProtocol};
 
 impl Observer {
     /// The `http` ingresses with `auth.users`.

@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
+use mesh_core::link::denied;
 use mesh_proto::grant::{DialScope, Policy};
 use mesh_proto::name::{AgentName, AgentRef, Cluster, NodeName};
 use mesh_proto::principal::Principal;
 use mesh_proto::refusal::Reason;
 
 use super::{DialRequest, Refusal, Router};
-use crate::link::denied;
 
 /// The destination of a dial.
 #[derive(Debug, Clone, PartialEq, Eq)]

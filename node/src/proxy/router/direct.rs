@@ -3,6 +3,10 @@
 
 use std::sync::Arc;
 
+use mesh_core::link::flow::{FlowAddresses, FlowEnd as _};
+use mesh_core::link::targets::Targets;
+use mesh_core::observe::metrics::StreamMeter;
+use mesh_io::net::Network;
 use mesh_proto::allow::AllowList;
 use mesh_proto::principal::Principal;
 use mesh_proto::refusal::Reason;
@@ -14,10 +18,6 @@ use super::failover::StreamRoute;
 use super::flow::DialledFlow;
 use super::record::log_dial;
 use super::{DialRequest, Refusal, Router};
-use crate::io::net::Network;
-use crate::link::flow::{FlowAddresses, FlowEnd as _};
-use crate::link::targets::Targets;
-use crate::observe::metrics::StreamMeter;
 use crate::proxy::metrics::Path;
 use crate::proxy::stream::{DirectStream, Stream};
 use crate::proxy::streams::StreamPath;

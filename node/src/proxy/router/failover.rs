@@ -8,6 +8,8 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
+use mesh_core::config::AgentSelector;
+use mesh_core::link::dial::DialFailure;
 use mesh_proto::name::{AgentName, NodeName};
 use mesh_proto::silence::LOOK_INTERVAL;
 use mesh_proto::target::IpProtocol;
@@ -16,8 +18,6 @@ use tokio::time::{sleep, timeout};
 use super::candidates::Condition;
 use super::hop::NextHop;
 use super::{DialError, DialRequest, DialScope, Router};
-use crate::config::AgentSelector;
-use crate::link::dial::DialFailure;
 use crate::proxy::stream::Stream;
 
 /// The longest wait for the answers on other hops, after which newer ones are asked too.

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
+use mesh_core::link::quic::frames::FrameReader;
 use mesh_proto::name::{AgentName, NodeName};
 use mesh_proto::wire::{Answer, MemberState, Open, OpenFind};
 use parking_lot::Mutex;
@@ -15,7 +16,6 @@ use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 use super::Router;
-use crate::link::quic::frames::FrameReader;
 use crate::proxy::links::PeerLink;
 
 /// The limit for the answers of all peers to one search.

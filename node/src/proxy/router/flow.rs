@@ -4,16 +4,16 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
+use mesh_core::config::AgentSelector;
+use mesh_core::link::flow::{self, FlowAddresses, FlowEnd, FlowError};
+use mesh_core::observe::metrics::StreamMeter;
+use mesh_io::changes::Watcher;
 use mesh_proto::refusal::Reason;
 use mesh_proto::target::DialTarget;
 use tokio::time::Instant;
 
 use super::failover::StreamRoute;
 use super::{Destination, DialError, DialRequest, DialScope, LoadGuard, Router};
-use crate::config::AgentSelector;
-use crate::io::changes::Watcher;
-use crate::link::flow::{self, FlowAddresses, FlowEnd, FlowError};
-use crate::observe::metrics::StreamMeter;
 use crate::proxy::metrics::Path;
 use crate::proxy::stream::Stream;
 

@@ -5,6 +5,10 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use mesh_core::link::connections::TrackedConnection;
+use mesh_core::link::dial::{DialFailure, EarlyBytes, PendingDial};
+use mesh_io::clock::whole_ms;
+use mesh_io::slots::SlotLimit;
 use mesh_proto::name::AgentName;
 use mesh_proto::target::IpProtocol;
 use mesh_proto::wire::Dial;
@@ -12,10 +16,6 @@ use tokio::time::Instant;
 
 use super::record::log_dial;
 use super::{DialRequest, Refusal, Router};
-use crate::io::clock::whole_ms;
-use crate::io::slots::SlotLimit;
-use crate::link::connections::TrackedConnection;
-use crate::link::dial::{DialFailure, EarlyBytes, PendingDial};
 use crate::proxy::agent_connection::AgentConnection;
 use crate::proxy::links::PeerLink;
 use crate::proxy::metrics::Path;

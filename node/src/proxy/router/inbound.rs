@@ -5,6 +5,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
+use mesh_core::link::answer::{answer, refuse};
+use mesh_core::link::dial::Resumption;
+use mesh_core::link::flow;
+use mesh_core::link::quic::frames::{FrameError, FrameReader};
+use mesh_core::link::quic::{RecvStream, SendStream, TunnelRecv, TunnelSend, TunnelStream};
+use mesh_core::observe::metrics::StreamMeter;
+use mesh_io::forward;
+use mesh_io::slots::ApplicationId;
+use mesh_io::tasks::when_woken;
 use mesh_proto::close::ResetCode;
 use mesh_proto::principal::Principal;
 use mesh_proto::refusal::Reason;
@@ -12,15 +21,6 @@ use mesh_proto::target::IpProtocol;
 use mesh_proto::wire::{Answer, Dial, DialKind, Open, Opened, Opening, Refused, Resume, WireError};
 
 use super::{DialError, DialRequest, DialScope, Router};
-use crate::io::forward;
-use crate::io::slots::ApplicationId;
-use crate::io::tasks::when_woken;
-use crate::link::answer::{answer, refuse};
-use crate::link::dial::Resumption;
-use crate::link::flow;
-use crate::link::quic::frames::{FrameError, FrameReader};
-use crate::link::quic::{RecvStream, SendStream, TunnelRecv, TunnelSend, TunnelStream};
-use crate::observe::metrics::StreamMeter;
 use crate::proxy::Phase;
 use crate::proxy::stream::Stream;
 

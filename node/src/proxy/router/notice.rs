@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use mesh_core::link::dial::{EarlyBytes, Resumption};
 use mesh_proto::name::{AgentName, AgentRef};
 use mesh_proto::principal::Principal;
 use mesh_proto::refusal::Reason;
@@ -14,7 +15,6 @@ use mesh_proto::wire::Resume;
 use tokio::sync::Semaphore;
 
 use super::{Destination, DialRequest, DialScope, Router};
-use crate::link::dial::{EarlyBytes, Resumption};
 use crate::proxy::Phase;
 
 /// The most notices that wait or are on their way. Further ones are dropped, and their streams end at their timeout.

@@ -1,11 +1,11 @@
 //! Counts dials, and writes them to the access log.
 
+use mesh_core::observe::metrics::StreamTotals;
+use mesh_io::clock::whole_ms;
 use mesh_proto::refusal::Reason;
 use tokio::time::Instant;
 
 use super::{DialError, DialRequest, Refusal, Router};
-use crate::io::clock::whole_ms;
-use crate::observe::metrics::StreamTotals;
 use crate::proxy::metrics::Path;
 
 impl Router {

@@ -4,6 +4,8 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use mesh_core::link::dial::Resumption;
+use mesh_io::slots::ApplicationId;
 use mesh_proto::name::AgentRef;
 use mesh_proto::principal::Principal;
 use mesh_proto::refusal::Reason;
@@ -11,8 +13,6 @@ use mesh_proto::target::{DialTarget, IpProtocol, Target};
 use mesh_proto::wire::{Resume, ResumeRequest, TraceContext};
 
 use super::{Journal, LoadGuard};
-use crate::io::slots::ApplicationId;
-use crate::link::dial::Resumption;
 
 /// Through which connections a dial may go.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

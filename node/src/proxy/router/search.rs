@@ -5,6 +5,7 @@ use std::fmt::Write as _;
 use std::sync::Arc;
 use std::time::Duration;
 
+use mesh_core::link::dial::{DialFailure, EarlyBytes};
 use mesh_proto::name::{AgentName, NodeName};
 use mesh_proto::refusal::Reason;
 use mesh_proto::silence::LOOK_INTERVAL;
@@ -12,7 +13,6 @@ use tokio::time::Instant;
 
 use super::hop::NextHop;
 use super::{DialRequest, DialScope, Refusal, Router};
-use crate::link::dial::{DialFailure, EarlyBytes};
 use crate::proxy::absent::DisconnectCause;
 use crate::proxy::links::PeerLink;
 use crate::proxy::metrics::Path;

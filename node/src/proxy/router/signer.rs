@@ -1,12 +1,12 @@
 //! Dials of the signer, which need no grant.
 
+use mesh_core::config::DEFAULT_SIGNER;
+use mesh_core::link::renewal;
 use mesh_proto::name::{AgentRef, NodeName};
 use mesh_proto::refusal::Reason;
 use mesh_proto::target::{IpProtocol, Target};
 
 use super::{Destination, DialError, DialRequest, DialScope, Router};
-use crate::config::DEFAULT_SIGNER;
-use crate::link::renewal;
 use crate::proxy::Stream;
 
 impl Router {

@@ -3,7 +3,7 @@
 use std::pin::pin;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use crate::io::changes::{Changes, Watcher};
+use mesh_io::changes::{Changes, Watcher};
 
 /// Counts the waiting dials of a proxy.
 #[derive(Debug, Default)]

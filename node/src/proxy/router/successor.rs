@@ -3,6 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use mesh_core::link::dial::{EarlyBytes, Resumption};
+use mesh_core::link::instance;
 use mesh_proto::name::AgentName;
 use mesh_proto::refusal::Reason;
 use mesh_proto::wire::{Resume, ResumeId, ResumeRequest};
@@ -10,8 +12,6 @@ use tokio::time::Instant;
 
 use super::hop::NextHop;
 use super::{DialRequest, DialScope, Refusal, Router};
-use crate::link::dial::{EarlyBytes, Resumption};
-use crate::link::instance;
 
 /// The longest wait for the answer. The origin repeats its request.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);

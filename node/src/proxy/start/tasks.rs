@@ -2,15 +2,15 @@
 
 use std::sync::Arc;
 
+use mesh_agent::metrics::AgentMetrics;
+use mesh_agent::tunnel::PoolParts;
+use mesh_core::link::connect::Transports;
+use mesh_core::link::hooks::Hooks;
+use mesh_core::observe::metrics::MetricsError;
 use prometheus::Registry;
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 
-use crate::agent::metrics::AgentMetrics;
-use crate::agent::tunnel::PoolParts;
-use crate::link::connect::Transports;
-use crate::link::hooks::Hooks;
-use crate::observe::metrics::MetricsError;
 use crate::proxy::Proxy;
 use crate::proxy::accept::{DENIED_HELLOS_MAX, QuicAcceptor};
 use crate::proxy::admission::Admission;

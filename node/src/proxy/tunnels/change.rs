@@ -6,13 +6,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use mesh_core::store::{Entry, Revision, StoreError};
+use mesh_io::clock::whole_ms;
 use mesh_proto::name::Cluster;
 use mesh_proto::tunnel::{Draft, InvalidTunnel, Tunnel};
 
 use super::Resources;
 use super::gauges::Operation;
-use crate::io::clock::whole_ms;
-use crate::store::{Entry, Revision, StoreError};
 
 /// How often a renewal is attempted if other clients renew the same tunnel concurrently.
 const RENEWAL_ATTEMPTS: usize = 16;

@@ -2,12 +2,12 @@
 
 use std::sync::{Arc, Weak};
 
+use mesh_core::observe::metrics::{self, MetricsError};
 use prometheus::core::{Collector, Desc};
 use prometheus::proto::MetricFamily;
 use prometheus::{IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry};
 
 use super::Resources;
-use crate::observe::metrics::{self, MetricsError};
 
 /// An operation on the store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

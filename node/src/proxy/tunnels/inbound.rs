@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
+use mesh_agent::foreign::StreamHandler;
+use mesh_core::link::quic::{RecvStream, SendStream};
+use mesh_io::net::BoxFuture;
 use mesh_proto::name::{Cluster, NodeName};
 use mesh_proto::principal::Principal;
 use mesh_proto::refusal::Reason;
 use mesh_proto::wire::Open;
 
-use crate::agent::foreign::StreamHandler;
-use crate::io::net::BoxFuture;
-use crate::link::quic::{RecvStream, SendStream};
 use crate::proxy::router::{DialScope, Router};
 
 /// Answers the proxies of one cluster.

@@ -4,6 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use certs::TrustedClusters as _;
+use mesh_agent::foreign::ForeignCluster;
+use mesh_agent::tunnel::{PoolHandle, PoolParts, TunnelPool};
+use mesh_core::config::{AgentConfig, AgentSpec, CommonConfig};
+use mesh_io::tasks::Tasks;
 use mesh_proto::name::Cluster;
 use mesh_proto::tunnel::Tunnel;
 use parking_lot::{Mutex, MutexGuard};
@@ -12,10 +16,6 @@ use tokio::time::Instant;
 
 use super::TunnelState;
 use super::inbound::TunnelStreamHandler;
-use crate::agent::foreign::ForeignCluster;
-use crate::agent::tunnel::{PoolHandle, PoolParts, TunnelPool};
-use crate::config::{AgentConfig, AgentSpec, CommonConfig};
-use crate::io::tasks::Tasks;
 use crate::proxy::lifecycle::Lifecycle;
 use crate::proxy::router::Router;
 use crate::proxy::settings::ProxySettings;

@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use mesh_io::tasks::Tasks;
 use mesh_proto::name::Cluster;
 use mesh_proto::tunnel::Tunnel;
 use parking_lot::{Mutex, MutexGuard};
@@ -12,7 +13,6 @@ use tokio::sync::watch;
 
 use super::maintain::{self, PoolSpec, PoolStatus, TunnelContext};
 use super::{TunnelRunner, TunnelState};
-use crate::io::tasks::Tasks;
 use crate::proxy::Phase;
 
 /// The maximum number of tunnels of a proxy. Further ones, in the order of names, are not kept.

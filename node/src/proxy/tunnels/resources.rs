@@ -4,6 +4,11 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use mesh_core::api::admin_api::{Problem, ProblemKind, StoreReport, TunnelReport, Tunnels};
+use mesh_core::observe::metrics::MetricsError;
+use mesh_core::store::{Change, Freshness, Revision, Store, StoreError, Update, WatchedPrefix};
+use mesh_io::changes::Changes;
+use mesh_io::clock::WallClock;
 use mesh_proto::name::Cluster;
 use mesh_proto::tunnel::{KEY_PREFIX, Tunnel};
 use parking_lot::{Mutex, MutexGuard};
@@ -13,11 +18,6 @@ use tokio::time::Instant;
 
 use super::gauges::{Errors, Gauges, Operation};
 use super::{INVALID, TunnelRunner, TunnelState};
-use crate::api::admin_api::{Problem, ProblemKind, StoreReport, TunnelReport, Tunnels};
-use crate::io::changes::Changes;
-use crate::io::clock::WallClock;
-use crate::observe::metrics::MetricsError;
-use crate::store::{Change, Freshness, Revision, Store, StoreError, Update, WatchedPrefix};
 
 /// The maximum number of invalid or failing tunnels among the problems of a proxy.
 const PROBLEMS_MAX: usize = 20;
@@ -407,8 +407,9 @@ fn tunnel_report(tunnel: &Tunnel, state: &TunnelState, now_ms: u64) -> TunnelRep
 mod tests {
     #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
 
+    use mesh_core::store::{Clock, RedbStore};
+
     use super::*;
-    use crate::store::{Clock, RedbStore};
 
     #[tokio::test(start_paused = true)]
     async fn early_requests_wait_for_the_first_response_of_the_store() {

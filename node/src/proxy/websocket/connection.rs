@@ -7,6 +7,11 @@ use std::sync::{Arc, OnceLock};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
+use mesh_core::link::connect::CLOSE_GRACE;
+use mesh_core::link::quic::driver::ServerConfigs;
+use mesh_io::net::Socket;
+use mesh_io::net::rewound::Rewound;
+use mesh_io::net::tls::HANDSHAKE_RECORD;
 use mesh_proto::close::CloseCode;
 use mesh_proto::wire::websocket::HEAD_BYTES_MAX;
 use mesh_quic::websocket::{Role, WebSocket, WebSocketEndpoint};
@@ -17,11 +22,6 @@ use tracing::Span;
 use super::pending::PendingGuard;
 use super::request::ConnectionToken;
 use super::{AcceptedRequest, NodeSocket, WebSocketResult, WebSocketServer};
-use crate::io::net::Socket;
-use crate::io::net::rewound::Rewound;
-use crate::io::net::tls::HANDSHAKE_RECORD;
-use crate::link::connect::CLOSE_GRACE;
-use crate::link::quic::driver::ServerConfigs;
 use crate::proxy::accept::{AuthenticatedClient, QuicAcceptor};
 
 /// Owns the endpoint of a QUIC connection. Dropping it closes the connection and invalidates its token.

@@ -7,12 +7,12 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use mesh_io::throttle::Throttle;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::io::throttle::Throttle;
 use crate::proxy::admission::HandshakeRate;
 use crate::proxy::source::source_of;
 

@@ -8,9 +8,9 @@ use std::{fmt, io};
 
 use futures_util::StreamExt as _;
 use futures_util::stream::{self, BoxStream};
+use mesh_io::net::{BoxFuture, Listener, Network, Socket};
 use parking_lot::{Mutex, MutexGuard};
 
-use crate::io::net::{BoxFuture, Listener, Network, Socket};
 use crate::proxy::Phase;
 use crate::proxy::lifecycle::Lifecycle;
 

@@ -3,9 +3,8 @@
 use std::collections::BTreeSet;
 
 use certs::Kind;
-
-use crate::api::admin_api::DenyMatches;
-use crate::config::DenyEntry;
+use mesh_core::api::admin_api::DenyMatches;
+use mesh_core::config::DenyEntry;
 
 /// The most identities that are printed.
 const NAMES_MAX: usize = 10;

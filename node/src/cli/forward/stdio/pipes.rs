@@ -7,11 +7,11 @@ use std::os::fd::{AsFd as _, OwnedFd};
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
+use mesh_io::net::Socket;
 use tokio::fs::File;
 use tokio::io::{AsyncRead, AsyncWrite, Join, ReadBuf};
 
 use crate::cli::CliError;
-use crate::io::net::Socket;
 
 /// Pipes have no reset, so that only the exit code shows a failure.
 #[derive(Debug)]

@@ -6,11 +6,11 @@ use std::fs;
 use std::path::Path;
 
 use clap::error::{ContextKind, ErrorKind};
+use mesh_core::config::schema;
+use mesh_io::message::{split_assignment, with_toml_sections};
 use serde_json::Value;
 
 use super::parse;
-use crate::config::schema;
-use crate::io::message::{split_assignment, with_toml_sections};
 
 #[test]
 fn suggested_commands_parse() {
@@ -118,8 +118,18 @@ fn fits(value: &Value, schema: &Value) -> bool {
 /// Returns the string literals of the product's crates, with sample values for their placeholders.
 fn messages() -> Vec<String> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let mut unread =
-        Vec::from(["src", "../certs/src", "../mesh-proto/src"].map(|it| root.join(it)));
+    let mut unread = Vec::from(
+        [
+            "src",
+            "io/src",
+            "core/src",
+            "session/src",
+            "agent/src",
+            "../certs/src",
+            "../mesh-proto/src",
+        ]
+        .map(|it| root.join(it)),
+    );
     let mut messages = Vec::new();
     while let Some(path) = unread.pop() {
         if path.file_stem().is_some_and(|name| name == "tests") {

@@ -2,12 +2,12 @@
 //! confines these rights.
 
 use clap::{Args, ValueEnum};
+use mesh_core::api::tap::{ContainerKind, DATA_VOLUME_TYPES, FILES, TAP, WRITABLE_FILES};
 use mesh_proto::name::NodeName;
 use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::{quoted, rule};
-use crate::api::tap::{ContainerKind, DATA_VOLUME_TYPES, FILES, TAP, WRITABLE_FILES};
 
 /// The name of the agent's service account, as in `agent.yaml`.
 const SERVICE_ACCOUNT: &str = "mesh-agent";

@@ -4,6 +4,7 @@ use std::io;
 use std::sync::Arc;
 
 use anyhow::Result;
+use mesh_io::net::Socket;
 use rcgen::{CertificateParams, CustomExtension, DnType, KeyPair};
 use rustls::ServerConfig;
 use rustls::pki_types::PrivatePkcs8KeyDer;
@@ -11,7 +12,6 @@ use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use tokio::io::AsyncWriteExt as _;
 use tokio_rustls::TlsAcceptor;
 
-use crate::io::net::Socket;
 use crate::proxy::ingress::tls::HANDSHAKE_TIMEOUT;
 
 /// The protocol that an authority offers when it validates a name.

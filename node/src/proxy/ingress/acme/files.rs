@@ -7,10 +7,9 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
+use mesh_core::link::quic::state_dir;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-
-use crate::link::quic::state_dir;
 
 #[derive(Default)]
 pub(super) struct StateFiles {

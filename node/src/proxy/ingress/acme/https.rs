@@ -8,16 +8,16 @@ use bytes::Bytes;
 use http::{HeaderValue, Request, Response, header};
 use http_body_util::{BodyExt as _, Full};
 use instant_acme::{BodyWrapper, BytesResponse, HttpClient};
+use mesh_core::config::AcmeSettings;
+use mesh_io::clock::WallClock;
+use mesh_io::http::fetch;
+use mesh_io::net::connector::{self, ConnectorError};
+use mesh_io::net::{BoxFuture, Network};
 use rustls::ClientConfig;
 use serde::de::DeserializeOwned;
 use tokio_rustls::TlsConnector;
 
 use super::failure::{AcmeFailure, AcmeFailureKind, parse_retry_after};
-use crate::config::AcmeSettings;
-use crate::http::fetch;
-use crate::io::clock::WallClock;
-use crate::io::net::connector::{self, ConnectorError};
-use crate::io::net::{BoxFuture, Network};
 use crate::proxy::ingress::IngressContext;
 use crate::proxy::ingress::http::target_tls;
 

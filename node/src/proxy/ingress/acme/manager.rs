@@ -6,6 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use certs::format_utc;
+use mesh_core::api::admin_api::{Problem, ProblemKind};
+use mesh_core::config::AcmeSettings;
 use rand::rngs::StdRng;
 use tokio::time::Instant;
 
@@ -16,8 +18,6 @@ use super::order::OrderAttempt;
 use super::renewal::RenewalEndpoint;
 use super::schedule::{self, AcmeTask, AuthorityPauses, NameState};
 use super::state::{AccountFile, SiteCertificate};
-use crate::api::admin_api::{Problem, ProblemKind};
-use crate::config::AcmeSettings;
 use crate::proxy::Phase;
 use crate::proxy::ingress::IngressContext;
 

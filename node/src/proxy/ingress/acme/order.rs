@@ -6,13 +6,13 @@ use instant_acme::{
     Account, AuthorizationStatus, CertificateIdentifier, ChallengeStatus, ChallengeType,
     Identifier, NewAccount, NewOrder, Order, OrderStatus, RetryPolicy,
 };
+use mesh_core::config::AcmeSettings;
 use rcgen::{CertificateParams, CertificateSigningRequest, DistinguishedName, KeyPair};
 
 use super::failure::{AcmeFailure, AcmeFailureKind, AttemptStage};
 use super::https::DirectoryClient;
 use super::state::{CertificateFile, OrderFile, SiteCertificate, StoredAccount};
 use super::{Acme, Challenge};
-use crate::config::AcmeSettings;
 
 /// The time limit of [`OrderAttempt::authorize`], and that of [`OrderAttempt::collect`].
 const PHASE_TIMEOUT: Duration = Duration::from_secs(150);

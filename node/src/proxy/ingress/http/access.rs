@@ -9,6 +9,12 @@ use std::time::Duration;
 
 use futures_util::future::AbortHandle;
 use http::Method;
+use mesh_core::link::quic::StreamError;
+use mesh_core::link::quic::stall::StreamClient;
+use mesh_io::clock::whole_ms;
+use mesh_io::http::connection::ConnectionState;
+use mesh_io::http::{executor, request_target};
+use mesh_io::slots::Slot;
 use mesh_proto::name::AgentRef;
 use mesh_proto::principal::Principal;
 use mesh_proto::refusal::Reason;
@@ -17,12 +23,6 @@ use mesh_proto::wire::TraceContext;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::http::connection::ConnectionState;
-use crate::http::{executor, request_target};
-use crate::io::clock::whole_ms;
-use crate::io::slots::Slot;
-use crate::link::quic::StreamError;
-use crate::link::quic::stall::StreamClient;
 use crate::proxy::metrics::ProxyMetrics;
 use crate::proxy::router::LoadGuard;
 use crate::proxy::site_health::Outcome;

@@ -6,12 +6,12 @@ use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};
+use mesh_core::link::quic::StreamError;
+use mesh_io::http::body::{BodyError, ReceivedBody};
+use mesh_io::http::http2::ReplayBody;
 
 use super::access::AccessLogEntry;
 use super::login::IdentityFields;
-use crate::http::body::{BodyError, ReceivedBody};
-use crate::http::http2::ReplayBody;
-use crate::link::quic::StreamError;
 
 /// The request's body is incomplete, because the user disconnected or violated the protocol.
 #[derive(Debug, thiserror::Error)]

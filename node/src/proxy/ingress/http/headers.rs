@@ -7,11 +7,11 @@ use http::header::{
     VIA,
 };
 use http::{StatusCode, Version};
+use mesh_io::http::{hop_by_hop, refusal, web};
 use mesh_proto::target::Target;
 
 use super::forwarded::Client;
 use super::path::Scheme;
-use crate::http::{hop_by_hop, refusal, web};
 
 /// The user's token for the ingress. Never forwarded.
 pub(super) const X_MESH_TOKEN: HeaderName = HeaderName::from_static("x-mesh-token");

@@ -10,8 +10,7 @@ use std::net::{IpAddr, SocketAddr};
 use http::Version;
 use http::header::{HOST, HeaderMap, HeaderValue, ORIGIN};
 use http::uri::Authority;
-
-use crate::http::web;
+use mesh_io::http::web;
 
 /// The host names of an ingress.
 #[derive(Debug, Clone)]

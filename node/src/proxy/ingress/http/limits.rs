@@ -3,6 +3,7 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use mesh_io::slots::{ApplicationId, Slot, SlotLimit};
 use mesh_proto::refusal::Reason;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -12,7 +13,6 @@ use super::access::AccessLogEntry;
 use super::exchange::UserConnection;
 use super::respond::ErrorResponse;
 use super::route::Route;
-use crate::io::slots::{ApplicationId, Slot, SlotLimit};
 
 /// The most requests that wait because of a site's `requests_max`. One page can send 100 at once.
 const QUEUE_REQUESTS_MAX: usize = 256;

@@ -4,16 +4,16 @@ use std::sync::Arc;
 
 use http::header::{ACCEPT, AUTHORIZATION, COOKIE};
 use http::{HeaderMap, HeaderName, HeaderValue, Request};
+use mesh_core::config::{HeaderEdits, LoginService};
+use mesh_io::http::body::ReceivedBody;
+use mesh_io::http::web;
+use mesh_io::http::{hop_by_hop, request_target};
 use mesh_proto::refusal::Reason;
 
 use super::forwarded::Client;
 use super::respond::ErrorResponse;
 use super::route::requested;
 use super::site_path::PathReadings;
-use crate::config::{HeaderEdits, LoginService};
-use crate::http::body::ReceivedBody;
-use crate::http::web;
-use crate::http::{hop_by_hop, request_target};
 use crate::proxy::ingress::auth;
 
 /// A query that a login service must answer with 2xx before a request is forwarded.

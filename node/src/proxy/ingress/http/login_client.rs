@@ -11,8 +11,12 @@ use bytes::Bytes;
 use http::{Request, Response, Uri};
 use http_body_util::Empty;
 use hyper_util::client::legacy::Client;
-use hyper_util::client::legacy::connect::{Connected, Connection};
 use hyper_util::rt::{TokioIo, TokioTimer};
+use mesh_io::http::executor::TrackedExecutor;
+use mesh_io::http::fetch;
+use mesh_io::http::hop_by_hop;
+use mesh_io::net::{BoxFuture, Socket, connector};
+use mesh_io::throttle::Throttle;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
@@ -20,11 +24,6 @@ use tokio_util::sync::CancellationToken;
 use super::login::LoginQuery;
 use super::respond::ErrorResponse;
 use super::target_tls;
-use crate::http::executor::TrackedExecutor;
-use crate::http::fetch;
-use crate::http::hop_by_hop;
-use crate::io::net::{BoxFuture, Socket, connector};
-use crate::io::throttle::Throttle;
 use crate::proxy::ingress::Ingress;
 
 /// The time for a whole answer, including the wait for a connection.
@@ -184,12 +183,5 @@ impl tower::Service<Uri> for LoginConnector {
         // hyper continues an attempt in the background if another connection becomes free first.
         let connecting = tokio::time::timeout(2 * ANSWER_TIMEOUT, self.clone().connect(url));
         Box::pin(async move { Ok(TokioIo::new(connecting.await??)) })
-    }
-}
-
-/// Required by hyper-util's pool.
-impl Connection for Box<dyn Socket> {
-    fn connected(&self) -> Connected {
-        Connected::new()
     }
 }

@@ -3,9 +3,9 @@
 
 use http::header::CONNECTION;
 use http::{HeaderValue, Request, Response, StatusCode, Version};
+use mesh_io::http::hop_by_hop;
 
 use super::exchange::UserConnection;
-use crate::http::hop_by_hop;
 use crate::proxy::Phase;
 use crate::proxy::lifecycle::Lifecycle;
 

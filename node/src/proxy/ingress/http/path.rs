@@ -3,11 +3,10 @@
 use std::fmt;
 
 use http::uri::PathAndQuery;
+use mesh_io::http::request_target;
 use mesh_proto::name::AgentRef;
 use mesh_proto::target::Target;
 use percent_encoding::percent_decode_str;
-
-use crate::http::request_target;
 
 /// The format of a request path, as shown in errors.
 pub(super) const FORM: &str = "/client/<agent>/<http or https>/<host:port>/<path>";

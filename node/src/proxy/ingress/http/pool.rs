@@ -9,13 +9,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use mesh_core::config::TargetTlsName;
 use mesh_proto::name::AgentRef;
 use mesh_proto::principal::Principal;
 use mesh_proto::target::Target;
 use tokio::time::Instant;
 
 use super::path::Scheme;
-use crate::config::TargetTlsName;
 use crate::proxy::router::StreamWaits;
 
 /// The number of idle connections that a key can always keep.

@@ -7,14 +7,14 @@ use http::header::{
     WWW_AUTHENTICATE,
 };
 use http::{Response, StatusCode};
+use mesh_core::api::kube;
+use mesh_io::escape;
+use mesh_io::http::{refusal, web};
 use mesh_proto::refusal::Reason;
 use mesh_proto::wire::TraceId;
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 
 use super::path::FORM;
-use crate::api::kube;
-use crate::http::{refusal, web};
-use crate::io::escape;
 use crate::proxy::ingress::auth::AuthError;
 use crate::proxy::router::DialError;
 

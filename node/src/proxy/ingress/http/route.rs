@@ -9,6 +9,12 @@ use std::time::Duration;
 
 use http::uri::PathAndQuery;
 use http::{HeaderValue, Method, Request, Version};
+use mesh_core::config::{
+    AgentSelector, AuthSpec, Backend, HeaderEdits, IngressProtocol, Site, TargetTlsName,
+};
+use mesh_io::http::body::ReceivedBody;
+use mesh_io::http::{hop_by_hop, request_target};
+use mesh_io::slots::ApplicationId;
 use mesh_proto::principal::Principal;
 use mesh_proto::refusal::Reason;
 
@@ -22,12 +28,6 @@ use super::path::{self, PathError, Scheme};
 use super::respond::ErrorResponse;
 use super::site_path::UrlMapping;
 use super::{headers, preflight, webdav};
-use crate::config::{
-    AgentSelector, AuthSpec, Backend, HeaderEdits, IngressProtocol, Site, TargetTlsName,
-};
-use crate::http::body::ReceivedBody;
-use crate::http::{hop_by_hop, request_target};
-use crate::io::slots::ApplicationId;
 use crate::proxy::ingress::{IngressSettings, auth};
 
 /// The sender and the destination of a request, which is authenticated except for `login`.

@@ -5,11 +5,11 @@ use http::header::{
     CONTENT_LOCATION, Entry, HeaderMap, HeaderName, HeaderValue, LOCATION, REFERER, SET_COOKIE,
 };
 use http::uri::Authority;
+use mesh_io::http::request_target;
 use percent_encoding::percent_decode_str;
 
 use super::forwarded::Client;
 use super::path::Scheme;
-use crate::http::request_target;
 
 /// The segments of a path in each of the ways in which servers read it. The ingress forwards a path unchanged, but a
 /// target may decode it, merge slashes, drop `;parameters`, ignore case, or take `\` for `/`.

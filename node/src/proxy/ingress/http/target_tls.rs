@@ -2,13 +2,13 @@
 
 use std::io;
 
+use mesh_core::config::TargetTlsName;
+use mesh_io::clock::WallClock;
 use mesh_proto::target::Target;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{CertificateError, ClientConfig, RootCertStore};
 use tokio_rustls::TlsConnector;
 
-use crate::config::TargetTlsName;
-use crate::io::clock::WallClock;
 use crate::proxy::ingress::Ingress;
 
 /// Returns the TLS config for `https` targets. Certificates are verified against `authorities`, or

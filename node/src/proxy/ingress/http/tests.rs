@@ -16,6 +16,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use certs::{Authority, Credentials, Kind, Request, Validity};
+use mesh_core::config::{AgentConfig, IngressConfig, IngressKind, ProxyConfig};
+use mesh_core::link::hooks::{DialInfo, Hooks};
 use mesh_proto::allow::AllowList;
 use mesh_proto::principal::Principal;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
@@ -23,8 +25,6 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 
 use crate::Agent;
-use crate::config::{AgentConfig, IngressConfig, IngressKind, ProxyConfig};
-use crate::link::hooks::{DialInfo, Hooks};
 use crate::proxy::{Proxy, ProxyParts};
 
 /// The timeout of each test step.

@@ -1,19 +1,16 @@
 //! Forwarding after `101 Switching Protocols`: bytes in both directions, which end as in a tunnel.
 
 use std::io;
-use std::net::SocketAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use hyper::upgrade::OnUpgrade;
-use tokio_rustls::client::TlsStream;
+use mesh_io::forward;
+use mesh_io::http::connection::ConnectionState;
+use mesh_io::http::upgrade::{target_stream, user_socket};
 
 use super::access::AccessLogEntry;
 use super::upstream::Transport;
-use crate::http::connection::ConnectionState;
-use crate::http::upgrade::{target_stream, user_socket};
-use crate::io::forward;
-use crate::io::net::Socket;
 use crate::proxy::Stream;
 use crate::proxy::websocket::{AcceptedRequest, WebSocketServer};
 
@@ -71,18 +68,5 @@ impl Upgrade {
             Transport::Right(target) => forward::sockets(Box::new(socket), target).await,
         }
         .map_err(io::Error::other)
-    }
-}
-
-/// Dropping the stream before its end resets the underlying stream.
-impl Socket for TlsStream<Stream> {
-    fn set_reset_on_close(&self, _: bool) {}
-
-    fn peer_addr(&self) -> Option<SocketAddr> {
-        None
-    }
-
-    fn rehome(self: Box<Self>) -> io::Result<Box<dyn Socket>> {
-        Ok(self)
     }
 }

@@ -2,11 +2,11 @@
 
 use http::header::CONNECTION;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request};
+use mesh_io::http::hop_by_hop::list_has;
 
 use super::hosts;
 use super::respond::ErrorResponse;
 use super::route::Route;
-use crate::http::hop_by_hop::list_has;
 
 const DEPTH: HeaderName = HeaderName::from_static("depth");
 const DESTINATION: HeaderName = HeaderName::from_static("destination");

@@ -7,10 +7,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
 
+use mesh_io::net::Socket;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::Placement;
-use crate::io::net::Socket;
 
 /// Registers its socket with the caller's runtime at the first use after a move.
 #[derive(Debug)]

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use mesh_core::api::admin_api::StepState;
 use mesh_proto::name::{AgentName, NodeName};
 use mesh_proto::refusal::Reason;
 use mesh_proto::target::IpProtocol;
@@ -11,7 +12,6 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::Instant;
 
 use super::suggestions::{COMPARED_MAX, similar};
-use crate::api::admin_api::StepState;
 use crate::proxy::Stream;
 use crate::proxy::mesh::{is_active, state_name};
 use crate::proxy::report::Observer;

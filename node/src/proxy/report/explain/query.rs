@@ -1,12 +1,12 @@
 //! Parses the request of `mesh explain`.
 
+use mesh_core::api::admin_api::ExplainRequest;
+use mesh_core::config::AgentSelector;
 use mesh_proto::grant::InvalidPattern;
 use mesh_proto::name::{InvalidName, ServiceName};
 use mesh_proto::principal::{InvalidPrincipal, Principal};
 use mesh_proto::target::{DialTarget, InvalidTarget, IpProtocol};
 
-use crate::api::admin_api::ExplainRequest;
-use crate::config::AgentSelector;
 use crate::proxy::report::explain_backend::SiteUrl;
 
 /// A parameter of the request is invalid.

@@ -1,10 +1,10 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
 
+use mesh_io::http::hop_by_hop::wanted_upgrade;
 use proptest::prelude::*;
 
 use super::super::forwarded::element as forwarded;
 use super::*;
-use crate::http::hop_by_hop::wanted_upgrade;
 
 fn map(fields: &[(&str, &str)]) -> HeaderMap {
     let mut headers = HeaderMap::new();

@@ -1,12 +1,12 @@
 //! Finds the principal of a request, from its token or the certificate of its client.
 
 use http::{HeaderValue, Request};
+use mesh_core::config::{AuthSpec, Authorities};
+use mesh_io::http::body::ReceivedBody;
 use mesh_proto::principal::Principal;
 use mesh_proto::refusal::Reason;
 
 use super::Lookup;
-use crate::config::{AuthSpec, Authorities};
-use crate::http::body::ReceivedBody;
 use crate::proxy::ingress::auth;
 use crate::proxy::ingress::http::respond::ErrorResponse;
 use crate::proxy::ingress::tls::ONLY_USERS;

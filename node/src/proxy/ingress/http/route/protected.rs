@@ -1,12 +1,12 @@
 //! Keeps a request to one site from reaching the paths of another site of its name, which has other access rules.
 
 use http::Request;
+use mesh_core::config::{AuthSpec, Site};
+use mesh_io::http::body::ReceivedBody;
 use mesh_proto::principal::Principal;
 use mesh_proto::site::NameMatch;
 
 use super::{Lookup, Route, mapping_of};
-use crate::config::{AuthSpec, Site};
-use crate::http::body::ReceivedBody;
 use crate::proxy::ingress::auth;
 use crate::proxy::ingress::http::respond::ErrorResponse;
 use crate::proxy::ingress::http::site_path::{PathReadings, UrlMapping};

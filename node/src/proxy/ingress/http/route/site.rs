@@ -2,14 +2,14 @@
 
 use http::uri::Authority;
 use http::{HeaderMap, HeaderValue, Request};
+use mesh_core::config::{AuthSpec, Site, SiteScheme};
+use mesh_io::http::body::ReceivedBody;
+use mesh_io::http::{request_target, web};
 use mesh_proto::principal::Principal;
 use mesh_proto::refusal::Reason;
 use mesh_proto::site::SiteTable;
 
 use super::{Lookup, Route, mapping_of, requested};
-use crate::config::{AuthSpec, Site, SiteScheme};
-use crate::http::body::ReceivedBody;
-use crate::http::{request_target, web};
 use crate::proxy::ingress::auth;
 use crate::proxy::ingress::http::login::{IdentityFields, LoginQuery};
 use crate::proxy::ingress::http::path::Scheme;

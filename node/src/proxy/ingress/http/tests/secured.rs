@@ -1,12 +1,12 @@
 //! Tokens, TLS with users and targets, and client certificates.
 
+use mesh_core::config::{IngressAuth, IngressTls, TokenTable};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use super::*;
-use crate::config::{IngressAuth, IngressTls, TokenTable};
 
 const TOKEN: &str = "0123456789abcdef0123";
 
@@ -296,7 +296,7 @@ async fn requests_after_the_expiry_of_a_client_certificate_are_rejected() {
         target.addr,
         "GET TARGET/ HTTP/1.1\r\nHOST\r\nConnection: close\r\n\r\n",
     );
-    let now = || crate::io::clock::WallClock::system().unix_time();
+    let now = || mesh_io::clock::WallClock::system().unix_time();
     // On a busy host, the certificate may expire before the handshake.
     let mut lives = [2, 4, 8, 16].into_iter();
     let answer = loop {

@@ -10,6 +10,11 @@ use hyper::body::{Body as _, Incoming};
 use hyper::client::conn::TrySendError;
 use hyper::client::conn::http1::SendRequest;
 use hyper::rt::Executor as _;
+use mesh_core::config::AgentSelector;
+use mesh_core::observe::metrics::StreamMeter;
+use mesh_io::http::idle::IdleTimer;
+use mesh_io::http::target_io::RequestLine;
+use mesh_io::http::{client, hop_by_hop, request_target};
 use mesh_proto::grant::DialScope;
 use mesh_proto::name::AgentRef;
 use mesh_proto::refusal::Reason;
@@ -22,11 +27,6 @@ use super::{
     Delivery, DeliveryError, IdleConnections, PoolKey, RequestBody, Route, Upstream, is_repeatable,
     repetition, stream_of,
 };
-use crate::config::AgentSelector;
-use crate::http::idle::IdleTimer;
-use crate::http::target_io::RequestLine;
-use crate::http::{client, hop_by_hop, request_target};
-use crate::observe::metrics::StreamMeter;
 use crate::proxy::router::{DialError, DialRequest, DialVersion, Router, StreamRoute};
 
 /// The maximum number of authenticated connections for one connection of a user.

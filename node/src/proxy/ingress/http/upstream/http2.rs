@@ -3,6 +3,10 @@
 use std::sync::Arc;
 
 use http::{Request, Response};
+use mesh_io::http::body::ReceivedBody;
+use mesh_io::http::hop_by_hop;
+use mesh_io::http::http2::{Attempts, Http2Sender, REQUESTS_MAX, SendFailure};
+use mesh_io::http::idle::IdleTimer;
 use mesh_proto::name::AgentRef;
 use mesh_proto::refusal::Reason;
 use mesh_proto::wire::TraceContext;
@@ -13,10 +17,6 @@ use tokio::time::Instant;
 use super::{
     Delivery, DeliveryError, Pool, RequestBody, Transport, Upstream, repetition, stream_of,
 };
-use crate::http::body::ReceivedBody;
-use crate::http::hop_by_hop;
-use crate::http::http2::{Attempts, Http2Sender, REQUESTS_MAX, SendFailure};
-use crate::http::idle::IdleTimer;
 use crate::proxy::router::{DialError, DialVersion, Router, StreamRoute};
 
 /// A connection, or its dial. The pool has one handle, and each request has one until the head of its response.

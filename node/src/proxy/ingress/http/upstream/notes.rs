@@ -3,11 +3,11 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use mesh_io::http::idle::IdleLimit;
 use parking_lot::Mutex;
 use rustls::pki_types::ServerName;
 
 use super::PoolKey;
-use crate::http::idle::IdleLimit;
 
 /// The most notes of an ingress. It forgets all of them when there is no room for another.
 const NOTES_MAX: usize = 8192;

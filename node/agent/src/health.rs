@@ -1,0 +1,194 @@
+//! Health checks of the agent's services. The connections report the results to their proxies.
+
+mod schedule;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context as _, anyhow, ensure};
+use futures_util::stream::{FuturesUnordered, StreamExt as _};
+use http::{Request, header};
+use http_body_util::Full;
+use mesh_core::api::admin_api::Problem;
+use mesh_core::config::{HealthCheck, ServiceConfig};
+use mesh_core::link::targets::Targets;
+use mesh_core::observe::problems::failing_checks;
+use mesh_io::http::fetch;
+use mesh_io::tasks::sleep_until;
+use mesh_proto::name::ServiceName;
+use mesh_proto::target::Target;
+use mesh_proto::wire::Protocol;
+use rustls_pki_types::ServerName;
+use tokio::time::Instant;
+use tokio_rustls::TlsConnector;
+
+use self::schedule::Schedule;
+use super::AgentContext;
+
+const LOG_TARGET: &str = "node::agent::health";
+
+/// The least time between two reports of changed results, each of which sends all services to each proxy.
+const REPORT_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The limit for one check.
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The most bytes of a response body that are read.
+const BODY_BYTES_MAX: usize = 64 << 10;
+
+/// Checks the services at each interval and after each reload. Never completes.
+pub(super) async fn run(context: Arc<AgentContext>) {
+    let context = &*context;
+    let mut config_changes = context.config.changes();
+    let mut schedule = Schedule::new(Instant::now());
+    let mut running = FuturesUnordered::new();
+    let errors = &context.check_errors;
+    let mut next_report = Instant::now();
+    loop {
+        config_changes.mark_unchanged();
+        let checks = configured_checks(context);
+        schedule.set_services(checks.keys(), Instant::now());
+        errors.lock().retain(|name, _| checks.contains_key(name));
+        context.metrics.set_checks(checks.keys(), &errors.lock());
+        loop {
+            while let Some(name) = schedule.start_due(Instant::now()) {
+                let Some((service, kind)) = checks.get(&name).cloned() else {
+                    continue;
+                };
+                running.push(async move {
+                    let result = check(context, &service, &kind).await;
+                    (name, (service, kind), result)
+                });
+            }
+            let has_changed = !context.failing.now().iter().eq(errors.lock().keys());
+            tokio::select! {
+                biased;
+                () = config_changes.changed() => break,
+                () = sleep_until(has_changed.then_some(next_report)) => {
+                    let failing = errors.lock().keys().cloned().collect();
+                    context.failing.replace(failing);
+                    context.metrics.set_checks(checks.keys(), &errors.lock());
+                    next_report = Instant::now() + REPORT_INTERVAL;
+                }
+                Some((name, checked, result)) = running.next() => {
+                    if checks.get(&name) == Some(&checked) {
+                        schedule.finish(&name, Instant::now());
+                        record(context, &name, result);
+                    } else {
+                        schedule.repeat(&name, Instant::now());
+                    }
+                }
+                () = sleep_until(schedule.next_due()) => {}
+            }
+        }
+    }
+}
+
+fn configured_checks(
+    context: &AgentContext,
+) -> BTreeMap<ServiceName, (ServiceConfig, HealthCheck)> {
+    let config = context.config();
+    let checks = config.services.iter().filter_map(|service| {
+        let kind = config.checks.get(&service.name)?;
+        Some((service.name.clone(), (service.clone(), kind.clone())))
+    });
+    checks.collect()
+}
+
+/// Stores a result, and logs it if it has changed.
+fn record(context: &AgentContext, service: &ServiceName, result: anyhow::Result<()>) {
+    let errors = &context.check_errors;
+    if let Err(error) = result {
+        let error = format!("{error:#}");
+        let previous = errors.lock().insert(service.clone(), error.clone());
+        if previous.is_none() {
+            tracing::warn!(target: LOG_TARGET, %service, error, "a service fails its health check; proxies prefer other agents");
+        }
+    } else {
+        let previous = errors.lock().remove(service);
+        if previous.is_some() {
+            tracing::info!(target: LOG_TARGET, %service, "a service passes its health check again");
+        }
+    }
+}
+
+/// Returns the problem if services fail their checks.
+pub(super) fn problem(context: &AgentContext) -> Option<Problem> {
+    let errors = context.check_errors.lock();
+    let failing: Vec<String> = errors
+        .iter()
+        .map(|(service, error)| format!("{service} ({error})"))
+        .collect();
+    failing_checks(
+        &failing,
+        "repair the service, or correct its `check`; until then, proxies prefer other agents",
+    )
+}
+
+async fn check(
+    context: &AgentContext,
+    service: &ServiceConfig,
+    kind: &HealthCheck,
+) -> anyhow::Result<()> {
+    let until = Instant::now() + TIMEOUT;
+    let late = || format!("{} did not answer within {TIMEOUT:?}", service.address);
+    let config = context.config();
+    let node = format!("the agent {}", context.name);
+    let targets = Targets {
+        network: &context.network,
+        allow: &config.allow,
+        services: &[],
+        workloads: &config.sessions.workloads,
+        node: &node,
+        list: "agent.allow in its config",
+        reveals_dns: true,
+    };
+    let socket = tokio::time::timeout_at(until, targets.connect(&service.address, until))
+        .await
+        .with_context(late)?
+        .map_err(|refused| anyhow!(refused.message))?;
+    let HealthCheck::Http(http) = kind else {
+        return Ok(());
+    };
+    let host = match (&http.host, service.address.port()) {
+        (Some(host), _) => host.clone(),
+        (None, Some(_)) => service.address.to_string(),
+        (None, None) => "localhost".to_owned(),
+    };
+    let request = Request::get(&http.path)
+        .header(header::HOST, &host)
+        .header(header::USER_AGENT, "mesh-health-check")
+        .header(header::CONNECTION, "close")
+        .body(Full::default())?;
+    let exchange = async {
+        if service.protocol != Protocol::Https {
+            return anyhow::Ok(fetch::send(socket, request).await?);
+        }
+        // The check carries no data of clients, and only the ingress knows the authority of the service.
+        let connector = TlsConnector::from(Arc::new(certs::unauthenticated_client_config()?));
+        let tls = connector.connect(server_name(&host)?, socket);
+        Ok(fetch::send(tls.await?, request).await?)
+    };
+    let (response, _connection) = tokio::time::timeout_at(until, exchange)
+        .await
+        .with_context(late)??;
+    let status = response.status();
+    // Unread data would reset the connection, which many servers log as an error.
+    let _ = tokio::time::timeout_at(until, fetch::read_body(response, BODY_BYTES_MAX)).await;
+    ensure!(
+        http.accepts(status),
+        "{} answered {status} for the host {host}; if it is healthy, set check_host or check_status",
+        service.address
+    );
+    Ok(())
+}
+
+/// Returns the TLS server name for the value of a `Host` field.
+fn server_name(host: &str) -> anyhow::Result<ServerName<'static>> {
+    match Target::default_port(host, 443)? {
+        Target::Address(address) => Ok(address.ip().into()),
+        Target::Host { host, .. } => Ok(host.to_string().try_into()?),
+        Target::Unix(_) | Target::Service(_) => Err(anyhow!("{host} is not a host")),
+    }
+}

@@ -1,0 +1,183 @@
+//! `service:kube`: forwards the requests of a user to the API server, with the agent's token and the user's name.
+//!
+//! A stream has one principal and its own connection to the API server. It ends when a reload removes a right of that
+//! principal, because the API server authorizes a watch or an upgrade only once.
+
+mod impersonation;
+
+use std::io;
+use std::sync::Arc;
+
+use http::header::{CONTENT_TYPE, UPGRADE, WARNING};
+use http::{HeaderValue, Method, Request, Response, StatusCode, Version};
+use mesh_core::api::kube;
+use mesh_core::link::denied;
+use mesh_core::link::quic::TunnelStream;
+use mesh_io::http::abandoned::HalfClosedClients;
+use mesh_io::http::hop_by_hop;
+use mesh_io::http::transparent::{self, Handler, RelayBody, Upstream, full};
+use mesh_io::net::{Socket, pipe};
+use mesh_io::slots::ApplicationId;
+use mesh_proto::principal::Principal;
+use mesh_proto::target::Target;
+use tokio::time::timeout;
+
+use self::impersonation::{Impersonation, Refusal};
+use super::client::TIMEOUT;
+use super::server;
+use crate::AgentContext;
+
+/// Returns whether `target` is the Kubernetes API, and this agent offers it.
+pub(crate) fn is_target(agent: &AgentContext, target: &Target) -> bool {
+    cfg!(feature = "kubernetes")
+        && kube::is_target(target)
+        && !agent.config().sessions.kubernetes.access.is_empty()
+}
+
+/// Serves a stream that a proxy has dialled on behalf of `user`. After `leaving`, it ends as soon as it is idle.
+pub(crate) async fn serve(
+    agent: Arc<AgentContext>,
+    user: Principal,
+    stream: TunnelStream,
+    leaving: impl Future<Output = ()> + Send,
+) {
+    let (socket, forwarding) = pipe::from_tunnel(stream);
+    let relay = ApiRelay { agent, user };
+    let relayed = Box::pin(transparent::serve(socket, None, relay.clone(), leaving));
+    tokio::select! {
+        // First, so that it sees each config with which a request is forwarded.
+        biased;
+        why = relay.revoked() => tracing::info!(target: "audit", who = %relay.user, action = %"kube", why, "ended"),
+        _ = futures_util::future::join(relayed, forwarding) => {}
+    }
+}
+
+#[derive(Clone)]
+struct ApiRelay {
+    agent: Arc<AgentContext>,
+    user: Principal,
+}
+
+impl ApiRelay {
+    /// Returns the user's identity in Kubernetes according to the current config.
+    fn impersonation(&self) -> Result<Impersonation, Refusal> {
+        let config = self.agent.config();
+        denied::check_principal(&config, &self.user).map_err(Refusal::forbidden)?;
+        let rules = &config.sessions.kubernetes.access;
+        Impersonation::of(&self.user, rules, &self.agent.name)
+    }
+
+    /// Completes with the reason when the user loses the access, or a group.
+    async fn revoked(&self) -> String {
+        let mut reloads = self.agent.config.changes();
+        let mut before = self.impersonation().ok();
+        loop {
+            reloads.changed().await;
+            match (before, self.impersonation()) {
+                (Some(_), Err(refusal)) => return refusal.message,
+                (Some(before), Ok(now)) if !now.has_groups_of(&before) => {
+                    return "a group was removed from kubernetes.access".to_owned();
+                }
+                (_, now) => before = now.ok(),
+            }
+        }
+    }
+
+    async fn forward(
+        &self,
+        request: Request<RelayBody>,
+        target: &Upstream,
+    ) -> Result<Response<RelayBody>, Refusal> {
+        let version = request.version();
+        let mut request = self.impersonation()?.apply(request)?;
+        server::authorize(request.headers_mut())
+            .map_err(|error| self.unavailable(&format!("{error:#}")))?;
+        let wants_upgrade = request.headers().contains_key(UPGRADE);
+        let response = target.send(request, self).await;
+        let mut response = response.map_err(|error| self.unavailable(&error.to_string()))?;
+        let status = response.status();
+        if status == StatusCode::SWITCHING_PROTOCOLS && !wants_upgrade {
+            return Err(self.unavailable("it answered with an upgrade that was not requested"));
+        }
+        hop_by_hop::to_user(response.headers_mut(), status, version);
+        *response.version_mut() = Version::HTTP_11;
+        Ok(response)
+    }
+
+    fn unavailable(&self, why: &str) -> Refusal {
+        let agent = &self.agent.name;
+        Refusal {
+            status: StatusCode::BAD_GATEWAY,
+            message: format!("the agent {agent} cannot use the Kubernetes API: {why}"),
+        }
+    }
+}
+
+impl Handler for ApiRelay {
+    const IS_HTTP1_ONLY: bool = true;
+
+    async fn connect(&self) -> io::Result<Box<dyn Socket>> {
+        match timeout(TIMEOUT, Box::pin(server::connect(&self.agent))).await {
+            Ok(connected) => connected.map_err(|error| io::Error::other(format!("{error:#}"))),
+            Err(_) => Err(io::Error::other(format!(
+                "no connection to the API server within {TIMEOUT:?}"
+            ))),
+        }
+    }
+
+    fn half_closed_clients(&self) -> Option<(&HalfClosedClients, ApplicationId)> {
+        Some((&self.agent.half_closed, ApplicationId::of("service:kube")))
+    }
+
+    async fn exchange(
+        &self,
+        request: Request<RelayBody>,
+        target: &Upstream,
+    ) -> io::Result<Response<RelayBody>> {
+        let mut audit = AuditEntry {
+            who: &self.user,
+            method: request.method().clone(),
+            path: request.uri().path().to_owned(),
+            status: None,
+            why: None,
+        };
+        let forwarded = self.forward(request, target).await;
+        let response = forwarded.unwrap_or_else(|Refusal { status, message }| {
+            let mut response = Response::new(full(kube::status(status, &message)));
+            *response.status_mut() = status;
+            let headers = response.headers_mut();
+            headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+            headers.extend(kube::warning(&message).map(|warning| (WARNING, warning)));
+            audit.why = Some(message);
+            response
+        });
+        audit.status = Some(response.status().as_u16());
+        Ok(response)
+    }
+}
+
+/// Logs a request when it is dropped, and so also one that is cancelled before its response.
+struct AuditEntry<'a> {
+    who: &'a Principal,
+    method: Method,
+    /// Without the query, which has the command of an `exec`, and possibly secrets.
+    path: String,
+    status: Option<u16>,
+    /// The agent's own refusal.
+    why: Option<String>,
+}
+
+impl Drop for AuditEntry<'_> {
+    fn drop(&mut self) {
+        tracing::info!(
+            target: "audit",
+            who = %self.who,
+            action = %"kube",
+            method = %self.method,
+            path = self.path,
+            status = self.status,
+            why = self.why,
+            "a request to Kubernetes"
+        );
+    }
+}

@@ -1,0 +1,137 @@
+//! The fields that several models of Kubernetes objects share, and the rule that names a pod's workload.
+
+use std::fmt;
+
+use mesh_core::config::WorkloadKind;
+use serde::Deserialize;
+
+/// The least number of digits in the name of a CronJob's Job, which counts minutes since 1970.
+const SCHEDULE_DIGITS_MIN: usize = 8;
+
+#[derive(Clone, Default, PartialEq, Deserialize)]
+pub(super) struct Owners(Vec<Owner>);
+
+impl Owners {
+    pub(super) fn controller(&self) -> Option<&Owner> {
+        self.0.iter().find(|owner| owner.controller)
+    }
+}
+
+#[derive(Clone, Default, PartialEq, Deserialize)]
+#[serde(default)]
+pub(super) struct Owner {
+    pub(super) kind: String,
+    pub(super) name: String,
+    controller: bool,
+}
+
+impl Owner {
+    /// Returns the workload of the pods that this object controls, unless it is of an unknown kind.
+    pub(super) fn workload(&self) -> Option<(WorkloadKind, &str)> {
+        let name = self.name.as_str();
+        let (stem, suffix) = name.rsplit_once('-').unwrap_or((name, ""));
+        let is_scheduled = suffix.len() >= SCHEDULE_DIGITS_MIN && suffix.parse::<u64>().is_ok();
+        match self.kind.as_str() {
+            "ReplicaSet" => Some((WorkloadKind::Deployment, stem)),
+            "StatefulSet" => Some((WorkloadKind::StatefulSet, name)),
+            "DaemonSet" => Some((WorkloadKind::DaemonSet, name)),
+            "Job" if is_scheduled => Some((WorkloadKind::CronJob, stem)),
+            "Job" => Some((WorkloadKind::Job, name)),
+            _ => None,
+        }
+    }
+
+    /// Whether this object is the workload, or was created by it. A session may also name one Job of a CronJob.
+    pub(super) fn belongs_to(&self, kind: WorkloadKind, name: &str) -> bool {
+        if self.name == name {
+            return self.kind == kind.as_str();
+        }
+        self.workload() == Some((kind, name))
+    }
+}
+
+#[derive(Clone, Default, PartialEq, Deserialize)]
+pub(super) struct Conditions(Vec<Condition>);
+
+impl Conditions {
+    pub(super) fn is_true(&self, name: &str) -> bool {
+        let mut all = self.0.iter();
+        all.any(|condition| condition.r#type == name && condition.status == "True")
+    }
+}
+
+#[derive(Clone, Default, PartialEq, Deserialize)]
+#[serde(default)]
+struct Condition {
+    r#type: String,
+    status: String,
+}
+
+#[derive(Clone, Default, PartialEq, Deserialize)]
+#[serde(default)]
+pub(super) struct Address {
+    pub(super) ip: String,
+}
+
+/// A port of a Service, an EndpointSlice or a container.
+#[derive(Default, PartialEq, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(super) struct Port {
+    pub(super) name: String,
+    pub(super) protocol: String,
+    pub(super) app_protocol: Option<String>,
+    #[serde(alias = "containerPort")]
+    pub(super) port: u16,
+    pub(super) target_port: Option<PortReference>,
+}
+
+/// Selects a port of a container.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+#[serde(untagged)]
+pub(super) enum PortReference {
+    Number(u16),
+    Name(String),
+}
+
+impl fmt::Display for PortReference {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Number(number) => write!(formatter, "{number}"),
+            Self::Name(name) => write!(formatter, "{name:?}"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use mesh_core::config::WorkloadKind::{CronJob, Deployment, Job};
+
+    use super::*;
+
+    fn owner(kind: &str, name: &str) -> Owner {
+        Owner {
+            kind: kind.into(),
+            name: name.into(),
+            controller: true,
+        }
+    }
+
+    #[test]
+    fn only_a_job_with_a_time_in_its_name_belongs_to_a_cron_job() {
+        let numbered = owner("Job", "report-1");
+        assert_eq!(numbered.workload(), Some((Job, "report-1")));
+        assert!(!numbered.belongs_to(CronJob, "report"));
+        let scheduled = owner("Job", "report-29384756");
+        assert_eq!(scheduled.workload(), Some((CronJob, "report")));
+        assert!(scheduled.belongs_to(CronJob, "report"));
+        assert!(scheduled.belongs_to(Job, "report-29384756"));
+    }
+
+    #[test]
+    fn a_replica_set_has_the_name_of_its_deployment_and_one_suffix() {
+        assert!(owner("ReplicaSet", "web-5d8f").belongs_to(Deployment, "web"));
+        for other in ["web", "web-admin-5d8f"] {
+            assert!(!owner("ReplicaSet", other).belongs_to(Deployment, "web"));
+        }
+    }
+}

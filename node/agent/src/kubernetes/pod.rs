@@ -1,0 +1,183 @@
+//! Reads the variables, files and volumes that a workload's container has. Each is either delivered, or named as withheld.
+
+mod downward;
+mod files;
+mod find;
+mod links;
+mod objects;
+mod sources;
+#[cfg(test)]
+mod tests;
+mod variables;
+mod volumes;
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use mesh_proto::name::NodeName;
+
+pub(super) use self::downward::nano_units;
+pub(crate) use self::files::PodFile;
+use self::find::{Found, NoPod};
+pub(super) use self::find::{MESH_LABEL, Selection};
+pub(super) use self::links::use_cluster_ips;
+use self::objects::{Container, Pod, PodSpec};
+use self::sources::Sources;
+pub(crate) use self::variables::Variable;
+use self::variables::Variables;
+pub(crate) use self::volumes::{MountPoints, PodVolume, VolumePod};
+use super::client::{Client, KubernetesError};
+
+/// The annotation by which kubectl chooses among the containers of a pod.
+const DEFAULT_CONTAINER: &str = "kubectl.kubernetes.io/default-container";
+
+/// The reason for what admission has added to a pod, or a rollout has removed from its template.
+const ONLY_IN_POD: &str = "is in the running pod, but not in its template";
+
+/// What a container has. It has no `Debug`, because it may contain secrets.
+#[derive(Default)]
+pub(crate) struct PodContents {
+    pub(crate) variables: Variables,
+    /// The objects that could not be read, such as `secrets/web`, each with the reason.
+    pub(crate) withheld_objects: BTreeMap<String, String>,
+    pub(crate) files: BTreeMap<PathBuf, PodFile>,
+    /// In the order of their paths.
+    pub(crate) volumes: Vec<PodVolume>,
+    /// The files and volumes that the agent cannot build, each with the reason.
+    pub(crate) withheld_paths: BTreeMap<PathBuf, String>,
+    /// Set if the agent's Role has left no variable and no file of the container.
+    pub(crate) nothing_readable: Option<String>,
+}
+
+/// A container of a workload's template. A pod may be older, so it gives only the values of the downward API.
+#[derive(Clone, Copy)]
+struct PodView<'a> {
+    namespace: &'a str,
+    template: &'a Pod,
+    container: &'a Container,
+    /// A ready pod, or else the template.
+    pod: &'a Pod,
+    /// The container as `pod` has it.
+    in_pod: &'a Container,
+    /// The reason why `pod` is the template.
+    no_pod: Option<&'a NoPod>,
+    /// The running pods, also those that are not ready.
+    running: &'a [Pod],
+}
+
+pub(super) async fn read(
+    client: Client<'_>,
+    selection: &Selection,
+) -> Result<PodContents, KubernetesError> {
+    let (found, withheld_objects) = find::workload(client, selection).await?;
+    let mut contents = match found {
+        Some(found) => read_container(client, &found, selection).await?,
+        None => PodContents::default(),
+    };
+    contents.withheld_objects.extend(withheld_objects);
+    Ok(contents)
+}
+
+async fn read_container(
+    client: Client<'_>,
+    found: &Found,
+    selection: &Selection,
+) -> Result<PodContents, KubernetesError> {
+    let containers = &found.template.spec.containers;
+    let names = || Vec::from_iter(containers.iter().map(|it| it.name.as_str())).join(", ");
+    let configured = selection.container.as_ref().map(NodeName::as_str);
+    let annotated = found.template.metadata.annotations.get(DEFAULT_CONTAINER);
+    let preferred = configured.or(annotated.map(String::as_str));
+    let named = container_named(
+        &found.template,
+        preferred.unwrap_or(selection.name.as_str()),
+    );
+    if let (None, Some(name)) = (named, configured) {
+        return Err(KubernetesError::Refused(format!(
+            "{} has no container {name}: set workload.container to one of {}",
+            selection.name,
+            names()
+        )));
+    }
+    let Some(container) = named.or(containers.first()) else {
+        return Ok(PodContents::default());
+    };
+    let view = PodView::new(found, client.namespace.as_str(), container);
+    let sources = Sources::read(client, view).await?;
+    let mut contents = build(view, &sources, links::variables(client))?;
+    if named.is_none() && containers.len() > 1 {
+        let why = format!(
+            "the session has the first of {}; workload.container selects another",
+            names()
+        );
+        contents
+            .withheld_objects
+            .insert("other containers".into(), why);
+    }
+    Ok(contents)
+}
+
+fn container_named<'a>(pod: &'a Pod, name: &str) -> Option<&'a Container> {
+    let mut all = pod.spec.containers.iter();
+    all.find(|container| container.name == name)
+}
+
+fn build(
+    view: PodView<'_>,
+    sources: &Sources,
+    mut links: Variables,
+) -> Result<PodContents, KubernetesError> {
+    if view.template.spec.enable_service_links == Some(false) {
+        links.clear();
+    }
+    let mut contents = PodContents::default();
+    variables::add(&mut contents, view, sources, &links)?;
+    let is_unknown = |variable| matches!(variable, &Variable::Unknown(_));
+    let has_no_value = contents.variables.values().all(is_unknown);
+    links.append(&mut contents.variables);
+    contents.variables = links;
+    files::add(&mut contents, view, sources);
+    if has_no_value && contents.files.is_empty() {
+        contents.nothing_readable = sources.first_forbidden(view);
+    }
+    withhold_name_settings(&mut contents, &view.template.spec);
+    Ok(contents)
+}
+
+/// Names the settings by which a pod resolves names differently from a session. Call it last, because a withheld
+/// object counts as a possible source of variables.
+fn withhold_name_settings(contents: &mut PodContents, spec: &PodSpec) {
+    let aliases = spec.host_aliases.iter().flat_map(|alias| &alias.hostnames);
+    let names = Vec::from_iter(aliases.map(String::as_str)).join(", ");
+    if !names.is_empty() {
+        let why = format!(
+            "sessions do not apply them: {names} must be in service.aliases or your /etc/hosts"
+        );
+        contents.withheld_objects.insert("hostAliases".into(), why);
+    }
+    let dns = &spec.dns_config;
+    if !dns.nameservers.is_empty() || !dns.searches.is_empty() {
+        let why = "sessions use the agent's name servers and search domains: use full names that agent.allow covers";
+        (contents.withheld_objects).insert("dnsConfig".into(), why.into());
+    }
+}
+
+impl<'a> PodView<'a> {
+    fn new(found: &'a Found, namespace: &'a str, container: &'a Container) -> Self {
+        let template = &found.template;
+        let running = found.pod.as_ref().and_then(|pod| {
+            let in_pod = container_named(pod, &container.name).ok_or(&NoPod::NotReady)?;
+            Ok((pod, in_pod))
+        });
+        let (pod, in_pod) = running.unwrap_or((template, container));
+        Self {
+            namespace,
+            template,
+            container,
+            pod,
+            in_pod,
+            no_pod: running.err(),
+            running: &found.running,
+        }
+    }
+}

@@ -1,0 +1,268 @@
+//! A pod behind an intercepted Service: who may intercept it, and the plan for its tap.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use mesh_core::api::workload::WorkloadName;
+use mesh_core::config::{NameOrAny, SessionsConfig, WorkloadKind};
+use mesh_proto::backoff::Backoff;
+use mesh_proto::intercept::InterceptRule;
+use mesh_proto::principal::Principal;
+use serde::Deserialize;
+use serde_json::Value;
+
+use super::TapTarget;
+use crate::kubernetes::fields::{Address, Conditions, Owner, Owners, Port, PortReference};
+use crate::kubernetes::pod::{MESH_LABEL, nano_units};
+use crate::kubernetes::watch::Watched;
+use crate::tap::plan::{Plan, Probes};
+
+/// The remedy for a pod that cannot have a tap.
+pub(super) const FALLBACK: &str = "put the agent in front of the Service, with service.listen";
+
+/// The containers of service meshes. A tap would get the traffic before them, encrypted and without their checks.
+const MESH_SIDECARS: [&str; 5] = [
+    "istio-proxy",
+    "linkerd-proxy",
+    "consul-dataplane",
+    "kuma-sidecar",
+    "envoy-sidecar",
+];
+const AMBIENT_ANNOTATION: &str = "ambient.istio.io/redirection";
+
+#[derive(Default, PartialEq, Deserialize)]
+#[serde(default)]
+pub(super) struct Pod {
+    pub(super) metadata: Metadata,
+    spec: Spec,
+    status: PodStatus,
+}
+
+#[derive(Default, PartialEq, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(super) struct Metadata {
+    pub(super) name: String,
+    pub(super) uid: String,
+    deletion_timestamp: Option<String>,
+    labels: BTreeMap<String, String>,
+    annotations: BTreeMap<String, serde::de::IgnoredAny>,
+    owner_references: Owners,
+}
+
+#[derive(Default, PartialEq, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct Spec {
+    host_network: bool,
+    #[serde(rename = "hostPID")]
+    host_pid: bool,
+    resources: Value,
+    containers: Vec<Container>,
+    init_containers: Vec<Container>,
+}
+
+#[derive(Default, PartialEq, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct Container {
+    name: String,
+    ports: Vec<Port>,
+    resources: Value,
+    liveness_probe: Value,
+    readiness_probe: Value,
+    startup_probe: Value,
+}
+
+#[derive(Default, PartialEq, Deserialize)]
+#[serde(default)]
+struct PodStatus {
+    phase: String,
+    conditions: Conditions,
+    #[serde(rename = "hostIP")]
+    host_ip: String,
+    #[serde(rename = "hostIPs")]
+    host_ips: Vec<Address>,
+}
+
+impl Watched for Pod {
+    const GROUP: &str = "api/v1";
+    const RESOURCE: &str = "pods";
+    const RETRY: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(10));
+    const PLURAL: &str = "pods";
+    const WITHOUT_RIGHT: &str = "with the verbs list and watch";
+
+    fn name(&self) -> &str {
+        &self.metadata.name
+    }
+}
+
+impl Pod {
+    /// Whether its containers are starting or running. A tap that starts with them misses the fewest requests.
+    pub(super) fn has_started(&self) -> bool {
+        self.status.phase == "Running"
+            || (self.status.phase == "Pending" && self.status.conditions.is_true("Initialized"))
+    }
+
+    /// Whether a Service may send it new connections, now or soon.
+    pub(super) fn is_serving(&self) -> bool {
+        self.status.phase == "Running" && !self.is_ending()
+    }
+
+    pub(super) fn is_ending(&self) -> bool {
+        self.metadata.deletion_timestamp.is_some()
+    }
+
+    /// Checks the rights in the table of the pod's own workload, because a Service may select the pods of several.
+    pub(super) fn permits(&self, rights: &Rights<'_>, rule: &InterceptRule) -> Result<(), String> {
+        let Rights {
+            sessions,
+            target,
+            own_namespace,
+        } = *rights;
+        let (kind, name) = self.workload();
+        let (label, value) = MESH_LABEL;
+        if self
+            .metadata
+            .labels
+            .get(label)
+            .is_some_and(|found| found == value)
+        {
+            return Err(format!(
+                "{name} is a part of the mesh, by its label {label}"
+            ));
+        }
+        let user = Principal::User(rule.flag.user().clone());
+        let workload = format!("{name}.{}", target.namespace).parse::<WorkloadName>();
+        let table = workload
+            .ok()
+            .and_then(|workload| sessions.workload(&workload));
+        let table = table
+            .filter(|table| table.kind.is_none_or(|wanted| wanted == kind))
+            .filter(|table| {
+                table.name != NameOrAny::Any || own_namespace != target.namespace.as_str()
+            })
+            .filter(|table| table.who.iter().any(|who| who.matches(&user)));
+        let key = match table {
+            None => "workload.who",
+            Some(table) if !target.is_listed_in(sessions, table) => "workload.intercept",
+            Some(table) if rule.all && !table.intercept_all => "workload.intercept_all",
+            Some(_) => return Ok(()),
+        };
+        Err(format!(
+            "{user} needs {key} for the {} {name}",
+            kind.as_str()
+        ))
+    }
+
+    /// Returns the plan for the pod's tap, without intercepts, or why the pod cannot have one.
+    pub(super) fn plan(&self, target: &TapTarget) -> Result<Plan, String> {
+        let (spec, mut containers) = (&self.spec, self.containers());
+        if spec.host_network || spec.host_pid {
+            return Err(format!(
+                "a tap in a pod with hostNetwork or hostPID would reach the node: {FALLBACK}"
+            ));
+        }
+        if containers.any(|container| MESH_SIDECARS.contains(&container.name.as_str()))
+            || self.metadata.annotations.contains_key(AMBIENT_ANNOTATION)
+        {
+            return Err(format!(
+                "a tap would bypass the pod's service mesh: {FALLBACK}"
+            ));
+        }
+        let port = self
+            .containers()
+            .find_map(|container| container.port(&target.port));
+        let port = port
+            .ok_or_else(|| format!("no container has the Service's targetPort {}", target.port))?;
+        let mut plan = Plan {
+            service: target.name.clone(),
+            port,
+            is_http: target.is_http,
+            probes: Probes::default(),
+            memory_bytes: self.memory_limit(),
+            intercepts: Vec::new(),
+        };
+        for container in self.containers() {
+            for probe in [
+                &container.liveness_probe,
+                &container.readiness_probe,
+                &container.startup_probe,
+            ] {
+                let uses_port = |action: &str| {
+                    PortReference::deserialize(&probe[action]["port"])
+                        .is_ok_and(|probed| container.port(&probed) == Some(port))
+                };
+                if ["httpGet", "tcpSocket", "grpc"].into_iter().any(uses_port) {
+                    let addresses = self.status.host_ips.iter().map(|address| &address.ip);
+                    let addresses = addresses.chain([&self.status.host_ip]);
+                    plan.probes.sources = addresses.filter_map(|ip| ip.parse().ok()).collect();
+                }
+                plan.is_http |= uses_port("grpc");
+                if uses_port("httpGet") && probe["httpGet"]["scheme"] != "HTTPS" {
+                    plan.is_http = true;
+                    plan.probes.paths.extend(disguised_path(&probe["httpGet"]));
+                }
+            }
+        }
+        Ok(plan)
+    }
+
+    /// In bytes. Without a limit of its own, a pod has one only if all its containers do.
+    fn memory_limit(&self) -> Option<u64> {
+        let limit = |resources: &Value| nano_units(resources["limits"]["memory"].as_str()?);
+        let containers = self
+            .spec
+            .containers
+            .iter()
+            .map(|container| limit(&container.resources));
+        let nano_bytes = limit(&self.spec.resources).or(containers.sum())?;
+        u64::try_from(nano_bytes / 1_000_000_000).ok()
+    }
+
+    fn containers(&self) -> impl Iterator<Item = &Container> {
+        self.spec
+            .containers
+            .iter()
+            .chain(&self.spec.init_containers)
+    }
+
+    /// Returns the object by whose name sessions know the pod.
+    fn workload(&self) -> (WorkloadKind, &str) {
+        let owner = self.metadata.owner_references.controller();
+        owner
+            .and_then(Owner::workload)
+            .unwrap_or((WorkloadKind::Pod, self.metadata.name.as_str()))
+    }
+}
+
+/// What decides who may intercept the pods of a Service.
+#[derive(Clone, Copy)]
+pub(super) struct Rights<'a> {
+    pub(super) sessions: &'a SessionsConfig,
+    pub(super) target: &'a TapTarget,
+    /// That of the agent's pod.
+    pub(super) own_namespace: &'a str,
+}
+
+impl Container {
+    /// Resolves a number, or the name of one of the container's ports.
+    fn port(&self, port: &PortReference) -> Option<u16> {
+        match port {
+            PortReference::Number(number) => Some(*number),
+            PortReference::Name(name) => self
+                .ports
+                .iter()
+                .find(|own| own.name == *name && own.protocol != "UDP")
+                .map(|own| own.port),
+        }
+    }
+}
+
+/// Returns the path of an HTTP probe that sets its own `User-Agent`.
+fn disguised_path(probe: &Value) -> Option<String> {
+    let mut names = probe["httpHeaders"]
+        .as_array()?
+        .iter()
+        .filter_map(|header| header["name"].as_str());
+    names.find(|name| name.eq_ignore_ascii_case("user-agent"))?;
+    let path = probe["path"].as_str()?.split('?').next()?;
+    Some(format!("/{}", path.trim_start_matches('/')))
+}

@@ -1,0 +1,165 @@
+//! Follows the pods of one Service, and keeps a channel to the tap of each that an intercept covers.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::sync::Arc;
+
+use mesh_core::api::workload::ReverseQuery;
+use mesh_io::tasks::Tasks;
+use mesh_proto::name::ServiceName;
+use tokio::sync::watch;
+
+use super::TapTarget;
+use super::channel::{Assignment, PodChannel, TapState};
+use super::pod::{Pod, Rights};
+use crate::AgentContext;
+use crate::kubernetes::client::{Client, encode};
+use crate::kubernetes::service_objects::Collection;
+use crate::kubernetes::{server, watch as objects};
+
+/// The most pods of a Service that get a tap. Each has a connection to the API server.
+pub(super) const PODS_MAX: usize = 256;
+
+/// The pods of an intercepted Service.
+#[derive(Default)]
+pub(crate) struct TappedService {
+    pub(super) state: watch::Sender<TapStates>,
+    pub(super) pods: watch::Sender<Collection<Pod>>,
+}
+
+/// By the uid of their pod.
+pub(super) type TapStates = BTreeMap<String, TapState>;
+
+/// By the uid of their pod.
+type Channels = BTreeMap<String, (watch::Sender<Assignment>, Tasks)>;
+
+impl TappedService {
+    /// Never completes. Channels outlast a change of the Service, because open requests use them.
+    pub(super) async fn run(self: Arc<Self>, agent: Arc<AgentContext>, name: ServiceName) {
+        let (mut services, mut reloads) =
+            (agent.kubernetes.services.changes(), agent.config.changes());
+        let mut channels = Channels::new();
+        loop {
+            let target = TapTarget::find(&agent, &name);
+            let changed = async {
+                while TapTarget::find(&agent, &name) == target {
+                    tokio::select! {
+                        biased;
+                        () = services.changed() => {}
+                        () = reloads.changed() => {}
+                    }
+                }
+            };
+            let Some(target) = &target else {
+                for (assignment, _) in channels.values() {
+                    assignment.send_modify(|assignment| assignment.plan.intercepts.clear());
+                }
+                changed.await;
+                continue;
+            };
+            let client = Client {
+                agent: &agent,
+                namespace: &target.namespace,
+            };
+            let labels = target
+                .selector
+                .iter()
+                .map(|(label, value)| format!("{label}={value}"));
+            let query = format!(
+                "?labelSelector={}&",
+                encode(&Vec::from_iter(labels).join(","))
+            );
+            tokio::select! {
+                biased;
+                () = changed => {}
+                () = Box::pin(objects::follow::<Pod>(client, &query, &self.pods)) => {}
+                never = self.assign_pods(&agent, target, &mut channels) => match never {},
+            }
+            self.pods.send_modify(|pods| pods.listed = None);
+        }
+    }
+
+    async fn assign_pods(
+        self: &Arc<Self>,
+        agent: &Arc<AgentContext>,
+        target: &TapTarget,
+        channels: &mut Channels,
+    ) -> Infallible {
+        let (mut intercepts, mut reloads) = (agent.intercepts.changes(), agent.config.changes());
+        let mut pods = self.pods.subscribe();
+        loop {
+            let assignments = assignments(agent, target, &pods.borrow_and_update());
+            channels.retain(|uid, _| assignments.contains_key(uid));
+            for (uid, assignment) in assignments {
+                if let Some((current, _)) = channels.get(&uid) {
+                    current.send_if_modified(|last| {
+                        std::mem::replace(last, assignment.clone()) != assignment
+                    });
+                } else if assignment.needs_tap() && channels.len() < PODS_MAX {
+                    let (sender, receiver) = watch::channel(assignment);
+                    let channel = PodChannel::new(
+                        agent.clone(),
+                        self.clone(),
+                        target.namespace.clone(),
+                        uid.clone(),
+                        receiver,
+                    );
+                    let mut task = Tasks::new("channel to a tap");
+                    task.spawn(channel.run());
+                    channels.insert(uid, (sender, task));
+                }
+            }
+            self.state
+                .send_modify(|state| state.retain(|uid, _| channels.contains_key(uid)));
+            tokio::select! {
+                biased;
+                () = reloads.changed() => {}
+                () = intercepts.changed() => {}
+                _ = pods.changed() => {}
+            }
+        }
+    }
+}
+
+/// Returns what the tap of each pod should do, by uid.
+fn assignments(
+    agent: &AgentContext,
+    target: &TapTarget,
+    pods: &Collection<Pod>,
+) -> BTreeMap<String, Assignment> {
+    let mut intercepts = agent.intercepts.all();
+    intercepts.retain(|intercept| !intercept.rule.expose && intercept.rule.service == target.name);
+    with_rights(agent, target, |rights| {
+        let started = pods.by_name.values().filter(|pod| pod.has_started());
+        let assign = |pod: &Pod| {
+            let mut plan = pod.plan(target).ok()?;
+            let permitted = intercepts
+                .iter()
+                .filter(|it| pod.permits(rights, &it.rule).is_ok());
+            plan.intercepts = permitted
+                .map(|it| (it.id, ReverseQuery::from(&it.rule)))
+                .collect();
+            let assignment = Assignment {
+                pod: pod.metadata.name.clone(),
+                is_ending: pod.is_ending(),
+                plan,
+            };
+            Some((pod.metadata.uid.clone(), assignment))
+        };
+        started.filter_map(assign).collect()
+    })
+}
+
+pub(super) fn with_rights<T>(
+    agent: &AgentContext,
+    target: &TapTarget,
+    check: impl FnOnce(&Rights<'_>) -> T,
+) -> T {
+    // If it is unknown, `*` covers nothing.
+    let own = server::own_namespace().unwrap_or_else(|_| target.namespace.to_string());
+    check(&Rights {
+        sessions: &agent.config().sessions,
+        target,
+        own_namespace: &own,
+    })
+}

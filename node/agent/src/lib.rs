@@ -1,0 +1,341 @@
+//! The agent: dials out to proxies, and connects to the targets that they request.
+//!
+//! | file | contents |
+//! |---|---|
+//! | `pool.rs`, `connect.rs` | maintains the connections that `mesh_proto::pool` requests; one attempt to connect |
+//! | `context.rs`, `lease.rs` | the state of the agent, and that of its pool |
+//! | `proxy_connection.rs`, `replacement.rs` | one connection, and its control stream; its replacement, for UDP or a new certificate |
+//! | `serve.rs`, `targets.rs`, `access.rs` | from a dial to a connected socket; the access log |
+//! | `resume.rs`, `resume/` | streams that outlast their path, and requests to resume them |
+//! | `health.rs` | health checks of services |
+//! | `renewal.rs`, `applicant.rs`, `signer.rs` | renews the agent's certificate; reaches the signer without a valid one; signs those of others |
+//! | `kubernetes/` | services and variables from the Kubernetes API |
+//! | `request_error.rs` | the error response of the signer and of the workload API |
+//! | `tap/` | the process that an agent adds to pods, to intercept them |
+//! | `share.rs`, `share/` | the agent of `mesh share`, and the requests that it reports |
+//! | `workload/` | the API for developer sessions |
+//! | `intercepts.rs`, `intercepts/` | the intercepts of those sessions, and the splitting of traffic |
+//! | `dialer.rs`, `connections.rs` | dials that this agent makes, and the connections for them |
+//! | `leave.rs`, `disconnect.rs`, `failures.rs` | when a leaving agent stops accepting dials; how connections end; limits the log of repeated failures |
+//! | `foreign.rs`, `tunnel.rs` | the same pool in a proxy, for connections to another cluster |
+//! | `report.rs`, `metrics.rs` | the status for the admin API; metrics |
+//!
+//! This crate is a part of `node`, and only what `node` re-exports is stable.
+
+#![allow(
+    missing_docs,
+    reason = "most items are public only for other crates of the workspace"
+)]
+
+#[cfg(any(test, mesh_fuzz))]
+#[macro_use]
+#[path = "../../fuzz/target_macro.rs"]
+mod target_macro;
+
+mod access;
+pub mod applicant;
+mod compat;
+mod connect;
+mod connections;
+mod context;
+pub mod dialer;
+mod disconnect;
+mod failures;
+pub mod foreign;
+mod health;
+mod intercepts;
+mod kubernetes;
+mod lease;
+mod leave;
+#[doc(hidden)]
+pub mod metrics;
+mod pool;
+mod proxy_connection;
+mod renewal;
+mod replacement;
+mod report;
+mod request_error;
+mod resume;
+mod serve;
+pub mod share;
+mod signer;
+pub mod tap;
+mod targets;
+pub mod tunnel;
+mod workload;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use mesh_core::config::{AgentSpec, Role, RoleSpec, RoleStartError, Settings};
+use mesh_core::link::connect::CLOSE_GRACE;
+use mesh_core::link::hooks::Hooks;
+use mesh_core::link::instance;
+use mesh_core::link::quic::keys::EndpointKeys;
+use mesh_core::link::quic::stall::StallBudget;
+use mesh_core::observe::metrics::{MetricsError, NodeMetrics, shards};
+use mesh_io::clock::WallClock;
+use mesh_io::net::{Network, SystemNetwork};
+use mesh_io::tasks::Tasks;
+use mesh_proto::name::InvalidName;
+use mesh_quic::random::Random;
+use prometheus::Registry;
+use tokio::runtime::Handle;
+use tokio::sync::{mpsc, watch};
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+
+pub use self::context::AgentContext;
+use self::context::PoolParts;
+pub use self::dialer::{DialRefused, Dialer, DialerError};
+use self::leave::{Leave, accepts_dials_for};
+use self::metrics::AgentMetrics;
+pub use self::report::Observer;
+use self::share::ShareEvent;
+pub use self::workload::serve_pod_volume;
+use self::workload::service_listener::ServiceListeners;
+
+const LOG_TARGET: &str = "node::agent";
+
+/// An error when an agent starts. Nothing continues to run.
+#[derive(Debug, thiserror::Error)]
+pub enum StartError {
+    /// The metrics could not be registered.
+    #[error("cannot register metrics: {0}; does the registry hold another node's?")]
+    Metrics(#[from] MetricsError),
+}
+
+/// The dependencies of an agent, beside its config. The defaults are those of a real node.
+#[derive(Debug)]
+pub struct AgentParts {
+    /// The sockets and the resolver.
+    pub network: Arc<dyn Network>,
+    /// The registry for the metrics.
+    pub registry: Registry,
+    /// The source of randomness.
+    pub random: Random,
+    /// The clock that certificates are checked against.
+    pub clock: WallClock,
+    /// The application's hooks.
+    pub hooks: Hooks,
+    /// The runtimes over which connections are distributed.
+    pub shards: Vec<Handle>,
+}
+
+impl AgentParts {
+    /// Uses the system's network and clock, no hooks, and the caller's runtime.
+    ///
+    /// # Panics
+    /// Panics outside of a tokio runtime.
+    #[must_use]
+    pub fn new() -> Self {
+        Self {
+            network: Arc::new(SystemNetwork),
+            registry: Registry::new(),
+            random: Random::system(),
+            clock: WallClock::system(),
+            hooks: Hooks::default(),
+            shards: vec![Handle::current()],
+        }
+    }
+}
+
+impl Default for AgentParts {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
+/// A running agent. Dropping it cuts all streams immediately; use [`Agent::shutdown`] to leave in order.
+///
+/// # Shutdown
+///
+/// All of it happens within `drain_deadline`:
+///
+/// 1. The agent sends `Leaving` to each proxy, and still accepts dials. Proxies dial it only if no other process of
+///    its name is connected, so a restart that waits for a long connection does not refuse new users meanwhile.
+/// 2. When the streams that were open before have ended, and at the latest one second before the deadline, it sends
+///    `Leaving` again and refuses further dials. Frequent short requests therefore do not keep the process alive.
+/// 3. A connection closes when its proxy has answered `Released` and no stream is left. At the deadline, the remaining
+///    streams are cut and counted.
+#[derive(Debug)]
+pub struct Agent {
+    context: Arc<AgentContext>,
+    /// Overrides the config's deadline.
+    drain_deadline: Option<Duration>,
+    pool: Tasks,
+    listeners: ServiceListeners,
+    background: Tasks,
+}
+
+impl Agent {
+    /// Starts an agent without the metrics and admin listeners of [`app::start`](crate::app::start). It connects in
+    /// the background and retries without a limit; see [`Agent::connected`].
+    ///
+    /// # Errors
+    /// If the settings are a proxy's, or the agent cannot start.
+    pub fn from_settings(
+        settings: Settings,
+        parts: AgentParts,
+    ) -> Result<Self, RoleStartError<StartError>> {
+        let RoleSpec::Agent(spec) = settings.0.into_role() else {
+            return Err(RoleStartError::OtherRole(Role::Proxy));
+        };
+        Self::from_spec(*spec, parts, None).map_err(RoleStartError::Start)
+    }
+
+    /// `share` receives the events of `mesh share`.
+    #[doc(hidden)]
+    pub fn from_spec(
+        config: AgentSpec,
+        parts: AgentParts,
+        share: Option<mpsc::Sender<ShareEvent>>,
+    ) -> Result<Self, StartError> {
+        let node_metrics = NodeMetrics::new(&parts.registry)?;
+        node_metrics.identify(&parts.registry, &config.common.credentials)?;
+        shards::register(&parts.registry, &parts.shards)?;
+        node_metrics.reloaded(true, parts.clock.unix_seconds());
+        let metrics = AgentMetrics::new(&parts.registry)?;
+        let quic = &config.common.quic;
+        let pool_parts = PoolParts {
+            network: parts.network,
+            hooks: parts.hooks,
+            instance: instance::of_this_process(parts.random.bytes()),
+            keys: EndpointKeys::random(&mut parts.random.generator()),
+            random: parts.random,
+            clock: parts.clock,
+            budget: StallBudget::new(
+                quic.stream_window_bytes,
+                quic.buffer_bytes_max,
+                node_metrics.cut_as_stalled.clone(),
+            ),
+            node_metrics,
+            metrics,
+            shards: parts.shards.clone(),
+        };
+        let context = AgentContext::new(pool_parts, config, None, CancellationToken::new());
+        if let Some(events) = share {
+            context.share.enable(events);
+        }
+        let first = parts
+            .shards
+            .first()
+            .cloned()
+            .unwrap_or_else(Handle::current);
+        let mut background = Tasks::new("background work of an agent");
+        background.spawn_on(context.budget.clone().enforce(), &first);
+        background.spawn_on(renewal::run(context.clone()), &first);
+        background.spawn_on(health::run(context.clone()), &first);
+        background.spawn_on(kubernetes::run(context.clone()), &first);
+        background.spawn_on(kubernetes::taps::supervise(context.clone()), &first);
+        let listeners = ServiceListeners::start(&context, &first);
+        background.spawn_on(workload::supervise_volumes(context.clone()), &first);
+        background.spawn_on(workload::supervise_intercepts(context.clone()), &first);
+        let mut pool = Tasks::new("connection pool");
+        pool.spawn_on(pool::run(context.clone(), parts.shards), &first);
+        tracing::info!(
+            target: LOG_TARGET,
+            agent = %context.name, cluster = %context.cluster,
+            proxies = context.config().proxies.join(","), "agent started"
+        );
+        Ok(Self {
+            context,
+            drain_deadline: None,
+            pool,
+            listeners,
+            background,
+        })
+    }
+
+    /// Returns the number of open connections to proxies, without replaced ones, as a watch. `/readyz` uses it.
+    #[must_use]
+    pub fn connected(&self) -> watch::Receiver<usize> {
+        self.context.connections.count()
+    }
+
+    /// Returns the shared state.
+    #[doc(hidden)]
+    pub fn shared(&self) -> Arc<AgentContext> {
+        self.context.clone()
+    }
+
+    /// Returns the source of the agent's status for the admin API.
+    #[doc(hidden)]
+    pub fn observer(&self) -> Observer {
+        Observer::new(self.context.clone())
+    }
+
+    /// Sets the deadline of the next drain, instead of the config's.
+    pub fn set_drain_deadline(&mut self, deadline: Option<Duration>) {
+        self.drain_deadline = deadline;
+    }
+
+    /// Returns a dialer for the targets of `agent`, another agent of this cluster, in the form that users write. It
+    /// dials through one of this agent's proxies, whose policy must allow the dial. By default, agents may not dial.
+    ///
+    /// # Errors
+    /// Returns an error if `agent` is not a valid name.
+    pub fn dialer(&self, agent: &str) -> Result<Dialer, InvalidName> {
+        Ok(Dialer::new(self.context.clone(), agent.parse()?))
+    }
+
+    /// Leaves in order: notifies the proxies, waits for streams until `drain_deadline`, and cuts the others.
+    ///
+    /// The agent accepts dials while streams are open that began before the shutdown, but at most until one second
+    /// before the deadline. Proxies only dial it if no other process of its name is connected. All tasks have ended
+    /// when this returns. Returns the number of streams that were cut.
+    pub async fn shutdown(mut self) -> u64 {
+        let deadline = self
+            .drain_deadline
+            .unwrap_or(self.context.config().common.drain_deadline);
+        let until = Instant::now() + deadline;
+        tracing::info!(target: LOG_TARGET, ?deadline, "leaving");
+        let until_unix = self.context.clock.unix_seconds() + deadline.as_secs();
+        self.context.node_metrics.set_draining(until_unix);
+        let leave = Leave {
+            until: Some(until),
+            accepts_dials: true,
+        };
+        self.context.leaving.send_replace(Some(leave));
+        self.context.earlier_streams.close();
+        let earlier_streams = self.context.earlier_streams.wait();
+        let _ = tokio::time::timeout(accepts_dials_for(deadline), earlier_streams).await;
+        self.context
+            .leaving
+            .send_replace(Some(Leave::at_once(until)));
+        let in_time = tokio::time::timeout_at(until, self.pool.join_all())
+            .await
+            .is_ok();
+        let mut streams_cut = if in_time {
+            0
+        } else {
+            u64::try_from(self.context.node_metrics.streams_open()).unwrap_or(0)
+        };
+        streams_cut += self.listeners.drain(until).await;
+        if streams_cut > 0 {
+            self.context.node_metrics.set_drain_deadline_passed();
+            self.context
+                .node_metrics
+                .cut_at_drain_deadline
+                .inc_by(streams_cut);
+            tracing::warn!(
+                target: LOG_TARGET,
+                streams_cut,
+                "the drain deadline has passed: streams that were still open are cut; raise agent.drain_deadline to give them more time"
+            );
+        }
+        self.context.cut.cancel();
+        self.pool.shutdown(CLOSE_GRACE * 2).await;
+        self.context.copies.join().await;
+        self.context.resumable.join().await;
+        self.background.shutdown(Duration::ZERO).await;
+        tracing::info!(target: LOG_TARGET, streams_cut, "left");
+        streams_cut
+    }
+}
+
+impl Drop for Agent {
+    fn drop(&mut self) {
+        self.context.cut.cancel();
+    }
+}

@@ -1,0 +1,149 @@
+//! Drives the pool of connections: executes the actions of [`mesh_proto::pool`], and reports their results to it.
+
+use std::sync::Arc;
+
+use mesh_core::link::connect::{AddressUse, Remote, close};
+use mesh_core::link::hooks::Connected;
+use mesh_io::tasks::{Tasks, sleep_until};
+use mesh_proto::close::CloseCode;
+use mesh_proto::name::NodeName;
+use mesh_proto::pool::{Action, DialDestination, Verdict};
+use tokio::runtime::Handle;
+use tracing::Instrument as _;
+
+use super::connect::{NewProxyConnection, connect};
+use super::failures::FailureKind;
+use super::lease::Lease;
+use super::metrics::ConnectResult;
+use super::{AgentContext, proxy_connection};
+
+const LOG_TARGET: &str = "node::agent::pool";
+
+/// Maintains the connections, distributed over the shards, until the agent has left.
+pub(super) async fn run(context: Arc<AgentContext>, shards: Vec<Handle>) {
+    let pool = &context.pool;
+    let mut tasks = Tasks::new("connection to a proxy");
+    let mut leaving = context.leaving.subscribe();
+    let mut config_changes = context.config.changes();
+    let mut shards = shards.iter().cycle();
+    while leaving.borrow_and_update().is_none() && !context.cut.is_cancelled() {
+        let (actions, wake_at) = pool.poll(context.config().rebalance.own);
+        pool.update_metrics(&context.metrics);
+        for action in actions {
+            match action {
+                Action::Dial { lease, whom } => {
+                    let task = connect_and_serve(context.clone(), pool.lease(lease), whom);
+                    match shards.next() {
+                        Some(shard) => tasks.spawn_on(task, shard),
+                        None => tasks.spawn(task),
+                    }
+                }
+                Action::LetGo { lease, why } => pool.release(lease, why),
+            }
+        }
+        tokio::select! {
+            biased;
+            () = context.cut.cancelled() => break,
+            _ = leaving.changed() => {}
+            () = pool.needs_poll() => {}
+            () = config_changes.changed() => {}
+            () = tasks.reap() => {}
+            () = sleep_until(wake_at) => {}
+        }
+    }
+    // The connections watch for the leave and the cut themselves.
+    tasks.join_all().await;
+    pool.update_metrics(&context.metrics);
+}
+
+async fn connect_and_serve(
+    context: Arc<AgentContext>,
+    mut lease: Lease,
+    destination: DialDestination,
+) {
+    let (address, proxy, addresses) = match destination {
+        DialDestination::Configured { address } => (address.clone(), None, vec![address]),
+        DialDestination::Directed { proxy, addresses } => {
+            (proxy.to_string(), Some(proxy), addresses)
+        }
+    };
+    let usage = if proxy.is_some() {
+        AddressUse::Advertised
+    } else {
+        AddressUse::Configured
+    };
+    let fallback = lease.take_fallback();
+    let addresses: Vec<_> = addresses
+        .into_iter()
+        .map(|address| (address, usage))
+        .chain(fallback.map(|it| (it, AddressUse::Configured)))
+        .collect();
+    let mut leaving = context.leaving.subscribe();
+    let mut release = lease.release.clone();
+    let expected = |remote: &Remote| proxy.as_ref().filter(|_| !remote.is_configured());
+    let accepts = |proxy: &NodeName| lease.accepts(proxy);
+    let attempt = tokio::select! {
+        biased;
+        // A leaving agent opens no connections.
+        _ = leaving.wait_for(Option::is_some) => return,
+        () = context.cut.cancelled() => return,
+        _ = release.wait_for(Option::is_some) => return,
+        attempt = connect(&context, &addresses, &expected, &accepts) => attempt,
+    };
+    context.pool.set_urgent(context.transports.is_urgent());
+    match attempt {
+        Ok(connected) => match lease.connected(&connected.hello) {
+            Verdict::Keep => {
+                announce(&context, &connected);
+                let span =
+                    tracing::info_span!(target: LOG_TARGET, "conn", proxy = %connected.hello.name);
+                proxy_connection::run(&context, connected, lease, &address, addresses)
+                    .instrument(span)
+                    .await;
+            }
+            Verdict::Duplicate => {
+                context.metrics.connect(ConnectResult::Duplicate);
+                tracing::debug!(target: LOG_TARGET, address, proxy = %connected.hello.name, "reached a proxy that is connected already");
+                close(
+                    &connected.dialled.endpoint,
+                    CloseCode::Superseded,
+                    "connected already",
+                )
+                .await;
+            }
+        },
+        Err(_) if context.share.is_refused() => {}
+        Err(failed) if failed.is_unwanted => {
+            context.metrics.connect(ConnectResult::Duplicate);
+            tracing::debug!(target: LOG_TARGET, address, "{}", failed.message);
+        }
+        Err(failed) => {
+            context.metrics.connect(failed.kind.into());
+            let (pool, cluster, error) = (&context.pool, &context.cluster, failed.message);
+            if pool.record_failure(&address, FailureKind::Connect, failed.cause, &error) {
+                tracing::warn!(target: LOG_TARGET, %cluster, address, "cannot connect to a proxy; retrying: {error}");
+            } else {
+                tracing::debug!(target: LOG_TARGET, %cluster, address, "cannot connect to a proxy: {error}");
+            }
+        }
+    }
+}
+
+/// Counts and logs a new connection, and calls the hook.
+fn announce(context: &AgentContext, connected: &NewProxyConnection) {
+    let hello = &connected.hello;
+    let connection = &connected.dialled.connection;
+    let remote = connection.remote_address();
+    context.metrics.connect(ConnectResult::Ok);
+    tracing::info!(
+        target: LOG_TARGET,
+        cluster = %hello.cluster, proxy = %hello.name, group = %hello.group, generation = %hello.generation,
+        epoch = hello.epoch, %remote, version = hello.version, transport = connection.transport().as_str(),
+        "connected to a proxy"
+    );
+    context.hooks.connected(&Connected {
+        agent: context.name.clone(),
+        proxy: hello.name.clone(),
+        remote,
+    });
+}

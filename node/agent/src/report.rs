@@ -1,0 +1,141 @@
+//! The status of an agent for the admin API.
+
+use std::sync::Arc;
+
+use mesh_core::api::admin_api::{
+    AgentStatusFields, ConfiguredServiceFields, DenyMatches, Problem, ProblemKind, Status,
+    StatusFields, Traffic,
+};
+use mesh_core::config::{DenyEntry, InvalidDenyEntry};
+use mesh_core::link::denied::{self, AddEntryError};
+use mesh_core::observe::problems::{expiring_certificates, slow_readers};
+use mesh_proto::transport_selection::PacketTransport;
+
+use super::{AgentContext, health};
+
+/// The admin API's handle to a running agent.
+#[derive(Debug, Clone)]
+pub struct Observer {
+    context: Arc<AgentContext>,
+}
+
+impl Observer {
+    pub(super) fn new(context: Arc<AgentContext>) -> Self {
+        Self { context }
+    }
+
+    /// Returns what an entry of `tls.deny` matches among the agent's proxies.
+    pub async fn deny_matches(&self, entry: &str) -> Result<DenyMatches, InvalidDenyEntry> {
+        let entry = DenyEntry::parse(entry, &self.context.cluster)?;
+        let proxies = self.context.connections.all();
+        let certificates: Vec<_> = proxies
+            .iter()
+            .flat_map(|proxy| proxy.quic.certificates())
+            .collect();
+        Ok(denied::matches(&self.context.config(), &entry, &certificates).await)
+    }
+
+    /// Adds an entry to `tls.deny` on behalf of `who`.
+    pub async fn deny(&self, entry: &str, who: &str) -> Result<(), AddEntryError> {
+        self.context.deny(entry, who).await
+    }
+
+    /// Returns the agent's traffic.
+    pub fn traffic(&self) -> Traffic {
+        self.context.node_metrics.traffic()
+    }
+
+    /// Ends an intercept. Returns whether it existed.
+    pub fn end_intercept(&self, id: u64) -> bool {
+        self.context.intercepts.end_by_id(id)
+    }
+
+    /// Returns the agent's status.
+    pub fn status(&self) -> Status {
+        let context = &self.context;
+        let config = context.config();
+        let common = &config.common;
+        let counts = context.pool.counts();
+        let connections = context.connections.all();
+        StatusFields {
+            role: "agent".into(),
+            name: common.name.to_string(),
+            cluster: common.cluster.to_string(),
+            version: env!("CARGO_PKG_VERSION").into(),
+            state: if self.is_leaving() {
+                "leaving"
+            } else if *context.connections.count().borrow() > 0 {
+                "connected"
+            } else {
+                "connecting"
+            }
+            .into(),
+            uptime_seconds: context.started.elapsed().as_secs_f64(),
+            problems: self.problems(),
+            certificates: context.node_metrics.expiries(context.clock.unix_time()),
+            proxy: None,
+            agent: Some(
+                AgentStatusFields {
+                    desired: counts.desired,
+                    connected: counts.connected,
+                    held: counts.held,
+                    dialling: counts.dialling,
+                    websocket_connections: connections
+                        .iter()
+                        .filter(|proxy| proxy.quic.transport() == PacketTransport::WebSocket)
+                        .count(),
+                    udp_blocked: context.transports.is_udp_blocked(),
+                    streams: context.node_metrics.streams_open(),
+                    proxies: connections.iter().map(|proxy| proxy.report()).collect(),
+                    intercepts: context.intercepts.reports(),
+                    services: context
+                        .services()
+                        .iter()
+                        .map(|service| {
+                            ConfiguredServiceFields {
+                                name: service.name.to_string(),
+                                protocol: service.protocol.to_string(),
+                                address: service.address.to_string(),
+                                check_error: context
+                                    .check_errors
+                                    .lock()
+                                    .get(&service.name)
+                                    .cloned(),
+                            }
+                            .build()
+                        })
+                        .collect(),
+                }
+                .build(),
+            ),
+        }
+        .build()
+    }
+
+    /// Returns the current problems, the worst first.
+    pub fn problems(&self) -> Vec<Problem> {
+        let context = &self.context;
+        let mut problems = context.last_reload.problems();
+        let (counts, failing) = (context.pool.counts(), context.pool.current_failure());
+        if !self.is_leaving() && counts.connected < counts.desired {
+            let why = failing.map_or_else(String::new, |why| format!(": {why}"));
+            problems.push(Problem::new(
+                ProblemKind::Connections,
+                format!(
+                    "connected to {} of {} proxies{why}",
+                    counts.connected, counts.desired
+                ),
+                "the agent continues to try; check that the proxies run and that UDP or TCP reaches them, and read the log".into(),
+            ));
+        }
+        problems.extend(health::problem(context));
+        problems.extend(slow_readers(&context.budget));
+        let lifetimes = context.node_metrics.certificate_lifetimes();
+        problems.extend(expiring_certificates(&lifetimes, context.clock.unix_time()));
+        problems
+    }
+
+    fn is_leaving(&self) -> bool {
+        self.context.leaving.borrow().is_some()
+    }
+}

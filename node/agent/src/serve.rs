@@ -1,0 +1,388 @@
+//! Serves a dial: reads the request, checks it, connects to the target, and forwards.
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::OptionFuture;
+use mesh_core::link::answer::{answer, refuse};
+use mesh_core::link::denied;
+use mesh_core::link::flow::{self, TargetEnd};
+use mesh_core::link::hooks::DialInfo;
+use mesh_core::link::quic::frames::{FrameError, FrameReader};
+use mesh_core::link::quic::stall::StreamClient;
+use mesh_core::link::quic::{RecvStream, SendStream, TunnelRecv, TunnelSend, TunnelStream};
+use mesh_core::link::renewal;
+use mesh_core::observe::metrics::StreamMeter;
+use mesh_io::forward;
+use mesh_io::net::Socket;
+use mesh_proto::refusal::Reason;
+use mesh_proto::target::{IpProtocol, Target};
+use mesh_proto::wire::{
+    Answer, Dial, DialKind, Open, Opened, Opening, Refused, ResumeOffer, WireError,
+};
+use tokio::sync::SemaphorePermit;
+use tokio::time::Instant;
+
+use super::AgentContext;
+use super::access::AccessEntry;
+use super::connections::ProxyConnectionHandle;
+use super::intercepts::split::{self, TargetConnection};
+use super::kubernetes;
+use super::leave::Leave;
+use super::resume::{self, NewStream};
+use super::signer::{self, Signer};
+use super::targets::{connect_flow, connect_target, while_allowed};
+use super::workload;
+
+const LOG_TARGET: &str = "node::agent::session";
+
+/// The longest duration of a dial, even if its request has a later deadline.
+pub(super) const DEADLINE_MAX: Duration = Duration::from_secs(300);
+
+/// Serves one stream that a proxy has opened, until it ends.
+pub(super) async fn stream(
+    context: Arc<AgentContext>,
+    connection: Arc<ProxyConnectionHandle>,
+    send: SendStream,
+    mut recv: RecvStream,
+) {
+    let is_earlier = context.leaving.borrow().is_none();
+    let earlier = is_earlier.then(|| context.earlier_streams.token());
+    let meter = StreamMeter::open(&context.node_metrics);
+    let rtt = connection.quic.rtt();
+    context.node_metrics.rtt.observe(rtt.as_secs_f64());
+    let mut send = TunnelSend::new(send, meter.clone());
+    let served = match read_request(&context, &mut send, &mut recv).await {
+        Some(Ok(dial)) => Arc::new(dial),
+        Some(Err(refused)) => {
+            context.metrics.dialled(Some(&refused));
+            return refuse(&mut send, &mut recv, refused).await;
+        }
+        None => return,
+    };
+    meter.set_client(&served);
+    if let DialKind::Resume(request) = &served.kind {
+        let dial = &served.dial;
+        return Box::pin(resume::serve(
+            &context,
+            &connection,
+            dial,
+            request,
+            send,
+            recv,
+        ))
+        .await;
+    }
+    let (dial, protocol) = (&served.dial, served.kind.protocol());
+    let mut access = AccessEntry {
+        agent: &context.name,
+        proxy: &connection.proxy,
+        dial,
+        protocol,
+        meter: Some(meter.clone()),
+        started: Instant::now(),
+        result: None,
+    };
+    let connected = tokio::select! {
+        biased;
+        connected = connect(&context, dial, protocol) => connected,
+        // The user has disconnected.
+        () = send.stopped() => return,
+    };
+    if !dial.is_probe() {
+        let seconds = access.started.elapsed().as_secs_f64();
+        context.metrics.dial_duration.observe(seconds);
+        context.metrics.dialled(connected.as_ref().err());
+    }
+    access.result = Some(connected.as_ref().map(drop).map_err(Refused::clone));
+    let destination = match connected {
+        Ok(destination) => destination,
+        Err(refused) => return refuse(&mut send, &mut recv, refused).await,
+    };
+    let destination = match destination.into_resumable(&context, dial) {
+        Ok((target, offer)) => {
+            access.meter = None;
+            let stream = NewStream {
+                dial: served.clone(),
+                offer,
+                target,
+                started: access.started,
+                earlier,
+            };
+            return resume::begin(&context, &connection, stream, send, recv);
+        }
+        Err(destination) => destination,
+    };
+    let opened = match protocol {
+        IpProtocol::Tcp => Opened::default(),
+        IpProtocol::Udp => flow::opened(&mut send),
+    };
+    if !answer(&mut send, &Answer::Opened(opened)).await {
+        return;
+    }
+    let recv = TunnelRecv::new(recv, meter, &context.budget);
+    match destination {
+        Destination::Socket(socket) => {
+            if let Err(error) = forward::socket(socket, TunnelStream::of(send, recv)).await {
+                tracing::debug!(target: LOG_TARGET, %error, "a stream failed");
+            }
+        }
+        // The others are boxed, so that plain streams do not pay for their state.
+        Destination::Split(target) => {
+            Box::pin(forward_split(target, TunnelStream::of(send, recv))).await;
+        }
+        Destination::Flow(target) => {
+            Box::pin(pass_flow(
+                &context,
+                dial,
+                TunnelStream::of(send, recv),
+                target,
+            ))
+            .await;
+        }
+        Destination::Signer(signer) => {
+            let (principal, stream) = (dial.principal.clone(), TunnelStream::of(send, recv));
+            Box::pin(signer::serve(context.clone(), signer, principal, stream)).await;
+        }
+        Destination::Kubernetes => {
+            let (user, stream) = (dial.principal.clone(), TunnelStream::of(send, recv));
+            let leaving = connection.leaving.cancelled();
+            Box::pin(kubernetes::access::serve(
+                context.clone(),
+                user,
+                stream,
+                leaving,
+            ))
+            .await;
+        }
+        Destination::Workloads(permit) => {
+            Box::pin(workload::serve(
+                context.clone(),
+                dial.principal.clone(),
+                TunnelStream::of(send, recv),
+                permit,
+                &connection,
+            ))
+            .await;
+        }
+    }
+}
+
+/// The slow reader at an agent is the target, so that each target of a principal counts as a client.
+#[derive(Debug)]
+pub(super) struct ServedDial {
+    pub(super) dial: Dial,
+    kind: DialKind,
+}
+
+impl StreamClient for ServedDial {
+    fn name(&self) -> String {
+        format!(
+            "{} to {}",
+            self.dial.principal,
+            self.kind.protocol().to(&self.dial.target)
+        )
+    }
+}
+
+/// Applies the limit of flows.
+fn admit(
+    context: &AgentContext,
+    dial: ServedDial,
+    send: &mut TunnelSend,
+) -> Result<ServedDial, Refused> {
+    if dial.kind.protocol() == IpProtocol::Udp {
+        flow::admit(send, format_args!("the agent {}", context.name))?;
+    }
+    Ok(dial)
+}
+
+async fn pass_flow(
+    context: &AgentContext,
+    dial: &Dial,
+    stream: TunnelStream,
+    target: Box<TargetEnd>,
+) {
+    let mut leave = context.leaving.subscribe();
+    let leaving = pin!(async {
+        let _ = leave.wait_for(Option::is_some).await;
+    });
+    flow::pass(
+        flow::over(stream),
+        while_allowed(context, dial, target),
+        &context.node_metrics.flows,
+        leaving,
+    )
+    .await;
+}
+
+async fn forward_split(target: TargetConnection, stream: TunnelStream) {
+    if let (Err(error), _) = tokio::join!(
+        forward::socket(target.socket, stream),
+        OptionFuture::from(target.relay)
+    ) {
+        tracing::debug!(target: LOG_TARGET, %error, "a stream failed");
+    }
+}
+
+/// What a dial has reached.
+enum Destination<'a> {
+    Socket(Box<dyn Socket>),
+    /// A target that developer sessions may intercept.
+    Split(TargetConnection),
+    Flow(Box<TargetEnd>),
+    Signer(Arc<Signer>),
+    Kubernetes,
+    Workloads(SemaphorePermit<'a>),
+}
+
+impl Destination<'_> {
+    /// Returns the connection and the terms if the stream is to be resumable. The agent's own services end with their path.
+    fn into_resumable(
+        self,
+        context: &AgentContext,
+        dial: &Dial,
+    ) -> Result<(TargetConnection, ResumeOffer), Self> {
+        match (self, resume::accept_offer(context, dial)) {
+            (Self::Socket(socket), Some(offer)) => Ok((socket.into(), offer)),
+            (Self::Split(target), Some(offer)) => Ok((target, offer)),
+            (other, _) => Err(other),
+        }
+    }
+}
+
+/// Returns `None` if the stream ends before its request.
+async fn read_request(
+    context: &AgentContext,
+    send: &mut TunnelSend,
+    recv: &mut RecvStream,
+) -> Option<Result<ServedDial, Refused>> {
+    let mut reader = FrameReader::default();
+    let timeout = context.config().common.quic.handshake_timeout;
+    let read = tokio::time::timeout(timeout, reader.next(recv)).await;
+    let request = match read.map(|read| read.map(Opening::into_parts)) {
+        Ok(Ok((kind, Open::Dial(dial)))) => admit(context, ServedDial { dial, kind }, send),
+        Ok(Ok((_, Open::Control(_)))) => Err(Refused::new(
+            Reason::Unsupported,
+            "the agent already has a control stream with its proxy",
+        )),
+        Ok(Ok((_, Open::Routes(_) | Open::Find(_) | Open::ClusterRoutes(_) | Open::Admin(_)))) => {
+            Err(Refused::new(
+                Reason::Unsupported,
+                "an agent has no routes; only proxies exchange them",
+            ))
+        }
+        Ok(Err(FrameError::Wire(error @ WireError::UnknownFrame { .. }))) => Err(Refused::new(
+            Reason::Unsupported,
+            &format!(
+                "this agent does not know that request ({error}); it may be older than the proxy"
+            ),
+        )),
+        Ok(Err(FrameError::Wire(error))) => {
+            tracing::warn!(target: LOG_TARGET, %error, "a proxy sent a malformed request");
+            Err(Refused::new(
+                Reason::Internal,
+                &format!("the request is malformed: {error}"),
+            ))
+        }
+        Ok(Err(FrameError::Ended | FrameError::Truncated | FrameError::Read(_))) => return None,
+        Err(_) => Err(Refused::new(
+            Reason::Timeout,
+            "no request arrived on the stream",
+        )),
+    };
+    Some(request)
+}
+
+/// Makes the checks that do not depend on the kind of target. Returns whether the agent is leaving.
+pub(super) async fn authorize(
+    context: &AgentContext,
+    dial: &Dial,
+    protocol: IpProtocol,
+) -> Result<Option<Leave>, Refused> {
+    if dial.agent.local_name(&context.cluster).as_ref() != Some(&context.name) {
+        let message = format!("this is the agent {}, not {}", context.name, dial.agent);
+        return Err(Refused::new(Reason::NoAgent, &message));
+    }
+    let leave = *context.leaving.borrow();
+    if leave.is_some_and(|leave| !leave.accepts_dials) {
+        return Err(Refused::new(
+            Reason::Draining,
+            "the agent is about to leave",
+        ));
+    }
+    // The agent's own services check each request, and respond with the reason in their protocol.
+    if protocol == IpProtocol::Udp || !is_own_service(context, &dial.target) {
+        denied::check_principal(&context.config(), &dial.principal)
+            .map_err(|why| Refused::new(Reason::NotAllowed, &why))?;
+    }
+    context.share.check(&dial.target)?;
+    let info = || DialInfo {
+        agent: dial.agent.clone(),
+        target: dial.target.clone(),
+        principal: dial.principal.clone(),
+    };
+    if let Err(why) = context.hooks.authorize_by(protocol, info).await {
+        return Err(Refused::new(Reason::NotAllowed, &why));
+    }
+    Ok(leave)
+}
+
+fn is_own_service(context: &AgentContext, target: &Target) -> bool {
+    (context.signer.is_some() && renewal::is_target(target))
+        || kubernetes::access::is_target(context, target)
+        || workload::is_target(context, target)
+}
+
+/// Connects to the target of `dial`, within its deadline.
+async fn connect<'a>(
+    context: &'a Arc<AgentContext>,
+    dial: &Dial,
+    protocol: IpProtocol,
+) -> Result<Destination<'a>, Refused> {
+    let deadline = Duration::from_millis(dial.deadline_ms).min(DEADLINE_MAX);
+    let started = Instant::now();
+    let leave = authorize(context, dial, protocol).await?;
+    if protocol == IpProtocol::Udp {
+        let target = Box::pin(connect_flow(context, &dial.target, started, deadline)).await?;
+        return Ok(Destination::Flow(Box::new(target)));
+    }
+    if let Some(signer) = &context.signer
+        && renewal::is_target(&dial.target)
+    {
+        return Ok(Destination::Signer(signer.clone()));
+    }
+    let is_kubernetes = kubernetes::access::is_target(context, &dial.target);
+    let is_workloads = workload::is_target(context, &dial.target);
+    // A leaving agent no longer reloads who may use them.
+    if (is_kubernetes || is_workloads) && leave.is_some() {
+        return Err(Refused::new(
+            Reason::Draining,
+            "the agent is about to leave",
+        ));
+    }
+    if is_kubernetes {
+        return Ok(Destination::Kubernetes);
+    }
+    if is_workloads {
+        let permit = context.workload_streams.try_acquire();
+        return permit.map(Destination::Workloads).map_err(|_| {
+            Refused::new(
+                Reason::Overloaded,
+                "the agent serves too many developer sessions; try again later",
+            )
+        });
+    }
+    // A probe checks the original, unless there is none.
+    let is_exposed = || matches!(&dial.target, Target::Service(name) if context.intercepts.exposed(name).is_some());
+    if !context.config().sessions.workloads.is_empty() && (!dial.is_probe() || is_exposed()) {
+        return Box::pin(split::connect(context, &dial.target, started, deadline))
+            .await
+            .map(Destination::Split);
+    }
+    connect_target(context, &dial.target, started, deadline)
+        .await
+        .inspect_err(|refused| context.share.unreachable(refused))
+        .map(|socket| Destination::Socket(context.share.observe(socket)))
+}

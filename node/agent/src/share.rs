@@ -1,0 +1,127 @@
+//! The agent of `mesh share`: it has one target, never replaces another process of its name, and reports its traffic.
+
+mod requests;
+
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use mesh_core::link::targets::Targets;
+use mesh_io::net::{Socket, loopback, observed};
+use mesh_proto::refusal::Reason;
+use mesh_proto::target::{IpProtocol, Target};
+use mesh_proto::wire::{Members, Refused};
+use tokio::sync::mpsc;
+use tokio::time::Instant;
+
+use self::requests::RequestLog;
+
+/// The name of the only service.
+pub const SERVICE: &str = "share";
+
+/// The host of a shared port that may listen on either loopback address.
+pub const LOCAL_HOST: &str = "localhost";
+
+/// An event of a share.
+#[derive(Debug)]
+pub enum ShareEvent {
+    /// The URLs at one proxy. Each proxy repeats them from time to time.
+    Urls(Vec<String>),
+    /// A proxy refused the share, because another process of its name is connected.
+    NameInUse,
+    /// The agent could not connect to the shared port, for this reason.
+    Unreachable(String),
+    /// An HTTP/1 request has received the head of its response, or its connection has ended.
+    Request {
+        /// The method and the path, without the query, in printable characters.
+        request: String,
+        status: Option<u16>,
+        duration: Duration,
+    },
+    /// A connection of another protocol has ended.
+    Connection {
+        received_bytes: u64,
+        sent_bytes: u64,
+        duration: Duration,
+    },
+}
+
+/// Makes an agent a share. It has no effect until it is enabled.
+#[derive(Debug, Default)]
+pub(super) struct ShareState {
+    events: OnceLock<mpsc::Sender<ShareEvent>>,
+    is_refused: AtomicBool,
+}
+
+impl ShareState {
+    /// Call this before the agent connects. Events are dropped while the channel is full.
+    pub(super) fn enable(&self, events: mpsc::Sender<ShareEvent>) {
+        let _ = self.events.set(events);
+    }
+
+    pub(super) fn is_enabled(&self) -> bool {
+        self.events.get().is_some()
+    }
+
+    pub(super) fn members(&self, members: &Members) {
+        self.report(|| ShareEvent::Urls(members.share_urls()));
+    }
+
+    pub(super) fn name_in_use(&self) {
+        self.is_refused.store(self.is_enabled(), Ordering::Relaxed);
+        self.report(|| ShareEvent::NameInUse);
+    }
+
+    /// Whether this is a share whose name a proxy has refused. The command then exits.
+    pub(super) fn is_refused(&self) -> bool {
+        self.is_refused.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn unreachable(&self, refused: &Refused) {
+        self.report(|| ShareEvent::Unreachable(refused.message.clone()));
+    }
+
+    /// Refuses all targets except the shared service.
+    pub(super) fn check(&self, target: &Target) -> Result<(), Refused> {
+        if !self.is_enabled() || matches!(target, Target::Service(name) if name.as_str() == SERVICE)
+        {
+            return Ok(());
+        }
+        let message =
+            format!("this agent is a share, which does not allow {target}; dial service:{SERVICE}");
+        Err(Refused::new(Reason::NotAllowed, &message))
+    }
+
+    /// Connects to a target. For a share, `localhost` is both loopback addresses, as it is for browsers.
+    pub(super) async fn connect(
+        &self,
+        targets: &Targets<'_>,
+        target: &Target,
+        until: Instant,
+    ) -> Result<Box<dyn Socket>, Refused> {
+        if self.is_enabled()
+            && let Target::Host { host, port } = targets.resolve_service(IpProtocol::Tcp, target)?
+            && host.as_str() == LOCAL_HOST
+        {
+            let attempt =
+                |address| async move { targets.connect(&Target::Address(address), until).await };
+            // Boxed, so that the dials of other agents do not hold its state.
+            return Box::pin(loopback::connect(*port, attempt)).await;
+        }
+        targets.connect(target, until).await
+    }
+
+    /// Reports the traffic of a connection to the target.
+    pub(super) fn observe(&self, socket: Box<dyn Socket>) -> Box<dyn Socket> {
+        match self.events.get() {
+            Some(events) => observed::observe(socket, RequestLog::new(events.clone())),
+            None => socket,
+        }
+    }
+
+    fn report(&self, event: impl FnOnce() -> ShareEvent) {
+        if let Some(events) = self.events.get() {
+            let _ = events.try_send(event());
+        }
+    }
+}

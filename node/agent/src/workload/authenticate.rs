@@ -1,0 +1,57 @@
+//! The TLS handshake inside a stream to the workload API, which proves the user's identity.
+
+use std::io;
+use std::sync::Arc;
+
+use certs::{Identity, IdentityError, Kind, TlsError};
+use mesh_core::api::workload::ALPN;
+use mesh_io::net::Socket;
+use mesh_proto::principal::Principal;
+use rustls_pki_types::CertificateDer;
+use tokio::time::timeout;
+use tokio_rustls::{TlsAcceptor, TlsStream};
+
+use super::AgentContext;
+
+/// Why a user of the workload API was not authenticated.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum AuthenticationError {
+    /// The agent's own credentials cannot be used.
+    #[error(transparent)]
+    Credentials(#[from] TlsError),
+    #[error(transparent)]
+    Handshake(#[from] io::Error),
+    #[error("the TLS handshake timed out")]
+    Timeout,
+    #[error("no certificate")]
+    NoCertificate,
+    #[error(transparent)]
+    InvalidIdentity(#[from] IdentityError),
+    /// The certificate is not that of the user whom the proxy has named.
+    #[error("the certificate is that of {0}")]
+    OtherIdentity(Identity),
+}
+
+/// Performs the handshake with `user`, for at most `quic.handshake_timeout`. Returns the user's certificate too.
+pub(super) async fn authenticate(
+    agent: &AgentContext,
+    user: &Principal,
+    stream: Box<dyn Socket>,
+) -> Result<(Box<dyn Socket>, CertificateDer<'static>), AuthenticationError> {
+    let config = agent.config();
+    let tls = certs::agent_server_config(&config.common.credentials, ALPN, agent.clock.provider())?;
+    let handshake = TlsAcceptor::from(Arc::new(tls)).accept(stream);
+    let stream = timeout(config.common.quic.handshake_timeout, handshake)
+        .await
+        .map_err(|_| AuthenticationError::Timeout)??;
+    let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
+    let leaf = chain
+        .first()
+        .ok_or(AuthenticationError::NoCertificate)?
+        .clone();
+    let identity = Identity::from_certificate(&leaf)?;
+    if identity.kind != Kind::User || *user != Principal::User(identity.name.clone()) {
+        return Err(AuthenticationError::OtherIdentity(identity));
+    }
+    Ok((Box::new(TlsStream::Server(stream)), leaf))
+}

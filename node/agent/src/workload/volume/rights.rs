@@ -1,0 +1,107 @@
+//! Identifies a mount, and checks it against the config.
+
+use std::sync::Arc;
+
+use http::StatusCode;
+use mesh_core::api::workload::WorkloadName;
+use mesh_core::config::{PodVolumeAccess, VolumeConfig, WorkloadKind};
+use mesh_proto::name::{NodeName, ServiceName};
+use mesh_proto::principal::Principal;
+use serde::Deserialize;
+
+use super::{AgentContext, Developer, RequestError};
+
+#[derive(PartialEq, Eq, Deserialize)]
+pub(in crate::workload) struct MountQuery {
+    mount: u64,
+    #[serde(default)]
+    pub(super) write: bool,
+    /// Set by sessions that send no `READDIR` before the previous one has its response.
+    #[serde(default)]
+    pub(super) rewind: bool,
+}
+
+#[derive(PartialEq, Eq)]
+pub(super) struct MountKey {
+    pub(super) user: Principal,
+    pub(super) workload: WorkloadName,
+    pub(super) volume: ServiceName,
+    pub(super) query: MountQuery,
+}
+
+/// The part of the config on which a mount depends. A change ends the mount.
+#[derive(PartialEq, Eq)]
+pub(super) enum MountConfig {
+    /// Its `write` is that of the mount.
+    Directory(VolumeConfig),
+    /// The keys that select the volumes of a pod.
+    Pod {
+        default_namespace: NodeName,
+        kind: Option<WorkloadKind>,
+        container: Option<NodeName>,
+        replacements: Vec<VolumeConfig>,
+    },
+}
+
+impl MountKey {
+    pub(super) fn audit(&self, why: Option<&str>, message: &str) {
+        tracing::info!(
+            target: "audit", who = %self.user, action = %"volume", name = %self.volume,
+            write = self.query.write, workload = %self.workload, why, "{message}"
+        );
+    }
+
+    /// Succeeds if the current config permits this mount. A pod may still lack the volume.
+    pub(super) fn authorize(&self, agent: &Arc<AgentContext>) -> Result<MountConfig, RequestError> {
+        let developer = Developer {
+            agent: agent.clone(),
+            user: self.user.clone(),
+        };
+        let table = developer.table(&self.workload)?;
+        let table = table.ok_or_else(|| self.not_found(agent))?;
+        let check_write = |is_permitted: bool, remedy: &str| {
+            if is_permitted || !self.query.write {
+                return Ok(());
+            }
+            let (agent, name) = (&agent.name, &self.volume);
+            let message = format!(
+                "{agent} does not permit writing to the volume {name}: leave out --write, or set {remedy} at {agent}"
+            );
+            Err(RequestError(StatusCode::FORBIDDEN, message))
+        };
+        if let Some(volume) = table.volumes.iter().find(|it| it.name == self.volume) {
+            check_write(volume.write, "write = true in workload.volumes")?;
+            return Ok(MountConfig::Directory(VolumeConfig {
+                write: self.query.write,
+                ..volume.clone()
+            }));
+        }
+        let config = agent.config();
+        let kubernetes = &config.sessions.kubernetes;
+        let is_on = kubernetes.tap_image.is_some() && table.pod_volumes != PodVolumeAccess::None;
+        let namespace = kubernetes.namespaces.first().filter(|_| is_on);
+        let default_namespace = namespace.ok_or_else(|| self.not_found(agent))?.clone();
+        let may_write = table.pod_volumes == PodVolumeAccess::Write;
+        check_write(may_write, "workload.pod_volumes = \"write\"")?;
+        Ok(MountConfig::Pod {
+            default_namespace,
+            kind: table.kind,
+            container: table.container,
+            replacements: table.volumes,
+        })
+    }
+
+    pub(super) fn not_found(&self, agent: &AgentContext) -> RequestError {
+        let (name, user) = (&self.volume, &self.user);
+        let keys = if agent.config().sessions.kubernetes.namespaces.is_empty() {
+            "workload.volumes"
+        } else {
+            "kubernetes.tap, workload.pod_volumes, workload.volumes"
+        };
+        let agent = &agent.name;
+        let message = format!(
+            "{agent} offers no volume \"{name}\" to {user}: check {keys} and workload.who at {agent}"
+        );
+        RequestError(StatusCode::NOT_FOUND, message)
+    }
+}

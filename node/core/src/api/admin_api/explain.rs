@@ -1,0 +1,113 @@
+//! The types of `POST /api/v1/explain`, which checks each step of a dial, and of `POST /api/v1/access`.
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+/// The body of `POST /api/v1/explain`
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ExplainRequest {
+    /// The agent as users write it: `<agent>`, `<agent>.<cluster>` or `<cluster>`; or `service:<name>` for an
+    /// agent that offers this service; or a pattern such as `web-*`; or the URL of a site, without `target`.
+    pub agent: String,
+    /// The target to dial. Without it, the check ends at the agent.
+    #[serde(default)]
+    pub target: Option<String>,
+    /// The principal of the dial, as in grants: `user:alice`. The default is the caller; for the admin listener,
+    /// the first ingress. Another principal than the caller needs the right `admin`.
+    #[serde(default)]
+    pub principal: Option<String>,
+}
+
+/// The steps of a dial, and their results.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct Explanation {
+    /// The agent.
+    pub agent: String,
+    /// The target; `None` if only the agent was checked.
+    pub target: Option<String>,
+    /// The principal of the dial.
+    pub principal: String,
+    /// The queried proxy, at which the dial starts.
+    pub proxy: String,
+    /// Whether the target can be reached; without a target, the agent. For UDP, only the path is checked.
+    pub reachable: bool,
+    /// The trace id of the dial in the logs of all nodes that it has reached.
+    pub trace: String,
+    /// The steps, in the order of the dial.
+    pub steps: Vec<Step>,
+}
+
+/// The body of `POST /api/v1/access`
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct AccessRequest {
+    /// The agent as users write it: `<agent>`, `<agent>.<cluster>` or `<cluster>`.
+    pub agent: String,
+    /// The target.
+    pub target: String,
+    /// The principal, as in grants: `user:alice`. The default is the caller; for the admin listener, the first
+    /// ingress. Another principal than the caller needs the right `admin`.
+    #[serde(default)]
+    pub principal: Option<String>,
+}
+
+/// The decision of a proxy about a dial, and its reasons.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct AccessDecision {
+    /// The agent.
+    pub agent: String,
+    /// The target.
+    pub target: String,
+    /// The principal.
+    pub principal: String,
+    /// The queried proxy.
+    pub proxy: String,
+    /// Whether the config of the proxy allows the dial.
+    pub allowed: bool,
+    /// The steps `name` and `grant`, and a step `also` for each further grant of the principal that matters.
+    pub steps: Vec<Step>,
+}
+
+/// A step of a dial.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct Step {
+    /// `proxy`, `site`, `ingress`, `agent` (the choice among several),
+    /// `name`, `service`, `grant`, `peers`, `route`, `session` (a connection of the agent to the
+    /// queried proxy), `peer` (another proxy) or `target`.
+    pub step: String,
+    /// The result of the step.
+    pub state: StepState,
+    /// The result as a text.
+    pub found: String,
+    /// What to do, if there is a problem.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub remedy: Option<String>,
+    /// For a connection, its round-trip time; for the target, the duration of the dial.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub seconds: Option<f64>,
+}
+
+/// The result of a step.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum StepState {
+    /// No problem.
+    Ok,
+    /// A problem that does not prevent the dial.
+    Warning,
+    /// The dial fails at this step.
+    Blocked,
+}
+
+impl StepState {
+    /// The name of the state, as in JSON.
+    #[must_use]
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Ok => "ok",
+            Self::Warning => "warning",
+            Self::Blocked => "blocked",
+        }
+    }
+}

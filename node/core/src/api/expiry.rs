@@ -1,0 +1,89 @@
+//! Warnings about certificates that expire soon.
+
+use certs::{Credentials, format_utc};
+
+/// A warning is given if a certificate expires in less than this number of days.
+const WARNING_DAYS: i64 = 14;
+
+const DAY_SECS: i64 = 24 * 60 * 60;
+
+/// The validity of a certificate, in Unix seconds.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Lifetime {
+    /// Only for certificates that may be short-lived because they are renewed automatically.
+    pub not_before: Option<i64>,
+    pub not_after: i64,
+}
+
+impl Lifetime {
+    pub fn of(credentials: &Credentials) -> Self {
+        Self {
+            not_before: Some(credentials.not_before()),
+            not_after: credentials.not_after(),
+        }
+    }
+
+    /// Like [`warning`], but only in the last quarter of the lifetime, because the renewal is due shortly before.
+    pub fn warning(self, now: i64) -> Option<String> {
+        let left = self.not_after.saturating_sub(now);
+        let quarter = |start| (self.not_after.saturating_sub(start) / 4).max(0);
+        if self.not_before.is_some_and(|start| left >= quarter(start)) {
+            return None;
+        }
+        warning(self.not_after, now)
+    }
+}
+
+/// Returns when a certificate has expired or will expire; `None` if that is not soon. Both times are in Unix seconds.
+pub(crate) fn warning(not_after: i64, now: i64) -> Option<String> {
+    let days = not_after.saturating_sub(now) / DAY_SECS;
+    let until = format_utc(not_after);
+    if not_after < now {
+        Some(format!("expired at {until}"))
+    } else if days < WARNING_DAYS {
+        Some(format!("expires in {days} days, at {until}"))
+    } else {
+        None
+    }
+}
+
+/// Like [`Lifetime::warning`], for a known start.
+pub fn own_warning(not_before: i64, not_after: i64, now: i64) -> Option<String> {
+    let not_before = Some(not_before);
+    Lifetime {
+        not_before,
+        not_after,
+    }
+    .warning(now)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn warnings_start_in_the_last_quarter_and_the_last_two_weeks() {
+        let not_after = 1_800_000_000;
+        for (days, hours_left) in [(Some(1), 6), (Some(30), 180), (Some(90), 336), (None, 336)] {
+            let lifetime = Lifetime {
+                not_before: days.map(|days| not_after - days * DAY_SECS),
+                not_after,
+            };
+            let threshold = not_after - hours_left * 3600;
+            assert_eq!(lifetime.warning(threshold), None, "{days:?}");
+            assert!(lifetime.warning(threshold + 1).is_some(), "{days:?}");
+        }
+    }
+
+    /// Agents report the start themselves.
+    #[test]
+    fn no_start_hides_an_expired_certificate() {
+        for start in [i64::MIN, 1000, i64::MAX] {
+            let lifetime = Lifetime {
+                not_before: Some(start),
+                not_after: 1000,
+            };
+            assert!(lifetime.warning(1001).is_some(), "{start}");
+        }
+    }
+}

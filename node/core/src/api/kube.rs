@@ -1,0 +1,72 @@
+//! `service:kube`, through which users reach the Kubernetes API of an agent's cluster.
+
+use http::StatusCode;
+use mesh_proto::target::Target;
+use serde_json::json;
+
+/// The name of the service.
+pub const SERVICE: &str = "kube";
+
+/// Precedes each user and group in Kubernetes, so that no config can name an identity of the cluster itself.
+pub const NAME_PREFIX: &str = "mesh:";
+
+/// Whether `target` is `service:kube`.
+pub fn is_target(target: &Target) -> bool {
+    matches!(target, Target::Service(name) if name.as_str() == SERVICE)
+}
+
+/// Returns a refusal as the JSON of a `Status`, whose message kubectl prints.
+pub fn status(code: StatusCode, message: &str) -> String {
+    let reason = code.canonical_reason().unwrap_or_default().replace(' ', "");
+    json!({
+        "kind": "Status",
+        "apiVersion": "v1",
+        "metadata": {},
+        "status": "Failure",
+        "message": message,
+        "reason": reason,
+        "code": code.as_u16(),
+    })
+    .to_string()
+}
+
+/// Returns the same refusal as the value of `Warning`. During discovery, kubectl prints that field and ignores the body.
+pub fn warning(message: &str) -> Option<http::HeaderValue> {
+    let text = message.replace(char::is_control, " ");
+    let text = text.replace('\\', "\\\\").replace('"', "\\\"");
+    format!("299 - \"{text}\"").try_into().ok()
+}
+
+/// The remedy for a text that [`ingress_url`] rejects.
+pub const INGRESS_URL_FORM: &str =
+    "write https://HOST[:PORT] without a path, as in https://mesh.example.com:8443";
+
+/// Returns the URL of an ingress for users, without a final slash.
+pub fn ingress_url(text: &str) -> Option<String> {
+    let authority = text.strip_prefix("https://")?;
+    let authority = authority.strip_suffix('/').unwrap_or(authority);
+    authority.parse::<http::uri::Authority>().ok()?;
+    Target::default_port(authority, 443).ok()?.port()?;
+    Some(format!("https://{authority}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn urls_of_ingresses_have_only_a_host_and_a_port() {
+        for (text, expected) in [
+            ("https://a.example.com/", Some("https://a.example.com")),
+            ("https://[::1]:8443", Some("https://[::1]:8443")),
+            ("http://a.example.com", None),
+            ("a.example.com:8443", None),
+            ("https://a.example.com/path", None),
+            ("https://me@a.example.com", None),
+            ("https://a.example.com:99999", None),
+            ("https://", None),
+        ] {
+            assert_eq!(ingress_url(text).as_deref(), expected, "{text}");
+        }
+    }
+}

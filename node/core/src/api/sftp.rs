@@ -1,0 +1,261 @@
+//! SFTP version 3, which carries volumes: limits, errors and paths. russh-sftp provides the packets. See docs/internals/wire.md.
+
+use std::io::{self, ErrorKind};
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::{Component, Path};
+
+use bytes::{Buf as _, Bytes, BytesMut};
+use russh_sftp::protocol::{Packet, StatusCode};
+
+/// The protocol to which the request of a volume is upgraded.
+pub const UPGRADE: &str = "sftp";
+
+/// An empty packet, by which the agent shows that it is reachable. It is not part of SFTP.
+pub const HEARTBEAT: &[u8] = &[0; 4];
+
+/// The most open files and directories of one mount.
+pub const HANDLES_MAX: usize = 1024;
+
+/// The longest packet, in bytes, as in OpenSSH.
+const PACKET_BYTES_MAX: usize = 256 << 10;
+
+/// The least room for one read from a stream, in bytes.
+const READ_BYTES: usize = 64 << 10;
+
+/// Types of packets.
+const CLOSE: u8 = 4;
+const HANDLE: u8 = 102;
+#[cfg(target_os = "linux")]
+const READ: u8 = 5;
+#[cfg(target_os = "linux")]
+const DATA: u8 = 103;
+
+/// The longest target of a link, in bytes. sshfs would cut a longer one.
+const TARGET_BYTES_MAX: usize = 4095;
+
+/// A status other than success.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub enum SftpError {
+    Status(StatusCode),
+    Io,
+}
+
+impl SftpError {
+    pub const DENIED: Self = Self::Status(StatusCode::PermissionDenied);
+    pub const EOF: Self = Self::Status(StatusCode::Eof);
+    pub const BAD_MESSAGE: Self = Self::Status(StatusCode::BadMessage);
+
+    /// sshfs reports `Failure` of a rename as `EXDEV`, at which programs copy instead. No other error may cause that.
+    pub fn of_rename(error: io::Error) -> Self {
+        let crosses_devices = error.kind() == ErrorKind::CrossesDevices;
+        let error = Self::from(error);
+        if error == Self::Status(StatusCode::Failure) && !crosses_devices {
+            return Self::DENIED;
+        }
+        error
+    }
+
+    pub fn response(self, id: u32) -> Bytes {
+        match self {
+            Self::Status(code) => encode(Packet::error(id, code)),
+            // sshfs returns EIO only for a code that SFTP 3, and therefore russh-sftp, does not define.
+            Self::Io => {
+                let mut bytes = BytesMut::from(encode(Packet::error(id, StatusCode::Failure)));
+                bytes[9..13].copy_from_slice(&255_u32.to_be_bytes());
+                bytes.freeze()
+            }
+        }
+    }
+}
+
+impl From<io::Error> for SftpError {
+    #[expect(clippy::wildcard_enum_match_arm, reason = "SFTP 3 has few codes")]
+    fn from(error: io::Error) -> Self {
+        match error.kind() {
+            ErrorKind::NotFound | ErrorKind::NotADirectory => Self::Status(StatusCode::NoSuchFile),
+            ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem => Self::DENIED,
+            // sshfs derives the error from the operation.
+            ErrorKind::AlreadyExists
+            | ErrorKind::DirectoryNotEmpty
+            | ErrorKind::IsADirectory
+            | ErrorKind::CrossesDevices => Self::Status(StatusCode::Failure),
+            _ => Self::Io,
+        }
+    }
+}
+
+/// A received packet that is not decoded, so that it can be relayed unchanged.
+pub struct RawPacket {
+    /// In `INIT` and `VERSION`, the version.
+    pub id: u32,
+    /// The whole packet.
+    pub bytes: Bytes,
+}
+
+impl RawPacket {
+    /// Removes the first packet from `buffer`, and heartbeats before it. If it is incomplete, makes room for a read.
+    pub fn split_from(buffer: &mut BytesMut) -> io::Result<Option<Self>> {
+        while buffer.starts_with(HEARTBEAT) {
+            buffer.advance(HEARTBEAT.len());
+        }
+        let mut rest = &buffer[..];
+        if let Ok(length) = rest.try_get_u32().map(|length| length as usize) {
+            if !(5..=PACKET_BYTES_MAX).contains(&length) {
+                return Err(io::Error::other(format!(
+                    "an SFTP packet has the invalid length {length}"
+                )));
+            }
+            if rest.len() >= length {
+                let (_kind, id) = (rest.get_u8(), rest.get_u32());
+                let bytes = buffer.split_to(4 + length).freeze();
+                return Ok(Some(Self { id, bytes }));
+            }
+        }
+        buffer.reserve(READ_BYTES);
+        Ok(None)
+    }
+
+    /// Returns whether this is a request to read a file, without copying the data of other packets.
+    #[cfg(target_os = "linux")]
+    pub fn is_read(&self) -> bool {
+        self.bytes[4] == READ
+    }
+
+    /// Returns whether this response to a read has data, or reports the end of the file.
+    #[cfg(target_os = "linux")]
+    pub fn is_data_or_eof(&self) -> bool {
+        self.bytes[4] == DATA
+            || matches!(self.decode(), Ok(Packet::Status(status)) if status.status_code == StatusCode::Eof)
+    }
+
+    /// Returns the handle that this response contains.
+    pub fn opened_handle(&self) -> Option<&[u8]> {
+        self.bytes.get(13..).filter(|_| self.bytes[4] == HANDLE)
+    }
+
+    /// Returns the handle that this request closes.
+    pub fn closed_handle(&self) -> Option<&[u8]> {
+        self.bytes.get(13..).filter(|_| self.bytes[4] == CLOSE)
+    }
+
+    pub fn decode(&self) -> Result<Packet, SftpError> {
+        Packet::try_from(&mut self.bytes.slice(4..)).map_err(|_| SftpError::BAD_MESSAGE)
+    }
+}
+
+pub fn encode(packet: Packet) -> Bytes {
+    // Only a packet of 4 GiB cannot be encoded.
+    Bytes::try_from(packet).unwrap_or_default()
+}
+
+/// Returns a path as text. russh-sftp replaces bytes that are not UTF-8, so a path with the replacement character could
+/// name another file.
+pub fn exact_text(path: &Path) -> Result<&str, SftpError> {
+    path.to_str()
+        .filter(|text| !text.contains(char::REPLACEMENT_CHARACTER))
+        .ok_or(SftpError::DENIED)
+}
+
+/// Returns the path of a request, relative to the volume.
+pub fn relative(path: &str) -> Result<&Path, SftpError> {
+    let path = exact_text(path.as_ref())?.trim_start_matches('/');
+    Ok(Path::new(if path.is_empty() { "." } else { path }))
+}
+
+/// Returns whether the link at the relative path `link` leads to a place in its volume, provided that all other links
+/// do. `..` after a name is rejected, because that name may be a link too.
+pub fn stays_inside(link: &Path, target: &Path) -> bool {
+    let is_name = |part: Component<'_>| matches!(part, Component::Normal(_));
+    let parts = || {
+        target
+            .components()
+            .filter(|part| *part != Component::CurDir)
+    };
+    let ups = parts()
+        .take_while(|part| *part == Component::ParentDir)
+        .count();
+    let bytes = target.as_os_str().as_bytes();
+    bytes.len() <= TARGET_BYTES_MAX
+        && !bytes.contains(&0)
+        && link.components().all(is_name)
+        && ups < link.components().count()
+        && parts().skip(ups).all(is_name)
+}
+
+#[cfg(any(test, mesh_fuzz))]
+fuzz_target!(
+    sftp_packets,
+    [
+        b"\0\0\0\0\0\0\0\x0a\x04\0\0\0\x01\0\0\0\x01h",
+        b"\0\0\0\x0a\x66\0\0\0\x02\0\0\0\x01h"
+    ],
+    |data: &[u8]| {
+        let mut buffer = BytesMut::from(data);
+        while let Ok(Some(packet)) = RawPacket::split_from(&mut buffer) {
+            assert!(data[..data.len() - buffer.len()].ends_with(&packet.bytes));
+            assert!(packet.bytes[5..].starts_with(&packet.id.to_be_bytes()));
+            if let Ok(Packet::Close(close)) = packet.decode() {
+                assert_eq!(close.id, packet.id);
+                assert!(packet.closed_handle().is_some());
+            }
+        }
+    }
+);
+
+#[cfg(any(test, mesh_fuzz))]
+fuzz_target!(
+    sftp_links,
+    ["/a/b/link\n../.././c", "link\na/../../b"],
+    |text: &str| {
+        let (link, target) = text.split_once('\n').unwrap_or((text, ""));
+        let Ok(link) = relative(link) else {
+            return;
+        };
+        assert!(link.is_relative());
+        if stays_inside(link, Path::new(target)) {
+            let mut resolved = link.to_path_buf();
+            assert!(resolved.pop() && !target.starts_with('/'));
+            for part in target.split('/') {
+                match part {
+                    "" | "." => {}
+                    ".." => assert!(resolved.pop()),
+                    name => resolved.push(name),
+                }
+            }
+        }
+    }
+);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn packets_are_split_at_their_length() {
+        let packet = b"\0\0\0\x1d\x65\0\0\0\x07\0\0\0\xff\0\0\0\x07Failure\0\0\0\x05en-US";
+        assert_eq!(SftpError::Io.response(7), packet[..]);
+        let mut buffer = BytesMut::new();
+        for byte in [HEARTBEAT, packet].concat() {
+            assert!(RawPacket::split_from(&mut buffer).unwrap().is_none());
+            buffer.extend([byte]);
+        }
+        assert_eq!(
+            RawPacket::split_from(&mut buffer).unwrap().unwrap().bytes,
+            packet[..]
+        );
+        for length in [4, PACKET_BYTES_MAX as u32 + 1] {
+            assert!(RawPacket::split_from(&mut BytesMut::from(&length.to_be_bytes()[..])).is_err());
+        }
+    }
+
+    #[test]
+    fn links_may_climb_only_to_the_top_of_the_volume() {
+        let check = |target: &str| stays_inside(Path::new("dir/link"), Path::new(target));
+        for target in ["file", ".", "..", "./../other/file", "..data/key"] {
+            assert!(check(target), "{target}");
+        }
+        for target in ["/etc", "../..", "other/..", "../..\0x", &"x".repeat(4096)] {
+            assert!(!check(target), "{target}");
+        }
+    }
+}

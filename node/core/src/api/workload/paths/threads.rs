@@ -1,0 +1,71 @@
+//! Limits the threads that wait for file systems. A thread in one that hangs outlasts the timeout of its request.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Weak};
+
+use parking_lot::Mutex;
+use tokio::sync::Semaphore;
+
+/// The most threads for one subject, and for all. A runtime has 512.
+const SUBJECT_THREADS_MAX: usize = 2;
+const THREADS_MAX: usize = 256;
+
+static THREADS: Semaphore = Semaphore::const_new(THREADS_MAX);
+static SUBJECTS: Mutex<BTreeMap<PathBuf, Weak<Semaphore>>> = Mutex::new(BTreeMap::new());
+
+/// Runs `work` on another thread, when one is free for `subject`: the path or the name of the workload that it reads.
+pub async fn run_blocking<T: Send + 'static>(
+    subject: &Path,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> io::Result<T> {
+    let own = threads_of(subject).acquire_owned().await;
+    let permits = (
+        own.map_err(io::Error::other)?,
+        THREADS.acquire().await.map_err(io::Error::other)?,
+    );
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "a slow file system must not stop the shard"
+    )]
+    let thread = tokio::task::spawn_blocking(move || {
+        let _permits = permits;
+        work()
+    });
+    Ok(thread.await?)
+}
+
+fn threads_of(subject: &Path) -> Arc<Semaphore> {
+    let mut subjects = SUBJECTS.lock();
+    if let Some(threads) = subjects.get(subject).and_then(Weak::upgrade) {
+        return threads;
+    }
+    subjects.retain(|_, threads| threads.strong_count() > 0);
+    let threads = Arc::new(Semaphore::new(SUBJECT_THREADS_MAX));
+    subjects.insert(subject.into(), Arc::downgrade(&threads));
+    threads
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt as _;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn abandoned_requests_for_a_hung_subject_leave_threads_for_others() {
+        let gate = Arc::new(tokio::sync::RwLock::new(()));
+        let closed = gate.write().await;
+        for _ in 0..1000 {
+            let gate = gate.clone();
+            let request = run_blocking(Path::new("hung"), move || drop(gate.blocking_read()));
+            assert!(request.now_or_never().is_none());
+        }
+        // Each thread has a reference.
+        assert_eq!(Arc::strong_count(&gate), 1 + SUBJECT_THREADS_MAX);
+        run_blocking(Path::new("other"), || ()).await.unwrap();
+        drop(closed);
+        run_blocking(Path::new("hung"), || ()).await.unwrap();
+    }
+}

@@ -1,0 +1,20 @@
+//! The released forms of settings. They are converted here, once, to and from
+//! [`Settings`](crate::config::Settings), which all other code uses.
+//!
+//! | file | contents |
+//! |---|---|
+//! | `extensions.rs` | `Extensions`; converts between a config with its extensions and the settings |
+//! | `attachment.rs` | the settings that a loaded config keeps without its extensions |
+//! | `settings.rs` | the public conversions of `Settings` |
+//! | `user.rs` | a released name of a function |
+//! | `unwind.rs` | the marker traits of released types |
+
+#![allow(deprecated, reason = "this module implements the deprecated items")]
+
+pub mod attachment;
+mod extensions;
+mod settings;
+mod unwind;
+mod user;
+
+pub use self::extensions::Extensions;

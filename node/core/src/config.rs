@@ -1,0 +1,124 @@
+//! Loads the configuration from files, environment and flags, and validates it into [`Settings`].
+//!
+//! [`load()`] is the only entry point. [`Sources`] describes the layers.
+//!
+//! Errors of all layers are reported at once, each with its place, key, problem and remedy. The
+//! modules:
+//!
+//! | module | contents |
+//! |---|---|
+//! | `sections` | **the declaration of every key**, and the rules between keys |
+//! | [`model`] | the public structs that the sections declare |
+//! | `spec`, `settings` | all settings of a node as one value; its public form |
+//! | `deny_list`, `http_proxy` | the entries of `tls.deny`; the HTTP proxy of a node |
+//! | `cores` | the number of shards that suits the host |
+//! | `declare`, `setting`, `values`, `key` | the parts of a declaration |
+//! | `load`, `loaded` | loads the sources into settings; the result for programs |
+//! | `layers`, `files`, `include`, `environment`, `origins` | merges the layers, and keeps the origin of each value |
+//! | `input`, `syntax`, `parse` | reads files, and checks syntax, keys and types |
+//! | `checker`, `errors`, `lookalikes` | collects errors and warnings |
+//! | `schema` | the keys as JSON Schema |
+//! | `show`, `annotate` | the effective configuration, with the origin of each value |
+//! | `reload` | the keys that a reload has changed |
+//! | `auth_files` | removals from files of tokens and authorities, which need no valid config |
+//! | [`join`] | the file that `mesh certs bundle` writes |
+//! | [`secret`] | tables of tokens |
+//! | [`units`], `filter`, `role` | `"30s"` and `"4MiB"`, log filters, roles |
+//!
+//! To add a key, declare it in its file of `sections`. Then `BLESS=1 cargo nextest run config::` updates
+//! `docs/reference/config.md`, the examples that `mesh config init` writes, and the expected errors of the tests.
+
+mod annotate;
+mod auth_files;
+mod checker;
+mod cores;
+mod declare;
+mod deny_list;
+mod environment;
+mod errors;
+mod files;
+mod filter;
+mod http_proxy;
+mod include;
+pub mod input;
+pub mod join;
+mod key;
+mod layers;
+mod load;
+mod loaded;
+mod lookalikes;
+pub mod model;
+mod origins;
+mod parse;
+mod reload;
+mod role;
+mod schema;
+pub mod secret;
+mod sections;
+mod setting;
+mod settings;
+mod show;
+mod spec;
+pub mod syntax;
+#[doc(hidden)]
+pub mod units;
+mod values;
+
+#[cfg(any(test, feature = "testing"))]
+pub mod testing;
+#[cfg(test)]
+mod tests;
+
+pub use auth_files::AuthFiles;
+pub use checker::LINES_FILE_BYTES_MAX;
+pub use cores::DefaultShards;
+pub use deny_list::InvalidDenyEntry;
+pub use deny_list::{DenyEntry, DenyList};
+#[cfg(target_os = "linux")]
+pub use errors::truncated;
+pub use errors::{ConfigError, ConfigErrors, Place};
+pub use files::{ConfigFiles, ConfigTexts, ReloadTrigger, is_same_place};
+pub use filter::log_filter_warning;
+pub use filter::{InvalidFilter, log_filter};
+pub use http_proxy::{HttpProxy, InvalidHttpProxy};
+pub use include::{files as included_files, is_included_name};
+pub use load::Sources;
+pub use load::{Resolved, load_expired, load_from, resolve};
+pub use loaded::{Loaded, load};
+pub use model::*;
+pub use origins::Origin;
+pub use reload::Reloaded;
+pub use role::Role;
+pub use schema::schema;
+pub use secret::TokenTable;
+pub use sections::acme::AcmeSettings;
+pub use sections::agent::NO_TARGETS_WARNING;
+pub use sections::auth::{AuthFile, AuthSpec};
+pub use sections::authorities::Authorities;
+pub use sections::backend::{AgentSelector, Backend, ProxyVersion};
+pub use sections::clients::ClientNetworks;
+pub use sections::header_edits::HeaderEdits;
+pub use sections::health::HealthCheck;
+pub use sections::ingress_gateway::GatewayProtocol;
+pub use sections::ingress_port::UdpSpec;
+pub use sections::ingress_spec::{IngressProtocol, IngressSpec};
+pub use sections::ingress_tls::IngressCertificate;
+pub use sections::kubernetes_access::AccessRule;
+pub use sections::listeners::ListenRange;
+pub use sections::login::LoginService;
+pub(crate) use sections::rebalance::RebalanceSettings;
+pub use sections::renewal::RenewalSettings;
+pub use sections::renewal::{CredentialFiles, DEFAULT_SIGNER, Enrolled, ReplacedCertificates};
+pub use sections::saved::{MountedSecret, RENEWED_FILE_PREFIX, StateFile, renewed_file_name};
+pub use sections::site::{Site, SiteScheme, TargetTlsName};
+pub(crate) use sections::tls::expired_text;
+pub use sections::transport::{TransportMode, TransportSettings, WebSocketListen};
+pub use sections::volume::PodVolumeAccess;
+pub use sections::volume::VolumeConfig;
+pub use sections::workload::SessionsConfig;
+pub use sections::workload::{NameOrAny, WorkloadConfig, WorkloadKind, writable_volumes};
+pub use settings::{RoleStartError, Settings};
+pub use spec::{AgentSpec, NodeSpec, ProxySpec, RoleConfig, RoleSpec};
+
+#[allow(deprecated, reason = "the path is released")]
+pub use crate::compat::Extensions;

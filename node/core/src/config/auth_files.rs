@@ -1,0 +1,146 @@
+//! Applies removals from the files of `tokens_file` and `client_ca` that a reload has not applied: because it was
+//! rejected, or because a listener keeps its previous `auth` until a restart.
+//!
+//! A token or an authority is in force if a valid config has loaded it, and its file still has it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use certs::PEM_BYTES_MAX;
+
+use super::secret::TOKENS_FILE_BYTES_MAX;
+use super::{AuthFile, AuthSpec, ConfigErrors, IngressAuth, NodeSpec, Resolved, RoleConfig, input};
+
+const LOG_TARGET: &str = "node::config::auth_files";
+
+/// The current texts of files. It omits those whose content is unknown.
+pub struct AuthFiles(BTreeMap<AuthFile, String>);
+
+impl AuthFiles {
+    /// Reads `files`. A deleted one counts as empty, unless it is in `may_return` or the `new` config no longer names it.
+    pub fn read(
+        files: BTreeSet<AuthFile>,
+        new: &Result<Resolved, ConfigErrors>,
+        may_return: &[PathBuf],
+    ) -> Self {
+        let texts = files.into_iter().filter_map(|file| {
+            let path = file.path();
+            let bytes_max = match file {
+                AuthFile::Tokens(_) => TOKENS_FILE_BYTES_MAX as u64,
+                AuthFile::ClientCa(_) => PEM_BYTES_MAX,
+            };
+            // Both kinds have entries in ASCII, so a comment in another encoding must not hide a removal.
+            let text = input::read_pem(path, bytes_max).map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
+            let is_deleted = || {
+                matches!(path.try_exists(), Ok(false))
+                    && !may_return.iter().any(|file| file == path)
+                    && new.as_ref().is_err_and(|errors| may_name(errors, path))
+            };
+            if let (Err(error), true) = (&text, path.exists()) {
+                tracing::error!(
+                    target: LOG_TARGET,
+                    file = %path.display(), error = error.what,
+                    "cannot read a file of auth, so entries that were removed from it are still accepted"
+                );
+            }
+            let text = text.ok().or_else(|| is_deleted().then(String::new))?;
+            Some((file, text))
+        });
+        Self(texts.collect())
+    }
+
+    fn limit(&self, auth: &AuthSpec) -> Option<AuthSpec> {
+        let text = self.0.get(&file_of(auth)?)?;
+        match auth {
+            AuthSpec::Tokens(tokens) => Some(AuthSpec::Tokens(tokens.limited_to(text).into())),
+            AuthSpec::ClientCa(list) => Some(AuthSpec::ClientCa(list.limited_to(text))),
+            AuthSpec::Open | AuthSpec::Users | AuthSpec::Login(_) => None,
+        }
+    }
+}
+
+impl<C: RoleConfig> NodeSpec<C> {
+    /// Returns the files from which the tokens and the authorities of clients were loaded.
+    pub fn auth_files(&self) -> BTreeSet<AuthFile> {
+        let admin = self.common().admin.as_ref();
+        let admin = admin.map(|admin| AuthSpec::from(admin.auth.clone()));
+        let ingresses = self.ingresses.iter().map(|ingress| &ingress.auth);
+        let sites = self.sites.iter().filter_map(|site| site.auth.as_ref());
+        ingresses
+            .chain(sites)
+            .chain(&admin)
+            .chain(&self.unbound_auth)
+            .filter_map(file_of)
+            .collect()
+    }
+
+    /// Limits the tokens and the authorities of clients to those that `files` contain. Returns whether that is a change.
+    pub fn limit_auth(&mut self, files: &AuthFiles) -> bool {
+        // Thousands of ingresses and sites can share a list, so each one is limited once.
+        let mut results: BTreeMap<AuthFile, Vec<(AuthSpec, AuthSpec)>> = BTreeMap::new();
+        let mut limit = |auth: &mut AuthSpec| {
+            let Some(file) = file_of(auth) else { return };
+            let results = results.entry(file.clone()).or_default();
+            if let Some((_, limited)) = results.iter().find(|(known, _)| is_same_list(known, auth))
+            {
+                auth.clone_from(limited);
+            } else if let Some(limited) = files.limit(auth) {
+                if limited != *auth {
+                    let (file, accepted) = (file.path().display(), entry_count(&limited));
+                    tracing::warn!(target: LOG_TARGET, %file, accepted, "applied a file of auth in part: entries that it lacks are refused, and new ones wait");
+                }
+                results.push((std::mem::replace(auth, limited.clone()), limited));
+            }
+        };
+        let ingresses = self.ingresses.iter_mut().map(|ingress| &mut ingress.auth);
+        let sites = Arc::make_mut(&mut self.sites).iter_mut();
+        ingresses
+            .chain(sites.filter_map(|site| site.auth.as_mut()))
+            .chain(&mut self.unbound_auth)
+            .for_each(&mut limit);
+        if let Some(admin) = &mut self.base.common_mut().admin {
+            let mut auth = admin.auth.clone().into();
+            limit(&mut auth);
+            if let AuthSpec::Tokens(tokens) = auth {
+                admin.auth = IngressAuth::Tokens(tokens);
+            }
+        }
+        results.values().flatten().any(|(old, new)| old != new)
+    }
+}
+
+fn file_of(auth: &AuthSpec) -> Option<AuthFile> {
+    match auth {
+        AuthSpec::Tokens(tokens) => tokens.file.clone().map(AuthFile::Tokens),
+        AuthSpec::ClientCa(list) => Some(AuthFile::ClientCa(list.file()?.to_owned())),
+        AuthSpec::Open | AuthSpec::Users | AuthSpec::Login(_) => None,
+    }
+}
+
+fn entry_count(auth: &AuthSpec) -> usize {
+    match auth {
+        AuthSpec::Tokens(tokens) => tokens.len(),
+        AuthSpec::ClientCa(list) => list.certificates().len(),
+        AuthSpec::Open | AuthSpec::Users | AuthSpec::Login(_) => 0,
+    }
+}
+
+/// Compares by address, because equal lists can differ in their withdrawn entries.
+fn is_same_list(one: &AuthSpec, other: &AuthSpec) -> bool {
+    match (one, other) {
+        (AuthSpec::Tokens(one), AuthSpec::Tokens(other)) => Arc::ptr_eq(one, other),
+        (AuthSpec::ClientCa(one), AuthSpec::ClientCa(other)) => one.is_clone_of(other),
+        _ => false,
+    }
+}
+
+/// Whether an invalid config names `file`, or has an error that can hide an `auth` table: one outside of all sections,
+/// such as its syntax, or in a section with such tables.
+fn may_name(errors: &ConfigErrors, file: &Path) -> bool {
+    errors.files().iter().any(|named| named == file)
+        || errors.iter().any(|error| {
+            let section = error.key.split_once(['.', '[']);
+            section.is_none_or(|(name, _)| matches!(name, "ingress" | "site" | "admin" | "include"))
+        })
+}

@@ -1,0 +1,309 @@
+//! The state of a validation: the merged values, their effective form, and the findings.
+
+use std::collections::BTreeSet;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use certs::PEM_BYTES_MAX;
+use mesh_io::message::shell_word;
+use serde_json::{Map, Value};
+
+use super::errors::{ERRORS_MAX, Place, Report, located, quoted, shortened};
+use super::input::{self, Unreadable};
+use super::origins::{Origin, Origins};
+use super::sections::loaded_files::LoadedFiles;
+use super::sections::renewal::ReplacedCertificates;
+use super::sections::sets::Sets;
+use crate::api::expiry;
+
+/// The largest file with one entry per line, in bytes: some 30,000 identities.
+pub const LINES_FILE_BYTES_MAX: u64 = 1 << 20;
+
+/// The most errors of such a file that are listed.
+const LINE_ERRORS_MAX: usize = 20;
+
+/// Gives access to values by their full key, as in `ingress[0].listen`, and reports errors at their
+/// places.
+pub(super) struct Checker<'a> {
+    origins: &'a Origins,
+    /// The merged layers. Each value has the shape of its key.
+    written: Value,
+    /// The same with defaults, canonical spellings and absolute paths.
+    effective: Value,
+    report: &'a mut Report,
+    warnings: Vec<(Place, String)>,
+    /// The current time in Unix seconds, for the validity of certificates.
+    pub(super) now: i64,
+    /// These may have expired, because the running node no longer uses them.
+    pub(super) replaced: ReplacedCertificates,
+    /// Whether the node's own certificate may have expired.
+    pub(super) accepts_expired: bool,
+    pub(super) loaded: LoadedFiles,
+    /// The sets that other keys can name.
+    pub(super) sets: Arc<Sets>,
+    /// Returns the default of `quic.shards` for a proxy.
+    pub(super) proxy_shards: fn() -> u16,
+}
+
+impl<'a> Checker<'a> {
+    pub(super) fn new(
+        written: Value,
+        origins: &'a Origins,
+        report: &'a mut Report,
+        now: i64,
+    ) -> Self {
+        Self {
+            origins,
+            effective: written.clone(),
+            written,
+            report,
+            warnings: Vec::new(),
+            replaced: ReplacedCertificates::default(),
+            accepts_expired: false,
+            loaded: LoadedFiles::default(),
+            sets: Arc::default(),
+            proxy_shards: || 1,
+            now,
+        }
+    }
+
+    /// Returns the effective values, and the warnings sorted by place.
+    pub(super) fn finish(mut self) -> (Value, Vec<String>) {
+        self.warnings.sort_by(|a, b| a.0.order().cmp(&b.0.order()));
+        let warnings = self.warnings.into_iter().map(|(_, line)| line);
+        (self.effective, warnings.collect())
+    }
+
+    pub(super) fn written(&self, key: &str) -> Option<&Value> {
+        // Without a JSON pointer, whose allocations take a quarter of the time of a large config.
+        let mut steps = key.split(['.', '[']);
+        steps.try_fold(&self.written, |value, step| match step.strip_suffix(']') {
+            Some(index) => value.get(index.parse::<usize>().ok()?),
+            None => value.get(step),
+        })
+    }
+
+    pub(super) fn is_set(&self, key: &str) -> bool {
+        self.written(key).is_some()
+    }
+
+    /// The place of `key`, for an error at another key.
+    pub(super) fn origin(&self, key: &str) -> Origin {
+        self.origins.written(key).unwrap_or(Origin::Default)
+    }
+
+    /// Selects the key at which a conflict between two keys is reported.
+    pub(super) fn first_set<'k>(&self, key: &'k str, other: &'k str) -> &'k str {
+        if self.is_set(key) { key } else { other }
+    }
+
+    /// Returns the length of the list at `key`. A single string becomes a list of one.
+    pub(super) fn list_len(&mut self, key: &str) -> usize {
+        if let Some(text) = self.written(key).filter(|value| value.is_string()) {
+            self.replace(key, Value::Array(vec![text.clone()]));
+        }
+        self.written(key)
+            .and_then(Value::as_array)
+            .map_or(0, Vec::len)
+    }
+
+    /// Sets a key that no layer has set.
+    pub(super) fn set_if_absent(&mut self, key: &str, value: impl Into<Value>) {
+        if !self.is_set(key) {
+            self.replace(key, value.into());
+        }
+    }
+
+    fn replace(&mut self, key: &str, value: Value) {
+        set(&mut self.written, &pointer(key), value.clone());
+        self.show(key, value);
+    }
+
+    /// Records the effective value of `key`; null omits it.
+    pub(super) fn show(&mut self, key: &str, value: impl Into<Value>) {
+        set(&mut self.effective, &pointer(key), value.into());
+    }
+
+    /// Stops reports of missing keys, because it is unknown which keys are required.
+    pub(super) fn ignore_missing_keys(&mut self) {
+        self.report.incomplete = true;
+    }
+
+    /// Whether there are more errors than are listed.
+    pub(super) fn has_many_errors(&self) -> bool {
+        self.report.errors.len() > ERRORS_MAX
+    }
+
+    /// Reports an error at `key`.
+    pub(super) fn error(&mut self, key: &str, what: impl Into<String>, remedy: impl Into<String>) {
+        let (place, key) = self.origins.find(key);
+        self.report.error(place, &key, what, remedy);
+    }
+
+    /// Reports an error at `key`, and returns `None`.
+    pub(super) fn reject<T>(
+        &mut self,
+        key: &str,
+        what: impl Into<String>,
+        remedy: impl Into<String>,
+    ) -> Option<T> {
+        self.error(key, what, remedy);
+        None
+    }
+
+    /// Reports that `key` is not set, unless another error explains its absence. Returns `None`.
+    pub(super) fn missing<T>(&mut self, key: &str, remedy: &str) -> Option<T> {
+        let (_, shown) = self.origins.find(key);
+        let outer = shown
+            .match_indices(['.', '['])
+            .map(|(end, _)| &shown[..end]);
+        let is_explained = outer
+            .chain([shown.as_str()])
+            .any(|key| self.report.invalid_keys.contains(key));
+        if !self.report.incomplete && !is_explained {
+            self.error(key, "is not set", remedy);
+        }
+        None
+    }
+
+    /// Whether the first entry of the list at `key` was left out because of an error.
+    pub(super) fn has_invalid_entry(&self, key: &str) -> bool {
+        self.report
+            .invalid_keys
+            .contains(&format!("{}[0]", self.origins.find(key).1))
+    }
+
+    /// Adds a warning at `key`.
+    pub(super) fn warn(&mut self, key: &str, text: &str) {
+        let (place, key) = self.origins.find(key);
+        let line = shortened(located(&place, &key, text));
+        self.warnings.push((place, line));
+    }
+
+    /// Warns if a certificate has expired or expires soon. Only for the node's own certificate is this an
+    /// error: otherwise the mere passage of time would make an unchanged config invalid, and the node could
+    /// neither start nor load a new deny list.
+    pub(super) fn warn_if_expiring(&mut self, key: &str, not_after: i64, remedy: &str) {
+        if let Some(expires) = expiry::warning(not_after, self.now) {
+            let clock = if not_after < self.now {
+                ", or check this host's clock"
+            } else {
+                ""
+            };
+            self.warn(key, &format!("{expires}: {remedy}{clock}"));
+        }
+    }
+
+    /// Like [`Self::warn_if_expiring`], but only in the last quarter of the lifetime of the node's certificate.
+    pub(super) fn warn_if_own_expiring(
+        &mut self,
+        key: &str,
+        own: &certs::Credentials,
+        remedy: &str,
+    ) {
+        if expiry::Lifetime::of(own).warning(self.now).is_some() {
+            self.warn_if_expiring(key, own.not_after(), remedy);
+        }
+    }
+
+    /// Warns if all users of this host can read a secret.
+    pub(super) fn warn_if_readable(&mut self, key: &str, path: &Path) {
+        const READABLE_BY_OTHERS: u32 = 0o004;
+        let open = std::fs::metadata(path)
+            .is_ok_and(|metadata| metadata.permissions().mode() & READABLE_BY_OTHERS != 0);
+        if open {
+            let (word, path) = (shell_word(path), path.display());
+            self.warn(
+                key,
+                &format!("{path} can be read by every user of this host: run `chmod 600 {word}`"),
+            );
+        }
+    }
+
+    /// Resolves a path that was written at `key`.
+    pub(super) fn resolve(&self, key: &str, text: &str) -> PathBuf {
+        self.origins.resolve(key, text)
+    }
+
+    /// Records an absent file, so that a running node notices its creation.
+    pub(super) fn watch(&mut self, path: &Path) {
+        self.report.files.insert(path.to_owned());
+    }
+
+    /// Reads the text file that `key` names.
+    pub(super) fn read_text(&mut self, key: &str, path: &Path, bytes_max: u64) -> Option<String> {
+        self.record_read(key, path, input::read_text(path, bytes_max))
+    }
+
+    /// Reads the PEM file that `key` names.
+    pub(super) fn read_pem(&mut self, key: &str, path: &Path) -> Option<Vec<u8>> {
+        self.record_read(key, path, input::read_pem(path, PEM_BYTES_MAX))
+    }
+
+    /// Reads a file with one entry per line, `#` comments and blank lines. An error of `parse` is the
+    /// remedy for a line that is not `noun`.
+    pub(super) fn read_lines<T: Ord>(
+        &mut self,
+        key: &str,
+        path: &Path,
+        noun: &str,
+        parse: impl Fn(&str) -> Result<T, String>,
+    ) -> Option<BTreeSet<T>> {
+        let text = self.read_text(key, path, LINES_FILE_BYTES_MAX)?;
+        let mut entries = BTreeSet::new();
+        let mut errors = 0;
+        for (number, line) in (1..).zip(text.lines()) {
+            let line = line.split('#').next().unwrap_or_default().trim();
+            if line.is_empty() {
+                continue;
+            }
+            match parse(line) {
+                Ok(entry) => {
+                    entries.insert(entry);
+                }
+                Err(_) if errors == LINE_ERRORS_MAX => break,
+                Err(remedy) => {
+                    errors += 1;
+                    let (path, line) = (path.display(), quoted(line));
+                    self.error(
+                        key,
+                        format!("{path}:{number}: {line} is not {noun}"),
+                        remedy,
+                    );
+                }
+            }
+        }
+        (errors == 0).then_some(entries)
+    }
+
+    fn record_read<T>(&mut self, key: &str, path: &Path, read: Result<T, Unreadable>) -> Option<T> {
+        const REMEDY: &str = "check the path (a relative one starts at the directory of the file that names it) and its permissions";
+        self.report.files.insert(path.to_owned());
+        match read {
+            Ok(content) => Some(content),
+            Err(Unreadable { what, remedy }) => {
+                let what = format!("{} {what}", path.display());
+                self.reject(key, what, remedy.unwrap_or(REMEDY))
+            }
+        }
+    }
+}
+
+/// Converts a full key to a JSON pointer.
+fn pointer(key: &str) -> String {
+    format!("/{}", key.replace(['.', '['], "/").replace(']', ""))
+}
+
+/// Sets the value at `pointer`, and creates the tables around it.
+fn set(root: &mut Value, pointer: &str, value: Value) {
+    if let Some(existing) = root.pointer_mut(pointer) {
+        *existing = value;
+    } else if let Some((parent, name)) = pointer.rsplit_once('/') {
+        let entry = (name.to_owned(), value);
+        match root.pointer_mut(parent).and_then(Value::as_object_mut) {
+            Some(table) => table.extend([entry]),
+            None => set(root, parent, Map::from_iter([entry]).into()),
+        }
+    }
+}

@@ -1,0 +1,170 @@
+//! Log filters: a level or a list of directives, as in the config and on the command line.
+
+use tracing_subscriber::EnvFilter;
+use tracing_subscriber::filter::LevelFilter;
+
+use super::errors::{nearest, quoted};
+
+/// The levels, from least to most verbose.
+const LEVELS: [&str; 6] = ["off", "error", "warn", "info", "debug", "trace"];
+
+/// The first words of the targets of a node.
+const OWN_TARGETS: [&str; 3] = ["access", "audit", "node"];
+
+/// An invalid log filter.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{what}: {remedy}")]
+pub struct InvalidFilter {
+    /// The problem.
+    pub what: String,
+    /// The remedy.
+    pub remedy: String,
+}
+
+/// Parses a level (`debug`) or a filter (`info,node::quic=debug`). Targets without a level have `warn`, and the
+/// target `audit` stays enabled unless the filter names it or has the level `off`.
+///
+/// # Errors
+/// Also rejects a single word that is not a level, which `tracing` would accept as the name of a
+/// module.
+pub fn log_filter(text: &str) -> Result<EnvFilter, InvalidFilter> {
+    let filter = text.trim();
+    let is_level = LEVELS
+        .iter()
+        .any(|level| level.eq_ignore_ascii_case(filter));
+    let is_word = filter.chars().all(|c| c.is_ascii_alphabetic());
+    let directives = without_stray_off(filter);
+    // A later directive replaces an earlier one for the same target.
+    let defaults = if default_level(&directives) == Some(LevelFilter::OFF) {
+        ""
+    } else {
+        "warn,audit=info"
+    };
+    let remedy = match EnvFilter::builder().parse(format!("{defaults},{directives}")) {
+        Ok(_) if is_word && !is_level => match nearest(filter, LEVELS) {
+            Some(meant) => format!("did you mean {meant:?}?"),
+            None => format!(
+                "write one of {}, or a filter as in \"info,node::quic=debug\"",
+                LEVELS.map(quoted).join(", ")
+            ),
+        },
+        Ok(filter) => return Ok(filter),
+        Err(error) => {
+            format!("write a level, or a filter as in \"info,node::quic=debug\" ({error})")
+        }
+    };
+    Err(InvalidFilter {
+        what: format!("{} is neither a level nor a filter", quoted(text)),
+        remedy,
+    })
+}
+
+/// Returns a warning if a valid filter probably does not do what its author meant.
+pub fn log_filter_warning(text: &str) -> Option<String> {
+    let filter = text.trim();
+    let mut faults = Vec::from_iter(filter.split(',').find_map(mistyped_target));
+    let directives = without_stray_off(filter);
+    if directives != filter {
+        faults
+            .push("\"off\" after a comma is ignored, because it would turn off all targets".into());
+    }
+    if default_level(&directives).is_none() {
+        faults.push("the filter has no level for other targets, so they log only warnings, errors and audit lines".into());
+    }
+    (!faults.is_empty()).then(|| format!("{}: write a level and then targets, with commas and without spaces, as in \"info,access=off\"", faults.join("; ")))
+}
+
+/// Removes each `off` that follows a level or a target without one, as in `info,access,off`: its comma should be `=`.
+fn without_stray_off(filter: &str) -> String {
+    let mut follows_word = false;
+    let kept = filter.split(',').filter(|directive| {
+        let is_stray = follows_word && default_level(directive) == Some(LevelFilter::OFF);
+        follows_word |= !directive.is_empty() && !directive.contains('=');
+        !is_stray
+    });
+    Vec::from_iter(kept).join(",")
+}
+
+/// Returns the level for the targets that a filter does not name.
+fn default_level(filter: &str) -> Option<LevelFilter> {
+    filter
+        .rsplit(',')
+        .filter(|directive| !directive.is_empty())
+        .find_map(|directive| directive.parse().ok())
+}
+
+/// `tracing` accepts any text as a target. Libraries have targets too, so an unknown name alone is no mistake.
+fn mistyped_target(directive: &str) -> Option<String> {
+    let target = directive.split(['=', '[']).next()?;
+    if default_level(directive).is_some() || OWN_TARGETS.contains(&target) {
+        return None;
+    }
+    let is_name = |name: &str| name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
+    let is_mistyped = !target.split("::").all(is_name)
+        || nearest(target, LEVELS.into_iter().chain(OWN_TARGETS)).is_some();
+    is_mistyped.then(|| {
+        format!(
+            "{} is read as a target, but is not the name of one",
+            quoted(target)
+        )
+    })
+}
+
+#[cfg(any(test, mesh_fuzz))]
+fuzz_target!(
+    log_directives,
+    ["info,node::quic=debug", "acess,off"],
+    |text: &str| {
+        std::hint::black_box((log_filter(text).is_ok(), log_filter_warning(text)));
+        let directives = without_stray_off(text);
+        assert_eq!(without_stray_off(&directives), directives);
+    }
+);
+
+#[cfg(test)]
+mod tests {
+    use tracing::Level;
+    use tracing_subscriber::layer::SubscriberExt as _;
+
+    use super::*;
+
+    #[test]
+    fn errors_and_audit_lines_stay_unless_they_are_turned_off() {
+        for (filter, has_errors, has_audit, warns) in [
+            ("info,access=off", true, true, false),
+            ("ERROR,", true, true, false),
+            (
+                "warn,h2=debug,node::quic,[conn{agent=a1}]=trace",
+                true,
+                true,
+                false,
+            ),
+            ("access=off", true, true, true),
+            ("node::quic=debug", true, true, true),
+            ("info;access=off", true, true, true),
+            ("info access=off", true, true, true),
+            ("info ,access=off", true, true, true),
+            ("inof,access=off", true, true, true),
+            ("info,acess=off", true, true, true),
+            ("info,node:quic=debug", true, true, true),
+            ("info,access,off", true, true, true),
+            ("access,off", true, true, true),
+            ("audit=info,off", false, true, false),
+            ("debug.", true, true, true),
+            ("info,audit=off", true, false, false),
+            ("info,node=off", false, true, false),
+            ("off,audit=info", false, true, false),
+            ("off", false, false, false),
+        ] {
+            let subscriber = tracing_subscriber::registry().with(log_filter(filter).unwrap());
+            let enabled = tracing::subscriber::with_default(subscriber, || {
+                (
+                    tracing::enabled!(Level::ERROR),
+                    tracing::enabled!(target: "audit", Level::INFO),
+                )
+            });
+            assert_eq!(enabled, (has_errors, has_audit), "{filter}");
+            assert_eq!(log_filter_warning(filter).is_some(), warns, "{filter}");
+        }
+    }
+}

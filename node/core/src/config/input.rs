@@ -1,0 +1,111 @@
+//! Reads the files that a configuration names, in the encodings that editors and shells write.
+
+use std::fs::File;
+use std::io;
+use std::path::Path;
+
+use certs::{
+    EncodingError, FileKinds, ReadError, decode_pem, decode_text, read_file, read_open_file,
+};
+
+use super::units::format_size;
+
+/// The largest config file, in bytes: an ingress and a grant for each of 10,000 agents, with 800 bytes for both.
+const CONFIG_BYTES_MAX: u64 = 8 << 20;
+
+/// A file that could not be read.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Unreadable {
+    /// The problem; messages put it after the name of the file.
+    pub what: String,
+    /// The remedy, unless the path or its permissions are the problem.
+    pub remedy: Option<&'static str>,
+}
+
+impl From<ReadError> for Unreadable {
+    fn from(error: ReadError) -> Self {
+        let what = match &error {
+            ReadError::Io(error) => describe(error),
+            ReadError::TooLarge(bytes_max) => {
+                format!(
+                    "is over the limit of {} for such a file",
+                    format_size(*bytes_max)
+                )
+            }
+            ReadError::NotRegular | ReadError::Pipe | ReadError::NoWriter => error.to_string(),
+        };
+        Self {
+            what,
+            remedy: error.remedy(),
+        }
+    }
+}
+
+impl From<EncodingError> for Unreadable {
+    fn from(error: EncodingError) -> Self {
+        Self {
+            what: error.to_string(),
+            remedy: Some(error.remedy()),
+        }
+    }
+}
+
+/// Reads a text file of at most `bytes_max` and decodes it with [`decode_text`].
+///
+/// # Errors
+/// [`Unreadable`].
+pub fn read_text(path: &Path, bytes_max: u64) -> Result<String, Unreadable> {
+    Ok(decode_text(&read_bounded(path, bytes_max)?)?)
+}
+
+/// As [`read_text`], for the file of `--config` and those that it includes.
+///
+/// # Errors
+/// [`Unreadable`].
+pub(super) fn read_config(path: &Path) -> Result<String, Unreadable> {
+    match read_file(path, CONFIG_BYTES_MAX, FileKinds::Regular) {
+        Err(error @ ReadError::TooLarge(_)) => Err(Unreadable {
+            remedy: Some("move parts of it to further files, which `include` names"),
+            ..error.into()
+        }),
+        read => Ok(decode_text(&read?)?),
+    }
+}
+
+/// Reads a PEM file of at most `bytes_max` and decodes it with [`decode_pem`].
+///
+/// # Errors
+/// [`Unreadable`].
+pub fn read_pem(path: &Path, bytes_max: u64) -> Result<Vec<u8>, Unreadable> {
+    Ok(decode_pem(&read_bounded(path, bytes_max)?)?)
+}
+
+/// As [`read_text`], but also accepts a pipe: shells pass the output of a command as one.
+///
+/// # Errors
+/// [`Unreadable`].
+pub fn read_text_or_pipe(path: &Path, bytes_max: u64) -> Result<String, Unreadable> {
+    Ok(decode_text(&read_file(path, bytes_max, FileKinds::Any)?)?)
+}
+
+/// Reads a regular file of at most `bytes_max`.
+///
+/// # Errors
+/// [`Unreadable`].
+pub fn read_bounded(path: &Path, bytes_max: u64) -> Result<Vec<u8>, Unreadable> {
+    Ok(read_file(path, bytes_max, FileKinds::Regular)?)
+}
+
+/// The problem of a file that cannot be opened or read.
+pub fn describe(error: &io::Error) -> String {
+    if error.kind() == io::ErrorKind::NotFound {
+        "does not exist".to_owned()
+    } else {
+        format!("cannot be read: {error}")
+    }
+}
+
+/// As [`read_bounded`], for a file that is open. An error is the problem.
+pub fn read_open(file: &File, bytes_max: u64) -> Result<Vec<u8>, String> {
+    read_open_file(file, bytes_max).map_err(|error| Unreadable::from(error).what)
+}

@@ -1,0 +1,260 @@
+//! The join file: an identity, its authority and the addresses of proxies in one file.
+//!
+//! `mesh certs bundle` writes it; `join` in a configuration (or `--join`) names it. It is TOML with the
+//! PEM texts unchanged, so that tools that search a file for PEM find them.
+
+use std::path::Path;
+
+use certs::PEM_BYTES_MAX;
+use serde::Serialize;
+use toml::{Table, Value};
+
+use super::errors::quoted;
+use super::input::{self, Unreadable};
+
+/// The version of the format. Later versions are rejected, because their keys may have another meaning.
+const VERSION: i64 = 1;
+
+/// The contents of a join file. It does not implement `Debug` or `Display`, because it contains a
+/// private key.
+#[derive(Serialize)]
+pub struct JoinFile {
+    version: i64,
+    /// The proxies that an agent dials, or the peers of a proxy: `host:port` or a URL each.
+    pub proxies: Vec<String>,
+    /// The certificate of the node, PEM, followed by any intermediates.
+    pub cert: String,
+    /// The authority of the cluster, PEM.
+    pub ca: String,
+    /// The private key of the certificate, PEM.
+    pub key: String,
+}
+
+/// An error in a join file. It quotes no part of the file except names of keys.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct JoinFileError {
+    /// The line, from 1, if it is known.
+    pub(super) line: Option<usize>,
+    /// The problem.
+    pub(super) what: String,
+    /// The remedy.
+    pub(super) remedy: &'static str,
+}
+
+const RECREATE: &str = "make a new one with `mesh certs bundle`";
+const COPY: &str = "copy it again, exactly as `mesh certs bundle` wrote it";
+
+impl JoinFile {
+    /// A join file of the current version.
+    #[must_use]
+    pub fn new(proxies: Vec<String>, ca: String, cert: String, key: String) -> Self {
+        Self {
+            version: VERSION,
+            proxies,
+            cert,
+            ca,
+            key,
+        }
+    }
+
+    /// Serializes the file, with `comment` above it, each line of which gets a `#`.
+    ///
+    /// # Errors
+    /// If TOML serialization fails, which no content causes.
+    pub fn to_text(&self, comment: &str) -> Result<String, toml::ser::Error> {
+        let mut text = String::new();
+        for line in comment.lines() {
+            text.push_str(format!("# {line}").trim_end());
+            text.push('\n');
+        }
+        text.push_str(&toml::to_string_pretty(self)?);
+        Ok(text)
+    }
+
+    /// Reads the file at `path`.
+    ///
+    /// # Errors
+    /// If the file cannot be read or is not a join file; the text names the problem and the remedy.
+    /// [`super::load()`] checks the certificate.
+    pub fn read(path: &Path) -> Result<Self, String> {
+        let text =
+            input::read_text(path, PEM_BYTES_MAX).map_err(|Unreadable { what, remedy }| {
+                match remedy {
+                    Some(remedy) => format!("{what}: {remedy}"),
+                    None => what,
+                }
+            })?;
+        Self::parse(&text)
+    }
+
+    /// Like [`Self::read`], for the decoded text of a file.
+    #[doc(hidden)]
+    pub fn parse(text: &str) -> Result<Self, String> {
+        Self::from_text(text).map_err(|error| format!("{}: {}", error.what, error.remedy))
+    }
+
+    /// Parses the output of [`Self::to_text`].
+    pub(super) fn from_text(text: &str) -> Result<Self, JoinFileError> {
+        let error = |what: String, remedy| JoinFileError {
+            line: None,
+            what,
+            remedy,
+        };
+        if text.trim().is_empty() {
+            return Err(error(
+                "is empty".into(),
+                "the `mesh certs bundle` that should have written it failed: run it again, and read its error",
+            ));
+        }
+        // A message of the parser may quote a line, which may be one of the private key.
+        let mut table: Table = toml::from_str(text).map_err(|error| JoinFileError {
+            line: error.span().map(|span| {
+                let before = text.get(..span.start).unwrap_or_default();
+                before.matches('\n').count() + 1
+            }),
+            what: if is_cut(text) {
+                "is cut off"
+            } else {
+                "is not a join file"
+            }
+            .into(),
+            remedy: COPY,
+        })?;
+        match table.remove("version") {
+            Some(Value::Integer(VERSION)) => {}
+            Some(Value::Integer(later)) if later > VERSION => {
+                return Err(error(
+                    format!("has version {later}, and this node supports {VERSION}"),
+                    "update this node, or create the file with a `mesh` of its version",
+                ));
+            }
+            _ => return Err(error("has no valid version".into(), RECREATE)),
+        }
+        let mut pem = |name: &str| match table.remove(name) {
+            Some(Value::String(text)) => Ok(text),
+            _ => Err(error(format!("has no string {name}"), RECREATE)),
+        };
+        let (cert, ca, key) = (pem("cert")?, pem("ca")?, pem("key")?);
+        let proxies = match table.remove("proxies") {
+            Some(Value::Array(list)) => list
+                .into_iter()
+                .map(|entry| entry.as_str().map(str::to_owned))
+                .collect(),
+            _ => None,
+        };
+        let proxies = proxies.ok_or_else(|| error("has no list of proxies".into(), RECREATE))?;
+        if let Some(name) = table.keys().next() {
+            return Err(error(
+                format!("has an unknown key, {}", quoted(name)),
+                RECREATE,
+            ));
+        }
+        Ok(Self::new(proxies, ca, cert, key))
+    }
+}
+
+/// Whether the text begins like a join file, and ends within one of its PEM texts.
+fn is_cut(text: &str) -> bool {
+    text.lines().any(|line| line.starts_with("version = "))
+        && text.matches("\"\"\"").count() % 2 == 1
+}
+
+#[cfg(any(test, mesh_fuzz))]
+fuzz_target!(
+    join_file,
+    [
+        "version = 1\nproxies = ['a:1']\ncert = \"\"\"\nb\n\"\"\"\nca = 'c'\nkey = 'd'\n",
+        "version = 2"
+    ],
+    |text: &str| {
+        if let Ok(file) = JoinFile::parse(text) {
+            let fields = |file: JoinFile| (file.proxies, file.cert, file.ca, file.key);
+            let written = file.to_text("").unwrap_or_default();
+            assert_eq!(JoinFile::parse(&written).map(fields), Ok(fields(file)));
+        }
+    }
+);
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
+
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn file() -> JoinFile {
+        let pem = |what: &str| format!("-----BEGIN {what}-----\nSECRET\n-----END {what}-----\n");
+        JoinFile::new(
+            vec!["192.0.2.1:7443".into(), "lb.example.com:7443".into()],
+            pem("CERTIFICATE"),
+            pem("CERTIFICATE"),
+            pem("PRIVATE KEY"),
+        )
+    }
+
+    fn error(text: &str) -> String {
+        let JoinFileError { line, what, remedy } = JoinFile::from_text(text).err().unwrap();
+        format!("{line:?} {what}: {remedy}")
+    }
+
+    #[test]
+    fn files_round_trip_with_plain_pem() {
+        let text = file().to_text("For a1.\n\nSecret.").unwrap();
+        assert!(
+            text.starts_with("# For a1.\n#\n# Secret.\nversion = 1\n"),
+            "{text}"
+        );
+        assert!(
+            text.contains("\n-----BEGIN PRIVATE KEY-----\nSECRET\n-----END PRIVATE KEY-----\n"),
+            "{text}"
+        );
+        let read = JoinFile::from_text(&text).ok().unwrap();
+        assert_eq!(read.proxies, file().proxies);
+        assert_eq!(
+            (read.ca, read.cert, read.key),
+            (file().ca, file().cert, file().key)
+        );
+    }
+
+    #[test]
+    fn errors_do_not_quote_the_file() {
+        let text = file().to_text("").unwrap();
+        for (invalid, expected) in [
+            (String::new(), "None is empty: "),
+            (
+                text.replace("version = 1", "version = 2"),
+                "None has version 2, and this node supports 1: update",
+            ),
+            (text.replace("version = 1", ""), "None has no valid version"),
+            (
+                text.replace("version = 1", "version = 1\ncolour = 'SECRET'"),
+                "None has an unknown key, \"colour\"",
+            ),
+            (
+                text.replace("proxies = [", "proxies = [1,"),
+                "None has no list of proxies",
+            ),
+            (
+                text.replace("cert = ", "cart = "),
+                "None has no string cert",
+            ),
+            (text.replace("\"\"\"", ""), "Some("),
+            (
+                "-----BEGIN PRIVATE KEY-----\nSECRET\n".into(),
+                "Some(1) is not a join file",
+            ),
+        ] {
+            let shown = error(&invalid);
+            assert!(shown.starts_with(expected), "{shown} is not {expected}");
+            assert!(!shown.contains("SECRET"), "{shown}");
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn no_text_panics(text in "\\PC*|(version = 1\n)?((ca|cert|key|proxies) = [\"'\\[\\]a]{0,6}\n){0,5}") {
+            let _ = JoinFile::from_text(&text);
+        }
+    }
+}

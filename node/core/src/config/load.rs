@@ -1,0 +1,196 @@
+//! Loads the layers of a configuration into a validated one.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use serde_json::{Value, json};
+
+use super::checker::Checker;
+use super::cores::DefaultShards;
+use super::errors::ConfigErrors;
+use super::files::{ConfigFiles, ConfigTexts};
+use super::layers::Layers;
+use super::origins::{Origin, Origins};
+use super::role::Role;
+use super::sections::renewal::ReplacedCertificates;
+use super::sections::{self, ROOT};
+use super::settings::Settings;
+use super::show::InDeclaredOrder;
+use super::{annotate, environment, http_proxy};
+
+/// The sources of a configuration. Each can be absent, but not all of them.
+///
+/// Later layers override earlier ones, key by key:
+///
+/// 1. the file (`--config FILE`), TOML, and above it the files that it includes, in their order;
+/// 2. the environment: `MESH__QUIC__LISTEN` is `quic.listen`, `MESH__NAME` is `name`;
+/// 3. `--set quic.listen=127.0.0.1:7443`;
+/// 4. dedicated flags: `--join`, `--allow`, `--role`.
+#[derive(Debug, Clone, Default)]
+pub struct Sources {
+    /// `--role`, which overrides all other sources.
+    pub role: Option<Role>,
+    /// `--join`: the key `join`, a file of `mesh certs bundle`. Relative to the working directory.
+    pub join: Option<PathBuf>,
+    /// `--allow`: the key `agent.allow`, unless empty.
+    pub allow: Vec<String>,
+    /// `--config`: a TOML file of at most 8 MiB. Paths in it are relative to its directory.
+    pub file: Option<PathBuf>,
+    /// The environment: variables with the prefix `MESH__`, and those that name an HTTP proxy. Paths in
+    /// them are relative to the working directory.
+    pub env: Vec<(String, String)>,
+    /// `--set KEY=VALUE`, in order. Paths in them are relative to the working directory.
+    pub set: Vec<(String, String)>,
+}
+
+/// The settings that the sources result in. [`Loaded`](super::Loaded) is its public form.
+#[derive(Debug, Clone)]
+pub struct Resolved {
+    pub settings: Settings,
+    /// See [`Loaded::warnings`](super::Loaded::warnings).
+    pub warnings: Vec<String>,
+    /// See [`Loaded::files`](super::Loaded::files).
+    pub files: Vec<PathBuf>,
+    pub texts: ConfigTexts,
+    pub effective: EffectiveConfig,
+}
+
+/// The value of every key, with its origin. [`Loaded`](super::Loaded) documents the methods.
+#[derive(Debug, Clone)]
+pub struct EffectiveConfig {
+    values: Value,
+    origins: Origins,
+    /// Where the HTTP proxy is from, if there is one.
+    http_proxy_origin: Option<String>,
+}
+
+impl EffectiveConfig {
+    pub fn to_toml(&self) -> Result<String, toml::ser::Error> {
+        toml::to_string(&InDeclaredOrder(&ROOT, &self.values))
+    }
+
+    pub fn to_annotated_toml(&self) -> Result<String, toml::ser::Error> {
+        let text = self.to_toml()?;
+        Ok(annotate::annotated(&text, |key| self.origin(key)))
+    }
+
+    pub fn to_json(&self) -> Result<Value, toml::ser::Error> {
+        let origins: BTreeMap<String, Origin> = annotate::values(&self.to_toml()?)
+            .into_iter()
+            .map(|(key, _)| (key.clone(), self.origin(&key)))
+            .collect();
+        Ok(json!({ "config": InDeclaredOrder(&ROOT, &self.values), "origins": origins }))
+    }
+
+    fn origin(&self, key: &str) -> Origin {
+        if let Some(origin) = self.origins.written(key) {
+            return origin;
+        }
+        if let (http_proxy::KEY, Some(variable)) = (key, &self.http_proxy_origin) {
+            return Origin::Environment {
+                variable: variable.clone(),
+            };
+        }
+        let joined = self.values["join"].is_string();
+        match key {
+            "name" | "cluster" => Origin::Certificate,
+            "role" | "agent.proxies" | "proxy.peers" if joined => Origin::Join,
+            _ => Origin::Default,
+        }
+    }
+}
+
+/// Reads and merges all layers, and validates the result. Returns the errors of all layers at once.
+pub fn resolve(sources: &Sources) -> Result<Resolved, ConfigErrors> {
+    load_at(sources, unix_time())
+}
+
+/// As [`resolve`], for the binary, whose proxies use all cores by default. It reads the config files of `files`, for a
+/// node that has renewed the certificates in `replaced`.
+pub fn load_from(
+    sources: &Sources,
+    files: &ConfigFiles,
+    replaced: ReplacedCertificates,
+) -> Result<Resolved, ConfigErrors> {
+    load_layers(sources, files, unix_time(), |check| {
+        check.replaced = replaced;
+        check.proxy_shards = || DefaultShards::of_host().count;
+    })
+}
+
+/// Returns the settings of a config whose only error is that the node's certificate has expired.
+pub fn load_expired(sources: &Sources) -> Option<Settings> {
+    let now = unix_time();
+    let loaded = load_layers(sources, &ConfigFiles::Disk, now, |check| {
+        check.accepts_expired = true;
+    });
+    Some(loaded.ok()?.settings).filter(|settings| now > settings.credentials().not_after())
+}
+
+fn unix_time() -> i64 {
+    let now = certs::system_time()
+        .current_time()
+        .map_or(0, |time| time.as_secs());
+    i64::try_from(now).unwrap_or(i64::MAX)
+}
+
+/// As [`resolve`], with the current time in Unix seconds.
+pub(super) fn load_at(sources: &Sources, now: i64) -> Result<Resolved, ConfigErrors> {
+    load_layers(sources, &ConfigFiles::Disk, now, |_| {})
+}
+
+fn load_layers(
+    sources: &Sources,
+    files: &ConfigFiles,
+    now: i64,
+    prepare: impl FnOnce(&mut Checker<'_>),
+) -> Result<Resolved, ConfigErrors> {
+    let mut layers = Layers::default();
+    let main = sources.file.as_deref();
+    let texts = main.map(|path| layers.files(&path.into(), files));
+    let mut variables: Vec<_> = sources.env.iter().collect();
+    variables.sort_unstable();
+    for (name, value) in variables {
+        layers.variable(name, value);
+    }
+    for (key, value) in &sources.set {
+        layers.set_flag(key, value);
+    }
+    if let Some(path) = &sources.join {
+        layers.dedicated_flag("--join", "join", path.display().to_string());
+    }
+    if !sources.allow.is_empty() {
+        layers.dedicated_flag("--allow", "agent.allow", sources.allow.clone());
+    }
+    if let Some(role) = sources.role {
+        layers.dedicated_flag("--role", "role", role.as_str());
+    }
+    let (values, origins, mut report) = layers.merge();
+
+    let mut check = Checker::new(values, &origins, &mut report, now);
+    prepare(&mut check);
+    let mut spec = sections::read(&mut check);
+    let ignored_variable = spec
+        .as_mut()
+        .and_then(|spec| spec.transport.apply_variables(&mut check, &sources.env));
+    let (values, mut warnings) = check.finish();
+    let misspelt = environment::misspelt(&sources.env);
+    let Some(spec) = spec.filter(|_| report.errors.is_empty()) else {
+        // A misspelt variable may be the reason for a missing value.
+        return Err(report.into_errors().and(misspelt));
+    };
+    warnings.extend(misspelt.iter().map(ToString::to_string));
+    warnings.extend(ignored_variable);
+    let http_proxy = spec.transport.http_proxy.as_ref();
+    Ok(Resolved {
+        effective: EffectiveConfig {
+            values,
+            origins,
+            http_proxy_origin: http_proxy.map(|proxy| proxy.origin().to_owned()),
+        },
+        settings: Settings(spec),
+        warnings,
+        files: report.files.into_iter().collect(),
+        texts: texts.unwrap_or_default(),
+    })
+}

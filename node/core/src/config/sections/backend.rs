@@ -1,0 +1,146 @@
+//! The agents and the target to which a port or a site leads.
+
+use std::fmt;
+use std::str::FromStr;
+
+use mesh_io::slots::ApplicationId;
+use mesh_proto::{AgentPattern, AgentRef, Cluster, InvalidName, InvalidPattern, Target};
+
+use super::trust::TrustConfig;
+use crate::config::checker::Checker;
+use crate::config::errors::quoted;
+use crate::config::key::full_key;
+use crate::config::setting::Setting;
+use crate::config::values::word;
+
+/// The destination of a port or a site.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Backend {
+    pub agents: AgentSelector,
+    pub target: Target,
+    /// Whether one client address always reaches the same agent.
+    pub sticky: bool,
+    /// The PROXY header that the target receives first.
+    pub send_proxy: Option<ProxyVersion>,
+}
+
+impl Backend {
+    /// Identifies the application behind it. `site` is a label: the sites of one target, such as a web server with
+    /// several names, can hang separately.
+    pub fn application(&self, site: Option<&str>) -> ApplicationId {
+        match &self.agents {
+            AgentSelector::One(agent) => ApplicationId::of((site, agent, &self.target)),
+            AgentSelector::Pattern(pattern) => {
+                ApplicationId::of((site, pattern.to_string(), &self.target))
+            }
+        }
+    }
+}
+
+/// One agent, or the agents of this cluster that match a pattern.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum AgentSelector {
+    One(AgentRef),
+    Pattern(AgentPattern),
+}
+
+/// A version of the PROXY protocol.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ProxyVersion {
+    V1,
+    V2,
+}
+
+impl FromStr for AgentSelector {
+    type Err = InvalidPattern;
+
+    fn from_str(text: &str) -> Result<Self, InvalidPattern> {
+        if text.contains('*') {
+            return text.parse().map(Self::Pattern);
+        }
+        text.parse()
+            .map(Self::One)
+            .map_err(|InvalidName { value, rule, .. }| InvalidPattern { value, rule })
+    }
+}
+
+impl fmt::Display for AgentSelector {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::One(agent) => agent.fmt(f),
+            Self::Pattern(pattern) => pattern.fmt(f),
+        }
+    }
+}
+
+/// The clusters that a proxy can reach.
+#[derive(Clone, Copy)]
+pub(super) struct KnownClusters<'a> {
+    pub(super) own: &'a Cluster,
+    pub(super) trust: &'a [TrustConfig],
+}
+
+impl KnownClusters<'_> {
+    /// Checks the key `agent` of `table`: one agent is of a known cluster, and a pattern covers a part
+    /// of this cluster.
+    pub(super) fn check_agents(self, check: &mut Checker<'_>, table: &str, agents: &AgentSelector) {
+        let (key, own) = (full_key(table, "agent"), self.own);
+        match agents {
+            AgentSelector::One(agent) if self.contains(agent) => {}
+            AgentSelector::One(agent) => check.error(
+                &key,
+                format!(
+                    "\"{agent}\" is not an agent of this cluster, {own}, nor of one in a [[trust]]"
+                ),
+                "correct it, or add a [[trust]] for the cluster",
+            ),
+            AgentSelector::Pattern(pattern) => {
+                let text = pattern.to_string();
+                let (name, cluster) = text.split_once('.').unwrap_or((&text, own.as_str()));
+                if cluster != own.as_str() {
+                    let what =
+                        format!("{text:?} covers another cluster, whose agents are not known here");
+                    check.error(&key, what, "name one agent");
+                } else if name == "*" {
+                    // Certificates prove the names of agents, but any agent may announce any service.
+                    let what = format!("{text:?} would let any agent receive this traffic");
+                    check.error(&key, what, "write a narrower pattern, as in \"web-*\"");
+                }
+            }
+        }
+    }
+
+    fn contains(self, agent: &AgentRef) -> bool {
+        let is_trusted =
+            |cluster: &Cluster| self.trust.iter().any(|trust| trust.cluster == *cluster);
+        agent.is_cluster(self.own)
+            || agent.local_name(self.own).is_some()
+            || agent.cluster_in(is_trusted).is_some()
+    }
+}
+
+pub(super) fn parse_agents(
+    check: &mut Checker<'_>,
+    key: &str,
+    text: &str,
+) -> Option<AgentSelector> {
+    match text.parse::<AgentSelector>() {
+        Ok(agents) => Some(agents),
+        Err(_) if text.starts_with('@') => check.reject(
+            key,
+            format!("{} is a set, and this key accepts none", quoted(text)),
+            "write one agent, or a pattern such as \"web-*\", which a [[grant]] can restrict to the set",
+        ),
+        Err(error) => check.reject(key, format!("{} is not an agent", quoted(text)), error.rule),
+    }
+}
+
+/// The remedy for `send_proxy` where the proxy speaks HTTP.
+pub(super) const SEND_PROXY_REMEDY: &str =
+    "remove it; HTTP targets get the client address in Forwarded";
+
+pub(super) fn proxy_version() -> Setting<Option<ProxyVersion>> {
+    word([("v1", ProxyVersion::V1), ("v2", ProxyVersion::V2)])
+        .optional()
+        .example(r#""v2""#)
+}

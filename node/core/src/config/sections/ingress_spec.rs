@@ -1,0 +1,388 @@
+//! The model of an ingress that a running proxy uses, and its reload.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::mem::discriminant;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+
+use ipnet::IpNet;
+use mesh_proto::IpProtocol;
+
+use super::acme::AcmeSettings;
+use super::auth::AuthSpec;
+use super::authorities::Authorities;
+use super::backend::AgentSelector;
+use super::clients::ClientNetworks;
+use super::ingress::{IngressConfig, ListenerSection};
+use super::ingress_gateway::GatewaySpec;
+use super::ingress_kind::{IngressKind, KindSection};
+use super::ingress_port::{PortSpec, UdpSpec};
+use super::ingress_tls::IngressCertificate;
+use super::listeners::ListenRange;
+use crate::config::key::{Effect, full_key};
+use crate::config::reload::Reloaded;
+
+/// All settings of an ingress. [`IngressConfig`] can express only some of them.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct IngressSpec {
+    /// The address of the first port.
+    pub listen: SocketAddr,
+    /// More than 1 only for the kinds `tcp` and `udp`.
+    pub port_count: u16,
+    pub connections_max: u32,
+    pub hosts: Vec<String>,
+    /// The certificates from files. The first one serves the names that no other covers.
+    pub certificates: Vec<Arc<IngressCertificate>>,
+    /// The source of the certificates for all other sites.
+    pub acme: Option<AcmeSettings>,
+    /// Whether it presents the proxy's current certificate, in place of `certificates`.
+    pub has_proxy_certificate: bool,
+    /// Without a final slash.
+    pub public_url: Option<String>,
+    /// A reload can change the method, even to one that the kind or the lack of TLS makes impossible. Such an
+    /// ingress must accept no client.
+    pub auth: AuthSpec,
+    pub allow_from: ClientNetworks,
+    pub bytes_per_second: Option<u64>,
+    /// The authorities of `https` targets; `None`: the system's.
+    pub upstream_ca: Option<Authorities>,
+    /// The peers whose forwarded fields are used; `None` if the key is absent.
+    pub trusted_proxies: Option<Vec<IpNet>>,
+    /// The peers whose connections begin with a PROXY header.
+    pub accept_proxy: Vec<IpNet>,
+    pub protocol: IngressProtocol,
+}
+
+/// What an ingress serves.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum IngressProtocol {
+    Http,
+    /// With `redirect`, it needs no authentication and must reach no target.
+    Sites {
+        redirect: bool,
+    },
+    Socks5(GatewaySpec),
+    Connect(GatewaySpec),
+    Tcp(PortSpec),
+    Udp(UdpSpec),
+}
+
+impl From<IngressConfig> for IngressSpec {
+    fn from(config: IngressConfig) -> Self {
+        let (protocol, upstream_ca) = match config.kind {
+            IngressKind::Http { upstream_ca } => (IngressProtocol::Http, upstream_ca),
+            IngressKind::Tcp { agent, target } => {
+                let ports = PortSpec {
+                    agents: AgentSelector::One(agent),
+                    targets: IpProtocol::Tcp.to(&target).into(),
+                    sticky: false,
+                    send_proxy: None,
+                };
+                (IngressProtocol::Tcp(ports), None)
+            }
+        };
+        Self {
+            listen: config.listen,
+            port_count: 1,
+            connections_max: config.connections_max,
+            hosts: config.hosts,
+            certificates: Vec::from_iter(config.tls.map(IngressCertificate::new)),
+            acme: None,
+            has_proxy_certificate: false,
+            public_url: None,
+            auth: config.auth.into(),
+            allow_from: ClientNetworks::default(),
+            bytes_per_second: None,
+            upstream_ca: upstream_ca.map(Authorities::from),
+            trusted_proxies: None,
+            accept_proxy: Vec::new(),
+            protocol,
+        }
+    }
+}
+
+impl IngressSpec {
+    /// Returns the ports, which identify the ingress.
+    pub fn range(&self) -> ListenRange {
+        let is_udp = matches!(self.protocol, IngressProtocol::Udp(_));
+        ListenRange {
+            protocol: if is_udp {
+                IpProtocol::Udp
+            } else {
+                IpProtocol::Tcp
+            },
+            first: self.listen,
+            count: self.port_count,
+        }
+    }
+
+    /// Whether clients connect with TLS.
+    pub fn has_tls(&self) -> bool {
+        !self.certificates.is_empty() || self.acme.is_some() || self.has_proxy_certificate
+    }
+
+    /// Whether nodes can open their WebSockets on this port.
+    pub fn can_accept_nodes(&self) -> bool {
+        matches!(
+            self.protocol,
+            IngressProtocol::Http | IngressProtocol::Sites { .. }
+        ) && !matches!(self.auth, AuthSpec::ClientCa(_) | AuthSpec::Users)
+    }
+
+    /// Whether clients reach the targets of sites through this ingress.
+    pub fn serves_sites(&self) -> bool {
+        self.protocol == IngressProtocol::Sites { redirect: false }
+    }
+
+    /// Returns the public form, unless it would lose a setting.
+    pub(crate) fn to_config(&self) -> Option<IngressConfig> {
+        let kind = match &self.protocol {
+            IngressProtocol::Http => IngressKind::Http {
+                upstream_ca: self
+                    .upstream_ca
+                    .as_ref()
+                    .map(|it| it.certificates().to_vec()),
+            },
+            IngressProtocol::Socks5(_) | IngressProtocol::Connect(_) => return None,
+            IngressProtocol::Tcp(PortSpec {
+                agents: AgentSelector::One(agent),
+                targets,
+                ..
+            }) => IngressKind::Tcp {
+                agent: agent.clone(),
+                target: targets.first().target.clone(),
+            },
+            IngressProtocol::Tcp(_) | IngressProtocol::Udp(_) | IngressProtocol::Sites { .. } => {
+                return None;
+            }
+        };
+        let config = IngressConfig {
+            listen: self.listen,
+            hosts: self.hosts.clone(),
+            connections_max: self.connections_max,
+            tls: self.certificates.first().map(|it| it.tls.clone()),
+            auth: self.auth.to_public()?,
+            kind,
+        };
+        (Self::from(config.clone()) == *self).then_some(config)
+    }
+
+    /// Reports the keys in which `new` differs, and reverts those that need a restart.
+    fn reload(&self, new: &mut Self, table: &str, report: &mut Reloaded) {
+        let same_kind = discriminant(&self.protocol) == discriminant(&new.protocol);
+        // A certificate can be renewed, but TLS cannot be enabled or disabled. ACME depends on the kind.
+        let keeps_tls = self.has_tls() == new.has_tls() && (same_kind || new.acme.is_none());
+        let effect = if keeps_tls {
+            Effect::NewConnections
+        } else {
+            Effect::Restart
+        };
+        let tls = |spec: &Self| {
+            (
+                spec.certificates.clone(),
+                spec.acme.clone(),
+                spec.has_proxy_certificate,
+            )
+        };
+        let mut new_tls = tls(new);
+        report.compare(full_key(table, "tls"), effect, &tls(self), &mut new_tls);
+        (new.certificates, new.acme, new.has_proxy_certificate) = new_tls;
+        let same_listener = same_kind && self.range() == new.range();
+        if self.auth != new.auth {
+            let written = new.auth.clone();
+            // The previous listener may reach more than the new one, so it gets no clients that it refuses now.
+            let may_widen = same_listener && (keeps_tls || new.auth != AuthSpec::Open);
+            if !may_widen && self.auth != AuthSpec::Open {
+                new.auth = match (&self.auth, &new.auth) {
+                    (AuthSpec::Tokens(old), AuthSpec::Tokens(next)) => {
+                        AuthSpec::Tokens(old.intersection(next).into())
+                    }
+                    _ => self.auth.clone(),
+                };
+            }
+            if new.auth != self.auth {
+                report.changed.push(full_key(table, "auth"));
+            }
+            if new.auth != written {
+                report.needs_restart.push(full_key(table, "auth"));
+            }
+        }
+        if !same_kind {
+            report.needs_restart.push(full_key(table, "kind"));
+        }
+        let written = new.allow_from.clone();
+        // Like `auth`, it only becomes stricter while the listener waits for a restart.
+        if !(same_listener && keeps_tls) {
+            new.allow_from = self.allow_from.intersection(&written);
+        }
+        if new.allow_from != self.allow_from {
+            report.changed.push(full_key(table, "allow_from"));
+        }
+        if new.allow_from != written {
+            report.needs_restart.push(full_key(table, "allow_from"));
+        }
+        if !same_listener {
+            *new = Self {
+                connections_max: new.connections_max,
+                certificates: new.certificates.clone(),
+                acme: new.acme.clone(),
+                has_proxy_certificate: new.has_proxy_certificate,
+                auth: new.auth.clone(),
+                allow_from: new.allow_from.clone(),
+                ..self.clone()
+            };
+        }
+        ListenerSection::bytes_per_second().reload(
+            &self.bytes_per_second,
+            &mut new.bytes_per_second,
+            table,
+            report,
+        );
+        ListenerSection::hosts().reload(&self.hosts, &mut new.hosts, table, report);
+        ListenerSection::connections_max().reload(
+            &self.connections_max,
+            &mut new.connections_max,
+            table,
+            report,
+        );
+        KindSection::upstream_ca().reload(&self.upstream_ca, &mut new.upstream_ca, table, report);
+        KindSection::public_url().reload(&self.public_url, &mut new.public_url, table, report);
+        KindSection::trusted_proxies().reload(
+            &self.trusted_proxies,
+            &mut new.trusted_proxies,
+            table,
+            report,
+        );
+        KindSection::accept_proxy().reload(
+            &self.accept_proxy,
+            &mut new.accept_proxy,
+            table,
+            report,
+        );
+        match (&self.protocol, &mut new.protocol) {
+            (IngressProtocol::Tcp(old), IngressProtocol::Tcp(new)) => {
+                old.reload(new, table, report);
+            }
+            (IngressProtocol::Udp(old), IngressProtocol::Udp(new)) => {
+                old.reload(new, table, report);
+            }
+            (IngressProtocol::Sites { redirect }, IngressProtocol::Sites { redirect: new }) => {
+                // `redirect` excludes `tls`, so they change together.
+                report.compare(full_key(table, "redirect"), effect, redirect, new);
+            }
+            (IngressProtocol::Socks5(old), IngressProtocol::Socks5(new))
+            | (IngressProtocol::Connect(old), IngressProtocol::Connect(new)) => {
+                old.reload(new, table, report);
+            }
+            _ => {}
+        }
+    }
+
+    /// Whether both ingresses give the same clients access to the same things.
+    pub(super) fn has_same_access(&self, other: &Self) -> bool {
+        self.listen == other.listen
+            && self.auth == other.auth
+            && self.allow_from == other.allow_from
+            && self.protocol == other.protocol
+    }
+}
+
+/// Adds, changes and removes ingresses, which are identified by their ports. A change between a
+/// specific address and all addresses on the same port needs a restart, because the port is free only
+/// after the previous listener is closed.
+pub(super) fn reload(running: &[IngressSpec], new: &mut Vec<IngressSpec>, report: &mut Reloaded) {
+    let mut positions: BTreeMap<ListenRange, VecDeque<usize>> = BTreeMap::new();
+    for (position, old) in running.iter().enumerate() {
+        // Several ingresses can have the port 0.
+        positions
+            .entry(old.range())
+            .or_default()
+            .push_back(position);
+    }
+    let same: Vec<_> = new
+        .iter()
+        .map(|new| positions.get_mut(&new.range())?.pop_front())
+        .collect();
+    let mut removed: Vec<_> = positions.into_values().flatten().collect();
+    removed.sort_by_key(|position| (running[*position].listen.port(), *position));
+    let ranges = removed
+        .iter()
+        .map(|position| (*position, running[*position].range()));
+    let blockers = blockers(
+        &ranges.collect(),
+        &Vec::from_iter(new.iter().map(IngressSpec::range)),
+    );
+    // The place in `new` of each previous ingress that stays until the restart.
+    let mut kept: BTreeMap<usize, usize> = BTreeMap::new();
+    for (index, (mut spec, blockers)) in std::mem::take(new).into_iter().zip(blockers).enumerate() {
+        let table = format!("ingress[{index}]");
+        if let Some(position) = same[index] {
+            running[position].reload(&mut spec, &table, report);
+            new.push(spec);
+        } else if blockers.is_empty() {
+            report.changed.push(table);
+            new.push(spec);
+        } else {
+            report.needs_restart.push(full_key(&table, "listen"));
+            for position in blockers {
+                let place = *kept.entry(position).or_insert_with(|| {
+                    new.push(running[position].clone());
+                    new.len() - 1
+                });
+                let mut next = spec.clone();
+                new[place].reload(&mut next, &table, report);
+                new[place] = next;
+            }
+        }
+    }
+    for position in removed
+        .into_iter()
+        .filter(|position| !kept.contains_key(position))
+    {
+        report
+            .changed
+            .push(format!("ingress (without {})", running[position].range()));
+    }
+}
+
+/// Returns for each range of `new` the positions of the `removed` ones that keep it from starting. One that needs a socket
+/// of another address on the same port waits for a restart. All that it overlaps then stay, so their other successors wait too.
+fn blockers(removed: &BTreeMap<usize, ListenRange>, new: &[ListenRange]) -> Vec<BTreeSet<usize>> {
+    let ports: BTreeSet<(u16, usize)> = removed
+        .iter()
+        .flat_map(|(position, range)| range.ports().map(|port| (port, *position)))
+        .filter(|(port, _)| *port != 0)
+        .collect();
+    let overlaps = |range: &ListenRange| -> BTreeSet<usize> {
+        let (first, last) = range.ports().into_inner();
+        let same_ports = ports
+            .range((first, 0)..=(last, usize::MAX))
+            .map(|(_, position)| *position);
+        same_ports
+            .filter(|position| shares_addresses(removed[position], *range))
+            .collect()
+    };
+    let mut overlaps: Vec<_> = new.iter().map(overlaps).collect();
+    let (mut blockers, mut kept) = (vec![BTreeSet::new(); new.len()], BTreeSet::new());
+    loop {
+        let is_blocked = |index: &usize| {
+            let blocks = |position| {
+                kept.contains(position) || removed[position].first.ip() != new[*index].first.ip()
+            };
+            overlaps[*index].iter().any(blocks)
+        };
+        let blocked: Vec<_> = (0..new.len()).filter(is_blocked).collect();
+        if blocked.is_empty() {
+            return blockers;
+        }
+        for index in blocked {
+            blockers[index] = std::mem::take(&mut overlaps[index]);
+            kept.extend(blockers[index].iter().copied());
+        }
+    }
+}
+
+fn shares_addresses(one: ListenRange, other: ListenRange) -> bool {
+    let ips = [one, other].map(|range| range.first.ip());
+    one.protocol == other.protocol && (ips[0] == ips[1] || ips.iter().any(IpAddr::is_unspecified))
+}

@@ -1,0 +1,111 @@
+//! `[[kubernetes.access]]`
+
+use mesh_proto::grant::PrincipalPattern;
+
+use super::agent::ServiceSection;
+use super::grant::patterns;
+use super::sets;
+use crate::api::kube::{NAME_PREFIX, SERVICE};
+use crate::config::checker::Checker;
+use crate::config::declare::section;
+use crate::config::errors::quoted;
+use crate::config::setting::Setting;
+use crate::config::values::{string, table};
+
+/// The longest name of a group, in bytes.
+const GROUP_BYTES_MAX: usize = 128;
+
+section! {
+    AccessSection {
+        /// The users who may use the Kubernetes API, each as `mesh:NAME`.
+        who: Vec<PrincipalPattern> =>
+            patterns(sets::principal("a user pattern")).and_then(only_users).example(r#"["user:dev-*"]"#).live(),
+        /// Their groups in Kubernetes, where each has the prefix `mesh:`.
+        ///
+        /// A user gets the groups of all matching rules.
+        groups: Vec<String> => string("group", parse_group)
+            .shown(String::clone)
+            .list()
+            .at_most(32, "bind several roles to one group")
+            .or(Vec::new())
+            .example(r#"["devs"]"#)
+            .live(),
+    }
+}
+
+/// Permits users to use `service:kube`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct AccessRule {
+    pub who: Vec<PrincipalPattern>,
+    /// Without the prefix.
+    pub groups: Vec<String>,
+}
+
+pub(super) fn rules() -> Setting<Vec<AccessRule>> {
+    table::<AccessSection>()
+        .list()
+        .at_most(256, "use sets, or patterns with a star")
+        .if_absent("none")
+        .live()
+        .and_then(|_, _, sections| {
+            let rule = |section: AccessSection| {
+                Some(AccessRule {
+                    who: section.who?,
+                    groups: section.groups?,
+                })
+            };
+            sections.into_iter().map(rule).collect()
+        })
+}
+
+/// Reports a `[[service]]` that `service:kube` would hide.
+pub(super) fn check_reserved_name(
+    check: &mut Checker<'_>,
+    rules: &[AccessRule],
+    services: &[ServiceSection],
+) {
+    let is_reserved = |service: &ServiceSection| {
+        let name = service.name.as_ref();
+        name.is_some_and(|name| name.as_str() == SERVICE)
+    };
+    if let Some(index) = services.iter().position(is_reserved)
+        && !rules.is_empty()
+    {
+        check.error(
+            &format!("service[{index}].name"),
+            format!("\"{SERVICE}\" is reserved for [[kubernetes.access]]"),
+            "choose another name",
+        );
+    }
+}
+
+fn only_users(
+    check: &mut Checker<'_>,
+    key: &str,
+    patterns: Vec<PrincipalPattern>,
+) -> Option<Vec<PrincipalPattern>> {
+    match patterns.iter().find(|pattern| pattern.kind() != "user") {
+        Some(other) => check.reject(
+            key,
+            format!("\"{other}\" matches no user"),
+            "write \"user:NAME\": only users can use the Kubernetes API",
+        ),
+        None => Some(patterns),
+    }
+}
+
+fn parse_group(check: &mut Checker<'_>, key: &str, text: &str) -> Option<String> {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.:@".contains(&byte);
+    if !(1..=GROUP_BYTES_MAX).contains(&text.len()) || !text.bytes().all(is_allowed) {
+        return check.reject(
+            key,
+            format!("{} is not the name of a group", quoted(text)),
+            format!("use 1 to {GROUP_BYTES_MAX} letters, digits and characters of -_.:@"),
+        );
+    }
+    if text.starts_with(NAME_PREFIX) {
+        let warning = format!("becomes {NAME_PREFIX}{text} in Kubernetes: leave out the prefix");
+        check.warn(key, &warning);
+    }
+    Some(text.to_owned())
+}

@@ -1,0 +1,495 @@
+//! `[[site]]`: the keys of one site.
+
+mod ingresses;
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use http::HeaderValue;
+use http::uri::Authority;
+use mesh_proto::{HostName, NodeName, Target};
+use rustls::pki_types::ServerName;
+
+use self::ingresses::SiteIngresses;
+use super::auth::{AuthMethod, AuthSpec, IngressAuthSection};
+use super::backend::{
+    AgentSelector, Backend, KnownClusters, ProxyVersion, SEND_PROXY_REMEDY, parse_agents,
+    proxy_version,
+};
+use super::clients::{ClientNetworks, allow_from};
+use super::header_edits::{HeaderEdits, header_edits, secret_header_edits};
+use super::ingress_spec::IngressSpec;
+use super::site_table::SITES_INGRESSES_MAX;
+use crate::config::checker::Checker;
+use crate::config::declare::section;
+use crate::config::errors::quoted;
+use crate::config::key::full_key;
+use crate::config::values::{
+    boolean, duration, flag, host_field, integer, listen_address, millis, seconds, string, table,
+    word,
+};
+
+/// The most sites of a proxy, and so the most certificates of an ingress.
+pub(super) const SITES_MAX: usize = 4096;
+
+/// In `agent` and `target`: the label that the `*.` of the name covers.
+const PLACEHOLDER: &str = "{}";
+
+/// The longest `path` and `target_path`.
+const PATH_BYTES_MAX: usize = 1024;
+
+/// The characters of these paths besides letters and digits. Servers disagree about the meaning of others.
+const PATH_PUNCTUATION: &str = "/-._~@:+=,";
+
+/// A service that is published under a host name.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Site {
+    /// `shop.example.com`, `*.example.com` or `*`, in lower case.
+    pub name: String,
+    /// The name and the path, as in `shop.example.com/`.
+    pub label: String,
+    /// `/`, or segments without a final slash and without percent-encoding.
+    pub path: String,
+    /// Of the same form; `None` if the path is unchanged.
+    pub target_path: Option<String>,
+    pub scheme: SiteScheme,
+    pub target_host: Option<HeaderValue>,
+    pub target_tls_name: TargetTlsName,
+    pub target_http2: bool,
+    /// `None` without any change.
+    pub request_headers: Option<Arc<HeaderEdits>>,
+    pub response_headers: Option<Arc<HeaderEdits>>,
+    /// `None`: that of the ingress.
+    pub auth: Option<AuthSpec>,
+    pub open_preflight: bool,
+    pub allow_from: ClientNetworks,
+    ingresses: SiteIngresses,
+    pub response_timeout: Option<Duration>,
+    pub requests_max: Option<u32>,
+    pub is_monitored: bool,
+    /// The site is not served, because it relies on settings of an ingress that need a restart.
+    pub(super) awaits_restart: bool,
+    agents: Templated<AgentSelector>,
+    target: Templated<Target>,
+    sticky: bool,
+    send_proxy: Option<ProxyVersion>,
+}
+
+/// How an ingress connects to the target of a site.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum SiteScheme {
+    Http,
+    Https,
+    /// TLS is forwarded without being decrypted.
+    Passthrough,
+}
+
+/// The name that the certificate of an `https` target must have. It is also sent in the handshake (SNI).
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
+pub enum TargetTlsName {
+    /// The host or the service in `target`.
+    #[default]
+    Own,
+    OwnOr(ServerName<'static>),
+    Only(ServerName<'static>),
+}
+
+/// A value, or its text with [`PLACEHOLDER`] in it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Templated<T> {
+    Fixed(T),
+    Template(String),
+}
+
+section! {
+    SiteSection {
+        /// The host name of the site.
+        ///
+        /// `*.apps.example.com` covers the names below at any depth, and `*` every other name.
+        name: String => string("host name", parse_name).shown(String::clone).example(r#""shop.example.com""#).live(),
+        /// The prefix of the paths that the site serves, in whole segments.
+        path: String => string("URL path", parse_path).shown(String::clone).or("/".into()).live(),
+        /// The agent that this site leads to, or a pattern for several.
+        ///
+        /// `"{}"` is the label that the `*.` of `name` covers.
+        agent: Templated<AgentSelector> => string("agent, pattern or \"{}\"", parse_site_agents).example(r#""a1""#).live(),
+        /// The target that the agent connects this site to.
+        ///
+        /// The name of a service may contain `{}`, as in `service:{}`.
+        target: Templated<Target> => string("target", parse_target).example(r#""service:web""#).live(),
+        /// The protocol of the target.
+        ///
+        /// `passthrough` forwards TLS without decrypting it.
+        scheme: SiteScheme =>
+            word([("http", SiteScheme::Http), ("https", SiteScheme::Https), ("passthrough", SiteScheme::Passthrough)])
+                .or(SiteScheme::Http)
+                .live(),
+        /// The replacement of `path` in requests to the target.
+        target_path: Option<String> =>
+            string("URL path", parse_path).shown(String::clone).optional().if_absent("as `path`").example(r#""/app""#).live(),
+        /// The `Host` that the target receives.
+        target_host: Option<HeaderValue> => host_field("localhost:3000")
+            .and_then(|_, _, host| HeaderValue::try_from(host).ok())
+            .optional()
+            .if_absent("the client's")
+            .example(r#""localhost:3000""#)
+            .live(),
+        /// The name in the certificate of the target.
+        ///
+        /// Only for `https`.
+        target_tls_name: Option<ServerName<'static>> => string("host name or IP address", parse_tls_name)
+            .optional()
+            .if_absent("that in `target` or in `target_host`")
+            .example(r#""shop.internal""#)
+            .live(),
+        /// Send requests to the target over HTTP/2.
+        ///
+        /// gRPC does not need it. Upgrades, NTLM and Negotiate still use HTTP/1.1.
+        target_http2: bool => flag().live(),
+        /// The header fields to set in requests to the target.
+        ///
+        /// `""` removes a field, and `"{client}"` is the client's address.
+        request_headers: HeaderEdits => secret_header_edits().example(r#"{ X-Real-IP = "{client}" }"#).live(),
+        /// The header fields to set in responses of the target.
+        ///
+        /// `""` removes a field.
+        response_headers: HeaderEdits => header_edits().example(r#"{ X-Frame-Options = "DENY", Server = "" }"#).live(),
+        /// Accept every client, whatever the `auth` of the ingress is.
+        open: bool => flag().live(),
+        /// The authentication of users: `tokens_file`, `client_ca`, `users` or `forward_auth`.
+        auth: Option<IngressAuthSection> => table().optional().if_absent("that of the ingress").live(),
+        /// Pass CORS preflights to the target without a token or a login.
+        open_preflight: bool => flag().live(),
+        /// The networks whose clients are admitted.
+        ///
+        /// It applies besides `auth` and the `allow_from` of the ingress. An empty list admits no client.
+        allow_from: ClientNetworks => allow_from().live(),
+        /// The ingresses that serve the site, each named by its `listen`.
+        ingresses: Option<Vec<SocketAddr>> => listen_address()
+            .list()
+            .at_most(SITES_INGRESSES_MAX, "leave the key out to use all ingresses")
+            .not_empty()
+            .optional()
+            .if_absent("all; for a `.localhost` name, those on loopback if there are any")
+            .example(r#"["127.0.0.1:8126"]"#)
+            .live(),
+        /// The time in which the target must begin its response; after it, the client gets 504.
+        ///
+        /// It does not limit uploads that make progress, or the body of the response.
+        response_timeout: Option<Duration> =>
+            duration(millis(100)..=seconds(86_400)).optional().if_absent("no limit").example(r#""60s""#).live(),
+        /// The most requests that this proxy sends to the site at one time.
+        ///
+        /// Further ones wait in [a queue](http.md#timeouts-and-overload), or get 503.
+        requests_max: Option<u32> => integer(1..=1_000_000).optional().if_absent("no limit").example("100").live(),
+        /// Lead one client address always to the same agent of a pattern.
+        sticky: bool => flag().live(),
+        /// Whether an outage of the site appears in `mesh status`, and causes alerts.
+        monitor: Option<bool> =>
+            boolean().optional().if_absent("`true`, except for `agent = \"{}\"` and `service:share`").example("false").live(),
+        /// The PROXY header that the target receives first.
+        ///
+        /// Only for `passthrough`.
+        send_proxy: Option<ProxyVersion> => proxy_version().live_for_new_connections(),
+    }
+}
+
+impl Site {
+    /// Returns the authentication that applies at `ingress`.
+    pub fn auth_at<'a>(&'a self, ingress: &'a IngressSpec) -> &'a AuthSpec {
+        self.auth.as_ref().unwrap_or(&ingress.auth)
+    }
+
+    /// Returns the destination for a host of which the `*.` of the name covers `covered`, or `None` if the
+    /// site does not serve that host.
+    pub fn backend(&self, covered: &str) -> Option<Backend> {
+        if self.awaits_restart {
+            return None;
+        }
+        Some(Backend {
+            agents: self.agents.fill(covered)?,
+            target: self.target.fill(covered)?,
+            sticky: self.sticky,
+            send_proxy: self.send_proxy,
+        })
+    }
+
+    /// Whether the host name of a request selects the agent or the target.
+    pub fn is_templated(&self) -> bool {
+        matches!(self.agents, Templated::Template(_))
+            || matches!(self.target, Templated::Template(_))
+    }
+
+    /// Returns the agents and the target, each unless the host name selects it.
+    pub fn fixed_parts(&self) -> (Option<&AgentSelector>, Option<&Target>) {
+        (self.agents.fixed(), self.target.fixed())
+    }
+
+    /// Whether the site publishes the port of each `mesh share` under the name of its agent.
+    pub fn is_for_shares(&self) -> bool {
+        !self.awaits_restart
+            && matches!(self.agents, Templated::Template(_))
+            && is_share(&self.target)
+    }
+
+    /// Describes the destination, as in `service:web of a1`.
+    pub fn destination(&self) -> String {
+        format!("{} of {}", self.target.text(), self.agents.text())
+    }
+}
+
+fn is_share(target: &Templated<Target>) -> bool {
+    matches!(target.fixed(), Some(Target::Service(name)) if name.as_str() == "share")
+}
+
+impl<T: Clone + std::str::FromStr + ToString> Templated<T> {
+    fn fixed(&self) -> Option<&T> {
+        match self {
+            Self::Fixed(value) => Some(value),
+            Self::Template(_) => None,
+        }
+    }
+
+    fn fill(&self, covered: &str) -> Option<T> {
+        match self {
+            Self::Fixed(value) => Some(value.clone()),
+            Self::Template(text) => {
+                // The client chooses this text, which must not become a pattern or another cluster.
+                let label: NodeName = covered.parse().ok()?;
+                text.replace(PLACEHOLDER, label.as_str()).parse().ok()
+            }
+        }
+    }
+
+    fn text(&self) -> String {
+        match self {
+            Self::Fixed(value) => value.to_string(),
+            Self::Template(text) => text.clone(),
+        }
+    }
+}
+
+impl SiteSection {
+    /// The result is valid only if no error was reported.
+    pub(super) fn validate(
+        self,
+        check: &mut Checker<'_>,
+        table: &str,
+        clusters: Option<KnownClusters<'_>>,
+        serving: Option<&[SocketAddr]>,
+    ) -> Option<Site> {
+        self.check_scheme(check, table);
+        self.check_placeholders(check, table);
+        if let (Some(Templated::Fixed(agents)), Some(clusters)) = (&self.agent, clusters) {
+            clusters.check_agents(check, table, agents);
+        }
+        let auth = match self.auth? {
+            Some(auth) => match auth.into_method(check, table, self.open?)? {
+                AuthMethod::File(file) => Some(file.load(check, table)?),
+                AuthMethod::Login(login) => Some(AuthSpec::Login(login)),
+                AuthMethod::Users => Some(AuthSpec::Users),
+            },
+            None => self.open?.then_some(AuthSpec::Open),
+        };
+        let (name, path) = (self.name?, self.path?);
+        let target_path = self.target_path?.filter(|target_path| *target_path != path);
+        if target_path.is_some() {
+            check.warn(&full_key(table, "target_path"), "links in pages and Digest login fail when the path changes: give the service a host name of its own");
+        }
+        let target_host = self.target_host?;
+        let second_name = target_host
+            .as_ref()
+            .filter(|_| self.scheme == Some(SiteScheme::Https));
+        let target_tls_name = match (self.target_tls_name?, second_name.and_then(tls_name_of)) {
+            (Some(name), _) => TargetTlsName::Only(name),
+            (None, Some(name)) => TargetTlsName::OwnOr(name),
+            (None, None) => TargetTlsName::Own,
+        };
+        let shared =
+            |edits: HeaderEdits| (edits != HeaderEdits::default()).then(|| Arc::new(edits));
+        let (agents, target) = (self.agent?, self.target?);
+        // Such sites lead to developers, who stop their programs at any time.
+        let is_personal = agents.fixed().is_none() || is_share(&target);
+        Some(Site {
+            is_monitored: self.monitor?.unwrap_or(!is_personal),
+            ingresses: SiteIngresses::select(check, table, &name, self.ingresses?, serving),
+            response_timeout: self.response_timeout?,
+            requests_max: self.requests_max?,
+            label: format!("{name}{path}"),
+            name,
+            path,
+            target_path,
+            scheme: self.scheme?,
+            target_host,
+            target_tls_name,
+            target_http2: self.target_http2?,
+            request_headers: shared(self.request_headers?),
+            response_headers: shared(self.response_headers?),
+            auth,
+            open_preflight: self.open_preflight?,
+            allow_from: self.allow_from?,
+            awaits_restart: false,
+            agents,
+            target,
+            sticky: self.sticky?,
+            send_proxy: self.send_proxy?,
+        })
+    }
+
+    fn check_scheme(&self, check: &mut Checker<'_>, table: &str) {
+        let tls_name = full_key(table, "target_tls_name");
+        if self.scheme == Some(SiteScheme::Http) && check.is_set(&tls_name) {
+            check.error(
+                &tls_name,
+                "is only for scheme = \"https\"",
+                "add that scheme, or remove this key",
+            );
+        }
+        let (names, what, remedy): (&[&str], _, _) = match self.scheme {
+            Some(SiteScheme::Passthrough) => (
+                &[
+                    "path",
+                    "target_path",
+                    "target_host",
+                    "target_tls_name",
+                    "target_http2",
+                    "request_headers",
+                    "response_headers",
+                    "auth",
+                    "open_preflight",
+                    "response_timeout",
+                    "requests_max",
+                ],
+                "cannot be used with scheme = \"passthrough\", because TLS is not decrypted",
+                "remove it",
+            ),
+            Some(SiteScheme::Http | SiteScheme::Https) => (
+                &["send_proxy"],
+                "is only for scheme = \"passthrough\"",
+                SEND_PROXY_REMEDY,
+            ),
+            None => return,
+        };
+        for name in names {
+            let key = full_key(table, name);
+            // `config show` writes the default path.
+            if check
+                .written(&key)
+                .is_some_and(|value| *name != "path" || value != "/")
+            {
+                check.error(&key, what, remedy);
+            }
+        }
+    }
+
+    fn check_placeholders(&self, check: &mut Checker<'_>, table: &str) {
+        const WHAT: &str = "\"{}\" needs a name that begins with \"*.\"";
+        if self.name.as_ref().is_none_or(|name| name.starts_with("*.")) {
+            return;
+        }
+        if let Some(Templated::Template(_)) = self.agent {
+            check.error(&full_key(table, "agent"), WHAT, "name one agent");
+        }
+        if let Some(Templated::Template(_)) = self.target {
+            check.error(&full_key(table, "target"), WHAT, "name one service");
+        }
+    }
+}
+
+fn parse_name(check: &mut Checker<'_>, key: &str, text: &str) -> Option<String> {
+    if text == "*" {
+        return Some(text.to_owned());
+    }
+    let (star, host) = text
+        .strip_prefix("*.")
+        .map_or(("", text), |host| ("*.", host));
+    if let Ok(host) = host.parse::<HostName>() {
+        return Some(format!("{star}{host}"));
+    }
+    let remedy = if text.is_ascii() {
+        "write a DNS name without scheme, port and path, as in \"shop.example.com\", \"*.example.com\" or \"*\""
+    } else {
+        "write an international name in its xn-- form"
+    };
+    check.reject(
+        key,
+        format!("{} is not the name of a site", quoted(text)),
+        remedy,
+    )
+}
+
+fn parse_path(check: &mut Checker<'_>, key: &str, text: &str) -> Option<String> {
+    let remedy = if !text.starts_with('/') {
+        "begin it with a slash, as in \"/app\"".to_owned()
+    } else if text.len() > PATH_BYTES_MAX {
+        format!("use at most {PATH_BYTES_MAX} bytes")
+    } else if !text
+        .chars()
+        .all(|c| c.is_ascii_alphanumeric() || PATH_PUNCTUATION.contains(c))
+    {
+        format!("use only a-z, A-Z, 0-9 and {PATH_PUNCTUATION:?}; it covers all paths below it")
+    } else if text.contains("//") || text.split('/').any(|segment| matches!(segment, "." | "..")) {
+        "remove the segments that are empty, \".\" or \"..\"".to_owned()
+    } else {
+        return Some(format!("/{}", text.trim_matches('/')));
+    };
+    check.reject(
+        key,
+        format!("{} is not a path prefix", quoted(text)),
+        remedy,
+    )
+}
+
+fn parse_site_agents(
+    check: &mut Checker<'_>,
+    key: &str,
+    text: &str,
+) -> Option<Templated<AgentSelector>> {
+    if text == PLACEHOLDER {
+        Some(Templated::Template(text.to_owned()))
+    } else if text.contains(PLACEHOLDER) {
+        check.reject(
+            key,
+            format!("{} is not an agent", quoted(text)),
+            "write \"{}\" alone",
+        )
+    } else {
+        parse_agents(check, key, text).map(Templated::Fixed)
+    }
+}
+
+fn parse_target(check: &mut Checker<'_>, key: &str, text: &str) -> Option<Templated<Target>> {
+    let is_template = text.contains(PLACEHOLDER);
+    let remedy = match text.replace(PLACEHOLDER, "x").parse::<Target>() {
+        _ if is_template && !text.starts_with("service:") => {
+            "use {} only in the name of a service, as in \"service:{}\"".to_owned()
+        }
+        Ok(_) if is_template => return Some(Templated::Template(text.to_owned())),
+        Ok(target) => return Some(Templated::Fixed(target)),
+        Err(error) => error.rule,
+    };
+    check.reject(key, format!("{} is not a target", quoted(text)), remedy)
+}
+
+fn parse_tls_name(check: &mut Checker<'_>, key: &str, text: &str) -> Option<ServerName<'static>> {
+    ServerName::try_from(text.to_owned()).ok().or_else(|| {
+        let remedy =
+            "write a DNS name or an IP address without a port or `*`, as in \"shop.internal\"";
+        check.reject(
+            key,
+            format!("{} is not a server name", quoted(text)),
+            remedy,
+        )
+    })
+}
+
+fn tls_name_of(host: &HeaderValue) -> Option<ServerName<'static>> {
+    let authority = Authority::try_from(host.as_bytes()).ok()?;
+    authority
+        .host()
+        .trim_matches(['[', ']'])
+        .to_owned()
+        .try_into()
+        .ok()
+}

@@ -1,0 +1,152 @@
+//! The settings of a node, as programs see them.
+
+use std::sync::Arc;
+
+use certs::{Authority, Credentials};
+use mesh_proto::name::NodeName;
+
+use super::{
+    DenyEntry, HttpProxy, InvalidDenyEntry, LogConfig, NodeConfig, NodeSpec, QuicConfig,
+    RenewalSettings, Role, SessionsConfig, TransportMode, TransportSettings, WebSocketListen,
+};
+
+/// All settings of a node, for [`app::start`](crate::app::start) and [`Bound::apply`](crate::app::Bound::apply).
+///
+/// [`Loaded::into_settings`](super::Loaded::into_settings) returns those of a config file. In code, convert a
+/// [`ProxyConfig`](super::ProxyConfig) or an [`AgentConfig`](super::AgentConfig) with `Settings::from`. The setters
+/// change the keys that these structs lack, and [`Settings::edit_config`] changes the others.
+#[derive(Debug, Clone)]
+pub struct Settings(#[doc(hidden)] pub NodeSpec<NodeConfig>);
+
+/// An error when a proxy or an agent starts alone. `E` is the error of its role.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum RoleStartError<E> {
+    /// The settings are those of the other role.
+    #[error("the settings are for the role {0}: start that role, or use app::start")]
+    OtherRole(Role),
+    /// The role could not start.
+    #[error(transparent)]
+    Start(E),
+}
+
+impl Settings {
+    /// The role of the node.
+    #[must_use]
+    pub fn role(&self) -> Role {
+        self.0.role()
+    }
+
+    /// The node's identity, and the authority that it trusts.
+    #[must_use]
+    pub fn credentials(&self) -> &Arc<Credentials> {
+        &self.0.common().credentials
+    }
+
+    /// QUIC limits and timers, and the number of shards.
+    #[must_use]
+    pub fn quic(&self) -> &QuicConfig {
+        &self.0.common().quic
+    }
+
+    /// The log filter and format.
+    #[must_use]
+    pub fn log(&self) -> &LogConfig {
+        &self.0.common().log
+    }
+
+    /// How QUIC packets travel between nodes.
+    #[must_use]
+    pub fn transport(&self) -> &TransportSettings {
+        &self.0.transport
+    }
+
+    /// How the node renews its certificate.
+    #[must_use]
+    pub fn renewal(&self) -> &RenewalSettings {
+        &self.0.renewal
+    }
+
+    /// What an agent offers to developer sessions.
+    #[must_use]
+    pub fn sessions(&self) -> &SessionsConfig {
+        &self.0.sessions
+    }
+
+    /// Adds an entry of `tls.deny`, such as `user:alice` or `agent:a1 issued-before 2026-12-20T10:00:00Z`.
+    ///
+    /// # Errors
+    /// If the entry is invalid.
+    pub fn deny(&mut self, entry: &str) -> Result<&mut Self, InvalidDenyEntry> {
+        let entry = DenyEntry::parse(entry, &self.0.common().cluster)?;
+        Arc::make_mut(&mut self.0.deny).entries.insert(entry);
+        Ok(self)
+    }
+
+    /// Sets `proxy.dial_needs_grant`: whether only grants permit dials at this proxy.
+    pub fn set_dial_needs_grant(&mut self, needs_grant: bool) -> &mut Self {
+        self.0.dial_needs_grant = needs_grant;
+        self
+    }
+
+    /// Sets `quic.transport`, the transport of outgoing connections.
+    pub fn set_transport_mode(&mut self, mode: TransportMode) -> &mut Self {
+        self.0.transport.mode = mode;
+        self
+    }
+
+    /// Sets `quic.websocket_listen`. By default, a proxy listens on the TCP port that equals its UDP port.
+    pub fn set_websocket_listen(&mut self, listen: WebSocketListen) -> &mut Self {
+        self.0.transport.websocket_listen = listen;
+        self
+    }
+
+    /// Sets `quic.http_proxy`. [`TransportSettings::from_variables`] finds the one of an environment.
+    pub fn set_http_proxy(&mut self, proxy: Option<HttpProxy>) -> &mut Self {
+        self.0.transport.http_proxy = proxy;
+        self
+    }
+
+    /// Sets `tls.renew`: the agent that renews the node's certificate, or `None` for no renewal.
+    pub fn set_signer(&mut self, signer: Option<NodeName>) -> &mut Self {
+        self.0.renewal.signer = signer;
+        self
+    }
+
+    /// Makes an agent a signer, whose certificates are valid for `days`. Reloads do not change this.
+    pub fn serve_renewals(&mut self, authority: Arc<Authority>, days: u32) -> &mut Self {
+        self.0.renewal.serve(authority, days);
+        self
+    }
+
+    /// Lets a signer renew agents for this long after their expiry. Reloads do not change this.
+    pub fn set_renewal_grace(&mut self, grace: std::time::Duration) -> &mut Self {
+        self.0.renewal.set_grace(grace);
+        self
+    }
+
+    /// Replaces all settings of the renewal. With the default, renewed certificates are not saved to the files of a
+    /// loaded config.
+    pub fn set_renewal(&mut self, renewal: RenewalSettings) -> &mut Self {
+        self.0.renewal = renewal;
+        self
+    }
+
+    /// Replaces what an agent offers to developer sessions. The default offers nothing.
+    pub fn set_sessions(&mut self, sessions: SessionsConfig) -> &mut Self {
+        self.0.sessions = sessions;
+        self
+    }
+
+    /// Sets `agent.rebalance`: whether this agent moves connections for even shares. `None` follows its proxies.
+    pub fn set_rebalance(&mut self, rebalance: Option<bool>) -> &mut Self {
+        self.0.rebalance.own = rebalance;
+        self
+    }
+
+    /// Sets `proxy.agent_rebalance`, which this proxy announces to agents.
+    pub fn set_agent_rebalance(&mut self, rebalance: bool) -> &mut Self {
+        self.0.rebalance.announced = rebalance;
+        self
+    }
+}

@@ -1,0 +1,160 @@
+//! Syntax errors of TOML files, worded for users.
+
+use std::ops::Range;
+use std::path::Path;
+
+use toml::Spanned;
+use toml::de::{DeTable, DeValue, Error};
+
+use super::errors::{ConfigErrors, Place, Report, quoted, truncated, without_password};
+use super::key::full_key;
+use super::lookalikes::lookalike;
+
+/// Parses a TOML file that is not a node's configuration.
+#[cfg_attr(
+    not(target_os = "linux"),
+    expect(dead_code, reason = "only sessions use it")
+)]
+pub fn parse_table<'a>(path: &Path, text: &'a str) -> Result<DeTable<'a>, ConfigErrors> {
+    let (root, errors) = DeTable::parse_recoverable(text);
+    let place_at = |offset: usize| Place::File {
+        path: path.into(),
+        line: text.get(..offset).map(|before| before.split('\n').count()),
+    };
+    let mut report = Report::default();
+    report_errors(text, root.get_ref(), &errors, &place_at, &mut report);
+    ConfigErrors::new(report.errors).map_or(Ok(root.into_inner()), Err)
+}
+
+/// Reports the `errors` from which the parser recovered when it read `text` as `root`.
+pub(super) fn report_errors(
+    text: &str,
+    root: &DeTable<'_>,
+    errors: &[Error],
+    place_at: &dyn Fn(usize) -> Place,
+    report: &mut Report,
+) {
+    let (offsets, mut damaged) = (error_offsets(errors), Vec::new());
+    for (name, value) in root {
+        find_damaged(value, &full_key("", name.get_ref()), &offsets, &mut damaged);
+    }
+    damaged.sort_by_key(|(at, _)| at.end);
+    let mut errors: Vec<_> = errors
+        .iter()
+        .map(|error| (error.span().unwrap_or(0..0), error.message()))
+        .collect();
+    errors.sort_by_key(|(span, _)| span.start);
+    let mut last_place = None;
+    for (span, message) in errors {
+        let (value, key) = damaged
+            .get(damaged.partition_point(|(at, _)| at.end < span.start))
+            .filter(|(at, _)| at.start <= span.start)
+            .map(|(at, key)| (text.get(at.clone()).unwrap_or_default(), key.as_str()))
+            .unwrap_or_default();
+        let is_duplicate = message == "duplicate key";
+        report.incomplete |= key.is_empty() && !is_duplicate;
+        // The parser often reports several errors for one mistake, so only the first one of a line is
+        // reported.
+        let place = place_at(span.start);
+        if last_place.replace(place.clone()).as_ref() == Some(&place) {
+            continue;
+        }
+        let (what, remedy) = if is_duplicate {
+            let name = quoted(text.get(span).unwrap_or_default());
+            (
+                format!("the key {name} is written twice"),
+                "remove one of them".to_owned(),
+            )
+        } else {
+            explain(message, value, line_at(text, span.start))
+        };
+        report.error(place, key, what, remedy);
+    }
+    report
+        .invalid_keys
+        .extend(damaged.into_iter().map(|(_, key)| key));
+}
+
+/// Returns the offsets of the errors in their text, in ascending order.
+pub(super) fn error_offsets(errors: &[Error]) -> Vec<usize> {
+    let spans = errors.iter().filter_map(Error::span);
+    let mut offsets: Vec<usize> = spans.map(|span| span.start).collect();
+    offsets.sort_unstable();
+    offsets
+}
+
+/// Whether a value contains one of the [`error_offsets`]. In tables and lists of tables, only the affected values
+/// count.
+pub(super) fn is_damaged(value: &Spanned<DeValue<'_>>, errors: &[usize]) -> bool {
+    let is_table = |value: &Spanned<DeValue<'_>>| value.get_ref().is_table();
+    let list = value.get_ref().as_array();
+    let is_section =
+        is_table(value) || list.is_some_and(|list| !list.is_empty() && list.iter().all(is_table));
+    let span = value.span();
+    let next = errors.get(errors.partition_point(|offset| *offset < span.start));
+    !is_section && next.is_some_and(|offset| *offset <= span.end)
+}
+
+/// Collects the spans and keys of the values with syntax errors.
+fn find_damaged(
+    value: &Spanned<DeValue<'_>>,
+    key: &str,
+    errors: &[usize],
+    found: &mut Vec<(Range<usize>, String)>,
+) {
+    if is_damaged(value, errors) {
+        found.push((value.span(), key.to_owned()));
+    } else if let Some(table) = value.get_ref().as_table() {
+        for (name, inner) in table {
+            find_damaged(inner, &full_key(key, name.get_ref()), errors, found);
+        }
+    } else if let Some(list) = value.get_ref().as_array() {
+        for (index, inner) in list.iter().enumerate() {
+            find_damaged(inner, &format!("{key}[{index}]"), errors, found);
+        }
+    }
+}
+
+fn line_at(text: &str, offset: usize) -> &str {
+    let before = text.get(..offset).unwrap_or_default();
+    let start = before.rfind('\n').map_or(0, |at| at + 1);
+    text[start..].lines().next().unwrap_or_default()
+}
+
+/// Returns the problem and the remedy for a syntax error in `line`. `value` is the text that caused it,
+/// or empty if the error does not concern a value.
+fn explain(message: &str, value: &str, line: &str) -> (String, String) {
+    if line.trim_start().starts_with("```") {
+        return (
+            "not TOML but the fence of a code block".to_owned(),
+            "remove the line".to_owned(),
+        );
+    }
+    if let Some(name) = lookalike(line) {
+        return (
+            format!("not valid TOML ({})", truncated(message)),
+            format!("the line has {name}: write a plain character"),
+        );
+    }
+    // The parser guesses the type of an unquoted text and explains that guess, which misleads.
+    let bare = [
+        "string values must be quoted",
+        "invalid float",
+        "invalid boolean",
+        "invalid integer",
+        "invalid datetime",
+    ];
+    if !value.is_empty() && bare.iter().any(|start| message.starts_with(start)) {
+        return (
+            format!(
+                "{} is not a TOML value",
+                truncated(&without_password(value).escape_debug().to_string())
+            ),
+            "put a string in quotes; write numbers, true and false without".to_owned(),
+        );
+    }
+    (
+        format!("not valid TOML ({})", truncated(message)),
+        "correct the line".to_owned(),
+    )
+}

@@ -1,0 +1,31 @@
+//! What all roles need for connections and streams.
+//!
+//! | file | contents |
+//! |---|---|
+//! | `quic.rs` | sets up `mesh-quic` with a node's config, credentials and state directory |
+//! | `connect.rs`, `connections.rs` | opens a connection to a proxy; tracks open ones |
+//! | `dial.rs`, `answer.rs` | requests a dial on one connection; answers one |
+//! | `flow.rs` | relays the packets of UDP flows |
+//! | `targets.rs` | checks a target against an allow list, and connects to it |
+//! | `trust.rs`, `denied.rs` | trusted clusters, and denied identities and certificates, which can change while connections are open |
+//! | `final_end.rs` | ends connections at the `--until` of a certificate |
+//! | `renewal.rs` | renews the node's certificate |
+//! | `instance.rs` | the id of an agent's process, and whether a former one has ended |
+//! | `hooks.rs` | callbacks of an embedding application |
+
+pub mod answer;
+pub mod connect;
+pub mod connections;
+pub mod denied;
+pub mod dial;
+pub mod final_end;
+pub mod flow;
+pub mod hooks;
+pub mod instance;
+pub mod quic;
+pub mod renewal;
+pub mod targets;
+pub mod trust;
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,392 @@
+//! `proxy.state_dir`: state that a proxy keeps across restarts. Version 1 has three files: `epoch`, a decimal number;
+//! `quic.key`, the [`EndpointKeys`]; `lock`, which the running process holds.
+//!
+//! A proxy also starts if the directory cannot be written. Its epoch is then derived from the time, and agents take
+//! longer to notice its next restart.
+
+use std::fs::{self, File, OpenOptions, TryLockError};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
+use std::path::{Path, PathBuf};
+
+use certs::FileKinds;
+use certs::atomic::{self, Durability, FileAccess};
+use nix::fcntl::OFlag;
+use rand::RngCore;
+
+use super::keys::EndpointKeys;
+
+/// The state directory could not be used.
+#[derive(Debug, thiserror::Error)]
+pub enum StateError {
+    /// A file or the directory could not be read or written.
+    #[error("cannot use {path} in proxy.state_dir: {error}")]
+    Io {
+        /// The path.
+        path: PathBuf,
+        /// The cause.
+        error: io::Error,
+    },
+    /// Another process uses the directory.
+    #[error("another process uses {path}, which is proxy.state_dir")]
+    InUse {
+        /// The directory.
+        path: PathBuf,
+    },
+    /// A file has content that this program did not write.
+    #[error("{path} is damaged ({why})")]
+    Damaged {
+        /// The path.
+        path: PathBuf,
+        /// What is wrong with it.
+        why: &'static str,
+    },
+}
+
+impl StateError {
+    /// Returns what to do about the error.
+    #[doc(hidden)]
+    pub fn remedy(&self) -> &'static str {
+        match self {
+            Self::Io { error, .. } => {
+                let kind = error.kind();
+                if matches!(kind, ErrorKind::StorageFull | ErrorKind::QuotaExceeded) {
+                    "free some space"
+                } else if kind == ErrorKind::ReadOnlyFilesystem {
+                    "mount it writable"
+                } else if kind == ErrorKind::PermissionDenied {
+                    "let the user of this process own the directory"
+                } else {
+                    "check the path and its file system"
+                }
+            }
+            Self::InUse { .. } => "stop that process, or give each proxy its own directory",
+            Self::Damaged { .. } => "remove the file",
+        }
+    }
+
+    /// Returns whether the configuration is wrong, so that the proxy must not start.
+    fn is_fatal(&self) -> bool {
+        match self {
+            Self::Io { error, .. } => error.kind() == ErrorKind::NotADirectory,
+            Self::InUse { .. } => true,
+            Self::Damaged { .. } => false,
+        }
+    }
+
+    fn io(path: &Path) -> impl FnOnce(io::Error) -> Self {
+        let path = path.to_owned();
+        move |error| Self::Io { path, error }
+    }
+}
+
+/// The state directory of a running proxy, locked while this value exists.
+#[derive(Debug)]
+pub struct StateDir {
+    path: PathBuf,
+    locks: Locks,
+    keys: EndpointKeys,
+    last_epoch: Option<u64>,
+}
+
+impl StateDir {
+    /// Locks the directory and reads it. State that cannot be read is replaced in memory, and [`Self::store`] reports
+    /// the reason.
+    ///
+    /// # Errors
+    /// Returns an error if another process uses the directory, or if the path leads through a file.
+    pub fn open(path: &Path, rng: &mut dyn RngCore) -> Result<Self, StateError> {
+        let mut locks = Locks::default();
+        match locks.acquire(path) {
+            Err(error) if error.is_fatal() => return Err(error),
+            Ok(()) | Err(_) => {}
+        }
+        let keys = read_keys(path).ok().flatten();
+        Ok(Self {
+            locks,
+            keys: keys.unwrap_or_else(|| EndpointKeys::random(rng)),
+            last_epoch: read_epoch(path).ok().flatten(),
+            path: path.to_owned(),
+        })
+    }
+
+    /// Returns the epoch that the last start stored.
+    pub fn last_epoch(&self) -> Option<u64> {
+        self.last_epoch
+    }
+
+    pub fn keys(&self) -> &EndpointKeys {
+        &self.keys
+    }
+
+    /// Returns the lock that all versions use.
+    pub(super) fn into_lock(self) -> Option<File> {
+        self.locks.file
+    }
+
+    /// Stores the epoch of this start, and the keys if there are none. Blocks.
+    ///
+    /// # Errors
+    /// Returns a [`StateError`]. A file with unknown content is not overwritten.
+    pub fn store(&mut self, epoch: u64) -> Result<(), StateError> {
+        // A file that could not be locked before may exist now.
+        self.locks.acquire(&self.path)?;
+        if read_keys(&self.path)?.is_none() {
+            replace(&self.path.join(KEYS), &self.keys.to_bytes())?;
+        }
+        read_epoch(&self.path)?;
+        replace(&self.path.join(EPOCH), format!("{epoch}\n").as_bytes())?;
+        self.last_epoch = Some(epoch);
+        Ok(())
+    }
+}
+
+const KEYS: &str = "quic.key";
+const EPOCH: &str = "epoch";
+const LOCK: &str = "lock";
+
+/// Whether a proxy has used this directory. A running proxy holds the lock of the directory itself.
+pub(crate) fn is_state_dir(path: &Path) -> bool {
+    path.join(LOCK).exists()
+}
+
+/// Locks that keep other processes out of the directory.
+#[derive(Debug, Default)]
+struct Locks {
+    /// If the lock file cannot be created, this lock is sufficient among processes of this version.
+    directory: Option<File>,
+    /// The lock that all versions use.
+    file: Option<File>,
+}
+
+impl Locks {
+    /// Takes the locks that are not held yet. Creates the directory if it is missing.
+    fn acquire(&mut self, path: &Path) -> Result<(), StateError> {
+        if !path.exists() {
+            fs::DirBuilder::new()
+                .recursive(true)
+                .mode(0o700)
+                .create(path)
+                .map_err(StateError::io(path))?;
+        }
+        let in_use = || StateError::InUse {
+            path: path.to_owned(),
+        };
+        if self.directory.is_none() {
+            let directory = File::open(path).map_err(StateError::io(path))?;
+            match directory.try_lock() {
+                Ok(()) => self.directory = Some(directory),
+                Err(TryLockError::WouldBlock) => return Err(in_use()),
+                // Some network file systems do not support locks on directories.
+                Err(TryLockError::Error(_)) => {}
+            }
+        }
+        if self.file.is_none() {
+            let path = path.join(LOCK);
+            let file = OpenOptions::new()
+                .write(true)
+                .create(true)
+                .truncate(false)
+                .mode(0o600)
+                .custom_flags(OFlag::O_NONBLOCK.bits())
+                .open(&path)
+                .map_err(StateError::io(&path))?;
+            match file.try_lock() {
+                Ok(()) => self.file = Some(file),
+                Err(TryLockError::WouldBlock) => return Err(in_use()),
+                Err(TryLockError::Error(error)) => return Err(StateError::io(&path)(error)),
+            }
+        }
+        Ok(())
+    }
+}
+
+fn read_keys(directory: &Path) -> Result<Option<EndpointKeys>, StateError> {
+    let path = directory.join(KEYS);
+    let Some(bytes) = read(&path)? else {
+        return Ok(None);
+    };
+    match bytes.as_slice().try_into() {
+        Ok(bytes) => Ok(Some(EndpointKeys::from_bytes(bytes))),
+        Err(_) => Err(StateError::Damaged {
+            path,
+            why: "not 136 bytes long",
+        }),
+    }
+}
+
+fn read_epoch(directory: &Path) -> Result<Option<u64>, StateError> {
+    let path = directory.join(EPOCH);
+    let Some(bytes) = read(&path)? else {
+        return Ok(None);
+    };
+    let text = str::from_utf8(&bytes).unwrap_or_default();
+    match text.trim().parse() {
+        Ok(epoch) => Ok(Some(epoch)),
+        Err(_) => Err(StateError::Damaged {
+            path,
+            why: "not a number",
+        }),
+    }
+}
+
+/// Reads a file. Returns `None` if it is missing, empty or all zeros, as after a power failure or with a full disk:
+/// keys of zeros would be publicly known.
+fn read(path: &Path) -> Result<Option<Vec<u8>>, StateError> {
+    match read_bounded(path) {
+        Ok(bytes) => Ok(Some(bytes).filter(|bytes| bytes.iter().any(|byte| *byte != 0))),
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(StateError::io(path)(error)),
+    }
+}
+
+/// Reads a file of the state directory.
+pub fn read_bounded(path: &Path) -> std::io::Result<Vec<u8>> {
+    const FILE_BYTES_MAX: u64 = 1 << 20;
+    Ok(certs::read_file(path, FILE_BYTES_MAX, FileKinds::Regular)?)
+}
+
+/// Replaces a file atomically: after a crash or an error, it has its previous content.
+pub fn replace(path: &Path, content: &[u8]) -> Result<(), StateError> {
+    // The temporary file of versions up to 0.2.0.
+    if let Err(error) = fs::remove_file(path.with_extension("new"))
+        && error.kind() != ErrorKind::NotFound
+    {
+        return Err(StateError::io(path)(error));
+    }
+    atomic::remove_unfinished(path);
+    atomic::write(path, content, FileAccess::Private, Durability::Full)
+        .map_err(StateError::io(path))
+}
+
+#[cfg(test)]
+mod tests {
+    use mesh_quic::random::Random;
+
+    use super::*;
+
+    fn open(path: &Path) -> StateDir {
+        StateDir::open(path, &mut Random::system().generator()).unwrap()
+    }
+
+    fn fail(path: &Path) -> String {
+        let opened = StateDir::open(path, &mut Random::system().generator());
+        opened.unwrap_err().to_string()
+    }
+
+    #[test]
+    fn epoch_and_keys_are_kept() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("new").join("state");
+        let mut first = open(&path);
+        assert_eq!(first.last_epoch(), None);
+        first.store(41).unwrap();
+        first.store(42).unwrap();
+        assert!(fail(&path).contains("another process uses"));
+        let keys = first.keys().to_bytes();
+        drop(first);
+        let second = open(&path);
+        assert_eq!(second.last_epoch(), Some(42));
+        assert_eq!(second.keys().to_bytes(), keys);
+        // The format that the first release reads.
+        assert_eq!(fs::read_to_string(path.join("epoch")).unwrap(), "42\n");
+        assert_eq!(fs::read(path.join("quic.key")).unwrap(), keys);
+        let names = fs::read_dir(&path).unwrap();
+        assert_eq!(names.count(), 3, "and `lock`");
+    }
+
+    #[test]
+    fn temporary_files_of_all_versions_are_removed() {
+        let dir = tempfile::tempdir().unwrap();
+        let left = ["quic.new", ".tmp.quic.key.Abc123"].map(|name| dir.path().join(name));
+        for path in &left {
+            fs::write(path, "a key").unwrap();
+        }
+        open(dir.path()).store(1).unwrap();
+        assert!(!left.iter().any(|path| path.exists()));
+    }
+
+    #[test]
+    fn a_directory_of_another_version_is_in_use() {
+        let dir = tempfile::tempdir().unwrap();
+        let lock = File::create(dir.path().join("lock")).unwrap();
+        lock.try_lock().unwrap();
+        assert!(fail(dir.path()).contains("another process uses"));
+    }
+
+    #[test]
+    fn a_path_through_a_file_is_an_error() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("file");
+        fs::write(&file, "").unwrap();
+        for path in [file.clone(), file.join("state")] {
+            let error = fail(&path);
+            assert!(
+                error.contains("proxy.state_dir: Not a directory"),
+                "{error}"
+            );
+        }
+    }
+
+    #[test]
+    fn empty_and_zeroed_files_are_replaced() {
+        for length in [0, 136] {
+            let dir = tempfile::tempdir().unwrap();
+            for name in ["epoch", "quic.key"] {
+                fs::write(dir.path().join(name), vec![0; length]).unwrap();
+            }
+            let mut state = open(dir.path());
+            assert_eq!(state.last_epoch(), None);
+            assert_ne!(state.keys().to_bytes(), [0; 136]);
+            state.store(7).unwrap();
+            let keys = state.keys().to_bytes();
+            drop(state);
+            let state = open(dir.path());
+            assert_eq!(state.last_epoch(), Some(7));
+            assert_eq!(state.keys().to_bytes(), keys);
+        }
+    }
+
+    #[test]
+    fn unknown_contents_are_reported_and_left_alone() {
+        for (name, content, problem) in [
+            ("epoch", "seven", "epoch is damaged (not a number)"),
+            (
+                "quic.key",
+                "short",
+                "quic.key is damaged (not 136 bytes long)",
+            ),
+        ] {
+            let dir = tempfile::tempdir().unwrap();
+            let path = dir.path().join(name);
+            fs::write(&path, content).unwrap();
+            let mut state = open(dir.path());
+            let error = state.store(7).unwrap_err().to_string();
+            assert!(error.contains(problem), "{error}");
+            assert_eq!(fs::read_to_string(&path).unwrap(), content);
+            fs::remove_file(&path).unwrap();
+            state.store(7).unwrap();
+        }
+    }
+
+    #[test]
+    fn keys_are_used_when_nothing_can_be_written() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut state = open(dir.path());
+        state.store(7).unwrap();
+        let keys = state.keys().to_bytes();
+        drop(state);
+        // Makes the write fail, even for root.
+        let obstacle = dir.path().join("epoch.new");
+        fs::create_dir(&obstacle).unwrap();
+        let mut state = open(dir.path());
+        assert_eq!(state.last_epoch(), Some(7));
+        assert_eq!(state.keys().to_bytes(), keys);
+        let error = state.store(8).unwrap_err().to_string();
+        assert!(error.contains("/epoch in proxy.state_dir"), "{error}");
+        assert_eq!(state.last_epoch(), Some(7));
+        fs::remove_dir(&obstacle).unwrap();
+        state.store(8).unwrap();
+        assert_eq!(state.last_epoch(), Some(8));
+    }
+}

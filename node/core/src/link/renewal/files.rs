@@ -1,0 +1,176 @@
+//! Saves a renewed certificate to the files of the previous one.
+
+use std::fs::{self, DirBuilder, File, TryLockError};
+use std::io;
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::Path;
+use std::time::Duration;
+
+use certs::atomic::{self, Durability, FileAccess};
+use certs::{Renewed, Subject, format_utc};
+use rustls_pki_types::CertificateDer;
+use rustls_pki_types::pem::PemObject as _;
+
+use crate::config::join::JoinFile;
+use crate::config::{CredentialFiles, RENEWED_FILE_PREFIX, ReplacedCertificates, StateFile};
+use crate::link::quic::state_dir::is_state_dir;
+
+const LOCK_ATTEMPTS_MAX: u32 = 50;
+const LOCK_RETRY: Duration = Duration::from_millis(100);
+
+/// Replaces the certificate and the key in `files`. Returns `false`, and changes nothing, if their certificate is not
+/// one of `replaced`: an operator or another process has then written a new one.
+pub async fn save(
+    files: &CredentialFiles,
+    renewed: &Renewed,
+    replaced: &ReplacedCertificates,
+) -> io::Result<bool> {
+    for _ in 0..LOCK_ATTEMPTS_MAX {
+        let (files, renewed, replaced) = (files.clone(), renewed.clone(), replaced.clone());
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "a slow file system must not stop the shard"
+        )]
+        let result =
+            tokio::task::spawn_blocking(move || write(&files, &renewed, &replaced)).await?;
+        if !result
+            .as_ref()
+            .is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
+        {
+            return result;
+        }
+        tokio::time::sleep(LOCK_RETRY).await;
+    }
+    Err(io::Error::other(
+        "another process has locked it or its directory",
+    ))
+}
+
+fn write(
+    files: &CredentialFiles,
+    renewed: &Renewed,
+    replaced: &ReplacedCertificates,
+) -> io::Result<bool> {
+    let _locks = match files {
+        CredentialFiles::State(_) => None,
+        CredentialFiles::Join(_) | CredentialFiles::Separate { .. } => {
+            Some(lock_files(files.cert())?)
+        }
+    };
+    remove_unfinished(files.cert());
+    if let CredentialFiles::Separate { key, .. } = files {
+        remove_unfinished(key);
+    }
+    let is_replaced = |pem: &[u8]| {
+        let leaf = CertificateDer::from_pem_slice(pem).map_err(io::Error::other)?;
+        io::Result::Ok(replaced.contains_leaf(&leaf))
+    };
+    match files {
+        CredentialFiles::State(file) => write_state(file, renewed)?,
+        CredentialFiles::Join(path) => {
+            let old = JoinFile::read(path).map_err(io::Error::other)?;
+            if !is_replaced(old.cert.as_bytes())? {
+                return Ok(false);
+            }
+            certs::replace_file(path, join_text(old.proxies, old.ca, renewed)?.as_bytes())?;
+        }
+        CredentialFiles::Separate { cert, key } => {
+            if !is_replaced(&certs::read_pem(cert).map_err(io::Error::other)?)? {
+                return Ok(false);
+            }
+            renewed.save(cert, key)?;
+        }
+    }
+    Ok(true)
+}
+
+fn join_text(proxies: Vec<String>, ca: String, renewed: &Renewed) -> io::Result<String> {
+    let comment = format!(
+        "{} until {}.\nThis file contains a private key. Keep it readable only by its owner (chmod 600).",
+        renewed.credentials.identity(),
+        format_utc(renewed.credentials.not_after()),
+    );
+    let file = JoinFile::new(
+        proxies,
+        ca,
+        renewed.cert_pem.clone(),
+        renewed.key_pem.clone(),
+    );
+    file.to_text(&comment).map_err(io::Error::other)
+}
+
+/// Returns the content of a state file.
+pub fn state_text(file: &StateFile, renewed: &Renewed) -> io::Result<String> {
+    join_text(
+        file.proxies.clone(),
+        renewed.credentials.authorities_pem(),
+        renewed,
+    )
+}
+
+/// Creates the directory of a state file, and checks that it can be written.
+pub fn prepare_state(file: &StateFile) -> io::Result<()> {
+    let directory = file.path.with_file_name(".");
+    DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(file.path.parent().unwrap_or(&directory))?;
+    atomic::check_writable(&file.path)
+}
+
+/// Follows symbolic links, as [`certs::replace_file`] does.
+fn remove_unfinished(path: &Path) {
+    atomic::remove_unfinished(&path.canonicalize().unwrap_or_else(|_| path.to_owned()));
+}
+
+/// Creates or replaces the file atomically. Then removes the renewals of certificates that are no longer configured.
+fn write_state(file: &StateFile, renewed: &Renewed) -> io::Result<()> {
+    let text = state_text(file, renewed)?;
+    prepare_state(file)?;
+    atomic::write(
+        &file.path,
+        text.as_bytes(),
+        FileAccess::Private,
+        Durability::Full,
+    )?;
+    let directory = file.path.with_file_name(".");
+    // Another agent may use the directory, too.
+    let own = Subject::Identity(renewed.credentials.identity().clone());
+    let is_own = |path: &Path| {
+        certs::inspect_file(path)
+            .is_ok_and(|all| all.first().is_some_and(|leaf| leaf.subject == own))
+    };
+    for entry in fs::read_dir(&directory)?.flatten() {
+        let name = entry.file_name();
+        if name
+            .to_str()
+            .is_some_and(|name| name.starts_with(RENEWED_FILE_PREFIX))
+            && Some(&*name) != file.path.file_name()
+            && is_own(&entry.path())
+        {
+            // It does no harm if the file stays.
+            let _ = fs::remove_file(entry.path());
+        }
+    }
+    Ok(())
+}
+
+/// Processes that share files renew at the same time. Without a lock, they could leave the key of one beside the
+/// certificate of the other.
+///
+/// The certificate is replaced last, so a process that locks its previous or its new file finds a complete pair.
+fn lock_files(cert: &Path) -> io::Result<(File, Option<File>)> {
+    let directory = cert.canonicalize()?.with_file_name("");
+    // Earlier versions lock only the directory. They never write to the state directory of a running proxy.
+    let directory = (!is_state_dir(&directory)).then(|| lock(&directory));
+    Ok((lock(cert)?, directory.transpose()?))
+}
+
+fn lock(path: &Path) -> io::Result<File> {
+    let file = certs::open_without_waiting(path)?;
+    match file.try_lock() {
+        Err(TryLockError::WouldBlock) => Err(io::ErrorKind::WouldBlock.into()),
+        // Some network file systems cannot lock directories, or files that are open for reading.
+        Ok(()) | Err(TryLockError::Error(_)) => Ok(file),
+    }
+}

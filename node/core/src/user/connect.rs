@@ -1,0 +1,172 @@
+//! One round of attempts to connect: tries the candidates, a short delay apart, until a proxy has accepted this user.
+
+use std::sync::Arc;
+
+use certs::{Credentials, Kind};
+use futures_util::stream::FuturesUnordered;
+use mesh_io::net::race::Race;
+use mesh_proto::close::CloseCode;
+use mesh_proto::name::NodeName;
+use mesh_proto::refusal::Reason;
+use mesh_proto::wire::{Answer, Open, OpenControl};
+use tokio::time::{Instant, timeout_at};
+
+use super::ClientContext;
+use super::candidates::Candidates;
+use super::connection::UserConnection;
+use super::event::ConnectFailure;
+use crate::link::connect::{
+    self, AddressUse, ClientRole, ConnectError, ConnectErrorKind, Connector, Dialled, FrameStream,
+    HandshakeError, Remote,
+};
+use crate::link::quic::{frames, identity, transport};
+
+/// The most streams that a proxy may open to a user. Proxies open none.
+const INCOMING_STREAMS_MAX: u32 = 1;
+
+/// A connection with its control stream.
+pub(super) type Accepted = (UserConnection, FrameStream);
+
+/// The proxies that a round accepts.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Acceptable<'a> {
+    Any,
+    NotIsolated,
+    /// Neither isolated nor one of these.
+    OtherThan(&'a [NodeName]),
+}
+
+impl Acceptable<'_> {
+    /// Accepts no proxy that is worse than that of `current`.
+    pub(super) fn as_good_as(current: &UserConnection) -> Self {
+        if current.is_isolated() {
+            Self::Any
+        } else {
+            Self::NotIsolated
+        }
+    }
+
+    fn includes(self, new: &UserConnection) -> bool {
+        match self {
+            Self::Any => true,
+            Self::NotIsolated => !new.is_isolated(),
+            Self::OtherThan(old) => !new.is_isolated() && !old.contains(&new.proxy),
+        }
+    }
+}
+
+/// Returns the first connection that succeeds, or all failures. The other attempts are dropped, which closes their
+/// sockets.
+pub(super) async fn round(
+    context: &ClientContext,
+    candidates: &mut Candidates<Remote>,
+    usage: AddressUse,
+    acceptable: Acceptable<'_>,
+) -> Result<Accepted, Vec<ConnectFailure>> {
+    candidates.begin();
+    let config = &context.config;
+    let names: FuturesUnordered<_> = config
+        .proxies
+        .iter()
+        .map(|address| async move {
+            context
+                .transports
+                .resolve(address, usage, config.quic.handshake_timeout)
+                .await
+                .map_err(|error| failure(address.clone(), &error))
+        })
+        .collect();
+    let attempt = |remote| Box::pin(attempt(context, remote, acceptable));
+    Race::QUIC.run(candidates, names, attempt).await
+}
+
+fn failure(at: String, error: &ConnectError) -> ConnectFailure {
+    ConnectFailure {
+        at,
+        kind: error.kind(),
+        message: error.to_string(),
+    }
+}
+
+async fn attempt(
+    context: &ClientContext,
+    remote: Remote,
+    acceptable: Acceptable<'_>,
+) -> Result<Accepted, ConnectFailure> {
+    let credentials = context.credentials.now();
+    let at = remote.to_string();
+    let connector = Connector::new(
+        &context.transports,
+        context.endpoint_parts(&credentials),
+        ClientRole::User,
+        remote,
+    );
+    let until = Instant::now() + context.config.quic.handshake_timeout;
+    let dialled = match connector.connect(until).await {
+        Ok(dialled) => dialled,
+        Err(HandshakeError::Closed(error)) => return Err(failure(at, &connector.classify(error))),
+        Err(HandshakeError::Connect(error)) => return Err(failure(at, &error)),
+        Err(HandshakeError::WebSocket(error)) => {
+            return Err(ConnectFailure {
+                at,
+                kind: error.kind(),
+                message: error.explain(),
+            });
+        }
+    };
+    let established = establish(context, &connector, &dialled, &credentials);
+    let error = match timeout_at(until, established).await {
+        Ok(Ok((new, _))) if !acceptable.includes(&new) => {
+            ConnectError::Refused("no peer and no agent responds to it".into())
+        }
+        Ok(Ok(accepted)) => return Ok(accepted),
+        Ok(Err(error)) => error,
+        Err(_) => connector.timed_out(),
+    };
+    if error.kind() == ConnectErrorKind::Timeout {
+        context.transports.stalled(&dialled.connection);
+    }
+    connect::close(&dialled.endpoint, CloseCode::Done, "").await;
+    Err(failure(at, &error))
+}
+
+/// Opens the control stream. Users send no hello, but any answer proves that the proxy has accepted
+/// the certificate. Older proxies answer that they do not support the stream.
+async fn establish(
+    context: &ClientContext,
+    connector: &Connector<'_>,
+    dialled: &Dialled,
+    credentials: &Arc<Credentials>,
+) -> Result<Accepted, ConnectError> {
+    let connection = &dialled.connection;
+    let open = Open::Control(OpenControl::default());
+    let open = frames::encode(&open).map_err(ConnectError::protocol)?;
+    let answered = FrameStream::request(connection, &open).await;
+    let (mut control, answer) = answered.map_err(|error| match connection.close_reason() {
+        Some(reason) => connector.classify(reason),
+        None => ConnectError::protocol(error),
+    })?;
+    if let Answer::Refused(refused) = &answer {
+        let (reason, message) = (refused.reason, &refused.message);
+        if reason == Reason::Overloaded
+            || (reason == Reason::Draining && !context.config.takes_leaving)
+        {
+            return Err(ConnectError::Refused(format!("{reason}: {message}")));
+        }
+    }
+    let proxy = identity::identity(connection).map_err(ConnectError::protocol)?;
+    // The certificate verifier has already checked this; a second check costs nothing.
+    if proxy.kind != Kind::Proxy {
+        return Err(ConnectError::Protocol(format!("it is {proxy}")));
+    }
+    transport::admit(connection, &context.config.quic, INCOMING_STREAMS_MAX);
+    control.reader.skip_without_limit();
+    let connection = UserConnection::new(
+        dialled.clone(),
+        connector.remote.clone(),
+        proxy.name,
+        credentials.clone(),
+        &answer,
+    );
+    Ok((connection, control))
+}

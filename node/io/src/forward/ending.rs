@@ -1,0 +1,118 @@
+//! Notices a failure, and delivers the bytes that were sent before it.
+
+use std::future::poll_fn;
+use std::io;
+use std::pin::{Pin, pin};
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::io::AsyncRead;
+use tokio::time::{Instant, Sleep, sleep, timeout};
+
+use super::direction::poll_read_block;
+use crate::net::{BoxFuture, Socket};
+
+/// How long the delivery of a failed stream's remaining bytes may make no progress.
+pub(super) const DELIVERY_GRACE: Duration = Duration::from_secs(10);
+
+/// How long a socket stays open after all bytes were written to it, while the bytes that it sends are discarded. An
+/// earlier reset could destroy bytes that its peer has not received yet.
+const LINGER: Duration = Duration::from_secs(2);
+
+/// Pause between reads of discarded bytes, so that their sender can continue but does not keep this thread busy.
+const DISCARD_PAUSE: Duration = Duration::from_millis(1);
+
+/// How long a socket must be unread before it is watched for a failure. Watching costs four system calls, and most
+/// pauses are shorter.
+const UNWATCHED: Duration = Duration::from_millis(100);
+
+/// Notices the failure of a socket that is not read.
+#[derive(Default)]
+pub(crate) struct FailureWatch {
+    unread: Option<Pin<Box<Sleep>>>,
+    broken: Option<BoxFuture<'static, ()>>,
+}
+
+impl FailureWatch {
+    /// `watch` returns [`Socket::broken`]. Do not poll again after the failure.
+    pub(crate) fn poll(
+        &mut self,
+        cx: &mut Context<'_>,
+        watch: impl FnOnce() -> BoxFuture<'static, ()>,
+    ) -> Poll<io::Error> {
+        if self.broken.is_none() {
+            let unread = self
+                .unread
+                .get_or_insert_with(|| Box::pin(sleep(UNWATCHED)));
+            ready!(unread.as_mut().poll(cx));
+        }
+        ready!(self.broken.get_or_insert_with(watch).as_mut().poll(cx));
+        Poll::Ready(io::ErrorKind::ConnectionReset.into())
+    }
+}
+
+/// Polls `work` until it is ready, or makes no progress for [`DELIVERY_GRACE`]. `work` also returns the number of
+/// bytes that it has moved so far.
+pub(super) async fn while_moving(mut work: impl FnMut(&mut Context<'_>) -> (Poll<()>, u64)) {
+    let mut patience = pin!(sleep(DELIVERY_GRACE));
+    let mut before = 0;
+    poll_fn(|cx| {
+        let (polled, moved) = work(cx);
+        if polled.is_ready() {
+            return polled;
+        }
+        if moved != before {
+            before = moved;
+            patience.as_mut().reset(Instant::now() + DELIVERY_GRACE);
+        }
+        patience.as_mut().poll(cx)
+    })
+    .await;
+}
+
+/// Waits until a socket that will be reset has sent all bytes that were written to it. `is_whole` means that these
+/// bytes ended in order; the socket then closes without a reset if its peer also ends in time.
+pub(super) async fn deliver_written(socket: &mut Box<dyn Socket>, is_whole: bool) {
+    let mut unwanted = Discard::default();
+    if is_whole {
+        let ended = poll_fn(|cx| unwanted.poll(cx, socket));
+        if let Ok(Ok(())) = timeout(LINGER, ended).await {
+            socket.set_reset_on_close(false);
+        }
+        return;
+    }
+    let mut sent = socket.sent();
+    let sent = poll_fn(|cx| {
+        let _ = unwanted.poll(cx, socket);
+        sent.as_mut().poll(cx)
+    });
+    let _ = timeout(DELIVERY_GRACE, sent).await;
+}
+
+/// Reads and drops bytes, because their sender may only read after it has written all of them.
+#[derive(Default)]
+pub(super) struct Discard {
+    pause: Option<Pin<Box<Sleep>>>,
+    is_over: bool,
+}
+
+impl Discard {
+    /// Completes at the end of the source, or when it fails.
+    pub(super) fn poll<S: AsyncRead + Unpin>(
+        &mut self,
+        cx: &mut Context<'_>,
+        from: &mut S,
+    ) -> Poll<io::Result<()>> {
+        while !self.is_over {
+            if let Some(pause) = &mut self.pause {
+                ready!(pause.as_mut().poll(cx));
+            }
+            let read = ready!(poll_read_block(cx, from));
+            self.is_over = read.as_ref().map_or(true, Bytes::is_empty);
+            read?;
+            self.pause = Some(Box::pin(sleep(DISCARD_PAUSE)));
+        }
+        Poll::Ready(Ok(()))
+    }
+}

@@ -1,0 +1,63 @@
+//! HTTP/1 to a target, over a connected stream.
+
+use std::error::Error;
+
+use bytes::Bytes;
+use http_body::Body;
+use hyper::client::conn::http1;
+use hyper::rt::Executor as _;
+use hyper_util::rt::TokioIo;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+
+use super::executor::TrackedExecutor;
+use super::target_io::{RequestLine, TargetIo};
+
+/// The limit of hyper's buffer for a connection, in bytes. The head of a response must fit.
+const BUFFER_BYTES_MAX: usize = 256 << 10;
+
+/// The maximum number of header fields in a response.
+const HEADERS_MAX: usize = 256;
+
+/// Receives the time at which a connection has ended, or an error if its task was cut.
+pub type Ended = oneshot::Receiver<Instant>;
+
+/// Starts an HTTP/1.1 connection, which ends when the sender and its last response are dropped.
+/// hyper first writes what it has buffered, which a target can delay for ever; `cut` drops the stream at once.
+pub async fn http1<T, B>(
+    stream: T,
+    executor: &TrackedExecutor,
+    cut: CancellationToken,
+) -> hyper::Result<(http1::SendRequest<B>, RequestLine, Ended)>
+where
+    T: AsyncRead + AsyncWrite + Send + Unpin + 'static,
+    B: Body<Data = Bytes, Error: Error + Send + Sync> + Send + 'static,
+{
+    let io = TargetIo::new(stream);
+    let request_line = io.request_line.clone();
+    let (sender, connection) = http1::Builder::new()
+        .max_buf_size(BUFFER_BYTES_MAX)
+        .max_headers(HEADERS_MAX)
+        .preserve_header_case(true)
+        .title_case_headers(true)
+        // Old and embedded servers send both.
+        .allow_spaces_after_header_name_in_responses(true)
+        .allow_obsolete_multiline_headers_in_responses(true)
+        .handshake(TokioIo::new(io))
+        .await?;
+    let (running, ended) = oneshot::channel();
+    executor.execute(async move {
+        let served = tokio::select! {
+            biased;
+            served = connection.with_upgrades() => served,
+            () = cut.cancelled() => return,
+        };
+        if let Err(error) = served {
+            tracing::debug!(target: "node::http::client", %error, "a connection to a target failed");
+        }
+        let _ = running.send(Instant::now());
+    });
+    Ok((sender, request_line, ended))
+}

@@ -1,0 +1,128 @@
+//! Serves a listener with limits. Idle clients must not use up the file descriptors that users and targets need.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Router;
+use axum::serve::Listener;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper_util::service::TowerToHyperService;
+use tokio::sync::Semaphore;
+use tokio_util::sync::CancellationToken;
+
+use crate::tasks::Tasks;
+
+/// The target that operators name in `log.level`.
+const LOG_TARGET: &str = "node::admin::serve";
+
+/// The maximum number of concurrent connections. Further clients wait until a connection is closed.
+const CONNECTIONS_MAX: usize = 256;
+
+/// The time for the head of a request, from the start of the connection or from the previous response.
+const HEAD_DEADLINE: Duration = Duration::from_secs(30);
+
+/// The time for open requests to complete after the node has stopped.
+pub const CLOSE_GRACE: Duration = Duration::from_secs(1);
+
+/// Serves until `stop` is cancelled. Open requests then have [`CLOSE_GRACE`] to complete.
+pub async fn serve<L: Listener>(mut listener: L, routes: Router, stop: CancellationToken) {
+    let slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    let mut connections = Tasks::new("connection of an admin listener");
+    loop {
+        let accepted = async {
+            let slot = slots.clone().acquire_owned().await;
+            (slot, listener.accept().await.0)
+        };
+        let (slot, socket) = tokio::select! {
+            biased;
+            () = stop.cancelled() => break,
+            () = connections.reap() => continue,
+            accepted = accepted => accepted,
+        };
+        let service = TowerToHyperService::new(routes.clone());
+        let stop = stop.clone();
+        connections.spawn(async move {
+            let _slot = slot;
+            let connection = hyper::server::conn::http1::Builder::new()
+                .timer(TokioTimer::new())
+                .header_read_timeout(HEAD_DEADLINE)
+                .serve_connection(TokioIo::new(socket), service);
+            let mut connection = std::pin::pin!(connection);
+            let result = tokio::select! {
+                biased;
+                result = connection.as_mut() => result,
+                () = stop.cancelled() => {
+                    connection.as_mut().graceful_shutdown();
+                    connection.await
+                }
+            };
+            if let Err(error) = result {
+                tracing::debug!(target: LOG_TARGET, %error, "a connection to an admin listener failed");
+            }
+        });
+    }
+    connections.shutdown(CLOSE_GRACE).await;
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use axum::routing::get;
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream, duplex};
+    use tokio::sync::mpsc;
+
+    use super::*;
+
+    /// Accepts the connections that a test sends.
+    struct TestListener(mpsc::Receiver<DuplexStream>);
+
+    impl Listener for TestListener {
+        type Io = DuplexStream;
+        type Addr = ();
+
+        async fn accept(&mut self) -> (DuplexStream, ()) {
+            match self.0.recv().await {
+                Some(socket) => (socket, ()),
+                None => std::future::pending().await,
+            }
+        }
+
+        fn local_addr(&self) -> std::io::Result<()> {
+            Ok(())
+        }
+    }
+
+    /// A further client waits while there are [`CONNECTIONS_MAX`] idle connections. They are closed after
+    /// [`HEAD_DEADLINE`].
+    #[tokio::test(start_paused = true)]
+    async fn idle_connections_are_closed() {
+        let (connect, accepted) = mpsc::channel(CONNECTIONS_MAX + 1);
+        let stop = CancellationToken::new();
+        let routes = Router::new().route("/", get(async || "here"));
+        let mut serving = Tasks::new("a listener");
+        serving.spawn(serve(TestListener(accepted), routes, stop.clone()));
+
+        let mut idle = Vec::new();
+        for _ in 0..CONNECTIONS_MAX {
+            let (client, server) = duplex(1024);
+            connect.try_send(server).unwrap();
+            idle.push(client);
+        }
+        let (mut client, server) = duplex(1024);
+        connect.try_send(server).unwrap();
+        let request = b"GET / HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n";
+        client.write_all(request).await.unwrap();
+        let mut response = String::new();
+        let early = tokio::time::timeout(HEAD_DEADLINE / 2, client.read_to_string(&mut response));
+        assert!(early.await.is_err(), "{response}");
+        client.read_to_string(&mut response).await.unwrap();
+        assert!(response.ends_with("here"), "{response}");
+        for mut client in idle {
+            let mut received = String::new();
+            client.read_to_string(&mut received).await.unwrap();
+        }
+        stop.cancel();
+        serving.join_all().await;
+    }
+}

@@ -1,0 +1,276 @@
+//! Divides a limited number of connections, streams or requests among applications, so that one that hangs cannot take
+//! all of them.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher, Hash};
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::{Notify, Semaphore};
+use tokio::time::{Instant, timeout};
+
+/// An application may hold this many slots for each free one, that is, nine tenths of what the others leave.
+const HELD_PER_FREE: usize = 9;
+
+/// After a wait for a shared slot has failed, further requests are refused at once for this time, because waiting ones
+/// occupy the connections that are kept for other applications.
+const REFUSAL_PERIOD: Duration = Duration::from_secs(10);
+
+/// Identifies something that can hang by itself, such as a site or a target.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct ApplicationId(pub u64);
+
+impl ApplicationId {
+    /// The hash has no random key, so that the proxies of a cluster count an application together.
+    pub fn of(name: impl Hash) -> Self {
+        Self(BuildHasherDefault::<DefaultHasher>::default().hash_one(name))
+    }
+}
+
+/// When an application gets another slot.
+#[derive(Debug, Clone, Copy)]
+pub enum SlotLimit {
+    /// Always. The slot only leaves less for the others.
+    Unlimited,
+    /// While it leaves a tenth of the free part of `capacity`. The caller's own limits bound the queue.
+    Shared { capacity: usize, wait: Duration },
+    /// While it holds fewer than `slots_max`, whatever the others hold.
+    Own {
+        slots_max: usize,
+        waiting_max: usize,
+        wait: Duration,
+    },
+}
+
+/// The slots in use.
+#[derive(Debug, Default)]
+pub struct Slots(Arc<Mutex<SlotTable>>);
+
+/// Frees its slot when it is dropped.
+#[derive(Debug)]
+pub struct Slot {
+    table: Arc<Mutex<SlotTable>>,
+    application: ApplicationId,
+}
+
+#[derive(Debug, Default)]
+struct SlotTable {
+    total: usize,
+    /// Only applications with a slot.
+    held: BTreeMap<ApplicationId, HeldSlots>,
+    /// Only applications with a waiting request, and the number of those.
+    queues: BTreeMap<ApplicationId, (Arc<SlotQueue>, usize)>,
+}
+
+#[derive(Debug, Default)]
+struct HeldSlots {
+    count: usize,
+    refuses_until: Option<Instant>,
+}
+
+#[derive(Debug)]
+struct SlotQueue {
+    /// One permit, which waiting requests get in the order of their arrival.
+    front: Semaphore,
+    freed: Notify,
+}
+
+/// Counts a waiting request until it is dropped.
+struct QueueEntry<'a> {
+    table: &'a Mutex<SlotTable>,
+    application: ApplicationId,
+    queue: Arc<SlotQueue>,
+}
+
+impl Slots {
+    /// Takes a slot, if necessary after a wait. Returns `None` if the application stays at its limit. Cancel safe.
+    pub async fn take(&self, application: ApplicationId, limit: SlotLimit) -> Option<Slot> {
+        let entry = {
+            let mut table = self.0.lock();
+            let waiting = table.queues.get(&application).map_or(0, |queue| queue.1);
+            if (waiting == 0 || matches!(limit, SlotLimit::Unlimited))
+                && table.add(application, limit)
+            {
+                return Some(self.slot(application));
+            }
+            let refuses_until = table
+                .held
+                .get(&application)
+                .and_then(|held| held.refuses_until);
+            let may_wait = match limit {
+                SlotLimit::Own { waiting_max, .. } => waiting < waiting_max,
+                SlotLimit::Shared { .. } | SlotLimit::Unlimited => {
+                    refuses_until.is_none_or(|until| Instant::now() >= until)
+                }
+            };
+            may_wait.then(|| QueueEntry {
+                table: &self.0,
+                application,
+                queue: table.enqueue(application),
+            })?
+        };
+        // Boxed, so that other requests reserve no memory for the wait.
+        let has_slot = Box::pin(entry.wait(limit)).await;
+        has_slot.then(|| self.slot(application))
+    }
+
+    fn slot(&self, application: ApplicationId) -> Slot {
+        Slot {
+            table: self.0.clone(),
+            application,
+        }
+    }
+}
+
+impl SlotTable {
+    /// Counts another slot if the limit permits it.
+    fn add(&mut self, application: ApplicationId, limit: SlotLimit) -> bool {
+        let held = self.held.get(&application).map_or(0, |held| held.count);
+        let allowed = match limit {
+            SlotLimit::Unlimited => usize::MAX,
+            // An application with few slots is not the cause of a shortage.
+            SlotLimit::Shared { capacity, .. } => capacity
+                .saturating_sub(self.total)
+                .max(1)
+                .saturating_mul(HELD_PER_FREE),
+            SlotLimit::Own { slots_max, .. } => slots_max,
+        };
+        if held < allowed {
+            self.held.entry(application).or_default().count += 1;
+            self.total += 1;
+        }
+        held < allowed
+    }
+
+    fn enqueue(&mut self, application: ApplicationId) -> Arc<SlotQueue> {
+        let (queue, waiting) = self.queues.entry(application).or_insert_with(|| {
+            let (front, freed) = (Semaphore::new(1), Notify::new());
+            (Arc::new(SlotQueue { front, freed }), 0)
+        });
+        *waiting += 1;
+        queue.clone()
+    }
+}
+
+impl QueueEntry<'_> {
+    /// Returns whether a slot was counted.
+    async fn wait(&self, limit: SlotLimit) -> bool {
+        let added = async {
+            let _front = self.queue.front.acquire().await;
+            while !self.table.lock().add(self.application, limit) {
+                self.queue.freed.notified().await;
+            }
+        };
+        let wait = match limit {
+            SlotLimit::Own { wait, .. } => return timeout(wait, added).await.is_ok(),
+            SlotLimit::Shared { wait, .. } => wait,
+            SlotLimit::Unlimited => Duration::ZERO,
+        };
+        let is_added = timeout(wait, added).await.is_ok();
+        if !is_added && let Some(held) = self.table.lock().held.get_mut(&self.application) {
+            held.refuses_until = Some(Instant::now() + REFUSAL_PERIOD);
+        }
+        is_added
+    }
+}
+
+impl Drop for QueueEntry<'_> {
+    fn drop(&mut self) {
+        if let Entry::Occupied(mut queue) = self.table.lock().queues.entry(self.application) {
+            queue.get_mut().1 -= 1;
+            if queue.get().1 == 0 {
+                queue.remove();
+            }
+        }
+    }
+}
+
+impl Drop for Slot {
+    fn drop(&mut self) {
+        let mut table = self.table.lock();
+        table.total -= 1;
+        if let Entry::Occupied(mut held) = table.held.entry(self.application) {
+            held.get_mut().count -= 1;
+            if held.get().count == 0 {
+                held.remove();
+            }
+        }
+        // A free slot raises the limit of every application.
+        for (queue, _) in table.queues.values() {
+            queue.freed.notify_one();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt as _;
+
+    use super::*;
+
+    const WEB: ApplicationId = ApplicationId(1);
+    const SHARED: SlotLimit = SlotLimit::Shared {
+        capacity: 1000,
+        wait: Duration::from_secs(1),
+    };
+
+    /// Takes all slots that need no wait.
+    fn fill(slots: &Slots, application: ApplicationId, limit: SlotLimit) -> Vec<Slot> {
+        std::iter::from_fn(|| slots.take(application, limit).now_or_never()?).collect()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn each_application_leaves_a_tenth_of_the_rest() {
+        let slots = Slots::default();
+        let held = [1, 2, 3].map(|id| fill(&slots, ApplicationId(id), SHARED));
+        assert_eq!(held.each_ref().map(Vec::len), [900, 90, 9]);
+        assert!(slots.take(WEB, SlotLimit::Unlimited).await.is_some());
+        drop(held);
+        let table = slots.0.lock();
+        assert_eq!(
+            (table.total, table.held.len(), table.queues.len()),
+            (0, 0, 0)
+        );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_request_gets_the_room_that_another_application_frees() {
+        let slots = Slots::default();
+        let other = fill(&slots, ApplicationId(2), SHARED);
+        let _own = fill(&slots, WEB, SHARED);
+        let (slot, ()) = tokio::join!(slots.take(WEB, SHARED), async { drop(other) });
+        assert!(slot.is_some());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn requests_do_not_wait_after_a_failed_wait() {
+        let slots = Slots::default();
+        let _held = fill(&slots, WEB, SHARED);
+        assert!(slots.take(WEB, SHARED).await.is_none());
+        assert!(matches!(slots.take(WEB, SHARED).now_or_never(), Some(None)));
+        tokio::time::advance(REFUSAL_PERIOD).await;
+        assert!(slots.take(WEB, SHARED).now_or_never().is_none());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_queue_is_ordered_and_bounded_in_length_and_time() {
+        let limit = SlotLimit::Own {
+            slots_max: 1,
+            waiting_max: 3,
+            wait: Duration::from_secs(5),
+        };
+        let (slots, start) = (Slots::default(), Instant::now());
+        let request = async |_| {
+            let slot = slots.take(WEB, limit).await;
+            let waited = start.elapsed().as_secs();
+            tokio::time::sleep(Duration::from_secs(2)).await;
+            (slot.is_some(), waited)
+        };
+        assert_eq!(
+            futures_util::future::join_all((0..5).map(request)).await,
+            [(true, 0), (true, 2), (true, 4), (false, 5), (false, 0)]
+        );
+    }
+}

@@ -1,0 +1,243 @@
+//! The mounts of a session. They exist only in its mount namespace.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::{self, Read as _, Seek as _};
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, symlink};
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, Result};
+use mesh_core::api::workload::sha256;
+use mesh_io::dns;
+use nix::fcntl::{OFlag, openat};
+use nix::mount::{MntFlags, MsFlags, mount, umount2};
+use nix::sys::stat::Mode;
+
+use crate::{files, hosts};
+
+/// Changes the flags of one mount.
+const REMOUNT: MsFlags = MsFlags::MS_REMOUNT.union(MsFlags::MS_BIND);
+
+/// Keeps the session's mounts from the host. The host's later mounts still appear.
+pub(super) fn stop_propagation() -> io::Result<()> {
+    set_flags(Path::new("/"), MsFlags::MS_SLAVE | MsFlags::MS_REC)
+}
+
+/// A file of the host that the session covers with its own version.
+pub(super) struct CoveredFile {
+    path: PathBuf,
+    cover: PathBuf,
+    /// The host's directory, which [`FileMounts`] may hide later.
+    parent: Option<File>,
+    /// The host's file, unless it is a socket.
+    original: Option<File>,
+}
+
+impl CoveredFile {
+    pub(super) fn new(path: &Path, directory: &Path) -> Self {
+        Self {
+            path: path.into(),
+            cover: directory.join(sha256(path.as_os_str().as_encoded_bytes())),
+            parent: path.parent().and_then(|parent| File::open(parent).ok()),
+            original: None,
+        }
+    }
+
+    fn open_at_host(&self) -> Option<File> {
+        let opened = openat(
+            self.parent.as_ref()?,
+            self.path.file_name()?,
+            OFlag::O_CLOEXEC,
+            Mode::empty(),
+        );
+        opened.ok().map(File::from)
+    }
+
+    /// Covers the file if it exists. `convert` derives the content from the host's.
+    pub(super) fn update(&mut self, convert: impl FnOnce(&[u8]) -> Vec<u8>) -> Result<()> {
+        let Ok(visible) = self.path.metadata() else {
+            return Ok(());
+        };
+        let update = || -> io::Result<()> {
+            let cover = File::options()
+                .write(true)
+                .create(true)
+                .truncate(false)
+                .mode(0o644)
+                .open(&self.cover)?;
+            let own = cover.metadata()?;
+            let is_cover =
+                |other: fs::Metadata| (other.dev(), other.ino()) == (own.dev(), own.ino());
+            let is_covered = is_cover(visible);
+            if let Some(current) = self
+                .open_at_host()
+                .filter(|file| !file.metadata().is_ok_and(is_cover))
+            {
+                self.original = Some(current);
+            } else if !is_covered {
+                self.original = File::open(&self.path).ok();
+            }
+            let mut original = Vec::new();
+            if let Some(file) = &mut self.original {
+                file.rewind()?;
+                file.read_to_end(&mut original)?;
+            }
+            let content = convert(&original);
+            if fs::read(&self.cover)? != content {
+                // In place, because a mount does not follow a rename.
+                hosts::overwrite(&cover, &content)?;
+            }
+            if is_covered {
+                Ok(())
+            } else {
+                attach(&self.cover, &self.path, MsFlags::MS_BIND)
+            }
+        };
+        update().with_context(|| format!("cannot mount the session's {}", self.path.display()))
+    }
+}
+
+/// Adds files to directories that the user cannot write to.
+///
+/// Such a directory is replaced by one in memory, into which all of its entries are mounted. An overlay would not work
+/// for `/`, nor for any other directory with mounts below it.
+pub(super) struct FileMounts {
+    /// Where a replacement is assembled.
+    staging: PathBuf,
+    /// The replaced directories, by their new device.
+    replaced: BTreeMap<u64, PathBuf>,
+    is_sealed: bool,
+}
+
+impl FileMounts {
+    pub(super) fn new(directory: &Path) -> Self {
+        Self {
+            staging: directory.join("staging"),
+            replaced: BTreeMap::new(),
+            is_sealed: false,
+        }
+    }
+
+    /// Runs `change` while the directory of the file `path` is a writable replacement.
+    pub(super) fn change(
+        &mut self,
+        path: &Path,
+        change: impl FnOnce() -> io::Result<()>,
+    ) -> Result<()> {
+        let parent = path.parent().unwrap_or(path);
+        if !self.is_sealed {
+            self.replace_ancestor(parent)?;
+            return Ok(change()?);
+        }
+        // Running commands would not see a new replacement if their working directory is in it.
+        let device = files::existing_ancestor(parent).metadata()?.dev();
+        let directory = self
+            .replaced
+            .get(&device)
+            .context("is new: restart the session")?;
+        set_flags(directory, REMOUNT)?;
+        let changed = change();
+        set_flags(directory, REMOUNT | MsFlags::MS_RDONLY)?;
+        Ok(changed?)
+    }
+
+    pub(super) fn add_directory(&mut self, path: &Path) -> Result<()> {
+        if !path.is_dir() {
+            self.replace_ancestor(path)?;
+        }
+        Ok(fs::create_dir_all(path)?)
+    }
+
+    fn replace_ancestor(&mut self, path: &Path) -> Result<()> {
+        let directory = files::existing_ancestor(path);
+        if !self.replaced.contains_key(&directory.metadata()?.dev()) {
+            self.replace(directory)
+                .with_context(|| format!("cannot mount the session's {}", directory.display()))?;
+            self.replaced
+                .insert(directory.metadata()?.dev(), directory.into());
+        }
+        Ok(())
+    }
+
+    /// Makes the replacements read-only, because new entries would be lost with the session.
+    pub(super) fn seal(&mut self) -> io::Result<()> {
+        if std::mem::replace(&mut self.is_sealed, true) {
+            return Ok(());
+        }
+        self.replaced
+            .values()
+            .try_for_each(|directory| set_flags(directory, REMOUNT | MsFlags::MS_RDONLY))
+    }
+
+    fn replace(&self, directory: &Path) -> io::Result<()> {
+        let staging = &self.staging;
+        fs::create_dir_all(staging)?;
+        mount(
+            Some("mesh"),
+            staging,
+            Some("tmpfs"),
+            MsFlags::empty(),
+            Some("mode=755"),
+        )?;
+        // One of the entries may contain the staging directory.
+        set_flags(staging, MsFlags::MS_UNBINDABLE)?;
+        for entry in fs::read_dir(directory)? {
+            let entry = entry?;
+            match mirror(&entry, &staging.join(entry.file_name())) {
+                // The host has removed the entry meanwhile.
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                other => other?,
+            }
+        }
+        set_flags(staging, MsFlags::MS_PRIVATE)?;
+        if directory != Path::new("/") {
+            return attach(staging, directory, MsFlags::MS_MOVE);
+        }
+        // See pivot_root(2), "pivot_root(".", ".")".
+        std::env::set_current_dir(staging)?;
+        nix::unistd::pivot_root(".", ".")?;
+        umount2(".", MntFlags::MNT_DETACH)?;
+        std::env::set_current_dir("/")
+    }
+}
+
+fn mirror(entry: &fs::DirEntry, target: &Path) -> io::Result<()> {
+    let kind = entry.file_type()?;
+    if kind.is_symlink() {
+        return symlink(fs::read_link(entry.path())?, target);
+    }
+    // These are covered later, which the kernel refuses for a mounted file that the host has replaced.
+    if kind.is_file()
+        && [hosts::PATH, dns::CONFIG_PATH]
+            .iter()
+            .any(|path| entry.path() == Path::new(path))
+    {
+        return fs::copy(entry.path(), target).map(drop);
+    }
+    if kind.is_dir() {
+        fs::create_dir(target)?;
+    } else {
+        fs::write(target, "")?;
+    }
+    attach(&entry.path(), target, MsFlags::MS_BIND | MsFlags::MS_REC)
+}
+
+fn attach(source: &Path, target: &Path, flags: MsFlags) -> io::Result<()> {
+    Ok(mount(
+        Some(source),
+        target,
+        None::<&str>,
+        flags,
+        None::<&str>,
+    )?)
+}
+
+fn set_flags(target: &Path, flags: MsFlags) -> io::Result<()> {
+    Ok(mount(
+        None::<&str>,
+        target,
+        None::<&str>,
+        flags,
+        None::<&str>,
+    )?)
+}

@@ -1,0 +1,495 @@
+//! Starts a session, applies changes of its workload, and ends it.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, bail, ensure};
+use futures_util::future::OptionFuture;
+use mesh_core::api::workload::{Workload, WorkloadName};
+use mesh_io::tasks::{Tasks, or_pending, sleep_until};
+use mesh_io::throttle::Throttle;
+use mesh_proto::intercept::Flag;
+use mesh_quic::random::Random;
+use rand::Rng as _;
+use tokio::net::UnixListener;
+use tokio::sync::{Notify, mpsc};
+use tokio::time::Instant;
+
+use super::api::WorkloadApi;
+use super::control::{self, ControlRequest, SessionInfo, SessionState};
+use super::export::ExportFile;
+use super::hosts::{HostsFile, OtherEntries};
+use super::inspect::{Inspector, OutgoingContext};
+use super::intercept::{InterceptContext, InterceptSpec, SessionIntercepts};
+use super::isolation::{Isolation, Mode};
+use super::namespace::Namespaces;
+use super::network::{self, NetworkPlan, RouteOptions, RouteSelector, SessionNetwork, Sides};
+use super::service_links;
+use super::services::{LocalServices, avoid_dns_for_udp, hosts_entries};
+use super::session_files::SessionFiles;
+use super::undo_journal::{Change, SessionDir};
+use super::updates::{differs_only_in_intercepts, follow};
+use super::volume::{SessionVolumes, VolumeContext};
+
+/// The pause after a failed update or accept.
+const RETRY_PAUSE: Duration = Duration::from_secs(2);
+
+/// The time in which the last bytes of a command can reach their services.
+const FLUSH_GRACE: Duration = Duration::from_secs(2);
+
+const REJECTED: &str =
+    "rejected a connection of another user, or one that was closed before its user was known";
+
+/// The least time between two equal warnings.
+const WARNING_INTERVAL: Duration = Duration::from_secs(30);
+
+/// The most warnings that wait to be shown.
+const WARNINGS_MAX: usize = 128;
+
+/// The most files of variables of one session.
+const EXPORTS_MAX: usize = 64;
+
+pub struct SessionPlan {
+    pub api: WorkloadApi,
+    pub workload: WorkloadName,
+    /// The pattern that selected the agent, if it has a star.
+    pub pattern: Option<String>,
+    pub isolation: Isolation,
+    /// Ports that stay free for the developer's program.
+    pub reserved_ports: Vec<u16>,
+    pub routes: RouteOptions,
+    /// Whether volumes are writable where the workload permits it.
+    pub write: bool,
+    /// Notified when the user's client has moved to another proxy.
+    pub moved: Arc<Notify>,
+}
+
+/// An event to show to the developer.
+pub enum SessionEvent<'a> {
+    Changed(&'a SessionState),
+    Warning(String),
+}
+
+/// A session. Call [`Session::end`] in every case, also if its start has failed or was cancelled.
+pub struct Session {
+    pub state: SessionState,
+    api: WorkloadApi,
+    workload: WorkloadName,
+    files: SessionFiles,
+    directory: SessionDir,
+    control: UnixListener,
+    services: LocalServices,
+    /// Used when the start has created the namespaces.
+    network_plan: Option<NetworkPlan>,
+    network: Option<SessionNetwork>,
+    /// The ports of `--local localhost:PORT`.
+    local_ports: Vec<u16>,
+    _inspector: Inspector,
+    intercepts: SessionIntercepts,
+    volumes: SessionVolumes,
+    warnings: mpsc::Receiver<String>,
+    isolation: Isolation,
+    exports: BTreeMap<PathBuf, ExportFile>,
+    updates: mpsc::Receiver<Result<Workload>>,
+    follower: Tasks,
+}
+
+impl Session {
+    pub fn new(plan: SessionPlan) -> Result<Self> {
+        let SessionPlan {
+            api,
+            workload,
+            pattern,
+            isolation,
+            reserved_ports,
+            routes,
+            moved,
+            write,
+        } = plan;
+        let mode = isolation.mode();
+        ensure!(
+            mode == Mode::Namespace || routes.remote.is_empty(),
+            "--remote needs a network namespace: see `mesh session doctor`, and leave out --names"
+        );
+        let directory = SessionDir::create()?;
+        let flag = Flag::new(
+            &api.credentials.identity().name,
+            Random::system().generator().random(),
+        );
+        let inspector =
+            Inspector::start(&flag, &format!("{}/{workload}", api.agent), &reserved_ports)?;
+        let (warn, warnings) = mpsc::channel(WARNINGS_MAX);
+        let volumes = SessionVolumes::new(VolumeContext {
+            api: api.clone(),
+            workload: workload.clone(),
+            write,
+            moved: moved.clone(),
+            warnings: warn.clone(),
+        });
+        let outgoing = OutgoingContext {
+            recorder: inspector.recorder(),
+            dialer: api.dialer.clone(),
+            agent: api.agent.as_str().parse()?,
+            warnings: warn.clone(),
+        };
+        let local_ports = routes
+            .local
+            .iter()
+            .filter_map(RouteSelector::port)
+            .collect();
+        let sides = Sides::new(&directory.path);
+        let network_plan = (mode == Mode::Namespace).then(|| NetworkPlan {
+            api: api.clone(),
+            workload: workload.clone(),
+            outgoing: outgoing.clone(),
+            options: routes,
+            sides: sides.clone(),
+        });
+        let intercepts = SessionIntercepts::new(InterceptContext {
+            api: api.clone(),
+            workload: workload.name.clone(),
+            pattern,
+            flag: flag.clone(),
+            namespace: network_plan.as_ref().map(|plan| plan.sides.clone()),
+            moved: moved.clone(),
+            recorder: inspector.recorder(),
+            inspector_port: inspector.address().port(),
+            warnings: warn,
+        });
+        let (sender, updates) = mpsc::channel(1);
+        let mut follower = Tasks::new("events of a workload");
+        follower.spawn(follow(api.clone(), workload.clone(), moved, sender));
+        let info = SessionInfo {
+            id: directory.id.clone(),
+            pid: std::process::id(),
+            agent: api.agent.to_string(),
+            workload: workload.to_string(),
+            identity: api.credentials.identity().to_string(),
+            cluster: api.credentials.identity().cluster.clone(),
+            certificate: control::fingerprint(&api.credentials),
+            isolation: mode,
+            services: Vec::new(),
+            files: Vec::new(),
+            withheld_files: BTreeMap::new(),
+            volumes: Vec::new(),
+            withheld_volumes: BTreeMap::new(),
+            warnings: Vec::new(),
+            flag,
+            inspector: format!("http://{}", inspector.address()),
+            intercepts: Vec::new(),
+            agent_intercepts: Vec::new(),
+            routing: None,
+        };
+        Ok(Self {
+            state: SessionState {
+                info,
+                workload: Workload::default(),
+                init_pid: None,
+            },
+            control: control::listen(&directory.path, control::NAME)
+                .context("cannot create the socket of the session")?,
+            services: LocalServices::new(outgoing, mode, sides, reserved_ports),
+            network_plan,
+            network: None,
+            local_ports,
+            _inspector: inspector,
+            intercepts,
+            warnings,
+            volumes,
+            isolation,
+            exports: BTreeMap::new(),
+            files: SessionFiles::new(api.clone(), workload.clone()),
+            api,
+            workload,
+            directory,
+            updates,
+            follower,
+        })
+    }
+
+    pub fn directory(&self) -> &Path {
+        &self.directory.path
+    }
+
+    /// Fetches the workload, makes its files and services available, and starts the intercepts.
+    pub async fn start(&mut self, intercepts: &[InterceptSpec]) -> Result<()> {
+        let first = self.updates.recv().await;
+        let first = first.context("cannot fetch the workload")??;
+        match self.isolation.mode() {
+            Mode::Namespace => {
+                let namespaces = Namespaces::create(&self.directory).await?;
+                self.state.init_pid = namespaces.init_pid();
+                self.isolation = Isolation::Namespace(Box::new(namespaces));
+                let (plan, init_pid) = self
+                    .network_plan
+                    .take()
+                    .zip(self.state.init_pid)
+                    .context("namespace-init has exited")?;
+                self.network = Some(SessionNetwork::start(plan, init_pid).await?);
+            }
+            Mode::Host => self.directory.record(&Change::HostNames)?,
+            Mode::Container => self.directory.record(&Change::HostsBlock)?,
+        }
+        self.state.workload = self.adapted(first);
+        let volumes = self
+            .volumes
+            .plan(&self.state.workload.volumes, self.state.info.isolation);
+        self.update_files().await?;
+        self.volumes
+            .start(volumes, &self.directory, self.isolation.namespaces())
+            .await;
+        let ports = intercepts
+            .iter()
+            .filter_map(|spec| spec.local_port(&self.state.workload));
+        self.services.reserved_ports.extend(ports);
+        self.update_services().await?;
+        self.intercepts
+            .start(intercepts, &self.state.workload)
+            .await?;
+        self.list_intercepts();
+        Ok(())
+    }
+
+    /// Applies changes and serves other verbs, until one of them closes the session.
+    pub async fn run(&mut self, report: impl Fn(SessionEvent<'_>)) -> Result<()> {
+        let mut is_closed = false;
+        let mut retry_at = None;
+        let mut rejections = Throttle::every(WARNING_INTERVAL);
+        let mut warnings = Throttle::every(WARNING_INTERVAL);
+        let failed = |error| {
+            report(SessionEvent::Warning(format!(
+                "cannot update the session: {error:#}"
+            )));
+        };
+        while !is_closed {
+            tokio::select! {
+                error = self.isolation.failure() => return Err(error),
+                Some(update) = self.updates.recv() => {
+                    self.update_workload(update, &mut retry_at, &report).await.unwrap_or_else(failed);
+                }
+                () = or_pending(self.network.as_ref().map(SessionNetwork::routes_changed)) => {
+                    self.apply(&mut retry_at, &report).await.unwrap_or_else(failed);
+                }
+                // The first failure was reported.
+                () = sleep_until(retry_at) => drop(self.apply(&mut retry_at, &report).await),
+                () = self.services.rejected.notified() => if rejections.should_report(()) {
+                    report(SessionEvent::Warning(REJECTED.into()));
+                },
+                Some(text) = self.warnings.recv() => if warnings.should_report(text.clone()) {
+                    report(SessionEvent::Warning(text));
+                },
+                accepted = self.control.accept() => match accepted {
+                    Ok((stream, _)) => control::serve(stream, async |request| self.handle(request, &mut is_closed).await).await,
+                    Err(_) => tokio::time::sleep(RETRY_PAUSE).await,
+                },
+            }
+        }
+        Ok(())
+    }
+
+    /// Ends the commands and undoes all changes. Returns the files that stay because the developer changed them.
+    pub async fn end(mut self) -> Result<Vec<PathBuf>> {
+        drop(self.control);
+        self.follower.shutdown(Duration::ZERO).await;
+        // First, so that no request reaches a program that is shutting down.
+        self.intercepts.stop_all().await;
+        // Commands may need their services while they shut down.
+        super::processes::end_commands(&self.directory.id, self.state.info.isolation).await;
+        tokio::join!(
+            self.volumes.stop(|_| true),
+            self.services.shutdown(FLUSH_GRACE),
+            self.intercepts.shutdown(FLUSH_GRACE),
+            OptionFuture::from(self.network.map(|network| network.shutdown(FLUSH_GRACE)))
+        );
+        let ended = self.isolation.end(&self.directory.id).await;
+        ended.and(self.directory.undo().await)
+    }
+
+    async fn update_workload(
+        &mut self,
+        update: Result<Workload>,
+        retry_at: &mut Option<Instant>,
+        report: &impl Fn(SessionEvent<'_>),
+    ) -> Result<()> {
+        let workload = self.adapted(update?);
+        if differs_only_in_intercepts(&workload, &self.state.workload) {
+            self.state.workload = workload;
+            return Ok(());
+        }
+        for file in self.exports.values() {
+            for text in file.new_warnings(&self.state.workload, &workload) {
+                report(SessionEvent::Warning(text));
+            }
+        }
+        self.state.workload = workload;
+        self.apply(retry_at, report).await
+    }
+
+    async fn handle(
+        &mut self,
+        request: ControlRequest,
+        is_closed: &mut bool,
+    ) -> Result<SessionState> {
+        match request {
+            // A command may start next, and connect to a port that its debugger has just opened.
+            ControlRequest::Status => {
+                OptionFuture::from(self.network.as_ref().map(SessionNetwork::refresh)).await;
+            }
+            ControlRequest::Close => *is_closed = true,
+            ControlRequest::Intercept(specs) => {
+                self.intercepts.start(&specs, &self.state.workload).await?;
+            }
+            ControlRequest::StopIntercepts(specs) => self.intercepts.stop(&specs).await,
+            ControlRequest::Mount(volume) => {
+                ensure!(
+                    !self
+                        .exports
+                        .keys()
+                        .any(|file| file.starts_with(&volume.path)),
+                    "the session writes variables to a file in {}: choose another directory",
+                    volume.path.display()
+                );
+                self.volumes.add(volume, &self.directory).await?;
+            }
+            ControlRequest::Unmount(path) => {
+                self.volumes
+                    .stop(|volume| volume.outside && volume.path == path)
+                    .await;
+            }
+            ControlRequest::Export(file) => {
+                self.volumes.ensure_not_mounted(&file.path)?;
+                if !self.exports.contains_key(&file.path) {
+                    ensure!(
+                        self.exports.len() < EXPORTS_MAX,
+                        "a session writes at most {EXPORTS_MAX} files: reuse one"
+                    );
+                    self.directory
+                        .record(&Change::VariablesFile(file.path.clone()))?;
+                }
+                file.write(&self.state.workload)?;
+                self.exports.insert(file.path.clone(), file);
+            }
+        }
+        self.list_intercepts();
+        let mut state = self.state.clone();
+        // The authority may have been replaced since the start.
+        state.info.certificate = control::fingerprint(&self.api.dialer.credentials());
+        Ok(state)
+    }
+
+    fn list_intercepts(&mut self) {
+        self.state.info.volumes = self.volumes.list();
+        self.state.info.withheld_volumes = self.volumes.withheld.clone();
+        self.state.info.intercepts = self.intercepts.list();
+        self.state.info.agent_intercepts = self.state.workload.intercepts.clone();
+    }
+
+    /// Applies the current workload. After a failure, sets the time of the next attempt.
+    async fn apply(
+        &mut self,
+        retry_at: &mut Option<Instant>,
+        report: &impl Fn(SessionEvent<'_>),
+    ) -> Result<()> {
+        self.list_intercepts();
+        let mut outcome = self.update_services().await;
+        for file in self.exports.values() {
+            outcome = outcome.and(file.write(&self.state.workload));
+        }
+        outcome = outcome.and(self.update_files().await);
+        *retry_at = outcome.is_err().then(|| Instant::now() + RETRY_PAUSE);
+        outcome.map(|()| report(SessionEvent::Changed(&self.state)))
+    }
+
+    async fn update_services(&mut self) -> Result<()> {
+        self.update_names().await?;
+        let mut expected = self.own_ports();
+        let SessionState { info, workload, .. } = &mut self.state;
+        expected.extend(&self.local_ports);
+        expected.extend(
+            info.routing
+                .iter()
+                .flat_map(|routing| &routing.sidecar_ports),
+        );
+        info.warnings.extend(network::variables::warnings(
+            &workload.variables,
+            &expected,
+            info.routing.is_some(),
+        ));
+        Ok(())
+    }
+
+    /// Returns the ports on which the developer's program may listen in place of the workload.
+    fn own_ports(&self) -> Vec<u16> {
+        let services = self.state.workload.services.iter();
+        let own = services.filter(|service| service.name == self.workload.name);
+        own.filter_map(|service| service.address_port)
+            .chain(self.services.reserved_ports.iter().copied())
+            .collect()
+    }
+
+    async fn update_names(&mut self) -> Result<()> {
+        let own_ports = self.own_ports();
+        let SessionState { info, workload, .. } = &mut self.state;
+        let id = &self.directory.id;
+        let origin = format!("{} {}", info.agent, info.certificate);
+        let mut update = async || {
+            let hosts = OtherEntries::read(id, &origin, info.isolation);
+            (info.services, info.warnings) = self.services.update(workload, hosts).await?;
+            anyhow::Ok(hosts_entries(&info.services, &origin))
+        };
+        match &mut self.isolation {
+            Isolation::PendingNamespace => bail!("the session has not started"),
+            Isolation::Namespace(namespaces) => {
+                let entries = update().await?;
+                let network = self
+                    .network
+                    .as_ref()
+                    .context("the session has not started")?;
+                let (redirects, routing) =
+                    network.update(workload, &info.services, &own_ports).await;
+                namespaces
+                    .set_network(redirects, entries, workload.search_domains.clone())
+                    .await?;
+                network.applied(info.routing.insert(routing));
+                Ok(())
+            }
+            // Both lock first, so that two sessions do not choose the same addresses.
+            Isolation::Host(names) => {
+                names.lock(id).await?;
+                match update().await {
+                    Ok(_) => names.set_services(&info.services, &origin).await,
+                    Err(error) => names.unlock().await.and(Err(error)),
+                }
+            }
+            Isolation::Container => {
+                let file = HostsFile::lock().await.context("cannot lock /etc/hosts")?;
+                let entries = update().await?;
+                file.set_block(id, &entries)
+                    .context("cannot change /etc/hosts")
+            }
+        }
+    }
+
+    async fn update_files(&mut self) -> Result<()> {
+        let SessionState { info, workload, .. } = &mut self.state;
+        let outcome = Box::pin(
+            self.files
+                .update(workload, &mut self.isolation, &self.directory),
+        )
+        .await;
+        self.files.describe(info);
+        outcome
+    }
+
+    /// Adapts the services and variables to the network of the session.
+    fn adapted(&self, mut workload: Workload) -> Workload {
+        avoid_dns_for_udp(&mut workload);
+        let is_remote = self.network.as_ref().map(SessionNetwork::remote_addresses);
+        service_links::use_names(&mut workload, |ip| {
+            is_remote.as_ref().is_some_and(|is_remote| is_remote(ip))
+        });
+        workload
+    }
+}

@@ -1,0 +1,178 @@
+//! The stable items of the crates below `node`. They are listed by name, because those crates also have items that
+//! are public only for each other.
+
+#![allow(deprecated, reason = "the paths are released")]
+
+/// The types of the admin API's requests and responses, which the command line prints.
+pub mod admin_api {
+    pub use mesh_core::api::admin_api::{
+        Agent, AgentEnd, AgentState, AgentStatus, Agents, AgentsQuery, ApiError, ConfiguredService,
+        ConnectedProxy, DrainRequest, Expiry, ExplainRequest, Explanation, FleetAgent,
+        InterceptActivity, InterceptReport, KickRequest, Kicked, LogLevel, LogLevelRequest, Peer,
+        PeerConnection, PeerFailure, Problem, ProblemKind, ProxyStatus, RefusedDials, Route,
+        RouteEntry, ServiceReport, ServiceSummary, Services, ServicesQuery, SessionReport, Status,
+        Step, StepState, StoreReport, StoredTunnel, StreamOrder, StreamReport, Streams,
+        StreamsQuery, Traffic, TunnelChange, TunnelReport, TunnelRequest, Tunnels,
+    };
+}
+
+/// The agent: dials out to proxies, and connects to the targets that they request.
+pub mod agent {
+    pub use mesh_agent::{Agent, AgentParts, DialRefused, Dialer, DialerError, StartError};
+
+    /// Dials from this agent to targets of other agents, through one of its proxies.
+    pub mod dialer {
+        pub use mesh_agent::dialer::{DialRefused, Dialer, DialerError};
+    }
+
+    #[doc(hidden)]
+    pub mod metrics {
+        pub use mesh_agent::metrics::{AgentMetrics, ConnectResult};
+    }
+}
+
+/// The wall clock, for the validity of certificates. Timers use the monotonic clock, so that setting the wall
+/// clock does not affect them.
+pub mod clock {
+    pub use mesh_io::clock::WallClock;
+}
+
+/// Loads the configuration from files, environment and flags, and validates it into [`Settings`].
+pub mod config {
+    pub use mesh_core::config::{
+        AdminConfig, AdminListen, AgentConfig, CommonConfig, ConfigError, ConfigErrors, Congestion,
+        DuplicateNames, Extensions, HttpProxy, IngressAuth, IngressConfig, IngressKind, IngressTls,
+        InvalidDenyEntry, InvalidFilter, InvalidHttpProxy, Loaded, LogConfig, LogFormat,
+        MetricsConfig, NodeConfig, Origin, Place, ProxyConfig, QuicConfig, Reloaded,
+        RenewalSettings, Role, RoleStartError, ServiceConfig, SessionsConfig, Settings, Sources,
+        TokenTable, TransportMode, TransportSettings, TrustConfig, WebSocketListen, load,
+        log_filter, schema,
+    };
+
+    /// The join file: an identity, its authority and the addresses of proxies in one file.
+    pub mod join {
+        pub use mesh_core::config::join::JoinFile;
+    }
+
+    /// The public structs of a node's configuration.
+    pub mod model {
+        pub use mesh_core::config::model::{
+            AdminConfig, AdminListen, AgentConfig, CommonConfig, Congestion, DuplicateNames,
+            IngressAuth, IngressConfig, IngressKind, IngressTls, LogConfig, LogFormat,
+            MetricsConfig, NodeConfig, ProxyConfig, QuicConfig, ServiceConfig, TrustConfig,
+        };
+    }
+
+    /// Tokens that users present, and the files that contain them.
+    pub mod secret {
+        pub use mesh_core::config::secret::{
+            TOKEN_CHARS_MAX, TOKEN_CHARS_MIN, TOKENS_FILE_BYTES_MAX, TOKENS_MAX, TokenFault,
+            TokenTable, TokenTableErrors,
+        };
+    }
+
+    #[doc(hidden)]
+    pub mod units {
+        pub use mesh_core::config::units::{
+            DURATION_MAX, UnitError, format_duration, format_size, parse_duration, parse_size,
+        };
+    }
+}
+
+#[doc(hidden)]
+pub mod forward {
+    pub use mesh_io::forward::{ForwardError, socket, sockets, stream, tunnels};
+}
+
+/// Hooks for applications that embed a node.
+pub mod hooks {
+    pub use mesh_core::link::hooks::{Authorizer, Connected, DialInfo, Hooks, OnConnect, OnFrame};
+}
+
+/// The log of a running node. Its level can be changed for a limited time, and its last lines are kept in memory.
+pub mod log {
+    pub use mesh_core::observe::log::{Log, LogError};
+}
+
+/// Metrics of both roles, and helpers that create series.
+pub mod metrics {
+    pub use mesh_core::observe::metrics::{MetricsError, NodeMetrics, Registry, encode};
+    #[doc(hidden)]
+    pub use mesh_core::observe::metrics::{OnEnd, StreamMeter, StreamTotals};
+}
+
+/// Sockets and name resolution, behind one trait.
+pub mod net {
+    pub use mesh_io::net::{
+        BoxFuture, FlowSocket, Listener, Network, Socket, SystemNetwork, UdpBinding, UdpPath,
+        resolve_address,
+    };
+}
+
+/// The QUIC layer ([`mesh_quic`]), set up with a node's config, credentials and state directory.
+pub mod quic {
+    pub use mesh_core::link::quic::{
+        ClientConfig, CloseReason, ConnectError, Connection, ConnectionError, Endpoint, Incoming,
+        ReadError, RecvStream, SendDatagramError, SendStream, StreamError, TunnelRecv, TunnelSend,
+        TunnelStream, WriteError, stream,
+    };
+    #[doc(hidden)]
+    pub use mesh_core::link::quic::{driver, frames, identity, stall};
+
+    #[doc(hidden)]
+    pub mod endpoint {
+        pub use mesh_core::link::quic::endpoint::{
+            BoundEndpoint, EndpointError, EndpointParts, Shard, agent_client_config,
+            config_for_remote, dialling, listen, outgoing, peer_client_config, server_config,
+            towards, tunnel_client_config, user_client_config,
+        };
+    }
+
+    #[doc(hidden)]
+    pub mod keys {
+        pub use mesh_core::link::quic::keys::{EndpointKeys, EndpointState, StateError, load};
+    }
+
+    #[doc(hidden)]
+    pub mod transport {
+        pub use mesh_core::link::quic::transport::{
+            STREAMS_BEFORE_HELLO, admit, connection_window_bytes, transport,
+        };
+    }
+}
+
+/// The store of tunnel resources: one trait with etcd's semantics, and two engines.
+pub mod store {
+    #[cfg(feature = "etcd")]
+    pub use mesh_core::store::EtcdStore;
+    pub use mesh_core::store::{
+        Change, Clock, ENTRIES_MAX, Entry, EtcdUrl, Event, Freshness, InvalidStoreUrl,
+        KEY_BYTES_MAX, Listing, Password, RedbLimits, RedbStore, Revision, Store, StoreError,
+        StoreUrl, TTL_MAX, TlsFiles, Update, VALUE_BYTES_MAX, Watch, Watched, WatchedPrefix, open,
+    };
+}
+
+/// The trusted clusters: the authorities of their proxies, and the targets that they may reach in this cluster. The
+/// set can be replaced while connections are open.
+pub mod trust {
+    pub use mesh_core::link::trust::TrustChange;
+}
+
+/// A user's client: maintains one connection to a proxy, and dials over it with the user's identity.
+pub mod user {
+    pub use mesh_core::user::{
+        AdminStream, ConnectError, ConnectErrorKind, ConnectFailure, DialError, Event, Failure,
+        GaveUp, MoveReason, OnEvent, OnTransport, OtherIdentity, ReplaceReason, Request,
+        StartError, TransportEvent, UserClient, UserConfig, UserDialer, UserParts, Why,
+    };
+
+    /// Forwards local ports to targets of agents.
+    pub mod forward {
+        pub use mesh_core::user::forward::{BindError, Forwarder, Listening};
+    }
+
+    /// Parses forwards, `[BIND:]PORT:AGENT/TARGET` or `unix:/PATH:AGENT/TARGET`, and addresses of proxies.
+    pub mod spec {
+        pub use mesh_core::user::spec::{ForwardSpec, InvalidSpec, Local, proxy_address, remote};
+    }
+}
