@@ -171,8 +171,11 @@ async fn serve(
             printer.ready(range);
         }
         args.socks.ready(&socks_ports, &printer);
-        check::warn(&client.dialer(), &forwards, &printer).await;
-        client.gave_up().await
+        let dialer = client.dialer();
+        tokio::select! {
+            gave_up = client.gave_up() => gave_up,
+            () = check::warn(&dialer, &forwards, &printer) => client.gave_up().await,
+        }
     };
     let signal = tokio::select! {
         biased;

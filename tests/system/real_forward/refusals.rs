@@ -52,6 +52,19 @@ fn a_refused_user_gets_the_same_warning_for_an_absent_agent() -> Result {
 }
 
 #[test]
+fn each_forward_to_an_agent_is_checked() -> Result {
+    let setup = Setup {
+        proxy: "[[grant]]\nwho = ['user:alice']\nmay = ['dial']\ntargets = ['service:web']\n",
+        ..Setup::default()
+    };
+    let mesh = Mesh::start_as(1, &[], setup)?;
+    let mut forward = mesh.forward(&["0:a1/service:web", "0:a1/service:db"])?;
+    let warning = forward.wait_for("warning")?.to_string();
+    assert!(warning.contains("may not dial service:db"), "{warning}");
+    forward.stop()
+}
+
+#[test]
 fn the_suggested_grant_can_be_pasted() -> Result {
     let setup = Setup {
         proxy: "[[grant]]\nwho = ['user:bob']\nmay = ['dial']\n",

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::join_all;
 use http::Request;
 use http::header::{CONTENT_TYPE, HOST};
 use http::request::Builder;
@@ -18,22 +19,25 @@ use super::output::Printer;
 use crate::cli::client::json;
 use crate::cli::connection::Notice;
 
-/// The most agents that are checked.
-const AGENTS_MAX: usize = 32;
+/// The most forwards that are checked.
+const FORWARDS_MAX: usize = 64;
+
+/// A proxy serves four requests of a connection at a time.
+const CONCURRENT_CHECKS: usize = 3;
 
 /// The time limit of all checks together.
-const TIMEOUT: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Checks the first forward to each agent. Reports nothing if the proxy cannot answer.
+/// Reports each problem once. Reports nothing if the proxy cannot answer.
 pub(super) async fn warn(dialer: &UserDialer, forwards: &[ForwardRange], printer: &Printer) {
     let checks = async {
-        let mut agents = BTreeSet::new();
-        let firsts = forwards
-            .iter()
-            .filter(|range| agents.insert(range.agent.clone()));
-        for range in firsts.take(AGENTS_MAX) {
-            if let Some(problem) = problem(dialer, range).await {
-                printer.notice(&Notice::Warning(&problem));
+        let mut reported = BTreeSet::new();
+        for batch in forwards[..forwards.len().min(FORWARDS_MAX)].chunks(CONCURRENT_CHECKS) {
+            let problems = join_all(batch.iter().map(|range| problem(dialer, range))).await;
+            for problem in problems.into_iter().flatten() {
+                if reported.insert(problem.clone()) {
+                    printer.notice(&Notice::Warning(&problem));
+                }
             }
         }
     };
