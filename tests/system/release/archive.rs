@@ -28,6 +28,7 @@ fn archive_installs_without_the_repository() -> Result {
     let machine = Machine::boot(archive.path())?;
     machine.must("deploy/install ./mesh")?;
     machine.must("cmp mesh /usr/bin/mesh && systemctl cat mesh@a1 mesh-signer")?;
+    machine.must("test -s docs/start/production.md")?;
     let licenses = fs::read_to_string(archive.path().join("THIRD-PARTY-LICENSES"))?;
     // `etcd-client` is linked only with the feature `etcd`.
     for name in ["musl:", "aws-lc-sys ", "etcd-client ", "quinn "] {
