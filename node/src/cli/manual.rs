@@ -1,8 +1,11 @@
 //! `mesh manual`: the pages that `man` shows, one for each verb.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::{fs, io};
 
-use clap::Args;
+use clap::{Args, Command};
+use clap_mangen::Man;
+use clap_mangen::roff::{Roff, roman};
 
 use super::{CliError, help, program};
 
@@ -20,15 +23,38 @@ pub struct ManualArgs {
 /// If a page cannot be written.
 pub fn run(args: &ManualArgs) -> Result<(), CliError> {
     let directory = &args.directory;
-    let command = help::command(program::name())
+    let mut command = help::command(program::name())
         .name(program::name())
-        .bin_name(program::name());
-    std::fs::create_dir_all(directory)
-        .and_then(|()| clap_mangen::generate_to(command, directory))
+        .bin_name(program::name())
+        .disable_help_subcommand(true);
+    command.build();
+    fs::create_dir_all(directory)
+        .and_then(|()| write_pages(&command, directory))
         .map_err(|error| {
             CliError::Failed(format!(
                 "cannot write the manual to {}: {error}; check the permissions of the directory",
                 directory.display()
             ))
         })
+}
+
+fn write_pages(command: &Command, directory: &Path) -> io::Result<()> {
+    let man = Man::new(command.clone().after_help(None));
+    let mut page = Vec::new();
+    man.render(&mut page)?;
+    // `Man` would wrap and hyphenate the examples, so that they could not be pasted.
+    if let Some(examples) = command.get_after_help() {
+        let examples = examples.to_string();
+        Roff::new()
+            .control("SH", ["EXAMPLES"])
+            .control("nf", [])
+            .text([roman(examples.trim_start_matches("Examples:\n"))])
+            .control("fi", [])
+            .to_writer(&mut page)?;
+    }
+    fs::write(directory.join(man.get_filename()), page)?;
+    command
+        .get_subcommands()
+        .filter(|verb| !verb.is_hide_set())
+        .try_for_each(|verb| write_pages(verb, directory))
 }

@@ -88,6 +88,7 @@ fn every_text_has_the_name_of_the_link() -> Result {
     for (page, text) in [
         ("mesh.1", "certs bundle"),
         ("mesh-forward.1", "ProxyCommand"),
+        ("mesh-forward.1", ".SH EXAMPLES\n.nf\n  mesh forward"),
         ("mesh-tunnel-upsert.1", "connections"),
     ] {
         let page = std::fs::read_to_string(pages.join(page))?;
