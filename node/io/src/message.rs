@@ -52,7 +52,7 @@ pub fn with_toml_sections(text: &str) -> String {
 
 fn expand_section(line: &str) -> Option<String> {
     let (problem, section) = line.split_once(BEFORE_SECTION)?;
-    // A quoted target that imitates a remedy must not be displayed as one.
+    // If a quoted target contains the same words, it is unclear where the remedy begins.
     if section.contains(BEFORE_SECTION) {
         return None;
     }
