@@ -45,6 +45,7 @@ enum Command {
     /// Sign a request: writes NAME.pem.
     Sign(SignArgs),
     /// Revoke an identity or a certificate: adds an entry to tls.deny at every proxy.
+    #[command(alias = "revoke")]
     Deny(deny::DenyArgs),
     /// Run the signer: an agent on the host of ca.key that renews the certificates of the cluster, and enrols agents.
     Serve(serve::ServeArgs),
