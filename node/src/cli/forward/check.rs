@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::join_all;
 use http::Request;
 use http::header::{CONTENT_TYPE, HOST};
 use http::request::Builder;
@@ -22,9 +21,6 @@ use crate::cli::connection::Notice;
 /// The most forwards that are checked.
 const FORWARDS_MAX: usize = 64;
 
-/// A proxy serves four requests of a connection at a time.
-const CONCURRENT_CHECKS: usize = 3;
-
 /// The time limit of all checks together.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -32,12 +28,12 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 pub(super) async fn warn(dialer: &UserDialer, forwards: &[ForwardRange], printer: &Printer) {
     let checks = async {
         let mut reported = BTreeSet::new();
-        for batch in forwards[..forwards.len().min(FORWARDS_MAX)].chunks(CONCURRENT_CHECKS) {
-            let problems = join_all(batch.iter().map(|range| problem(dialer, range))).await;
-            for problem in problems.into_iter().flatten() {
-                if reported.insert(problem.clone()) {
-                    printer.notice(&Notice::Warning(&problem));
-                }
+        // One at a time, because all users of a proxy share its limit of admin requests.
+        for range in forwards.iter().take(FORWARDS_MAX) {
+            if let Some(problem) = problem(dialer, range).await
+                && reported.insert(problem.clone())
+            {
+                printer.notice(&Notice::Warning(&problem));
             }
         }
     };
