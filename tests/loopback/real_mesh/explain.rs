@@ -190,7 +190,7 @@ async fn explain_reports_each_step_and_the_remedy() -> Result {
     probe::eventually("the agent is gone", || async {
         let found = explain(&site, &by, &["a1"], false)?;
         let found = &blocked(&found)?.found;
-        let parts = ["a1 is gone: it was connected to proxy-1 until", "in order"];
+        let parts = ["a1 is gone: it was connected to proxy-1 until", "cleanly"];
         ensure!(parts.iter().all(|part| found.contains(part)), "{found}");
         Ok(())
     })
