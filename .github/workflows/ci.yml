@@ -41,6 +41,7 @@ jobs:
       - run: cargo doc --locked --workspace --all-features --no-deps --document-private-items
         env:
           RUSTDOCFLAGS: -Dwarnings
+      - run: cargo check --locked --package node --no-default-features
 
   dependencies:
     runs-on: ubuntu-24.04

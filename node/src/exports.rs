@@ -37,7 +37,7 @@ pub mod clock {
     pub use mesh_io::clock::WallClock;
 }
 
-/// Loads the configuration from files, environment and flags, and validates it into [`Settings`].
+/// Loads the configuration from files, environment and flags, and validates it into [`config::Settings`].
 pub mod config {
     pub use mesh_core::config::{
         AdminConfig, AdminListen, AgentConfig, CommonConfig, ConfigError, ConfigErrors, Congestion,
@@ -160,10 +160,12 @@ pub mod trust {
 
 /// A user's client: maintains one connection to a proxy, and dials over it with the user's identity.
 pub mod user {
+    #[deprecated(note = "use `MoveReason`")]
+    pub use mesh_core::user::Why;
     pub use mesh_core::user::{
         AdminStream, ConnectError, ConnectErrorKind, ConnectFailure, DialError, Event, Failure,
         GaveUp, MoveReason, OnEvent, OnTransport, OtherIdentity, ReplaceReason, Request,
-        StartError, TransportEvent, UserClient, UserConfig, UserDialer, UserParts, Why,
+        StartError, TransportEvent, UserClient, UserConfig, UserDialer, UserParts,
     };
 
     /// Forwards local ports to targets of agents.

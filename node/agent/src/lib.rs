@@ -169,7 +169,7 @@ pub struct Agent {
 }
 
 impl Agent {
-    /// Starts an agent without the metrics and admin listeners of [`app::start`](crate::app::start). It connects in
+    /// Starts an agent without the metrics and admin listeners of `app::start`. It connects in
     /// the background and retries without a limit; see [`Agent::connected`].
     ///
     /// # Errors

@@ -57,7 +57,7 @@ pub struct SessionInfo {
     pub agent: String,
     pub workload: String,
     pub identity: String,
-    /// See [`fingerprint`].
+    /// See `fingerprint`.
     pub certificate: String,
     pub cluster: mesh_proto::name::Cluster,
     pub isolation: Mode,

@@ -1,5 +1,5 @@
 //! Developer sessions, on the developer's machine: see docs/guides/sessions.md. Only the verbs of `mesh session` use this
-//! module, and they show each error to the user.
+//! crate, and they show each error to the user.
 //!
 //! | file | contents |
 //! |---|---|

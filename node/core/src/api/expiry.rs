@@ -23,7 +23,7 @@ impl Lifetime {
         }
     }
 
-    /// Like [`warning`], but only in the last quarter of the lifetime, because the renewal is due shortly before.
+    /// Like `warning`, but only in the last quarter of the lifetime, because the renewal is due shortly before.
     pub fn warning(self, now: i64) -> Option<String> {
         let left = self.not_after.saturating_sub(now);
         let quarter = |start| (self.not_after.saturating_sub(start) / 4).max(0);

@@ -159,7 +159,7 @@ mod tests {
             let subscriber = tracing_subscriber::registry().with(log_filter(filter).unwrap());
             let enabled = tracing::subscriber::with_default(subscriber, || {
                 (
-                    tracing::enabled!(Level::ERROR),
+                    tracing::enabled!(target: "node::proxy", Level::ERROR),
                     tracing::enabled!(target: "audit", Level::INFO),
                 )
             });

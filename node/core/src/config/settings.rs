@@ -10,7 +10,7 @@ use super::{
     RenewalSettings, Role, SessionsConfig, TransportMode, TransportSettings, WebSocketListen,
 };
 
-/// All settings of a node, for [`app::start`](crate::app::start) and [`Bound::apply`](crate::app::Bound::apply).
+/// All settings of a node, for `app::start` and `Bound::apply`.
 ///
 /// [`Loaded::into_settings`](super::Loaded::into_settings) returns those of a config file. In code, convert a
 /// [`ProxyConfig`](super::ProxyConfig) or an [`AgentConfig`](super::AgentConfig) with `Settings::from`. The setters

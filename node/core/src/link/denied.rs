@@ -104,7 +104,7 @@ pub fn check_with_successor(
     later.map_or(Ok(()), |later| check_certificate(spec, &later))
 }
 
-/// Like [`check`], for the principal of a request that another node forwards.
+/// Like `check`, for the principal of a request that another node forwards.
 ///
 /// # Errors
 /// Returns the reason, for both sides to read.

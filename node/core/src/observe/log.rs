@@ -54,7 +54,7 @@ pub(crate) fn dropped_lines() -> Result<IntCounter, MetricsError> {
     Ok(LINES.get_or_init(|| lines).clone())
 }
 
-/// Adds to [`dropped_lines`].
+/// Adds to `dropped_lines`.
 pub fn count_dropped_lines(lines: u64) {
     if let Ok(counter) = dropped_lines() {
         counter.inc_by(lines);

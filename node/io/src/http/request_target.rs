@@ -1,7 +1,7 @@
 //! Support for request targets that `http::Uri` rejects.
 //!
 //! URLs that are typed by hand, such as `?query=up{job="mesh"}`, may contain bytes that RFC 3986
-//! excludes, but servers accept. Before hyper reads a request line, [`RequestReader`] replaces each
+//! excludes, but servers accept. Before hyper reads a request line, `RequestReader` replaces each
 //! of these bytes by a character of a private-use plane. [`restore`] reverts this when the line is
 //! written to the target.
 

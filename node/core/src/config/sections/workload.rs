@@ -269,13 +269,11 @@ impl SessionsConfig {
 impl WorkloadConfig {
     /// Returns the table `*`, without users.
     #[cfg(feature = "testing")]
-    #[doc(hidden)]
     pub fn any() -> Self {
         Self::with_defaults(NameOrAny::Any, Vec::new())
     }
 
     /// Returns whether the table itself offers variables, files or volumes.
-    #[doc(hidden)]
     pub fn has_sources(&self) -> bool {
         let paths = [
             &self.env_files,
