@@ -74,9 +74,7 @@ pub use checker::LINES_FILE_BYTES_MAX;
 pub use cores::DefaultShards;
 pub use deny_list::InvalidDenyEntry;
 pub use deny_list::{DenyEntry, DenyList};
-#[cfg(target_os = "linux")]
-pub use errors::truncated;
-pub use errors::{ConfigError, ConfigErrors, Place};
+pub use errors::{ConfigError, ConfigErrors, Place, truncated};
 pub use files::{ConfigFiles, ConfigTexts, ReloadTrigger, is_same_place};
 pub use filter::log_filter_warning;
 pub use filter::{InvalidFilter, log_filter};

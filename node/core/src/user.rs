@@ -485,7 +485,6 @@ impl UserDialer {
     }
 
     /// Returns the credentials that new connections use.
-    #[cfg(target_os = "linux")]
     #[doc(hidden)]
     pub fn credentials(&self) -> Arc<Credentials> {
         self.0.credentials.now()

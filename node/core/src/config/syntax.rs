@@ -11,10 +11,6 @@ use super::key::full_key;
 use super::lookalikes::lookalike;
 
 /// Parses a TOML file that is not a node's configuration.
-#[cfg_attr(
-    not(target_os = "linux"),
-    expect(dead_code, reason = "only sessions use it")
-)]
 pub fn parse_table<'a>(path: &Path, text: &'a str) -> Result<DeTable<'a>, ConfigErrors> {
     let (root, errors) = DeTable::parse_recoverable(text);
     let place_at = |offset: usize| Place::File {
