@@ -25,6 +25,8 @@ fn packages_contain_included_files() -> Result {
                 "--exclude",
                 "mesh-benches",
             ])
+            // Otherwise cargo asks the registry, for each crate, which dependencies were yanked.
+            .arg("--offline")
             .args(["--no-verify", "--allow-dirty", "--quiet", "--target-dir"])
             .arg(dir.path()),
     )?;
