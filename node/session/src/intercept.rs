@@ -1,4 +1,4 @@
-//! The intercepts and exposed ports of a session. Each has a [`pool`] of reverse connections at each of its agents.
+//! The intercepts and exposed ports of a session. Each has a `pool` of reverse connections at each of its agents.
 
 mod connection;
 mod kind;

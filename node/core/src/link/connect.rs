@@ -5,7 +5,7 @@
 //! | find addresses, and try them | [`Transports::resolve`], [`race_then_greet`] |
 //! | shake hands, over UDP or WebSocket | [`Connector::connect`] |
 //! | open the control stream | [`FrameStream::request`] |
-//! | record the result, and leave WebSocket again | [`Transports::accepted`], [`Transports::return_to_udp`] |
+//! | record the result, and leave WebSocket again | [`Transports::accepted`], `Transports::return_to_udp` |
 //! | replace an open connection | [`Transports::replace`] |
 //! | handle a failure | [`Connector::classify`], [`close`] |
 

@@ -133,7 +133,7 @@ impl<'a, 's> PendingDial<'a, 's> {
         }
     }
 
-    /// See [`EarlyBytes::seal`].
+    /// See `EarlyBytes::seal`.
     pub(crate) async fn seal_early_bytes(&mut self, wait: Duration) -> Result<u16, DialFailure> {
         self.early.seal(wait).await.map_err(DialFailure::Local)
     }
@@ -148,7 +148,7 @@ impl<'a, 's> PendingDial<'a, 's> {
 
     /// Requests the dial, and waits for the answer until `until`. Gives up earlier when `silence` completes, if the dial
     /// can be repeated. On success, all bytes that were read from the local socket have been written to the stream,
-    /// except the later ones of a resumable stream: see [`EarlyBytes::seal`].
+    /// except the later ones of a resumable stream: see `EarlyBytes::seal`.
     pub async fn request(
         mut self,
         dial: Dial,
@@ -273,7 +273,7 @@ pub enum DialFailure {
     Encode(WireError),
     /// The answer violates the protocol.
     Malformed(WireError),
-    /// The local socket failed; see [`EarlyBytes::cancel_on_error`].
+    /// The local socket failed; see `EarlyBytes::cancel_on_error`.
     Local(io::Error),
 }
 

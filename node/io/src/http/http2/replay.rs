@@ -23,7 +23,7 @@ const FRAME_OVERHEAD_BYTES: usize = 128;
 /// Smaller frames are copied, because they would keep a much larger buffer of the connection.
 const SHARED_BYTES_MIN: usize = 4 << 10;
 
-/// Passes `B` through. Between [`Self::record`] and the head of a response, it keeps a copy.
+/// Passes `B` through. Between `Self::record` and the head of a response, it keeps a copy.
 #[derive(Debug)]
 pub struct ReplayBody<B> {
     /// Returned before the rest of `inner`.
