@@ -43,6 +43,7 @@ fn options(help: &str) -> Names {
     // Descriptions are indented further, and may name the flags of other verbs.
     let flags = help
         .lines()
+        .take_while(|line| *line != "Examples:")
         .filter(|line| line.starts_with("  -") || line.starts_with("      --"))
         .flat_map(|line| line.split_whitespace().take_while(|it| it.starts_with('-')))
         .map(|flag| flag.trim_end_matches([',', '.']).to_owned());
