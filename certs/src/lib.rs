@@ -37,6 +37,8 @@ mod identity;
 mod inspect;
 mod keys;
 mod leaf;
+#[doc(hidden)]
+pub mod pinned;
 mod provider;
 mod read;
 mod rejection;
@@ -84,4 +86,6 @@ pub use validity::{
 };
 #[doc(hidden)]
 pub use verifier::ExpiredAgents;
+#[doc(hidden)]
+pub use web::lacks_authority;
 pub use web::web_server_verifier;

@@ -33,6 +33,23 @@ pub fn web_server_verifier(
     }))
 }
 
+/// Whether listing the certificate or its authority would remove this error.
+pub fn lacks_authority(error: &CertificateError) -> bool {
+    if let CertificateError::Other(other) = error {
+        return matches!(
+            other.0.downcast_ref(),
+            Some(webpki::Error::CaUsedAsEndEntity)
+        );
+    }
+    // A listed authority can have the name of the issuer, but another key.
+    matches!(
+        error,
+        CertificateError::UnknownIssuer
+            | CertificateError::BadSignature
+            | CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. }
+    )
+}
+
 #[derive(Debug)]
 struct WebServerVerifier {
     by_authority: Arc<WebPkiServerVerifier>,

@@ -20,6 +20,7 @@ mod login;
 mod many_ingresses;
 mod monitoring;
 mod names;
+mod pins;
 mod reloads;
 mod shards;
 mod share;

@@ -108,7 +108,7 @@ pub(crate) use sections::rebalance::RebalanceSettings;
 pub use sections::renewal::RenewalSettings;
 pub use sections::renewal::{CredentialFiles, DEFAULT_SIGNER, Enrolled, ReplacedCertificates};
 pub use sections::saved::{MountedSecret, RENEWED_FILE_PREFIX, StateFile, renewed_file_name};
-pub use sections::site::{Site, SiteScheme, TargetTlsName};
+pub use sections::site::{KeyPin, Site, SiteScheme, TargetIdentity, TargetTlsName};
 pub(crate) use sections::tls::expired_text;
 pub use sections::transport::{TransportMode, TransportSettings, WebSocketListen};
 pub use sections::volume::PodVolumeAccess;

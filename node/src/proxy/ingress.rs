@@ -42,11 +42,13 @@ use prometheus::IntGauge;
 use tokio_util::sync::CancellationToken;
 
 pub(super) use self::acme::Acme;
+pub(super) use self::http::target_tls;
 use self::ports::{BoundPorts, Listeners};
 pub(super) use self::running::Ingresses;
 use self::running::{ConfigEntry, PreparedIngress};
 pub(super) use self::shards::Shards;
 use self::tls::ClientTls;
+pub(super) use self::tls_context::TargetConfigs;
 use super::environment::Environment;
 use super::lifecycle::Lifecycle;
 use super::router::Router;

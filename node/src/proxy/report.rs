@@ -15,7 +15,7 @@ mod user_ingresses;
 
 use std::collections::BTreeSet;
 use std::str::FromStr;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use mesh_core::api::admin_api::{
     Expiry, Peer, PeerConnection, PeerConnectionFields, PeerFields, Problem, ProxyStatus,
@@ -76,6 +76,8 @@ pub(crate) struct Observer {
     /// The tunnel resources, if the node has a store.
     pub(super) tunnels: Option<Arc<Resources>>,
     pub(super) acme: Arc<Acme>,
+    /// The TLS config for targets of the ingresses without `upstream_ca`.
+    pub(super) system_tls: Arc<OnceLock<Arc<rustls::ClientConfig>>>,
     pub(super) ingress_addrs: Arc<Live<Vec<ListenRange>>>,
     /// The problem of the state directory, if the last write failed.
     pub(super) state_problem: Arc<Live<Option<Problem>>>,

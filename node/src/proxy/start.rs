@@ -252,6 +252,7 @@ impl Proxy {
                 sites: Arc::new(Live::new(Vec::new())),
                 tunnels: resources,
                 acme,
+                system_tls: ingresses.system_tls.clone(),
                 ingress_addrs: ingresses.addresses.clone(),
             },
             env,

@@ -114,6 +114,8 @@ async fn targets_over_tls_are_verified() -> Result {
         );
         let remedy = if target == other_name.addr {
             "target_tls_name"
+        } else if target == plain.addr {
+            "plain HTTP"
         } else {
             "upstream_ca"
         };

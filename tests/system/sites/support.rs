@@ -9,7 +9,7 @@ use std::path::Path;
 use anyhow::Context as _;
 use certs::Kind;
 use mesh_harness::Result;
-use mesh_harness::binary::{Process, free_port};
+use mesh_harness::binary::{self, Process, free_port};
 use mesh_harness::curl::curl;
 use mesh_harness::installation::CLUSTER;
 use mesh_harness::pki::Pki;
@@ -114,7 +114,8 @@ impl Deployment {
         self.nodes[0].wait_for_logs("agent connected", connected + 1)
     }
 
-    fn start_node(&mut self, name: &str, config: &str, ready: &str) -> Result {
+    /// Starts a node whose certificate exists, and waits until it logs `ready`.
+    pub(crate) fn start_node(&mut self, name: &str, config: &str, ready: &str) -> Result {
         let file = format!("{name}.toml");
         self.write(
             &file,
@@ -165,6 +166,24 @@ impl Deployment {
             "https://{name}.example.localhost:{}{path}",
             self.secure.port()
         )
+    }
+
+    /// Returns the output of `mesh explain` for a URL, which must exit with `code`.
+    pub(crate) fn explain(&self, admin: SocketAddr, url: &str, code: i32) -> Result<String> {
+        let admin = format!("http://{admin}");
+        let output = binary::run(self.dir(), &["explain", "--admin", &admin, url])?;
+        let text = String::from_utf8([output.stdout, output.stderr].concat())?;
+        assert_eq!(output.status.code(), Some(code), "{text}");
+        Ok(text)
+    }
+
+    /// Returns the errors for the proxy's config with further tables, which must be invalid.
+    pub(crate) fn config_errors(&self, tables: &str) -> Result<String> {
+        let config = fs::read_to_string(self.dir().join("proxy-1.toml"))?;
+        self.write("invalid.toml", &(config + tables))?;
+        let output = binary::run(self.dir(), &["config", "check", "--config", "invalid.toml"])?;
+        assert!(!output.status.success(), "{tables}");
+        Ok(String::from_utf8(output.stderr)?)
     }
 
     /// Runs curl in the directory, and blocks until it has the last response. It trusts `web.pem`.

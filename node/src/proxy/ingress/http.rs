@@ -39,7 +39,7 @@ mod preflight;
 mod respond;
 mod route;
 mod site_path;
-pub(super) mod target_tls;
+pub(in crate::proxy) mod target_tls;
 #[cfg(test)]
 mod tests;
 mod upgrade;

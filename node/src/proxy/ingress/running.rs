@@ -39,7 +39,7 @@ pub(in crate::proxy) struct Ingresses {
     /// In the order of the config.
     running: Vec<Arc<Ingress>>,
     /// The TLS config for targets of the ingresses without `upstream_ca`.
-    system_tls: OnceLock<Arc<ClientConfig>>,
+    pub(in crate::proxy) system_tls: Arc<OnceLock<Arc<ClientConfig>>>,
     /// The bound addresses of `running`.
     pub(in crate::proxy) addresses: Arc<Live<Vec<ListenRange>>>,
 }
@@ -53,7 +53,7 @@ impl Ingresses {
             runtime,
             tasks: Tasks::new("ingress"),
             running: Vec::new(),
-            system_tls: OnceLock::new(),
+            system_tls: Arc::default(),
         }
     }
 

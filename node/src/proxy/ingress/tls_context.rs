@@ -137,7 +137,7 @@ impl fmt::Debug for ServerContext {
 }
 
 /// The TLS configs for targets and login services, one for each distinct `upstream_ca`.
-pub(super) struct TargetConfigs<'a> {
+pub(in crate::proxy) struct TargetConfigs<'a> {
     /// Outlasts reloads, because reading the system's authorities blocks the thread.
     system: &'a OnceLock<Arc<ClientConfig>>,
     by_authorities: BTreeMap<Digest, Arc<ClientConfig>>,
@@ -145,7 +145,10 @@ pub(super) struct TargetConfigs<'a> {
 }
 
 impl<'a> TargetConfigs<'a> {
-    pub(super) fn new(system: &'a OnceLock<Arc<ClientConfig>>, clock: &'a WallClock) -> Self {
+    pub(in crate::proxy) fn new(
+        system: &'a OnceLock<Arc<ClientConfig>>,
+        clock: &'a WallClock,
+    ) -> Self {
         Self {
             system,
             by_authorities: BTreeMap::new(),
@@ -154,7 +157,7 @@ impl<'a> TargetConfigs<'a> {
     }
 
     /// Returns the config for these authorities, or for the system's.
-    pub(super) fn get(
+    pub(in crate::proxy) fn get(
         &mut self,
         authorities: Option<&Authorities>,
     ) -> Result<Arc<ClientConfig>, String> {

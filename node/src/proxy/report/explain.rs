@@ -3,6 +3,7 @@
 mod dial;
 mod query;
 mod suggestions;
+mod tls;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,11 +14,13 @@ use mesh_core::config::AgentSelector;
 use mesh_proto::name::{AgentRef, ServiceName};
 use mesh_proto::principal::Principal;
 use mesh_proto::target::{DialTarget, IpProtocol, Target};
+use tokio::time::Instant;
 
 use self::query::Subject;
 pub(crate) use self::query::{BadRequest, ExplainQuery};
 use self::suggestions::similar;
 use super::Observer;
+use super::explain_backend::HttpsTarget;
 use super::steps::Steps;
 use crate::proxy::Phase;
 use crate::proxy::router::{Destination, DialRequest, Journal};
@@ -40,10 +43,12 @@ impl Observer {
             .clone()
             .unwrap_or_else(|| self.default_principal());
         self.explain_phase(&mut steps);
+        let mut https = None;
         let (agents, target) = match query.subject {
             Subject::Agents(agents) => (Some(agents), query.target),
             Subject::Url(url) => match self.explain_site(&mut steps, &url, query.principal) {
-                Some((backend, of_site)) => {
+                Some((backend, of_site, https_target)) => {
+                    https = https_target;
                     principal = of_site;
                     (
                         Some(backend.agents),
@@ -73,8 +78,15 @@ impl Observer {
             steps: Vec::new(),
         };
         if let (Some(agents), Some(target)) = (agents, target.or_else(|| NO_SERVICE.parse().ok())) {
-            self.explain_attempts(&mut steps, &mut explanation, &agents, &target, &principal)
-                .await;
+            self.explain_attempts(
+                &mut steps,
+                &mut explanation,
+                &agents,
+                &target,
+                &principal,
+                https.as_ref(),
+            )
+            .await;
         }
         explanation.steps = steps.0;
         explanation
@@ -88,6 +100,7 @@ impl Observer {
         agents: &AgentSelector,
         DialTarget { protocol, target }: &DialTarget,
         principal: &Principal,
+        https: Option<&HttpsTarget>,
     ) {
         let names_target = explanation.target.is_some();
         let attempts = self.router.candidates(agents, target, principal, None);
@@ -108,8 +121,15 @@ impl Observer {
                 return;
             };
             explanation.trace = request.trace.id().to_string();
+            let until = Instant::now() + request.deadline;
             let dial = self.explain_dial(steps, request, &journal, &destination, names_target);
-            let Err(error) = dial.await else {
+            let result = match (dial.await, https) {
+                (Ok(()), Some(https)) => {
+                    Box::pin(self.explain_tls(steps, request, https, until)).await
+                }
+                (result, _) => result,
+            };
+            let Err(error) = result else {
                 explanation.reachable = true;
                 return;
             };

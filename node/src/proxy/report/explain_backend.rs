@@ -5,7 +5,9 @@ use std::net::SocketAddr;
 
 use http::Uri;
 use mesh_core::api::admin_api::StepState;
-use mesh_core::config::{AuthSpec, Backend, IngressSpec, Site, SiteScheme};
+use mesh_core::config::{
+    AuthSpec, Authorities, Backend, IngressSpec, Site, SiteScheme, TargetIdentity,
+};
 use mesh_proto::grant::AgentPattern;
 use mesh_proto::name::NodeName;
 use mesh_proto::principal::Principal;
@@ -48,6 +50,13 @@ impl SiteUrl {
     }
 }
 
+/// What an ingress verifies in the handshake with the target of a site.
+#[derive(Debug)]
+pub(super) struct HttpsTarget {
+    pub(super) identity: TargetIdentity,
+    pub(super) authorities: Option<Authorities>,
+}
+
 impl Observer {
     /// Finds the site of a URL. Returns its backend, and `principal` or else that of the ingress.
     pub(super) fn explain_site(
@@ -55,7 +64,7 @@ impl Observer {
         steps: &mut Steps,
         url: &SiteUrl,
         principal: Option<Principal>,
-    ) -> Option<(Backend, Principal)> {
+    ) -> Option<(Backend, Principal, Option<HttpsTarget>)> {
         let config = self.settings.config();
         let found = config.sites.lookup(&url.host).and_then(|name| {
             let site = name.for_path(&url.path)?;
@@ -79,7 +88,11 @@ impl Observer {
             steps.add_message("site", StepState::Warning, message);
         }
         let principal = principal.unwrap_or_else(|| Principal::Ingress(address.to_string()));
-        Some((backend, principal))
+        let https = (site.scheme == SiteScheme::Https).then_some(HttpsTarget {
+            identity: site.target_identity,
+            authorities: ingress.upstream_ca,
+        });
+        Some((backend, principal, https))
     }
 
     /// Selects the ingress that fits the URL best. A load balancer in front may change the port and terminate TLS.

@@ -74,7 +74,7 @@ pub struct AccessDecision {
 pub struct Step {
     /// `proxy`, `site`, `ingress`, `agent` (the choice among several),
     /// `name`, `service`, `grant`, `peers`, `route`, `session` (a connection of the agent to the
-    /// queried proxy), `peer` (another proxy) or `target`.
+    /// queried proxy), `peer` (another proxy), `target` or `tls` (the handshake with the target of a site).
     pub step: String,
     /// The result of the step.
     pub state: StepState,

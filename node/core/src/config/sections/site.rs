@@ -1,21 +1,24 @@
 //! `[[site]]`: the keys of one site.
 
 mod ingresses;
+mod parse;
+mod target_tls;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use http::HeaderValue;
-use http::uri::Authority;
-use mesh_proto::{HostName, NodeName, Target};
+use mesh_proto::{NodeName, Target};
 use rustls::pki_types::ServerName;
 
 use self::ingresses::SiteIngresses;
+use self::parse::{parse_name, parse_path, parse_site_agents, parse_target};
+pub use self::target_tls::{KeyPin, TargetIdentity, TargetTlsName};
+use self::target_tls::{key_pins, parse_tls_name, tls_name_of};
 use super::auth::{AuthMethod, AuthSpec, IngressAuthSection};
 use super::backend::{
-    AgentSelector, Backend, KnownClusters, ProxyVersion, SEND_PROXY_REMEDY, parse_agents,
-    proxy_version,
+    AgentSelector, Backend, KnownClusters, ProxyVersion, SEND_PROXY_REMEDY, proxy_version,
 };
 use super::clients::{ClientNetworks, allow_from};
 use super::header_edits::{HeaderEdits, header_edits, secret_header_edits};
@@ -23,7 +26,6 @@ use super::ingress_spec::IngressSpec;
 use super::site_table::SITES_INGRESSES_MAX;
 use crate::config::checker::Checker;
 use crate::config::declare::section;
-use crate::config::errors::quoted;
 use crate::config::key::full_key;
 use crate::config::values::{
     boolean, duration, flag, host_field, integer, listen_address, millis, seconds, string, table,
@@ -35,12 +37,6 @@ pub(super) const SITES_MAX: usize = 4096;
 
 /// In `agent` and `target`: the label that the `*.` of the name covers.
 const PLACEHOLDER: &str = "{}";
-
-/// The longest `path` and `target_path`.
-const PATH_BYTES_MAX: usize = 1024;
-
-/// The characters of these paths besides letters and digits. Servers disagree about the meaning of others.
-const PATH_PUNCTUATION: &str = "/-._~@:+=,";
 
 /// A service that is published under a host name.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -55,7 +51,7 @@ pub struct Site {
     pub target_path: Option<String>,
     pub scheme: SiteScheme,
     pub target_host: Option<HeaderValue>,
-    pub target_tls_name: TargetTlsName,
+    pub target_identity: TargetIdentity,
     pub target_http2: bool,
     /// `None` without any change.
     pub request_headers: Option<Arc<HeaderEdits>>,
@@ -83,16 +79,6 @@ pub enum SiteScheme {
     Https,
     /// TLS is forwarded without being decrypted.
     Passthrough,
-}
-
-/// The name that the certificate of an `https` target must have. It is also sent in the handshake (SNI).
-#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
-pub enum TargetTlsName {
-    /// The host or the service in `target`.
-    #[default]
-    Own,
-    OwnOr(ServerName<'static>),
-    Only(ServerName<'static>),
 }
 
 /// A value, or its text with [`PLACEHOLDER`] in it.
@@ -142,6 +128,14 @@ section! {
             .optional()
             .if_absent("that in `target` or in `target_host`")
             .example(r#""shop.internal""#)
+            .live(),
+        /// The public keys that the target may have.
+        ///
+        /// Only for `https`. They [replace the checks of its certificate](http.md#pinned-keys).
+        target_pins: Option<Vec<KeyPin>> => key_pins()
+            .optional()
+            .if_absent("the certificate is verified")
+            .example(r#"["sha256//47DEQpj8HBSa+/TImW+5JCeuQeRkm5NMpJWZG3hSuFU="]"#)
             .live(),
         /// Send requests to the target over HTTP/2.
         ///
@@ -322,7 +316,10 @@ impl SiteSection {
             target_path,
             scheme: self.scheme?,
             target_host,
-            target_tls_name,
+            target_identity: TargetIdentity {
+                name: target_tls_name,
+                pins: self.target_pins?.map(Arc::from),
+            },
             target_http2: self.target_http2?,
             request_headers: shared(self.request_headers?),
             response_headers: shared(self.response_headers?),
@@ -338,13 +335,15 @@ impl SiteSection {
     }
 
     fn check_scheme(&self, check: &mut Checker<'_>, table: &str) {
-        let tls_name = full_key(table, "target_tls_name");
-        if self.scheme == Some(SiteScheme::Http) && check.is_set(&tls_name) {
-            check.error(
-                &tls_name,
-                "is only for scheme = \"https\"",
-                "add that scheme, or remove this key",
-            );
+        for name in ["target_tls_name", "target_pins"] {
+            let key = full_key(table, name);
+            if self.scheme == Some(SiteScheme::Http) && check.is_set(&key) {
+                check.error(
+                    &key,
+                    "is only for scheme = \"https\"",
+                    "add that scheme, or remove this key",
+                );
+            }
         }
         let (names, what, remedy): (&[&str], _, _) = match self.scheme {
             Some(SiteScheme::Passthrough) => (
@@ -353,6 +352,7 @@ impl SiteSection {
                     "target_path",
                     "target_host",
                     "target_tls_name",
+                    "target_pins",
                     "target_http2",
                     "request_headers",
                     "response_headers",
@@ -395,101 +395,4 @@ impl SiteSection {
             check.error(&full_key(table, "target"), WHAT, "name one service");
         }
     }
-}
-
-fn parse_name(check: &mut Checker<'_>, key: &str, text: &str) -> Option<String> {
-    if text == "*" {
-        return Some(text.to_owned());
-    }
-    let (star, host) = text
-        .strip_prefix("*.")
-        .map_or(("", text), |host| ("*.", host));
-    if let Ok(host) = host.parse::<HostName>() {
-        return Some(format!("{star}{host}"));
-    }
-    let remedy = if text.is_ascii() {
-        "write a DNS name without scheme, port and path, as in \"shop.example.com\", \"*.example.com\" or \"*\""
-    } else {
-        "write an international name in its xn-- form"
-    };
-    check.reject(
-        key,
-        format!("{} is not the name of a site", quoted(text)),
-        remedy,
-    )
-}
-
-fn parse_path(check: &mut Checker<'_>, key: &str, text: &str) -> Option<String> {
-    let remedy = if !text.starts_with('/') {
-        "begin it with a slash, as in \"/app\"".to_owned()
-    } else if text.len() > PATH_BYTES_MAX {
-        format!("use at most {PATH_BYTES_MAX} bytes")
-    } else if !text
-        .chars()
-        .all(|c| c.is_ascii_alphanumeric() || PATH_PUNCTUATION.contains(c))
-    {
-        format!("use only a-z, A-Z, 0-9 and {PATH_PUNCTUATION:?}; it covers all paths below it")
-    } else if text.contains("//") || text.split('/').any(|segment| matches!(segment, "." | "..")) {
-        "remove the segments that are empty, \".\" or \"..\"".to_owned()
-    } else {
-        return Some(format!("/{}", text.trim_matches('/')));
-    };
-    check.reject(
-        key,
-        format!("{} is not a path prefix", quoted(text)),
-        remedy,
-    )
-}
-
-fn parse_site_agents(
-    check: &mut Checker<'_>,
-    key: &str,
-    text: &str,
-) -> Option<Templated<AgentSelector>> {
-    if text == PLACEHOLDER {
-        Some(Templated::Template(text.to_owned()))
-    } else if text.contains(PLACEHOLDER) {
-        check.reject(
-            key,
-            format!("{} is not an agent", quoted(text)),
-            "write \"{}\" alone",
-        )
-    } else {
-        parse_agents(check, key, text).map(Templated::Fixed)
-    }
-}
-
-fn parse_target(check: &mut Checker<'_>, key: &str, text: &str) -> Option<Templated<Target>> {
-    let is_template = text.contains(PLACEHOLDER);
-    let remedy = match text.replace(PLACEHOLDER, "x").parse::<Target>() {
-        _ if is_template && !text.starts_with("service:") => {
-            "use {} only in the name of a service, as in \"service:{}\"".to_owned()
-        }
-        Ok(_) if is_template => return Some(Templated::Template(text.to_owned())),
-        Ok(target) => return Some(Templated::Fixed(target)),
-        Err(error) => error.rule,
-    };
-    check.reject(key, format!("{} is not a target", quoted(text)), remedy)
-}
-
-fn parse_tls_name(check: &mut Checker<'_>, key: &str, text: &str) -> Option<ServerName<'static>> {
-    ServerName::try_from(text.to_owned()).ok().or_else(|| {
-        let remedy =
-            "write a DNS name or an IP address without a port or `*`, as in \"shop.internal\"";
-        check.reject(
-            key,
-            format!("{} is not a server name", quoted(text)),
-            remedy,
-        )
-    })
-}
-
-fn tls_name_of(host: &HeaderValue) -> Option<ServerName<'static>> {
-    let authority = Authority::try_from(host.as_bytes()).ok()?;
-    authority
-        .host()
-        .trim_matches(['[', ']'])
-        .to_owned()
-        .try_into()
-        .ok()
 }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use mesh_core::config::TargetTlsName;
+use mesh_core::config::TargetIdentity;
 use mesh_proto::name::AgentRef;
 use mesh_proto::principal::Principal;
 use mesh_proto::target::Target;
@@ -37,7 +37,7 @@ pub(super) struct PoolKey {
     pub(super) agent: AgentRef,
     pub(super) target: Target,
     pub(super) scheme: Scheme,
-    pub(super) tls_name: TargetTlsName,
+    pub(super) target_identity: TargetIdentity,
     pub(super) principal: Principal,
     /// A stream counts for the site that has dialled it, so no other site may use it.
     pub(super) site: Option<String>,
@@ -315,7 +315,7 @@ mod tests {
             agent: agent.parse().unwrap(),
             target: "127.0.0.1:80".parse().unwrap(),
             scheme: Scheme::Http,
-            tls_name: TargetTlsName::Own,
+            target_identity: TargetIdentity::default(),
             principal: "user:alice".parse().unwrap(),
         }
     }

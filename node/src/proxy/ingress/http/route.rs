@@ -10,7 +10,7 @@ use std::time::Duration;
 use http::uri::PathAndQuery;
 use http::{HeaderValue, Method, Request, Version};
 use mesh_core::config::{
-    AgentSelector, AuthSpec, Backend, HeaderEdits, IngressProtocol, Site, TargetTlsName,
+    AgentSelector, AuthSpec, Backend, HeaderEdits, IngressProtocol, Site, TargetIdentity,
 };
 use mesh_io::http::body::ReceivedBody;
 use mesh_io::http::{hop_by_hop, request_target};
@@ -51,7 +51,7 @@ pub(super) struct Route {
     pub(super) response_timeout: Option<Duration>,
     /// The scheme of the request to the target.
     pub(super) scheme: Scheme,
-    pub(super) tls_name: TargetTlsName,
+    pub(super) target_identity: TargetIdentity,
     /// Whether requests other than gRPC calls also use HTTP/2.
     pub(super) prefers_http2: bool,
     /// The `Host` that the target receives.
@@ -211,7 +211,7 @@ impl Lookup<'_> {
             requests_max: None,
             response_timeout: None,
             scheme: path.scheme,
-            tls_name: TargetTlsName::Own,
+            target_identity: TargetIdentity::default(),
             prefers_http2: false,
             path: path.rest,
             prefix: path.prefix,

@@ -1,14 +1,18 @@
 //! TLS to targets.
 
-use std::io;
+mod failure;
 
-use mesh_core::config::TargetTlsName;
+use std::io;
+use std::sync::Arc;
+
+use mesh_core::config::{KeyPin, TargetTlsName};
 use mesh_io::clock::WallClock;
 use mesh_proto::target::Target;
 use rustls::pki_types::{CertificateDer, ServerName};
-use rustls::{CertificateError, ClientConfig, RootCertStore};
+use rustls::{ClientConfig, RootCertStore};
 use tokio_rustls::TlsConnector;
 
+pub(in crate::proxy) use self::failure::{HandshakeFailure, timed_out};
 use crate::proxy::ingress::Ingress;
 
 /// Returns the TLS config for `https` targets. Certificates are verified against `authorities`, or
@@ -35,7 +39,7 @@ pub(in crate::proxy::ingress) fn client_config(
     }
     .with_no_client_auth();
     // Session tickets are stored by the target's name, but the same name can mean another host for
-    // each agent.
+    // each agent. A resumed session would also skip the pins of a site.
     config.resumption = rustls::client::Resumption::disabled();
     Ok(config)
 }
@@ -46,6 +50,20 @@ pub(super) fn connector(ingress: &Ingress) -> io::Result<TlsConnector> {
     config
         .map(TlsConnector::from)
         .ok_or_else(|| io::Error::other("this kind of ingress has no TLS to targets"))
+}
+
+/// Replaces the checks of certificates by `pins`, if a site has them.
+pub(in crate::proxy) fn with_pins(
+    connector: TlsConnector,
+    pins: Option<&[KeyPin]>,
+) -> TlsConnector {
+    let Some(pins) = pins else {
+        return connector;
+    };
+    let mut config = ClientConfig::clone(connector.config());
+    let verifier = certs::pinned::verifier(pins.iter().map(|pin| pin.0).collect());
+    config.dangerous().set_certificate_verifier(verifier);
+    Arc::new(config).into()
 }
 
 fn system_authorities() -> RootCertStore {
@@ -62,7 +80,7 @@ fn system_authorities() -> RootCertStore {
 }
 
 /// Returns the names that the target's certificate may have.
-pub(super) fn server_names(
+pub(in crate::proxy) fn server_names(
     target: &Target,
     configured: &TargetTlsName,
 ) -> Result<Vec<ServerName<'static>>, String> {
@@ -76,33 +94,6 @@ pub(super) fn server_names(
     };
     names.dedup();
     Ok(names)
-}
-
-/// Returns the message for the failed handshakes of one dial, each with its name.
-pub(super) fn describe_failure(errors: &[(ServerName<'_>, io::Error)]) -> String {
-    let has_other_name = errors.iter().any(|(_, error)| {
-        matches!(
-            error.get_ref().and_then(|cause| cause.downcast_ref()),
-            Some(rustls::Error::InvalidCertificate(
-                CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. }
-            ))
-        )
-    });
-    let remedy = if has_other_name {
-        "use a name of the certificate in the target, or as the target_tls_name of a site"
-    } else {
-        "use `http` for a target that speaks plain HTTP; if the system does not trust the certificate, add it or its authority to the ingress's upstream_ca"
-    };
-    let causes = match errors {
-        [(_, error)] => error.to_string(),
-        _ => {
-            let causes = errors
-                .iter()
-                .map(|(name, error)| format!("as {}: {error}", name.to_str()));
-            causes.collect::<Vec<_>>().join("; ")
-        }
-    };
-    format!("TLS with the target failed: {causes}; {remedy}")
 }
 
 fn server_name(target: &Target) -> Result<ServerName<'static>, String> {

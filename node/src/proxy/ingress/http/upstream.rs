@@ -37,7 +37,7 @@ use super::body::{RequestBody, UserBody};
 use super::path::Scheme;
 use super::pool::{KeptCounts, Pool, PoolKey, PoolLimits, SURPLUS_IDLE_MAX};
 use super::route::Route;
-use super::target_tls;
+use super::target_tls::{self, HandshakeFailure};
 use crate::proxy::Stream;
 use crate::proxy::ingress::Ingress;
 use crate::proxy::ingress::shards::{self, PerShard, Shards};
@@ -176,7 +176,7 @@ impl Upstream {
                 agent: attempt.request.agent.clone(),
                 target: backend.target.clone(),
                 scheme: route.scheme,
-                tls_name: route.tls_name.clone(),
+                target_identity: route.target_identity.clone(),
                 principal: route.principal.clone(),
                 site: route.site.clone(),
             });
@@ -369,11 +369,13 @@ impl Upstream {
         request: &DialRequest,
         until: Instant,
     ) -> Result<TlsStream<Stream>, DialError> {
-        let mut names = target_tls::server_names(&request.target, &key.tls_name)
+        let mut names = target_tls::server_names(&request.target, &key.target_identity.name)
             .map_err(|why| request.error(Reason::BadTarget, why))?;
         let accepted = self.notes.accepted_name(key);
         names.sort_by_key(|name| Some(name) != accepted.as_ref());
+        let pins = key.target_identity.pins.as_deref();
         let connector = target_tls::connector(&self.ingress)
+            .map(|connector| target_tls::with_pins(connector, pins))
             .map_err(|error| request.error(Reason::Unsupported, error.to_string()))?;
         let handshakes = async {
             let (mut tunnel, mut errors) = (Some(tunnel), Vec::new());
@@ -396,17 +398,12 @@ impl Upstream {
                     Err(error) => errors.push((name, error)),
                 }
             }
-            Err(request.error(Reason::Unreachable, target_tls::describe_failure(&errors)))
+            let failure = HandshakeFailure::new(&errors, pins.is_some());
+            Err(request.error(Reason::Unreachable, failure.to_string()))
         };
-        tokio::time::timeout_at(until, handshakes).await.unwrap_or_else(|_| {
-            Err(request.error(
-                Reason::Timeout,
-                format!(
-                    "TLS with the target was not established within {:?}; check whether the target is overloaded, or raise proxy.dial_deadline",
-                    request.deadline
-                ),
-            ))
-        })
+        tokio::time::timeout_at(until, handshakes)
+            .await
+            .unwrap_or_else(|_| Err(target_tls::timed_out(request)))
     }
 }
 

@@ -8,11 +8,10 @@ use mesh_proto::name::{AgentName, NodeName};
 use mesh_proto::refusal::Reason;
 use mesh_proto::target::IpProtocol;
 use mesh_proto::wire::MemberState;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::time::Instant;
 
 use super::suggestions::{COMPARED_MAX, similar};
-use crate::proxy::Stream;
 use crate::proxy::mesh::{is_active, state_name};
 use crate::proxy::report::Observer;
 use crate::proxy::report::steps::{Progress, Steps, explain_hops};
@@ -182,7 +181,7 @@ impl Observer {
 }
 
 /// Closes the connection in order if the target cooperates, so that the service does not log a failure.
-async fn close_stream(mut stream: Stream) {
+pub(super) async fn close_stream(mut stream: impl AsyncRead + AsyncWrite + Unpin) {
     let closing = async {
         stream.shutdown().await?;
         let mut greeting = [0; 1024];

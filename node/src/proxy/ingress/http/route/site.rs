@@ -118,7 +118,7 @@ impl Lookup<'_> {
             response_timeout: site.response_timeout,
             backend,
             scheme,
-            tls_name: site.target_tls_name.clone(),
+            target_identity: site.target_identity.clone(),
             prefers_http2: site.target_http2,
             host: site.target_host.clone().unwrap_or(host),
             replaces_host: site.target_host.is_some(),

@@ -1,0 +1,96 @@
+//! How a site identifies its `https` target.
+
+use std::fmt;
+use std::str::FromStr;
+use std::sync::Arc;
+
+use certs::pinned::KeyDigest;
+use data_encoding::BASE64;
+use http::HeaderValue;
+use http::uri::Authority;
+use rustls::pki_types::ServerName;
+
+use crate::config::checker::Checker;
+use crate::config::errors::quoted;
+use crate::config::setting::Setting;
+use crate::config::values::parsed;
+
+/// The most pins of a site. Each agent of a pattern can have a target with its own key.
+const PINS_MAX: usize = 64;
+
+const PIN_PREFIX: &str = "sha256//";
+
+/// What a handshake with a target must prove.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
+pub struct TargetIdentity {
+    pub name: TargetTlsName,
+    /// They replace all checks of the certificate, also that of `name`.
+    pub pins: Option<Arc<[KeyPin]>>,
+}
+
+/// The name that the certificate of an `https` target must have. It is also sent in the handshake (SNI).
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
+pub enum TargetTlsName {
+    /// The host or the service in `target`.
+    #[default]
+    Own,
+    OwnOr(ServerName<'static>),
+    Only(ServerName<'static>),
+}
+
+/// A public key, written as for curl's `--pinnedpubkey`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub struct KeyPin(pub KeyDigest);
+
+impl FromStr for KeyPin {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        text.strip_prefix(PIN_PREFIX)
+            .and_then(|digest| BASE64.decode(digest.as_bytes()).ok()?.try_into().ok())
+            .map(Self)
+            .ok_or("write \"sha256//\" and the digest of one public key in Base64, as `mesh explain URL` prints it")
+    }
+}
+
+impl fmt::Display for KeyPin {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{PIN_PREFIX}{}", BASE64.encode(&self.0))
+    }
+}
+
+pub(super) fn key_pins() -> Setting<Vec<KeyPin>> {
+    parsed::<KeyPin>("a key pin", str::to_owned)
+        .list()
+        .at_most(
+            PINS_MAX,
+            "issue the certificates from an authority in upstream_ca",
+        )
+        .not_empty()
+}
+
+pub(super) fn parse_tls_name(
+    check: &mut Checker<'_>,
+    key: &str,
+    text: &str,
+) -> Option<ServerName<'static>> {
+    ServerName::try_from(text.to_owned()).ok().or_else(|| {
+        let remedy =
+            "write a DNS name or an IP address without a port or `*`, as in \"shop.internal\"";
+        check.reject(
+            key,
+            format!("{} is not a server name", quoted(text)),
+            remedy,
+        )
+    })
+}
+
+pub(super) fn tls_name_of(host: &HeaderValue) -> Option<ServerName<'static>> {
+    let authority = Authority::try_from(host.as_bytes()).ok()?;
+    authority
+        .host()
+        .trim_matches(['[', ']'])
+        .to_owned()
+        .try_into()
+        .ok()
+}
