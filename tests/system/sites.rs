@@ -5,6 +5,7 @@ mod acme;
 mod addresses;
 mod applications;
 mod balance;
+mod bodies;
 mod browsers;
 mod connections;
 mod edge;

@@ -1,17 +1,26 @@
 //! Forwarding of bodies. Bytes are counted, and an incomplete body never ends like a complete one.
 
+use std::collections::VecDeque;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use http_body::{Body, Frame, SizeHint};
+use http_body_util::BodyExt as _;
 use mesh_core::link::quic::StreamError;
 use mesh_io::http::body::{BodyError, ReceivedBody};
 use mesh_io::http::http2::ReplayBody;
 
 use super::access::AccessLogEntry;
 use super::login::IdentityFields;
+
+/// The longest body that [`UserBody::measure`] finds the length of.
+const MEASURED_BYTES_MAX: usize = 64 << 10;
+
+/// How long it waits for the end, and so the longest delay of the beginning of a stream.
+const MEASURE_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// The request's body is incomplete, because the user disconnected or violated the protocol.
 #[derive(Debug, thiserror::Error)]
@@ -29,7 +38,9 @@ pub(super) type RequestBody = ReplayBody<UserBody>;
 /// The body of a request from the user.
 #[derive(Debug)]
 pub(super) struct UserBody {
-    /// `None` without a body, as in a repeated request.
+    /// The frames that [`Self::measure`] has read. They precede those of `inner`.
+    read_ahead: VecDeque<Frame<Bytes>>,
+    /// `None` if no more frames follow, as in a repeated request.
     inner: Option<ReceivedBody>,
     removed_trailers: IdentityFields,
     access: Arc<AccessLogEntry>,
@@ -38,6 +49,7 @@ pub(super) struct UserBody {
 impl UserBody {
     pub(super) fn new(inner: Option<ReceivedBody>, access: Arc<AccessLogEntry>) -> Self {
         Self {
+            read_ahead: VecDeque::new(),
             inner,
             removed_trailers: IdentityFields::default(),
             access,
@@ -50,6 +62,32 @@ impl UserBody {
             ..self
         }
     }
+
+    /// Reads ahead, and returns the length of a short body that ends soon and has no trailers.
+    pub(super) async fn measure(&mut self) -> Result<Option<usize>, UserBodyError> {
+        let (mut data, mut trailers) = (BytesMut::new(), None);
+        let reading = async {
+            while data.len() <= MEASURED_BYTES_MAX && trailers.is_none() {
+                match self.frame().await.transpose()?.map(Frame::into_data) {
+                    Some(Ok(piece)) => data.extend_from_slice(&piece),
+                    Some(Err(frame)) => trailers = Some(frame),
+                    None => return Ok(Some(data.len())),
+                }
+            }
+            Ok::<_, UserBodyError>(None)
+        };
+        let length = tokio::time::timeout(MEASURE_TIMEOUT, reading)
+            .await
+            .unwrap_or(Ok(None))?;
+        if length.is_some() {
+            self.inner = None;
+        }
+        let data = (!data.is_empty()).then(|| Frame::data(data.freeze()));
+        self.read_ahead.extend(data.into_iter().chain(trailers));
+        // The request now waits for its target, which counts towards `response_timeout`.
+        self.access.body_polled(true);
+        Ok(length)
+    }
 }
 
 impl Body for UserBody {
@@ -61,6 +99,10 @@ impl Body for UserBody {
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, UserBodyError>>> {
         let this = self.get_mut();
+        if let Some(frame) = this.read_ahead.pop_front() {
+            this.access.body_polled(true);
+            return Poll::Ready(Some(Ok(frame)));
+        }
         let Some(inner) = &mut this.inner else {
             return Poll::Ready(None);
         };
@@ -87,13 +129,17 @@ impl Body for UserBody {
     }
 
     fn is_end_stream(&self) -> bool {
-        self.inner.as_ref().is_none_or(Body::is_end_stream)
+        self.read_ahead.is_empty() && self.inner.as_ref().is_none_or(Body::is_end_stream)
     }
 
     fn size_hint(&self) -> SizeHint {
-        self.inner
+        let read = self.read_ahead.iter().filter_map(Frame::data_ref);
+        let read: u64 = read.map(|data| data.len() as u64).sum();
+        let rest = self
+            .inner
             .as_ref()
-            .map_or(SizeHint::with_exact(0), Body::size_hint)
+            .map_or(Some(0), |inner| inner.size_hint().exact());
+        rest.map_or_else(SizeHint::new, |rest| SizeHint::with_exact(read + rest))
     }
 }
 

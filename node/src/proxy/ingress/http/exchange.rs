@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use http::header::{CONTENT_LENGTH, HeaderName, SET_COOKIE};
+use http::header::{CONTENT_LENGTH, EXPECT, HeaderName, SET_COOKIE};
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Uri, Version};
 use http_body::Body as _;
 use hyper::upgrade::OnUpgrade;
@@ -279,14 +279,17 @@ impl Server {
                 && !hop_by_hop::authenticates_connection(request.headers()));
         // The extensions stay, because they contain the original case of header names.
         let (mut head, body) = request.into_parts();
+        let mut body = UserBody::new(Some(body), access.clone())
+            .without_trailers(route.identity_fields.clone());
+        if version == Version::HTTP_2 && !uses_http2 {
+            add_length(&mut head.headers, &mut body).await?;
+        }
         to_target(&mut head, route, identity, upgrade, !body.is_end_stream());
         if uses_http2 {
             hop_by_hop::to_http2(&mut head, route.scheme.as_str()).map_err(|error| {
                 ErrorResponse::bad_request(format!("the URL cannot be forwarded: {error}"))
             })?;
         }
-        let body = UserBody::new(Some(body), access.clone())
-            .without_trailers(route.identity_fields.clone());
         let request = Request::from_parts(head, RequestBody::new(body));
         let reserved = (version < Version::HTTP_2).then_some(&connection.reserved);
         let target = &route.backend.target;
@@ -313,6 +316,23 @@ impl Server {
             }
         }))
     }
+}
+
+/// Gives a short HTTP/2 body a length, because some HTTP/1 applications take a chunked body for an empty one.
+async fn add_length(headers: &mut HeaderMap, body: &mut UserBody) -> Result<(), ErrorResponse> {
+    // With `Expect`, the client waits for the target before it sends the body.
+    if body.is_end_stream() || headers.contains_key(CONTENT_LENGTH) || headers.contains_key(EXPECT)
+    {
+        return Ok(());
+    }
+    // Boxed, so that other requests reserve no memory for it.
+    let length = Box::pin(body.measure())
+        .await
+        .map_err(|error| ErrorResponse::bad_request(error.to_string()))?;
+    if let Some(length @ 1..) = length {
+        headers.insert(CONTENT_LENGTH, length.into());
+    }
+    Ok(())
 }
 
 /// Converts the head of the user's request to that of an HTTP/1.1 request to the target.
