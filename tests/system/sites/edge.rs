@@ -1,6 +1,7 @@
 //! What an ingress does before HTTP: PROXY headers, certificates by name, passthrough, and nodes on its port.
 
 mod certificates;
+mod http_target;
 mod passthrough;
 mod proxy_protocol;
 

@@ -108,7 +108,9 @@ impl IngressSettings {
             }
             IngressProtocol::Tcp(_) | IngressProtocol::Udp(_) => self.config.port_count > 1,
             IngressProtocol::Sites { .. } => {
-                let mut sites = self.sites.iter().filter(|site| self.config.serves(site));
+                let mut sites = self.sites.iter().filter(|site| {
+                    self.config.serves(site) || self.config.serves_http_target(site)
+                });
                 sites.next().is_some_and(|site| site.is_templated()) || sites.next().is_some()
             }
         }

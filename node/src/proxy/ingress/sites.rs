@@ -80,7 +80,7 @@ impl Server {
     ) -> io::Result<Option<SiteConnection>> {
         let settings = self.ingress.settings();
         let may_be_node = self.may_be_node(name.as_deref());
-        // An ingress that redirects needs neither `auth` nor `open`, so it must not reach any target.
+        // An ingress that redirects needs neither `auth` nor `open`, so it must not forward TLS.
         let redirects = !settings.config.serves_sites();
         let name = name.unwrap_or_else(|| self.ingress.address.ip().to_string());
         let found = settings

@@ -68,7 +68,8 @@ impl Observer {
         let config = self.settings.config();
         let found = config.sites.lookup(&url.host).and_then(|name| {
             let site = name.for_path(&url.path)?;
-            Some((site.clone(), site.backend(name.covered)?))
+            let plain = site.http_backend(name.covered).filter(|_| !url.is_tls);
+            Some((site.clone(), plain.or_else(|| site.backend(name.covered))?))
         });
         let Some((site, backend)) = found else {
             let found = format!("no site for {}", url.label());
@@ -103,11 +104,14 @@ impl Observer {
         site: &Site,
     ) -> Option<(SocketAddr, IngressSpec)> {
         let is_passthrough = matches!(site.scheme, SiteScheme::Passthrough);
-        if is_passthrough && !url.is_tls {
-            let message = "a passthrough site accepts only TLS; use https://";
-            steps.add_message("ingress", StepState::Blocked, message);
-            return None;
-        }
+        let needs_http_target = is_passthrough && !url.is_tls;
+        let serves = |ingress: &IngressSpec| {
+            if needs_http_target {
+                ingress.serves_http_target(site)
+            } else {
+                ingress.serves(site)
+            }
+        };
         let has_other_scheme =
             |ingress: &IngressSpec| !is_passthrough && ingress.has_tls() != url.is_tls;
         let (config, addresses) = (self.settings.config(), self.ingress_addrs.now());
@@ -115,10 +119,14 @@ impl Observer {
             .iter()
             .map(|range| range.first)
             .zip(config.ingresses.iter().cloned())
-            .filter(|(_, it)| it.serves(site))
+            .filter(|(_, it)| serves(it))
             .min_by_key(|(address, it)| (has_other_scheme(it), address.port() != url.port));
         let Some((address, ingress)) = best else {
-            let message = "no ingress serves sites; add an [[ingress]] with kind = \"sites\"";
+            let message = if needs_http_target {
+                "this passthrough site accepts only TLS; use https://, or give it an http_target and an ingress without tls"
+            } else {
+                "no ingress serves sites; add an [[ingress]] with kind = \"sites\""
+            };
             steps.add_message("ingress", StepState::Blocked, message);
             return None;
         };

@@ -160,7 +160,7 @@ section! {
             peer_networks().shown_if_empty().optional().example(r#"["10.0.0.0/24"]"#).live(),
         /// Answer each request with a redirect to `https://`.
         ///
-        /// Only for `sites` without `tls`. It needs neither `auth` nor `open`.
+        /// Only for `sites` without `tls`. It needs neither `auth` nor `open`. Sites with `http_target` are exempt.
         redirect: bool => flag().live(),
         /// The URL that `mesh kube login` writes into kubeconfigs.
         ///

@@ -1,5 +1,6 @@
 //! `[[site]]`: the keys of one site.
 
+mod http_target;
 mod ingresses;
 mod parse;
 mod target_tls;
@@ -68,6 +69,7 @@ pub struct Site {
     pub(super) awaits_restart: bool,
     agents: Templated<AgentSelector>,
     target: Templated<Target>,
+    http_target: Option<Templated<Target>>,
     sticky: bool,
     send_proxy: Option<ProxyVersion>,
 }
@@ -111,6 +113,12 @@ section! {
             word([("http", SiteScheme::Http), ("https", SiteScheme::Https), ("passthrough", SiteScheme::Passthrough)])
                 .or(SiteScheme::Http)
                 .live(),
+        /// The target for plain HTTP requests to this name.
+        ///
+        /// Only for `passthrough` with `open`. Ingresses without `tls` [serve it](http.md#port-80-of-a-passthrough-site),
+        /// even with `redirect`.
+        http_target: Option<Templated<Target>> =>
+            string("target", parse_target).optional().example(r#""127.0.0.1:80""#).live(),
         /// The replacement of `path` in requests to the target.
         target_path: Option<String> =>
             string("URL path", parse_path).shown(String::clone).optional().if_absent("as `path`").example(r#""/app""#).live(),
@@ -274,6 +282,7 @@ impl SiteSection {
         serving: Option<&[SocketAddr]>,
     ) -> Option<Site> {
         self.check_scheme(check, table);
+        self.check_http_target(check, table);
         self.check_placeholders(check, table);
         if let (Some(Templated::Fixed(agents)), Some(clusters)) = (&self.agent, clusters) {
             clusters.check_agents(check, table, agents);
@@ -329,6 +338,7 @@ impl SiteSection {
             awaits_restart: false,
             agents,
             target,
+            http_target: self.http_target?,
             sticky: self.sticky?,
             send_proxy: self.send_proxy?,
         })
@@ -393,6 +403,9 @@ impl SiteSection {
         }
         if let Some(Templated::Template(_)) = self.target {
             check.error(&full_key(table, "target"), WHAT, "name one service");
+        }
+        if let Some(Some(Templated::Template(_))) = self.http_target {
+            check.error(&full_key(table, "http_target"), WHAT, "name one service");
         }
     }
 }

@@ -9,6 +9,7 @@ use super::auth::{AUTH_FORMS, AuthSpec};
 use super::backend::KnownClusters;
 use super::ingress_spec::IngressSpec;
 use super::site::{Site, SiteScheme, SiteSection};
+use crate::config::IngressProtocol;
 use crate::config::checker::Checker;
 use crate::config::key::full_key;
 use crate::config::reload::Reloaded;
@@ -62,12 +63,26 @@ pub(super) fn validate(
         check.warn("site[0]", "no ingress serves the sites: add an [[ingress]] with kind = \"sites\" and without redirect");
     }
     let addresses = ingresses.map(|_| Vec::from_iter(serving.iter().map(|it| it.spec.listen)));
+    let with_redirects = ingresses.map(|all| {
+        let of_kind = all
+            .iter()
+            .filter(|it| matches!(it.protocol, IngressProtocol::Sites { .. }));
+        Vec::from_iter(of_kind.map(|it| it.listen))
+    });
     let mut sites = Vec::new();
     for (index, section) in sections.into_iter().enumerate() {
         let table = format!("site[{index}]");
+        let addresses = if section.may_list_redirects() {
+            &with_redirects
+        } else {
+            &addresses
+        };
         if let Some(site) = section.validate(check, &table, clusters, addresses.as_deref()) {
             let own = Vec::from_iter(serving.iter().copied().filter(|it| it.spec.serves(&site)));
             check_access(check, &table, &site, &own);
+            if let Some(ingresses) = ingresses {
+                site.warn_if_http_is_unserved(check, &table, ingresses);
+            }
             sites.push((table, site));
         }
     }

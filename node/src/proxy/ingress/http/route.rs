@@ -152,7 +152,9 @@ impl Server {
             .and_then(hosts::name_of)
             .filter(|name| !name.split('.').any(str::is_empty))
             .ok_or_else(|| ErrorResponse::bad_request("the request's Host is malformed"))?;
-        if matches!(config.protocol, IngressProtocol::Sites { redirect: true }) {
+        if matches!(config.protocol, IngressProtocol::Sites { redirect: true })
+            && !lookup.has_http_target(&name)
+        {
             return Err(redirect(&name, requested(request)));
         }
         lookup.by_site(request, host, &name)

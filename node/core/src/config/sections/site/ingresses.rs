@@ -44,17 +44,20 @@ impl SiteIngresses {
         }
         Self::Named(named)
     }
+
+    pub(super) fn includes(&self, listen: SocketAddr) -> bool {
+        match self {
+            Self::All => true,
+            Self::Loopback => is_loopback(listen),
+            Self::Named(addresses) => addresses.contains(&listen),
+        }
+    }
 }
 
 impl IngressSpec {
     /// Whether clients reach `site` through this ingress.
     pub fn serves(&self, site: &Site) -> bool {
-        self.serves_sites()
-            && match &site.ingresses {
-                SiteIngresses::All => true,
-                SiteIngresses::Loopback => is_loopback(self.listen),
-                SiteIngresses::Named(addresses) => addresses.contains(&self.listen),
-            }
+        self.serves_sites() && site.ingresses.includes(self.listen)
     }
 }
 

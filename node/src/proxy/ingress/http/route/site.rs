@@ -17,15 +17,22 @@ use crate::proxy::ingress::http::respond::ErrorResponse;
 use crate::proxy::ingress::http::{hosts, preflight, webdav};
 
 impl Lookup<'_> {
+    /// Whether this ingress leads `name` to the `http_target` of a passthrough site.
+    pub(super) fn has_http_target(&self, name: &str) -> bool {
+        let is_served = |site: &Site| self.settings.config.serves_http_target(site);
+        let found = self.settings.sites.lookup(name);
+        found.is_some_and(|found| found.sites().any(is_served))
+    }
+
     pub(super) fn by_site(
         self,
         request: &mut Request<ReceivedBody>,
         host: HeaderValue,
         name: &str,
     ) -> Result<Route, ErrorResponse> {
-        let sites = &self.settings.sites;
+        let (sites, config) = (&self.settings.sites, &self.settings.config);
         // A request for a site of other ingresses must not reach a less specific one, which may have the same target.
-        let is_served = |site: &Site| self.settings.config.serves(site);
+        let is_served = |site: &Site| config.serves(site) || config.serves_http_target(site);
         let found = sites
             .lookup(name)
             .filter(|found| found.sites().any(is_served))
@@ -48,16 +55,25 @@ impl Lookup<'_> {
             .ok_or_else(|| {
                 ErrorResponse::no_site(&format!("{name}{}", request_target::readable(path)))
             })?;
-        let backend = site
-            .backend(found.covered)
-            .ok_or_else(|| ErrorResponse::no_site(name))?;
-        self.access.set_site(&site.label);
+        let is_http_target = config.serves_http_target(site);
+        let (backend, label) = if is_http_target {
+            // Its own label keeps it out of the site's health, because the port may be open only during a challenge.
+            (
+                site.http_backend(found.covered),
+                format!("http://{}", site.label),
+            )
+        } else {
+            (site.backend(found.covered), site.label.clone())
+        };
+        let backend = backend.ok_or_else(|| ErrorResponse::no_site(name))?;
+        self.access.set_site(&label);
         if !site.allow_from.admits(self.client.address) {
             return Err(ErrorResponse::not_admitted(self.client.address, "site"));
         }
         let scheme = match site.scheme {
             SiteScheme::Http => Scheme::Http,
             SiteScheme::Https => Scheme::Https,
+            SiteScheme::Passthrough if is_http_target => Scheme::Http,
             SiteScheme::Passthrough => return Err(ErrorResponse::misdirected(name)),
         };
         let mapping = mapping_of(site).with_listener(scheme, backend.target.port());
@@ -84,7 +100,6 @@ impl Lookup<'_> {
             preflight::reduce_request(request.headers_mut());
         }
         self.access.set_principal(&principal);
-        let config = &self.settings.config;
         let auths = || {
             let of_sites = found.sites().filter_map(|site| site.auth.as_ref());
             of_sites.chain([&config.auth])
@@ -112,8 +127,8 @@ impl Lookup<'_> {
                 .with_edits(site.request_headers.as_deref()),
             client: self.client.clone(),
             principal,
-            site: Some(site.label.clone()),
-            application: backend.application(Some(&site.label)),
+            application: backend.application(Some(&label)),
+            site: Some(label),
             requests_max: site.requests_max,
             response_timeout: site.response_timeout,
             backend,
