@@ -210,6 +210,60 @@ fn kube_login_writes_a_context_whose_plugin_renews() -> Result {
     Ok(())
 }
 
+/// The expected values are those that `kubectl config view` prints.
+#[test]
+fn kube_login_reads_files_as_kubectl_does() -> Result {
+    let (kube, account) = (Kube::start()?, Account::new()?);
+    account.login(&bundle(&kube.site, "user", "alice")?)?;
+    fs::create_dir(account.home().join(".kube"))?;
+    let path = account.home().join(".kube/config");
+    let login = |bytes: &[u8], code, message| -> Result<String> {
+        fs::write(&path, bytes)?;
+        account.mesh("kube login prod", code, message)?;
+        Ok(fs::read_to_string(&path)?)
+    };
+    let utf16 = |unit: fn(u16) -> [u8; 2]| -> Vec<u8> {
+        "\u{feff}x: ü\r\n".encode_utf16().flat_map(unit).collect()
+    };
+    let aliases = format!("a: &a 1\nx: [{}]", "*a,".repeat(120));
+    for (bytes, expected) in [
+        (utf16(u16::to_le_bytes), json!("ü")),
+        (utf16(u16::to_be_bytes), json!("ü")),
+        ("\u{feff}{\"x\": 1, \"kind\": null}".into(), json!(1)),
+        ("%YAML 1.1\n---\nx: 1\nx: 1\nkind: ''".into(), json!(1)),
+        (aliases.into(), json!(vec![1; 120])),
+        (
+            "x: {<<: [{a: 1}, {a: 2, b: 2}], b: 3}".into(),
+            json!({"a": 1, "b": 3}),
+        ),
+        (
+            "x: [010, y, yEs, 1e999, 0-1, !!str 1]".into(),
+            json!([8, true, "yEs", "1e999", "0-1", "1"]),
+        ),
+    ] {
+        let config: Value = serde_saphyr::from_str(&login(&bytes, 0, "selected")?)?;
+        assert_eq!(config["x"], expected);
+    }
+    for later in ["\n---\n", "\n--- # old\nusers: [\n", "\n...\ntext"] {
+        let text = login(format!("x: 1{later}").as_bytes(), 0, "selected")?;
+        assert!(
+            text.contains("mesh:prod") && text.ends_with(later),
+            "{text}"
+        );
+    }
+    for (number, old) in (1..).zip(["x: 1\nx: 2", "x: 1\n<<: {x: 2}", "{\"x\": 2}\n{\"x\": 1}"]) {
+        let config: Value = serde_saphyr::from_str(&login(old.as_bytes(), 0, "config.backup-")?)?;
+        assert_eq!(config["x"], 2);
+        let backup = path.with_extension(format!("backup-{number}"));
+        assert_eq!(fs::read_to_string(backup)?, old);
+    }
+    let large = format!("a: &a {}\nx: [{}]", "a".repeat(100_000), "*a,".repeat(1000));
+    for (text, message) in [(large, "aliases"), ("- ".repeat(200), "nesting")] {
+        assert_eq!(login(text.as_bytes(), 1, message)?, text);
+    }
+    Ok(())
+}
+
 #[test]
 fn the_plugin_is_the_link_through_which_the_program_was_started() -> Result {
     let (kube, account) = (Kube::start()?, Account::new()?);

@@ -1,5 +1,8 @@
 //! Merges a context into a kubeconfig. Like `kubectl config`, it keeps all other values, but not comments.
 
+mod document;
+mod yaml;
+
 use std::fs::{self, DirBuilder, File};
 use std::io;
 use std::os::unix::fs::DirBuilderExt as _;
@@ -12,13 +15,16 @@ use mesh_core::config::input::read_bounded;
 use serde_json::{Map, Value, json};
 use tempfile::TempPath;
 
+use self::document::KubeconfigDocument;
 use crate::cli::CliError;
+use crate::cli::print::remark;
 
 const SELECTION: &str = "current-context";
 
 /// The size limit of a kubeconfig, in bytes.
 const FILE_BYTES_MAX: u64 = 16 << 20;
 
+const BACKUPS_MAX: u32 = 100;
 const LINKS_MAX: usize = 40;
 const LOCK_ATTEMPTS_MAX: u32 = 30;
 const LOCK_RETRY: Duration = Duration::from_millis(100);
@@ -203,61 +209,40 @@ async fn update(
         .create(directory)
         .context("cannot create its directory")?;
     let _lock = lock(path).await?;
-    let text = edited(&read(&file)?, edit)?;
+    let old_text = read(&file)?;
+    let mut document = KubeconfigDocument::parse(&old_text)?;
+    edit(&mut document.config)?;
+    let text = document.to_text()?;
     // Under sudo, the file must keep its owner.
     let old = file.metadata();
     let access = old
         .as_ref()
         .map_or(FileAccess::Private, FileAccess::PrivateToOwnerOf);
+    if document.omits_values {
+        let backup = back_up(&file, &old_text, access)?;
+        remark(&format!(
+            "note: {} has values that kubectl ignores, such as those of a repeated key: they remain only in {}\n",
+            path.display(),
+            backup.display()
+        ));
+    }
     atomic::write(&file, text.as_bytes(), access, Durability::Content)
         .context("cannot write it; name another file with --kubeconfig")
 }
 
-/// Returns `text` after `edit`, in the same format and with the same line ends.
-fn edited(
-    text: &str,
-    edit: impl FnOnce(&mut Map<String, Value>) -> anyhow::Result<()>,
-) -> anyhow::Result<String> {
-    let mut config = parse(text)?;
-    config.entry("apiVersion").or_insert("v1".into());
-    config.entry("kind").or_insert("Config".into());
-    edit(&mut config)?;
-    let new = if text.trim_start().starts_with('{') {
-        serde_json::to_string_pretty(&config)? + "\n"
-    } else {
-        // Scripts expect each value on the line of its key, where kubectl writes it.
-        let options = serde_saphyr::ser_options! { prefer_block_scalars: false };
-        serde_saphyr::to_string_with_options(&config, options)?
-    };
-    let has_crlf = text.contains("\r\n");
-    let new = if has_crlf {
-        new.replace('\n', "\r\n")
-    } else {
-        new
-    };
-    ensure!(
-        parse(&new).is_ok_and(|written| written == config),
-        "it has a value that cannot be written unchanged: name another file with --kubeconfig"
-    );
-    Ok(new)
+/// Writes `text` to a new file beside `file`, and returns its path.
+fn back_up(file: &Path, text: &str, access: FileAccess<'_>) -> anyhow::Result<PathBuf> {
+    let backup = (1..=BACKUPS_MAX)
+        .map(|number| file.with_added_extension(format!("backup-{number}")))
+        .find(|path| path.symlink_metadata().is_err())
+        .context("has too many backups beside it: remove some")?;
+    atomic::write(&backup, text.as_bytes(), access, Durability::Content)
+        .context("cannot write its backup; name another file with --kubeconfig")?;
+    Ok(backup)
 }
 
-/// Errors quote nothing, because the file has credentials.
 fn parse(text: &str) -> anyhow::Result<Map<String, Value>> {
-    const REMEDY: &str = "correct it, or name another file with --kubeconfig";
-    let text = text.trim_start_matches('\u{feff}');
-    let parsed = serde_json::from_str(text).or_else(|_| serde_saphyr::from_str::<Value>(text));
-    match parsed {
-        Ok(Value::Null) => Ok(Map::new()),
-        Ok(Value::Object(config)) if config.get("kind").is_none_or(|kind| kind == "Config") => {
-            Ok(config)
-        }
-        Ok(_) => bail!("is not a kubeconfig: {REMEDY}"),
-        Err(error) => {
-            let line = error.location().map(|at| format!(" at line {}", at.line()));
-            bail!("is not valid YAML{}: {REMEDY}", line.unwrap_or_default())
-        }
-    }
+    Ok(KubeconfigDocument::parse(text)?.config)
 }
 
 /// A missing file is empty.
@@ -270,7 +255,7 @@ fn read(path: &Path) -> anyhow::Result<String> {
         "is not a regular file: name one with --kubeconfig"
     );
     let bytes = read_bounded(path, FILE_BYTES_MAX).map_err(|error| anyhow!(error.what))?;
-    String::from_utf8(bytes).map_err(|_| anyhow!("is not UTF-8: convert it"))
+    document::decode(bytes)
 }
 
 /// Returns the absolute path of the file behind `path`, which need not exist.

@@ -35,6 +35,15 @@ fn context(name: &str) -> Context {
     }
 }
 
+fn edited(
+    text: &str,
+    edit: impl FnOnce(&mut Map<String, Value>) -> anyhow::Result<()>,
+) -> anyhow::Result<String> {
+    let mut document = KubeconfigDocument::parse(text)?;
+    edit(&mut document.config)?;
+    document.to_text()
+}
+
 fn merged(text: &str, context: &Context) -> anyhow::Result<String> {
     edited(text, |config| context.merge_into(config))
 }
