@@ -5,7 +5,7 @@
 //! |---|---|
 //! | `socks` | the handshake of SOCKS5 |
 //! | `http_proxy` | `CONNECT`, and requests such as `GET http://host/` |
-//! | `connect_line` | IPv6 addresses without brackets |
+//! | `connect_line` | a `CONNECT` with a length, or with an IPv6 address without brackets |
 //! | `destination` | the agent and the target of a request |
 //! | `target` | the connection that a dial returns |
 //! | `error` | refusals |

@@ -37,6 +37,28 @@ async fn early_bytes_half_closes_and_resets_pass() -> Result {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_connect_with_a_length_loses_no_bytes() -> Result {
+    let (mesh, echo) = (TwoProxies::start("", "").await?, Service::echo().await?);
+    let plain = String::from_utf8(connect_request("", echo.addr))?;
+    let get = format!(
+        "GET http://a1.test.example.com:{}/ HTTP/1.1\r\n\r\n",
+        mesh.web.addr.port()
+    );
+    for field in ["Content-Length: 4", "transfer-encoding: chunked"] {
+        let request = plain.replace("Host:", &format!("{field}\r\nHost:")) + "SSH-2.0";
+        let first = String::from_utf8(exchange(mesh.connect, request.as_bytes())?)?;
+        assert!(first.ends_with("\r\n\r\nSSH-2.0"), "{first}");
+        let mut later = String::new();
+        send(mesh.connect, format!("{get}{request}").as_bytes())?.read_to_string(&mut later)?;
+        assert!(
+            later.contains("HTTP/1.1 400 ") && later.contains("remove Content-Length"),
+            "{later}"
+        );
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_drain_keeps_tunnels_open() -> Result {
     let (mut mesh, echo) = (TwoProxies::start("", "").await?, Service::echo().await?);
     let mut idle = send(mesh.connect, b"")?;

@@ -1,15 +1,20 @@
-//! Adds the brackets that proxychains, corkscrew, proxytunnel and older versions of Python omit in
-//! `CONNECT 2001:db8::7:22`. hyper rejects such a line. It has only one meaning, because `CONNECT` requires a port.
+//! Corrects a `CONNECT` at the start of a connection before hyper reads it.
+//!
+//! - It adds the brackets that proxychains, corkscrew, proxytunnel and older versions of Python omit in
+//!   `CONNECT 2001:db8::7:22`. hyper rejects such a line. It has only one meaning, because `CONNECT` requires a port.
+//! - It removes fields that announce a body. `CONNECT` has none (RFC 9110, section 9.3.6), but hyper would consume the
+//!   first bytes of the tunnel as one.
 
 use std::net::Ipv6Addr;
 
+use mesh_io::http::server::HEAD_BYTES_MAX;
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 use tokio::time::{Instant, timeout_at};
 
 const METHOD: &[u8] = b"CONNECT ";
 
-/// The length of the method, the longest IPv6 address, a port and the space after it.
-const BYTES_MAX: usize = METHOD.len() + 45 + ":65535 ".len();
+/// The first capacity of the buffer. Most heads fit.
+const HEAD_BYTES_USUAL: usize = 512;
 
 /// Returns `first` and the bytes that were read after it. It leaves errors and the expired `deadline` to the next reader.
 pub(super) async fn read(
@@ -17,11 +22,18 @@ pub(super) async fn read(
     first: u8,
     deadline: Instant,
 ) -> Vec<u8> {
-    let (mut bytes, mut buffer) = (vec![first], [0; BYTES_MAX]);
-    while needs_more(&bytes)
-        && let Ok(Ok(count @ 1..)) = timeout_at(deadline, socket.read(&mut buffer)).await
+    let (mut bytes, mut searched) = (Vec::with_capacity(HEAD_BYTES_USUAL), 0);
+    bytes.push(first);
+    while bytes.len() < HEAD_BYTES_MAX && (bytes.starts_with(METHOD) || METHOD.starts_with(&bytes))
     {
-        bytes.extend_from_slice(&buffer[..count]);
+        if let Some(end) = end_of_fields(&bytes[searched..]) {
+            bytes = without_framing(&bytes, searched + end);
+            break;
+        }
+        searched = bytes.len().saturating_sub("\n\r".len());
+        let Ok(Ok(1..)) = timeout_at(deadline, socket.read_buf(&mut bytes)).await else {
+            break;
+        };
     }
     if let Some(length) = bare_address_length(&bytes) {
         bytes.insert(METHOD.len() + length, b']');
@@ -30,12 +42,25 @@ pub(super) async fn read(
     bytes
 }
 
-/// Whether `bytes` can be the start of a `CONNECT` whose target is incomplete.
-fn needs_more(bytes: &[u8]) -> bool {
-    match bytes.strip_prefix(METHOD) {
-        Some(rest) => bytes.len() < BYTES_MAX && rest.iter().all(u8::is_ascii_graphic),
-        None => METHOD.starts_with(bytes),
-    }
+/// Returns the position of the empty line that ends a head.
+fn end_of_fields(bytes: &[u8]) -> Option<usize> {
+    (1..bytes.len()).find(|at| {
+        matches!(
+            bytes[at - 1..],
+            [b'\n', b'\n', ..] | [b'\n', b'\r', b'\n', ..]
+        )
+    })
+}
+
+/// Removes the fields before `end` that announce a body.
+fn without_framing(bytes: &[u8], end: usize) -> Vec<u8> {
+    let (head, rest) = bytes.split_at(end);
+    let kept = head.split_inclusive(|byte| *byte == b'\n').filter(|line| {
+        let name = line.split(|byte| *byte == b':').next().unwrap_or_default();
+        !name.eq_ignore_ascii_case(b"content-length")
+            && !name.eq_ignore_ascii_case(b"transfer-encoding")
+    });
+    kept.flatten().chain(rest).copied().collect()
 }
 
 fn bare_address_length(bytes: &[u8]) -> Option<usize> {
@@ -50,12 +75,14 @@ fuzz_target!(
     connect_request,
     [
         "CONNECT 2001:db8::1:443 HTTP/1.1",
-        "CONNECT [::1]:22 HTTP/1.0"
+        "CONNECT [::1]:22 HTTP/1.0\r\nContent-Length: 1\r\n\r\nx"
     ],
     |data: &[u8]| {
         if let Some(length) = bare_address_length(data) {
             assert_eq!(data[METHOD.len() + length], b':');
-            assert!(!needs_more(data));
+        }
+        if let Some(end) = end_of_fields(data) {
+            assert!(without_framing(data, end).ends_with(&data[end..]));
         }
     }
 );
@@ -67,7 +94,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn only_bare_ipv6_addresses_change() {
+    async fn only_bare_ipv6_addresses_and_framing_change() {
         let longest = "ffff:ffff:ffff:ffff:ffff:ffff:255.255.255.255";
         let long = [
             format!("CONNECT {longest}:65535 HTTP/1.0\r\n\r\n"),
@@ -83,6 +110,11 @@ mod tests {
             ("CONNECT ::1 HTTP/1.1\r\n\r\n", None),
             ("CONNECT db:22 HTTP/1.1\r\n\r\n", None),
             ("CONNECT ::1:22", None),
+            (
+                "CONNECT db:22 HTTP/1.1\r\ncontent-LENGTH: 4\r\nA: b\r\n\r\nContent-Length: 1\n\n",
+                Some("CONNECT db:22 HTTP/1.1\r\nA: b\r\n\r\nContent-Length: 1\n\n"),
+            ),
+            ("PUT / HTTP/1.1\r\nContent-Length: 1\r\n\r\nx", None),
             ("COPY ::1:22 HTTP/1.1\r\n\r\n", None),
         ] {
             for split in 1..sent.len() {

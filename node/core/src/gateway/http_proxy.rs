@@ -18,7 +18,7 @@ use mesh_io::http::error::HttpError;
 use mesh_io::http::executor::TrackedExecutor;
 use mesh_io::http::server::HttpServer;
 use mesh_io::http::transparent::{ExchangeProgress, RelayBody, full, received, send_once};
-use mesh_io::http::upgrade::{target_stream, user_socket};
+use mesh_io::http::upgrade::{check_connect, target_stream, user_socket};
 use mesh_io::http::{abandoned, hop_by_hop, refusal, web};
 use mesh_io::message::with_toml_sections;
 use mesh_io::net::Socket;
@@ -190,6 +190,7 @@ impl<G: Gateway> ProxyClient<G> {
                 "the request has a transfer coding other than `chunked`: use `Content-Encoding` instead",
             ));
         }
+        check_connect(request).map_err(|why| GatewayError::BadTarget(why.into()))?;
         let requested = requested(request.method(), request.uri())?;
         destination::select(&*self.gateway, &credentials.user, requested)
     }

@@ -198,6 +198,11 @@ impl ResponseHead {
     }
 }
 
+/// Whether the `fields` of a request give any length but zero.
+pub(super) fn announces_body(fields: &[Header<'_>]) -> bool {
+    body(fields, MessagePart::StartLine) != Some(MessagePart::StartLine)
+}
+
 /// Returns the first part of the body that `fields` announce, or `otherwise`. `None` if they give no valid length.
 fn body(fields: &[Header<'_>], otherwise: MessagePart) -> Option<MessagePart> {
     if let Some(codings) = values(fields, "transfer-encoding").last() {

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::header::{CONNECTION, UPGRADE};
-use http::{Method, Request, Response, Version};
+use http::{Method, Request, Response, StatusCode, Version};
 use hyper::service::service_fn;
 use hyper::upgrade::OnUpgrade;
 use tokio_util::sync::CancellationToken;
@@ -32,7 +32,7 @@ use super::error::is_unprocessed;
 use super::executor::TrackedExecutor;
 use super::hop_by_hop::list_has;
 use super::server::HttpServer;
-use super::upgrade::{is_accepted, target_stream, user_socket};
+use super::upgrade::{check_connect, is_accepted, target_stream, user_socket};
 use crate::forward;
 use crate::net::Socket;
 use crate::net::rewound::Rewound;
@@ -179,8 +179,17 @@ impl<H: Handler> RelayedConnection<H> {
         request: Request<ReceivedBody>,
     ) -> Result<Response<RelayBody>, h2::Error> {
         self.first_request.cancel();
+        let checked = check_connect(&request);
         let (mut head, body) = request.into_parts();
         let (progress, body) = ExchangeProgress::begin(self.state.clone(), received(body));
+        if let Err(why) = checked {
+            self.last_response.cancel();
+            let response = Response::builder()
+                .status(StatusCode::BAD_REQUEST)
+                .header(CONNECTION, "close");
+            let response = response.body(progress.response(full(why)));
+            return response.map_err(|_| h2::Reason::INTERNAL_ERROR.into());
+        }
         let (method, upgrade) = (head.method.clone(), head.extensions.remove::<OnUpgrade>());
         // The handler would not see the requests that follow this upgrade.
         if list_has(&head.headers, &UPGRADE, "h2c") {

@@ -4,7 +4,8 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use http::{Method, Request, StatusCode};
+use http::{Method, Request, StatusCode, Version};
+use http_body::Body;
 use hyper::upgrade::{OnUpgrade, Parts};
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
@@ -33,6 +34,19 @@ impl RequestedUpgrade {
         let is_accepted = is_accepted(self.is_connect, status);
         *self.state.declined_upgrade.lock() = (!is_accepted).then_some(self.upgrade);
     }
+}
+
+/// Rejects an HTTP/1 `CONNECT` that announces a body, because hyper consumes the first bytes of its tunnel as that body.
+pub fn check_connect(request: &Request<impl Body>) -> Result<(), &'static str> {
+    if request.method() == Method::CONNECT
+        && request.version() < Version::HTTP_2
+        && !request.body().is_end_stream()
+    {
+        return Err(
+            "CONNECT has no body: remove Content-Length and Transfer-Encoding, or send it on a new connection",
+        );
+    }
+    Ok(())
 }
 
 /// Whether raw bytes follow a response with this status.

@@ -9,6 +9,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::Handler;
 use crate::http::connection::HEAD_TIMEOUT;
 use crate::http::request_target::RequestReader;
+use crate::http::scanner::announces_body;
 use crate::http::server::{HEAD_BYTES_MAX, HEADERS_MAX, HTTP2_PREFACE, IDLE_TIMEOUT};
 use crate::net::Socket;
 use crate::net::rewound::Rewound;
@@ -20,7 +21,7 @@ const LINE_TIMEOUT: Duration = Duration::from_secs(1);
 pub(super) enum ClientProtocol {
     Http1,
     Http2,
-    /// Includes requests that hyper would reject, and connections that end or fail before a request.
+    /// Includes requests that hyper would reject or misread, and connections that end or fail before a request.
     Other,
 }
 
@@ -91,7 +92,13 @@ fn classify(read: &[u8]) -> Option<ClientProtocol> {
     }
     let replaced = RequestReader::default().read(read);
     let mut fields = [httparse::EMPTY_HEADER; HEADERS_MAX];
-    match httparse::Request::new(&mut fields).parse(replaced.as_deref().unwrap_or(read)) {
+    let mut request = httparse::Request::new(&mut fields);
+    match request.parse(replaced.as_deref().unwrap_or(read)) {
+        Ok(httparse::Status::Complete(_))
+            if request.method == Some("CONNECT") && announces_body(request.headers) =>
+        {
+            Some(ClientProtocol::Other)
+        }
         Ok(httparse::Status::Complete(..HEAD_BYTES_MAX)) => Some(ClientProtocol::Http1),
         Ok(httparse::Status::Partial) if read.len() < HEAD_BYTES_MAX => None,
         Ok(_) | Err(_) => Some(ClientProtocol::Other),

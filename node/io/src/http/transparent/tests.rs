@@ -137,6 +137,10 @@ async fn other_protocols_and_upgrades_pass_with_half_closes() {
     for (first, answer) in [
         ("\x16\x03\x01", "hello"),
         ("PING", "PONG"),
+        (
+            "CONNECT db:1 HTTP/1.1\r\nContent-Length: 4\r\n\r\nearly",
+            OK,
+        ),
         ("", "220 ready\r\n"),
         ("GET / HTTP/1.1\r\nFolded: a\r\n b\r\n\r\n", OK),
         (
@@ -171,6 +175,17 @@ async fn early_bytes_after_connect_pass_unchanged() {
     expect(&mut target, CONNECT).await;
     pass(&mut target, &mut client, "HTTP/1.1 200 OK\r\n\r\n").await;
     expect(&mut target, EARLY).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_later_connect_with_a_length_is_refused() {
+    let (mut client, mut targets) = start(std::future::pending());
+    let mut target = open(&mut client, &mut targets, "GET / HTTP/1.1\r\n\r\n").await;
+    pass(&mut target, &mut client, OK).await;
+    let connect = b"CONNECT db:1 HTTP/1.1\r\nContent-Length: 4\r\n\r\nearly";
+    client.write_all(connect).await.unwrap();
+    let response = rest(&mut client).await.unwrap();
+    assert!(response.starts_with("HTTP/1.1 400 "), "{response}");
 }
 
 #[tokio::test(start_paused = true)]
