@@ -313,3 +313,45 @@ fn unusable_clusters_are_rejected() -> Result {
         "use the files of one cluster",
     )
 }
+
+#[test]
+fn a_signer_reports_the_wrong_authority_but_follows_a_rotation() -> Result {
+    let cluster = Cluster::new()?;
+    for dir in ["old", "new"] {
+        cluster.must(&format!("certs init --cluster example.com --dir {dir}"))?;
+    }
+    for (issuer, other) in [("old", "new"), ("new", "old")] {
+        let both = cluster.path(&format!("both-{issuer}"));
+        let ca = |dir| fs::read_to_string(cluster.path(dir).join("ca.pem"));
+        fs::create_dir(&both)?;
+        fs::write(both.join("ca.pem"), ca(issuer)? + &ca(other)?)?;
+        fs::copy(cluster.path(issuer).join("ca.key"), both.join("ca.key"))?;
+    }
+    for dir in ["old", "both-old", "both-new"] {
+        let proxy = cluster.quic;
+        cluster.must(&format!(
+            "certs bundle agent signer --dir {dir} --proxy {proxy} --output {dir}.join"
+        ))?;
+    }
+    let serve = |dir, join| format!("certs serve --dir {dir} --join {join}.join");
+    cluster.run(
+        &serve("new", "old"),
+        2,
+        "--dir new: this is another authority",
+    )?;
+    for (dir, join, warning) in [
+        ("old", "both-old", None),
+        ("both-new", "both-old", None),
+        ("new", "both-new", None),
+        ("both-new", "old", Some("does not trust the authority")),
+        ("new", "both-old", Some("ca.pem lacks the authority")),
+    ] {
+        let log = cluster.start(&serve(dir, join), "agent started")?.log();
+        assert_eq!(
+            log.contains(warning.unwrap_or("--dir")),
+            warning.is_some(),
+            "{log}"
+        );
+    }
+    Ok(())
+}

@@ -1,10 +1,10 @@
 //! `mesh certs serve`: runs the signer.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use certs::Authority;
+use certs::{Authority, Credentials, Kind, Request};
 use clap::Args;
 use mesh_core::config::{NO_TARGETS_WARNING, Resolved, Role};
 
@@ -66,6 +66,8 @@ pub(super) fn run(args: &ServeArgs) -> Result<(), CliError> {
                 common.cluster
             )));
         }
+        let warning = check_trust(&authority, &args.dir, &common.credentials)?;
+        loaded.warnings.extend(warning);
         // A signer needs no targets.
         loaded
             .warnings
@@ -88,4 +90,38 @@ pub(super) fn run(args: &ServeArgs) -> Result<(), CliError> {
             "ready: renews certificates of {cluster} for {days} days each\n"
         ));
     })
+}
+
+/// Compares the authority with the signer's `own` credentials. Trust in only one direction can occur during a rotation,
+/// so it returns a warning.
+fn check_trust(
+    authority: &Authority,
+    dir: &Path,
+    own: &Credentials,
+) -> Result<Option<String>, CliError> {
+    // A sample shows which authority in ca.pem has the key, and includes its intermediates.
+    let request = Request::new(Kind::Agent, own.identity().name.clone(), validity(1)?);
+    let sample = authority.issue(&request).ok().and_then(|issued| {
+        let ca = authority.ca_pem().as_bytes();
+        Credentials::from_pem(ca, issued.cert_pem.as_bytes(), issued.key_pem.as_bytes()).ok()
+    });
+    // Each renewal reports why an authority cannot issue.
+    let Some(sample) = sample else {
+        return Ok(None);
+    };
+    let (dir, cluster) = (dir.display(), authority.cluster());
+    let is_trusted = sample.with_authorities_of(own).is_ok();
+    let trusts_signer = own.with_authorities_of(&sample).is_ok();
+    match (is_trusted, trusts_signer) {
+        (true, true) => Ok(None),
+        (false, false) => Err(CliError::Usage(format!(
+            "--dir {dir}: this is another authority of {cluster} than the one that the signer trusts: name the directory that issued the signer's certificate, or reissue that certificate from this one"
+        ))),
+        (false, true) => Ok(Some(format!(
+            "--dir {dir}: the signer does not trust the authority of ca.key, and nodes with the same authorities will reject its certificates: add it to the authorities of every node, or name another directory"
+        ))),
+        (true, false) => Ok(Some(format!(
+            "--dir {dir}: ca.pem lacks the authority of the signer's own certificate, so no certificate of that authority is renewed: reissue them, or name another directory"
+        ))),
+    }
 }
