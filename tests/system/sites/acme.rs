@@ -1,5 +1,7 @@
 //! Certificates from pebble, the ACME server for tests. It resolves all names to 127.0.0.1 through its own DNS server.
 
+mod lag;
+
 use std::fs;
 use std::net::SocketAddr;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
@@ -329,6 +331,8 @@ async fn failed_orders_are_not_repeated_at_once() -> Result {
     restart(&mut mesh, &tables)?;
     mesh.nodes[0].wait_for_log(ISSUED)?;
     wait_for_problems(&mesh, &["certificates"]).await?;
+    let status = mesh.curl(&format!("http://{}/api/v1/status", mesh.plain), &[])?;
+    assert!(status.body.contains("port 443"), "{}", status.body);
     assert!(handshake(&mesh, "bad", &[])?.contains("no ACME certificate for this name"));
     assert_eq!(pebble.requests(), [1, 11]);
 
@@ -457,9 +461,9 @@ async fn stored_orders_that_cannot_succeed_are_replaced() -> Result {
     let cases = [
         (&finalized.unwrap()[1..], now, 0, None),
         ("order/processing", now, 0, None),
-        ("order/deleted", now, 0, None),
+        ("order/deleted", now - 3600, 0, None),
         ("order/expired", now, 0, None),
-        ("order/purged", now, 0, None),
+        ("order/purged", now - 3600, 0, None),
         ("order/broken", now - 86_400, 1, None),
         ("order/busy", now, 1, Some((901, &["order", "wait"][..]))),
         ("order/failed", now, 1, Some((3600, &["wait"][..]))),

@@ -41,6 +41,10 @@ pub(super) struct AcmeFailure {
     pub(super) stage: AttemptStage,
     pub(super) retry_after_secs: Option<u64>,
     pub(super) is_unknown_account: bool,
+    /// The status was 404, which a replica of the authority also returns for an object that it has not received yet.
+    pub(super) is_not_found: bool,
+    /// The authority tried the challenge, and did not get its answer.
+    pub(super) is_failed_challenge: bool,
     message: String,
 }
 
@@ -51,12 +55,29 @@ impl AcmeFailure {
             stage: AttemptStage::Account,
             retry_after_secs: None,
             is_unknown_account: false,
+            is_not_found: false,
+            is_failed_challenge: false,
             message: format!("{message:#}"),
         }
     }
 
     pub(super) fn refusal(message: impl Display) -> Self {
         Self::new(AcmeFailureKind::Refusal, message)
+    }
+
+    /// A failed validation counts against the authority's limit, whatever its cause.
+    pub(super) fn validation(problem: Option<&Problem>) -> Self {
+        let failure = problem.map_or_else(
+            || Self::refusal("the authority could not validate the name"),
+            Self::refusal,
+        );
+        Self {
+            is_failed_challenge: !matches!(
+                problem.and_then(problem_name),
+                Some("caa" | "serverInternal")
+            ),
+            ..failure
+        }
     }
 
     pub(super) fn at(self, stage: AttemptStage) -> Self {
@@ -76,14 +97,16 @@ impl AcmeFailure {
         }
         let problem = serde_json::from_slice::<Problem>(body).ok();
         let problem = problem.filter(|problem| problem.r#type.is_some());
+        let name = problem.as_ref().and_then(problem_name);
+        let is_not_found = status == StatusCode::NOT_FOUND && name != Some("accountDoesNotExist");
         let kind = if status.is_server_error() || status == StatusCode::REQUEST_TIMEOUT {
             AcmeFailureKind::Outage
-        } else if problem.as_ref().and_then(problem_name) == Some("rateLimited") {
+        } else if name == Some("rateLimited") {
             retry_after_secs.get_or_insert(RATE_LIMIT_SECS);
             AcmeFailureKind::Delay
         } else if status == StatusCode::TOO_MANY_REQUESTS {
             AcmeFailureKind::Outage
-        } else if problem.is_none() {
+        } else if problem.is_none() || is_not_found {
             AcmeFailureKind::Refusal
         } else {
             return None;
@@ -91,6 +114,7 @@ impl AcmeFailure {
         let detail = problem.map(|it| format!(": {it}")).unwrap_or_default();
         Some(Self {
             retry_after_secs,
+            is_not_found,
             ..Self::new(kind, format!("{url}: {status}{detail}"))
         })
     }
@@ -113,6 +137,11 @@ impl From<Error> for AcmeFailure {
                 };
                 Self {
                     is_unknown_account: name == Some("accountDoesNotExist"),
+                    // Some authorities validate before they respond to the request for it.
+                    is_failed_challenge: matches!(
+                        name,
+                        Some("connection" | "dns" | "tls" | "incorrectResponse")
+                    ),
                     ..Self::new(kind, &problem)
                 }
             }

@@ -321,8 +321,10 @@ impl OrderManager {
             {
                 let check = if wait.transient_failures > 0 {
                     "if this lasts, check the authority's status and rate limits, and that this host reaches it"
-                } else {
+                } else if wait.is_failed_challenge {
                     "check that port 443 of this name leads to the ingress"
+                } else {
+                    "correct the cause that the error names, or check the authority's status"
                 };
                 problems.push(Problem::new(
                     ProblemKind::Certificates,

@@ -20,6 +20,9 @@ const PHASE_TIMEOUT: Duration = Duration::from_secs(150);
 /// A slower order is resumed later, so that it does not block other names.
 const POLLS: RetryPolicy = RetryPolicy::new().timeout(Duration::from_secs(70));
 
+/// Up to this age, an order that the authority does not find may still appear at its replicas.
+const REPLICATION_SECS_MAX: u64 = 600;
+
 /// The caller stores `account` and `order` after each phase, also if it fails.
 pub(super) struct OrderAttempt<'a> {
     pub(super) acme: &'a Acme,
@@ -63,7 +66,9 @@ impl OrderAttempt<'_> {
                 .map_or_else(KeyPair::generate, KeyPair::from_pem)
                 // The parser's message could quote the key.
                 .map_err(|_| AcmeFailure::refusal("the key of the order cannot be used"))?;
-            file.key = Some(key.serialize_pem());
+            if file.key.replace(key.serialize_pem()).is_none() {
+                file.refusals = 0;
+            }
             Ok((order, key))
         }))
         .await
@@ -84,7 +89,7 @@ impl OrderAttempt<'_> {
         }))
         .await;
         let status = order.state().status;
-        let is_refused = matches!(&chain, Err(failure) if failure.kind == AcmeFailureKind::Refusal);
+        let is_refused = matches!(&chain, Err(failure) if failure.kind == AcmeFailureKind::Refusal && !failure.is_not_found);
         if status == OrderStatus::Invalid || (status == OrderStatus::Ready && is_refused) {
             self.order = None;
         }
@@ -104,8 +109,12 @@ impl OrderAttempt<'_> {
         let account = self.open_account().await?;
         if let Some(file) = &self.order {
             self.stage = AttemptStage::StoredOrder;
+            // Once the retries have begun, their number limits them.
+            let may_appear = file.refusals > 0
+                || self.started_at.abs_diff(file.created_at) < REPLICATION_SECS_MAX;
             match resume(&account, file).await {
                 Ok(Some(order)) => return Ok(order),
+                Err(failure) if failure.is_not_found && may_appear => return Err(failure),
                 // Authorities delete expired orders. Without a key, no certificate is lost.
                 Err(failure) if failure.kind == AcmeFailureKind::Refusal && file.key.is_none() => {}
                 Err(failure) => return Err(failure),
@@ -213,9 +222,8 @@ async fn validate(acme: &Acme, order: &mut Order, name: &str) -> Result<(), Acme
     match order.poll_ready(&POLLS).await {
         Ok(OrderStatus::Ready) => return Ok(()),
         Ok(_) => {}
-        // A failed validation counts against the authority's limit, whatever its cause.
-        Err(error) if order.state().status == OrderStatus::Invalid => {
-            return Err(AcmeFailure::refusal(error));
+        Err(_) if order.state().status == OrderStatus::Invalid => {
+            return Err(AcmeFailure::validation(order.state().error.as_ref()));
         }
         Err(error) => return Err(error.into()),
     }
@@ -225,13 +233,11 @@ async fn validate(acme: &Acme, order: &mut Order, name: &str) -> Result<(), Acme
         let mut authorization = authorization?;
         for challenge in &authorization.refresh().await?.challenges {
             if let Some(error) = &challenge.error {
-                return Err(AcmeFailure::refusal(error));
+                return Err(AcmeFailure::validation(Some(error)));
             }
         }
     }
-    Err(AcmeFailure::refusal(
-        "the authority could not validate the name",
-    ))
+    Err(AcmeFailure::validation(None))
 }
 
 fn signing_request(name: &str, key: &KeyPair) -> Result<CertificateSigningRequest, rcgen::Error> {

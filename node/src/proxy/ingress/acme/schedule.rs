@@ -19,8 +19,9 @@ const QUICK_WAITS: Backoff = Backoff::new(Duration::from_secs(2), Duration::from
 const QUICK_ORDERS_MAX: u32 = 20;
 const SLOW_WAIT_SECS: u64 = 600;
 
-/// How often the authority may refuse a certificate that it has possibly issued. Its replicas can lag behind.
-const DOWNLOAD_REFUSALS_MAX: u32 = 10;
+/// How often the authority may not find an order, or refuse a certificate that it has possibly issued.
+/// Its replicas can lag behind.
+const ORDER_REFUSALS_MAX: u32 = 10;
 
 /// From this age, an order that fails is replaced, because the authority may never complete it.
 const ORDER_AGE_SECS_MAX: u64 = 6 * 3600;
@@ -108,7 +109,7 @@ impl NameState {
         new_orders = new_orders.saturating_add(is_new_order.into());
         let is_refusal = failure.kind == AcmeFailureKind::Refusal;
         // Only one refused order is replaced quickly, because each may cost a certificate.
-        let is_final = is_refusal && !self.record_refusal(new_orders <= 1);
+        let is_final = is_refusal && !self.record_refusal(failure, new_orders <= 1);
         self.order.take_if(|order| {
             failure.stage == AttemptStage::StoredOrder
                 && now.abs_diff(order.created_at) >= ORDER_AGE_SECS_MAX
@@ -131,6 +132,7 @@ impl NameState {
             failures,
             transient_failures,
             new_orders,
+            is_failed_challenge: failure.is_failed_challenge,
             failed_at: now,
             until: now.saturating_add_unsigned(secs.max(requested_secs(failure))),
             // The authority chooses parts of the text.
@@ -143,12 +145,16 @@ impl NameState {
         })
     }
 
-    /// Returns whether the next attempt may follow quickly, which requires that the name was validated.
-    fn record_refusal(&mut self, may_replace: bool) -> bool {
-        let Some(mut order) = self.order.take().filter(|order| order.key.is_some()) else {
+    /// Returns whether the next attempt may follow quickly, which requires a validated name or status 404.
+    fn record_refusal(&mut self, failure: &AcmeFailure, may_replace: bool) -> bool {
+        let Some(mut order) = self
+            .order
+            .take()
+            .filter(|order| order.key.is_some() || failure.is_not_found)
+        else {
             return false;
         };
-        if order.refusals >= DOWNLOAD_REFUSALS_MAX {
+        if order.refusals >= ORDER_REFUSALS_MAX {
             return may_replace;
         }
         order.refusals += 1;

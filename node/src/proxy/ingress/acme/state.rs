@@ -77,7 +77,7 @@ pub(super) struct OrderFile {
     pub(super) previous_serial: Option<String>,
     /// In PEM. It is set before the order is finalized, so the authority may have issued a certificate for it.
     pub(super) key: Option<String>,
-    /// The number of refused attempts to get that certificate.
+    /// The number of refused attempts to get that certificate or, without a key, to find the order.
     pub(super) refusals: u32,
 }
 
@@ -93,6 +93,9 @@ pub(super) struct WaitFile {
     /// How many of those attempts requested a new order.
     #[serde(default)]
     pub(super) new_orders: u32,
+    /// Whether the authority did not get the answer to its challenge.
+    #[serde(default)]
+    pub(super) is_failed_challenge: bool,
     pub(super) failed_at: i64,
     pub(super) until: i64,
     pub(super) error: String,
