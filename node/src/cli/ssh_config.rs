@@ -58,7 +58,8 @@ pub(super) fn run(args: &SshConfigArgs) -> Result<(), CliError> {
     // The first line end protects a last line that lacks one.
     print(&format!(
         "\n# The agents of {cluster}, as AGENT.{cluster}. ssh uses the first match: remove earlier lines for them.\n\
-         Host {hosts}\n    \
+         # Put aliases (Host db, HostName AGENT.{cluster}) above these lines.\n\
+         Match host \"{hosts}\"\n    \
          ProxyCommand {program} forward --identity {file} --proxy={named}{resume} --stdio='%h'/{target}\n",
         hosts = host_patterns(&args.agents, cluster, &proxies),
         program = word(program::path().map_err(no_path)?)?,
@@ -73,7 +74,7 @@ fn agent_pattern(text: &str) -> Result<String, String> {
     }
 }
 
-/// Returns the arguments of `Host`.
+/// Returns the patterns of `Match host`. Unlike `Host`, it compares the `HostName` of an alias, and ignores case.
 fn host_patterns(agents: &[String], cluster: &Cluster, proxies: &[String]) -> String {
     let mut patterns: Vec<_> = agents
         .iter()
@@ -85,6 +86,7 @@ fn host_patterns(agents: &[String], cluster: &Cluster, proxies: &[String]) -> St
     for proxy in proxies {
         let address = proxy.split_once("://").map_or(&**proxy, |(_, rest)| rest);
         let host = address.split([':', '/']).next().unwrap_or_default();
+        let host = host.to_ascii_lowercase();
         let label = host.strip_suffix(&format!(".{cluster}"));
         let pattern = format!("!{host}");
         if label.is_some_and(|label| label.parse::<NodeName>().is_ok())
@@ -95,8 +97,8 @@ fn host_patterns(agents: &[String], cluster: &Cluster, proxies: &[String]) -> St
     }
     // ssh puts the name into a shell command, and before version 9.6 accepts any name, such as one from the URL of a
     // submodule. A quote would end the quoting, and a slash the agent.
-    patterns.push("\"!*'*\" !*/*".into());
-    patterns.join(" ")
+    patterns.push("!*'*,!*/*".into());
+    patterns.join(",")
 }
 
 /// Quotes a word for the shell, and for the expansion of `%` by ssh.
@@ -123,14 +125,14 @@ mod tests {
         let proxies = [
             "proxy.example.com:7443",
             "proxy.example.com:7444",
-            "https://lb.example.com/mesh",
+            "https://LB.example.com/mesh",
             "proxy.example.org:7443",
             "[::1]:7443",
         ];
         let cluster = "example.com".parse().unwrap();
         assert_eq!(
             host_patterns(&["*".into()], &cluster, &proxies.map(String::from)),
-            "*.example.com !*.*.example.com !proxy.example.com !lb.example.com \"!*'*\" !*/*"
+            "*.example.com,!*.*.example.com,!proxy.example.com,!lb.example.com,!*'*,!*/*"
         );
     }
 
