@@ -34,6 +34,7 @@ mod resume;
 pub mod spec;
 
 use std::fmt;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -210,6 +211,7 @@ struct ClientContext {
     budget: Arc<StallBudget>,
     resume_timeout: Mutex<Duration>,
     pauses: Pauses,
+    has_reached_limit: AtomicBool,
     state: watch::Sender<ClientState>,
     /// Cancelled when the client ends, to cut all connections and streams.
     cut: CancellationToken,
@@ -315,6 +317,7 @@ impl UserClient {
             metrics,
             resume_timeout: Mutex::new(ORIGIN_TIMEOUT),
             pauses: Pauses::default(),
+            has_reached_limit: AtomicBool::new(false),
             state: watch::Sender::new(ClientState::Connecting),
             cut: CancellationToken::new(),
             config,
@@ -346,6 +349,13 @@ impl UserClient {
             Ok(ClientState::Failed(gave_up)) => Err(gave_up.clone()),
             Ok(ClientState::Connecting | ClientState::Connected(_)) | Err(_) => Ok(()),
         }
+    }
+
+    /// Whether a proxy has ever refused this client for a limit of connections.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_reached_limit(&self) -> bool {
+        self.context.has_reached_limit.load(Ordering::Relaxed)
     }
 
     /// Completes when the client stops trying to connect.

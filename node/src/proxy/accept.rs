@@ -256,15 +256,16 @@ impl QuicAcceptor {
         span.record(identity.kind.as_str(), display(&identity.name));
         let Some(_slot) = self.admission.enter(&identity, own) else {
             self.metrics.refused(HandshakeRefusal::Overloaded);
+            let connections = self.admission.limit_of(&identity);
             tracing::warn!(
-                %remote, %identity, connections = self.admission.per_identity_max,
+                %remote, %identity, connections,
                 "refused a connection: its identity has reached quic.connections_per_identity; check \
                  whether a client reconnects in a loop, or many processes share one certificate"
             );
-            connection.close(
-                CloseCode::Overloaded.code().into(),
-                b"this identity has too many connections here",
+            let why = format!(
+                "this identity has too many connections here, {connections}: close some, or raise quic.connections_per_identity"
             );
+            connection.close(CloseCode::Overloaded.code().into(), why.as_bytes());
             return;
         };
         tokio::select! {

@@ -4,16 +4,16 @@ use std::collections::HashMap;
 use std::num::NonZeroU32;
 use std::sync::Arc;
 
-use certs::{Enrolment, Identity};
+use certs::{Enrolment, Identity, Kind};
 use governor::{Quota, RateLimiter};
-use mesh_core::config::QuicConfig;
+use mesh_core::config::{ProxySpec, QuicConfig};
 use mesh_proto::name::Cluster;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
-/// The holders of one enrolment file get at most this fraction of `quic.connections_max`: one eighth.
-const ENROLLING_SHARE: usize = 8;
+/// One user, or the holders of one enrolment file, get this fraction of `quic.connections_max`: one eighth.
+const SHARE: usize = 8;
 
 /// The rate limiter uses tokio's clock, so that it also runs in virtual time.
 #[derive(Debug, Clone, Default)]
@@ -61,7 +61,8 @@ pub(super) struct Admission {
     rate: HandshakeRate,
     pub(super) connections_max: usize,
     live: Arc<Semaphore>,
-    pub(super) per_identity_max: usize,
+    per_identity_max: usize,
+    per_user_max: usize,
     by_identity: Mutex<HashMap<String, usize>>,
 }
 
@@ -72,13 +73,15 @@ pub(super) struct IdentitySlot<'a> {
 }
 
 impl Admission {
-    pub(super) fn new(config: &QuicConfig) -> Self {
+    pub(super) fn new(spec: &ProxySpec) -> Self {
+        let config = &spec.common.quic;
         let connections_max = config.connections_max as usize;
         Self {
             rate: HandshakeRate::new(config.handshakes_per_second),
             connections_max,
             live: Arc::new(Semaphore::new(connections_max)),
             per_identity_max: config.connections_per_identity as usize,
+            per_user_max: per_user_max(config, spec.has_default_identity_limit),
             by_identity: Mutex::default(),
         }
     }
@@ -105,13 +108,22 @@ impl Admission {
         } else {
             format!("cluster:{}", identity.cluster)
         };
-        self.count(key, self.per_identity_max)
+        self.count(key, self.limit_of(identity))
+    }
+
+    /// The most connections of `identity`.
+    pub(super) fn limit_of(&self, identity: &Identity) -> usize {
+        if identity.kind == Kind::User {
+            self.per_user_max
+        } else {
+            self.per_identity_max
+        }
     }
 
     /// Like [`Self::enter`], for the machines that share an enrolment file.
     pub(super) fn enter_enrolling(&self, enrolment: &Enrolment) -> Option<IdentitySlot<'_>> {
         let key = format!("enrol:{:x?}", enrolment.serial);
-        self.count(key, self.connections_max.div_ceil(ENROLLING_SHARE))
+        self.count(key, self.connections_max.div_ceil(SHARE))
     }
 
     fn count(&self, key: String, limit: usize) -> Option<IdentitySlot<'_>> {
@@ -140,6 +152,40 @@ impl Drop for IdentitySlot<'_> {
             if *connections == 0 {
                 by_identity.remove(&self.key);
             }
+        }
+    }
+}
+
+/// Each ssh process has a connection of its own, and Ansible keeps one for each host.
+fn per_user_max(config: &QuicConfig, is_key_absent: bool) -> usize {
+    let limit = config.connections_per_identity;
+    // An embedding program can change the value after it has loaded the file.
+    if is_key_absent && limit == QuicConfig::default().connections_per_identity {
+        (config.connections_max as usize / SHARE).max(limit as usize)
+    } else {
+        limit as usize
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn users_get_a_share_unless_a_limit_is_set() {
+        for (connections_max, connections_per_identity, is_key_absent, expected) in [
+            (20_000, 256, true, 2500),
+            (1000, 256, true, 256),
+            (20_000, 256, false, 256),
+            (20_000, 10, true, 10),
+            (20_000, 5000, false, 5000),
+        ] {
+            let config = QuicConfig {
+                connections_max,
+                connections_per_identity,
+                ..QuicConfig::default()
+            };
+            assert_eq!(per_user_max(&config, is_key_absent), expected);
         }
     }
 }

@@ -183,7 +183,7 @@ impl Proxy {
             .first()
             .cloned()
             .unwrap_or_else(Handle::current);
-        let admission = Arc::new(Admission::new(&config.common.quic));
+        let admission = Arc::new(Admission::new(&config));
         let (websocket, from_ingress) = WebSocketServer::new(
             env.clone(),
             settings.clone(),

@@ -49,6 +49,8 @@ pub struct NodeSpec<C> {
     pub sets: Arc<Sets>,
     /// `proxy.dial_needs_grant`.
     pub dial_needs_grant: bool,
+    /// The config file leaves `quic.connections_per_identity` out, so that users get a higher limit.
+    pub has_default_identity_limit: bool,
     /// The places of a proxy's grants in its config.
     pub grant_origins: GrantOrigins,
     /// What an agent offers to developer sessions.
@@ -124,6 +126,7 @@ impl<C> NodeSpec<C> {
             sites: self.sites,
             sets: self.sets,
             dial_needs_grant: self.dial_needs_grant,
+            has_default_identity_limit: self.has_default_identity_limit,
             grant_origins: self.grant_origins,
             sessions: self.sessions,
             checks: self.checks,

@@ -1,6 +1,7 @@
 //! One round of attempts to connect: tries the candidates, a short delay apart, until a proxy has accepted this user.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use certs::{Credentials, Kind};
 use futures_util::stream::FuturesUnordered;
@@ -19,7 +20,7 @@ use crate::link::connect::{
     self, AddressUse, ClientRole, ConnectError, ConnectErrorKind, Connector, Dialled, FrameStream,
     HandshakeError, Remote,
 };
-use crate::link::quic::{frames, identity, transport};
+use crate::link::quic::{CloseReason, frames, identity, transport};
 
 /// The most streams that a proxy may open to a user. Proxies open none.
 const INCOMING_STREAMS_MAX: u32 = 1;
@@ -125,6 +126,11 @@ async fn attempt(
     };
     if error.kind() == ConnectErrorKind::Timeout {
         context.transports.stalled(&dialled.connection);
+    }
+    let closed = dialled.connection.close_reason();
+    if closed.as_ref().map(CloseReason::of) == Some(CloseReason::Peer(Some(CloseCode::Overloaded)))
+    {
+        context.has_reached_limit.store(true, Ordering::Relaxed);
     }
     connect::close(&dialled.endpoint, CloseCode::Done, "").await;
     Err(failure(at, &error))

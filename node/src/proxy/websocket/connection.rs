@@ -22,6 +22,7 @@ use tracing::Span;
 use super::pending::PendingGuard;
 use super::request::ConnectionToken;
 use super::{AcceptedRequest, NodeSocket, WebSocketResult, WebSocketServer};
+use crate::proxy::Phase;
 use crate::proxy::accept::{AuthenticatedClient, QuicAcceptor};
 
 /// Owns the endpoint of a QUIC connection. Dropping it closes the connection and invalidates its token.
@@ -79,10 +80,15 @@ impl WebSocketServer {
             acceptor.serve(client).await;
         } else {
             self.reject(WebSocketResult::Refused, remote, None);
-            client.connection.close(
-                CloseCode::Overloaded.code().into(),
-                b"the proxy accepts no new connections",
-            );
+            let is_draining = acceptor.lifecycle.phase() == Phase::Draining;
+            let code = if is_draining {
+                CloseCode::Draining
+            } else {
+                CloseCode::Overloaded
+            };
+            client
+                .connection
+                .close(code.code().into(), b"the proxy accepts no new connections");
         }
         guard.close().await;
     }

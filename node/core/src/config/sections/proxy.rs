@@ -13,6 +13,7 @@ use mesh_proto::name::{Generation, Group, NodeName};
 
 use super::common::{CommonConfig, drain_deadline};
 use super::ingress::IngressConfig;
+use super::quic::IDENTITY_LIMIT_KEY;
 use super::trust::{self, TrustConfig};
 use super::{ingress_spec, site_table};
 use crate::config::checker::Checker;
@@ -169,6 +170,15 @@ impl ProxySpec {
             "proxy",
             &mut report,
         );
+        let (key, is_default) = (
+            IDENTITY_LIMIT_KEY.to_owned(),
+            self.has_default_identity_limit,
+        );
+        if std::mem::replace(&mut new.has_default_identity_limit, is_default) != is_default
+            && !report.needs_restart.contains(&key)
+        {
+            report.needs_restart.push(key);
+        }
         let written = new.ingresses.clone();
         ingress_spec::reload(&self.ingresses, &mut new.ingresses, &mut report);
         site_table::suspend_unprotected(

@@ -19,6 +19,8 @@ use crate::config::values::{
     seconds, size, word,
 };
 
+pub(super) const IDENTITY_LIMIT_KEY: &str = "quic.connections_per_identity";
+
 settings! {
     /// Limits and timers of QUIC.
     #[derive(Debug, Clone, PartialEq, Eq)]
@@ -81,7 +83,8 @@ settings! {
         connections_max: u32 = 20_000 => integer(1..=1_000_000).only(Role::Proxy),
         /// The most connections of one agent, user or proxy; further ones are refused.
         ///
-        /// The proxies of a trusted cluster count together.
+        /// Without this key, a user gets an eighth of `connections_max` if that is more, so 2,500 by default: each ssh
+        /// process needs one connection. The proxies of a trusted cluster count together.
         connections_per_identity: u32 = 256 => integer(1..=1_000_000).only(Role::Proxy),
         /// The upper bound of MTU discovery, in bytes of UDP payload.
         ///
