@@ -108,6 +108,7 @@ pub fn peer(data: &[u8]) {
             PeerFrame::Changed(changed) => {
                 black_box((changed.certificate(), changed.deny_list()));
                 black_box(changed.reconfigured_agents());
+                black_box((changed.silence(), changed.failing()));
             }
             PeerFrame::TakenForDead(dead) => {
                 black_box(dead.state());

@@ -66,6 +66,7 @@ mod directory;
 mod disconnect;
 mod environment;
 mod epoch;
+mod failing_services;
 mod imbalance;
 pub mod ingress;
 mod isolation;

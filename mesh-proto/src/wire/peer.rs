@@ -4,10 +4,10 @@ use serde::{Deserialize, Serialize};
 
 use super::frame::{Ext, Frame, FrameHeader, WireError};
 use super::gossip::Profile;
-use super::limits::CONTROL_BYTES_MAX;
+use super::limits::{CONTROL_BYTES_MAX, SERVICES_MAX};
 use super::members::MemberState;
 use super::{codec, ext};
-use crate::name::AgentName;
+use crate::name::{AgentName, ServiceName};
 
 const PEER_HELLO: u16 = 0x0401;
 const PEER_CHANGED: u16 = 0x0402;
@@ -73,6 +73,9 @@ const DENY_LIST: u16 = 3;
 /// The tag in a [`PeerChanged`] of an agent's silence: a byte that is 1 at its start and 0 at its end, and the name.
 const SILENCE: u16 = 4;
 
+/// The tag in a [`PeerChanged`] of an agent's name, followed by its services that fail their health checks.
+const FAILING: u16 = 5;
+
 impl PeerHello {
     /// Adds the SHA-256 hash of the sender's current certificate, which may be newer than that of the connection.
     #[must_use]
@@ -102,6 +105,28 @@ impl PeerHello {
 }
 
 impl PeerChanged {
+    /// Reports all services of an agent that fail their health checks. An empty list withdraws an earlier one.
+    #[must_use]
+    pub fn of_failing(profile: Profile, agent: &AgentName, services: &[ServiceName]) -> Self {
+        let services = services.iter().map(ServiceName::as_str);
+        let mut ext = Ext::new();
+        ext::set_words(
+            &mut ext,
+            FAILING,
+            [agent.as_str()].into_iter().chain(services),
+        );
+        Self { profile, ext }
+    }
+
+    /// An agent and its failing services, if the frame reports them.
+    #[must_use]
+    pub fn failing(&self) -> Option<(AgentName, Vec<ServiceName>)> {
+        let mut words = ext::get_words(&self.ext, FAILING);
+        let agent = words.next()?.parse().ok()?;
+        let services = words.take(SERVICES_MAX).filter_map(|it| it.parse().ok());
+        Some((agent, services.collect()))
+    }
+
     /// Reports whether all connections of an agent to the sender are [silent](crate::silence).
     #[must_use]
     pub fn of_silence(profile: Profile, agent: &AgentName, is_silent: bool) -> Self {

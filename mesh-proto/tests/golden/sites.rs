@@ -125,6 +125,19 @@ fn deny_list_of_a_peer() {
 }
 
 #[test]
+fn failing_services_at_a_peer() {
+    let (agent, services) = ("a1".parse().unwrap(), vec!["web".parse().unwrap()]);
+    let withdrawn = PeerChanged::of_failing(leaving_profile(), &agent, &[]);
+    assert_eq!(withdrawn.failing(), Some((agent.clone(), Vec::new())));
+    let changed = PeerChanged::of_failing(leaving_profile(), &agent, &services);
+    assert_eq!(changed.failing(), Some((agent, services)));
+    pinned(
+        &PeerFrame::Changed(changed),
+        &["0000002a 0402", LEAVING_PROFILE, "01 05 06 613120776562"],
+    );
+}
+
+#[test]
 fn share_urls() {
     let urls = ["http://a".to_owned(), "http://b".to_owned()];
     let frame = members(Ext::new()).with_share_urls(&urls);

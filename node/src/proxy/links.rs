@@ -18,6 +18,7 @@ use parking_lot::{Mutex, MutexGuard};
 use prometheus::IntGauge;
 use tokio::time::Instant;
 
+use super::failing_services::FailingServices;
 use super::silent_agents::SilentAgents;
 
 const LOG_TARGET: &str = "node::proxy::peers::links";
@@ -35,6 +36,7 @@ pub(super) struct PeerLink {
     pub(super) connection: TrackedConnection,
     pub(super) since: Instant,
     pub(super) silent_agents: SilentAgents,
+    pub(super) failing_services: Mutex<FailingServices>,
     /// Set if this proxy has dialled it.
     pub(super) dialled: Option<HandshakeCertificates>,
     /// The digest of the peer's deny list. Earlier versions report none.
@@ -122,6 +124,7 @@ impl PeerLinks {
             connection: TrackedConnection::new(connection),
             since: Instant::now(),
             silent_agents: SilentAgents::new(),
+            failing_services: Mutex::default(),
             number: self.next_number.fetch_add(1, Ordering::Relaxed),
         });
         let mut by_name = self.lock();

@@ -33,7 +33,7 @@ pub(crate) struct SiteAgents {
     pub(super) healthy: usize,
     /// Connected here, but silent, without the service, or failing its check.
     pub(super) unhealthy: usize,
-    /// Connected only to peers, or in another cluster, so that their health is unknown here.
+    /// Connected only to peers, or in another cluster, whatever their health. Alerts add up the proxies that hold them.
     pub(super) remote: usize,
 }
 
@@ -164,8 +164,13 @@ impl SiteMonitor {
 
     fn count_agent(&self, agents: &mut SiteAgents, name: &NodeName, target: Option<&Target>) {
         let is_here = self.directory.connections.has(&AgentName::from(name));
+        let worst = if is_here {
+            Condition::Leaving
+        } else {
+            Condition::FailsCheck
+        };
         let is_usable = match target {
-            Some(target) => self.router.reported_condition(name, target) <= Condition::Leaving,
+            Some(target) => self.router.reported_condition(name, target) <= worst,
             None => self.directory.is_connected(&name.into()),
         };
         match (is_here, is_usable) {

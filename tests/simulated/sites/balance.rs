@@ -210,9 +210,11 @@ fn checks_repeat_and_reach_new_sessions() -> Result {
         for agent in 0..2 {
             let service = fleet.serve(world, agent)?;
             world.run_for(11 * SECOND).await;
-            fleet.echo(world, 0, 20).await?;
+            for proxy in 0..2 {
+                fleet.echo(world, proxy, 20).await?;
+                assert_eq!(fleet.failovers(world, proxy)?, 0.0);
+            }
             assert!(service.stats.read() > 0);
-            assert_eq!(fleet.failovers(world, 0)?, 0.0);
         }
         Ok(())
     })
@@ -226,11 +228,15 @@ fn a_service_that_hangs_fails_its_check() -> Result {
         let healthy = world.serve_loopback(fleet.agents[1], 7, Service::HttpEcho)?;
         world.run_for(20 * SECOND).await;
         let mut open = Vec::new();
-        for _ in 0..10 {
-            open.push(world.connect(fleet.client, fleet.ingress(world, 0)).await?);
+        for proxy in [0, 1].repeat(10) {
+            open.push(
+                world
+                    .connect(fleet.client, fleet.ingress(world, proxy))
+                    .await?,
+            );
         }
         world.run_for(SECOND).await;
-        assert!(healthy.stats.open() >= 10);
+        assert!(healthy.stats.open() >= 20);
         Ok(())
     })
 }

@@ -254,3 +254,34 @@ async fn explain_follows_urls_and_patterns() -> Result {
     assert_eq!(shop.failovers().await?, 0.0);
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_proxy_without_agents_avoids_a_failing_check() -> Result {
+    let mut shop = Shop::start(&["shop-1"], "").await?;
+    let (mesh, sick) = (&mut shop.mesh, named_service("shop-2").await?);
+    mesh.start_agent("shop-2", &service_table(sick.addr, "check = '/sick'"))?;
+    mesh.nodes[2].wait_for_log("fails its health check")?;
+
+    mesh.pki.write(mesh.dir(), certs::Kind::Proxy, "front")?;
+    mesh.plain = free_port()?;
+    // Agents get an address at which nothing listens.
+    let config = format!(
+        "role = 'proxy'\n[quic]\nlisten = '{quic}'\npeer_advertise = '{quic}'\nadvertise = '{}'\n\
+         [proxy]\ngroup = 'test'\nstate_dir = 'front'\npeers = ['{}']\n{}\
+         [[site]]\nname = 'shop.example.localhost'\nagent = 'shop-*'\ntarget = 'service:web'\n",
+        free_port()?,
+        mesh.quic,
+        ingress(mesh.plain, ""),
+        quic = free_port()?,
+    );
+    mesh.start_node("front", &config, "proxy started")?;
+    probe::until("the site answers", || shop.serving().is_ok()).await?;
+    shop.wait_until_serving(&["shop-1"]).await?;
+
+    let written = std::fs::read_to_string(shop.mesh.dir().join("shop-2.toml"))?;
+    shop.mesh
+        .write("shop-2.toml", &written.replace("/sick", "/"))?;
+    shop.wait_until_serving(&["shop-1", "shop-2"]).await?;
+    assert!(!shop.mesh.nodes[3].log().contains("agent connected"));
+    Ok(())
+}

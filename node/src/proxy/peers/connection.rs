@@ -16,6 +16,7 @@ use tokio::time::Instant;
 
 use super::Peers;
 use super::hello::{OwnDigests, PeerError, PeerHandshake};
+use crate::proxy::failing_services::HealthReporter;
 use crate::proxy::links::{LinkGuard, PeerLink};
 use crate::proxy::silent_agents::SilenceReporter;
 use crate::proxy::{Start, routing, trusted};
@@ -171,6 +172,8 @@ impl Peers {
         let mut reconfigured = self.directory.changes.subscribe_reconfigured();
         let mut agents: Option<Vec<AgentName>> = None;
         let (mut reporter, mut silences) = (SilenceReporter::new(&self.directory), Vec::new());
+        let mut health = HealthReporter::new(&self.directory.connections);
+        let mut failing = health.changes_of(&[]);
         loop {
             changes.mark_unchanged();
             let own = self.mesh.own();
@@ -180,8 +183,14 @@ impl Peers {
             }
             let mut bytes = Vec::new();
             if let Some(agents) = agents.take() {
+                failing.extend(health.changes_of(&agents));
                 sent_profile = own.clone();
                 let changed = PeerFrame::Changed(PeerChanged::reconfigured(own.clone(), &agents));
+                bytes.extend(self.env.hooks.encode(&changed).unwrap_or_default());
+            }
+            for (agent, services) in std::mem::take(&mut failing) {
+                let changed =
+                    PeerFrame::Changed(PeerChanged::of_failing(own.clone(), &agent, &services));
                 bytes.extend(self.env.hooks.encode(&changed).unwrap_or_default());
             }
             for (agent, is_silent) in std::mem::take(&mut silences) {
@@ -228,6 +237,7 @@ impl Peers {
                 () = config_changes.changed() => {}
                 changed = dead.changed() => if changed.is_err() { break },
                 changed = reporter.next() => silences = changed,
+                changed = health.next() => failing = changed,
                 agent = reconfigured.recv() => agents = Some(match agent {
                     Ok(agent) => vec![agent],
                     // Too many changes: an empty list means any agent.
@@ -326,6 +336,9 @@ impl Peers {
         }
         if let Some((agent, is_silent)) = changed.silence() {
             link.silent_agents.set(&agent, is_silent);
+        }
+        if let Some((agent, services)) = changed.failing() {
+            link.failing_services.lock().set(agent, services);
         }
         match changed.reconfigured_agents() {
             Some(agents) if agents.is_empty() => self.directory.changes.notify_all(),

@@ -159,18 +159,13 @@ impl Router {
         condition
     }
 
-    /// The condition without pauses. Services and their checks are known only for agents that have a connection here.
+    /// The condition without pauses. Missing services are known only for agents that have a connection here.
     pub(in crate::proxy) fn reported_condition(
         &self,
         agent: &NodeName,
         target: &Target,
     ) -> Condition {
         let name = AgentName::from(agent);
-        let is_at_peer = || {
-            let holders = self.directory.agent_routes.holders(&name);
-            let mut links = holders.iter().filter_map(|peer| self.links.best(peer));
-            links.any(|link| !link.is_silent_for(&name))
-        };
         let connections = self.directory.connections.reachable(&name);
         match (connections.first(), target) {
             (Some(connection), Target::Service(service)) if !connection.offers(service) => {
@@ -181,9 +176,31 @@ impl Router {
                 Condition::FailsCheck
             }
             (Some(connection), _) if !connection.is_leaving() => Condition::Ready,
-            _ if is_at_peer() => Condition::Ready,
-            (Some(_), _) => Condition::Leaving,
-            (None, _) => Condition::Unreachable,
+            (Some(_), _) => self
+                .condition_at_peers(&name, target)
+                .unwrap_or(Condition::Leaving),
+            (None, _) => self
+                .condition_at_peers(&name, target)
+                .unwrap_or(Condition::Unreachable),
         }
+    }
+
+    /// The worst condition at the peers that can reach the agent, because those of version 0.2.0 report no checks.
+    fn condition_at_peers(&self, agent: &AgentName, target: &Target) -> Option<Condition> {
+        let holders = self.directory.agent_routes.holders(agent);
+        let links = holders.iter().filter_map(|peer| self.links.best(peer));
+        links
+            .filter(|link| !link.is_silent_for(agent))
+            .map(|link| match target {
+                Target::Service(service)
+                    if link.failing_services.lock().contains(agent, service) =>
+                {
+                    Condition::FailsCheck
+                }
+                Target::Service(_) | Target::Address(_) | Target::Host { .. } | Target::Unix(_) => {
+                    Condition::Ready
+                }
+            })
+            .max()
     }
 }
