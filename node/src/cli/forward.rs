@@ -83,6 +83,14 @@ pub struct ForwardArgs {
 /// [`CliError::Usage`] for invalid arguments or files; [`CliError::Failed`] if every proxy rejects the
 /// identity, or a local port cannot be bound.
 pub fn run(args: &ForwardArgs) -> Result<(), CliError> {
+    let outcome = forward(args);
+    if let (Err(error), Some(_)) = (&outcome, &args.stdio) {
+        stdio::ssh_error::send(error);
+    }
+    outcome
+}
+
+fn forward(args: &ForwardArgs) -> Result<(), CliError> {
     if args.udp {
         return Err(CliError::Usage(
             "--udp: each target selects its protocol; remove --udp, and write udp: before the target, as 5353:a1/udp:10.0.0.7:53".into(),

@@ -18,12 +18,14 @@ use std::sync::Arc;
 use certs::Credentials;
 use mesh_core::user::{UserConfig, UserDialer, spec};
 use mesh_io::tasks::Tasks;
+use tokio::runtime::Handle;
 
 pub(super) use self::file::{IdentityFile, NEW_FILE, check_time, import, is_same_mesh};
 pub(super) use self::logins::{Login, Logins};
 pub(super) use self::renewal::LoginRenewal;
 use super::CliError;
 use super::connection::Notice;
+use super::watch::Scanner;
 
 /// The maximum number of proxies of one command.
 const PROXIES_MAX: usize = 16;
@@ -101,7 +103,17 @@ impl UserIdentity {
         client: UserDialer,
         report: impl Fn(&Notice<'_>) + Send + 'static,
     ) -> Tasks {
-        follow::start(&self.file, client, report)
+        follow::start(&self.file, Scanner::new(&Handle::current()), client, report)
+    }
+
+    /// Like [`Self::follow`], for a command that runs thousands of times at once. Linux gives a user only 128
+    /// instances of inotify, which editors and other programs need.
+    pub(super) fn poll(
+        &self,
+        client: UserDialer,
+        report: impl Fn(&Notice<'_>) + Send + 'static,
+    ) -> Tasks {
+        follow::start(&self.file, Scanner::polling(), client, report)
     }
 
     /// Connects and renews, if this is a login whose renewal is due. Otherwise it does not use the network.

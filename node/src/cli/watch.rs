@@ -109,10 +109,18 @@ pub(super) struct Scan {
 impl Scanner {
     /// Creates a scanner without files. `runtime` reads the events.
     pub(super) fn new(runtime: &Handle) -> Self {
-        let activity = Arc::<Activity>::default();
+        let polling = Self::polling();
         Self {
-            watcher: Watcher::new(runtime, activity.clone()).map(Arc::new),
-            activity,
+            watcher: Watcher::new(runtime, polling.activity.clone()).map(Arc::new),
+            ..polling
+        }
+    }
+
+    /// Creates a scanner that uses no events.
+    pub(super) fn polling() -> Self {
+        Self {
+            watcher: None,
+            activity: Arc::default(),
             files: Arc::default(),
             is_polled: true,
         }

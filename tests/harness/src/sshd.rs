@@ -140,7 +140,7 @@ impl Sshd {
         )?;
         let mut client = command(program)?;
         client
-            .args(["-q", "-F", "/dev/null", "-i"])
+            .args(["-F", "/dev/null", "-i"])
             .arg(self.key())
             .arg("-o")
             .arg(format!("UserKnownHostsFile={}", known_hosts.display()))

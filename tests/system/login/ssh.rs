@@ -34,24 +34,68 @@ fn set_up(account: &Account, file: &str, config: &str) -> Result {
     run(&mut shell(account, script)?)?.must().map(drop)
 }
 
+/// Returns a user's own config, which lacks the last line end.
+fn config(sshd: &Sshd) -> String {
+    format!(
+        "Port {}\nIdentityFile {}\nUserKnownHostsFile {}\nStrictHostKeyChecking accept-new\n\
+         IdentitiesOnly yes\nBatchMode yes\nHost db\nHostName {HOST}",
+        sshd.addr().port(),
+        sshd.key().display(),
+        sshd.path("known_hosts").display()
+    )
+}
+
+/// Runs a function of `ssh_jobs.py`.
+fn job(name: &str) -> Result {
+    let (site, account, sshd) = (cluster("")?, Account::new()?, Sshd::start(None)?);
+    // Paramiko does not expand the `%%` in the path of the account.
+    let plain = tempfile::tempdir()?;
+    let join = plain.path().join("alice.join");
+    let file = bundle(&site, "user", "alice")?;
+    fs::write(&join, &file)?;
+    set_up(&account, &file, "")?;
+    account.write("config", config(&sshd))?;
+    account.write("jobs.py", include_str!("ssh_jobs.py"))?;
+    let script = format!(
+        "chmod 600 {join}; PATH= {} ssh-config --identity {join} >> config; exec /usr/bin/python3 jobs.py {name}",
+        binary::path()?.display(),
+        join = join.display()
+    );
+    run(&mut shell(&account, &script)?)?.must().map(drop)
+}
+
+#[test]
+fn signals_of_the_terminal_reach_only_ssh() -> Result {
+    job("signals")
+}
+
+#[test]
+fn no_process_stays_after_ssh_is_killed_at_a_hung_target() -> Result {
+    job("hung_target")
+}
+
+#[test]
+fn an_end_of_file_passes_through_a_socket() -> Result {
+    job("one_socket")
+}
+
+#[test]
+fn paramiko_reads_the_lines() -> Result {
+    job("with_paramiko")
+}
+
 #[test]
 fn one_file_and_two_commands_lead_to_ssh() -> Result {
     let (site, account, remote) = (cluster("")?, Account::new()?, tempfile::tempdir()?);
     let sshd = Sshd::start(None)?;
     let (port, known_hosts) = (sshd.addr().port(), sshd.path("known_hosts"));
-    // It lacks the last line end.
-    let config = format!(
-        "Port {port}\nIdentityFile {}\nUserKnownHostsFile {}\nStrictHostKeyChecking accept-new\n\
-         IdentitiesOnly yes\nBatchMode yes",
-        sshd.key().display(),
-        known_hosts.display()
-    );
-    set_up(&account, &bundle(&site, "user", "alice")?, &config)?;
+    set_up(&account, &bundle(&site, "user", "alice")?, &config(&sshd))?;
 
     // The lines depend on neither the environment nor the current login.
     let script = format!(
         "export HOME=/nonexistent MESH_PROXY=quic://invalid MESH_IDENTITY=missing.pem
         ssh -F config {HOST} echo ssh
+        ssh -F config db true; ssh -F config A1.Test.Example.com true
         echo scp > file; scp -F config file {HOST}:{remote}/copy
         rsync -e 'ssh -F config' {HOST}:{remote}/copy back; cat back
         git init -q --bare {remote}/repository
@@ -65,12 +109,12 @@ fn one_file_and_two_commands_lead_to_ssh() -> Result {
     assert!(known.starts_with(&format!("[{HOST}]:{port} ")), "{known}");
 
     account.mesh("logout", 0, "logged out")?;
-    let refused = run(&mut shell(&account, &format!("ssh -F config {HOST} true"))?)?;
-    assert!(
-        refused.stderr.contains("not logged in to test.example.com"),
-        "{}",
-        refused.stderr
-    );
+    for options in ["", "-oControlPersist=1 -oControlPath=shared"] {
+        let script = format!("ssh -F config {options} {HOST} true");
+        let error = run(&mut shell(&account, &script)?)?.stderr;
+        let shown = error.matches("not logged in to test.example.com");
+        assert_eq!(shown.count(), 1, "{error}");
+    }
     Ok(())
 }
 
@@ -78,8 +122,7 @@ fn one_file_and_two_commands_lead_to_ssh() -> Result {
 fn host_names_stay_text_in_the_proxy_command() -> Result {
     let (site, account) = (cluster("")?, Account::new()?);
     set_up(&account, &bundle(&site, "user", "alice")?, "")?;
-    // Recent versions of ssh reject most of these names as arguments, and none as `HostName`. The second pass matches
-    // `Host` against it.
+    // Recent versions of ssh reject most of these names as arguments, and none as `HostName`.
     let config = fs::read_to_string(account.home().join("config"))?;
     for (name, reaches_mesh) in [
         ("$(>marker)", true),
@@ -89,7 +132,7 @@ fn host_names_stay_text_in_the_proxy_command() -> Result {
         ("a1/unix:/x", false),
         ("a1.below", false),
     ] {
-        let alias = format!("Host alias\nHostName \"{name}.test.example.com\"\nMatch final all\n");
+        let alias = format!("Host alias\nHostName \"{name}.test.example.com\"\n");
         account.write("aliased", alias + &config)?;
         let shown = run(&mut shell(&account, "ssh -F aliased -G alias")?)?.must()?;
         assert_eq!(

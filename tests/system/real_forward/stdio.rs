@@ -16,7 +16,7 @@ use mesh_harness::{Result, binary, web};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
 
-use super::support::Mesh;
+use super::support::{Mesh, Setup, certs};
 
 /// The command that connects to `remote`.
 fn stdio(mesh: &Mesh, remote: &str) -> Result<Command> {
@@ -182,5 +182,53 @@ async fn a_closed_output_ends_a_download_while_the_input_is_open() -> Result {
     let sent = tokio::io::copy(&mut endless, &mut target).await;
     sent.expect_err("a reset");
     assert_eq!(child.wait()?.code(), Some(1));
+    Ok(())
+}
+
+#[test]
+fn ssh_shows_the_limit_of_connections() -> Result {
+    let sshd = Sshd::start(None)?;
+    let setup = Setup {
+        quic: "connections_per_identity = 1",
+        ..Setup::default()
+    };
+    let mesh = Mesh::start_as(1, &[sshd.addr().to_string()], setup)?;
+    let _first = mesh.forward(&[&format!("0:a1/{}", sshd.addr())])?;
+    let shared = format!("-S{}", mesh.dir().join("shared").display());
+    let as_ansible = ["-oConnectTimeout=10", "-oControlPersist=60", &shared];
+    let error = run(ssh(&mesh, &sshd)?.args(as_ansible).arg("true"))?.stderr;
+    let reason = "too many connections here, 1: close some, or raise quic.connections_per_identity";
+    assert!(
+        error.contains("Received disconnect") && error.contains(reason),
+        "{error}"
+    );
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_stream_moves_to_a_new_certificate() -> Result {
+    let echo = Service::echo().await?;
+    let setup = Setup {
+        proxy: "[log]\nlevel = 'info,node::proxy::users=debug'",
+        ..Setup::default()
+    };
+    let mut mesh = Mesh::start_as(1, &[echo.rule()], setup)?;
+    let mut child = spawn(stdio(&mesh, &format!("a1/{}", echo.addr))?)?;
+    let echoes = |child: &mut Child| -> Result {
+        child.stdin.as_mut().context("no input")?.write_all(b"x")?;
+        Ok(child
+            .stdout
+            .as_mut()
+            .context("no output")?
+            .read_exact(&mut [0])?)
+    };
+    echoes(&mut child)?;
+    for file in ["alice.pem", "alice.key"] {
+        std::fs::remove_file(mesh.dir().join("certs").join(file))?;
+    }
+    certs(mesh.dir(), &["issue", "user", "alice"])?;
+    mesh.proxy(0)?.wait_for_log("user disconnected")?;
+    echoes(&mut child)?;
+    assert!(child.wait_with_output()?.status.success());
     Ok(())
 }

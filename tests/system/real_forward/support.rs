@@ -41,6 +41,8 @@ pub(super) fn certs(dir: &Path, args: &[&str]) -> Result {
 /// The settings in which meshes differ.
 pub(super) struct Setup {
     pub(super) drain_deadline: &'static str,
+    /// Further keys of each proxy's `[quic]`.
+    pub(super) quic: &'static str,
     /// The end of each proxy's config.
     pub(super) proxy: &'static str,
     /// The end of the agent's config, after the keys of `[agent]`.
@@ -53,6 +55,7 @@ impl Default for Setup {
     fn default() -> Self {
         Self {
             drain_deadline: "10s",
+            quic: "",
             proxy: "",
             agent: String::new(),
             is_agent_far: false,
@@ -236,11 +239,12 @@ fn start_proxy(
     let config = format!(
         "role = \"proxy\"\n\n\
          [tls]\nca = \"certs/ca.pem\"\ncert = \"certs/{name}.pem\"\nkey = \"certs/{name}.key\"\n\n\
-         [quic]\nlisten = \"{listen}\"\nadvertise = \"{listen}\"\n\n\
+         [quic]\nlisten = \"{listen}\"\nadvertise = \"{listen}\"\n{quic_keys}\n\
          [proxy]\ngroup = \"test\"\nstate_dir = \"state-{name}\"\npeers = {peers:?}\n\
          drain_notice = \"0s\"\ndrain_deadline = \"{drain_deadline}\"\n\n\
          [metrics]\nlisten = \"{metrics}\"\n{end}",
         drain_deadline = setup.drain_deadline,
+        quic_keys = setup.quic,
         end = setup.proxy,
         listen = quic[index],
         metrics = metrics[index],

@@ -7,7 +7,6 @@ use certs::{CredentialsError, FileError};
 use mesh_core::user::UserDialer;
 use mesh_io::clock::WallClock;
 use mesh_io::tasks::Tasks;
-use tokio::runtime::Handle;
 
 use super::file::{IdentityFile, IdentityFileError};
 use super::logins::Login;
@@ -19,6 +18,7 @@ const REREAD_INTERVAL: Duration = Duration::from_secs(60);
 
 pub(super) fn start(
     file: &IdentityFile,
+    mut scanner: Scanner,
     client: UserDialer,
     report: impl Fn(&Notice<'_>) + Send + 'static,
 ) -> Tasks {
@@ -28,7 +28,6 @@ pub(super) fn start(
     };
     let argument = Login::at(file.path()).map_or("--identity", |_| "the login");
     tasks.spawn(async move {
-        let mut scanner = Scanner::new(&Handle::current());
         let mut reported = None;
         loop {
             let file = file.clone();

@@ -3,14 +3,17 @@
 use std::fs::File as StdFile;
 use std::io;
 use std::net::SocketAddr;
-use std::os::fd::{AsFd as _, OwnedFd};
+use std::os::fd::{AsFd as _, AsRawFd as _, OwnedFd};
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use mesh_io::net::Socket;
+use nix::sys::socket::{Shutdown, shutdown};
 use tokio::fs::File;
 use tokio::io::{AsyncRead, AsyncWrite, Join, ReadBuf};
+use tokio_util::sync::{CancellationToken, DropGuard};
 
+use super::caller::{PipeEvents, SSH_VERSION};
 use crate::cli::CliError;
 
 /// Pipes have no reset, so that only the exit code shows a failure.
@@ -19,6 +22,8 @@ pub(super) struct Pipes {
     io: Join<File, ClosingFile>,
     /// The output has failed. The input then fails too, because it may never end.
     has_failed: bool,
+    /// `None` after the first read.
+    is_ssh: Option<CancellationToken>,
 }
 
 impl Pipes {
@@ -41,7 +46,14 @@ impl AsyncRead for Pipes {
         if self.has_failed {
             return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into()));
         }
-        Pin::new(&mut self.io).poll_read(cx, buffer)
+        let before = buffer.filled().len();
+        ready!(Pin::new(&mut self.io).poll_read(cx, buffer))?;
+        if let Some(is_ssh) = self.is_ssh.take()
+            && buffer.filled()[before..].starts_with(SSH_VERSION)
+        {
+            is_ssh.cancel();
+        }
+        Poll::Ready(Ok(()))
     }
 }
 
@@ -77,7 +89,7 @@ impl Socket for Pipes {
 
 /// Takes standard input and output away from the rest of the process, so that the reader notices when
 /// the output is closed.
-pub(super) fn take_standard_io() -> Result<Pipes, CliError> {
+pub(super) fn take_standard_io(events: PipeEvents) -> Result<Pipes, CliError> {
     let take = || {
         let input = io::stdin().as_fd().try_clone_to_owned()?;
         let output = io::stdout().as_fd().try_clone_to_owned()?;
@@ -88,15 +100,17 @@ pub(super) fn take_standard_io() -> Result<Pipes, CliError> {
     let (input, output) = take().map_err(|error| {
         CliError::Failed(format!("cannot use standard input and output: {error}"))
     })?;
+    let output_guard = events.output_closed.drop_guard();
     Ok(Pipes {
-        io: tokio::io::join(file(input), ClosingFile(Some(file(output)))),
+        io: tokio::io::join(file(input), ClosingFile(Some((file(output), output_guard)))),
         has_failed: false,
+        is_ssh: Some(events.is_ssh),
     })
 }
 
 /// A file that is closed on shutdown, because that is the only way to end a pipe.
 #[derive(Debug)]
-struct ClosingFile(Option<File>);
+struct ClosingFile(Option<(File, DropGuard)>);
 
 impl ClosingFile {
     fn poll_with<T>(
@@ -104,7 +118,7 @@ impl ClosingFile {
         poll: impl FnOnce(Pin<&mut File>) -> Poll<io::Result<T>>,
     ) -> Poll<io::Result<T>> {
         match &mut self.0 {
-            Some(file) => poll(Pin::new(file)),
+            Some((file, _)) => poll(Pin::new(file)),
             None => Poll::Ready(Err(io::ErrorKind::BrokenPipe.into())),
         }
     }
@@ -126,7 +140,10 @@ impl AsyncWrite for ClosingFile {
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         if self.0.is_some() {
             ready!(self.poll_with(|file| file.poll_flush(cx)))?;
-            self.0 = None;
+        }
+        if let Some((file, _)) = self.0.take() {
+            // A socket stays open as the input. This fails for anything else.
+            let _ = shutdown(file.as_raw_fd(), Shutdown::Write);
         }
         Poll::Ready(Ok(()))
     }
