@@ -177,7 +177,9 @@ fn infer_type(text: &str) -> Value {
 }
 
 fn number(text: &str) -> Option<Number> {
-    if !text.starts_with(|first| matches!(first, '0'..='9' | '+' | '-' | '.')) {
+    if !text.starts_with(|first| matches!(first, '0'..='9' | '+' | '-' | '.'))
+        || text.starts_with("._")
+    {
         return None;
     }
     let text = text.replace('_', "").to_ascii_lowercase();

@@ -19,8 +19,9 @@ use super::login::IdentityFields;
 /// The longest body that [`UserBody::measure`] finds the length of.
 const MEASURED_BYTES_MAX: usize = 64 << 10;
 
-/// How long it waits for the end, and so the longest delay of the beginning of a stream.
-const MEASURE_TIMEOUT: Duration = Duration::from_millis(200);
+/// How long it waits for the end, and so the longest delay of the beginning of a stream. It allows for one
+/// retransmission of TCP.
+const MEASURE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The request's body is incomplete, because the user disconnected or violated the protocol.
 #[derive(Debug, thiserror::Error)]
